@@ -14,8 +14,6 @@ use crate::wire::{UnaryCodec as _, WireError, grpc, protobuf as pb};
 const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-const COMPACT: &str = "/etcdserverpb.KV/Compact";
-const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
 const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 
@@ -38,12 +36,6 @@ impl UnaryClient {
         socket.set_nodelay(true)?;
         let codec = Http2::new(authority, method, 1, usize::MAX);
         Ok(Self { socket, codec, input: BytesMut::new() })
-    }
-
-    /// Sends this token with each request.
-    pub(crate) fn with_token(mut self, token: Option<&str>) -> Self {
-        self.codec = self.codec.with_token(token);
-        self
     }
 
     /// Sends a request of the connection's method; returns the response message.
@@ -119,32 +111,10 @@ pub(crate) struct Status {
     pub(crate) term: u64,
 }
 
-/// The size of a member's database in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sizes {
-    /// The whole database.
-    pub(crate) total: u64,
-    /// The part that is in use.
-    pub(crate) in_use: u64,
-}
-
-/// Reads the size of the database of the member at `authority`.
-pub(crate) async fn sizes(authority: &str) -> Result<Sizes> {
+/// Reads the size in bytes of the database of the member at `authority`.
+pub(crate) async fn database_bytes(authority: &str) -> Result<u64> {
     let answer = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
-    Ok(Sizes { total: pb::number(&answer, 3), in_use: pb::number(&answer, 9) })
-}
-
-/// Compacts the history up to a revision, and waits until it is deleted.
-pub(crate) async fn compact(authority: &str, revision: u64) -> Result<()> {
-    let mut request = Vec::new();
-    pb::put_number(&mut request, 1, revision);
-    pb::put_number(&mut request, 2, 1);
-    UnaryClient::connect_for(authority, COMPACT).await?.call(&request).await.map(drop)
-}
-
-/// Defragments a member's database, and waits until it is done.
-pub(crate) async fn defragment(authority: &str) -> Result<()> {
-    UnaryClient::connect_for(authority, DEFRAGMENT).await?.call(b"").await.map(drop)
+    Ok(pb::number(&answer, 3))
 }
 
 /// Reads the status of the member at `authority`.

@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::compare::{ProxySettings, RoomSettings, SYSTEM_NAMES, Settings, Suite, SwapSettings, load_names};
+use crate::compare::{ProxySettings, SYSTEM_NAMES, Settings, Suite, SwapSettings, load_names};
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
-use crate::stream::{SCENARIOS, Scenario, Target};
+use crate::stream::{Fanout, SCENARIOS, Target};
 use crate::workload::{LoadKind, WorkloadSpec};
 
 /// A command with its settings.
@@ -26,20 +26,16 @@ pub(crate) enum BenchCommand {
     /// A scenario with streams.
     Stream {
         /// The scenario.
-        scenario: Scenario,
+        scenario: Fanout,
         /// The server.
         target: Target,
         /// All counts are divided by this.
-        scale_arg: u64,
-        /// Whether the data that the scenario needs is written first.
-        prepare: bool,
+        scale: u64,
         /// The file for the result; standard output if `None`.
         out: Option<String>,
     },
     /// A comparison of servers.
     Compare(Settings),
-    /// Large databases and compaction.
-    Room(RoomSettings),
     /// A comparison of gRPC proxies.
     Proxy(ProxySettings),
     /// The pause of a swap from etcd.
@@ -54,7 +50,6 @@ pub(crate) fn parse() -> Result<BenchCommand> {
         Some(("stream", matches)) => parse_stream(matches),
         Some(("compare", matches)) => parse_compare(matches).map(BenchCommand::Compare),
         Some(("overload", matches)) => parse_overload(matches).map(BenchCommand::Compare),
-        Some(("room", matches)) => room(matches).map(BenchCommand::Room),
         Some(("proxy", matches)) => Ok(BenchCommand::Proxy(ProxySettings {
             systems: comma_list(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
@@ -78,7 +73,6 @@ fn command() -> Command {
         .subcommand(stream_command())
         .subcommand(compare_command())
         .subcommand(overload_command())
-        .subcommand(room_command())
         .subcommand(proxy_command())
         .subcommand(swap_command())
 }
@@ -155,9 +149,9 @@ fn load_command() -> Command {
 }
 
 fn stream_command() -> Command {
-    let names = PossibleValuesParser::new(SCENARIOS.map(|entry| entry.name));
+    let names = PossibleValuesParser::new(SCENARIOS.map(|(name, _)| name));
     Command::new("stream")
-        .about("Runs a scenario with watches, leases or a large response on a new server; the result is JSON")
+        .about("Runs a scenario with watches on a new server; the result is JSON")
         .arg(Arg::new("scenario").required(true).value_parser(names))
         .arg(text_arg("endpoint", "HOST:PORT", "The server's client address").default_value("127.0.0.1:2379"))
         .arg(
@@ -169,7 +163,6 @@ fn stream_command() -> Command {
                 .help("The server's process id, to measure CPU time and memory"),
         )
         .arg(scale_arg())
-        .arg(flag_arg("no-prepare", "Do not write the data that the scenario needs"))
         .arg(text_arg("out", "FILE", "Write the result to this file instead of standard output"))
 }
 
@@ -184,19 +177,14 @@ fn scale_arg() -> Arg {
 
 fn parse_stream(matches: &ArgMatches) -> Result<BenchCommand> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
-    let scenario = word("scenario").and_then(|name| Scenario::named(&name)).context("an unknown scenario")?;
+    let scenario =
+        word("scenario").and_then(|name| Fanout::from_name(&name)).context("an unknown scenario")?;
     let target = Target {
         authority: word("endpoint").unwrap_or_default(),
         pid: matches.get_one::<u32>("server-pid").copied().context("--server-pid is required")?,
     };
-    let scale_arg = matches.get_one::<u64>("scale").copied().unwrap_or(1);
-    Ok(BenchCommand::Stream {
-        scenario,
-        target,
-        scale_arg,
-        prepare: !matches.get_flag("no-prepare"),
-        out: word("out"),
-    })
+    let scale = matches.get_one::<u64>("scale").copied().unwrap_or(1);
+    Ok(BenchCommand::Stream { scenario, target, scale, out: word("out") })
 }
 
 fn comma_list(matches: &ArgMatches, name: &str) -> Vec<String> {
@@ -245,7 +233,6 @@ fn parse_load(matches: &ArgMatches) -> Result<BenchCommand> {
         rate,
         until,
         show_progress: !matches.get_flag("quiet"),
-        token: None,
         server_pids: matches.get_many("server-pid").map(|pids| pids.copied().collect()).unwrap_or_default(),
     };
     Ok(BenchCommand::Load { plan, prepare: !matches.get_flag("no-prepare"), out: word("out") })
@@ -279,7 +266,7 @@ fn compare_command() -> Command {
         )
         .arg(systems_arg())
         .arg(text_arg("media", "NAMES", "Any of tmpfs, disk [default: both, disk for a suite]"))
-        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch, lag, lease, expiry, idle, bulk, v2-wait, v2-expiry, auth; for clusters: put, read, slow, join [default: all]"))
+        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join [default: all]"))
         .arg(
             number_arg("cluster", "1", "Members per cluster; 1 compares single servers")
                 .value_parser(value_parser!(u64).range(1..=7)),
@@ -415,57 +402,6 @@ fn swap_command() -> Command {
             number_arg("megabytes", "2000", "Size of etcd's database")
                 .value_parser(value_parser!(u64).range(1..)),
         )
-}
-
-fn room_command() -> Command {
-    Command::new("room")
-        .about("Compares a large and a small database; measures compaction and defragmentation under load")
-        .arg(systems_arg())
-        .arg(text_arg("only", "GROUPS", "Any of big, compaction [default: both]"))
-        .arg(
-            Arg::new("medium")
-                .long("medium")
-                .value_parser(PossibleValuesParser::new(["tmpfs", "disk"]))
-                .default_value("disk")
-                .help("Where the data is stored"),
-        )
-        .arg(text_arg("dir", "FOLDER", "A folder on the real disk").default_value("/var/tmp"))
-        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
-        .arg(number_arg("megabytes", "300", "Size of the values in the large database, in MB"))
-        .arg(number_arg(
-            "history-megabytes",
-            "180",
-            "Size of the compacted history in MB; a ninth of it is live",
-        ))
-        .arg(
-            number_arg("value-size", "4096", "Size of a value in bytes")
-                .value_parser(value_parser!(u64).range(1..=49_152)),
-        )
-        .arg(number_arg("rate", "500", "Puts per second during the compaction"))
-        .arg(seconds_arg("duration", "Duration of each measurement [default: 10]"))
-        .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
-        .arg(text_arg("label", "NAME", "Name of the result files").default_value("room"))
-}
-
-fn room(matches: &ArgMatches) -> Result<RoomSettings> {
-    let word = |name: &str| matches.get_one::<String>(name).cloned();
-    let number = |name: &str| matches.get_one::<u64>(name).copied().unwrap_or(1);
-    let measured = matches.get_one::<f64>("duration").copied().unwrap_or(10.0);
-    let megabytes = |name: &str| number(name).saturating_mul(1_000_000);
-    Ok(RoomSettings {
-        systems: comma_list(matches, "systems"),
-        groups: comma_list(matches, "only"),
-        medium: word("medium").unwrap_or_default(),
-        disk: PathBuf::from(word("dir").unwrap_or_default()),
-        kvorum: word("kvorum").map(PathBuf::from),
-        big_bytes: megabytes("megabytes"),
-        history_bytes: megabytes("history-megabytes"),
-        value_bytes: number("value-size") as usize,
-        rate: number("rate") as f64,
-        measured: Duration::try_from_secs_f64(measured).context("a bad --duration")?,
-        results: PathBuf::from(word("results").unwrap_or_default()),
-        label: word("label").unwrap_or_default(),
-    })
 }
 
 #[cfg(test)]

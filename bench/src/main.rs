@@ -59,18 +59,14 @@ async fn dispatch(verb: BenchCommand) -> Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        BenchCommand::Stream { scenario, target, scale_arg, prepare, out } => {
-            if prepare {
-                scenario.prepare(&target, scale_arg).await?;
-            }
-            let figures = scenario.measure(&target, scale_arg).await?;
+        BenchCommand::Stream { scenario, target, scale, out } => {
+            let figures = scenario.measure(&target, scale).await?;
             publish(&serde_json::to_string_pretty(&figures)?, out.as_deref())?;
             Ok(ExitCode::SUCCESS)
         }
         BenchCommand::Compare(settings) => compare::run(&settings).await,
         BenchCommand::Proxy(settings) => compare::run_proxy(&settings).await,
         BenchCommand::Swap(settings) => compare::run_swap(&settings).await,
-        BenchCommand::Room(settings) => compare::run_room(&settings).await,
     }
 }
 

@@ -474,7 +474,7 @@ impl Workload {
 }
 
 /// The number after the first occurrence of `name`.
-pub(crate) fn number_after(text: &[u8], name: &[u8]) -> Option<u64> {
+fn number_after(text: &[u8], name: &[u8]) -> Option<u64> {
     let at = text.windows(name.len()).position(|window| window == name)? + name.len();
     let rest = text.get(at..)?;
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();

@@ -24,23 +24,17 @@ pub(super) struct LoadCase {
     pub(super) value_bytes: usize,
     /// Where the clients connect; `None` for single servers.
     pub(super) routing: Option<Routing>,
-    /// Whether one follower is slow. It has no clients.
-    pub(super) slow: bool,
 }
 
 impl LoadCase {
     /// A measurement of a single server.
     pub(super) const fn new(kind: LoadKind, clients: usize) -> Self {
-        Self { kind, clients, keys: 10_000, value_bytes: 256, routing: None, slow: false }
+        Self { kind, clients, keys: 10_000, value_bytes: 256, routing: None }
     }
 
     /// A measurement of a cluster.
     pub(super) const fn for_cluster(kind: LoadKind, clients: usize, place: Routing) -> Self {
         Self { routing: Some(place), ..Self::new(kind, clients) }
-    }
-
-    const fn slow(kind: LoadKind, clients: usize, place: Routing) -> Self {
-        Self { slow: true, ..Self::for_cluster(kind, clients, place) }
     }
 
     /// Its name in tables.
@@ -51,9 +45,8 @@ impl LoadCase {
             (Some(Routing::Spread), 1) => " at a follower",
             (Some(Routing::Spread), _) => " spread",
         };
-        let slow = if self.slow { ", one follower slow" } else { "" };
         let plural = if self.clients == 1 { "" } else { "s" };
-        format!("{}, {} client{plural}{place}{slow}", self.kind.name(), self.clients)
+        format!("{}, {} client{plural}{place}", self.kind.name(), self.clients)
     }
 }
 
@@ -111,7 +104,7 @@ pub(super) const GROUPS: [Group; 5] = [
 pub(super) const JOIN: &str = "join";
 
 /// All other groups of clusters.
-pub(super) const CLUSTER_GROUPS: [Group; 3] = [
+pub(super) const CLUSTER_GROUPS: [Group; 2] = [
     Group {
         name: "put",
         cases: &[
@@ -128,14 +121,6 @@ pub(super) const CLUSTER_GROUPS: [Group; 3] = [
         cases: &[
             LoadCase::for_cluster(LoadKind::Get, 64, Routing::Leader),
             LoadCase::for_cluster(LoadKind::Get, 64, Routing::Spread),
-        ],
-    },
-    Group {
-        name: "slow",
-        cases: &[
-            LoadCase::slow(LoadKind::Get, 64, Routing::Spread),
-            LoadCase::slow(LoadKind::Put, 64, Routing::Spread),
-            LoadCase::slow(LoadKind::Put, 1000, Routing::Leader),
         ],
     },
 ];

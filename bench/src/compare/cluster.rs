@@ -104,14 +104,13 @@ impl Cluster {
     }
 
     /// The addresses for clients. Spread clients start with a follower, so that a single client uses a follower.
-    pub(super) fn endpoints(&self, place: Routing, leader: usize, without: Option<usize>) -> Vec<String> {
+    pub(super) fn endpoints(&self, place: Routing, leader: usize) -> Vec<String> {
         let count = self.servers.len();
         let chosen = match place {
             Routing::Leader => leader..leader + 1,
             Routing::Spread => leader + 1..leader + 1 + count,
         };
-        let places = chosen.map(|at| at % count).filter(|&at| Some(at) != without);
-        places.map(|at| self.servers[at].authority()).collect()
+        chosen.map(|at| self.servers[at % count].authority()).collect()
     }
 
     /// All members.

@@ -109,7 +109,7 @@ pub(super) async fn measure(
 }
 
 async fn fill(cluster: &Cluster, keys: u64, live: bool) -> Result<Report> {
-    let endpoints = cluster.endpoints(Routing::Leader, cluster.leader().await?.index, None);
+    let endpoints = cluster.endpoints(Routing::Leader, cluster.leader().await?.index);
     let server_pids = cluster.pids();
     Prefill { kind: LoadKind::FillEach, keys, clients: CLIENTS, endpoints, server_pids, live }.run().await
 }

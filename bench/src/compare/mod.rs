@@ -11,9 +11,7 @@ mod machine;
 mod million;
 mod prefill;
 mod proxy;
-mod room;
 mod server;
-mod slow;
 mod streams;
 mod suite;
 mod swap;
@@ -32,18 +30,15 @@ use self::cluster::Cluster;
 use self::join::JoinResult;
 use self::million::MillionResult;
 pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
-pub(crate) use self::room::{RoomSettings, run as run_room};
 pub(crate) use self::swap::{SwapSettings, run as run_swap};
 
 use self::cases::{CLUSTER_GROUPS, GROUPS, Group, JOIN, LoadCase, MILLION, Routing};
-use self::slow::Slowed;
 pub(crate) use self::suite::{Suite, load_names};
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::System;
 use self::table::{Results, Sample};
 use crate::load::{self, CONNECTIONS, EndCondition, LoadPlan, Report};
 use crate::output;
-use crate::stream;
 use crate::workload::WorkloadSpec;
 
 const TMPFS: &str = "/dev/shm";
@@ -116,7 +111,7 @@ impl Settings {
     fn check(&self) -> Result<()> {
         let (groups, many) = self.groups();
         for name in &self.groups {
-            let streams = if self.members == 1 { stream::groups() } else { Vec::new() };
+            let streams = (self.members == 1).then_some(streams::GROUP);
             let names: Vec<&str> =
                 groups.iter().map(|group| group.name).chain([many]).chain(streams).collect();
             ensure!(names.contains(&name.as_str()), "unknown group {name}: use one of {}", names.join(", "));
@@ -186,7 +181,7 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
             measure_million(settings, &systems, medium, &mut results).await;
         }
     }
-    if settings.members == 1 {
+    if settings.members == 1 && settings.is_selected(streams::GROUP) {
         streams::measure(settings, &systems, &mut results).await;
     }
     publish(settings, &results)
@@ -253,7 +248,7 @@ async fn measure_group(
     let mut cluster = Cluster::start(system, folder.path(), settings.members).await?;
     if let Some(reader) = group.cases.iter().find(|point| point.kind.prerequisite().is_some()) {
         let leader = cluster.leader().await?.index;
-        load::prepare(&workload_spec(reader, round, cluster.endpoints(Routing::Leader, leader, None)), false)
+        load::prepare(&workload_spec(reader, round, cluster.endpoints(Routing::Leader, leader)), false)
             .await?;
         // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
         // Without a restart, this effect of our preparation would be measured instead of the reads.
@@ -302,37 +297,28 @@ async fn measure_case(
     warm_up: Duration,
 ) -> Result<(Report, u64)> {
     let leader = cluster.leader().await?;
-    let slow = point.slow.then_some((leader.index + 1) % cluster.servers().len());
-    let endpoints = cluster.endpoints(point.routing.unwrap_or(Routing::Leader), leader.index, slow);
-    let slowed = slow.map(|at| Slowed::start(cluster.servers()[at].pid_handle()?)).transpose()?;
+    let endpoints = cluster.endpoints(point.routing.unwrap_or(Routing::Leader), leader.index);
     let plan = LoadPlan {
         connections: CONNECTIONS.next_multiple_of(endpoints.len()),
         workload: workload_spec(point, round, endpoints),
         rate: None,
         until: EndCondition::Elapsed { warm_up, measured: settings.duration },
         show_progress: std::io::stderr().is_terminal(),
-        token: None,
         server_pids: cluster.pids(),
     };
     let report = load::run(&plan).await?;
-    drop(slowed);
     Ok((report, cluster.leader().await?.term.saturating_sub(leader.term)))
 }
 
-/// Prints `markdown`, and writes it and `data` to `name.md` and `name.json` in `folder`.
-fn write_results(folder: &Path, name: &str, markdown: &str, data: &impl serde::Serialize) -> Result<()> {
-    output::line(markdown);
-    std::fs::create_dir_all(folder).context("cannot create the folder for results")?;
-    let write = |ending: &str, text: &str| {
-        let path = folder.join(format!("{name}.{ending}"));
-        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
-    };
-    write("md", markdown)?;
-    write("json", &(serde_json::to_string_pretty(data)? + "\n"))
-}
-
+/// Prints the tables, and writes the result files.
 fn publish(settings: &Settings, results: &Results) -> Result<ExitCode> {
-    write_results(&settings.results, &settings.profile, &results.markdown(), results)?;
+    let markdown = results.markdown();
+    output::line(&markdown);
+    std::fs::create_dir_all(&settings.results).context("cannot create the folder for results")?;
+    for (extension, text) in [("md", markdown), ("json", serde_json::to_string_pretty(results)? + "\n")] {
+        let path = settings.results.join(format!("{}.{extension}", settings.profile));
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    }
     let failures: u64 = results.samples.iter().map(|sample| sample.report.failures).sum();
     if failures > 0 || !results.broken.is_empty() {
         bail!("{failures} calls and {} groups failed; the report shows where", results.broken.len());

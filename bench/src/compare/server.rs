@@ -149,11 +149,6 @@ impl Server {
         }
     }
 
-    /// Waits until the background work of earlier requests has ended; see [`wait_until_idle`].
-    pub(super) async fn wait_until_idle(&self) -> Result<()> {
-        wait_until_idle(std::slice::from_ref(self)).await
-    }
-
     /// An error with the end of its log if the process has exited.
     pub(super) fn check_alive(&mut self) -> Result<()> {
         match self.child.try_wait()? {
@@ -170,7 +165,8 @@ impl Server {
 
     /// Sends SIGTERM.
     pub(super) fn terminate(&self) -> Result<()> {
-        kill_process(self.pid_handle()?, Signal::TERM).context("cannot send SIGTERM")
+        let pid = Pid::from_child(&self.child);
+        kill_process(pid, Signal::TERM).context("cannot send SIGTERM")
     }
 
     /// Waits until it has exited after SIGTERM.
@@ -221,11 +217,6 @@ impl Server {
     /// The cluster settings of this member.
     pub(super) fn initial_cluster(&self) -> &InitialCluster {
         &self.initial_cluster
-    }
-
-    /// Its process id for sending signals.
-    pub(super) fn pid_handle(&self) -> Result<Pid> {
-        i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).context("a process id out of range")
     }
 
     fn log_tail(&self) -> String {

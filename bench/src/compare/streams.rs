@@ -11,7 +11,12 @@ use super::server::Server;
 use super::systems::System;
 use super::table::{Results, TextTable, format_ratio, format_spread, median};
 use super::{Settings, cases, record_failure};
-use crate::stream::{Entry, Figure, SCENARIOS, Target};
+use crate::stream::{Fanout, Figure, SCENARIOS, Target};
+
+/// The name of the scenarios in `--only`.
+pub(super) const GROUP: &str = "watch";
+/// The approximate duration of a scenario, including the start of its server.
+const SCENARIO_SECONDS: u64 = 10;
 
 /// The result of one scenario on one server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,55 +38,45 @@ pub(super) struct ScenarioRun {
     pub(super) notes: Vec<String>,
 }
 
-fn selected_scenarios(settings: &Settings) -> impl Iterator<Item = (usize, &'static Entry)> {
-    SCENARIOS.iter().enumerate().filter(|(_, entry)| settings.is_selected(entry.group))
-}
-
 /// An estimate in seconds.
 pub(super) fn estimate_seconds(settings: &Settings) -> u64 {
-    if settings.members > 1 {
+    if settings.members > 1 || !settings.is_selected(GROUP) {
         return 0;
     }
-    let round: u64 = selected_scenarios(settings).map(|(_, entry)| entry.scenario.seconds() + 2).sum();
-    round * settings.rounds * settings.systems.len() as u64
+    SCENARIOS.len() as u64 * SCENARIO_SECONDS * settings.rounds * settings.systems.len() as u64
 }
 
-/// Runs every round of every selected scenario.
+/// Runs every round of every scenario.
 pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
     let Some(medium) = settings.media.first() else { return };
     for round in 1..=settings.rounds {
-        for (at, entry) in selected_scenarios(settings) {
+        for (at, (name, scenario)) in SCENARIOS.into_iter().enumerate() {
             for turn in cases::system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
-                eprintln!("bench: {medium}, round {round}, {}, {}", system.name, entry.name);
-                match run(settings, system, medium, entry).await {
+                eprintln!("bench: {medium}, round {round}, {}, {name}", system.name);
+                match run(settings, system, medium, scenario).await {
                     Ok(figures) => results.flows.push(ScenarioRun {
                         medium: medium.clone(),
-                        scenario: entry.name.to_owned(),
-                        title: entry.scenario.title(settings.scale),
+                        scenario: name.to_owned(),
+                        title: scenario.title(settings.scale),
                         system: system.name.clone(),
                         round,
                         figures,
                         notes: Vec::new(),
                     }),
-                    Err(error) => record_failure(results, medium, entry.name, system, &error),
+                    Err(error) => record_failure(results, medium, name, system, &error),
                 }
             }
         }
     }
 }
 
-async fn run(settings: &Settings, system: &System, medium: &str, entry: &Entry) -> Result<Vec<Figure>> {
+async fn run(settings: &Settings, system: &System, medium: &str, scenario: Fanout) -> Result<Vec<Figure>> {
     // Dropped last: the server must have exited before its folder is deleted.
     let folder = settings.temp_dir(medium)?;
     let mut server = Server::start(system, folder.path()).await?;
-    let target = |server: &Server| Target { authority: server.authority(), pid: server.pid() };
-    entry.scenario.prepare(&target(&server), settings.scale).await?;
-    if entry.scenario.restarts() {
-        server.stop().await?;
-        server.restart(system, b"").await?;
-    }
-    let figures = entry.scenario.measure(&target(&server), settings.scale).await;
+    let target = Target { authority: server.authority(), pid: server.pid() };
+    let figures = scenario.measure(&target, settings.scale).await;
     // If the server has exited, its log explains the error better than the broken connection.
     server.check_alive()?;
     if figures.is_ok() {

@@ -54,7 +54,7 @@ pub(crate) async fn run(settings: &SwapSettings) -> Result<ExitCode> {
     output::line(&format!(
         "{} keys, {} MB in etcd\n",
         expect.keys,
-        call::sizes(&leader).await?.total / 1_000_000
+        call::database_bytes(&leader).await? / 1_000_000
     ));
     output::line("| start as | until all three answer | CPU of all three |\n|---|---|---|");
     for system in [etcd, kvorum] {

@@ -107,13 +107,13 @@ fn scenario_run(system: &str, events: f64, bytes: f64) -> ScenarioRun {
     ScenarioRun {
         notes: Vec::new(),
         medium: "tmpfs".into(),
-        scenario: "keepalive".into(),
+        scenario: "watch-one".into(),
         title: "many watches".into(),
         system: system.into(),
         round: 1,
         figures: vec![
             Figure::new("events per CPU s", events, Goal::Times(3.0)),
-            Figure::new("bytes", bytes, Goal::AtMost(200.0)),
+            Figure::new("bytes", bytes, Goal::Part(2.0)),
             Figure::new("seconds", 1.0, Goal::Less),
         ],
     }
@@ -127,7 +127,7 @@ fn scenario_table_shows_goals_beside_results() {
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).skip(2).collect();
     let expect = [
         "| many watches | events per CPU s |   250 |   100 | 2.50x | >= 3x  |      no |",
-        "|              | bytes            |   150 |   300 | 0.50x | <= 200 |     yes |",
+        "|              | bytes            |   150 |   300 | 0.50x | <= 1/2 |     yes |",
         "|              | seconds          |  1.00 |  1.00 | 1.00x |        |         |",
     ];
     let squeezed = |line: &&str| line.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -70,8 +70,6 @@ pub(crate) struct LoadPlan {
     pub(crate) show_progress: bool,
     /// The processes of the servers, whose total CPU time is measured.
     pub(crate) server_pids: Vec<u32>,
-    /// The authentication token for gRPC.
-    pub(crate) token: Option<String>,
 }
 
 impl LoadPlan {
@@ -83,7 +81,6 @@ impl LoadPlan {
             rate: None,
             until: EndCondition::Calls(u64::MAX),
             show_progress: false,
-            token: None,
             server_pids: Vec::new(),
         }
     }
@@ -253,7 +250,6 @@ async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, lanes: &mut Join
         let shared = Rc::clone(run);
         if let Some(method) = kind.method() {
             let wire = Http2::new(authority, method, slots, BODY_KEPT_BYTES_MAX);
-            let wire = wire.with_token(plan.token.as_deref());
             lanes.spawn_local(Connection::new(shared, wire, first_client, slots, schedule)?.drive(socket));
         } else {
             let wire = Http1::new(BODY_KEPT_BYTES_MAX);
@@ -342,15 +338,8 @@ pub(crate) async fn prepare(workload: &WorkloadSpec, show_progress: bool) -> Res
     let workload =
         WorkloadSpec { kind, clients: if kind == LoadKind::Fill { 8 } else { 64 }, ..workload.clone() };
     let until = EndCondition::Calls(u64::MAX);
-    let plan = LoadPlan {
-        workload,
-        connections: 4,
-        rate: None,
-        until,
-        show_progress,
-        token: None,
-        server_pids: Vec::new(),
-    };
+    let plan =
+        LoadPlan { workload, connections: 4, rate: None, until, show_progress, server_pids: Vec::new() };
     let report = run(&plan).await?;
     if report.failures > 0 {
         bail!("the keys for the workload could not be written: {:?}", report.failure_texts);

@@ -56,15 +56,7 @@ fn plan(authority: String, until: EndCondition, rate: Option<f64>) -> LoadPlan {
         seed: 1,
         endpoints,
     };
-    LoadPlan {
-        workload,
-        connections: 8,
-        rate,
-        until,
-        show_progress: false,
-        token: None,
-        server_pids: Vec::new(),
-    }
+    LoadPlan { workload, connections: 8, rate, until, show_progress: false, server_pids: Vec::new() }
 }
 
 fn run_blocking(plan: &LoadPlan) -> Report {

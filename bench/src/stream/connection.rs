@@ -17,7 +17,7 @@ use crate::wire::duplex::{StreamCodec, StreamEvent, StreamNumber};
 
 const READ_BYTES: usize = 256 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a scenario checks the progress. Measured times are recorded by the tasks themselves.
+/// How often a scenario checks the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Delays are recorded from one microsecond to two minutes, with three digits.
 const DELAY_NS_MAX: u64 = 120_000_000_000;
@@ -26,12 +26,10 @@ const DELAY_NS_MAX: u64 = 120_000_000_000;
 pub(super) struct Progress {
     /// Watches that the server has created.
     pub(super) created: Cell<u64>,
-    /// Received events, or responses to keep-alives.
+    /// Received events.
     pub(super) events: Cell<u64>,
     /// Messages that contained the events.
     pub(super) messages: Cell<u64>,
-    /// When the last of them arrived.
-    pub(super) last: Cell<Instant>,
     /// The time from the timestamp in a value until its event arrived, in nanoseconds.
     pub(super) delay_ns: RefCell<Histogram<u64>>,
     /// Whether delays are recorded.
@@ -48,7 +46,6 @@ impl Progress {
             created: Cell::new(0),
             events: Cell::new(0),
             messages: Cell::new(0),
-            last: Cell::new(Instant::now()),
             delay_ns: RefCell::new(delay_ns),
             records_delays: Cell::new(false),
             error: RefCell::new(None),
@@ -77,7 +74,7 @@ impl Progress {
     }
 
     /// Returns an error if one of the connections is broken.
-    pub(super) fn check(&self) -> Result<()> {
+    fn check(&self) -> Result<()> {
         self.error.borrow().as_ref().map_or(Ok(()), |text| Err(anyhow!("{text}")))
     }
 
@@ -85,7 +82,6 @@ impl Progress {
     pub(super) fn add_events(&self, events: u64) {
         self.events.set(self.events.get() + events);
         self.messages.set(self.messages.get() + 1);
-        self.last.set(Instant::now());
     }
 }
 
@@ -94,8 +90,8 @@ pub(super) trait MessageHandler {
     /// Processes one message.
     fn on_message(&mut self, stream: StreamNumber, message: &[u8]) -> Result<(), WireError>;
 
-    /// Can respond to the messages received since the last call.
-    fn send_requests(&mut self, _wire: &mut StreamCodec) {}
+    /// Sends the requests that are due after the messages received so far.
+    fn send_requests(&mut self, codec: &mut StreamCodec);
 }
 
 /// A connection after the server's settings have arrived.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
 use super::connection::Progress;
-use super::meter::{BackgroundPuts, CpuMeter, PutRate};
-use super::watch::{self, Asked, WatchLayout};
-use super::{Figure, Goal, Target};
+use super::figure::{Figure, Goal};
+use super::meter::{BackgroundPuts, CpuMeter, Target};
+use super::watch::{self, WatchLayout};
 use crate::call::UnaryClient;
 use crate::load::Report;
 
@@ -28,7 +28,16 @@ pub(crate) const EVENTS_PER_SECOND: &str = "events/s";
 /// The name of the figure for the delay of events.
 pub(crate) const EVENT_P99: &str = "put to event p99 ms";
 
-/// The distribution of keys, watches and streams.
+/// The scenarios with their names on the command line.
+pub(crate) const SCENARIOS: [(&str, Fanout); 5] = [
+    ("watch-one", Fanout::ONE_KEY),
+    ("watch-one-streams", Fanout::ONE_KEY.on_own_streams()),
+    ("watch-each", Fanout::OWN_KEYS),
+    ("watch-each-calm", Fanout::OWN_KEYS_LOW_RATE),
+    ("watch-each-streams", Fanout::OWN_KEYS.on_own_streams()),
+];
+
+/// A scenario: the distribution of keys, watches and streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fanout {
     /// Whether each watch has its own key; otherwise all watch the same one.
@@ -40,19 +49,24 @@ pub(crate) struct Fanout {
 
 impl Fanout {
     /// One key with all watches. All servers can sustain this rate on two cores.
-    pub(super) const ONE_KEY: Self = Self { own_keys: false, own_streams: false, puts_per_second: 50 };
+    const ONE_KEY: Self = Self { own_keys: false, own_streams: false, puts_per_second: 50 };
     /// One key per watch.
     pub(crate) const OWN_KEYS: Self = Self { own_keys: true, own_streams: false, puts_per_second: 8000 };
     /// The same with fewer puts, so that most of the cost is waking up for each one.
-    pub(super) const OWN_KEYS_LOW_RATE: Self = Self { puts_per_second: 2000, ..Self::OWN_KEYS };
+    const OWN_KEYS_LOW_RATE: Self = Self { puts_per_second: 2000, ..Self::OWN_KEYS };
+
+    /// The scenario with this name.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        SCENARIOS.iter().find(|(known, _)| *known == name).map(|(_, scenario)| *scenario)
+    }
 
     /// The same with one stream per watch.
-    pub(super) const fn on_own_streams(self) -> Self {
+    const fn on_own_streams(self) -> Self {
         Self { own_streams: true, ..self }
     }
 
     /// A description of the scenario.
-    pub(super) fn title(self, scale: u64) -> String {
+    pub(crate) fn title(self, scale: u64) -> String {
         let watches = self.layout(scale).count();
         let streams = if self.own_streams { watches } else { CONNECTIONS };
         let keys = if self.own_keys { watches } else { 1 };
@@ -72,21 +86,23 @@ impl Fanout {
         }
     }
 
-    /// Runs the scenario.
-    pub(super) async fn measure(self, target: &Target, scale: u64) -> Result<Vec<Figure>> {
+    /// Runs the scenario. `scale` divides the counts.
+    pub(crate) async fn measure(self, target: &Target, scale: u64) -> Result<Vec<Figure>> {
+        LocalSet::new().run_until(self.measure_local(target, scale)).await
+    }
+
+    async fn measure_local(self, target: &Target, scale: u64) -> Result<Vec<Figure>> {
         let layout = self.layout(scale);
         let keys = if self.own_keys { layout.count() } else { 1 };
         let fan = layout.count() / keys;
         let (progress, mut tasks) = (Progress::new(), JoinSet::new());
-        let asked = Asked { keys, start_revision: 0 };
-        watch::create(&target.authority, layout, asked, &progress, &mut tasks).await?;
-        let pace = PutRate { per_second: self.puts_per_second as f64, keys, key_bytes: 8 };
-        put_and_drain(target, &pace, WARM_UP, fan, &progress).await?;
+        watch::create(&target.authority, layout, keys, &progress, &mut tasks).await?;
+        put_and_drain(target, self.puts_per_second, keys, WARM_UP, fan, &progress).await?;
 
         progress.records_delays.set(true);
         let before = (progress.events.get(), progress.messages.get());
         let meter = CpuMeter::start(target)?;
-        let puts = put_and_drain(target, &pace, DURATION, fan, &progress).await?;
+        let puts = put_and_drain(target, self.puts_per_second, keys, DURATION, fan, &progress).await?;
         let used = meter.usage()?;
         let events = progress.events.get() - before.0;
         let messages = progress.messages.get() - before.1;
@@ -107,17 +123,32 @@ impl Fanout {
 /// Sends puts for the time `span`, then waits until `fan` watches have received each of them.
 async fn put_and_drain(
     target: &Target,
-    pace: &PutRate,
+    per_second: u64,
+    keys: u64,
     span: Duration,
     fan: u64,
     progress: &Progress,
 ) -> Result<Report> {
     let mut caller = UnaryClient::connect(&target.authority).await?;
     let (heard, before) = (progress.events.get(), caller.count_keys().await?.revision);
-    let puts = BackgroundPuts::start(target, pace);
+    let puts = BackgroundPuts::start(target, per_second, keys);
     sleep(span).await;
     let report = puts.stop().await?;
     let written = caller.count_keys().await?.revision - before;
     progress.wait_for_events(heard + written * fan, DRAIN_TIMEOUT).await?;
     Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn scenario_names_and_titles_are_unique() {
+        let names = BTreeSet::from(SCENARIOS.map(|(name, _)| name));
+        let titles = BTreeSet::from(SCENARIOS.map(|(_, scenario)| scenario.title(1)));
+        assert_eq!([names.len(), titles.len()], [SCENARIOS.len(); 2]);
+    }
 }

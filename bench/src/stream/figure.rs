@@ -13,8 +13,6 @@ pub(crate) enum Goal {
     Times(f64),
     /// At most the other system's value divided by this.
     Part(f64),
-    /// At most this value, regardless of other systems.
-    AtMost(f64),
 }
 
 /// A named figure.
@@ -40,7 +38,6 @@ impl Figure {
             Goal::Less | Goal::More => None,
             Goal::Times(times) => Some(value >= times * other?),
             Goal::Part(part) => Some(value * part <= other?),
-            Goal::AtMost(limit) => Some(value <= limit),
         }
     }
 }
@@ -52,7 +49,6 @@ impl Goal {
             Self::Less | Self::More => String::new(),
             Self::Times(times) => format!(">= {times}x"),
             Self::Part(part) => format!("<= 1/{part}"),
-            Self::AtMost(limit) => format!("<= {limit}"),
         }
     }
 }
@@ -68,7 +64,6 @@ mod tests {
             (29.9, Goal::Times(3.0), Some(10.0), Some(false)),
             (2.0, Goal::Part(5.0), Some(10.0), Some(true)),
             (2.1, Goal::Part(5.0), Some(10.0), Some(false)),
-            (200.0, Goal::AtMost(200.0), None, Some(true)),
             (1.0, Goal::Times(3.0), None, None),
             (1.0, Goal::Less, Some(2.0), None),
         ];

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::wire::http1::Http1;
-use crate::wire::{UnaryCodec as _, WireError};
+use crate::wire::{CallResult, UnaryCodec as _, WireError};
 
 const READ_BYTES: usize = 16 << 10;
 /// How much of a response body is kept.
@@ -18,17 +18,6 @@ pub(crate) struct HttpConnection {
     host: String,
     codec: Http1,
     input: BytesMut,
-    request: Vec<u8>,
-}
-
-/// A response.
-pub(crate) struct HttpResponse<'a> {
-    /// `None` if the request succeeded, otherwise the error.
-    pub(crate) failure: Option<String>,
-    /// The beginning of the body.
-    pub(crate) body: &'a [u8],
-    /// The size of the whole body.
-    pub(crate) body_bytes: usize,
 }
 
 impl HttpConnection {
@@ -36,29 +25,19 @@ impl HttpConnection {
     pub(crate) async fn connect(authority: &str) -> Result<Self> {
         let socket = TcpStream::connect(authority).await?;
         socket.set_nodelay(true)?;
-        let codec = Http1::new(BODY_BYTES_MAX);
-        let (input, request) = (BytesMut::new(), Vec::new());
-        Ok(Self { socket, host: authority.to_owned(), codec, input, request })
+        Ok(Self {
+            socket,
+            host: authority.to_owned(),
+            codec: Http1::new(BODY_BYTES_MAX),
+            input: BytesMut::new(),
+        })
     }
 
     /// Sends a request, and waits for the whole response.
-    pub(crate) async fn send(
-        &mut self,
-        method: &str,
-        target: &str,
-        form: Option<&str>,
-    ) -> Result<HttpResponse<'_>> {
-        use std::io::Write as _;
-        self.request.clear();
-        write!(self.request, "{method} {target} HTTP/1.1\r\nHost: {}\r\n", self.host)?;
-        if let Some(form) = form {
-            let kind = "Content-Type: application/x-www-form-urlencoded";
-            write!(self.request, "{kind}\r\nContent-Length: {}\r\n\r\n{form}", form.len())?;
-        } else {
-            self.request.extend_from_slice(b"\r\n");
-        }
+    pub(crate) async fn send(&mut self, method: &str, target: &str) -> Result<CallResult> {
+        let request = format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host);
         let broken = |WireError(text)| anyhow!(text);
-        self.codec.start(0, &self.request).map_err(broken)?;
+        self.codec.start(0, request.as_bytes()).map_err(broken)?;
         while self.codec.output().has_remaining() {
             self.socket.write_buf(self.codec.output()).await?;
         }
@@ -70,26 +49,8 @@ impl HttpConnection {
             }
             self.codec.receive(&mut self.input, &mut finished).map_err(broken)?;
             if let Some(call) = finished.pop() {
-                return Ok(HttpResponse {
-                    failure: call.failure,
-                    body: self.codec.body(0),
-                    body_bytes: call.body_bytes,
-                });
+                return Ok(call);
             }
-        }
-    }
-
-    /// Sends a request; returns an error if it failed.
-    pub(crate) async fn send_checked(
-        &mut self,
-        method: &str,
-        target: &str,
-        form: Option<&str>,
-    ) -> Result<&[u8]> {
-        let answer = self.send(method, target, form).await?;
-        match answer.failure {
-            None => Ok(answer.body),
-            Some(text) => bail!(text),
         }
     }
 }

@@ -7,13 +7,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use tokio::sync::oneshot;
 
-use super::{Figure, Goal, Target};
+use super::figure::{Figure, Goal};
 use crate::load::{self, EndCondition, LoadPlan, Report};
 use crate::proc;
 use crate::workload::{LoadKind, WorkloadSpec};
 
 /// The name of the figure for the CPU time of processes outside the measurement.
 pub(crate) const OTHER_CPU: &str = "others, % of the machine";
+
+/// The server under load.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    /// Its `host:port`.
+    pub(crate) authority: String,
+    /// Its process id.
+    pub(crate) pid: u32,
+}
 
 /// CPU times at a moment.
 pub(crate) struct CpuMeter {
@@ -96,32 +105,14 @@ pub(super) struct BackgroundPuts {
     report: oneshot::Receiver<Result<Report>>,
 }
 
-/// The settings of the load.
-pub(super) struct PutRate {
-    /// Puts per second, regardless of the server's speed.
-    pub(super) per_second: f64,
-    /// Number of keys.
-    pub(super) keys: u64,
-    /// Size of a key. Keys of a fill have eight bytes.
-    pub(super) key_bytes: usize,
-}
-
-/// A load on keys that no scenario watches or fills.
-pub(super) const BESIDE: PutRate = PutRate { per_second: 1000.0, keys: 10_000, key_bytes: 12 };
-
 impl BackgroundPuts {
-    /// Starts an open loop that runs until `stop`.
-    pub(super) fn start(target: &Target, pace: &PutRate) -> Self {
-        Self::start_as(target, pace, None)
-    }
-
-    /// The same with an authentication token.
-    pub(super) fn start_as(target: &Target, pace: &PutRate, token: Option<&str>) -> Self {
+    /// Starts an open loop on `keys` keys that runs until `stop`.
+    pub(super) fn start(target: &Target, per_second: u64, keys: u64) -> Self {
         let stopped = Arc::new(AtomicBool::new(false));
         let workload = WorkloadSpec {
             kind: LoadKind::StampedPut,
-            keys: pace.keys,
-            key_bytes: pace.key_bytes,
+            keys,
+            key_bytes: 8,
             value_bytes: 256,
             clients: 256,
             seed: 1,
@@ -130,10 +121,9 @@ impl BackgroundPuts {
         let plan = LoadPlan {
             workload,
             connections: 4,
-            rate: Some(pace.per_second),
+            rate: Some(per_second as f64),
             until: EndCondition::Stopped(Arc::clone(&stopped)),
             show_progress: false,
-            token: token.map(str::to_owned),
             server_pids: Vec::new(),
         };
         let (done, report) = oneshot::channel();

@@ -8,9 +8,9 @@ use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
 use super::connection::Progress;
-use super::meter::CpuMeter;
-use super::watch::{self, Asked, WatchLayout};
-use super::{Figure, Goal, Target};
+use super::figure::{Figure, Goal};
+use super::meter::{CpuMeter, Target};
+use super::watch::{self, WatchLayout};
 use crate::call::UnaryClient;
 use crate::proc;
 use crate::wire::protobuf as pb;
@@ -31,8 +31,7 @@ pub(crate) async fn measure(proxy: &Target, member: &str, own_streams: bool) -> 
     let measuring = async {
         let (progress, mut tasks) = (Progress::new(), JoinSet::new());
         let meter = CpuMeter::start(proxy)?;
-        watch::create(&proxy.authority, layout, Asked { keys: 0, start_revision: 0 }, &progress, &mut tasks)
-            .await?;
+        watch::create(&proxy.authority, layout, 0, &progress, &mut tasks).await?;
         let creation = meter.usage()?;
         let mut caller = UnaryClient::connect_for(member, "/etcdserverpb.KV/Put").await?;
         let (meter, mut pace) = (CpuMeter::start(proxy)?, tokio::time::interval(PUT_INTERVAL));

@@ -11,13 +11,11 @@ use crate::wire::duplex::{StreamCodec, StreamNumber};
 use crate::wire::{WireError, protobuf as pb};
 use crate::workload::stamp_ns;
 
-pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Timeout for the creation of all watches.
 const CREATE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Maximum number of requested watches per stream that are not created yet. clientv3 requests one after the other.
 const PENDING_CREATES_MAX: usize = 1000;
-/// The type of a delete event.
-const DELETE: u64 = 1;
 
 /// The distribution of watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,15 +35,6 @@ impl WatchLayout {
     }
 }
 
-/// The keys and the start of the watches.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
-    /// Watch number `n` watches key `n` modulo this. Zero means a watch of all keys from `l` to `m`.
-    pub(super) keys: u64,
-    /// The start revision; zero for new events only.
-    pub(super) start_revision: u64,
-}
-
 /// A watch and the last event that it received.
 struct Watch {
     key: Vec<u8>,
@@ -58,7 +47,6 @@ struct Watch {
 struct WatchReceiver {
     progress: Rc<Progress>,
     streams: Vec<Vec<Watch>>,
-    start_revision: u64,
     /// The number of requested and of created watches per stream.
     requested: Vec<usize>,
     created: Vec<usize>,
@@ -69,24 +57,12 @@ pub(super) fn key(letter: char, number: u64) -> Vec<u8> {
     format!("{letter}{number:07}").into_bytes()
 }
 
-/// Connects, requests all watches, and waits until they are created.
+/// Connects, requests all watches, and waits until they are created. Watch number `n` watches key `n` modulo `keys`,
+/// or all keys from `l` to `m` if `keys` is zero.
 pub(super) async fn create(
     authority: &str,
     layout: WatchLayout,
-    asked: Asked,
-    progress: &Rc<Progress>,
-    tasks: &mut JoinSet<()>,
-) -> Result<()> {
-    ask(authority, layout, asked, progress, tasks).await?;
-    let count = layout.count();
-    progress.wait("creating watches", CREATE_TIMEOUT, |progress| progress.created.get() >= count).await
-}
-
-/// Connects and requests all watches without waiting.
-pub(super) async fn ask(
-    authority: &str,
-    layout: WatchLayout,
-    asked: Asked,
+    keys: u64,
     progress: &Rc<Progress>,
     tasks: &mut JoinSet<()>,
 ) -> Result<()> {
@@ -97,33 +73,32 @@ pub(super) async fn ask(
         let mut streams = Vec::new();
         for _ in 0..layout.streams {
             link.codec.open(WATCH);
-            streams.push((number..number + layout.watches).map(|number| Watch::new(asked, number)).collect());
+            streams.push((number..number + layout.watches).map(|number| Watch::new(keys, number)).collect());
             number += layout.watches;
         }
-        let receiver = WatchReceiver::new(progress, streams, asked.start_revision);
+        let receiver = WatchReceiver::new(progress, streams);
         link.spawn(receiver, progress, tasks);
         // Let the task start to write before the next connection is opened.
         tokio::task::yield_now().await;
     }
-    Ok(())
+    progress
+        .wait("creating watches", CREATE_TIMEOUT, |progress| progress.created.get() >= layout.count())
+        .await
 }
 
 impl Watch {
-    fn new(asked: Asked, number: u64) -> Self {
-        let is_range = asked.keys == 0;
-        let key = if is_range { b"l".to_vec() } else { key('k', number % asked.keys) };
+    fn new(keys: u64, number: u64) -> Self {
+        let is_range = keys == 0;
+        let key = if is_range { b"l".to_vec() } else { key('k', number % keys) };
         Self { key, is_range, last_revision: 0, last_key: Vec::new() }
     }
 
     /// The WatchRequest that creates it.
-    fn request(&self, start_revision: u64) -> Vec<u8> {
+    fn request(&self) -> Vec<u8> {
         let mut create = Vec::new();
         pb::put_bytes(&mut create, 1, &self.key);
         if self.is_range {
             pb::put_bytes(&mut create, 2, b"m");
-        }
-        if start_revision > 0 {
-            pb::put_number(&mut create, 3, start_revision);
         }
         let mut request = Vec::new();
         pb::put_bytes(&mut request, 1, &create);
@@ -155,15 +130,9 @@ impl Watch {
 }
 
 impl WatchReceiver {
-    fn new(progress: &Rc<Progress>, streams: Vec<Vec<Watch>>, start_revision: u64) -> Self {
+    fn new(progress: &Rc<Progress>, streams: Vec<Vec<Watch>>) -> Self {
         let none = vec![0; streams.len()];
-        Self {
-            progress: Rc::clone(progress),
-            streams,
-            start_revision,
-            requested: none.clone(),
-            created: none,
-        }
+        Self { progress: Rc::clone(progress), streams, requested: none.clone(), created: none }
     }
 }
 
@@ -204,7 +173,7 @@ impl MessageHandler for WatchReceiver {
         let counts = self.requested.iter_mut().zip(&self.created);
         for (stream, (watches, (asked, created))) in self.streams.iter().zip(counts).enumerate() {
             while *asked < watches.len() && *asked - created < PENDING_CREATES_MAX {
-                wire.send(stream, &watches[*asked].request(self.start_revision));
+                wire.send(stream, &watches[*asked].request());
                 *asked += 1;
             }
         }
@@ -213,14 +182,7 @@ impl MessageHandler for WatchReceiver {
 
 impl Progress {
     fn record_event(&self, watch: &mut Watch, event: &[u8]) -> Result<(), WireError> {
-        let (mut kind, mut pair) = (0, &[][..]);
-        for (field, value) in pb::Fields::new(event) {
-            match (field, value) {
-                (1, pb::Value::Number(number)) => kind = number,
-                (2, pb::Value::Bytes(bytes)) => pair = bytes,
-                _ => {}
-            }
-        }
+        let pair = pb::messages(event, 2).next().unwrap_or_default();
         let (mut key, mut revision, mut value) = (&[][..], 0, &[][..]);
         for field in pb::Fields::new(pair) {
             match field {
@@ -232,7 +194,6 @@ impl Progress {
         }
         watch.accept(key, revision)?;
         if self.records_delays.get()
-            && kind != DELETE
             && let Some(stamp) = value.first_chunk()
         {
             let delay = stamp_ns().saturating_sub(u64::from_be_bytes(*stamp));
@@ -258,11 +219,10 @@ mod tests {
 
     #[test]
     fn duplicate_reordered_and_foreign_events_are_refused() {
-        let asked = Asked { keys: 2, start_revision: 0 };
         let check = |messages: &[(&[u8], u64)]| {
             let progress = Progress::new();
-            let streams = vec![vec![Watch::new(asked, 0), Watch::new(asked, 1)]];
-            let mut receiver = WatchReceiver::new(&progress, streams, 0);
+            let streams = vec![vec![Watch::new(2, 0), Watch::new(2, 1)]];
+            let mut receiver = WatchReceiver::new(&progress, streams);
             let heard = messages
                 .iter()
                 .try_for_each(|(key, revision)| receiver.on_message(0, &event(key, *revision)));

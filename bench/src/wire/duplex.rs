@@ -1,7 +1,7 @@
 //! The client side of HTTP/2 for gRPC streams: many streams on one connection, with messages in both directions at
 //! any time.
 //!
-//! This is for watches and keep-alives; unary calls use the simpler code in `http2`. When sending, both flow-control
+//! This is for watches; unary calls use the simpler code in `http2`. When sending, both flow-control
 //! windows are respected: data that does not fit waits in its stream. Received messages are passed on without
 //! copying, unless they arrive in parts. Flow control for received data is effectively disabled.
 //!

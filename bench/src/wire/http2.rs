@@ -23,24 +23,6 @@ use super::{CallResult, ClientIndex, UnaryCodec, WireError, grpc, hpack};
 /// The request headers after the first call. The first header block added five fields to the server's table, which
 /// are now entries 66 to 62.
 const LATER_BLOCK: [u8; 7] = [0x83, 0x86, 0xc2, 0xc1, 0xc0, 0xbf, 0xbe];
-/// With a token as the sixth field, they are entries 67 to 62.
-const LATER_BLOCK_WITH_TOKEN: [u8; 8] = [0x83, 0x86, 0xc3, 0xc2, 0xc1, 0xc0, 0xbf, 0xbe];
-
-/// Encodes a string length in HPACK: seven bits, and the rest in groups of seven bits, lowest first.
-fn push_length(block: &mut Vec<u8>, length: usize) {
-    const PREFIX_MAX: usize = 0x7f;
-    if length < PREFIX_MAX {
-        block.push(length as u8);
-        return;
-    }
-    block.push(PREFIX_MAX as u8);
-    let mut rest = length - PREFIX_MAX;
-    while rest >= 0x80 {
-        block.push((rest & 0x7f) as u8 | 0x80);
-        rest >>= 7;
-    }
-    block.push(rest as u8);
-}
 
 #[derive(Default)]
 struct Call {
@@ -52,7 +34,6 @@ struct Call {
 pub(crate) struct Http2 {
     output: BytesMut,
     first_block: Vec<u8>,
-    later_block: &'static [u8],
     next_stream: u32,
     streams: HashMap<u32, ClientIndex, BuildHasherDefault<StreamHasher>>,
     calls: Vec<Call>,
@@ -78,7 +59,6 @@ impl Http2 {
         Self {
             output,
             first_block: first_block(authority, path),
-            later_block: &LATER_BLOCK,
             next_stream: 1,
             streams: HashMap::default(),
             calls: (0..slots).map(|_| Call::default()).collect(),
@@ -93,22 +73,11 @@ impl Http2 {
         }
     }
 
-    /// Sends a token with every request.
-    pub(crate) fn with_token(mut self, token: Option<&str>) -> Self {
-        if let Some(token) = token {
-            self.first_block.extend_from_slice(b"\x40\x05token");
-            push_length(&mut self.first_block, token.len());
-            self.first_block.extend_from_slice(token.as_bytes());
-            self.later_block = &LATER_BLOCK_WITH_TOKEN;
-        }
-        self
-    }
-
     fn send(&mut self, slot: ClientIndex, message: &[u8]) {
         let stream = self.next_stream;
         self.next_stream += 2;
         self.streams.insert(stream, slot);
-        let block = if stream == 1 { &self.first_block[..] } else { self.later_block };
+        let block = if stream == 1 { &self.first_block[..] } else { &LATER_BLOCK[..] };
         write_frame_head(&mut self.output, block.len(), HEADERS, END_HEADERS, stream);
         self.output.put_slice(block);
 
@@ -324,17 +293,6 @@ fn first_block(authority: &str, path: &str) -> Vec<u8> {
 mod tests {
     use super::*;
     use crate::wire::frame::FRAME_HEAD_BYTES;
-
-    #[test]
-    fn lengths_of_long_texts_have_more_bytes() {
-        for (length, expect) in
-            [(3, &[3][..]), (126, &[126]), (127, &[127, 0]), (254, &[127, 127]), (255, &[127, 128, 1])]
-        {
-            let mut block = Vec::new();
-            push_length(&mut block, length);
-            assert_eq!(block, expect, "{length}");
-        }
-    }
 
     const OK_TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 

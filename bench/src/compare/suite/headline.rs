@@ -19,7 +19,7 @@ use crate::compare::table::{
 use crate::compare::{Settings, measure_case, record_failure, server, workload_spec};
 use crate::load;
 use crate::stream::{
-    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, Figure, Goal, OTHER_CPU, Scenario, Target,
+    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, Figure, Goal, OTHER_CPU, Target,
 };
 use crate::workload::LoadKind;
 
@@ -154,8 +154,7 @@ async fn measure_group(
 
 async fn prepare(system: &System, cluster: &mut Cluster, reader: &LoadCase, round: u64) -> Result<()> {
     let leader = cluster.leader().await?.index;
-    load::prepare(&workload_spec(reader, round, cluster.endpoints(Routing::Leader, leader, None)), false)
-        .await?;
+    load::prepare(&workload_spec(reader, round, cluster.endpoints(Routing::Leader, leader)), false).await?;
     sleep(REPLICATION_PAUSE).await;
     // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
     if system.version.starts_with("etcd 3.4.") {
@@ -194,7 +193,7 @@ async fn measure_line(
         Load::Watches => {
             let server = cluster.servers().first().context("no server")?;
             let target = Target { authority: server.authority(), pid: server.pid() };
-            let figures = Scenario::Fanout(Fanout::OWN_KEYS).measure(&target, 1).await?;
+            let figures = Fanout::OWN_KEYS.measure(&target, 1).await?;
             let value = |name: &'static str| {
                 figures.iter().find(|figure| figure.name == name).map(|figure| figure.value).context(name)
             };

@@ -29,7 +29,7 @@ const TIME_FACTORS: [u32; 3] = [2, 5, 12];
 /// Additional time before the first node expires.
 const LEAD_TIME: Duration = Duration::from_secs(8);
 
-/// How long the test waits for the last expiry. The benchmark `v2-expiry` measures the delay.
+/// How long the test waits for the last expiry.
 const LATE_MAX: Duration = Duration::from_secs(30);
 
 fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {

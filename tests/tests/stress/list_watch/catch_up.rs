@@ -1,5 +1,5 @@
 //! Ten thousand watches start at an old revision: each must get every event of its key once and in order, while
-//! another client keeps writing. The benchmark `watch-lag` measures how much that client is delayed.
+//! another client keeps writing.
 
 use std::collections::HashMap;
 use std::sync::Arc;

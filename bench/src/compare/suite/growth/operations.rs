@@ -293,7 +293,7 @@ async fn measure_v2(meter: &mut CostMeter<'_>, keys: u64) -> Result<()> {
     let mut http = HttpConnection::connect(&meter.authority).await?;
     let target = "/v2/keys/bench?recursive=true";
     let get = async {
-        let answer = http.send("GET", target, None).await?;
+        let answer = http.send("GET", target).await?;
         ensure!(
             answer.body_bytes >= keys as usize * VALUE_BYTES,
             "the list has only {} bytes",
@@ -302,12 +302,12 @@ async fn measure_v2(meter: &mut CostMeter<'_>, keys: u64) -> Result<()> {
         Ok(())
     };
     meter.measure_read("v2 recursive get", get).await?;
-    meter
-        .measure_write("v2 recursive delete", async {
-            http.send_checked("DELETE", target, None).await.map(drop)
-        })
-        .await?;
-    let failure = http.send("GET", target, None).await?.failure;
+    let delete = async {
+        let failure = http.send("DELETE", target).await?.failure;
+        failure.map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
+    };
+    meter.measure_write("v2 recursive delete", delete).await?;
+    let failure = http.send("GET", target).await?.failure;
     ensure!(failure.is_some_and(|text| text.starts_with("HTTP 404")), "the v2 directory still exists");
     Ok(())
 }
