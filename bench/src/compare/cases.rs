@@ -1,6 +1,6 @@
 //! The measurements for single servers and clusters, in groups. Each group starts with an empty data folder.
 
-use crate::workload::LoadKind;
+use crate::workload::{LoadKind, WorkloadSpec};
 
 /// Where the clients of a cluster connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +35,12 @@ impl LoadCase {
     /// A measurement of a cluster.
     pub(super) const fn for_cluster(kind: LoadKind, clients: usize, place: Routing) -> Self {
         Self { routing: Some(place), ..Self::new(kind, clients) }
+    }
+
+    /// Its requests to `endpoints`.
+    pub(super) fn workload(&self, seed: u64, endpoints: Vec<String>) -> WorkloadSpec {
+        let Self { kind, clients, keys, value_bytes, .. } = *self;
+        WorkloadSpec { kind, keys, key_bytes: 8, value_bytes, clients, seed, endpoints }
     }
 
     /// Its name in tables.

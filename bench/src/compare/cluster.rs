@@ -1,16 +1,18 @@
 //! A cluster of servers, or a single server.
 
+use std::io::IsTerminal as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use tokio::time::sleep;
 
-use super::cases::Routing;
+use super::cases::{LoadCase, Routing};
 use super::certificates::Certificates;
 use super::server::{InitialCluster, MemberConfig, Server};
 use super::systems::System;
 use crate::call::{self, Status};
+use crate::load::{self, CONNECTIONS, EndCondition, LoadPlan, Report};
 use crate::proc::Memory;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,6 +113,28 @@ impl Cluster {
             Routing::Spread => leader + 1..leader + 1 + count,
         };
         chosen.map(|at| self.servers[at % count].authority()).collect()
+    }
+
+    /// Runs one measurement. Returns its result, and the number of terms that passed meanwhile.
+    pub(super) async fn measure(
+        &self,
+        case: &LoadCase,
+        seed: u64,
+        warm_up: Duration,
+        measured: Duration,
+    ) -> Result<(Report, u64)> {
+        let leader = self.leader().await?;
+        let endpoints = self.endpoints(case.routing.unwrap_or(Routing::Leader), leader.index);
+        let plan = LoadPlan {
+            connections: CONNECTIONS.next_multiple_of(endpoints.len()),
+            workload: case.workload(seed, endpoints),
+            rate: None,
+            until: EndCondition::Elapsed { warm_up, measured },
+            show_progress: std::io::stderr().is_terminal(),
+            server_pids: self.pids(),
+        };
+        let report = load::run(&plan).await?;
+        Ok((report, self.leader().await?.term.saturating_sub(leader.term)))
     }
 
     /// All members.

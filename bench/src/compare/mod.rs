@@ -12,6 +12,7 @@ mod million;
 mod prefill;
 mod proxy;
 mod server;
+mod settings;
 mod streams;
 mod suite;
 mod swap;
@@ -19,12 +20,10 @@ mod systems;
 mod table;
 
 use std::io::IsTerminal as _;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use tempfile::TempDir;
 
 use self::cluster::Cluster;
 use self::join::JoinResult;
@@ -32,126 +31,51 @@ use self::million::MillionResult;
 pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 pub(crate) use self::swap::{SwapSettings, run as run_swap};
 
-use self::cases::{CLUSTER_GROUPS, GROUPS, Group, JOIN, LoadCase, MILLION, Routing};
-pub(crate) use self::suite::{Suite, load_names};
+use self::cases::{Group, Routing};
+pub(crate) use self::settings::{Settings, Suite};
+pub(crate) use self::suite::load_names;
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::System;
 use self::table::{Results, Sample};
-use crate::load::{self, CONNECTIONS, EndCondition, LoadPlan, Report};
+use crate::load::{self};
 use crate::output;
-use crate::workload::WorkloadSpec;
 
-const TMPFS: &str = "/dev/shm";
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// The settings of a comparison.
-#[derive(Default)]
-pub(crate) struct Settings {
-    /// The name of the result files.
-    pub(crate) profile: String,
-    /// A suite, which is measured instead of the groups.
-    pub(crate) suite: Option<Suite>,
-    /// Names of the servers. The tables show the ratio of the first to the others.
-    pub(crate) systems: Vec<String>,
-    /// tmpfs and disk.
-    pub(crate) media: Vec<String>,
-    /// Names of groups; empty for all.
-    pub(crate) groups: Vec<String>,
-    /// Members per cluster; one for single servers.
-    pub(crate) members: usize,
-    /// Where the clients of a cluster connect: leader, spread; empty for both.
-    pub(crate) routings: Vec<String>,
-    /// The path of kvorum, if it is not next to this program.
-    pub(crate) kvorum: Option<PathBuf>,
-    /// A folder on the real disk.
-    pub(crate) disk: PathBuf,
-    /// Number of repetitions of each measurement.
-    pub(crate) rounds: u64,
-    /// Duration of each measurement.
-    pub(crate) duration: Duration,
-    /// The data sizes of the Kubernetes suite in MB.
-    pub(crate) megabytes: Vec<u64>,
-    /// Requests per second in the Kubernetes suite.
-    pub(crate) rate: u64,
-    /// Names of the loads of the overload suite; empty for all.
-    pub(crate) loads: Vec<String>,
-    /// The smaller size of the growth suite.
-    pub(crate) size: u64,
-    /// Number of keys in the measurement with many keys.
-    pub(crate) million: u64,
-    /// Divides the counts of streaming scenarios.
-    pub(crate) scale: u64,
-    /// The folder for the result files.
-    pub(crate) results: PathBuf,
+fn check_settings(settings: &Settings) -> Result<()> {
+    let (groups, many) = settings.groups();
+    for name in &settings.groups {
+        let streams = (settings.members == 1).then_some(streams::GROUP);
+        let names: Vec<&str> = groups.iter().map(|group| group.name).chain([many]).chain(streams).collect();
+        ensure!(names.contains(&name.as_str()), "unknown group {name}: use one of {}", names.join(", "));
+    }
+    for name in &settings.routings {
+        ensure!(name == "leader" || name == "spread", "unknown place {name}: use leader or spread");
+    }
+    ensure!(!settings.media.is_empty(), "--media is empty");
+    ensure!(settings.suite.is_none() || settings.media.len() == 1, "a suite runs on one medium");
+    for name in &settings.media {
+        ensure!(name == "tmpfs" || name == "disk", "unknown medium {name}: use tmpfs or disk");
+    }
+    Ok(())
 }
 
-impl Settings {
-    fn is_selected(&self, group: &str) -> bool {
-        self.groups.is_empty() || self.groups.iter().any(|name| name == group)
-    }
-
-    /// The groups of measurements, and the name of the one with many keys.
-    fn groups(&self) -> (&'static [Group], &'static str) {
-        if self.members == 1 { (&GROUPS, MILLION) } else { (&CLUSTER_GROUPS, JOIN) }
-    }
-
-    /// The selected measurements of `group`.
-    fn cases(&self, group: &Group) -> impl Iterator<Item = &'static LoadCase> {
-        let wants = |place| {
-            let name = match place {
-                None => return true,
-                Some(Routing::Leader) => "leader",
-                Some(Routing::Spread) => "spread",
-            };
-            self.routings.is_empty() || self.routings.iter().any(|wanted| wanted == name)
-        };
-        group.cases.iter().filter(move |point| wants(point.routing))
-    }
-
-    fn check(&self) -> Result<()> {
-        let (groups, many) = self.groups();
-        for name in &self.groups {
-            let streams = (self.members == 1).then_some(streams::GROUP);
-            let names: Vec<&str> =
-                groups.iter().map(|group| group.name).chain([many]).chain(streams).collect();
-            ensure!(names.contains(&name.as_str()), "unknown group {name}: use one of {}", names.join(", "));
-        }
-        for name in &self.routings {
-            ensure!(name == "leader" || name == "spread", "unknown place {name}: use leader or spread");
-        }
-        ensure!(!self.media.is_empty(), "--media is empty");
-        ensure!(self.suite.is_none() || self.media.len() == 1, "a suite runs on one medium");
-        for name in &self.media {
-            ensure!(name == "tmpfs" || name == "disk", "unknown medium {name}: use tmpfs or disk");
-        }
-        Ok(())
-    }
-
-    fn temp_dir(&self, medium: &str) -> Result<TempDir> {
-        let parent = if medium == "tmpfs" { Path::new(TMPFS) } else { &self.disk };
-        tempfile::Builder::new()
-            .prefix("kvorum-bench-")
-            .tempdir_in(parent)
-            .context("cannot create a data folder")
-    }
-
-    /// An estimate in seconds, which is printed at the start.
-    fn estimate_seconds(&self) -> u64 {
-        let (groups, many) = self.groups();
-        let wanted = groups.iter().filter(|group| self.is_selected(group.name));
-        let point = (self.duration + WARM_UP).as_secs_f64() + 0.5;
-        // Starting, filling and restarting a server takes some seconds per group.
-        let round: f64 = wanted.map(|group| 5.0 + self.cases(group).count() as f64 * point).sum();
-        let million = if self.is_selected(many) { 20.0 + self.million as f64 / 25_000.0 } else { 0.0 };
-        let each = round * self.rounds as f64 + million;
-        let all = each * self.systems.len() as f64 * self.media.len() as f64;
-        all as u64 + streams::estimate_seconds(self)
-    }
+/// An estimate in seconds, which is printed at the start.
+fn estimate_seconds(settings: &Settings) -> u64 {
+    let (groups, many) = settings.groups();
+    let wanted = groups.iter().filter(|group| settings.is_selected(group.name));
+    let point = (settings.duration + WARM_UP).as_secs_f64() + 0.5;
+    // Starting, filling and restarting a server takes some seconds per group.
+    let round: f64 = wanted.map(|group| 5.0 + settings.cases(group).count() as f64 * point).sum();
+    let million = if settings.is_selected(many) { 20.0 + settings.million as f64 / 25_000.0 } else { 0.0 };
+    let each = round * settings.rounds as f64 + million;
+    let all = each * settings.systems.len() as f64 * settings.media.len() as f64;
+    all as u64 + streams::estimate_seconds(settings)
 }
 
 /// Measures everything, prints the tables and writes the result files.
 pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
-    settings.check()?;
+    check_settings(settings)?;
     let systems = systems::find(&settings.systems, settings.kvorum.as_deref())?;
     let mut results = Results {
         date: time::OffsetDateTime::now_utc().date().to_string(),
@@ -169,10 +93,10 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
         broken: Vec::new(),
     };
     if let Some(suite) = settings.suite {
-        suite.measure(settings, &systems, &mut results).await;
+        suite::measure(suite, settings, &systems, &mut results).await;
         return publish(settings, &results);
     }
-    let minutes = settings.estimate_seconds().div_ceil(60);
+    let minutes = estimate_seconds(settings).div_ceil(60);
     eprintln!("bench: comparing {}: about {minutes} minutes", settings.systems.join(", "));
     for medium in &settings.media {
         measure_groups(settings, &systems, medium, &mut results).await;
@@ -197,7 +121,7 @@ async fn measure_groups(settings: &Settings, systems: &[System], medium: &str, r
                 let system = &systems[turn];
                 match measure_group(settings, system, medium, round, group).await {
                     Ok(samples) => results.samples.extend(samples),
-                    Err(error) => record_failure(results, medium, group.name, system, &error),
+                    Err(error) => results.record_failure(medium, group.name, system, &error),
                 }
             }
         }
@@ -213,7 +137,7 @@ async fn measure_million(settings: &Settings, systems: &[System], medium: &str, 
             measure_join(settings, system, medium).await.map(|found| results.joins.push(found))
         };
         if let Err(error) = done {
-            record_failure(results, medium, settings.groups().1, system, &error);
+            results.record_failure(medium, settings.groups().1, system, &error);
         }
     }
 }
@@ -230,12 +154,6 @@ async fn measure_join(settings: &Settings, system: &System, medium: &str) -> Res
     join::measure(system, medium, folder.path(), (settings.members, settings.million), live).await
 }
 
-fn record_failure(results: &mut Results, medium: &str, group: &str, system: &System, error: &anyhow::Error) {
-    let text = format!("{}, {group} on {medium}: {error:#}", system.name);
-    eprintln!("bench: FAILED: {text}");
-    results.broken.push(text);
-}
-
 async fn measure_group(
     settings: &Settings,
     system: &System,
@@ -248,8 +166,7 @@ async fn measure_group(
     let mut cluster = Cluster::start(system, folder.path(), settings.members).await?;
     if let Some(reader) = group.cases.iter().find(|point| point.kind.prerequisite().is_some()) {
         let leader = cluster.leader().await?.index;
-        load::prepare(&workload_spec(reader, round, cluster.endpoints(Routing::Leader, leader)), false)
-            .await?;
+        load::prepare(&reader.workload(round, cluster.endpoints(Routing::Leader, leader)), false).await?;
         // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
         // Without a restart, this effect of our preparation would be measured instead of the reads.
         cluster.stop().await?;
@@ -258,7 +175,7 @@ async fn measure_group(
     let mut samples = Vec::new();
     for point in settings.cases(group) {
         eprintln!("bench: {medium}, round {round}, {}, {}", system.name, point.label());
-        let (report, elections) = measure_case(settings, &cluster, point, round, WARM_UP).await?;
+        let (report, elections) = cluster.measure(point, round, WARM_UP, settings.duration).await?;
         if report.failures > 0 {
             eprintln!("bench: {} calls FAILED: {:?}", report.failures, report.failure_texts);
         }
@@ -276,43 +193,9 @@ async fn measure_group(
     Ok(samples)
 }
 
-fn workload_spec(point: &LoadCase, seed: u64, endpoints: Vec<String>) -> WorkloadSpec {
-    WorkloadSpec {
-        kind: point.kind,
-        keys: point.keys,
-        key_bytes: 8,
-        value_bytes: point.value_bytes,
-        clients: point.clients,
-        seed,
-        endpoints,
-    }
-}
-
-/// Runs one measurement. Returns its result, and the number of terms that passed meanwhile.
-async fn measure_case(
-    settings: &Settings,
-    cluster: &Cluster,
-    point: &LoadCase,
-    round: u64,
-    warm_up: Duration,
-) -> Result<(Report, u64)> {
-    let leader = cluster.leader().await?;
-    let endpoints = cluster.endpoints(point.routing.unwrap_or(Routing::Leader), leader.index);
-    let plan = LoadPlan {
-        connections: CONNECTIONS.next_multiple_of(endpoints.len()),
-        workload: workload_spec(point, round, endpoints),
-        rate: None,
-        until: EndCondition::Elapsed { warm_up, measured: settings.duration },
-        show_progress: std::io::stderr().is_terminal(),
-        server_pids: cluster.pids(),
-    };
-    let report = load::run(&plan).await?;
-    Ok((report, cluster.leader().await?.term.saturating_sub(leader.term)))
-}
-
 /// Prints the tables, and writes the result files.
 fn publish(settings: &Settings, results: &Results) -> Result<ExitCode> {
-    let markdown = results.markdown();
+    let markdown = results.markdown(suite::render);
     output::line(&markdown);
     std::fs::create_dir_all(&settings.results).context("cannot create the folder for results")?;
     for (extension, text) in [("md", markdown), ("json", serde_json::to_string_pretty(results)? + "\n")] {

@@ -81,7 +81,7 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
 }
 
 async fn measure(proxy: &System, member: &System, load: ProxyLoad) -> Result<Vec<Figure>> {
-    let folder = tempfile::tempdir_in(super::TMPFS)?;
+    let folder = tempfile::tempdir_in(super::settings::TMPFS)?;
     let member = Server::start(member, folder.path()).await?;
     let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let mut command = std::process::Command::new(&proxy.program);

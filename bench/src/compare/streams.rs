@@ -5,38 +5,18 @@
 use std::fmt::Write as _;
 
 use anyhow::Result;
-use serde::{Deserialize, Serialize};
 
+use super::cases;
 use super::server::Server;
+use super::settings::Settings;
 use super::systems::System;
-use super::table::{Results, TextTable, format_ratio, format_spread, median};
-use super::{Settings, cases, record_failure};
+use super::table::{Results, ScenarioRun, TextTable, format_ratio, format_spread, median};
 use crate::stream::{Fanout, Figure, SCENARIOS, Target};
 
 /// The name of the scenarios in `--only`.
 pub(super) const GROUP: &str = "watch";
 /// The approximate duration of a scenario, including the start of its server.
 const SCENARIO_SECONDS: u64 = 10;
-
-/// The result of one scenario on one server.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct ScenarioRun {
-    /// tmpfs or disk.
-    pub(super) medium: String,
-    /// The name of the scenario.
-    pub(super) scenario: String,
-    /// A description of the scenario.
-    pub(super) title: String,
-    /// The name of the server program.
-    pub(super) system: String,
-    /// The round, counted from one.
-    pub(super) round: u64,
-    /// The measured figures.
-    pub(super) figures: Vec<Figure>,
-    /// What figures cannot say, such as the text of an error.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) notes: Vec<String>,
-}
 
 /// An estimate in seconds.
 pub(super) fn estimate_seconds(settings: &Settings) -> u64 {
@@ -64,7 +44,7 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
                         figures,
                         notes: Vec::new(),
                     }),
-                    Err(error) => record_failure(results, medium, name, system, &error),
+                    Err(error) => results.record_failure(medium, name, system, &error),
                 }
             }
         }

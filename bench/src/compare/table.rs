@@ -4,13 +4,14 @@ use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
 
-use super::Suite;
 use super::join::JoinResult;
 use super::machine::MachineInfo;
 use super::million::MillionResult;
-use super::streams::{self, ScenarioRun};
+use super::settings::{Settings, Suite};
+use super::systems::System;
 use crate::load::Report;
 use crate::proc::Memory;
+use crate::stream::Figure;
 
 /// The result of a single measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,6 +30,47 @@ pub(super) struct Sample {
     pub(super) memory: Memory,
     /// Number of terms that passed during the measurement, that is, how many times the leader was lost.
     pub(super) elections: u64,
+}
+
+/// The result of one scenario on one server.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ScenarioRun {
+    /// tmpfs or disk.
+    pub(super) medium: String,
+    /// The name of the scenario.
+    pub(super) scenario: String,
+    /// A description of the scenario.
+    pub(super) title: String,
+    /// The name of the server program.
+    pub(super) system: String,
+    /// The round, counted from one.
+    pub(super) round: u64,
+    /// The measured figures.
+    pub(super) figures: Vec<Figure>,
+    /// What figures cannot say, such as the text of an error.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) notes: Vec<String>,
+}
+
+impl ScenarioRun {
+    /// The result of a scenario in a suite.
+    pub(super) fn new(
+        settings: &Settings,
+        system: &System,
+        round: u64,
+        title: &str,
+        figures: Vec<Figure>,
+    ) -> Self {
+        Self {
+            medium: settings.medium().to_owned(),
+            scenario: title.to_owned(),
+            title: title.to_owned(),
+            system: system.name.clone(),
+            round,
+            figures,
+            notes: Vec::new(),
+        }
+    }
 }
 
 /// All results of a comparison.
@@ -178,8 +220,21 @@ impl TextTable {
 }
 
 impl Results {
-    /// The whole report as Markdown.
-    pub(super) fn markdown(&self) -> String {
+    /// Records and prints that `system` could not be measured in `group`.
+    pub(super) fn record_failure(
+        &mut self,
+        medium: &str,
+        group: &str,
+        system: &System,
+        error: &anyhow::Error,
+    ) {
+        let text = format!("{}, {group} on {medium}: {error:#}", system.name);
+        eprintln!("bench: FAILED: {text}");
+        self.broken.push(text);
+    }
+
+    /// The whole report as Markdown. `render_scenarios` appends the tables of the suite or of the streams.
+    pub(super) fn markdown(&self, render_scenarios: fn(&Self, &mut String)) -> String {
         let mut out = String::new();
         let MachineInfo { cores, processor, memory_mib, kernel, disk } = &self.machine;
         let _ = writeln!(
@@ -198,10 +253,7 @@ impl Results {
             self.million(medium, &mut out);
             self.joins(medium, &mut out);
         }
-        match self.suite {
-            Some(suite) => suite.render(self, &mut out),
-            None => streams::render(self, "Streams", &mut out),
-        }
+        render_scenarios(self, &mut out);
         for sample in self.samples.iter().filter(|sample| sample.elections > 0) {
             let Sample { medium, point, system, round, elections, .. } = sample;
             let _ = writeln!(

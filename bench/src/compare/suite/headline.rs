@@ -8,15 +8,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::time::sleep;
 
-use super::{medium, scenario_run};
 use crate::compare::cases::{LoadCase, Routing, system_order};
 use crate::compare::cluster::Cluster;
-use crate::compare::streams::ScenarioRun;
+use crate::compare::server;
+use crate::compare::settings::Settings;
 use crate::compare::systems::System;
 use crate::compare::table::{
-    Results, TextTable, format_number, format_ratio, format_spread, median, mib, to_strings,
+    Results, ScenarioRun, TextTable, format_number, format_ratio, format_spread, median, mib, to_strings,
 };
-use crate::compare::{Settings, measure_case, record_failure, server, workload_spec};
 use crate::load;
 use crate::stream::{
     EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, Figure, Goal, OTHER_CPU, Target,
@@ -119,7 +118,7 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
             for turn in system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
                 if let Err(error) = measure_group(settings, system, round, group, &mut results.flows).await {
-                    record_failure(results, medium(settings), "headline", system, &error);
+                    results.record_failure(settings.medium(), "headline", system, &error);
                 }
             }
         }
@@ -134,7 +133,7 @@ async fn measure_group(
     flows: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
     // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.temp_dir(medium(settings))?;
+    let folder = settings.temp_dir(settings.medium())?;
     let mut cluster = Cluster::start(system, folder.path(), group.members).await?;
     if let Some((_, Load::Requests(first))) = group.lines.first()
         && first.kind.prerequisite().is_some()
@@ -147,14 +146,14 @@ async fn measure_group(
         let memory = cluster.memory()?;
         figures.push(Figure::new(RSS, mib(memory.rss_kib), Goal::Less));
         figures.push(Figure::new(ANON, mib(memory.anon_kib), Goal::Less));
-        flows.push(scenario_run(settings, system, round, title, figures));
+        flows.push(ScenarioRun::new(settings, system, round, title, figures));
     }
     Ok(())
 }
 
 async fn prepare(system: &System, cluster: &mut Cluster, reader: &LoadCase, round: u64) -> Result<()> {
     let leader = cluster.leader().await?.index;
-    load::prepare(&workload_spec(reader, round, cluster.endpoints(Routing::Leader, leader)), false).await?;
+    load::prepare(&reader.workload(round, cluster.endpoints(Routing::Leader, leader)), false).await?;
     sleep(REPLICATION_PAUSE).await;
     // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
     if system.version.starts_with("etcd 3.4.") {
@@ -179,7 +178,7 @@ async fn measure_line(
             return Ok(Vec::new());
         }
         Load::Requests(point) => {
-            let (report, elections) = measure_case(settings, cluster, point, round, WARM_UP).await?;
+            let (report, elections) = cluster.measure(point, round, WARM_UP, settings.duration).await?;
             ensure!(report.failures == 0, "calls failed: {:?}", report.failure_texts);
             ensure!(elections == 0, "the leader was lost");
             let cpu_us = report.server_cpu_us.context("no CPU time")?;

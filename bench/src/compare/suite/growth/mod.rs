@@ -12,12 +12,11 @@ use anyhow::Result;
 
 use self::meter::CostMeter;
 pub(super) use self::table::render;
-use super::{medium, scenario_run};
 use crate::compare::cases::system_order;
 use crate::compare::server::Server;
+use crate::compare::settings::Settings;
 use crate::compare::systems::System;
-use crate::compare::table::Results;
-use crate::compare::{Settings, record_failure};
+use crate::compare::table::{Results, ScenarioRun};
 use crate::stream::{Figure, Goal};
 
 /// The larger size divided by the smaller one.
@@ -38,14 +37,14 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
                 eprintln!("bench: {pass}, {}, {keys} keys", system.name);
                 let mut costs = Vec::new();
                 if let Err(error) = measure_size(settings, system, keys, round == 0, &mut costs).await {
-                    record_failure(results, medium(settings), &format!("{keys} keys"), system, &error);
+                    results.record_failure(settings.medium(), &format!("{keys} keys"), system, &error);
                 }
                 for (title, mut figures) in costs {
                     for figure in &mut figures {
                         figure.name = figure_name(&figure.name, multiple);
                     }
                     figures.push(Figure::new(table::SIZE, settings.size as f64, Goal::More));
-                    results.flows.push(scenario_run(settings, system, round, title, figures));
+                    results.flows.push(ScenarioRun::new(settings, system, round, title, figures));
                 }
             }
         }
@@ -60,7 +59,7 @@ async fn measure_size(
     costs: &mut Vec<(&'static str, Vec<Figure>)>,
 ) -> Result<()> {
     // Dropped last: the server must have exited before its folder is deleted.
-    let folder = settings.temp_dir(medium(settings))?;
+    let folder = settings.temp_dir(settings.medium())?;
     let mut system = system.clone();
     system.flags.push(format!("--max-txn-ops={}", keys.max(128)));
     let mut server = Server::start(&system, folder.path()).await?;

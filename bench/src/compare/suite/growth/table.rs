@@ -4,9 +4,8 @@ use std::fmt::Write as _;
 
 use super::meter::{CPU, PEAK, PUT_DELAY, READ, RSS_RISE, WATCH_DELAY};
 use super::{SIZE_FACTOR, figure_name};
-use crate::compare::streams::ScenarioRun;
 use crate::compare::table::{
-    Results, TextTable, format_number, format_ratio, format_spread, median, to_strings,
+    Results, ScenarioRun, TextTable, format_number, format_ratio, format_spread, median, to_strings,
 };
 
 /// The name of the figure that records N.

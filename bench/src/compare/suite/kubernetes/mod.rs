@@ -16,14 +16,13 @@ use tokio::time::{interval, sleep};
 use self::objects::Objects;
 use self::requests::Model;
 use super::client::{Client, prefix_watch};
-use super::{medium, scenario_run};
 use crate::compare::cases::system_order;
 use crate::compare::certificates::Certificates;
 use crate::compare::cluster::Cluster;
-use crate::compare::streams::ScenarioRun;
+use crate::compare::server;
+use crate::compare::settings::Settings;
 use crate::compare::systems::System;
-use crate::compare::table::{Results, mib};
-use crate::compare::{Settings, record_failure, server};
+use crate::compare::table::{Results, ScenarioRun, mib};
 use crate::proc;
 use crate::stream::{CpuMeter, Figure, Goal};
 use crate::workload::Rng;
@@ -67,7 +66,7 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
         for turn in system_order(systems.len(), at) {
             let system = &systems[turn];
             if let Err(error) = measure_size(settings, system, megabytes, &mut results.flows).await {
-                record_failure(results, medium(settings), &format!("{megabytes} MB"), system, &error);
+                results.record_failure(settings.medium(), &format!("{megabytes} MB"), system, &error);
             }
         }
     }
@@ -80,7 +79,7 @@ async fn measure_size(
     flows: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
     // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.temp_dir(medium(settings))?;
+    let folder = settings.temp_dir(settings.medium())?;
     let certificates = Certificates::create(folder.path())?;
     let cluster = Cluster::start_with(system, folder.path(), MEMBERS, Some(&certificates)).await?;
     let mut clients = Vec::new();
@@ -111,7 +110,7 @@ async fn measure_size(
         if round == 1 {
             figures.extend(filled.clone());
         }
-        flows.push(scenario_run(settings, system, round, &title, figures));
+        flows.push(ScenarioRun::new(settings, system, round, &title, figures));
     }
     Ok(())
 }

@@ -21,13 +21,12 @@ use self::quiet::{QuietClient, RequestKind};
 pub(super) use self::table::render;
 use self::watcher::Watcher;
 use super::client::Client;
-use super::{medium, scenario_run};
 use crate::compare::cases::system_order;
 use crate::compare::cluster::Cluster;
-use crate::compare::streams::ScenarioRun;
+use crate::compare::server;
+use crate::compare::settings::Settings;
 use crate::compare::systems::System;
-use crate::compare::table::{Results, mib};
-use crate::compare::{Settings, record_failure, server};
+use crate::compare::table::{Results, ScenarioRun, mib};
 use crate::proc::{self, Memory};
 use crate::stream::{CpuMeter, Figure, Goal};
 
@@ -54,10 +53,10 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
                     Ok((figures, notes)) => {
                         results.flows.push(ScenarioRun {
                             notes,
-                            ..scenario_run(settings, system, round, load.title, figures)
+                            ..ScenarioRun::new(settings, system, round, load.title, figures)
                         });
                     }
-                    Err(error) => record_failure(results, medium(settings), load.name, system, &error),
+                    Err(error) => results.record_failure(settings.medium(), load.name, system, &error),
                 }
             }
         }
@@ -71,7 +70,7 @@ async fn measure_load(
     load: &'static Load,
 ) -> Result<(Vec<Figure>, Vec<String>)> {
     // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.temp_dir(medium(settings))?;
+    let folder = settings.temp_dir(settings.medium())?;
     let cluster = Cluster::start(system, folder.path(), load.members).await?;
     let leader = cluster.leader().await?;
     // All clients use one member, so that they compete for its limits.

@@ -1,0 +1,118 @@
+//! The settings of a comparison.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+use super::cases::{CLUSTER_GROUPS, GROUPS, Group, JOIN, LoadCase, MILLION, Routing};
+
+pub(super) const TMPFS: &str = "/dev/shm";
+
+/// A suite.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Suite {
+    /// The most common requests, each on its own.
+    Headline,
+    /// A mix of requests like that of Kubernetes.
+    Kubernetes,
+    /// Large operations at two sizes.
+    Growth,
+    /// Noisy clients beside a quiet one.
+    Overload,
+}
+
+impl Suite {
+    /// The suites of `compare --suite`.
+    pub(crate) const ALL: [Self; 3] = [Self::Headline, Self::Kubernetes, Self::Growth];
+
+    /// Its name on the command line, and that of its result files.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Headline => "headline",
+            Self::Kubernetes => "kubernetes",
+            Self::Growth => "growth",
+            Self::Overload => "overload",
+        }
+    }
+}
+
+/// The settings of a comparison.
+#[derive(Default)]
+pub(crate) struct Settings {
+    /// The name of the result files.
+    pub(crate) profile: String,
+    /// A suite, which is measured instead of the groups.
+    pub(crate) suite: Option<Suite>,
+    /// Names of the servers. The tables show the ratio of the first to the others.
+    pub(crate) systems: Vec<String>,
+    /// tmpfs and disk.
+    pub(crate) media: Vec<String>,
+    /// Names of groups; empty for all.
+    pub(crate) groups: Vec<String>,
+    /// Members per cluster; one for single servers.
+    pub(crate) members: usize,
+    /// Where the clients of a cluster connect: leader, spread; empty for both.
+    pub(crate) routings: Vec<String>,
+    /// The path of kvorum, if it is not next to this program.
+    pub(crate) kvorum: Option<PathBuf>,
+    /// A folder on the real disk.
+    pub(crate) disk: PathBuf,
+    /// Number of repetitions of each measurement.
+    pub(crate) rounds: u64,
+    /// Duration of each measurement.
+    pub(crate) duration: Duration,
+    /// The data sizes of the Kubernetes suite in MB.
+    pub(crate) megabytes: Vec<u64>,
+    /// Requests per second in the Kubernetes suite.
+    pub(crate) rate: u64,
+    /// Names of the loads of the overload suite; empty for all.
+    pub(crate) loads: Vec<String>,
+    /// The smaller size of the growth suite.
+    pub(crate) size: u64,
+    /// Number of keys in the measurement with many keys.
+    pub(crate) million: u64,
+    /// Divides the counts of streaming scenarios.
+    pub(crate) scale: u64,
+    /// The folder for the result files.
+    pub(crate) results: PathBuf,
+}
+
+impl Settings {
+    pub(super) fn is_selected(&self, group: &str) -> bool {
+        self.groups.is_empty() || self.groups.iter().any(|name| name == group)
+    }
+
+    /// The groups of measurements, and the name of the one with many keys.
+    pub(super) fn groups(&self) -> (&'static [Group], &'static str) {
+        if self.members == 1 { (&GROUPS, MILLION) } else { (&CLUSTER_GROUPS, JOIN) }
+    }
+
+    /// The selected measurements of `group`.
+    pub(super) fn cases(&self, group: &Group) -> impl Iterator<Item = &'static LoadCase> {
+        let wants = |place| {
+            let name = match place {
+                None => return true,
+                Some(Routing::Leader) => "leader",
+                Some(Routing::Spread) => "spread",
+            };
+            self.routings.is_empty() || self.routings.iter().any(|wanted| wanted == name)
+        };
+        group.cases.iter().filter(move |point| wants(point.routing))
+    }
+
+    pub(super) fn temp_dir(&self, medium: &str) -> Result<TempDir> {
+        let parent = if medium == "tmpfs" { Path::new(TMPFS) } else { &self.disk };
+        tempfile::Builder::new()
+            .prefix("kvorum-bench-")
+            .tempdir_in(parent)
+            .context("cannot create a data folder")
+    }
+
+    /// The only medium of a suite.
+    pub(super) fn medium(&self) -> &str {
+        self.media.first().map_or("disk", String::as_str)
+    }
+}
