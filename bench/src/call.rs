@@ -77,17 +77,17 @@ impl UnaryClient {
         pb::put_bytes(&mut request, 2, b"l");
         pb::put_number(&mut request, 7, 1);
         pb::put_number(&mut request, 9, 1);
-        let answer = self.call(&request).await?;
-        let revision = pb::messages(&answer, 1).next().map_or(0, |header| pb::number(header, 3));
-        Ok(Census { keys: pb::number(&answer, 4), revision })
+        let response = self.call(&request).await?;
+        let revision = pb::messages(&response, 1).next().map_or(0, |header| pb::number(header, 3));
+        Ok(Census { keys: pb::number(&response, 4), revision })
     }
 
     /// Whether a linearizable read finds `key`. With an empty `key`, it only checks that the server responds.
     pub(crate) async fn has_key(&mut self, key: &[u8]) -> Result<bool> {
         let mut request = Vec::new();
         pb::put_bytes(&mut request, 1, if key.is_empty() { b"probe" } else { key });
-        let answer = self.call(&request).await?;
-        Ok(key.is_empty() || pb::messages(&answer, 2).next().is_some())
+        let response = self.call(&request).await?;
+        Ok(key.is_empty() || pb::messages(&response, 2).next().is_some())
     }
 }
 
@@ -113,15 +113,15 @@ pub(crate) struct Status {
 
 /// Reads the size in bytes of the database of the member at `authority`.
 pub(crate) async fn database_bytes(authority: &str) -> Result<u64> {
-    let answer = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
-    Ok(pb::number(&answer, 3))
+    let response = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
+    Ok(pb::number(&response, 3))
 }
 
 /// Reads the status of the member at `authority`.
 pub(crate) async fn status(authority: &str) -> Result<Status> {
-    let answer = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
-    let member = pb::messages(&answer, 1).next().map_or(0, |header| pb::number(header, 2));
-    Ok(Status { member, leader: pb::number(&answer, 4), term: pb::number(&answer, 6) })
+    let response = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
+    let member = pb::messages(&response, 1).next().map_or(0, |header| pb::number(header, 2));
+    Ok(Status { member, leader: pb::number(&response, 4), term: pb::number(&response, 6) })
 }
 
 /// Adds a learner with `peer_url` through the member at `authority`; returns its id.
@@ -129,8 +129,8 @@ pub(crate) async fn add_learner(authority: &str, peer_url: &str) -> Result<u64> 
     let mut request = Vec::new();
     pb::put_bytes(&mut request, 1, peer_url.as_bytes());
     pb::put_number(&mut request, 2, 1);
-    let answer = UnaryClient::connect_for(authority, MEMBER_ADD).await?.call(&request).await?;
-    let id = pb::messages(&answer, 2).next().map_or(0, |member| pb::number(member, 1));
+    let response = UnaryClient::connect_for(authority, MEMBER_ADD).await?.call(&request).await?;
+    let id = pb::messages(&response, 2).next().map_or(0, |member| pb::number(member, 1));
     ensure!(id != 0, "the response contains no member id");
     Ok(id)
 }

@@ -238,14 +238,14 @@ fn parse_load(matches: &ArgMatches) -> Result<BenchCommand> {
     Ok(BenchCommand::Load { plan, prepare: !matches.get_flag("no-prepare"), out: word("out") })
 }
 
-fn check_workload(shape: &WorkloadSpec) -> Result<()> {
-    ensure!((2..=4096).contains(&shape.key_bytes), "--key-size must be 2 to 4096: a letter and digits");
-    let digits = u32::try_from(shape.key_bytes - 1).unwrap_or(19).min(19);
-    ensure!((1..=10u64.pow(digits)).contains(&shape.keys), "--key-size is too small for this number of keys");
-    ensure!(shape.value_bytes <= 48 << 10, "--value-size must be at most 48 KiB");
-    ensure!((1..=20_000).contains(&shape.clients), "--clients must be 1 to 20000");
+fn check_workload(spec: &WorkloadSpec) -> Result<()> {
+    ensure!((2..=4096).contains(&spec.key_bytes), "--key-size must be 2 to 4096: a letter and digits");
+    let digits = u32::try_from(spec.key_bytes - 1).unwrap_or(19).min(19);
+    ensure!((1..=10u64.pow(digits)).contains(&spec.keys), "--key-size is too small for this number of keys");
+    ensure!(spec.value_bytes <= 48 << 10, "--value-size must be at most 48 KiB");
+    ensure!((1..=20_000).contains(&spec.clients), "--clients must be 1 to 20000");
     ensure!(
-        shape.kind != LoadKind::Fill || shape.fits_fill(),
+        spec.kind != LoadKind::Fill || spec.fits_fill(),
         "a fill writes 128 keys per request, which must be smaller than 64 KiB: use smaller values"
     );
     Ok(())

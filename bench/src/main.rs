@@ -30,23 +30,23 @@ fn main() -> ExitCode {
     }
 }
 
-fn start(verb: BenchCommand) -> Result<ExitCode> {
+fn start(command: BenchCommand) -> Result<ExitCode> {
     // A single thread, because a second one would use the core that the server needs.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for signals")?;
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for signals")?;
-        // Dropping the future stops all servers that it started, and deletes their folders.
+        // Dropping the future stops all servers that it started, and deletes their directories.
         tokio::select! {
-            done = dispatch(verb) => done,
+            done = dispatch(command) => done,
             _ = interrupt.recv() => anyhow::bail!("interrupted"),
             _ = terminate.recv() => anyhow::bail!("terminated"),
         }
     })
 }
 
-async fn dispatch(verb: BenchCommand) -> Result<ExitCode> {
-    match verb {
+async fn dispatch(command: BenchCommand) -> Result<ExitCode> {
+    match command {
         BenchCommand::Load { plan, prepare, out } => {
             if prepare {
                 load::prepare(&plan.workload, false).await?;

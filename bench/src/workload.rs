@@ -198,8 +198,8 @@ struct ClientState {
 
 /// A running workload.
 pub(crate) struct Workload {
-    shape: WorkloadSpec,
-    random: Rng,
+    spec: WorkloadSpec,
+    rng: Rng,
     pool: Vec<u8>,
     clients: Vec<ClientState>,
     next_key: u64,
@@ -210,25 +210,16 @@ pub(crate) struct Workload {
 
 impl Workload {
     /// Creates the pool of values, which takes some milliseconds.
-    pub(crate) fn new(shape: WorkloadSpec) -> Self {
-        let mut random = Rng(shape.seed);
+    pub(crate) fn new(spec: WorkloadSpec) -> Self {
+        let mut rng = Rng(spec.seed);
         let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let pool = (0..POOL_BYTES + shape.value_bytes * 2).map(|_| {
-            let at = random.below(if shape.kind.method().is_some() { 256 } else { 64 });
-            if shape.kind.method().is_some() { at as u8 } else { alphabet[at as usize] }
+        let pool = (0..POOL_BYTES + spec.value_bytes * 2).map(|_| {
+            let at = rng.below(if spec.kind.method().is_some() { 256 } else { 64 });
+            if spec.kind.method().is_some() { at as u8 } else { alphabet[at as usize] }
         });
         let pool = pool.collect();
-        let clients = vec![ClientState::default(); shape.clients];
-        Self {
-            shape,
-            random,
-            pool,
-            clients,
-            next_key: 0,
-            key: Vec::new(),
-            text: String::new(),
-            part: Vec::new(),
-        }
+        let clients = vec![ClientState::default(); spec.clients];
+        Self { spec, rng, pool, clients, next_key: 0, key: Vec::new(), text: String::new(), part: Vec::new() }
     }
 
     /// Replaces `out` by the next request of `client`: a protobuf message, or the text of an HTTP request.
@@ -237,32 +228,32 @@ impl Workload {
     pub(crate) fn request(&mut self, client: usize, out: &mut Vec<u8>) -> u64 {
         out.clear();
         let mut operations = 1;
-        match self.shape.kind {
+        match self.spec.kind {
             LoadKind::Put => {
-                let at = self.random.below(self.shape.keys);
+                let at = self.rng.below(self.spec.keys);
                 self.encode_put(at, out);
             }
             LoadKind::StampedPut => {
-                let at = self.random.below(self.shape.keys);
+                let at = self.rng.below(self.spec.keys);
                 self.encode_put(at, out);
                 // The value is the last field, so its position is calculated from the end.
-                let value = out.len() - self.shape.value_bytes;
+                let value = out.len() - self.spec.value_bytes;
                 if let Some(head) = out[value..].first_chunk_mut() {
                     *head = stamp_ns().to_be_bytes();
                 }
             }
             LoadKind::Get | LoadKind::GetSerializable => {
-                let at = self.random.below(self.shape.keys);
+                let at = self.rng.below(self.spec.keys);
                 self.set_key(b'k', at);
                 pb::put_bytes(out, 1, &self.key);
-                if self.shape.kind == LoadKind::GetSerializable {
+                if self.spec.kind == LoadKind::GetSerializable {
                     pb::put_number(out, 7, 1);
                 }
             }
             LoadKind::Range => {
                 pb::put_bytes(out, 1, b"k");
                 pb::put_bytes(out, 2, b"l");
-                pb::put_number(out, 3, self.shape.keys);
+                pb::put_number(out, 3, self.spec.keys);
             }
             LoadKind::Page => {
                 let (first, end) = self.random_page();
@@ -284,7 +275,7 @@ impl Workload {
             }
             LoadKind::Cas => self.encode_cas(client, out),
             LoadKind::Fill => {
-                operations = TXN_OPS.min(self.shape.keys - self.next_key);
+                operations = TXN_OPS.min(self.spec.keys - self.next_key);
                 for _ in 0..operations {
                     let mut put = std::mem::take(&mut self.part);
                     put.clear();
@@ -295,22 +286,22 @@ impl Workload {
                 }
             }
             LoadKind::FillEach => {
-                operations = (self.shape.keys - self.next_key).min(1);
+                operations = (self.spec.keys - self.next_key).min(1);
                 self.encode_put(self.next_key, out);
                 self.next_key += operations;
             }
             LoadKind::JsonPut | LoadKind::JsonRange => {
-                let at = self.random.below(self.shape.keys);
+                let at = self.rng.below(self.spec.keys);
                 self.encode_json(at, out);
             }
             LoadKind::V2Put | LoadKind::V2PutTtl | LoadKind::V2Get => {
-                let at = self.random.below(self.shape.keys);
+                let at = self.rng.below(self.spec.keys);
                 self.encode_v2(at, out);
             }
             LoadKind::V2Cas => self.encode_v2_cas(client, out),
             LoadKind::V2Post => self.encode_v2_form("POST /v2/keys/bench-queue", out),
             LoadKind::V2Fill => {
-                operations = (self.shape.keys - self.next_key).min(1);
+                operations = (self.spec.keys - self.next_key).min(1);
                 self.encode_v2(self.next_key, out);
                 self.next_key += operations;
             }
@@ -328,23 +319,23 @@ impl Workload {
         body: &[u8],
         body_bytes: usize,
     ) -> Result<u64, &'static str> {
-        let pair = self.shape.key_bytes + self.shape.value_bytes;
-        let expected = match self.shape.kind {
+        let pair = self.spec.key_bytes + self.spec.value_bytes;
+        let expected = match self.spec.kind {
             LoadKind::Get | LoadKind::GetSerializable | LoadKind::JsonRange | LoadKind::V2Get => pair,
-            LoadKind::Range | LoadKind::V2List => pair * self.shape.keys as usize,
-            LoadKind::Page | LoadKind::JsonPage => pair * self.shape.page_keys() as usize,
+            LoadKind::Range | LoadKind::V2List => pair * self.spec.keys as usize,
+            LoadKind::Page | LoadKind::JsonPage => pair * self.spec.page_keys() as usize,
             _ => 0,
         };
         if body_bytes < expected {
             return Err("the response is too short for the requested keys");
         }
         let state = &mut self.clients[client];
-        if self.shape.kind == LoadKind::V2Cas {
+        if self.spec.kind == LoadKind::V2Cas {
             // The node comes before the previous node.
             state.version = number_after(body, b"\"modifiedIndex\":").ok_or("the response has no index")?;
             return Ok(state.operations);
         }
-        if matches!(self.shape.kind, LoadKind::Cas | LoadKind::Fill) {
+        if matches!(self.spec.kind, LoadKind::Cas | LoadKind::Fill) {
             let message = grpc::unframe(body).ok_or("the response is not one gRPC message")?;
             let knew = std::mem::replace(&mut state.knows_version, true);
             if pb::number(message, 2) != u64::from(true) {
@@ -359,7 +350,7 @@ impl Workload {
 
     fn set_key(&mut self, letter: u8, mut number: u64) {
         self.key.clear();
-        self.key.resize(self.shape.key_bytes, b'0');
+        self.key.resize(self.spec.key_bytes, b'0');
         self.key[0] = letter;
         for digit in self.key.iter_mut().skip(1).rev() {
             *digit = b'0' + (number % 10) as u8;
@@ -369,8 +360,8 @@ impl Workload {
 
     /// The first key and the end of a random page.
     fn random_page(&mut self) -> (Vec<u8>, Vec<u8>) {
-        let count = self.shape.page_keys();
-        let at = self.random.below(self.shape.keys - count + 1);
+        let count = self.spec.page_keys();
+        let at = self.rng.below(self.spec.keys - count + 1);
         self.set_key(b'k', at);
         let first = self.key.clone();
         // The key after the last one may not fit into the digits.
@@ -379,12 +370,12 @@ impl Workload {
     }
 
     fn host(&self) -> &str {
-        self.shape.endpoints.first().map_or("localhost", String::as_str)
+        self.spec.endpoints.first().map_or("localhost", String::as_str)
     }
 
     fn random_value(&mut self) -> &[u8] {
-        let at = self.random.below(POOL_BYTES as u64) as usize;
-        &self.pool[at..at + self.shape.value_bytes]
+        let at = self.rng.below(POOL_BYTES as u64) as usize;
+        &self.pool[at..at + self.spec.value_bytes]
     }
 
     fn encode_put(&mut self, number: u64, out: &mut Vec<u8>) {
@@ -416,17 +407,17 @@ impl Workload {
         self.text.clear();
         self.text.push_str("{\"key\":\"");
         BASE64.encode_string(&self.key, &mut self.text);
-        let path = if self.shape.kind == LoadKind::JsonPut {
+        let path = if self.spec.kind == LoadKind::JsonPut {
             self.text.push_str("\",\"value\":\"");
-            let at = self.random.below(POOL_BYTES as u64) as usize;
-            let letters = &self.pool[at..at + self.shape.value_bytes / 3 * 4];
+            let at = self.rng.below(POOL_BYTES as u64) as usize;
+            let letters = &self.pool[at..at + self.spec.value_bytes / 3 * 4];
             // The pool uses the URL-safe alphabet, which the JSON API does not have to support.
             self.text.extend(letters.iter().map(|&letter| match letter {
                 b'-' => '+',
                 b'_' => '/',
                 other => char::from(other),
             }));
-            self.text.push_str(["", "AA==", "AAA="][self.shape.value_bytes % 3]);
+            self.text.push_str(["", "AA==", "AAA="][self.spec.value_bytes % 3]);
             "put"
         } else {
             "range"
@@ -440,11 +431,11 @@ impl Workload {
     fn encode_v2(&mut self, number: u64, out: &mut Vec<u8>) {
         self.set_key(b'k', number);
         let key = String::from_utf8_lossy(&self.key);
-        if self.shape.kind == LoadKind::V2Get {
+        if self.spec.kind == LoadKind::V2Get {
             let head = format!("GET /v2/keys/bench/{key} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host());
             out.extend_from_slice(head.as_bytes());
         } else {
-            let query = if self.shape.kind == LoadKind::V2PutTtl { "?ttl=600&prevExist=true" } else { "" };
+            let query = if self.spec.kind == LoadKind::V2PutTtl { "?ttl=600&prevExist=true" } else { "" };
             let line = format!("PUT /v2/keys/bench/{key}{query}");
             self.encode_v2_form(&line, out);
         }
@@ -491,8 +482,8 @@ fn put_operation(out: &mut Vec<u8>, branch: u32, kind: u32, request: &[u8]) {
 }
 
 /// The version in the response to a transaction that only read one key; zero if it does not exist.
-fn read_version(answer: &[u8]) -> u64 {
-    let range = pb::messages(answer, 3).next().and_then(|operation| pb::messages(operation, 1).next());
+fn read_version(response: &[u8]) -> u64 {
+    let range = pb::messages(response, 3).next().and_then(|operation| pb::messages(operation, 1).next());
     let pair = range.and_then(|range| pb::messages(range, 2).next());
     pair.map_or(0, |pair| pb::number(pair, 4))
 }

@@ -1,4 +1,4 @@
-//! The measurements for single servers and clusters, in groups. Each group starts with an empty data folder.
+//! The measurements for single servers and clusters, in groups. Each group starts with an empty data directory.
 
 use crate::workload::{LoadKind, WorkloadSpec};
 
@@ -33,8 +33,8 @@ impl LoadCase {
     }
 
     /// A measurement of a cluster.
-    pub(super) const fn for_cluster(kind: LoadKind, clients: usize, place: Routing) -> Self {
-        Self { routing: Some(place), ..Self::new(kind, clients) }
+    pub(super) const fn for_cluster(kind: LoadKind, clients: usize, routing: Routing) -> Self {
+        Self { routing: Some(routing), ..Self::new(kind, clients) }
     }
 
     /// Its requests to `endpoints`.
@@ -45,18 +45,18 @@ impl LoadCase {
 
     /// Its name in tables.
     pub(super) fn label(&self) -> String {
-        let place = match (self.routing, self.clients) {
+        let routing = match (self.routing, self.clients) {
             (None, _) => "",
             (Some(Routing::Leader), _) => " at the leader",
             (Some(Routing::Spread), 1) => " at a follower",
             (Some(Routing::Spread), _) => " spread",
         };
         let plural = if self.clients == 1 { "" } else { "s" };
-        format!("{}, {} client{plural}{place}", self.kind.name(), self.clients)
+        format!("{}, {} client{plural}{routing}", self.kind.name(), self.clients)
     }
 }
 
-/// Measurements that share a data folder.
+/// Measurements that share a data directory.
 pub(super) struct Group {
     /// The name on the command line.
     pub(super) name: &'static str,

@@ -17,8 +17,8 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    /// Creates new keys, and writes the files to `folder`.
-    pub(super) fn create(folder: &Path) -> Result<Self> {
+    /// Creates new keys, and writes the files to `dir`.
+    pub(super) fn create(dir: &Path) -> Result<Self> {
         let ca_key = KeyPair::generate()?;
         let mut ca_params = CertificateParams::default();
         ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -31,9 +31,9 @@ impl Certificates {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let certificate = params.signed_by(&key, &Issuer::new(ca_params, ca_key))?;
-        std::fs::write(folder.join("ca.pem"), ca.pem())?;
-        std::fs::write(folder.join("cert.pem"), certificate.pem())?;
-        std::fs::write(folder.join("key.pem"), key.serialize_pem())?;
+        std::fs::write(dir.join("ca.pem"), ca.pem())?;
+        std::fs::write(dir.join("cert.pem"), certificate.pem())?;
+        std::fs::write(dir.join("key.pem"), key.serialize_pem())?;
 
         let mut roots = RootCertStore::empty();
         roots.add(ca.der().clone())?;
@@ -44,17 +44,17 @@ impl Certificates {
                 .with_root_certificates(roots)
                 .with_client_auth_cert(vec![certificate.der().clone()], key.into())?;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self { dir: folder.to_owned(), connector: Arc::new(config).into() })
+        Ok(Self { dir: dir.to_owned(), connector: Arc::new(config).into() })
     }
 
     /// The flags with which a member requires certificates from clients and peers.
     pub(super) fn server_flags(&self) -> Vec<String> {
-        let folder = self.dir.display();
+        let dir = self.dir.display();
         let flags = |prefix| {
             [
-                format!("{prefix}cert-file={folder}/cert.pem"),
-                format!("{prefix}key-file={folder}/key.pem"),
-                format!("{prefix}trusted-ca-file={folder}/ca.pem"),
+                format!("{prefix}cert-file={dir}/cert.pem"),
+                format!("{prefix}key-file={dir}/key.pem"),
+                format!("{prefix}trusted-ca-file={dir}/ca.pem"),
                 format!("{prefix}client-cert-auth=true"),
             ]
         };

@@ -33,29 +33,31 @@ pub(super) struct Leader {
 }
 
 impl Cluster {
-    /// Starts `count` members of `system` in `folder`, and waits until all are ready.
-    pub(super) async fn start(system: &System, folder: &Path, count: usize) -> Result<Self> {
+    /// Starts `count` members of `system` in `dir`, and waits until all are ready.
+    pub(super) async fn start(system: &System, dir: &Path, count: usize) -> Result<Self> {
         if count == 1 {
-            return Ok(Self { servers: vec![Server::start(system, folder).await?] });
+            return Ok(Self { servers: vec![Server::start(system, dir).await?] });
         }
-        Self::start_with(system, folder, count, None).await
+        Self::start_with(system, dir, count, None).await
     }
 
     /// The same, with mutual TLS for clients and peers if there are `certificates`.
     pub(super) async fn start_with(
         system: &System,
-        folder: &Path,
+        dir: &Path,
         count: usize,
         certificates: Option<&Certificates>,
     ) -> Result<Self> {
-        let seats = (1..=count)
+        let configs = (1..=count)
             .map(|number| {
-                MemberConfig::new(&format!("m{number}"), &folder.join(format!("m{number}")), certificates)
+                MemberConfig::new(&format!("m{number}"), &dir.join(format!("m{number}")), certificates)
             })
             .collect::<Result<Vec<MemberConfig>>>()?;
-        let founding = InitialCluster::new(&seats);
-        let servers =
-            seats.iter().map(|seat| Server::launch(system, seat, &founding)).collect::<Result<_>>()?;
+        let initial_cluster = InitialCluster::new(&configs);
+        let servers = configs
+            .iter()
+            .map(|config| Server::launch(system, config, &initial_cluster))
+            .collect::<Result<_>>()?;
         let mut cluster = Self { servers };
         cluster.wait_ready(system).await?;
         Ok(cluster)
@@ -91,24 +93,27 @@ impl Cluster {
     pub(super) async fn leader(&self) -> Result<Leader> {
         let begin = Instant::now();
         loop {
-            let mut said = Vec::new();
+            let mut statuses = Vec::new();
             for server in &self.servers {
-                said.push(call::status(&server.authority()).await?);
+                statuses.push(call::status(&server.authority()).await?);
             }
-            if let Some(leader) = agreed_leader(&said) {
+            if let Some(leader) = agreed_leader(&statuses) {
                 return Ok(leader);
             }
             if begin.elapsed() > LEADER_TIMEOUT {
-                bail!("the members do not agree on a leader after {} s: {said:?}", LEADER_TIMEOUT.as_secs());
+                bail!(
+                    "the members do not agree on a leader after {} s: {statuses:?}",
+                    LEADER_TIMEOUT.as_secs()
+                );
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The addresses for clients. Spread clients start with a follower, so that a single client uses a follower.
-    pub(super) fn endpoints(&self, place: Routing, leader: usize) -> Vec<String> {
+    pub(super) fn endpoints(&self, routing: Routing, leader: usize) -> Vec<String> {
         let count = self.servers.len();
-        let chosen = match place {
+        let chosen = match routing {
             Routing::Leader => leader..leader + 1,
             Routing::Spread => leader + 1..leader + 1 + count,
         };
@@ -154,10 +159,10 @@ impl Cluster {
 }
 
 /// The leader, if all members report the same one in the same term.
-fn agreed_leader(said: &[Status]) -> Option<Leader> {
-    let first = said.first()?;
-    let same = said.iter().all(|status| (status.leader, status.term) == (first.leader, first.term));
-    let index = said.iter().position(|status| status.member == first.leader)?;
+fn agreed_leader(statuses: &[Status]) -> Option<Leader> {
+    let first = statuses.first()?;
+    let same = statuses.iter().all(|status| (status.leader, status.term) == (first.leader, first.term));
+    let index = statuses.iter().position(|status| status.member == first.leader)?;
     same.then_some(Leader { index, term: first.term })
 }
 

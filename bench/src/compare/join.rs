@@ -62,12 +62,12 @@ pub(super) struct JoinResult {
 pub(super) async fn measure(
     system: &System,
     medium: &str,
-    folder: &Path,
+    dir: &Path,
     (members, keys): (usize, u64),
-    live: bool,
+    show_progress: bool,
 ) -> Result<JoinResult> {
-    let mut cluster = Cluster::start(system, folder, members).await?;
-    let fill = fill(&cluster, keys, live).await?;
+    let mut cluster = Cluster::start(system, dir, members).await?;
+    let fill = fill(&cluster, keys, show_progress).await?;
     sleep(SETTLE_TIME).await;
     let leader = &cluster.servers()[cluster.leader().await?.index];
     let authority = leader.authority();
@@ -75,12 +75,12 @@ pub(super) async fn measure(
     ensure!(expect.keys == keys, "the leader has {} keys, not {keys}", expect.keys);
     let leader_disk_bytes = leader.disk_bytes()?;
 
-    let seat = MemberConfig::new("newcomer", &folder.join("newcomer"), None)?;
-    let id = retry(RECONFIG_TIMEOUT, async || call::add_learner(&authority, &seat.peer_url()).await).await;
+    let config = MemberConfig::new("newcomer", &dir.join("newcomer"), None)?;
+    let id = retry(RECONFIG_TIMEOUT, async || call::add_learner(&authority, &config.peer_url()).await).await;
     let id = id.context("the new member was rejected")?;
     let before = cpu_time(&cluster)?;
     let begin = Instant::now();
-    let mut newcomer = Server::launch(system, &seat, &leader.initial_cluster().with_member(&seat))?;
+    let mut newcomer = Server::launch(system, &config, &leader.initial_cluster().with_member(&config))?;
     wait_for_catch_up(&mut newcomer, expect).await?;
     let caught_up = begin.elapsed();
     let others_cpu = cpu_time(&cluster)?.saturating_sub(before);
@@ -108,10 +108,12 @@ pub(super) async fn measure(
     Ok(join)
 }
 
-async fn fill(cluster: &Cluster, keys: u64, live: bool) -> Result<Report> {
+async fn fill(cluster: &Cluster, keys: u64, show_progress: bool) -> Result<Report> {
     let endpoints = cluster.endpoints(Routing::Leader, cluster.leader().await?.index);
     let server_pids = cluster.pids();
-    Prefill { kind: LoadKind::FillEach, keys, clients: CLIENTS, endpoints, server_pids, live }.run().await
+    Prefill { kind: LoadKind::FillEach, keys, clients: CLIENTS, endpoints, server_pids, show_progress }
+        .run()
+        .await
 }
 
 /// Repeats a request that is rejected until the cluster is ready for it.
@@ -128,18 +130,18 @@ async fn retry<T>(wait_max: Duration, ask: impl AsyncFn() -> Result<T>) -> Resul
 
 async fn wait_for_catch_up(newcomer: &mut Server, expect: Census) -> Result<()> {
     let begin = Instant::now();
-    let mut caller = None;
+    let mut client = None;
     let mut last = None;
     loop {
-        if caller.is_none() {
-            caller = UnaryClient::connect(&newcomer.authority()).await.ok();
+        if client.is_none() {
+            client = UnaryClient::connect(&newcomer.authority()).await.ok();
         }
-        if let Some(connected) = &mut caller {
+        if let Some(connected) = &mut client {
             match connected.count_keys().await {
                 Ok(census) if census == expect => return Ok(()),
                 Ok(census) => last = Some(census),
                 // The new member may reject connections while it starts or installs a snapshot.
-                Err(_) => caller = None,
+                Err(_) => client = None,
             }
         }
         newcomer.check_alive()?;

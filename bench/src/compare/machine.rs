@@ -21,7 +21,7 @@ pub(super) struct MachineInfo {
     pub(super) disk: String,
 }
 
-/// Reads the properties of this machine. `disk` is the folder on the real disk.
+/// Reads the properties of this machine. `disk` is the directory on the real disk.
 pub(super) fn detect(disk: &Path) -> MachineInfo {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let field = |text: &str, name: &str| {
@@ -38,19 +38,19 @@ pub(super) fn detect(disk: &Path) -> MachineInfo {
     }
 }
 
-fn disk_kind(folder: &Path) -> Option<String> {
-    let device = fs::metadata(folder).ok()?.dev();
+fn disk_kind(dir: &Path) -> Option<String> {
+    let device = fs::metadata(dir).ok()?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let kind = file_system(&mounts, &format!("{major}:{minor}"))?;
     let block = format!("/sys/dev/block/{major}:{minor}");
-    let said = |file: &str| fs::read_to_string(format!("{block}/queue/{file}")).ok();
-    let rotational = match said("rotational").as_deref().map(str::trim) {
+    let read_queue = |file: &str| fs::read_to_string(format!("{block}/queue/{file}")).ok();
+    let rotational = match read_queue("rotational").as_deref().map(str::trim) {
         Some("0") => ", not rotational",
         Some("1") => ", says rotational",
         _ => "",
     };
-    let cache = said("write_cache").map_or(String::new(), |cache| format!(", {} cache", cache.trim()));
+    let cache = read_queue("write_cache").map_or(String::new(), |cache| format!(", {} cache", cache.trim()));
     Some(format!("{kind}{rotational}{cache}"))
 }
 

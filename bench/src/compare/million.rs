@@ -68,16 +68,16 @@ pub(super) struct MillionResult {
     pub(super) memory_walked: Memory,
 }
 
-/// Measures a server with `keys` keys and its data in `folder`.
+/// Measures a server with `keys` keys and its data in `dir`.
 pub(super) async fn measure(
     system: &System,
     medium: &str,
-    folder: &Path,
+    dir: &Path,
     keys: u64,
-    live: bool,
+    show_progress: bool,
 ) -> Result<MillionResult> {
-    let mut server = Server::start(system, folder).await?;
-    let fill = fill(&server, keys, live).await?;
+    let mut server = Server::start(system, dir).await?;
+    let fill = fill(&server, keys, show_progress).await?;
     sleep(SETTLE_TIME).await;
     let memory = server.memory()?;
     let disk_bytes = server.disk_bytes()?;
@@ -86,7 +86,7 @@ pub(super) async fn measure(
     server.stop().await?;
     let restart = server.restart(system, &last).await?;
     let memory_restarted = server.memory()?;
-    // Overwrite some keys, so that the log has recent writes when the server is killed.
+    // Overwrite some keys, so that the WAL has recent writes when the server is killed.
     self::fill(&server, 10_000.min(keys), false).await?;
     server.kill()?;
     let crash = server.restart(system, &last).await?;
@@ -109,14 +109,16 @@ pub(super) async fn measure(
     })
 }
 
-async fn fill(server: &Server, keys: u64, live: bool) -> Result<Report> {
+async fn fill(server: &Server, keys: u64, show_progress: bool) -> Result<Report> {
     let (endpoints, server_pids) = (vec![server.authority()], vec![server.pid()]);
-    Prefill { kind: LoadKind::Fill, keys, clients: CLIENTS, endpoints, server_pids, live }.run().await
+    Prefill { kind: LoadKind::Fill, keys, clients: CLIENTS, endpoints, server_pids, show_progress }
+        .run()
+        .await
 }
 
 /// Reads all keys like Kubernetes: page by page, at the revision of the first page.
 async fn walk(authority: &str, keys: u64) -> Result<PagingTimes> {
-    let mut caller = UnaryClient::connect(authority).await?;
+    let mut client = UnaryClient::connect(authority).await?;
     let (mut from, mut revision, mut seen) = (b"k".to_vec(), 0, 0);
     let mut pages_ms = Vec::new();
     let begin = Instant::now();
@@ -126,16 +128,20 @@ async fn walk(authority: &str, keys: u64) -> Result<PagingTimes> {
         pb::put_bytes(&mut request, 2, b"l");
         pb::put_number(&mut request, 3, PAGE_KEYS);
         pb::put_number(&mut request, 4, revision);
-        let asked = Instant::now();
-        let answer = caller.call(&request).await?;
-        pages_ms.push(asked.elapsed().as_secs_f64() * 1000.0);
+        let sent_at = Instant::now();
+        let response = client.call(&request).await?;
+        pages_ms.push(sent_at.elapsed().as_secs_f64() * 1000.0);
         if revision == 0 {
-            revision = pb::messages(&answer, 1).next().map_or(0, |header| pb::number(header, 3));
+            revision = pb::messages(&response, 1).next().map_or(0, |header| pb::number(header, 3));
         }
         let left = keys - seen;
-        ensure!(pb::number(&answer, 4) == left, "a page counts {} keys, not {left}", pb::number(&answer, 4));
+        ensure!(
+            pb::number(&response, 4) == left,
+            "a page counts {} keys, not {left}",
+            pb::number(&response, 4)
+        );
         let (mut count, mut last) = (0, &[][..]);
-        for pair in pb::messages(&answer, 2) {
+        for pair in pb::messages(&response, 2) {
             count += 1;
             last = pb::messages(pair, 1).next().unwrap_or_default();
         }

@@ -1,6 +1,6 @@
 //! Compares servers under the same load, one after the other.
 //!
-//! Only one server or cluster runs at a time, with an empty data folder for each group of measurements. The order
+//! Only one server or cluster runs at a time, with an empty data directory for each group of measurements. The order
 //! changes with every round and group, so that a machine that becomes slower does not always affect the same server.
 
 mod cases;
@@ -64,9 +64,9 @@ fn check_settings(settings: &Settings) -> Result<()> {
 fn estimate_seconds(settings: &Settings) -> u64 {
     let (groups, many) = settings.groups();
     let wanted = groups.iter().filter(|group| settings.is_selected(group.name));
-    let point = (settings.duration + WARM_UP).as_secs_f64() + 0.5;
+    let case = (settings.duration + WARM_UP).as_secs_f64() + 0.5;
     // Starting, filling and restarting a server takes some seconds per group.
-    let round: f64 = wanted.map(|group| 5.0 + settings.cases(group).count() as f64 * point).sum();
+    let round: f64 = wanted.map(|group| 5.0 + settings.cases(group).count() as f64 * case).sum();
     let million = if settings.is_selected(many) { 20.0 + settings.million as f64 / 25_000.0 } else { 0.0 };
     let each = round * settings.rounds as f64 + million;
     let all = each * settings.systems.len() as f64 * settings.media.len() as f64;
@@ -143,15 +143,15 @@ async fn measure_million(settings: &Settings, systems: &[System], medium: &str, 
 }
 
 async fn measure_keys(settings: &Settings, system: &System, medium: &str) -> Result<MillionResult> {
-    let folder = settings.temp_dir(medium)?;
-    let live = std::io::stderr().is_terminal();
-    million::measure(system, medium, folder.path(), settings.million, live).await
+    let dir = settings.temp_dir(medium)?;
+    let show_progress = std::io::stderr().is_terminal();
+    million::measure(system, medium, dir.path(), settings.million, show_progress).await
 }
 
 async fn measure_join(settings: &Settings, system: &System, medium: &str) -> Result<JoinResult> {
-    let folder = settings.temp_dir(medium)?;
-    let live = std::io::stderr().is_terminal();
-    join::measure(system, medium, folder.path(), (settings.members, settings.million), live).await
+    let dir = settings.temp_dir(medium)?;
+    let show_progress = std::io::stderr().is_terminal();
+    join::measure(system, medium, dir.path(), (settings.members, settings.million), show_progress).await
 }
 
 async fn measure_group(
@@ -161,10 +161,10 @@ async fn measure_group(
     round: u64,
     group: &Group,
 ) -> Result<Vec<Sample>> {
-    // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.temp_dir(medium)?;
-    let mut cluster = Cluster::start(system, folder.path(), settings.members).await?;
-    if let Some(reader) = group.cases.iter().find(|point| point.kind.prerequisite().is_some()) {
+    // Dropped last: the servers must have exited before their directory is deleted.
+    let dir = settings.temp_dir(medium)?;
+    let mut cluster = Cluster::start(system, dir.path(), settings.members).await?;
+    if let Some(reader) = group.cases.iter().find(|case| case.kind.prerequisite().is_some()) {
         let leader = cluster.leader().await?.index;
         load::prepare(&reader.workload(round, cluster.endpoints(Routing::Leader, leader)), false).await?;
         // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
@@ -173,15 +173,15 @@ async fn measure_group(
         cluster.restart(system).await?;
     }
     let mut samples = Vec::new();
-    for point in settings.cases(group) {
-        eprintln!("bench: {medium}, round {round}, {}, {}", system.name, point.label());
-        let (report, elections) = cluster.measure(point, round, WARM_UP, settings.duration).await?;
+    for case in settings.cases(group) {
+        eprintln!("bench: {medium}, round {round}, {}, {}", system.name, case.label());
+        let (report, elections) = cluster.measure(case, round, WARM_UP, settings.duration).await?;
         if report.failures > 0 {
             eprintln!("bench: {} calls FAILED: {:?}", report.failures, report.failure_texts);
         }
         samples.push(Sample {
             medium: medium.to_owned(),
-            point: point.label(),
+            point: case.label(),
             system: system.name.clone(),
             round,
             report,

@@ -21,13 +21,13 @@ pub(super) struct Prefill {
     /// The processes whose CPU time is measured.
     pub(super) server_pids: Vec<u32>,
     /// Whether progress is printed to stderr every second.
-    pub(super) live: bool,
+    pub(super) show_progress: bool,
 }
 
 impl Prefill {
     /// Writes all keys.
     pub(super) async fn run(self) -> Result<Report> {
-        let shape = WorkloadSpec {
+        let spec = WorkloadSpec {
             kind: self.kind,
             keys: self.keys,
             key_bytes: 8,
@@ -36,8 +36,11 @@ impl Prefill {
             seed: 1,
             endpoints: self.endpoints,
         };
-        let plan =
-            LoadPlan { show_progress: self.live, server_pids: self.server_pids, ..LoadPlan::new(shape) };
+        let plan = LoadPlan {
+            show_progress: self.show_progress,
+            server_pids: self.server_pids,
+            ..LoadPlan::new(spec)
+        };
         let report = load::run(&plan).await?;
         ensure!(report.failures == 0, "the keys could not be written: {:?}", report.failure_texts);
         Ok(report)

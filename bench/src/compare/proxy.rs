@@ -81,8 +81,8 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
 }
 
 async fn measure(proxy: &System, member: &System, load: ProxyLoad) -> Result<Vec<Figure>> {
-    let folder = tempfile::tempdir_in(super::settings::TMPFS)?;
-    let member = Server::start(member, folder.path()).await?;
+    let dir = tempfile::tempdir_in(super::settings::TMPFS)?;
+    let member = Server::start(member, dir.path()).await?;
     let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let mut command = std::process::Command::new(&proxy.program);
     command.args(["grpc-proxy", "start", "--endpoints", &member.authority()]);
@@ -109,7 +109,7 @@ async fn measure_calls(proxy: &Target) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for kind in [LoadKind::Put, LoadKind::Get] {
         let endpoints = vec![proxy.authority.clone()];
-        let shape = WorkloadSpec {
+        let spec = WorkloadSpec {
             kind,
             keys: 10_000,
             key_bytes: 8,
@@ -118,11 +118,11 @@ async fn measure_calls(proxy: &Target) -> Result<Vec<Figure>> {
             seed: 0,
             endpoints,
         };
-        load::prepare(&shape, false).await?;
+        load::prepare(&spec, false).await?;
         let until =
             EndCondition::Elapsed { warm_up: Duration::from_millis(500), measured: Duration::from_secs(2) };
         let report =
-            load::run(&LoadPlan { until, server_pids: vec![proxy.pid], ..LoadPlan::new(shape) }).await?;
+            load::run(&LoadPlan { until, server_pids: vec![proxy.pid], ..LoadPlan::new(spec) }).await?;
         ensure!(report.failures == 0, "calls have failed: {:?}", report.failure_texts);
         let cpu_us = report.server_cpu_us.context("the proxy's CPU time is not known")?;
         figures.push(Figure::new(&format!("proxy CPU per {}, µs", kind.name()), cpu_us, Goal::Less));

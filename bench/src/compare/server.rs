@@ -1,4 +1,4 @@
-//! A server process with a data folder and two free ports, alone or as a member of a cluster.
+//! A server process with a data directory and two free ports, alone or as a member of a cluster.
 //!
 //! INVARIANT: the process is stopped with its `Server`, unless this program is killed with SIGKILL.
 
@@ -42,15 +42,15 @@ pub(super) struct MemberConfig {
 }
 
 impl MemberConfig {
-    /// Creates the settings with free ports, and with data and log in `folder`.
-    pub(super) fn new(name: &str, folder: &Path, certificates: Option<&Certificates>) -> Result<Self> {
-        std::fs::create_dir_all(folder)?;
+    /// Creates the settings with free ports, and with data and log in `dir`.
+    pub(super) fn new(name: &str, dir: &Path, certificates: Option<&Certificates>) -> Result<Self> {
+        std::fs::create_dir_all(dir)?;
         let bind = || TcpListener::bind("127.0.0.1:0");
         let (client, peer, secure) = (bind()?, bind()?, bind()?);
         let tls_port = secure.local_addr()?.port();
         Ok(Self {
             name: name.to_owned(),
-            dir: folder.to_owned(),
+            dir: dir.to_owned(),
             client_port: client.local_addr()?.port(),
             peer_port: peer.local_addr()?.port(),
             tls: certificates.map(|certificates| (tls_port, certificates.server_flags())),
@@ -72,10 +72,10 @@ pub(super) struct InitialCluster {
 }
 
 impl InitialCluster {
-    /// A new cluster with the members `seats`.
-    pub(super) fn new(seats: &[MemberConfig]) -> Self {
+    /// A new cluster with the members `configs`.
+    pub(super) fn new(configs: &[MemberConfig]) -> Self {
         let members: Vec<String> =
-            seats.iter().map(|seat| format!("{}={}", seat.name, seat.peer_url())).collect();
+            configs.iter().map(|config| format!("{}={}", config.name, config.peer_url())).collect();
         Self { members: members.join(","), state: "new" }
     }
 
@@ -94,19 +94,23 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Starts `system` as a single server on free ports, with its data and log in `folder`, and waits until it is
+    /// Starts `system` as a single server on free ports, with its data and log in `dir`, and waits until it is
     /// ready.
-    pub(super) async fn start(system: &System, folder: &Path) -> Result<Self> {
-        let seat = MemberConfig::new("bench", folder, None)?;
-        let mut server = Self::launch(system, &seat, &InitialCluster::new(std::slice::from_ref(&seat)))?;
+    pub(super) async fn start(system: &System, dir: &Path) -> Result<Self> {
+        let config = MemberConfig::new("bench", dir, None)?;
+        let mut server = Self::launch(system, &config, &InitialCluster::new(std::slice::from_ref(&config)))?;
         server.wait_ready(system).await?;
         Ok(server)
     }
 
     /// Starts the process of one member without waiting.
-    pub(super) fn launch(system: &System, seat: &MemberConfig, founding: &InitialCluster) -> Result<Self> {
-        let child = spawn(system, seat, founding)?;
-        Ok(Self { child, config: seat.clone(), initial_cluster: founding.clone() })
+    pub(super) fn launch(
+        system: &System,
+        config: &MemberConfig,
+        initial_cluster: &InitialCluster,
+    ) -> Result<Self> {
+        let child = spawn(system, config, initial_cluster)?;
+        Ok(Self { child, config: config.clone(), initial_cluster: initial_cluster.clone() })
     }
 
     /// Waits until a linearizable read succeeds.
@@ -239,9 +243,9 @@ pub(super) async fn wait_until_idle(servers: &[Server]) -> Result<()> {
     let cpu_time = || servers.iter().map(|server| proc::cpu_time(server.pid())).sum::<Result<Duration>>();
     let idle_cpu = IDLE_CPU * servers.len() as u32;
     let begin = Instant::now();
-    let mut idle_spells = 0;
+    let mut idle_intervals = 0;
     let mut used = cpu_time()?;
-    while idle_spells < IDLE_INTERVALS {
+    while idle_intervals < IDLE_INTERVALS {
         ensure!(
             begin.elapsed() < IDLE_TIMEOUT,
             "still busy after {} s without requests",
@@ -249,26 +253,31 @@ pub(super) async fn wait_until_idle(servers: &[Server]) -> Result<()> {
         );
         sleep(IDLE_INTERVAL).await;
         let now = cpu_time()?;
-        idle_spells = if now.saturating_sub(used) <= idle_cpu { idle_spells + 1 } else { 0 };
+        idle_intervals = if now.saturating_sub(used) <= idle_cpu { idle_intervals + 1 } else { 0 };
         used = now;
     }
     Ok(())
 }
 
-fn spawn(system: &System, seat: &MemberConfig, founding: &InitialCluster) -> Result<Child> {
-    let log = File::options().create(true).append(true).open(seat.dir.join("log"))?;
-    let plain = format!("http://127.0.0.1:{}", seat.client_port);
-    let (client, tls_flags) = match &seat.tls {
+fn spawn(system: &System, config: &MemberConfig, initial_cluster: &InitialCluster) -> Result<Child> {
+    let log = File::options().create(true).append(true).open(config.dir.join("log"))?;
+    let plain = format!("http://127.0.0.1:{}", config.client_port);
+    let (client, tls_flags) = match &config.tls {
         Some((port, flags)) => (format!("https://127.0.0.1:{port},{plain}"), flags.as_slice()),
         None => (plain, [].as_slice()),
     };
-    let peer = seat.peer_url();
+    let peer = config.peer_url();
     Command::new(&system.program)
-        .args(["--name", &seat.name, "--data-dir"])
-        .arg(seat.dir.join("data"))
+        .args(["--name", &config.name, "--data-dir"])
+        .arg(config.dir.join("data"))
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &founding.members, "--initial-cluster-state", founding.state])
+        .args([
+            "--initial-cluster",
+            &initial_cluster.members,
+            "--initial-cluster-state",
+            initial_cluster.state,
+        ])
         .args(tls_flags)
         .args(&system.flags)
         // Ignore ETCD_ variables of the user's environment.
@@ -298,13 +307,13 @@ mod tests {
 
     #[test]
     fn disk_use_counts_blocks_and_not_lengths() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let empty = used_bytes(folder.path()).expect("readable");
-        std::fs::create_dir(folder.path().join("inner")).expect("a folder in it");
-        std::fs::write(folder.path().join("inner/file"), vec![7; 100_000]).expect("a file");
-        let sparse = File::create(folder.path().join("sparse")).expect("a file");
+        let dir = tempfile::tempdir().expect("a folder");
+        let empty = used_bytes(dir.path()).expect("readable");
+        std::fs::create_dir(dir.path().join("inner")).expect("a folder in it");
+        std::fs::write(dir.path().join("inner/file"), vec![7; 100_000]).expect("a file");
+        let sparse = File::create(dir.path().join("sparse")).expect("a file");
         sparse.set_len(1 << 30).expect("a hole");
-        let used = used_bytes(folder.path()).expect("readable") - empty;
+        let used = used_bytes(dir.path()).expect("readable") - empty;
         assert!((100_000..1_000_000).contains(&used), "{used}");
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct Settings {
     pub(crate) routings: Vec<String>,
     /// The path of kvorum, if it is not next to this program.
     pub(crate) kvorum: Option<PathBuf>,
-    /// A folder on the real disk.
+    /// A directory on the real disk.
     pub(crate) disk: PathBuf,
     /// Number of repetitions of each measurement.
     pub(crate) rounds: u64,
@@ -76,7 +76,7 @@ pub(crate) struct Settings {
     pub(crate) million: u64,
     /// Divides the counts of streaming scenarios.
     pub(crate) scale: u64,
-    /// The folder for the result files.
+    /// The directory for the result files.
     pub(crate) results: PathBuf,
 }
 
@@ -92,15 +92,15 @@ impl Settings {
 
     /// The selected measurements of `group`.
     pub(super) fn cases(&self, group: &Group) -> impl Iterator<Item = &'static LoadCase> {
-        let wants = |place| {
-            let name = match place {
+        let wants = |routing| {
+            let name = match routing {
                 None => return true,
                 Some(Routing::Leader) => "leader",
                 Some(Routing::Spread) => "spread",
             };
             self.routings.is_empty() || self.routings.iter().any(|wanted| wanted == name)
         };
-        group.cases.iter().filter(move |point| wants(point.routing))
+        group.cases.iter().filter(move |case| wants(case.routing))
     }
 
     pub(super) fn temp_dir(&self, medium: &str) -> Result<TempDir> {

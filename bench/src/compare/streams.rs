@@ -52,9 +52,9 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
 }
 
 async fn run(settings: &Settings, system: &System, medium: &str, scenario: Fanout) -> Result<Vec<Figure>> {
-    // Dropped last: the server must have exited before its folder is deleted.
-    let folder = settings.temp_dir(medium)?;
-    let mut server = Server::start(system, folder.path()).await?;
+    // Dropped last: the server must have exited before its directory is deleted.
+    let dir = settings.temp_dir(medium)?;
+    let mut server = Server::start(system, dir.path()).await?;
     let target = Target { authority: server.authority(), pid: server.pid() };
     let figures = scenario.measure(&target, settings.scale).await;
     // If the server has exited, its log explains the error better than the broken connection.
@@ -73,7 +73,7 @@ pub(super) fn render(results: &Results, heading: &str, out: &mut String) {
         .systems
         .iter()
         .map(|(name, _)| name.as_str())
-        .filter(|name| results.flows.iter().any(|flow| flow.system == *name))
+        .filter(|name| results.flows.iter().any(|run| run.system == *name))
         .collect();
     let mut head = vec!["scenario".to_owned(), "figure".to_owned()];
     head.extend(systems.iter().map(|&name| name.to_owned()));
@@ -82,8 +82,8 @@ pub(super) fn render(results: &Results, heading: &str, out: &mut String) {
     }
     head.extend(["wanted".to_owned(), "reached".to_owned()]);
     let mut grid = TextTable { head, rows: Vec::new() };
-    for flow in results.scenarios() {
-        add_rows(results, flow, &systems, &mut grid);
+    for run in results.scenarios() {
+        add_rows(results, run, &systems, &mut grid);
     }
     grid.render(out);
 }

@@ -24,7 +24,7 @@ pub(crate) struct SwapSettings {
     pub(crate) systems: Vec<String>,
     /// The path of kvorum, if it is not next to this program.
     pub(crate) kvorum: Option<PathBuf>,
-    /// A folder on the real disk.
+    /// A directory on the real disk.
     pub(crate) disk: PathBuf,
     /// The size of etcd's database, in bytes.
     pub(crate) bytes: u64,
@@ -35,11 +35,11 @@ pub(crate) async fn run(settings: &SwapSettings) -> Result<ExitCode> {
     let [kvorum, etcd] = &systems::find(&settings.systems, settings.kvorum.as_deref())?[..] else {
         bail!("--systems must name Kvorum, and then one etcd");
     };
-    let folder = tempfile::Builder::new().prefix("kvorum-bench-").tempdir_in(&settings.disk);
-    let folder = folder.context("cannot create a data folder")?;
-    let mut cluster = Cluster::start(etcd, folder.path(), 3).await?;
+    let dir = tempfile::Builder::new().prefix("kvorum-bench-").tempdir_in(&settings.disk);
+    let dir = dir.context("cannot create a data folder")?;
+    let mut cluster = Cluster::start(etcd, dir.path(), 3).await?;
     let leader = cluster.servers()[cluster.leader().await?.index].authority();
-    let shape = WorkloadSpec {
+    let spec = WorkloadSpec {
         kind: LoadKind::FillEach,
         keys: (settings.bytes / STORED_BYTES).max(1),
         key_bytes: 9,
@@ -48,7 +48,7 @@ pub(crate) async fn run(settings: &SwapSettings) -> Result<ExitCode> {
         seed: 1,
         endpoints: vec![leader.clone()],
     };
-    let fill = load::run(&LoadPlan::new(shape)).await?;
+    let fill = load::run(&LoadPlan::new(spec)).await?;
     ensure!(fill.failures == 0, "the keys could not be written: {:?}", fill.failure_texts);
     let expect = UnaryClient::connect(&leader).await?.count_keys().await?;
     output::line(&format!(

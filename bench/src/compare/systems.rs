@@ -21,7 +21,7 @@ pub(super) struct System {
     pub(super) version: String,
     /// The path of the program.
     pub(super) program: PathBuf,
-    /// Flags in addition to addresses and folders.
+    /// Flags in addition to addresses and directories.
     pub(super) flags: Vec<String>,
 }
 
@@ -114,28 +114,28 @@ fn kvorum_program(given: Option<&Path>) -> Result<PathBuf> {
     Ok(program)
 }
 
-/// The folder for downloaded programs.
+/// The directory for downloaded programs.
 fn cache_dir() -> Result<PathBuf> {
     let given = std::env::var_os("KVORUM_CACHE").map(PathBuf::from);
-    let folder = match given {
-        Some(folder) => folder,
+    let dir = match given {
+        Some(dir) => dir,
         None => PathBuf::from(std::env::var_os("HOME").context("neither KVORUM_CACHE nor HOME is set")?)
             .join(".cache/kvorum"),
     };
-    std::fs::create_dir_all(&folder).context("cannot create the cache folder")?;
-    Ok(folder)
+    std::fs::create_dir_all(&dir).context("cannot create the cache folder")?;
+    Ok(dir)
 }
 
-/// The newest etcd whose version starts with `series`: on the `PATH`, or unpacked in a folder of `debian-etcd` in the
+/// The newest etcd whose version starts with `series`: on the `PATH`, or unpacked in a directory of `debian-etcd` in the
 /// user's cache.
 fn newest_etcd(series: &[u64]) -> Option<PathBuf> {
     let user_cache = std::env::var_os("XDG_CACHE_HOME")
         .map(PathBuf::from)
         .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache")));
-    let suites = user_cache.and_then(|folder| std::fs::read_dir(folder.join("debian-etcd")).ok());
+    let suites = user_cache.and_then(|dir| std::fs::read_dir(dir.join("debian-etcd")).ok());
     let unpacked = suites.into_iter().flatten().flatten().map(|suite| suite.path().join("usr/bin"));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let programs = unpacked.chain(std::env::split_paths(&path)).map(|folder| folder.join("etcd"));
+    let programs = unpacked.chain(std::env::split_paths(&path)).map(|dir| dir.join("etcd"));
     let versions = programs.filter_map(|program| {
         // Kvorum can be installed under the name etcd.
         let version = Version::query(&program).ok().filter(|version| version.flavour == Flavour::Etcd)?;
@@ -156,33 +156,33 @@ fn etcd_of_series(minor: u64) -> Result<PathBuf> {
 /// The etcd of this machine's Debian release. The package is only unpacked: installing it needs root, and would start a
 /// service on the usual ports.
 fn download_etcd() -> Result<PathBuf> {
-    let folder = cache_dir()?.join("etcd-server");
-    let program = folder.join("usr/bin/etcd");
+    let dir = cache_dir()?.join("etcd-server");
+    let program = dir.join("usr/bin/etcd");
     if !program.is_file() {
-        std::fs::create_dir_all(&folder)?;
-        let download = || run("apt-get", &["download", "etcd-server"], &folder);
+        std::fs::create_dir_all(&dir)?;
+        let download = || run("apt-get", &["download", "etcd-server"], &dir);
         if download().is_err() {
-            run("apt-get", &["update"], &folder)?;
+            run("apt-get", &["update"], &dir)?;
             download()?;
         }
-        let package = find_by_suffix(&folder, ".deb").context("apt-get has not downloaded a package")?;
-        run("dpkg-deb", &["-x", &package, "."], &folder)?;
+        let package = find_by_suffix(&dir, ".deb").context("apt-get has not downloaded a package")?;
+        run("dpkg-deb", &["-x", &package, "."], &dir)?;
     }
     Ok(program)
 }
 
-fn find_by_suffix(folder: &Path, ending: &str) -> Option<String> {
+fn find_by_suffix(dir: &Path, ending: &str) -> Option<String> {
     let names =
-        std::fs::read_dir(folder).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        std::fs::read_dir(dir).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     names.filter(|name| name.ends_with(ending)).max()
 }
 
-fn run(program: &str, arguments: &[&str], folder: &Path) -> Result<()> {
+fn run(program: &str, arguments: &[&str], dir: &Path) -> Result<()> {
     eprintln!("bench: {program} {}", arguments.join(" "));
     // Its output goes to stderr, because standard output is for the result.
     let status = Command::new(program)
         .args(arguments)
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::null())
         .stdout(std::io::stderr())
         .status()

@@ -268,12 +268,12 @@ impl Results {
         out
     }
 
-    /// The first flow of each scenario, in the order in which they were measured.
+    /// The first run of each scenario, in the order in which they were measured.
     pub(super) fn scenarios(&self) -> Vec<&ScenarioRun> {
         let mut firsts: Vec<&ScenarioRun> = Vec::new();
-        for flow in &self.flows {
-            if firsts.iter().all(|first| first.scenario != flow.scenario) {
-                firsts.push(flow);
+        for run in &self.flows {
+            if firsts.iter().all(|first| first.scenario != run.scenario) {
+                firsts.push(run);
             }
         }
         firsts
@@ -281,14 +281,14 @@ impl Results {
 
     /// The values of a figure in all rounds.
     pub(super) fn values(&self, scenario: &str, system: &str, figure: &str) -> Vec<f64> {
-        let flows = self.flows.iter().filter(|flow| flow.scenario == scenario && flow.system == system);
-        let figures = flows.flat_map(|flow| &flow.figures);
+        let runs = self.flows.iter().filter(|run| run.scenario == scenario && run.system == system);
+        let figures = runs.flat_map(|run| &run.figures);
         figures.filter(|found| found.name == figure).map(|found| found.value).collect()
     }
 
-    fn row(&self, medium: &str, point: &str, system: &str) -> Option<Row> {
+    fn row(&self, medium: &str, case: &str, system: &str) -> Option<Row> {
         let same =
-            |sample: &&Sample| sample.medium == medium && sample.point == point && sample.system == system;
+            |sample: &&Sample| sample.medium == medium && sample.point == case && sample.system == system;
         let samples: Vec<&Sample> = self.samples.iter().filter(same).collect();
         (!samples.is_empty()).then(|| Row::from_samples(&samples))
     }

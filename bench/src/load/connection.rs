@@ -205,13 +205,13 @@ impl<W: UnaryCodec> Connection<W> {
         let now = Instant::now();
         let received = self.codec.receive(input, &mut self.finished);
         let mut workload = self.run.workload.borrow_mut();
-        let mut tally = self.run.tally.borrow_mut();
+        let mut stats = self.run.tally.borrow_mut();
         for CallResult { slot, failure, body_bytes } in self.finished.drain(..) {
             let start = self.started[slot];
             self.run.in_flight.set(self.run.in_flight.get() - 1);
             self.idle.push(slot);
             if let Some(text) = failure {
-                tally.add_failure(&text, 1);
+                stats.add_failure(&text, 1);
                 continue;
             }
             match workload.check_response(self.first_client + slot, self.codec.body(slot), body_bytes) {
@@ -225,9 +225,9 @@ impl<W: UnaryCodec> Connection<W> {
                                 && self.run.end.get().is_none_or(|end| start < end)
                         }
                     };
-                    tally.add_success(now - start, operations, measured);
+                    stats.add_success(now - start, operations, measured);
                 }
-                Err(text) => tally.add_failure(text, 1),
+                Err(text) => stats.add_failure(text, 1),
             }
         }
         received

@@ -32,7 +32,7 @@ use crate::workload::{LoadKind, Workload, WorkloadSpec};
 
 /// Timeout for running calls at the end of a run.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a run checks whether it was told to stop.
+/// How often a run checks whether its stop flag is set.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Default number of connections; fewer if there are fewer clients.
 pub(crate) const CONNECTIONS: usize = 8;
@@ -179,11 +179,11 @@ pub(crate) async fn run(plan: &LoadPlan) -> Result<Report> {
 }
 
 async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<Report> {
-    let mut lanes = JoinSet::new();
-    let connections = start_connections(plan, run, &mut lanes).await?;
-    let mut live = JoinSet::new();
+    let mut tasks = JoinSet::new();
+    let connections = start_connections(plan, run, &mut tasks).await?;
+    let mut progress = JoinSet::new();
     if plan.show_progress {
-        live.spawn_local(print_progress(plan.workload.kind, Rc::clone(run)));
+        progress.spawn_local(print_progress(plan.workload.kind, Rc::clone(run)));
     }
     if let EndCondition::Elapsed { warm_up, .. } = plan.until {
         sleep(warm_up).await;
@@ -197,18 +197,18 @@ async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<Report> {
             finish(plan, run)?
         }
         EndCondition::Calls(_) => {
-            join(run, &mut lanes).await;
+            join(run, &mut tasks).await;
             finish(plan, run)?
         }
-        EndCondition::Stopped(told) => {
-            while !told.load(Ordering::Relaxed) {
+        EndCondition::Stopped(stopped) => {
+            while !stopped.load(Ordering::Relaxed) {
                 sleep(POLL_INTERVAL).await;
             }
             finish(plan, run)?
         }
     };
-    if timeout(DRAIN_TIMEOUT, join(run, &mut lanes)).await.is_err() {
-        lanes.shutdown().await;
+    if timeout(DRAIN_TIMEOUT, join(run, &mut tasks)).await.is_err() {
+        tasks.shutdown().await;
         let text = format!("no response {} s after the end of the run", DRAIN_TIMEOUT.as_secs());
         run.tally.borrow_mut().add_failure(&text, run.in_flight.get());
     }
@@ -227,7 +227,7 @@ fn finish(plan: &LoadPlan, run: &RunState) -> Result<CpuUsage> {
     Ok(after)
 }
 
-async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, lanes: &mut JoinSet<()>) -> Result<usize> {
+async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, tasks: &mut JoinSet<()>) -> Result<usize> {
     let WorkloadSpec { clients, ref endpoints, kind, .. } = plan.workload;
     ensure!(!endpoints.is_empty(), "no server is given");
     let connections = if kind.method().is_some() { plan.connections.clamp(1, clients) } else { clients };
@@ -249,19 +249,19 @@ async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, lanes: &mut Join
         });
         let shared = Rc::clone(run);
         if let Some(method) = kind.method() {
-            let wire = Http2::new(authority, method, slots, BODY_KEPT_BYTES_MAX);
-            lanes.spawn_local(Connection::new(shared, wire, first_client, slots, schedule)?.drive(socket));
+            let codec = Http2::new(authority, method, slots, BODY_KEPT_BYTES_MAX);
+            tasks.spawn_local(Connection::new(shared, codec, first_client, slots, schedule)?.drive(socket));
         } else {
-            let wire = Http1::new(BODY_KEPT_BYTES_MAX);
-            lanes.spawn_local(Connection::new(shared, wire, first_client, slots, schedule)?.drive(socket));
+            let codec = Http1::new(BODY_KEPT_BYTES_MAX);
+            tasks.spawn_local(Connection::new(shared, codec, first_client, slots, schedule)?.drive(socket));
         }
         first_client += slots;
     }
     Ok(connections)
 }
 
-async fn join(run: &RunState, lanes: &mut JoinSet<()>) {
-    while let Some(ended) = lanes.join_next().await {
+async fn join(run: &RunState, tasks: &mut JoinSet<()>) {
+    while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             run.tally.borrow_mut().add_failure(&format!("a connection's task ended: {error}"), 1);
         }
@@ -300,9 +300,9 @@ fn report(
     before: &CpuUsage,
     after: &CpuUsage,
 ) -> Report {
-    let tally = run.tally.borrow();
-    let (failures, failure_texts) = tally.failures();
-    let operations = tally.operations();
+    let stats = run.tally.borrow();
+    let (failures, failure_texts) = stats.failures();
+    let operations = stats.operations();
     let elapsed = after.at - before.at;
     let per_operation = |time: Duration| time.as_secs_f64() * 1e6 / operations.max(1) as f64;
     let client = after.client.saturating_sub(before.client);
@@ -320,9 +320,9 @@ fn report(
         rate: plan.rate,
         seconds: elapsed.as_secs_f64(),
         operations,
-        calls: tally.requests(),
+        calls: stats.requests(),
         throughput: operations as f64 / elapsed.as_secs_f64().max(1e-9),
-        latency_us: tally.latency(),
+        latency_us: stats.latency(),
         client_cpu_us: per_operation(client),
         server_cpu_us: server.map(per_operation),
         foreign_cpu: foreign,

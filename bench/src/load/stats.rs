@@ -143,26 +143,26 @@ mod tests {
 
     #[test]
     fn warm_up_shows_in_progress_but_not_in_result() {
-        let mut tally = CallStats::new();
-        tally.add_success(Duration::from_millis(500), 1, false);
-        tally.add_success(Duration::from_micros(100), 128, true);
-        assert_eq!((tally.operations(), tally.requests()), (128, 1));
-        assert!((tally.latency().max - 100.0).abs() < 1.0);
-        let second = tally.take_second();
+        let mut stats = CallStats::new();
+        stats.add_success(Duration::from_millis(500), 1, false);
+        stats.add_success(Duration::from_micros(100), 128, true);
+        assert_eq!((stats.operations(), stats.requests()), (128, 1));
+        assert!((stats.latency().max - 100.0).abs() < 1.0);
+        let second = stats.take_second();
         assert_eq!(second.operations, 129);
         assert!(second.latency.max > 499_000.0);
-        assert_eq!(tally.take_second().operations, 0);
+        assert_eq!(stats.take_second().operations, 0);
     }
 
     #[test]
     fn failures_are_counted_by_text_up_to_limit() {
-        let mut tally = CallStats::new();
+        let mut stats = CallStats::new();
         for at in 0..100 {
-            tally.add_failure(&format!("failure {at}"), 1);
+            stats.add_failure(&format!("failure {at}"), 1);
         }
-        tally.add_failure("failure 0", 2);
-        tally.add_failure("never", 0);
-        let (count, texts) = tally.failures();
+        stats.add_failure("failure 0", 2);
+        stats.add_failure("never", 0);
+        let (count, texts) = stats.failures();
         assert_eq!((count, texts.len()), (102, TEXTS_MAX + 1));
         assert_eq!((texts["failure 0"], texts["others"]), (3, 84));
     }

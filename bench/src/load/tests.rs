@@ -10,8 +10,8 @@ use super::*;
 const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const ERROR_RESPONSE: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 9\r\n\r\nno leader";
 
-/// Responds to the requests of each connection with `answers`, then closes it.
-fn serve<A>(answers: impl Fn() -> A + Send + 'static) -> String
+/// Responds to the requests of each connection with `responses`, then closes it.
+fn serve<A>(responses: impl Fn() -> A + Send + 'static) -> String
 where
     A: Iterator<Item = &'static str> + Send + 'static,
 {
@@ -19,16 +19,16 @@ where
     let authority = listener.local_addr().expect("it is bound").to_string();
     std::thread::spawn(move || {
         for socket in listener.incoming().flatten() {
-            let answers = answers();
-            std::thread::spawn(move || respond(&socket, answers));
+            let responses = responses();
+            std::thread::spawn(move || respond(&socket, responses));
         }
     });
     authority
 }
 
-fn respond(mut socket: &TcpStream, answers: impl Iterator<Item = &'static str>) -> Option<()> {
+fn respond(mut socket: &TcpStream, responses: impl Iterator<Item = &'static str>) -> Option<()> {
     let mut input = BufReader::new(socket);
-    for answer in answers {
+    for response in responses {
         let (mut body, mut line) = (0, String::new());
         while line != "\r\n" {
             line.clear();
@@ -40,7 +40,7 @@ fn respond(mut socket: &TcpStream, answers: impl Iterator<Item = &'static str>) 
             }
         }
         input.read_exact(&mut vec![0; body]).ok()?;
-        socket.write_all(answer.as_bytes()).ok()?;
+        socket.write_all(response.as_bytes()).ok()?;
     }
     Some(())
 }

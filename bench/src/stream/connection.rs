@@ -58,8 +58,8 @@ impl Progress {
         while !done(self) {
             self.check()?;
             if begin.elapsed() > max {
-                let (created, heard) = (self.created.get(), self.events.get());
-                bail!("{what}: missing after {} s; {created} watches, {heard} events", max.as_secs());
+                let (created, received) = (self.created.get(), self.events.get());
+                bail!("{what}: missing after {} s; {created} watches, {received} events", max.as_secs());
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -107,13 +107,13 @@ impl StreamConnection {
     pub(super) async fn connect(authority: &str, streams: usize) -> Result<Self> {
         let socket = TcpStream::connect(authority).await.context("cannot connect")?;
         socket.set_nodelay(true)?;
-        let mut link = Self { socket, codec: StreamCodec::new(authority), input: BytesMut::new() };
-        timeout(CONNECT_TIMEOUT, link.wait_for_settings())
+        let mut connection = Self { socket, codec: StreamCodec::new(authority), input: BytesMut::new() };
+        timeout(CONNECT_TIMEOUT, connection.wait_for_settings())
             .await
             .context("no server settings in ten seconds")??;
-        let allowed = link.codec.streams_max().unwrap_or(usize::MAX);
+        let allowed = connection.codec.streams_max().unwrap_or(usize::MAX);
         ensure!(streams <= allowed, "the server allows {allowed} streams, not {streams}");
-        Ok(link)
+        Ok(connection)
     }
 
     async fn wait_for_settings(&mut self) -> Result<()> {
@@ -134,7 +134,7 @@ impl StreamConnection {
         tasks.spawn_local(async move {
             loop {
                 handler.send_requests(&mut self.codec);
-                let mut listen = |heard: StreamEvent<'_>| match heard {
+                let mut listen = |received: StreamEvent<'_>| match received {
                     StreamEvent::Message(stream, message) => handler.on_message(stream, message),
                     StreamEvent::Ended(stream, failure) => {
                         let text = failure.unwrap_or_else(|| "without failure".into());

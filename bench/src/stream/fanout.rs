@@ -129,13 +129,13 @@ async fn put_and_drain(
     fan: u64,
     progress: &Progress,
 ) -> Result<Report> {
-    let mut caller = UnaryClient::connect(&target.authority).await?;
-    let (heard, before) = (progress.events.get(), caller.count_keys().await?.revision);
+    let mut client = UnaryClient::connect(&target.authority).await?;
+    let (received, before) = (progress.events.get(), client.count_keys().await?.revision);
     let puts = BackgroundPuts::start(target, per_second, keys);
     sleep(span).await;
     let report = puts.stop().await?;
-    let written = caller.count_keys().await?.revision - before;
-    progress.wait_for_events(heard + written * fan, DRAIN_TIMEOUT).await?;
+    let written = client.count_keys().await?.revision - before;
+    progress.wait_for_events(received + written * fan, DRAIN_TIMEOUT).await?;
     Ok(report)
 }
 

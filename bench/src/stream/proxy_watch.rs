@@ -33,14 +33,14 @@ pub(crate) async fn measure(proxy: &Target, member: &str, own_streams: bool) -> 
         let meter = CpuMeter::start(proxy)?;
         watch::create(&proxy.authority, layout, 0, &progress, &mut tasks).await?;
         let creation = meter.usage()?;
-        let mut caller = UnaryClient::connect_for(member, "/etcdserverpb.KV/Put").await?;
+        let mut client = UnaryClient::connect_for(member, "/etcdserverpb.KV/Put").await?;
         let (meter, mut pace) = (CpuMeter::start(proxy)?, tokio::time::interval(PUT_INTERVAL));
         for number in 1..=PUTS {
             pace.tick().await;
             let mut put = Vec::new();
             pb::put_bytes(&mut put, 1, &watch::key('l', number));
             pb::put_bytes(&mut put, 2, &[b'v'; VALUE_BYTES]);
-            caller.call(&put).await?;
+            client.call(&put).await?;
             // So a slow proxy cannot save time by sending several events in one message.
             progress.wait_for_events(number * WATCHES, DRAIN_TIMEOUT).await?;
         }

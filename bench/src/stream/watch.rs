@@ -68,16 +68,16 @@ pub(super) async fn create(
 ) -> Result<()> {
     let mut number = 0;
     for _ in 0..layout.connections {
-        let mut link =
+        let mut connection =
             StreamConnection::connect(authority, layout.streams as usize).await.context("a connection")?;
         let mut streams = Vec::new();
         for _ in 0..layout.streams {
-            link.codec.open(WATCH);
+            connection.codec.open(WATCH);
             streams.push((number..number + layout.watches).map(|number| Watch::new(keys, number)).collect());
             number += layout.watches;
         }
         let receiver = WatchReceiver::new(progress, streams);
-        link.spawn(receiver, progress, tasks);
+        connection.spawn(receiver, progress, tasks);
         // Let the task start to write before the next connection is opened.
         tokio::task::yield_now().await;
     }
@@ -169,12 +169,12 @@ impl MessageHandler for WatchReceiver {
         Ok(())
     }
 
-    fn send_requests(&mut self, wire: &mut StreamCodec) {
+    fn send_requests(&mut self, codec: &mut StreamCodec) {
         let counts = self.requested.iter_mut().zip(&self.created);
-        for (stream, (watches, (asked, created))) in self.streams.iter().zip(counts).enumerate() {
-            while *asked < watches.len() && *asked - created < PENDING_CREATES_MAX {
-                wire.send(stream, &watches[*asked].request());
-                *asked += 1;
+        for (stream, (watches, (requested, created))) in self.streams.iter().zip(counts).enumerate() {
+            while *requested < watches.len() && *requested - created < PENDING_CREATES_MAX {
+                codec.send(stream, &watches[*requested].request());
+                *requested += 1;
             }
         }
     }
@@ -223,10 +223,10 @@ mod tests {
             let progress = Progress::new();
             let streams = vec![vec![Watch::new(2, 0), Watch::new(2, 1)]];
             let mut receiver = WatchReceiver::new(&progress, streams);
-            let heard = messages
+            let received = messages
                 .iter()
                 .try_for_each(|(key, revision)| receiver.on_message(0, &event(key, *revision)));
-            heard.map(|()| progress.events.get()).map_err(|WireError(text)| text)
+            received.map(|()| progress.events.get()).map_err(|WireError(text)| text)
         };
         assert_eq!(check(&[(b"k0000001", 5), (b"k0000001", 7)]), Ok(2));
         assert!(check(&[(b"k0000001", 5), (b"k0000001", 5)]).is_err(), "doubled");

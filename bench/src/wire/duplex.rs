@@ -132,8 +132,8 @@ impl StreamCodec {
             let Some(number) = self.waiting.pop_front() else { return };
             let Some(stream) = self.streams.get_mut(number) else { continue };
             loop {
-                let room = stream.send_window.min(self.send_window).max(0) as usize;
-                let len = stream.unsent.len().min(room).min(self.peer_frame_max);
+                let capacity = stream.send_window.min(self.send_window).max(0) as usize;
+                let len = stream.unsent.len().min(capacity).min(self.peer_frame_max);
                 if len == 0 {
                     break;
                 }
@@ -350,9 +350,9 @@ mod tests {
     }
 
     fn receive_all(duplex: &mut StreamCodec, input: &mut BytesMut) -> Result<Vec<String>, WireError> {
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         duplex.receive(input, &mut |what| {
-            heard.push(match what {
+            received.push(match what {
                 StreamEvent::Message(number, message) => {
                     format!("{number}: {}", String::from_utf8_lossy(message))
                 }
@@ -362,7 +362,7 @@ mod tests {
             });
             Ok(())
         })?;
-        Ok(heard)
+        Ok(received)
     }
 
     #[test]
@@ -372,8 +372,8 @@ mod tests {
             let mut input = frame(HEADERS, END_HEADERS, 3, &[0x88]);
             input.extend_from_slice(&frame(DATA, 0, 3, &body[..cut]));
             input.extend_from_slice(&frame(DATA, 0, 3, &body[cut..]));
-            let heard = receive_all(&mut connection(2), &mut input).expect("well formed");
-            assert_eq!(heard, ["1: one", "1: ", "1: three"]);
+            let received = receive_all(&mut connection(2), &mut input).expect("well formed");
+            assert_eq!(received, ["1: one", "1: ", "1: three"]);
             assert!(input.is_empty());
         }
     }
@@ -385,8 +385,11 @@ mod tests {
         input.extend_from_slice(&frame(RST_STREAM, 0, 3, &7u32.to_be_bytes()));
         let trailers = b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x0bno%20leader";
         input.extend_from_slice(&frame(HEADERS, END_HEADERS | END_STREAM, 1, trailers));
-        let heard = receive_all(&mut duplex, &mut input).expect("well formed");
-        assert_eq!(heard, ["1 ends: stream reset by the server, code 7", "0 ends: UNAVAILABLE: no leader"]);
+        let received = receive_all(&mut duplex, &mut input).expect("well formed");
+        assert_eq!(
+            received,
+            ["1 ends: stream reset by the server, code 7", "0 ends: UNAVAILABLE: no leader"]
+        );
     }
 
     #[test]

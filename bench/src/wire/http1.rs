@@ -75,8 +75,8 @@ impl Http1 {
 
     fn read_body(&mut self, input: &mut BytesMut, want: usize) -> usize {
         let taken = want.min(input.len());
-        let room = self.body_kept_max.saturating_sub(self.body.len());
-        self.body.extend(input.iter().take(taken.min(room)));
+        let capacity = self.body_kept_max.saturating_sub(self.body.len());
+        self.body.extend(input.iter().take(taken.min(capacity)));
         self.body_bytes += taken;
         input.advance(taken);
         want - taken

@@ -83,8 +83,8 @@ impl Http2 {
 
         let total = grpc::PREFIX_BYTES + message.len();
         self.send_window -= total as i64;
-        let room = self.peer_frame_max - grpc::PREFIX_BYTES;
-        let (head, mut rest) = message.split_at(message.len().min(room));
+        let capacity = self.peer_frame_max - grpc::PREFIX_BYTES;
+        let (head, mut rest) = message.split_at(message.len().min(capacity));
         let flags = if rest.is_empty() { END_STREAM } else { 0 };
         write_frame_head(&mut self.output, grpc::PREFIX_BYTES + head.len(), DATA, flags, stream);
         self.output.put_slice(&grpc::prefix(message.len() as u32));
@@ -165,8 +165,8 @@ impl Http2 {
         let data = frame.unpadded().ok_or_else(|| protocol_error("bad padding of a DATA frame"))?;
         if let Some(call) = self.streams.get(&frame.stream).and_then(|&slot| self.calls.get_mut(slot)) {
             call.body_bytes += data.len();
-            let room = self.body_kept_max.saturating_sub(call.body.len());
-            call.body.extend_from_slice(data.get(..room).unwrap_or(data));
+            let capacity = self.body_kept_max.saturating_sub(call.body.len());
+            call.body.extend_from_slice(data.get(..capacity).unwrap_or(data));
         }
         if frame.flags & END_STREAM != 0 {
             self.finish(frame.stream, Some("the response has no gRPC trailers".into()), finished);

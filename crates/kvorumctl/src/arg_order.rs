@@ -6,39 +6,39 @@ use std::ffi::OsString;
 use clap::{Arg, Command};
 
 /// Moves the names of the command before its own flags. Words that make no sense are left to clap, which reports them.
-pub(crate) fn subcommands_first(table: &Command, words: Vec<OsString>) -> Vec<OsString> {
-    let (mut verb, mut globals, mut names, mut flags) = (table, Vec::new(), Vec::new(), Vec::new());
+pub(crate) fn subcommands_first(root: &Command, words: Vec<OsString>) -> Vec<OsString> {
+    let (mut command, mut globals, mut names, mut flags) = (root, Vec::new(), Vec::new(), Vec::new());
     let mut rest = words.iter();
-    while verb.has_subcommands() {
+    while command.has_subcommands() {
         let Some(word) = rest.next() else { break };
         let text = word.to_string_lossy();
         if !text.starts_with('-') {
-            let Some(inner) = find_subcommand(verb, &text) else { return words };
+            let Some(inner) = find_subcommand(command, &text) else { return words };
             names.push(word);
-            verb = inner;
+            command = inner;
             continue;
         }
         let next = rest.clone().next().and_then(|next| next.to_str()).unwrap_or_default();
-        let Some((is_global, takes_next)) = classify_flag(table, verb, &text, next) else { return words };
-        let place = if is_global { &mut globals } else { &mut flags };
-        place.push(word);
+        let Some((is_global, takes_next)) = classify_flag(root, command, &text, next) else { return words };
+        let target = if is_global { &mut globals } else { &mut flags };
+        target.push(word);
         if takes_next {
-            place.extend(rest.next());
+            target.extend(rest.next());
         }
     }
     globals.into_iter().chain(names).chain(flags).chain(rest).cloned().collect()
 }
 
 /// The subcommand with this name, or the only one that starts with it.
-fn find_subcommand<'a>(verb: &'a Command, text: &str) -> Option<&'a Command> {
-    verb.find_subcommand(text).or_else(|| {
-        let mut found = verb.get_subcommands().filter(|inner| inner.get_name().starts_with(text));
+fn find_subcommand<'a>(command: &'a Command, text: &str) -> Option<&'a Command> {
+    command.find_subcommand(text).or_else(|| {
+        let mut found = command.get_subcommands().filter(|inner| inner.get_name().starts_with(text));
         found.next().filter(|_| found.next().is_none())
     })
 }
 
-/// Whether this flag is one that all commands share, and whether `next` is its value. `None` if neither `table` nor any command below `verb` has the flag.
-fn classify_flag(table: &Command, verb: &Command, flag: &str, next: &str) -> Option<(bool, bool)> {
+/// Whether this flag is one that all commands share, and whether `next` is its value. `None` if neither `root` nor any command below `command` has the flag.
+fn classify_flag(root: &Command, command: &Command, flag: &str, next: &str) -> Option<(bool, bool)> {
     let (name, has_value) = flag.split_once('=').map_or((flag, false), |(name, _)| (name, true));
     let is_long = name.starts_with("--");
     // Short flags can be followed by their value, or by other short flags.
@@ -49,7 +49,7 @@ fn classify_flag(table: &Command, verb: &Command, flag: &str, next: &str) -> Opt
     if matches!(name, "-h" | "--help") {
         return Some((true, false));
     }
-    let is_meant = |arg: &&Arg| match name.strip_prefix("--") {
+    let is_match = |arg: &&Arg| match name.strip_prefix("--") {
         Some(long) => {
             arg.get_long() == Some(long) || arg.get_all_aliases().is_some_and(|all| all.contains(&long))
         }
@@ -57,20 +57,20 @@ fn classify_flag(table: &Command, verb: &Command, flag: &str, next: &str) -> Opt
             .get_short()
             .is_some_and(|short| name.strip_prefix('-') == Some(short.encode_utf8(&mut [0; 4]))),
     };
-    let own = table.get_arguments().find(is_meant).map(needs_value);
-    let needs_value = own.or_else(|| needs_value_below(verb, &is_meant))?;
+    let own = root.get_arguments().find(is_match).map(needs_value);
+    let needs_value = own.or_else(|| needs_value_below(command, &is_match))?;
     // Some commands have a flag with a value where others have a switch, such as `--prefix`.
     let is_switch = own.is_none()
-        && find_subcommand(verb, next)
-            .is_some_and(|inner| needs_value_below(inner, &is_meant) == Some(false));
+        && find_subcommand(command, next)
+            .is_some_and(|inner| needs_value_below(inner, &is_match) == Some(false));
     let is_followed = !has_value && !has_more && !next.starts_with('-');
     Some((own.is_some(), needs_value && is_followed && !is_switch))
 }
 
-/// Whether the flag needs a value in any command from `verb` on that has it.
-fn needs_value_below(verb: &Command, is_meant: &impl Fn(&&Arg) -> bool) -> Option<bool> {
-    let own = verb.get_arguments().find(is_meant).map(needs_value);
-    verb.get_subcommands().map(|inner| needs_value_below(inner, is_meant)).fold(own, Option::max)
+/// Whether the flag needs a value in any command from `command` on that has it.
+fn needs_value_below(command: &Command, is_match: &impl Fn(&&Arg) -> bool) -> Option<bool> {
+    let own = command.get_arguments().find(is_match).map(needs_value);
+    command.get_subcommands().map(|inner| needs_value_below(inner, is_match)).fold(own, Option::max)
 }
 
 /// Boolean flags can have a value, but only after `=`.
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn subcommands_move_before_their_flags() {
-        let table = command("etcdctl");
+        let root = command("etcdctl");
         for (typed, expected) in [
             ("--data-dir new snapshot restore a.db", "snapshot restore --data-dir new a.db"),
             ("--data-dir=new snap --name=n restore a.db", "snap restore --data-dir=new --name=n a.db"),
@@ -101,7 +101,7 @@ mod tests {
             ("", ""),
         ] {
             let words = typed.split_whitespace().map(OsString::from).collect();
-            let found = subcommands_first(&table, words);
+            let found = subcommands_first(&root, words);
             assert_eq!(found, expected.split_whitespace().map(OsString::from).collect::<Vec<_>>(), "{typed}");
         }
     }

@@ -21,35 +21,35 @@ pub(crate) struct CommandLine {
     #[command(flatten)]
     pub(crate) globals: Globals,
     #[command(subcommand)]
-    pub(crate) verb: CliCommand,
+    pub(crate) action: CliCommand,
 }
 
 /// The complete command line. Boolean flags accept `=true` and `=false`, as in Go.
 pub(crate) fn command(name: &str) -> Command {
-    let table = CommandLine::command().name(name.to_owned()).bin_name(name.to_owned());
-    let help = main_help(&table, name);
-    let table = with_go_flags(table).help_template(help);
-    if name == "kvorumctl" { table } else { table.mut_subcommands(|verb| with_examples(verb, name)) }
+    let root = CommandLine::command().name(name.to_owned()).bin_name(name.to_owned());
+    let help = main_help(&root, name);
+    let root = with_go_flags(root).help_template(help);
+    if name == "kvorumctl" { root } else { root.mut_subcommands(|inner| with_examples(inner, name)) }
 }
 
 /// Adapts the examples to the program name. Contexts only exist in `kvorumctl`.
-pub(crate) fn with_examples(verb: Command, name: &str) -> Command {
+pub(crate) fn with_examples(command: Command, name: &str) -> Command {
     let named = |text: String| text.replace("kvorumctl ", &format!("{name} "));
-    let verb = match verb.get_after_help().map(ToString::to_string) {
-        Some(text) if verb.get_name() != "context" => verb.after_help(named(text)),
-        _ => verb,
+    let command = match command.get_after_help().map(ToString::to_string) {
+        Some(text) if command.get_name() != "context" => command.after_help(named(text)),
+        _ => command,
     };
-    verb.mut_subcommands(|inner| with_examples(inner, name))
+    command.mut_subcommands(|inner| with_examples(inner, name))
 }
 
 /// The command line for users: the help of a command omits the flags that all commands share.
 pub(crate) fn user_command(name: &str) -> Command {
     let more = format!("`{name} options` lists the flags that all commands share.");
-    let table = command(name).color(ColorChoice::Never).override_usage(format!("{name} [OPTIONS] COMMAND"));
-    let table = table.mut_args(|arg| if arg.is_global_set() { arg.hide(true) } else { arg });
-    table.mut_subcommands(|verb| {
-        let path = format!("{name} {}", verb.get_name());
-        with_help(verb, &path, &more)
+    let root = command(name).color(ColorChoice::Never).override_usage(format!("{name} [OPTIONS] COMMAND"));
+    let root = root.mut_args(|arg| if arg.is_global_set() { arg.hide(true) } else { arg });
+    root.mut_subcommands(|inner| {
+        let path = format!("{name} {}", inner.get_name());
+        with_help(inner, &path, &more)
     })
 }
 
@@ -85,22 +85,22 @@ const EXAMPLES: &str = "  {name} put greeting hello
   {name} context add prod --endpoints=https://a:2379,https://b:2379";
 
 /// The main help: the commands in groups, and examples.
-fn main_help(table: &Command, name: &str) -> String {
-    let about = |verb: &str| {
-        let verb = table.get_subcommands().find(|command| command.get_name() == verb);
-        verb.and_then(Command::get_about).map(ToString::to_string).unwrap_or_default()
+fn main_help(root: &Command, name: &str) -> String {
+    let about = |inner: &str| {
+        let inner = root.get_subcommands().find(|command| command.get_name() == inner);
+        inner.and_then(Command::get_about).map(ToString::to_string).unwrap_or_default()
     };
     let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
-    let mut rest: Vec<&str> = table.get_subcommands().map(Command::get_name).collect();
-    let mut group = |title: &str, verbs: &[&str]| {
+    let mut rest: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();
+    let mut group = |title: &str, names: &[&str]| {
         let _ = writeln!(text, "\n{title}:");
-        for verb in verbs {
-            let _ = writeln!(text, "  {verb:<12} {}", about(verb));
+        for inner in names {
+            let _ = writeln!(text, "  {inner:<12} {}", about(inner));
         }
     };
-    for (title, verbs) in GROUPS {
-        rest.retain(|verb| !verbs.contains(verb));
-        group(title, verbs);
+    for (title, names) in GROUPS {
+        rest.retain(|inner| !names.contains(inner));
+        group(title, names);
     }
     if !rest.is_empty() {
         group("More", &rest);

@@ -25,8 +25,8 @@ pub(crate) struct Contexts {
 pub(crate) fn path(environment: &BTreeMap<String, String>) -> Option<PathBuf> {
     let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     variable("KVORUMCTL_CONTEXTS").or_else(|| {
-        let folder = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?;
-        Some(folder.join("kvorumctl/contexts.json"))
+        let dir = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?;
+        Some(dir.join("kvorumctl/contexts.json"))
     })
 }
 
@@ -66,11 +66,11 @@ impl Contexts {
     /// Replaces the file atomically.
     pub(crate) fn write(&self, path: &Path) -> CliResult {
         let failed = |error: std::io::Error| CliError::io(format!("{}: {error}", path.display()));
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         let value = json!({"current": self.current, "contexts": self.all});
         // Created with mode 0600.
-        let mut file = NamedTempFile::with_prefix_in(".contexts-", folder).map_err(failed)?;
+        let mut file = NamedTempFile::with_prefix_in(".contexts-", dir).map_err(failed)?;
         writeln!(file, "{value:#}").map_err(failed)?;
         file.as_file().sync_all().map_err(failed)?;
         file.persist(path).map_err(|error| failed(error.error))?;
@@ -110,8 +110,8 @@ mod tests {
 
     #[test]
     fn edited_file_is_read_completely_or_refused() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("contexts.json");
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("contexts.json");
         let text = "\u{feff}{\"contexts\": {\"a\":\r\n{\"endpoints\": [\"a:1\", \"b:2\"], \"insecure-transport\": false}}}";
         for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
             fs::write(&path, bytes).expect("written");

@@ -92,15 +92,15 @@ pub(crate) fn context_args(
         .get("context")
         .cloned()
         .or_else(|| set.iter().find_map(|word| word.strip_prefix("--context=")).map(str::to_owned));
-    let places = ["endpoints", "discovery-srv"];
+    let endpoint_flags = ["endpoints", "discovery-srv"];
     if named.as_ref().is_some_and(String::is_empty)
-        || named.is_none() && places.iter().any(|flag| is_set(flag))
+        || named.is_none() && endpoint_flags.iter().any(|flag| is_set(flag))
     {
         return Ok(Vec::new());
     }
     // Otherwise, a command that names a cluster could change another one.
     if let Some(name) = given.get("context")
-        && let Some(variable) = places.iter().find_map(|flag| flag_variable(flag, environment))
+        && let Some(variable) = endpoint_flags.iter().find_map(|flag| flag_variable(flag, environment))
     {
         return Err(CliError::error(format!(
             "conflicting environment variable {:?} names other endpoints than --context={name} (either unset it or leave \
@@ -118,7 +118,7 @@ pub(crate) fn context_args(
     let Some(name) = named.as_deref().or(contexts.current.as_deref()) else { return Ok(Vec::new()) };
     let known = |flag: &str| command.get_arguments().any(|arg| arg.get_long() == Some(flag));
     // These flags belong together and must come from the same source.
-    let together: [&[&str]; 3] = [&places, &["user", "password", "auth-jwt-token"], &["cert", "key"]];
+    let together: [&[&str]; 3] = [&endpoint_flags, &["user", "password", "auth-jwt-token"], &["cert", "key"]];
     let is_weaker = |flag: &str| {
         is_set(flag)
             || together.iter().any(|all| all.contains(&flag) && all.iter().any(|other| is_set(other)))

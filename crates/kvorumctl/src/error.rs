@@ -84,41 +84,41 @@ impl CliError {
 }
 
 impl From<ClientError> for CliError {
-    fn from(fault: ClientError) -> Self {
+    fn from(error: ClientError) -> Self {
         let status =
-            if matches!(fault, ClientError::Credentials(_)) { exit::BAD_CONNECTION } else { exit::ERROR };
-        let text = etcdctl_message(&fault);
-        let mut details: Vec<String> = fault
+            if matches!(error, ClientError::Credentials(_)) { exit::BAD_CONNECTION } else { exit::ERROR };
+        let text = etcdctl_message(&error);
+        let mut details: Vec<String> = error
             .failures()
             .iter()
             .map(|failure| format!("endpoint {}: {}", failure.place, failure.reason))
             .collect();
-        if matches!(fault, ClientError::Deadline { may_have_happened: true, .. }) {
+        if matches!(error, ClientError::Deadline { may_have_happened: true, .. }) {
             details.push("the request may have been executed".to_owned());
         }
-        details.extend(hint(&fault, &text).map(|hint| format!("hint: {hint}")));
+        details.extend(hint(&error, &text).map(|hint| format!("hint: {hint}")));
         Self { status, text: Some(text), details }
     }
 }
 
 /// The message in etcdctl's format. Errors unknown to etcdctl are printed as gRPC errors.
-fn etcdctl_message(fault: &ClientError) -> String {
-    match fault {
+fn etcdctl_message(error: &ClientError) -> String {
+    match error {
         ClientError::Refused(status) if status.message().ends_with("status: 404 Not Found") => {
             NO_CLIENT_PORT.to_owned()
         }
         ClientError::Refused(status) if !status.message().starts_with("etcdserver: ") => {
             format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
         }
-        ClientError::Credentials(fault) => etcdctl_message(fault),
-        fault => fault.to_string(),
+        ClientError::Credentials(error) => etcdctl_message(error),
+        error => error.to_string(),
     }
 }
 
 const PEER_PORT_HINT: &str =
     "this looks like a peer port (2380) or a metrics port: use the client port, usually 2379";
 
-/// A hint for an endpoint that was reached, but with which no connection came about.
+/// A hint for an endpoint that accepted the socket, but failed the TLS or HTTP/2 handshake.
 fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
     let has = |words: &[&str]| words.iter().any(|word| failure.reason.contains(word));
     let was_closed = has(&["connect: the connection was closed", "connect: Connection reset"]);
@@ -144,7 +144,7 @@ fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
 }
 
 /// A hint for solving the problem.
-fn hint(fault: &ClientError, text: &str) -> Option<&'static str> {
+fn hint(error: &ClientError, text: &str) -> Option<&'static str> {
     const HINTS: [(&str, &str); 11] = [
         (NO_CLIENT_PORT, PEER_PORT_HINT),
         (
@@ -173,10 +173,10 @@ fn hint(fault: &ClientError, text: &str) -> Option<&'static str> {
         ("too many requests", "the cluster is overloaded: try again, or send fewer requests at a time"),
         ("requested lease not found", "the lease has expired or never existed: `lease list` shows all"),
     ];
-    if let Some(hint) = fault.failures().iter().find_map(connection_hint) {
+    if let Some(hint) = error.failures().iter().find_map(connection_hint) {
         return Some(hint);
     }
-    if matches!(fault, ClientError::Deadline { failures, .. } if !failures.is_empty()) {
+    if matches!(error, ClientError::Deadline { failures, .. } if !failures.is_empty()) {
         return Some(
             "is a member running there? Set its address with --endpoints; wait longer with --command-timeout",
         );

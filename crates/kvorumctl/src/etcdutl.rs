@@ -39,7 +39,7 @@ struct CommandLine {
     #[arg(short = 'w', long, global = true, default_value = "simple", value_name = "FORM")]
     write_out: String,
     #[command(subcommand)]
-    verb: UtlCommand,
+    action: UtlCommand,
 }
 
 /// The commands.
@@ -47,7 +47,7 @@ struct CommandLine {
 enum UtlCommand {
     /// Check and restore snapshots.
     #[command(subcommand)]
-    Snapshot(Snapshot),
+    Snapshot(SnapshotCommand),
     /// Print the hash of the keys in a snapshot.
     Hashkv(hashkv::HashKv),
     /// Copy the data folder of a member.
@@ -63,7 +63,7 @@ enum UtlCommand {
 }
 
 #[derive(Debug, Subcommand)]
-enum Snapshot {
+enum SnapshotCommand {
     /// Check a snapshot file and summarize its content.
     Status(snapshot::status::Status),
     /// Create a member's data folder from a snapshot.
@@ -101,44 +101,46 @@ struct Defrag {
 
 /// The command line. Directories that etcdctl does not require are required here.
 fn command() -> Command {
-    let needs = |verb: Command, flags: &'static [&'static str]| {
-        flags.iter().fold(verb, |verb, flag| verb.mut_arg(flag, |arg| arg.required(true)))
+    let needs = |inner: Command, flags: &'static [&'static str]| {
+        flags.iter().fold(inner, |inner, flag| inner.mut_arg(flag, |arg| arg.required(true)))
     };
-    let table = CommandLine::command()
-        .mut_subcommand("backup", |verb| needs(verb, &["data_dir", "target"]))
-        .mut_subcommand("snapshot", |verb| verb.mut_subcommand("restore", |verb| needs(verb, &["data_dir"])));
-    with_go_flags(table).mut_subcommands(|verb| with_examples(verb, NAME))
+    let root = CommandLine::command()
+        .mut_subcommand("backup", |inner| needs(inner, &["data_dir", "target"]))
+        .mut_subcommand("snapshot", |inner| {
+            inner.mut_subcommand("restore", |inner| needs(inner, &["data_dir"]))
+        });
+    with_go_flags(root).mut_subcommands(|inner| with_examples(inner, NAME))
 }
 
 /// Runs a command.
-pub(crate) fn run(world: &Invocation) -> CliResult {
+pub(crate) fn run(invocation: &Invocation) -> CliResult {
     let more = "-w selects the output format. To talk to running members, use etcdctl.";
-    let mut typed = with_help(command(), NAME, more);
-    let words = subcommands_first(&typed, world.arguments.iter().skip(1).cloned().collect());
+    let mut root = with_help(command(), NAME, more);
+    let words = subcommands_first(&root, invocation.arguments.iter().skip(1).cloned().collect());
     let words = std::iter::once(OsString::from(NAME)).chain(words);
     let parsed =
-        typed.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
+        root.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
     let parsed = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return help_or_error::<()>(&typed, &error).map(drop),
+        Err(error) => return help_or_error::<()>(&root, &error).map(drop),
     };
     let output = Output::new(&parsed.write_out, false)?;
-    block_on(parsed.verb.run(output)).map_err(print_details_first)
+    block_on(parsed.action.run(output)).map_err(print_details_first)
 }
 
 impl UtlCommand {
     async fn run(self, output: Output) -> CliResult {
         match self {
-            Self::Snapshot(Snapshot::Status(verb)) => verb.run(output).await,
-            Self::Snapshot(Snapshot::Restore(verb)) => verb.run().await,
-            Self::Snapshot(Snapshot::Save(_)) => {
+            Self::Snapshot(SnapshotCommand::Status(inner)) => inner.run(output).await,
+            Self::Snapshot(SnapshotCommand::Restore(inner)) => inner.run().await,
+            Self::Snapshot(SnapshotCommand::Save(_)) => {
                 Err(CliError::arguments("In order to download snapshot use: `etcdctl snapshot save ...`"))
             }
-            Self::Hashkv(verb) => verb.run(output).await,
-            Self::Backup(verb) => verb.run().await,
-            Self::Migrate(verb) => migrate::version::check_target(&verb.target_version, &verb.data_dir),
-            Self::Defrag(verb) => defrag::run_offline(verb.data_dir).await,
-            Self::Completion(verb) => verb.run(command()),
+            Self::Hashkv(inner) => inner.run(output).await,
+            Self::Backup(inner) => inner.run().await,
+            Self::Migrate(inner) => migrate::version::check_target(&inner.target_version, &inner.data_dir),
+            Self::Defrag(inner) => defrag::run_offline(inner.data_dir).await,
+            Self::Completion(inner) => inner.run(command()),
             Self::Version(_) => version::Version::run(NAME),
         }
     }

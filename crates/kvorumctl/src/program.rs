@@ -31,8 +31,8 @@ type ExplicitFlags = BTreeMap<String, String>;
 const NAMES: [&str; 3] = ["kvorumctl", "etcdctl", etcdutl::NAME];
 
 /// Runs a command.
-pub fn run(world: Invocation) -> ExitCode {
-    match dispatch(world) {
+pub fn run(invocation: Invocation) -> ExitCode {
+    match dispatch(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // Ignore errors: if stderr is closed, they cannot be reported.
@@ -42,29 +42,30 @@ pub fn run(world: Invocation) -> ExitCode {
     }
 }
 
-fn dispatch(world: Invocation) -> CliResult {
-    let called = world.arguments.first().map(Path::new).and_then(Path::file_name);
+fn dispatch(invocation: Invocation) -> CliResult {
+    let called = invocation.arguments.first().map(Path::new).and_then(Path::file_name);
     let called = called.and_then(|name| name.to_str()).unwrap_or_default();
     let name = NAMES.into_iter().find(|name| *name == called).unwrap_or(NAMES[0]);
     etcd_tool::select(name);
     if name == etcdutl::NAME {
-        return etcdutl::run(&world);
+        return etcdutl::run(&invocation);
     }
-    if name == NAMES[0] && world.arguments.get(1).is_some_and(|word| word == "--version" || word == "-V") {
+    if name == NAMES[0] && invocation.arguments.get(1).is_some_and(|word| word == "--version" || word == "-V")
+    {
         return crate::commands::local::version::Version::run(name);
     }
-    if world.environment.get("ETCDCTL_API").is_some_and(|version| version == "2") {
-        return v2::run(name, &world);
+    if invocation.environment.get("ETCDCTL_API").is_some_and(|version| version == "2") {
+        return v2::run(name, &invocation);
     }
-    let Some((parsed, given, verb)) = parse(name, &world)? else { return Ok(()) };
+    let Some((parsed, given, command_path)) = parse(name, &invocation)? else { return Ok(()) };
     let done = block_on(async {
-        let globals = if parsed.verb.needs_cluster() { parsed.globals } else { parsed.globals.offline() };
-        let session = Session::open(name, globals, world.environment, given).await?;
-        Box::pin(parsed.verb.run(&session, command)).await
+        let globals = if parsed.action.needs_cluster() { parsed.globals } else { parsed.globals.offline() };
+        let session = Session::open(name, globals, invocation.environment, given).await?;
+        Box::pin(parsed.action.run(&session, command)).await
     });
     done.map_err(|mut failure| {
         if failure.status == exit::BAD_ARGUMENTS && failure.details.is_empty() {
-            failure.details.push(format!("hint: see `{verb} --help`"));
+            failure.details.push(format!("hint: see `{command_path} --help`"));
         }
         print_details_first(failure)
     })
@@ -74,34 +75,34 @@ fn dispatch(world: Invocation) -> CliResult {
 /// requested.
 fn parse(
     name: &'static str,
-    world: &Invocation,
+    invocation: &Invocation,
 ) -> Result<Option<(CommandLine, ExplicitFlags, String)>, CliError> {
-    let mut table = user_command(name);
-    let words = subcommands_first(&table, world.arguments.iter().skip(1).cloned().collect());
+    let mut root = user_command(name);
+    let words = subcommands_first(&root, invocation.arguments.iter().skip(1).cloned().collect());
     let call = |more: &[String]| -> Vec<OsString> {
         let more = more.iter().map(OsString::from);
         std::iter::once(OsString::from(name)).chain(more).chain(words.iter().cloned()).collect()
     };
-    let matches = match table.try_get_matches_from_mut(call(&[])) {
+    let matches = match root.try_get_matches_from_mut(call(&[])) {
         Ok(matches) => matches,
-        Err(error) => return help_or_error(&table, &error),
+        Err(error) => return help_or_error(&root, &error),
     };
-    let mut more = environment::variable_args(&table, &matches, &world.environment)?;
-    let given = environment::explicit_flags(&table, &matches);
+    let mut more = environment::variable_args(&root, &matches, &invocation.environment)?;
+    let given = environment::explicit_flags(&root, &matches);
     if name == NAMES[0] && !matches!(matches.subcommand_name(), Some("context" | "completion" | "man")) {
-        more.extend(environment::context_args(&table, &given, &more, &world.environment)?);
+        more.extend(environment::context_args(&root, &given, &more, &invocation.environment)?);
     }
-    let matches: ArgMatches = match table.try_get_matches_from_mut(call(&more)) {
+    let matches: ArgMatches = match root.try_get_matches_from_mut(call(&more)) {
         Ok(matches) => matches,
-        Err(error) => return help_or_error(&table, &error),
+        Err(error) => return help_or_error(&root, &error),
     };
-    let (mut verb, mut inner) = (name.to_owned(), &matches);
+    let (mut command_path, mut inner) = (name.to_owned(), &matches);
     while let Some((next, deeper)) = inner.subcommand() {
-        (verb, inner) = (format!("{verb} {next}"), deeper);
+        (command_path, inner) = (format!("{command_path} {next}"), deeper);
     }
     match CommandLine::from_arg_matches(&matches) {
-        Ok(parsed) => Ok(Some((parsed, given, verb))),
-        Err(error) => help_or_error(&table, &error),
+        Ok(parsed) => Ok(Some((parsed, given, command_path))),
+        Err(error) => help_or_error(&root, &error),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::output::{Output, Printable, columns, eprint_line};
 /// The default timeout of short commands.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One run of the program.
+/// The client, flags and output format of a command.
 #[derive(Debug)]
 pub(crate) struct Session {
     /// The name of the program as it was called.
@@ -63,12 +63,12 @@ impl Session {
 
     /// The timeout of short commands; `None` means no limit.
     pub(crate) fn timeout(&self) -> Option<Duration> {
-        Some(self.globals.command_timeout.unwrap_or(DEFAULT_TIMEOUT)).filter(|patience| !patience.is_zero())
+        Some(self.globals.command_timeout.unwrap_or(DEFAULT_TIMEOUT)).filter(|timeout| !timeout.is_zero())
     }
 
     /// The timeout of long commands; `None` means no limit.
     pub(crate) fn long_timeout(&self) -> Option<Duration> {
-        self.globals.command_timeout.filter(|patience| !patience.is_zero())
+        self.globals.command_timeout.filter(|timeout| !timeout.is_zero())
     }
 
     /// An environment variable of this program; `KVORUMCTL_X` takes precedence over `ETCDCTL_X`.
@@ -88,8 +88,8 @@ impl Session {
     }
 
     /// Prints a result in the selected format.
-    pub(crate) fn show(&self, shown: &dyn Printable) -> CliResult {
-        self.output.show(shown)
+    pub(crate) fn show(&self, result: &dyn Printable) -> CliResult {
+        self.output.show(result)
     }
 }
 
@@ -154,13 +154,13 @@ fn tls_files(globals: &Globals) -> Result<TlsFiles, CliError> {
     };
     let (cert, key) = (file("cert", &globals.cert)?, file("key", &globals.key)?);
     let cacert = file("cacert", &globals.cacert)?;
-    let shown =
+    let result =
         |file: &Option<PathBuf>| file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
     let pair = match (cert, key) {
         (Some(cert), Some(key)) => Some((cert, key)),
         (None, None) => None,
         (cert, key) => {
-            let (cert, key) = (shown(&cert), shown(&key));
+            let (cert, key) = (result(&cert), result(&key));
             let text = format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]");
             return Err(CliError::arguments(text));
         }

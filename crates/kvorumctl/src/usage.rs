@@ -9,16 +9,16 @@ use crate::error::{CliError, exit};
 use crate::help::print_if_help;
 
 /// Prints help if it was requested; otherwise returns the error.
-pub(crate) fn help_or_error<T>(table: &Command, error: &clap::Error) -> Result<Option<T>, CliError> {
+pub(crate) fn help_or_error<T>(root: &Command, error: &clap::Error) -> Result<Option<T>, CliError> {
     match print_if_help(error) {
         Some(done) => done.map(|()| None),
-        None => Err(usage_error(table, error)),
+        None => Err(usage_error(root, error)),
     }
 }
 
 /// Converts a parser error into etcdctl's message.
-pub(crate) fn usage_error(table: &Command, error: &clap::Error) -> CliError {
-    let name = table.get_name();
+pub(crate) fn usage_error(root: &Command, error: &clap::Error) -> CliError {
+    let name = root.get_name();
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),
         Some(ContextValue::Strings(texts)) => texts.join(" "),
@@ -54,7 +54,7 @@ pub(crate) fn usage_error(table: &Command, error: &clap::Error) -> CliError {
         }
         _ => error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned(),
     };
-    let hint = match suggestions(table, error).as_slice() {
+    let hint = match suggestions(root, error).as_slice() {
         [] => format!("hint: see `{} --help`", failed_command(error).unwrap_or_else(|| name.to_owned())),
         known => format!("hint: did you mean {}?", known.join(" or ")),
     };
@@ -62,7 +62,7 @@ pub(crate) fn usage_error(table: &Command, error: &clap::Error) -> CliError {
 }
 
 /// The commands or flags that an unknown one may stand for.
-fn suggestions(table: &Command, error: &clap::Error) -> Vec<String> {
+fn suggestions(root: &Command, error: &clap::Error) -> Vec<String> {
     const SYNONYMS: [(&str, &str); 6] = [
         ("delete", "del"),
         ("rm", "del"),
@@ -78,12 +78,12 @@ fn suggestions(table: &Command, error: &clap::Error) -> Vec<String> {
         _ => Vec::new(),
     };
     let similar = [context(ContextKind::SuggestedArg), context(ContextKind::SuggestedSubcommand)].concat();
-    let is_top = failed_command(error).is_none_or(|command| command == table.get_name());
+    let is_top = failed_command(error).is_none_or(|command| command == root.get_name());
     let Some(word) = context(ContextKind::InvalidSubcommand).pop().filter(|_| is_top) else { return similar };
     let synonyms = SYNONYMS.iter().filter(|(other, _)| *other == word).map(|(_, ours)| (*ours).to_owned());
-    let names = table.get_subcommands().map(|verb| verb.get_name().to_owned());
+    let names = root.get_subcommands().map(|subcommand| subcommand.get_name().to_owned());
     let typos = names.filter(|name| strsim::damerau_levenshtein(name, &word) == 1);
-    let candidates = [synonyms.collect(), subcommands_named(table, &word), typos.collect(), similar];
+    let candidates = [synonyms.collect(), subcommands_named(root, &word), typos.collect(), similar];
     candidates.into_iter().find(|found| !found.is_empty()).unwrap_or_default()
 }
 
@@ -91,13 +91,13 @@ fn suggestions(table: &Command, error: &clap::Error) -> Vec<String> {
 fn failed_command(error: &clap::Error) -> Option<String> {
     let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) else { return None };
     let usage = usage.to_string();
-    let is_verb = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
-    let words: Vec<&str> = usage.strip_prefix("Usage: ")?.split_whitespace().take_while(is_verb).collect();
+    let is_command = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
+    let words: Vec<&str> = usage.strip_prefix("Usage: ")?.split_whitespace().take_while(is_command).collect();
     (!words.is_empty()).then(|| words.join(" "))
 }
 
 /// The full names of the subcommands called `word`.
-fn subcommands_named(table: &Command, word: &str) -> Vec<String> {
-    let has = |verb: &&Command| verb.get_subcommands().any(|inner| inner.get_name() == word);
-    table.get_subcommands().filter(has).map(|verb| format!("{} {word}", verb.get_name())).collect()
+fn subcommands_named(root: &Command, word: &str) -> Vec<String> {
+    let has = |subcommand: &&Command| subcommand.get_subcommands().any(|inner| inner.get_name() == word);
+    root.get_subcommands().filter(has).map(|subcommand| format!("{} {word}", subcommand.get_name())).collect()
 }

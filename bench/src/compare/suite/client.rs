@@ -153,20 +153,20 @@ pub(super) fn revision_of(header: Option<ResponseHeader>) -> Result<i64> {
     Ok(header.context("a response has no header")?.revision)
 }
 
-/// The first key and the end of the range of all keys under `folder`, which has no slash at its end.
-pub(super) fn prefix_range(folder: &str) -> (Bytes, Bytes) {
-    (format!("{folder}/").into(), format!("{folder}0").into())
+/// The first key and the end of the range of all keys under `prefix`, which has no slash at its end.
+pub(super) fn prefix_range(prefix: &str) -> (Bytes, Bytes) {
+    (format!("{prefix}/").into(), format!("{prefix}0").into())
 }
 
-/// A request for all keys under `folder`.
-pub(super) fn prefix_get(folder: &str) -> RangeRequest {
-    let (key, range_end) = prefix_range(folder);
+/// A request for all keys under `prefix`.
+pub(super) fn prefix_get(prefix: &str) -> RangeRequest {
+    let (key, range_end) = prefix_range(prefix);
     RangeRequest { key, range_end, ..RangeRequest::default() }
 }
 
-/// A request to watch all keys under `folder` with their previous values.
-pub(super) fn prefix_watch(folder: &str) -> WatchCreateRequest {
-    let (key, range_end) = prefix_range(folder);
+/// A request to watch all keys under `prefix` with their previous values.
+pub(super) fn prefix_watch(prefix: &str) -> WatchCreateRequest {
+    let (key, range_end) = prefix_range(prefix);
     WatchCreateRequest { key, range_end, prev_kv: true, ..WatchCreateRequest::default() }
 }
 

@@ -130,11 +130,11 @@ async fn measure_group(
     system: &System,
     round: u64,
     group: &Group,
-    flows: &mut Vec<ScenarioRun>,
+    runs: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
-    // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.temp_dir(settings.medium())?;
-    let mut cluster = Cluster::start(system, folder.path(), group.members).await?;
+    // Dropped last: the servers must have exited before their directory is deleted.
+    let dir = settings.temp_dir(settings.medium())?;
+    let mut cluster = Cluster::start(system, dir.path(), group.members).await?;
     if let Some((_, Load::Requests(first))) = group.lines.first()
         && first.kind.prerequisite().is_some()
     {
@@ -146,7 +146,7 @@ async fn measure_group(
         let memory = cluster.memory()?;
         figures.push(Figure::new(RSS, mib(memory.rss_kib), Goal::Less));
         figures.push(Figure::new(ANON, mib(memory.anon_kib), Goal::Less));
-        flows.push(ScenarioRun::new(settings, system, round, title, figures));
+        runs.push(ScenarioRun::new(settings, system, round, title, figures));
     }
     Ok(())
 }
@@ -177,8 +177,8 @@ async fn measure_line(
             sleep(IDLE_AGE).await;
             return Ok(Vec::new());
         }
-        Load::Requests(point) => {
-            let (report, elections) = cluster.measure(point, round, WARM_UP, settings.duration).await?;
+        Load::Requests(case) => {
+            let (report, elections) = cluster.measure(case, round, WARM_UP, settings.duration).await?;
             ensure!(report.failures == 0, "calls failed: {:?}", report.failure_texts);
             ensure!(elections == 0, "the leader was lost");
             let cpu_us = report.server_cpu_us.context("no CPU time")?;

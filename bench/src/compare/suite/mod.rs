@@ -1,6 +1,6 @@
 //! Suites: fixed sets of measurements with a table of their own, for `compare --suite` and `overload`.
 //!
-//! A suite records its figures as `ScenarioRun`s. If a system fails, the error is noted, and the others are still measured.
+//! A suite records its figures as `ScenarioRun`s. If a system fails, the error is recorded, and the others are still measured.
 
 mod client;
 mod growth;

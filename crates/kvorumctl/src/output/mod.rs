@@ -82,24 +82,25 @@ impl Output {
     }
 
     /// Prints a result to stdout.
-    pub(crate) fn show(self, shown: &dyn Printable) -> CliResult {
+    pub(crate) fn show(self, result: &dyn Printable) -> CliResult {
         let unsupported =
             |form: &str| CliError::new(exit::BAD_FEATURE, format!("{form} not supported as output format"));
         let text = match self.format {
-            Format::Simple => shown.simple(self),
-            Format::Fields => shown.fields(self).into_text(self.hex).into_bytes(),
-            Format::Json => json::line(&shown.json(self)).into_bytes(),
+            Format::Simple => result.simple(self),
+            Format::Fields => result.fields(self).into_text(self.hex).into_bytes(),
+            Format::Json => json::line(&result.json(self)).into_bytes(),
             Format::JsonLines => {
-                shown.json_lines(self).iter().map(json::line).collect::<String>().into_bytes()
+                result.json_lines(self).iter().map(json::line).collect::<String>().into_bytes()
             }
-            Format::Yaml => serde_norway::to_string(&shown.json(self))
+            Format::Yaml => serde_norway::to_string(&result.json(self))
                 .map_err(|error| CliError::io(error.to_string()))?
                 .into_bytes(),
-            Format::Protobuf => shown.protobuf().ok_or_else(|| unsupported("protobuf"))?,
+            Format::Protobuf => result.protobuf().ok_or_else(|| unsupported("protobuf"))?,
             Format::Table => {
-                let seen = io::stdout().is_terminal() && !etcd_tool::is_active();
-                let columns = seen.then(|| columns(std::env::var("COLUMNS").ok().as_deref(), io::stdout()));
-                shown.table(self).ok_or_else(|| unsupported("table"))?.into_text(columns).into_bytes()
+                let is_terminal = io::stdout().is_terminal() && !etcd_tool::is_active();
+                let columns =
+                    is_terminal.then(|| columns(std::env::var("COLUMNS").ok().as_deref(), io::stdout()));
+                result.table(self).ok_or_else(|| unsupported("table"))?.into_text(columns).into_bytes()
             }
         };
         print(&text)

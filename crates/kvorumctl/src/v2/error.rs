@@ -38,13 +38,13 @@ pub(super) fn key_error(body: &Value) -> CliError {
 }
 
 /// No endpoint responded; lists the failure of each.
-pub(super) fn unavailable_error(fault: &ClientError, status: u8) -> CliError {
-    if fault.failures().is_empty() || matches!(fault, ClientError::Broken { .. }) {
+pub(super) fn unavailable_error(error: &ClientError, status: u8) -> CliError {
+    if error.failures().is_empty() || matches!(error, ClientError::Broken { .. }) {
         let details =
-            fault.failures().iter().map(|failure| format!("endpoint {}: {}", failure.place, failure.reason));
-        return CliError { status, text: Some(format!(" {fault}")), details: details.collect() };
+            error.failures().iter().map(|failure| format!("endpoint {}: {}", failure.place, failure.reason));
+        return CliError { status, text: Some(format!(" {error}")), details: details.collect() };
     }
-    let reasons = fault.failures().iter().enumerate().map(|(at, failure)| {
+    let reasons = error.failures().iter().enumerate().map(|(at, failure)| {
         let host = failure.place.rsplit('/').next().unwrap_or_default();
         let reason = if failure.reason.contains("onnection refused") {
             format!("dial tcp {host}: connect: connection refused")

@@ -25,8 +25,8 @@ pub(super) struct ClusterHealth {
 }
 
 impl ClusterHealth {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
-        let members = match wire.members().await {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
+        let members = match session.members().await {
             Ok(members) if !members.is_empty() => members,
             _ => {
                 eprint_line("cluster may be unhealthy: failed to list members");
@@ -36,7 +36,7 @@ impl ClusterHealth {
         loop {
             let mut healthy = 0;
             for member in &members {
-                healthy += usize::from(check_member(wire, member).await?);
+                healthy += usize::from(check_member(session, member).await?);
             }
             match healthy {
                 0 => print_line("cluster is unavailable")?,
@@ -53,7 +53,7 @@ impl ClusterHealth {
 }
 
 /// Checks one member and prints the result. Returns whether it is healthy.
-async fn check_member(wire: &V2Session, member: &Value) -> Result<bool, CliError> {
+async fn check_member(session: &V2Session, member: &Value) -> Result<bool, CliError> {
     let (id, urls) = (str_field(member, "id"), string_list(&member["clientURLs"]));
     if urls.is_empty() {
         print_line(&format!("member {id} is unreachable: no available published client urls"))?;
@@ -70,7 +70,7 @@ async fn check_member(wire: &V2Session, member: &Value) -> Result<bool, CliError
                 continue;
             }
         };
-        let only = wire.client.for_endpoint(&endpoint);
+        let only = session.client.for_endpoint(&endpoint);
         match only.http_request(&HttpRequest::get("/health"), Some(HEALTH_TIMEOUT)).await {
             Ok(page) => {
                 let health: Value = serde_json::from_slice(&page.body).unwrap_or_default();
@@ -79,9 +79,9 @@ async fn check_member(wire: &V2Session, member: &Value) -> Result<bool, CliError
                 print_line(&format!("member {id} is {word}: got {word} result from {url}"))?;
                 return Ok(is_healthy);
             }
-            Err(fault) => {
+            Err(cause) => {
                 let reason =
-                    fault.failures().first().map_or_else(|| fault.to_string(), |known| known.reason.clone());
+                    cause.failures().first().map_or_else(|| cause.to_string(), |known| known.reason.clone());
                 failed(reason)?;
             }
         }

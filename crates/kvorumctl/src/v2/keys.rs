@@ -75,7 +75,7 @@ pub(super) struct Set {
     #[command(flatten)]
     pair: KeyValueArgs,
     #[command(flatten)]
-    stay: TtlArg,
+    expiry: TtlArg,
     /// Only if this is its current value.
     #[arg(
         long,
@@ -98,7 +98,7 @@ pub(super) struct Mk {
     #[arg(long)]
     in_order: bool,
     #[command(flatten)]
-    stay: TtlArg,
+    expiry: TtlArg,
 }
 
 #[derive(Debug, Args)]
@@ -106,7 +106,7 @@ pub(super) struct Update {
     #[command(flatten)]
     pair: KeyValueArgs,
     #[command(flatten)]
-    stay: TtlArg,
+    expiry: TtlArg,
 }
 
 #[derive(Debug, Args)]
@@ -138,7 +138,7 @@ pub(super) struct DirArgs {
     #[arg(value_name = "KEY")]
     args: Vec<String>,
     #[command(flatten)]
-    stay: TtlArg,
+    expiry: TtlArg,
 }
 
 impl V2Session {
@@ -159,8 +159,8 @@ impl V2Session {
 
     /// Prints the result for a key. For a directory, only in formats that show more than the value.
     fn show_unless_dir(&self, reply: &Reply) -> CliResult {
-        let is_folder = reply.body["node"]["dir"].as_bool().unwrap_or(false);
-        if is_folder && self.format == Format::Simple { Ok(()) } else { self.format.show(reply) }
+        let is_dir = reply.body["node"]["dir"].as_bool().unwrap_or(false);
+        if is_dir && self.format == Format::Simple { Ok(()) } else { self.format.show(reply) }
     }
 }
 
@@ -220,26 +220,26 @@ fn read_params(quorum: bool, recursive: bool, sorted: bool) -> Params {
 }
 
 impl Get {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
         let query = read_params(self.quorum, false, self.sort);
-        let reply = wire.request_key(Method::GET, key, query, Body::Empty).await?;
+        let reply = session.request_key(Method::GET, key, query, Body::Empty).await?;
         let node = &reply.body["node"];
         if node["dir"].as_bool().unwrap_or(false) {
             let sentence = format!("{}: is a directory", str_field(node, "key"));
             return Err(CliError { status: exit::ERROR, text: None, details: vec![sentence] });
         }
-        wire.format.show(&reply)
+        session.format.show(&reply)
     }
 }
 
 impl Ls {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = self.args.first().map_or("/", String::as_str);
         let query = read_params(self.quorum, self.recursive, self.sort);
-        let reply = wire.request_key(Method::GET, key, query, Body::Empty).await?;
-        if wire.format != Format::Simple {
-            return wire.format.show(&reply);
+        let reply = session.request_key(Method::GET, key, query, Body::Empty).await?;
+        if session.format != Format::Simple {
+            return session.format.show(&reply);
         }
         let mut lines = String::new();
         let node = &reply.body["node"];
@@ -263,40 +263,40 @@ impl Ls {
 }
 
 impl Set {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let (key, value) = self.pair.read()?;
         let mut body = vec![("value", value)];
-        body.extend(ttl_param(self.stay.ttl));
+        body.extend(ttl_param(self.expiry.ttl));
         let conditions = conditions(&self.swap_with_value, self.swap_with_index);
-        wire.format.show(&wire.put(&key, conditions, body).await?)
+        session.format.show(&session.put(&key, conditions, body).await?)
     }
 }
 
 impl Mk {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let (key, value) = self.pair.read()?;
         let mut body = vec![("value", value)];
-        body.extend(ttl_param(self.stay.ttl));
+        body.extend(ttl_param(self.expiry.ttl));
         let reply = if self.in_order {
-            wire.request_key(Method::POST, &key, Params::new(), Body::Form(body)).await?
+            session.request_key(Method::POST, &key, Params::new(), Body::Form(body)).await?
         } else {
-            wire.put(&key, vec![("prevExist", "false".to_owned())], body).await?
+            session.put(&key, vec![("prevExist", "false".to_owned())], body).await?
         };
-        wire.format.show(&reply)
+        session.format.show(&reply)
     }
 }
 
 impl Update {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let (key, value) = self.pair.read()?;
         let mut body = vec![("value", value)];
-        body.extend(ttl_param(self.stay.ttl));
-        wire.format.show(&wire.put(&key, vec![("prevExist", "true".to_owned())], body).await?)
+        body.extend(ttl_param(self.expiry.ttl));
+        session.format.show(&session.put(&key, vec![("prevExist", "true".to_owned())], body).await?)
     }
 }
 
 impl Rm {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
         let mut query = conditions(&self.with_value, self.with_index);
         for (name, is_set) in [("recursive", self.recursive), ("dir", self.dir)] {
@@ -304,23 +304,23 @@ impl Rm {
                 query.push((name, "true".to_owned()));
             }
         }
-        wire.show_unless_dir(&wire.request_key(Method::DELETE, key, query, Body::Empty).await?)
+        session.show_unless_dir(&session.request_key(Method::DELETE, key, query, Body::Empty).await?)
     }
 }
 
 impl DirArgs {
     /// Creates or changes a directory. `exists` is the required `prevExist`, if any.
-    pub(super) async fn write(self, wire: &V2Session, exists: Option<bool>) -> CliResult {
+    pub(super) async fn write(self, session: &V2Session, exists: Option<bool>) -> CliResult {
         let key = key_arg(&self.args)?;
         let mut query = vec![("dir", "true".to_owned())];
         query.extend(exists.map(|exists| ("prevExist", exists.to_string())));
-        let body = ttl_param(self.stay.ttl).into_iter().collect();
-        wire.show_unless_dir(&wire.put(key, query, body).await?)
+        let body = ttl_param(self.expiry.ttl).into_iter().collect();
+        session.show_unless_dir(&session.put(key, query, body).await?)
     }
 
-    pub(super) async fn remove(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn remove(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
         let query = vec![("dir", "true".to_owned())];
-        wire.show_unless_dir(&wire.request_key(Method::DELETE, key, query, Body::Empty).await?)
+        session.show_unless_dir(&session.request_key(Method::DELETE, key, query, Body::Empty).await?)
     }
 }

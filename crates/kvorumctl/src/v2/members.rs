@@ -33,18 +33,18 @@ pub(super) struct MemberArgs {
 }
 
 impl MemberCommand {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         match self {
-            Self::List => list(wire).await,
-            Self::Add(words) => add(wire, &words.args).await,
-            Self::Remove(words) => remove(wire, &words.args).await,
-            Self::Update(words) => update(wire, &words.args).await,
+            Self::List => list(session).await,
+            Self::Add(words) => add(session, &words.args).await,
+            Self::Remove(words) => remove(session, &words.args).await,
+            Self::Update(words) => update(session, &words.args).await,
         }
     }
 }
 
-async fn fetch_members(wire: &V2Session) -> Result<Vec<Value>, CliError> {
-    let reply = check_reply(wire.send(Method::GET, MEMBERS_PATH, Body::Empty).await?)?;
+async fn fetch_members(session: &V2Session) -> Result<Vec<Value>, CliError> {
+    let reply = check_reply(session.send(Method::GET, MEMBERS_PATH, Body::Empty).await?)?;
     Ok(reply.body["members"].as_array().cloned().unwrap_or_default())
 }
 
@@ -69,9 +69,9 @@ fn check_peer_url(url: &str) -> CliResult {
     Err(plain_error(format!("URL scheme must be http, https, unix, or unixs: {url}")))
 }
 
-async fn list(wire: &V2Session) -> CliResult {
-    let members = fetch_members(wire).await?;
-    let leader = check_reply(wire.send(Method::GET, "/v2/members/leader", Body::Empty).await?);
+async fn list(session: &V2Session) -> CliResult {
+    let members = fetch_members(session).await?;
+    let leader = check_reply(session.send(Method::GET, "/v2/members/leader", Body::Empty).await?);
     let leader = leader.map(|reply| str_field(&reply.body, "id").to_owned()).unwrap_or_default();
     let mut lines = String::new();
     for member in &members {
@@ -91,14 +91,14 @@ async fn list(wire: &V2Session) -> CliResult {
     print(lines.as_bytes())
 }
 
-async fn add(wire: &V2Session, args: &[String]) -> CliResult {
+async fn add(session: &V2Session, args: &[String]) -> CliResult {
     let [name, url] = args else { return Err(plain_error("Provide a name and a single member peerURL")) };
     check_peer_url(url)?;
     let body = Body::Json(json!({"peerURLs": [url]}));
-    let added = check_reply(wire.send(Method::POST, MEMBERS_PATH, body).await?)?;
+    let added = check_reply(session.send(Method::POST, MEMBERS_PATH, body).await?)?;
     let id = str_field(&added.body, "id").to_owned();
     let mut cluster = Vec::new();
-    for member in fetch_members(wire).await? {
+    for member in fetch_members(session).await? {
         let is_new = str_field(&member, "id") == id;
         let called = if is_new { name.as_str() } else { str_field(&member, "name") };
         cluster.extend(string_list(&member["peerURLs"]).iter().map(|url| format!("{called}={url}")));
@@ -110,26 +110,26 @@ async fn add(wire: &V2Session, args: &[String]) -> CliResult {
     ))
 }
 
-async fn remove(wire: &V2Session, args: &[String]) -> CliResult {
+async fn remove(session: &V2Session, args: &[String]) -> CliResult {
     let [id] = args else { return Err(plain_error("Provide a single member ID")) };
-    if !fetch_members(wire).await?.iter().any(|member| str_field(member, "id") == id) {
+    if !fetch_members(session).await?.iter().any(|member| str_field(member, "id") == id) {
         return Err(plain_error(format!("Couldn't find a member in the cluster with an ID of {id}.")));
     }
-    check_reply(wire.send(Method::DELETE, &named_path(MEMBERS_PATH, id), Body::Empty).await?)?;
+    check_reply(session.send(Method::DELETE, &named_path(MEMBERS_PATH, id), Body::Empty).await?)?;
     print_line(&format!("Removed member {id} from cluster"))
 }
 
-async fn update(wire: &V2Session, args: &[String]) -> CliResult {
+async fn update(session: &V2Session, args: &[String]) -> CliResult {
     let [id, urls] = args else {
         let text = "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)";
         return Err(plain_error(text));
     };
     let urls: Vec<&str> = urls.split(',').collect();
-    if !fetch_members(wire).await?.iter().any(|member| str_field(member, "id") == id) {
+    if !fetch_members(session).await?.iter().any(|member| str_field(member, "id") == id) {
         return Err(plain_error(format!("No such member: {id}")));
     }
     urls.iter().try_for_each(|url| check_peer_url(url))?;
     let body = Body::Json(json!({"peerURLs": urls}));
-    check_reply(wire.send(Method::PUT, &named_path(MEMBERS_PATH, id), body).await?)?;
+    check_reply(session.send(Method::PUT, &named_path(MEMBERS_PATH, id), body).await?)?;
     print_line(&format!("Updated member with ID {id} in cluster"))
 }

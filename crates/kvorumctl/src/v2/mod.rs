@@ -45,7 +45,7 @@ struct CommandLine {
     #[command(flatten)]
     globals: Globals,
     #[command(subcommand)]
-    verb: Option<V2Command>,
+    action: Option<V2Command>,
 }
 
 /// The commands.
@@ -94,12 +94,12 @@ enum V2Command {
 }
 
 /// The names of all long flags.
-fn collect_long_flags(table: &Command, names: &mut BTreeSet<String>) {
-    for arg in table.get_arguments() {
+fn collect_long_flags(root: &Command, names: &mut BTreeSet<String>) {
+    for arg in root.get_arguments() {
         names.extend(arg.get_long().map(str::to_owned));
         names.extend(arg.get_all_aliases().into_iter().flatten().map(str::to_owned));
     }
-    table.get_subcommands().for_each(|verb| collect_long_flags(verb, names));
+    root.get_subcommands().for_each(|command| collect_long_flags(command, names));
 }
 
 /// Go's flags may have one dash or two: `-peers` is `--peers`. A certificate is not a flag, although it begins with dashes, so
@@ -128,68 +128,72 @@ fn normalize_dashes(words: impl Iterator<Item = OsString>, names: &BTreeSet<Stri
 }
 
 /// Runs a v2 command.
-pub(crate) fn run(name: &'static str, world: &Invocation) -> CliResult {
-    let mut table = with_go_flags(CommandLine::command().name(name).bin_name(name))
+pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
+    let mut root = with_go_flags(CommandLine::command().name(name).bin_name(name))
         .infer_subcommands(false)
         .args_override_self(true)
-        .mut_subcommands(|verb| {
-            let path = format!("{name} {}", verb.get_name());
-            with_help(verb, &path, &format!("`{name} --help` lists the flags that stand before the command."))
+        .mut_subcommands(|command| {
+            let path = format!("{name} {}", command.get_name());
+            with_help(
+                command,
+                &path,
+                &format!("`{name} --help` lists the flags that stand before the command."),
+            )
         });
     let mut names = BTreeSet::new();
-    collect_long_flags(&table, &mut names);
-    let words = normalize_dashes(world.arguments.iter().skip(1).cloned(), &names);
+    collect_long_flags(&root, &mut names);
+    let words = normalize_dashes(invocation.arguments.iter().skip(1).cloned(), &names);
     let words = std::iter::once(OsString::from(name)).chain(words);
     let parsed =
-        table.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
+        root.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
     let parsed = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return help_or_error(&table, &error),
+        Err(error) => return help_or_error(&root, &error),
     };
     if parsed.globals.version {
         print_line(&format!("{name} version: {}\nAPI version: 2", version::for_program(name)))?;
         return Ok(());
     }
-    let Some(verb) = parsed.verb else {
+    let Some(command) = parsed.action else {
         let mut help = CommandLine::command().name(name).bin_name(name);
         return print(strip_bool_values(&help.render_help().to_string()).as_bytes());
     };
-    if let V2Command::Backup(verb) = verb {
-        return block_on(async { verb.run().await.map_err(error::without_prefix) });
+    if let V2Command::Backup(command) = command {
+        return block_on(async { command.run().await.map_err(error::without_prefix) });
     }
     block_on(async {
-        let is_health = matches!(verb, V2Command::ClusterHealth(_));
-        let wire = match V2Session::open(&parsed.globals, &world.environment).await {
+        let is_health = matches!(command, V2Command::ClusterHealth(_));
+        let session = match V2Session::open(&parsed.globals, &invocation.environment).await {
             Err(_) if is_health => {
                 eprint_line("cluster may be unhealthy: failed to list members");
                 return Err(CliError::silent(error::EXIT_SERVER));
             }
-            wire => wire?,
+            session => session?,
         };
-        verb.run(&wire).await
+        command.run(&session).await
     })
 }
 
 impl V2Command {
-    async fn run(self, wire: &V2Session) -> CliResult {
+    async fn run(self, session: &V2Session) -> CliResult {
         match self {
-            Self::Get(verb) => verb.run(wire).await,
-            Self::Ls(verb) => verb.run(wire).await,
-            Self::Set(verb) => verb.run(wire).await,
-            Self::Mk(verb) => verb.run(wire).await,
-            Self::Update(verb) => verb.run(wire).await,
-            Self::Rm(verb) => verb.run(wire).await,
-            Self::Mkdir(verb) => verb.write(wire, Some(false)).await,
-            Self::Setdir(verb) => verb.write(wire, None).await,
-            Self::Updatedir(verb) => verb.write(wire, Some(true)).await,
-            Self::Rmdir(verb) => verb.remove(wire).await,
-            Self::Watch(verb) => verb.run(wire).await,
-            Self::ExecWatch(verb) => verb.run(wire).await,
-            Self::ClusterHealth(verb) => verb.run(wire).await,
-            Self::Member(verb) => verb.run(wire).await,
-            Self::User(verb) => verb.run(wire).await,
-            Self::Role(verb) => verb.run(wire).await,
-            Self::Auth(verb) => verb.run(wire).await,
+            Self::Get(command) => command.run(session).await,
+            Self::Ls(command) => command.run(session).await,
+            Self::Set(command) => command.run(session).await,
+            Self::Mk(command) => command.run(session).await,
+            Self::Update(command) => command.run(session).await,
+            Self::Rm(command) => command.run(session).await,
+            Self::Mkdir(command) => command.write(session, Some(false)).await,
+            Self::Setdir(command) => command.write(session, None).await,
+            Self::Updatedir(command) => command.write(session, Some(true)).await,
+            Self::Rmdir(command) => command.remove(session).await,
+            Self::Watch(command) => command.run(session).await,
+            Self::ExecWatch(command) => command.run(session).await,
+            Self::ClusterHealth(command) => command.run(session).await,
+            Self::Member(command) => command.run(session).await,
+            Self::User(command) => command.run(session).await,
+            Self::Role(command) => command.run(session).await,
+            Self::Auth(command) => command.run(session).await,
             // Handled earlier, because it does not need a connection.
             Self::Backup(_) => Ok(()),
         }
@@ -197,7 +201,7 @@ impl V2Command {
 }
 
 /// Prints help if it was requested; otherwise prints etcdctl's message.
-fn help_or_error(table: &Command, error: &clap::Error) -> CliResult {
+fn help_or_error(root: &Command, error: &clap::Error) -> CliResult {
     if let Some(done) = print_if_help(error) {
         return done;
     }
@@ -210,9 +214,9 @@ fn help_or_error(table: &Command, error: &clap::Error) -> CliResult {
             details: vec![format!("No help topic for '{word}'")],
         });
     }
-    let refusal = crate::usage::usage_error(table, error);
-    let text = refusal.text.unwrap_or_default();
-    let details = std::iter::once(text).chain(refusal.details).collect();
+    let usage = crate::usage::usage_error(root, error);
+    let text = usage.text.unwrap_or_default();
+    let details = std::iter::once(text).chain(usage.details).collect();
     Err(CliError { status: exit::ERROR, text: None, details })
 }
 
@@ -224,19 +228,22 @@ mod tests {
     fn single_dash_flags_are_normalized_but_not_pem_values() {
         const PEM: &str = "-----BEGIN CERTIFICATE-----";
         let names = ["peers", "ttl", "swap-with-value"].map(str::to_owned).into_iter().collect();
-        let said = |words: &[&str]| {
+        let normalize = |words: &[&str]| {
             let words = words.iter().map(OsString::from);
             normalize_dashes(words, &names)
                 .into_iter()
                 .map(|word| word.into_string().expect("text"))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(said(&["-peers", "a", "get", "-x", "-ttl=5"]), ["--peers", "a", "get", "-x", "--ttl=5"]);
-        assert_eq!(said(&["set", "/k", PEM, "--ttl", "60"]), ["set", "/k", "--ttl", "60", "--", PEM]);
         assert_eq!(
-            said(&["set", "/k", PEM, "-swap-with-value", PEM]),
+            normalize(&["-peers", "a", "get", "-x", "-ttl=5"]),
+            ["--peers", "a", "get", "-x", "--ttl=5"]
+        );
+        assert_eq!(normalize(&["set", "/k", PEM, "--ttl", "60"]), ["set", "/k", "--ttl", "60", "--", PEM]);
+        assert_eq!(
+            normalize(&["set", "/k", PEM, "-swap-with-value", PEM]),
             ["set", "/k", "--swap-with-value", PEM, "--", PEM]
         );
-        assert_eq!(said(&["set", "--", "-peers", PEM]), ["set", "--", "-peers", PEM]);
+        assert_eq!(normalize(&["set", "--", "-peers", PEM]), ["set", "--", "-peers", PEM]);
     }
 }

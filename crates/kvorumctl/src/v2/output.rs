@@ -55,8 +55,8 @@ impl Format {
                 print(lines.as_bytes())
             }
             Self::Json => {
-                let whole = json!({"action": action, "node": go_node(node), "prevNode": go_node(previous)});
-                print(json_line(&whole).as_bytes())
+                let event = json!({"action": action, "node": go_node(node), "prevNode": go_node(previous)});
+                print(json_line(&event).as_bytes())
             }
             Self::Other(name) => {
                 eprint_line(&format!("Unsupported output format: {name}"));
@@ -73,21 +73,21 @@ pub(super) fn str_field<'a>(node: &'a Value, field: &str) -> &'a str {
 
 /// A node in the JSON of Go's client.
 fn go_node(node: &Value) -> Value {
-    let Some(told) = node.as_object() else { return Value::Null };
+    let Some(object) = node.as_object() else { return Value::Null };
     let mut shown = Map::new();
     let mut keep = |name: &str, value: Value| drop(shown.insert(name.to_owned(), value));
     keep("key", str_field(node, "key").into());
-    if told.get("dir").and_then(Value::as_bool).unwrap_or(false) {
+    if object.get("dir").and_then(Value::as_bool).unwrap_or(false) {
         keep("dir", true.into());
     }
     keep("value", str_field(node, "value").into());
-    let nodes = told.get("nodes").and_then(Value::as_array);
+    let nodes = object.get("nodes").and_then(Value::as_array);
     keep("nodes", nodes.map_or(Value::Null, |nodes| nodes.iter().map(go_node).collect()));
     for field in ["createdIndex", "modifiedIndex"] {
-        keep(field, told.get(field).cloned().unwrap_or_else(|| 0.into()));
+        keep(field, object.get(field).cloned().unwrap_or_else(|| 0.into()));
     }
     for field in ["expiration", "ttl"] {
-        if let Some(value) = told.get(field).filter(|value| **value != json!(0)) {
+        if let Some(value) = object.get(field).filter(|value| **value != json!(0)) {
             keep(field, value.clone());
         }
     }

@@ -57,23 +57,24 @@ pub(super) enum AuthCommand {
 }
 
 impl RoleCommand {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         match self {
             Self::Add(words) => {
                 let name = role_arg(&words.args)?;
                 let path = named_path(ROLES_PATH, &name);
-                if wire.send(Method::GET, &path, Body::Empty).await?.status == 200 {
+                if session.send(Method::GET, &path, Body::Empty).await?.status == 200 {
                     return Err(plain_error(format!("Role {name} already exists")));
                 }
                 let nothing = json!({"kv": {"read": null, "write": null}});
                 let body = Body::Json(json!({"role": name, "permissions": nothing}));
-                check_reply(wire.send(Method::PUT, &path, body).await?)?;
+                check_reply(session.send(Method::PUT, &path, body).await?)?;
                 print_line(&format!("Role {name} created"))
             }
             Self::Get(words) => {
                 let name = role_arg(&words.args)?;
-                let reply =
-                    check_reply(wire.send(Method::GET, &named_path(ROLES_PATH, &name), Body::Empty).await?)?;
+                let reply = check_reply(
+                    session.send(Method::GET, &named_path(ROLES_PATH, &name), Body::Empty).await?,
+                )?;
                 let kv = &reply.body["permissions"]["kv"];
                 let paths = |field: &str| -> String {
                     string_list(&kv[field])
@@ -87,7 +88,7 @@ impl RoleCommand {
                 print(text.as_bytes())
             }
             Self::List => {
-                let reply = wire.send(Method::GET, ROLES_PATH, Body::Empty).await?;
+                let reply = session.send(Method::GET, ROLES_PATH, Body::Empty).await?;
                 if reply.status != 200 {
                     return Err(plain_error(format!("unexpected status code {}", reply.status)));
                 }
@@ -99,17 +100,19 @@ impl RoleCommand {
             }
             Self::Remove(words) => {
                 let name = role_arg(&words.args)?;
-                check_reply(wire.send(Method::DELETE, &named_path(ROLES_PATH, &name), Body::Empty).await?)?;
+                check_reply(
+                    session.send(Method::DELETE, &named_path(ROLES_PATH, &name), Body::Empty).await?,
+                )?;
                 print_line(&format!("Role {name} removed"))
             }
-            Self::Grant(verb) => verb.change(wire, "grant").await,
-            Self::Revoke(verb) => verb.change(wire, "revoke").await,
+            Self::Grant(verb) => verb.change(session, "grant").await,
+            Self::Revoke(verb) => verb.change(session, "revoke").await,
         }
     }
 }
 
 impl Permission {
-    async fn change(self, wire: &V2Session, how: &str) -> CliResult {
+    async fn change(self, session: &V2Session, how: &str) -> CliResult {
         let name = role_arg(&self.args)?;
         if self.path.is_empty() {
             return Err(plain_error("No path specified; please use `--path`"));
@@ -124,7 +127,7 @@ impl Permission {
         let kv = json!({"kv": {"read": paths(read), "write": paths(write)}});
         let nothing = json!({"kv": {"read": null, "write": null}});
         let body = Body::Json(json!({"role": name, "permissions": nothing, how: kv}));
-        check_reply(wire.send(Method::PUT, &named_path(ROLES_PATH, &name), body).await?)?;
+        check_reply(session.send(Method::PUT, &named_path(ROLES_PATH, &name), body).await?)?;
         print_line(&format!("Role {name} updated"))
     }
 }
@@ -134,12 +137,12 @@ fn role_arg(args: &[String]) -> Result<String, CliError> {
 }
 
 impl AuthCommand {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let (method, sentence) = match self {
             Self::Enable => (Method::PUT, "Authentication Enabled"),
             Self::Disable => (Method::DELETE, "Authentication Disabled"),
         };
-        check_reply(wire.send(method, "/v2/auth/enable", Body::Empty).await?)?;
+        check_reply(session.send(method, "/v2/auth/enable", Body::Empty).await?)?;
         print_line(sentence)
     }
 }

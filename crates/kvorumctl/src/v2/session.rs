@@ -25,7 +25,7 @@ const PATH_ESCAPES: &AsciiSet =
 /// Characters that are not escaped in a form.
 const FORM_ESCAPES: &AsciiSet = &PATH_ESCAPES.add(b'/');
 
-/// One run of the program.
+/// The client and the output format of a v2 command.
 pub(super) struct V2Session {
     pub(super) client: Client,
     pub(super) format: Format,
@@ -84,7 +84,7 @@ impl V2Session {
         let pair = file(&globals.cert_file, "CERT_FILE").zip(file(&globals.key_file, "KEY_FILE"));
         let files =
             TlsFiles { cacert: file(&globals.ca_file, "CA_FILE"), pair, blindly: false, server_name: None };
-        let mut wire = Self {
+        let mut session = Self {
             client: Client::new(config(&endpoints, &files, globals)?),
             format: Format::from_name(&globals.output),
             authorization: None,
@@ -92,24 +92,24 @@ impl V2Session {
             debug: globals.debug,
         };
         if !globals.no_sync {
-            let members = wire
+            let members = session
                 .members()
                 .await
-                .map_err(|fault| error::unavailable_error(&fault, error::EXIT_CONNECTION))?;
+                .map_err(|cause| error::unavailable_error(&cause, error::EXIT_CONNECTION))?;
             let urls: Vec<String> =
                 members.iter().flat_map(|member| string_list(&member["clientURLs"])).collect();
             if !urls.is_empty() {
-                wire.client = Client::new(config(&urls, &files, globals)?);
+                session.client = Client::new(config(&urls, &files, globals)?);
             }
         }
-        if wire.debug {
-            let urls: Vec<String> = wire.client.endpoints().map(ToString::to_string).collect();
+        if session.debug {
+            let urls: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
             eprint_line(&format!("Cluster-Endpoints: {}", urls.join(", ")));
         }
         let user = given(&globals.username, "USERNAME").filter(|user| !user.is_empty());
-        wire.authorization =
+        session.authorization =
             user.map(|user| basic_auth(&user, given(&globals.password, "PASSWORD"))).transpose()?;
-        Ok(wire)
+        Ok(session)
     }
 
     /// The members known to the cluster. Empty if the endpoint is not a member, such as a proxy.
@@ -130,7 +130,7 @@ impl V2Session {
         method: Method,
         path: &str,
         body: Body,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Reply, CliError> {
         let (content_type, bytes) = match body {
             Body::Empty => (None, Vec::new()),
@@ -147,8 +147,8 @@ impl V2Session {
             content_type,
             body: bytes.into(),
         };
-        let asked = self.client.http_request(&request, patience).await;
-        Ok(parse_reply(&asked.map_err(|fault| error::unavailable_error(&fault, error::EXIT_SERVER))?))
+        let result = self.client.http_request(&request, timeout).await;
+        Ok(parse_reply(&result.map_err(|error| error::unavailable_error(&error, error::EXIT_SERVER))?))
     }
 
     /// Prints the equivalent curl command. The body is omitted, since it may contain a password.
@@ -188,12 +188,12 @@ fn config(endpoints: &[String], files: &TlsFiles, globals: &Globals) -> Result<C
 }
 
 fn basic_auth(user: &str, password: Option<String>) -> Result<String, CliError> {
-    let told = match (user.split_once(':'), password) {
+    let credentials = match (user.split_once(':'), password) {
         (Some(_), _) => user.to_owned(),
         (None, Some(password)) => format!("{user}:{password}"),
         (None, None) => format!("{user}:{}", crate::password::prompt("Password: ")?),
     };
-    Ok(format!("Basic {}", STANDARD.encode(told)))
+    Ok(format!("Basic {}", STANDARD.encode(credentials)))
 }
 
 fn encode_form(fields: &[(&'static str, String)]) -> String {
@@ -214,8 +214,8 @@ pub(super) fn key_path(key: &str, query: &[(&'static str, String)]) -> String {
 }
 
 /// The path of a named object.
-pub(super) fn named_path(folder: &str, name: &str) -> String {
-    format!("{folder}/{}", utf8_percent_encode(name, FORM_ESCAPES))
+pub(super) fn named_path(dir: &str, name: &str) -> String {
+    format!("{dir}/{}", utf8_percent_encode(name, FORM_ESCAPES))
 }
 
 /// The strings in a list.

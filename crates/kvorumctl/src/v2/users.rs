@@ -47,7 +47,7 @@ pub(super) struct UserRolesArgs {
 }
 
 impl UserCommand {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         match self {
             Self::Add(words) => {
                 let given = user_arg(&words.args)?;
@@ -55,13 +55,14 @@ impl UserCommand {
                     Some((name, password)) => (name.to_owned(), password.to_owned()),
                     None => (given.clone(), password::prompt("New password: ")?),
                 };
-                put(wire, &name, json!({"user": name, "password": password})).await?;
+                put(session, &name, json!({"user": name, "password": password})).await?;
                 print_line(&format!("User {name} created"))
             }
             Self::Get(words) => {
                 let name = user_arg(&words.args)?;
-                let reply =
-                    check_reply(wire.send(Method::GET, &named_path(USERS_PATH, &name), Body::Empty).await?)?;
+                let reply = check_reply(
+                    session.send(Method::GET, &named_path(USERS_PATH, &name), Body::Empty).await?,
+                )?;
                 let roles: String = role_names(&reply.body["roles"])
                     .iter()
                     .map(|role| format!(" {role}"))
@@ -70,7 +71,7 @@ impl UserCommand {
                 print_line(&format!("User: {}\nRoles: {roles}", str_field(&reply.body, "user")))
             }
             Self::List => {
-                let reply = check_reply(wire.send(Method::GET, USERS_PATH, Body::Empty).await?)?;
+                let reply = check_reply(session.send(Method::GET, USERS_PATH, Body::Empty).await?)?;
                 let users = reply.body["users"].as_array().cloned().unwrap_or_default();
                 let lines = users
                     .iter()
@@ -79,17 +80,19 @@ impl UserCommand {
             }
             Self::Remove(words) => {
                 let name = user_arg(&words.args)?;
-                check_reply(wire.send(Method::DELETE, &named_path(USERS_PATH, &name), Body::Empty).await?)?;
+                check_reply(
+                    session.send(Method::DELETE, &named_path(USERS_PATH, &name), Body::Empty).await?,
+                )?;
                 print_line(&format!("User {name} removed"))
             }
-            Self::Grant(verb) => verb.change(wire, "grant").await,
-            Self::Revoke(verb) => verb.change(wire, "revoke").await,
+            Self::Grant(verb) => verb.change(session, "grant").await,
+            Self::Revoke(verb) => verb.change(session, "revoke").await,
             Self::Passwd(words) => {
                 let name = user_arg(&words.args)?;
-                let reply = wire.send(Method::GET, &named_path(USERS_PATH, &name), Body::Empty).await?;
+                let reply = session.send(Method::GET, &named_path(USERS_PATH, &name), Body::Empty).await?;
                 check_reply(reply)?;
                 let password = password::prompt("New password: ")?;
-                put(wire, &name, json!({"user": name, "password": password})).await?;
+                put(session, &name, json!({"user": name, "password": password})).await?;
                 print_line("Password updated")
             }
         }
@@ -97,12 +100,12 @@ impl UserCommand {
 }
 
 impl UserRolesArgs {
-    async fn change(self, wire: &V2Session, how: &str) -> CliResult {
+    async fn change(self, session: &V2Session, how: &str) -> CliResult {
         let name = user_arg(&self.args)?;
         if self.roles.is_empty() {
             return Err(plain_error("No roles specified; please use `--roles`"));
         }
-        put(wire, &name, json!({"user": name, how: self.roles})).await?;
+        put(session, &name, json!({"user": name, how: self.roles})).await?;
         print_line(&format!("User {name} updated"))
     }
 }
@@ -111,8 +114,8 @@ fn user_arg(args: &[String]) -> Result<String, CliError> {
     args.first().cloned().ok_or_else(|| plain_error("Please provide a username"))
 }
 
-async fn put(wire: &V2Session, name: &str, body: Value) -> Result<Reply, CliError> {
-    check_reply(wire.send(Method::PUT, &named_path(USERS_PATH, name), Body::Json(body)).await?)
+async fn put(session: &V2Session, name: &str, body: Value) -> Result<Reply, CliError> {
+    check_reply(session.send(Method::PUT, &named_path(USERS_PATH, name), Body::Json(body)).await?)
 }
 
 /// Returns the response, or a failure with the message of the member.

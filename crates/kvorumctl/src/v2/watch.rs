@@ -50,7 +50,7 @@ pub(super) struct ExecWatch {
 
 /// The state of a watch.
 struct Watcher<'a> {
-    wire: &'a V2Session,
+    session: &'a V2Session,
     key: &'a str,
     recursive: bool,
     /// The next index to wait for; 0 means the next change from now on.
@@ -58,8 +58,8 @@ struct Watcher<'a> {
 }
 
 impl<'a> Watcher<'a> {
-    fn new(wire: &'a V2Session, key: &'a str, recursive: bool, after: u64) -> Self {
-        Self { wire, key, recursive, next: if after > 0 { after + 1 } else { 0 } }
+    fn new(session: &'a V2Session, key: &'a str, recursive: bool, after: u64) -> Self {
+        Self { session, key, recursive, next: if after > 0 { after + 1 } else { 0 } }
     }
 
     /// The next change of a file.
@@ -70,7 +70,7 @@ impl<'a> Watcher<'a> {
                 query.push(("waitIndex", self.next.to_string()));
             }
             let reply = self
-                .wire
+                .session
                 .send_with_timeout(Method::GET, &key_path(self.key, &query), Body::Empty, None)
                 .await?;
             // A member that shuts down sends the header without a body.
@@ -87,20 +87,20 @@ impl<'a> Watcher<'a> {
 }
 
 impl Watch {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = self.args.first().ok_or_else(|| usage_error("key required"))?;
-        let mut waiting = Watcher::new(wire, key, self.recursive, self.after_index);
+        let mut watcher = Watcher::new(session, key, self.recursive, self.after_index);
         let mut stop = StopSignal::listen()?;
         loop {
             let reply = tokio::select! {
-                reply = waiting.next() => reply?,
+                reply = watcher.next() => reply?,
                 () = stop.recv() => return Ok(()),
             };
             if self.recursive {
                 let (action, node) = (str_field(&reply.body, "action"), &reply.body["node"]);
                 print_line(&format!("[{action}] {}", str_field(node, "key")))?;
             }
-            wire.format.show(&reply)?;
+            session.format.show(&reply)?;
             if !self.forever {
                 return Ok(());
             }
@@ -109,19 +109,19 @@ impl Watch {
 }
 
 impl ExecWatch {
-    pub(super) async fn run(self, wire: &V2Session) -> CliResult {
+    pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let mut words = self.args.into_iter();
         let key = words.next();
         let command: Vec<String> = words.skip_while(|word| word == "--").collect();
         let Some(key) = key.filter(|_| !command.is_empty()) else {
             return Err(usage_error("key and command to exec required"));
         };
-        let mut waiting = Watcher::new(wire, &key, self.recursive, self.after_index);
+        let mut watcher = Watcher::new(session, &key, self.recursive, self.after_index);
         let mut stop = StopSignal::listen()?;
         // As in etcdctl, a change does not wait until the command for the last one has ended.
         let mut running = JoinSet::new();
         loop {
-            let mut next = pin!(waiting.next());
+            let mut next = pin!(watcher.next());
             let reply = loop {
                 tokio::select! {
                     reply = &mut next, if running.len() < RUNNING_MAX => break reply?,

@@ -58,11 +58,11 @@ async fn measure_size(
     probed: bool,
     costs: &mut Vec<(&'static str, Vec<Figure>)>,
 ) -> Result<()> {
-    // Dropped last: the server must have exited before its folder is deleted.
-    let folder = settings.temp_dir(settings.medium())?;
+    // Dropped last: the server must have exited before its directory is deleted.
+    let dir = settings.temp_dir(settings.medium())?;
     let mut system = system.clone();
     system.flags.push(format!("--max-txn-ops={}", keys.max(128)));
-    let mut server = Server::start(&system, folder.path()).await?;
+    let mut server = Server::start(&system, dir.path()).await?;
     let mut meter = CostMeter { pid: server.pid(), authority: server.authority(), probed, costs };
     let done = Box::pin(operations::run_all(&mut meter, keys)).await;
     // If the server has exited, its log explains the error better than the broken connection.

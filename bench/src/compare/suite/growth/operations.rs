@@ -51,8 +51,8 @@ struct Dataset {
 }
 
 /// A key that is padded with random letters to at least `bytes`.
-fn key(folder: &str, number: u64, bytes: usize) -> Bytes {
-    let mut key = format!("{folder}/{number:08}").into_bytes();
+fn key(prefix: &str, number: u64, bytes: usize) -> Bytes {
+    let mut key = format!("{prefix}/{number:08}").into_bytes();
     let mut random = Rng(number);
     key.resize_with(key.len().max(bytes), || b'a' + random.below(26) as u8);
     key.into()
@@ -77,12 +77,12 @@ impl Dataset {
         (0..self.keys).step_by(BATCH_KEYS as usize).map(|first| first..self.keys.min(first + BATCH_KEYS))
     }
 
-    /// Writes all keys under `folder` in order; returns the first and the last revision.
-    async fn fill(&self, folder: &str, key_bytes: usize, lease: i64) -> Result<(i64, i64)> {
+    /// Writes all keys under `prefix` in order; returns the first and the last revision.
+    async fn fill(&self, prefix: &str, key_bytes: usize, lease: i64) -> Result<(i64, i64)> {
         let mut revisions = Vec::new();
         for batch in self.batches() {
             let puts =
-                batch.map(|number| put_op(key(folder, number, key_bytes), value(number, VALUE_BYTES), lease));
+                batch.map(|number| put_op(key(prefix, number, key_bytes), value(number, VALUE_BYTES), lease));
             revisions.push(self.txn(puts.collect()).await?);
         }
         revisions.first().copied().zip(revisions.last().copied()).context("there are no keys")
@@ -285,7 +285,7 @@ async fn measure_v2(meter: &mut CostMeter<'_>, keys: u64) -> Result<()> {
         clients: V2_CLIENTS,
         endpoints,
         server_pids: Vec::new(),
-        live: false,
+        show_progress: false,
     }
     .run()
     .await?;
@@ -293,11 +293,11 @@ async fn measure_v2(meter: &mut CostMeter<'_>, keys: u64) -> Result<()> {
     let mut http = HttpConnection::connect(&meter.authority).await?;
     let target = "/v2/keys/bench?recursive=true";
     let get = async {
-        let answer = http.send("GET", target).await?;
+        let response = http.send("GET", target).await?;
         ensure!(
-            answer.body_bytes >= keys as usize * VALUE_BYTES,
+            response.body_bytes >= keys as usize * VALUE_BYTES,
             "the list has only {} bytes",
-            answer.body_bytes
+            response.body_bytes
         );
         Ok(())
     };

@@ -76,12 +76,12 @@ async fn measure_size(
     settings: &Settings,
     system: &System,
     megabytes: u64,
-    flows: &mut Vec<ScenarioRun>,
+    runs: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
-    // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.temp_dir(settings.medium())?;
-    let certificates = Certificates::create(folder.path())?;
-    let cluster = Cluster::start_with(system, folder.path(), MEMBERS, Some(&certificates)).await?;
+    // Dropped last: the servers must have exited before their directory is deleted.
+    let dir = settings.temp_dir(settings.medium())?;
+    let certificates = Certificates::create(dir.path())?;
+    let cluster = Cluster::start_with(system, dir.path(), MEMBERS, Some(&certificates)).await?;
     let mut clients = Vec::new();
     for server in cluster.servers() {
         let authority = server.tls_authority().context("a member without TLS")?;
@@ -110,7 +110,7 @@ async fn measure_size(
         if round == 1 {
             figures.extend(filled.clone());
         }
-        flows.push(ScenarioRun::new(settings, system, round, &title, figures));
+        runs.push(ScenarioRun::new(settings, system, round, &title, figures));
     }
     Ok(())
 }
@@ -150,8 +150,8 @@ impl LoadDriver {
         for client in &self.clients {
             // After a linearizable read, this member has applied the whole fill.
             client.revision().await?;
-            for folder in Objects::resource_prefixes() {
-                let (model, watch) = (Rc::clone(&self.model), client.watch(prefix_watch(&folder)).await?);
+            for dir in Objects::resource_prefixes() {
+                let (model, watch) = (Rc::clone(&self.model), client.watch(prefix_watch(&dir)).await?);
                 self.watches.spawn_local(async move { model.check_events(watch).await });
             }
         }
@@ -190,8 +190,8 @@ impl LoadDriver {
         let round = self.model.round.take();
         let cpu_us = used.server_s * 1e6 / count.max(1) as f64;
         let mut figures = vec![Figure::new("server CPU us/request", cpu_us, Goal::Part(3.0))];
-        for (timed, tally) in &round.latencies {
-            let (name, latency) = (timed.name(), tally.latency());
+        for (timed, stats) in &round.latencies {
+            let (name, latency) = (timed.name(), stats.latency());
             figures.push(Figure::new(&format!("{name} p50 ms"), latency.p50 / 1000.0, Goal::Less));
             figures.push(Figure::new(&format!("{name} p99 ms"), latency.p99 / 1000.0, Goal::Part(2.0)));
         }

@@ -55,19 +55,19 @@ impl Objects {
         Self { count: (bytes / VALUE_BYTES_MEAN).max(1), pool: pool.into() }
     }
 
-    /// The folders of all resources.
+    /// The key prefixes of all resources.
     pub(super) fn resource_prefixes() -> impl Iterator<Item = String> {
         RESOURCES.into_iter().chain([EVENTS]).map(|resource| format!("/registry/{resource}"))
     }
 
-    /// The folder of the resource and namespace of an object.
+    /// The key prefix of the resource and namespace of an object.
     pub(super) fn prefix(&self, number: u64) -> String {
         let collection = (number / COLLECTION_OBJECTS) as usize;
         let resource = if number < self.count { RESOURCES[collection % RESOURCES.len()] } else { EVENTS };
         format!("/registry/{resource}/production-tenant-{:05}", collection / RESOURCES.len())
     }
 
-    /// The permanent objects in the folder of `number`, in the order of their keys.
+    /// The permanent objects with the prefix of `number`, in the order of their keys.
     pub(super) fn collection(&self, number: u64) -> std::ops::Range<u64> {
         let first = number - number % COLLECTION_OBJECTS;
         first..self.count.min(first + COLLECTION_OBJECTS)

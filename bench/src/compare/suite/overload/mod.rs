@@ -69,9 +69,9 @@ async fn measure_load(
     system: &System,
     load: &'static Load,
 ) -> Result<(Vec<Figure>, Vec<String>)> {
-    // Dropped last: the servers must have exited before their folder is deleted.
-    let folder = settings.temp_dir(settings.medium())?;
-    let cluster = Cluster::start(system, folder.path(), load.members).await?;
+    // Dropped last: the servers must have exited before their directory is deleted.
+    let dir = settings.temp_dir(settings.medium())?;
+    let cluster = Cluster::start(system, dir.path(), load.members).await?;
     let leader = cluster.leader().await?;
     // All clients use one member, so that they compete for its limits.
     let authority = cluster.servers()[leader.index].authority();
@@ -113,8 +113,8 @@ async fn measure_load(
         less(table::ELECTIONS, elections as f64),
         less(table::SECONDS, used.seconds),
     ];
-    for (kind, tally) in RequestKind::ALL.into_iter().zip(&quiet.by_kind) {
-        figures.push(less(&table::p99_name(kind), tally.latency().p99 / 1000.0));
+    for (kind, stats) in RequestKind::ALL.into_iter().zip(&quiet.by_kind) {
+        figures.push(less(&table::p99_name(kind), stats.latency().p99 / 1000.0));
     }
     figures.extend(used.figures());
     let mut watch_errors = ErrorCount::default();

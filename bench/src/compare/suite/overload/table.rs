@@ -46,9 +46,9 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
         ELECTIONS,
     ];
     grid(results, &main).render(out);
-    for flow in results.flows.iter().filter(|flow| !flow.figures.is_empty()) {
-        for note in &flow.notes {
-            let _ = writeln!(out, "- {}, `{}`, round {}: {note}", flow.title, flow.system, flow.round);
+    for run in results.flows.iter().filter(|run| !run.figures.is_empty()) {
+        for note in &run.notes {
+            let _ = writeln!(out, "- {}, `{}`, round {}: {note}", run.title, run.system, run.round);
         }
     }
     out.push_str("\n### Latencies and CPU time\n\n");
@@ -70,14 +70,13 @@ fn grid(results: &Results, figures: &[&str]) -> TextTable {
     for load in results.scenarios() {
         let values = |system: &str, figure: &str| results.values(&load.scenario, system, figure);
         for (system, _) in &results.systems {
-            let mut flows = results.flows.iter();
-            let Some(flow) = flows.find(|flow| flow.scenario == load.scenario && flow.system == *system)
-            else {
+            let mut runs = results.flows.iter();
+            let Some(run) = runs.find(|run| run.scenario == load.scenario && run.system == *system) else {
                 continue;
             };
-            // A flow without figures says in its note why it has none.
-            let name = match flow.notes.first() {
-                Some(note) if flow.figures.is_empty() => format!("{system}: {note}"),
+            // A run without figures says in its note why it has none.
+            let name = match run.notes.first() {
+                Some(note) if run.figures.is_empty() => format!("{system}: {note}"),
                 _ => system.clone(),
             };
             grid.rows.push(row(&load.title, &name, &|figure| cell(figure, &values(system, figure))));

@@ -48,9 +48,9 @@ impl AuthCommand {
         match self {
             Self::Enable(_) => enable(session).await,
             Self::Disable(_) => {
-                let answer = session.call(AuthDisableRequest {}).await?;
+                let reply = session.call(AuthDisableRequest {}).await?;
                 let name = "etcdserverpb.AuthDisableResponse";
-                session.show(&TextReply::new("Authentication Disabled", name, answer.header, &answer))
+                session.show(&TextReply::new("Authentication Disabled", name, reply.header, &reply))
             }
             Self::Status(_) => session.show(&session.call(AuthStatusRequest {}).await?),
         }
@@ -68,9 +68,9 @@ async fn enable(session: &Session) -> CliResult {
         }
         enabled => enabled,
     };
-    let answer = enabled?;
+    let reply = enabled?;
     let name = "etcdserverpb.AuthEnableResponse";
-    session.show(&TextReply::new("Authentication Enabled", name, answer.header, &answer))
+    session.show(&TextReply::new("Authentication Enabled", name, reply.header, &reply))
 }
 
 impl Printable for AuthStatusResponse {

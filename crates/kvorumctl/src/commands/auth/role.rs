@@ -103,8 +103,8 @@ impl RoleCommand {
                 }
                 let response = session.call(AuthRoleListRequest {}).await?;
                 let kind = "etcdserverpb.AuthRoleListResponse";
-                let told = TextReply::new(response.roles.join("\n"), kind, response.header, &response);
-                session.show(&told.with_list("Roles", &response.roles))
+                let text = TextReply::new(response.roles.join("\n"), kind, response.header, &response);
+                session.show(&text.with_list("Roles", &response.roles))
             }
             Self::GrantPermission(range) => grant(session, &range).await,
             Self::RevokePermission(range) => revoke(session, &range).await,
@@ -126,9 +126,9 @@ async fn grant(session: &Session, range: &PermissionArgs) -> CliResult {
     };
     let (key, range_end) = range.key_range(keys)?;
     let perm = Some(Permission { perm_type: kind.into(), key, range_end });
-    let answer = session.call(AuthRoleGrantPermissionRequest { name: role.clone(), perm }).await?;
+    let reply = session.call(AuthRoleGrantPermissionRequest { name: role.clone(), perm }).await?;
     let kind = "etcdserverpb.AuthRoleGrantPermissionResponse";
-    session.show(&TextReply::new(format!("Role {role} updated"), kind, answer.header, &answer))
+    session.show(&TextReply::new(format!("Role {role} updated"), kind, reply.header, &reply))
 }
 
 fn grant_usage_error() -> CliError {
@@ -146,17 +146,17 @@ async fn revoke(session: &Session, range: &PermissionArgs) -> CliResult {
         }
     };
     let (key, range_end) = range.key_range(keys)?;
-    let said = keys.first().map(|given| given.to_string_lossy()).unwrap_or_default();
+    let key_text = keys.first().map(|given| given.to_string_lossy()).unwrap_or_default();
     let what = match range_end.as_ref() {
-        [] => format!("key {said}"),
-        OPEN_END => format!("range [{said}, <open ended>"),
-        end => format!("range [{said}, {})", String::from_utf8_lossy(end)),
+        [] => format!("key {key_text}"),
+        OPEN_END => format!("range [{key_text}, <open ended>"),
+        end => format!("range [{key_text}, {})", String::from_utf8_lossy(end)),
     };
     let request = AuthRoleRevokePermissionRequest { role: role.clone(), key, range_end };
-    let answer = session.call(request).await?;
+    let reply = session.call(request).await?;
     let kind = "etcdserverpb.AuthRoleRevokePermissionResponse";
     let sentence = format!("Permission of {what} is revoked from role {role}");
-    session.show(&TextReply::new(sentence, kind, answer.header, &answer))
+    session.show(&TextReply::new(sentence, kind, reply.header, &reply))
 }
 
 impl PermissionArgs {

@@ -56,7 +56,7 @@ pub(crate) struct AddUser {
     #[arg(value_name = "NAME[:PASSWORD]")]
     args: Vec<String>,
     #[command(flatten)]
-    typed: PasswordInput,
+    input: PasswordInput,
     /// Password of the new user.
     #[arg(long, value_name = "PASSWORD")]
     new_user_password: Option<String>,
@@ -79,7 +79,7 @@ pub(crate) struct Passwd {
     #[arg(value_name = "NAME")]
     args: Vec<String>,
     #[command(flatten)]
-    typed: PasswordInput,
+    input: PasswordInput,
 }
 
 #[derive(Debug, Args)]
@@ -93,30 +93,30 @@ struct PasswordInput {
 impl UserCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
-            Self::Add(verb) => add(session, verb).await,
+            Self::Add(flags) => add(session, flags).await,
             Self::Delete(UserArgs { args }) => {
                 let name = single_arg(&args, "user delete command requires user name as its argument")?;
-                let answer = session.call(AuthUserDeleteRequest { name: name.clone() }).await?;
+                let reply = session.call(AuthUserDeleteRequest { name: name.clone() }).await?;
                 let kind = "etcdserverpb.AuthUserDeleteResponse";
-                session.show(&TextReply::new(format!("User {name} deleted"), kind, answer.header, &answer))
+                session.show(&TextReply::new(format!("User {name} deleted"), kind, reply.header, &reply))
             }
-            Self::Get(verb) => get(session, &verb).await,
+            Self::Get(flags) => get(session, &flags).await,
             Self::List(NoArguments { args }) => {
                 if !args.is_empty() {
                     return Err(CliError::arguments("user list command requires no arguments"));
                 }
-                let answer = session.call(AuthUserListRequest {}).await?;
+                let reply = session.call(AuthUserListRequest {}).await?;
                 let kind = "etcdserverpb.AuthUserListResponse";
-                let told = TextReply::new(answer.users.join("\n"), kind, answer.header, &answer);
-                session.show(&told.with_fields("User", as_bytes(&answer.users)))
+                let output = TextReply::new(reply.users.join("\n"), kind, reply.header, &reply);
+                session.show(&output.with_fields("User", as_bytes(&reply.users)))
             }
-            Self::Passwd(verb) => {
-                let name = single_arg(&verb.args, "user passwd command requires user name as its argument")?;
-                let password = typed(&name, &verb.typed)?;
+            Self::Passwd(flags) => {
+                let name = single_arg(&flags.args, "user passwd command requires user name as its argument")?;
+                let password = read_password(&name, &flags.input)?;
                 let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
-                let answer = session.call(request).await?;
+                let reply = session.call(request).await?;
                 let kind = "etcdserverpb.AuthUserChangePasswordResponse";
-                session.show(&TextReply::new("Password updated", kind, answer.header, &answer))
+                session.show(&TextReply::new("Password updated", kind, reply.header, &reply))
             }
             Self::GrantRole(UserAndRole { args }) => {
                 let [user, role] = args.as_slice() else {
@@ -124,10 +124,10 @@ impl UserCommand {
                     return Err(CliError::arguments(text));
                 };
                 let request = AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-                let answer = session.call(request).await?;
+                let reply = session.call(request).await?;
                 let kind = "etcdserverpb.AuthUserGrantRoleResponse";
                 let sentence = format!("Role {role} is granted to user {user}");
-                session.show(&TextReply::new(sentence, kind, answer.header, &answer))
+                session.show(&TextReply::new(sentence, kind, reply.header, &reply))
             }
             Self::RevokeRole(UserAndRole { args }) => {
                 let [user, role] = args.as_slice() else {
@@ -135,20 +135,20 @@ impl UserCommand {
                     return Err(CliError::arguments(text));
                 };
                 let request = AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
-                let answer = session.call(request).await?;
+                let reply = session.call(request).await?;
                 let kind = "etcdserverpb.AuthUserRevokeRoleResponse";
                 let sentence = format!("Role {role} is revoked from user {user}");
-                session.show(&TextReply::new(sentence, kind, answer.header, &answer))
+                session.show(&TextReply::new(sentence, kind, reply.header, &reply))
             }
         }
     }
 }
 
-async fn add(session: &Session, verb: AddUser) -> CliResult {
-    let given = single_arg(&verb.args, "user add command requires user name as its argument")?;
-    let (name, password) = if verb.no_password {
+async fn add(session: &Session, flags: AddUser) -> CliResult {
+    let given = single_arg(&flags.args, "user add command requires user name as its argument")?;
+    let (name, password) = if flags.no_password {
         (given, String::new())
-    } else if let Some(password) = verb.new_user_password.filter(|password| !password.is_empty()) {
+    } else if let Some(password) = flags.new_user_password.filter(|password| !password.is_empty()) {
         (given, password)
     } else if let Some((name, password)) = given.split_once(':') {
         if name.is_empty() {
@@ -156,19 +156,19 @@ async fn add(session: &Session, verb: AddUser) -> CliResult {
         }
         (name.to_owned(), password.to_owned())
     } else {
-        let password = typed(&given, &verb.typed)?;
+        let password = read_password(&given, &flags.input)?;
         (given, password)
     };
-    let options = Some(UserAddOptions { no_password: verb.no_password });
+    let options = Some(UserAddOptions { no_password: flags.no_password });
     let request = AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
-    let answer = session.call(request).await?;
+    let reply = session.call(request).await?;
     let kind = "etcdserverpb.AuthUserAddResponse";
-    session.show(&TextReply::new(format!("User {name} created"), kind, answer.header, &answer))
+    session.show(&TextReply::new(format!("User {name} created"), kind, reply.header, &reply))
 }
 
 /// The password of a user: typed twice, or a line from stdin.
-fn typed(name: &str, typed: &PasswordInput) -> Result<String, CliError> {
-    if !typed.interactive {
+fn read_password(name: &str, input: &PasswordInput) -> Result<String, CliError> {
+    if !input.interactive {
         return password::read_line()
             .map_err(|error| CliError::io(format!("cannot read the password: {error}")));
     }
@@ -180,23 +180,23 @@ fn typed(name: &str, typed: &PasswordInput) -> Result<String, CliError> {
     if first == second { Ok(first) } else { Err(CliError::arguments("given passwords are different.")) }
 }
 
-async fn get(session: &Session, verb: &GetUser) -> CliResult {
-    let name = single_arg(&verb.args, "user get command requires user name as its argument")?;
-    let answer = session.call(AuthUserGetRequest { name: name.clone() }).await?;
-    if verb.detail {
+async fn get(session: &Session, flags: &GetUser) -> CliResult {
+    let name = single_arg(&flags.args, "user get command requires user name as its argument")?;
+    let reply = session.call(AuthUserGetRequest { name: name.clone() }).await?;
+    if flags.detail {
         print_line(&format!("User: {name}"))?;
-        for role in &answer.roles {
+        for role in &reply.roles {
             print_line("")?;
             let perms = session.call(AuthRoleGetRequest { role: role.clone() }).await?;
             session.show(&RoleOutput { role: role.clone(), response: perms })?;
         }
         return Ok(());
     }
-    let roles: Vec<String> = answer.roles.iter().map(|role| format!(" {role}")).collect();
+    let roles: Vec<String> = reply.roles.iter().map(|role| format!(" {role}")).collect();
     let roles = roles.concat();
     let kind = "etcdserverpb.AuthUserGetResponse";
-    let told = TextReply::new(format!("User: {name}\nRoles:{roles}"), kind, answer.header, &answer);
-    session.show(&told.with_fields("Role", as_bytes(&answer.roles)))
+    let text = TextReply::new(format!("User: {name}\nRoles:{roles}"), kind, reply.header, &reply);
+    session.show(&text.with_fields("Role", as_bytes(&reply.roles)))
 }
 
 /// Converts strings to bytes.

@@ -111,9 +111,9 @@ struct MemberChange<M> {
 impl MemberCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
-            Self::Add(verb) => add(session, verb).await,
-            Self::Remove(verb) => {
-                let member = member_id_arg(session, &verb.args).await?;
+            Self::Add(flags) => add(session, flags).await,
+            Self::Remove(flags) => {
+                let member = member_id_arg(session, &flags.args).await?;
                 let response: MemberRemoveResponse = session.call(MemberRemoveRequest { id: member }).await?;
                 let name = "etcdserverpb.MemberRemoveResponse";
                 session.show(&MemberChange {
@@ -124,10 +124,10 @@ impl MemberCommand {
                     response,
                 })
             }
-            Self::Replace(verb) => verb.run(session).await,
-            Self::Update(verb) => {
-                let member = member_id_arg(session, &verb.args).await?;
-                let peer_ur_ls = peer_urls(&verb.peer_urls)?;
+            Self::Replace(flags) => flags.run(session).await,
+            Self::Update(flags) => {
+                let member = member_id_arg(session, &flags.args).await?;
+                let peer_ur_ls = parse_peer_urls(&flags.peer_urls)?;
                 let response: MemberUpdateResponse =
                     session.call(MemberUpdateRequest { id: member, peer_ur_ls }).await?;
                 let name = "etcdserverpb.MemberUpdateResponse";
@@ -139,8 +139,8 @@ impl MemberCommand {
                     response,
                 })
             }
-            Self::Promote(verb) => {
-                let member = member_id_arg(session, &verb.args).await?;
+            Self::Promote(flags) => {
+                let member = member_id_arg(session, &flags.args).await?;
                 let response: MemberPromoteResponse =
                     session.call(MemberPromoteRequest { id: member }).await?;
                 let name = "etcdserverpb.MemberPromoteResponse";
@@ -152,8 +152,8 @@ impl MemberCommand {
                     response,
                 })
             }
-            Self::List(verb) => {
-                let linearizable = verb.consistency != "s";
+            Self::List(flags) => {
+                let linearizable = flags.consistency != "s";
                 session.show(&session.call(MemberListRequest { linearizable }).await?)
             }
         }
@@ -186,7 +186,7 @@ pub(super) async fn resolve_id(session: &Session, word: &str) -> Result<Result<u
 }
 
 /// Parses peer URLs, with the error messages of Go's client.
-fn peer_urls(text: &str) -> Result<Vec<String>, CliError> {
+fn parse_peer_urls(text: &str) -> Result<Vec<String>, CliError> {
     if text.is_empty() {
         return Err(CliError::arguments("member peer urls not provided"));
     }
@@ -211,13 +211,13 @@ fn peer_urls(text: &str) -> Result<Vec<String>, CliError> {
 impl ReplaceMember {
     async fn run(self, session: &Session) -> CliResult {
         let members = session.call(MemberListRequest { linearizable: true }).await?.members;
-        let is_meant =
+        let is_match =
             |member: &&Member| member.name == self.member || format!("{:x}", member.id) == self.member;
-        let meant: Vec<&Member> = members.iter().filter(is_meant).collect();
-        let [old] = meant.as_slice() else {
+        let matches: Vec<&Member> = members.iter().filter(is_match).collect();
+        let [old] = matches.as_slice() else {
             let text = format!(
                 "{} members have the name or ID {:?}; `member list` shows all",
-                meant.len(),
+                matches.len(),
                 self.member
             );
             return Err(CliError::arguments(text));
@@ -230,8 +230,11 @@ impl ReplaceMember {
             });
         }
         let name = if old.name.is_empty() { self.member.clone() } else { old.name.clone() };
-        let urls =
-            if self.peer_urls.is_empty() { old.peer_ur_ls.clone() } else { peer_urls(&self.peer_urls)? };
+        let urls = if self.peer_urls.is_empty() {
+            old.peer_ur_ls.clone()
+        } else {
+            parse_peer_urls(&self.peer_urls)?
+        };
         let removed: MemberRemoveResponse = session.call(MemberRemoveRequest { id: old.id }).await?;
         let kind = "etcdserverpb.MemberRemoveResponse";
         let header = removed.header;
@@ -243,19 +246,19 @@ impl ReplaceMember {
             response: removed,
         })?;
         let peers = urls.join(",");
-        let verb =
+        let flags =
             || AddMember { args: vec![name.clone()], peer_urls: peers.clone(), learner: old.is_learner };
-        let mut added = add(session, verb()).await;
+        let mut added = add(session, flags()).await;
         for _ in 1..ADD_ATTEMPTS_MAX {
             // The other members only count as healthy after they have been connected for some seconds.
-            let passes = |failure: &CliError| {
+            let is_transient = |failure: &CliError| {
                 failure.text.as_ref().is_some_and(|text| text.contains("unhealthy cluster"))
             };
-            if !added.as_ref().is_err_and(passes) {
+            if !added.as_ref().is_err_and(is_transient) {
                 break;
             }
             tokio::time::sleep(ADD_PAUSE).await;
-            added = add(session, verb()).await;
+            added = add(session, flags()).await;
         }
         added.map_err(|mut failure| {
             failure.details.push(format!(
@@ -277,14 +280,14 @@ async fn is_reachable(member: &Member) -> bool {
     false
 }
 
-async fn add(session: &Session, verb: AddMember) -> CliResult {
-    let name = match verb.args.as_slice() {
+async fn add(session: &Session, flags: AddMember) -> CliResult {
+    let name = match flags.args.as_slice() {
         [] => return Err(CliError::arguments("member name not provided")),
         [name] => name.clone(),
         _ => return Err(CliError::arguments("too many arguments")),
     };
-    let peer_ur_ls = peer_urls(&verb.peer_urls)?;
-    let request = MemberAddRequest { peer_ur_ls, is_learner: verb.learner };
+    let peer_ur_ls = parse_peer_urls(&flags.peer_urls)?;
+    let request = MemberAddRequest { peer_ur_ls, is_learner: flags.learner };
     let response: MemberAddResponse = session.call(request).await?;
     let Some(new) = response.member.clone() else {
         return Err(CliError::error("the response does not contain the new member"));

@@ -23,7 +23,7 @@ impl MoveLeader {
             return Err(CliError::arguments("move-leader command needs 1 argument"));
         };
         let target_id = super::member::resolve_id(session, target).await?.map_err(CliError::arguments)?;
-        let mut places = Vec::new();
+        let mut endpoints = Vec::new();
         for endpoint in session.client.endpoints() {
             let client = session.client.for_endpoint(endpoint);
             let status = client.call(StatusRequest {}, session.timeout()).await?;
@@ -32,8 +32,8 @@ impl MoveLeader {
                 client.call(MoveLeaderRequest { target_id }, session.timeout()).await?;
                 return print_line(&format!("Leadership transferred from {member:x} to {target_id:x}"));
             }
-            places.push(endpoint.to_string());
+            endpoints.push(endpoint.to_string());
         }
-        Err(CliError::arguments(format!("no leader endpoint given at [{}]", places.join(" "))))
+        Err(CliError::arguments(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
     }
 }

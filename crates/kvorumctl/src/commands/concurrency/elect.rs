@@ -52,15 +52,15 @@ impl Elect {
 
 async fn campaign(session: &Session, election: String, proposal: String) -> CliResult {
     let mut stop = StopSignal::listen()?;
-    let mut tenure = tokio::select! {
-        tenure = LeaseSession::grant(session, TTL) => tenure?,
+    let mut lease = tokio::select! {
+        lease = LeaseSession::grant(session, TTL) => lease?,
         () = stop.recv() => return Err(CliError::error("context canceled")),
     };
     let name = election.into_bytes().into();
-    let request = CampaignRequest { name, lease: tenure.lease, value: proposal.into_bytes().into() };
+    let request = CampaignRequest { name, lease: lease.lease, value: proposal.into_bytes().into() };
     let elected = tokio::select! {
         elected = session.client.call(request, None) => elected.map_err(CliError::from),
-        () = tenure.expired() => Err(CliError::error("elect: session expired")),
+        () = lease.expired() => Err(CliError::error("elect: session expired")),
         () = stop.recv() => Err(CliError::error("context canceled")),
     };
     let done = match elected {
@@ -68,7 +68,7 @@ async fn campaign(session: &Session, election: String, proposal: String) -> CliR
             let leader = elected.leader.unwrap_or_default();
             let key = leader.key.clone();
             let shown = session.call(RangeRequest { key, ..Default::default() }).await;
-            let shown = shown.and_then(|answer| session.show(&answer));
+            let shown = shown.and_then(|reply| session.show(&reply));
             if shown.is_err() {
                 shown
             } else {
@@ -77,30 +77,30 @@ async fn campaign(session: &Session, election: String, proposal: String) -> CliR
                         let resign = ResignRequest { leader: Some(leader) };
                         session.client.call(resign, Some(RESIGN_TIMEOUT)).await.map(drop).map_err(CliError::from)
                     }
-                    () = tenure.expired() => Err(CliError::error("elect: session expired")),
+                    () = lease.expired() => Err(CliError::error("elect: session expired")),
                 }
             }
         }
         Err(failure) => Err(failure),
     };
-    tenure.revoke(session).await;
+    lease.revoke(session).await;
     done
 }
 
 /// Fails if this user may not observe the election. The service does not say why it has ended, so this reads the same keys.
-async fn check_permission(session: &Session, question: &LeaderRequest) -> CliResult {
-    let (key, range_end) = key_range([&question.name, &b"/"[..]].concat().into(), true, false);
+async fn check_permission(session: &Session, revision_request: &LeaderRequest) -> CliResult {
+    let (key, range_end) = key_range([&revision_request.name, &b"/"[..]].concat().into(), true, false);
     let request = RangeRequest { key, range_end, limit: 1, ..Default::default() };
     match session.client.call(request, session.timeout()).await {
-        Err(fault)
+        Err(error)
             if matches!(
-                fault.code(),
+                error.code(),
                 Some(Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument)
             ) =>
         {
-            Err(fault.into())
+            Err(error.into())
         }
-        // Everything else may pass.
+        // Any other error may be transient.
         _ => Ok(()),
     }
 }
@@ -108,11 +108,11 @@ async fn check_permission(session: &Session, question: &LeaderRequest) -> CliRes
 /// Prints each leader until interrupted.
 async fn observe(session: &Session, election: String) -> CliResult {
     let mut stop = StopSignal::listen()?;
-    let question = LeaderRequest { name: election.into_bytes().into() };
+    let request = LeaderRequest { name: election.into_bytes().into() };
     let mut last = None;
     loop {
         let mut leaders = tokio::select! {
-            leaders = session.client.call_streaming(question.clone(), None) => leaders?,
+            leaders = session.client.call_streaming(request.clone(), None) => leaders?,
             () = stop.recv() => return Ok(()),
         };
         loop {
@@ -123,7 +123,7 @@ async fn observe(session: &Session, election: String) -> CliResult {
             let leader = match leader {
                 Some(Ok(leader)) => leader,
                 Some(Err(ClientError::Refused(status))) if status.code() != Code::Unavailable => {
-                    check_permission(session, &question).await?;
+                    check_permission(session, &request).await?;
                     break;
                 }
                 _ => break,

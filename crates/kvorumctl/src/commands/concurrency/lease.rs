@@ -73,22 +73,22 @@ struct TtlOutput(LeaseTimeToLiveResponse, bool);
 impl LeaseCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
-            Self::Grant(verb) => grant(session, &verb.args).await,
-            Self::Revoke(verb) => revoke(session, &verb.args).await,
-            Self::Timetolive(verb) => {
-                let words = "lease timetolive command needs lease ID as argument";
-                let id = lease_id_arg(&verb.args, words)?;
-                let request = LeaseTimeToLiveRequest { id, keys: verb.keys };
-                session.show(&TtlOutput(session.call(request).await?, verb.keys))
+            Self::Grant(flags) => grant(session, &flags.args).await,
+            Self::Revoke(flags) => revoke(session, &flags.args).await,
+            Self::Timetolive(flags) => {
+                let usage = "lease timetolive command needs lease ID as argument";
+                let id = lease_id_arg(&flags.args, usage)?;
+                let request = LeaseTimeToLiveRequest { id, keys: flags.keys };
+                session.show(&TtlOutput(session.call(request).await?, flags.keys))
             }
             Self::List(_) => session.show(&session.call(LeaseLeasesRequest {}).await?),
-            Self::KeepAlive(verb) => keep_alive(session, &verb).await,
+            Self::KeepAlive(flags) => keep_alive(session, &flags).await,
         }
     }
 }
 
-fn lease_id_arg(args: &[String], words: &str) -> Result<i64, CliError> {
-    let [id] = args else { return Err(CliError::arguments(words)) };
+fn lease_id_arg(args: &[String], usage: &str) -> Result<i64, CliError> {
+    let [id] = args else { return Err(CliError::arguments(usage)) };
     go::parse_hex(id)
         .map_err(|reason| CliError::arguments(format!("bad lease ID arg ({reason}), expecting ID in Hex")))
 }
@@ -107,19 +107,19 @@ async fn revoke(session: &Session, args: &[String]) -> CliResult {
     session.show(&RevokeOutput(id, revoked.map_err(|failure| failure.wrap("failed to revoke lease ({})"))?))
 }
 
-async fn keep_alive(session: &Session, verb: &KeepAliveArgs) -> CliResult {
-    let id = lease_id_arg(&verb.args, "lease keep-alive command needs lease ID as argument")?;
-    if verb.once {
-        let answer = keep_alive_once(&session.client, id, session.timeout()).await.map_err(CliError::from)?;
-        if answer.ttl <= 0 {
+async fn keep_alive(session: &Session, flags: &KeepAliveArgs) -> CliResult {
+    let id = lease_id_arg(&flags.args, "lease keep-alive command needs lease ID as argument")?;
+    if flags.once {
+        let reply = keep_alive_once(&session.client, id, session.timeout()).await.map_err(CliError::from)?;
+        if reply.ttl <= 0 {
             return Err(CliError::new(exit::BAD_CONNECTION, "etcdserver: requested lease not found"));
         }
-        return session.show(&answer);
+        return session.show(&reply);
     }
-    let mut beats = KeepAlive::start(&session.client, id);
-    while let Some(beat) = beats.next().await {
-        match beat.map_err(|fault| CliError::from(fault).with_status(exit::BAD_CONNECTION))? {
-            KeepAliveEvent::Kept(answer) => session.show(&answer)?,
+    let mut events = KeepAlive::start(&session.client, id);
+    while let Some(event) = events.next().await {
+        match event.map_err(|error| CliError::from(error).with_status(exit::BAD_CONNECTION))? {
+            KeepAliveEvent::Kept(reply) => session.show(&reply)?,
             KeepAliveEvent::Ended => break,
         }
     }

@@ -74,11 +74,11 @@ async fn hold(
     held: &mut LeaseSession,
     stop: &mut StopSignal,
 ) -> CliResult {
-    let answer = session.call(RangeRequest { key: lock.key.clone(), ..Default::default() }).await?;
-    if answer.kvs.is_empty() {
+    let reply = session.call(RangeRequest { key: lock.key.clone(), ..Default::default() }).await?;
+    if reply.kvs.is_empty() {
         return Err(CliError::error("lock lost on init"));
     }
-    session.show(&answer)?;
+    session.show(&reply)?;
     tokio::select! {
         () = stop.recv() => {
             let unlock = UnlockRequest { key: lock.key.clone() };

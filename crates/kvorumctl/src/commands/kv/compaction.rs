@@ -26,14 +26,14 @@ impl Compaction {
         };
         let revision = go::parse_int(revision).map_err(CliError::error)?;
         let request = CompactionRequest { revision, physical: self.physical };
-        let patience = if self.physical {
-            // Removing a large history takes longer than other commands. So first check that somebody answers.
+        let timeout = if self.physical {
+            // Removing a large history takes longer than other commands. So first check that a member answers.
             session.call(StatusRequest {}).await?;
             session.long_timeout()
         } else {
             session.timeout()
         };
-        session.client.call(request, patience).await?;
+        session.client.call(request, timeout).await?;
         print_line(&format!("compacted revision {revision}"))
     }
 }

@@ -91,8 +91,8 @@ impl Get {
         if self.stream && is_in_order && is_by_line && !request.range_end.is_empty() {
             return self.stream(session, request).await;
         }
-        let answer = session.call(request).await?;
-        if self.print_value_only { session.show(&ValuesOnly(answer)) } else { session.show(&answer) }
+        let reply = session.call(request).await?;
+        if self.print_value_only { session.show(&ValuesOnly(reply)) } else { session.show(&reply) }
     }
 }
 
@@ -102,17 +102,17 @@ impl Get {
         let mut left = if request.limit > 0 { request.limit } else { i64::MAX };
         loop {
             request.limit = left.min(PAGE_KEYS);
-            let answer = session.call(request.clone()).await?;
+            let reply = session.call(request.clone()).await?;
             if request.revision == 0 {
-                request.revision = answer.header.map_or(0, |header| header.revision);
+                request.revision = reply.header.map_or(0, |header| header.revision);
             }
-            left = left.saturating_sub_unsigned(answer.kvs.len() as u64);
-            let next = answer.kvs.last().filter(|_| answer.more && left > 0);
+            left = left.saturating_sub_unsigned(reply.kvs.len() as u64);
+            let next = reply.kvs.last().filter(|_| reply.more && left > 0);
             let next = next.map(|last| [&last.key[..], b"\0"].concat());
             if self.print_value_only {
-                session.show(&ValuesOnly(answer))?;
+                session.show(&ValuesOnly(reply))?;
             } else {
-                session.show(&answer)?;
+                session.show(&reply)?;
             }
             let Some(next) = next else { return Ok(()) };
             request.key = next.into();

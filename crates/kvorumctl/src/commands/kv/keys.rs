@@ -73,8 +73,9 @@ impl KeysCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Stat(verb) => {
-                let told = || "keys stat stopped: not all keys were read, so there is no result".to_owned();
-                run_until_signal(verb.run(session), told).await
+                let on_signal =
+                    || "keys stat stopped: not all keys were read, so there is no result".to_owned();
+                run_until_signal(verb.run(session), on_signal).await
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `ls`: lists one level of the keys below a prefix. It skips over the content of each folder.
+//! `ls`: lists one level of the keys below a prefix. It skips over the content of each deeper level.
 
 use std::ffi::OsString;
 

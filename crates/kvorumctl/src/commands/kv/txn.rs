@@ -124,44 +124,44 @@ fn parse_request(line: &str) -> Result<RequestOp, String> {
     let words = words.ok_or_else(|| format!("invalid txn compare request: {line}"))?;
     let invalid = || format!("invalid txn request: {line}");
     let matches = request_command().try_get_matches_from(words).map_err(|_| invalid())?;
-    let said = |failure: CliError| failure.text.unwrap_or_default();
+    let error_text = |failure: CliError| failure.text.unwrap_or_default();
     let request = match matches.subcommand() {
         Some(("put", matches)) => {
-            let verb = put::Put::from_arg_matches(matches).map_err(|_| invalid())?;
-            if verb.ttl.is_some() {
+            let args = put::Put::from_arg_matches(matches).map_err(|_| invalid())?;
+            if args.ttl.is_some() {
                 return Err("a transaction cannot grant a lease: use --lease instead of --ttl".to_owned());
             }
-            Request::RequestPut(verb.request().map_err(said)?)
+            Request::RequestPut(args.request().map_err(error_text)?)
         }
         Some(("get", matches)) => {
-            let verb = get::Get::from_arg_matches(matches).map_err(|_| invalid())?;
-            Request::RequestRange(verb.request().map_err(said)?)
+            let args = get::Get::from_arg_matches(matches).map_err(|_| invalid())?;
+            Request::RequestRange(args.request().map_err(error_text)?)
         }
         Some(("del", matches)) => {
-            let verb = del::Del::from_arg_matches(matches).map_err(|_| invalid())?;
-            Request::RequestDeleteRange(verb.request().map_err(said)?)
+            let args = del::Del::from_arg_matches(matches).map_err(|_| invalid())?;
+            Request::RequestDeleteRange(args.request().map_err(error_text)?)
         }
         _ => return Err(invalid()),
     };
     Ok(RequestOp { request: Some(request) })
 }
 
-/// The response to one request.
-fn as_printable(answer: &ResponseOp) -> Option<&dyn Printable> {
-    match answer.response.as_ref()? {
-        Response::ResponseRange(answer) => Some(answer),
-        Response::ResponsePut(answer) => Some(answer),
-        Response::ResponseDeleteRange(answer) => Some(answer),
-        Response::ResponseTxn(answer) => Some(answer),
+/// The response to one request of a transaction.
+fn as_printable(reply: &ResponseOp) -> Option<&dyn Printable> {
+    match reply.response.as_ref()? {
+        Response::ResponseRange(reply) => Some(reply),
+        Response::ResponsePut(reply) => Some(reply),
+        Response::ResponseDeleteRange(reply) => Some(reply),
+        Response::ResponseTxn(reply) => Some(reply),
     }
 }
 
 impl Printable for TxnResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
         let mut text = if self.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
-        for answer in self.responses.iter().filter_map(as_printable) {
+        for reply in self.responses.iter().filter_map(as_printable) {
             text.push(b'\n');
-            text.extend(answer.simple(output));
+            text.extend(reply.simple(output));
         }
         text
     }
@@ -173,8 +173,8 @@ impl Printable for TxnResponse {
     fn fields(&self, output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
         fields.value("Succeeded", self.succeeded);
-        for answer in self.responses.iter().filter_map(as_printable) {
-            fields.append(&answer.fields(output));
+        for reply in self.responses.iter().filter_map(as_printable) {
+            fields.append(&reply.fields(output));
         }
         fields
     }
@@ -203,11 +203,11 @@ mod tests {
         let read = parse_compare(r#"mod("a\"b") > "7""#).expect("well-formed");
         assert_eq!((read.key.as_ref(), read.result()), (b"a\"b".as_slice(), CompareResult::Greater));
         assert_eq!(read.target_union, Some(TargetUnion::ModRevision(7)));
-        let says = |line: &str| parse_compare(line).expect_err("malformed");
-        assert_eq!(says("nonsense"), "invalid txn compare request: nonsense");
-        assert_eq!(says("mod(foo) = 0"), "malformed comparison: mod(foo) = 0; got mod(\"\")  \"\"");
+        let error_of = |line: &str| parse_compare(line).expect_err("malformed");
+        assert_eq!(error_of("nonsense"), "invalid txn compare request: nonsense");
+        assert_eq!(error_of("mod(foo) = 0"), "malformed comparison: mod(foo) = 0; got mod(\"\")  \"\"");
         assert_eq!(
-            says(r#"bad("foo") = "0""#),
+            error_of(r#"bad("foo") = "0""#),
             r#"malformed comparison: bad("foo") = "0" (unknown target bad)"#
         );
     }

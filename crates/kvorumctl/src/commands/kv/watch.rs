@@ -73,14 +73,15 @@ struct InteractiveLine {
 
 impl WatchArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let seen = Arc::new(EventCounter::default());
-        let told = || seen.stopped_message();
+        let counter = Arc::new(EventCounter::default());
+        let on_signal = || counter.stopped_message();
         if self.interactive {
-            return run_until_signal(Box::pin(run_interactive(session, &seen)), told).await;
+            return run_until_signal(Box::pin(run_interactive(session, &counter)), on_signal).await;
         }
         let create = self.create_request(session).map_err(CliError::arguments)?;
         let watch = Watch::open(&session.client, create);
-        run_until_signal(Box::pin(print_events(session.output, watch, self.command, &seen)), told).await
+        run_until_signal(Box::pin(print_events(session.output, watch, self.command, &counter)), on_signal)
+            .await
     }
 
     /// The watch request. If no key is given, variables are used.
@@ -120,10 +121,10 @@ struct EventCounter {
 }
 
 impl EventCounter {
-    fn record(&self, answer: &WatchResponse) {
-        self.events.fetch_add(answer.events.len() as u64, Ordering::Relaxed);
+    fn record(&self, reply: &WatchResponse) {
+        self.events.fetch_add(reply.events.len() as u64, Ordering::Relaxed);
         let last =
-            answer.events.last().and_then(|event| event.kv.as_ref()).map_or(0, |pair| pair.mod_revision);
+            reply.events.last().and_then(|event| event.kv.as_ref()).map_or(0, |pair| pair.mod_revision);
         self.revision.fetch_max(last, Ordering::Relaxed);
     }
 
@@ -147,53 +148,53 @@ async fn print_events(
     output: Output,
     mut watch: Watch,
     command: Vec<OsString>,
-    seen: &EventCounter,
+    counter: &EventCounter,
 ) -> CliResult {
     let mut ticks = interval(CHECK_INTERVAL);
-    let mut silent_looks = 0;
+    let mut failed_checks = 0;
     loop {
-        let answer = tokio::select! {
-            answer = watch.next() => answer,
+        let reply = tokio::select! {
+            reply = watch.next() => reply,
             _ = ticks.tick() => {
-                silent_looks = if watch.is_connected() { 0 } else { silent_looks + 1 };
-                if silent_looks == WARN_AFTER_CHECKS {
+                failed_checks = if watch.is_connected() { 0 } else { failed_checks + 1 };
+                if failed_checks == WARN_AFTER_CHECKS {
                     eprint_line("no member answers; the watch continues when one does, without missing events (Ctrl-C to stop)");
                 }
                 continue;
             }
         };
-        let Some(answer) = answer else { break };
-        let answer = answer?;
-        if answer.canceled {
-            eprint_line(&format!("watch was canceled ({})", cancel_reason(&answer)));
-        } else if answer.events.is_empty() {
-            let revision = answer.header.map_or(0, |header| header.revision);
+        let Some(reply) = reply else { break };
+        let reply = reply?;
+        if reply.canceled {
+            eprint_line(&format!("watch was canceled ({})", cancel_reason(&reply)));
+        } else if reply.events.is_empty() {
+            let revision = reply.header.map_or(0, |header| header.revision);
             print_line(&format!("progress notify: {revision}"))?;
         }
-        output.show(&answer)?;
-        seen.record(&answer);
+        output.show(&reply)?;
+        counter.record(&reply);
         if command.is_empty() {
             continue;
         }
-        for event in &answer.events {
-            run_for_event(&command, event, &answer).await?;
+        for event in &reply.events {
+            run_for_event(&command, event, &reply).await?;
         }
     }
     Err(CliError::new(exit::INTERRUPTED, "watch is canceled by the server"))
 }
 
-fn cancel_reason(answer: &WatchResponse) -> &str {
-    match answer {
-        answer if answer.compact_revision != 0 => "etcdserver: mvcc: required revision has been compacted",
-        answer if !answer.cancel_reason.is_empty() => &answer.cancel_reason,
+fn cancel_reason(reply: &WatchResponse) -> &str {
+    match reply {
+        reply if reply.compact_revision != 0 => "etcdserver: mvcc: required revision has been compacted",
+        reply if !reply.cancel_reason.is_empty() => &reply.cancel_reason,
         _ => "etcdserver: mvcc: required revision is a future revision",
     }
 }
 
 /// Runs the command for an event.
-async fn run_for_event(command: &[OsString], event: &Event, answer: &WatchResponse) -> CliResult {
+async fn run_for_event(command: &[OsString], event: &Event, reply: &WatchResponse) -> CliResult {
     let pair = event.kv.clone().unwrap_or_default();
-    let revision = answer.header.map_or(0, |header| header.revision);
+    let revision = reply.header.map_or(0, |header| header.revision);
     let variables = [
         ("ETCD_WATCH_REVISION", revision.to_string()),
         ("ETCD_WATCH_EVENT_TYPE", go::quoted(event_type(event).as_bytes())),
@@ -229,9 +230,9 @@ fn lines() -> mpsc::Receiver<String> {
 }
 
 /// Interactive mode: reads commands and prints the events of all their watches.
-async fn run_interactive(session: &Session, seen: &Arc<EventCounter>) -> CliResult {
+async fn run_interactive(session: &Session, counter: &Arc<EventCounter>) -> CliResult {
     let mut lines = lines();
-    let mut asking: Vec<WatchProgress> = Vec::new();
+    let mut watches: Vec<WatchProgress> = Vec::new();
     let (ends, mut ended) = mpsc::channel(1);
     loop {
         let line = tokio::select! {
@@ -246,19 +247,19 @@ async fn run_interactive(session: &Session, seen: &Arc<EventCounter>) -> CliResu
         };
         match words.first().map(|word| word.to_str().unwrap_or_default()) {
             None => eprint_line(&format!("Invalid command: {line} (watch and progress supported)")),
-            Some("progress") => asking.iter().for_each(WatchProgress::request),
+            Some("progress") => watches.iter().for_each(WatchProgress::request),
             Some("watch") if words.len() < 2 && session.variable("WATCH_KEY").is_none() => {
                 eprint_line(&format!("Invalid command {line} (command type or key is not provided)"));
             }
             Some("watch") => {
-                let typed = parse_line(words.get(1..).unwrap_or_default())?;
-                match typed.create_request(session) {
+                let args = parse_line(words.get(1..).unwrap_or_default())?;
+                match args.create_request(session) {
                     Ok(create) => {
                         let watch = Watch::open(&session.client, create);
-                        asking.push(watch.progress());
-                        let (output, ends, seen) = (session.output, ends.clone(), Arc::clone(seen));
+                        watches.push(watch.progress());
+                        let (output, ends, counter) = (session.output, ends.clone(), Arc::clone(counter));
                         tokio::spawn(async move {
-                            drop(ends.send(print_events(output, watch, typed.command, &seen).await).await);
+                            drop(ends.send(print_events(output, watch, args.command, &counter).await).await);
                         });
                     }
                     Err(reason) => eprint_line(&format!("Invalid command {line} ({reason})")),
@@ -271,11 +272,11 @@ async fn run_interactive(session: &Session, seen: &Arc<EventCounter>) -> CliResu
 
 /// Parses the flags of a line.
 fn parse_line(words: &[OsString]) -> Result<WatchArgs, CliError> {
-    let mut table = with_go_flags(InteractiveLine::command().name("watch"));
-    let line = table
+    let mut command = with_go_flags(InteractiveLine::command().name("watch"));
+    let line = command
         .try_get_matches_from_mut(words)
         .and_then(|matches| InteractiveLine::from_arg_matches(&matches))
-        .map_err(|error| crate::usage::usage_error(&table, &error).with_status(exit::BAD_ARGUMENTS))?;
+        .map_err(|error| crate::usage::usage_error(&command, &error).with_status(exit::BAD_ARGUMENTS))?;
     Ok(line.watch)
 }
 

@@ -18,9 +18,9 @@ pub(crate) struct Completion {
 
 impl Completion {
     /// Prints the script for a command line.
-    pub(crate) fn run(self, mut table: Command) -> CliResult {
-        let (mut script, name) = (Vec::new(), table.get_name().to_owned());
-        clap_complete::generate(self.shell, &mut table, name, &mut script);
+    pub(crate) fn run(self, mut root: Command) -> CliResult {
+        let (mut script, name) = (Vec::new(), root.get_name().to_owned());
+        clap_complete::generate(self.shell, &mut root, name, &mut script);
         print(&script)
     }
 }

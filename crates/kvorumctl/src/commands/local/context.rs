@@ -109,8 +109,8 @@ fn flags_to_save(given: &BTreeMap<String, String>) -> Result<BTreeMap<String, St
     for (flag, value) in given.iter().filter(|(flag, _)| !UNSAVED_FLAGS.contains(&flag.as_str())) {
         let mut value = value.clone();
         if PATH_FLAGS.contains(&flag.as_str()) && !value.is_empty() {
-            let whole = std::path::absolute(&value).map_err(|error| CliError::io(error.to_string()))?;
-            value = whole.display().to_string();
+            let absolute = std::path::absolute(&value).map_err(|error| CliError::io(error.to_string()))?;
+            value = absolute.display().to_string();
         }
         flags.insert(flag.clone(), value);
     }
@@ -166,8 +166,8 @@ mod tests {
 
     #[test]
     fn contexts_round_trip_and_list_hides_passwords() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("deep/contexts.json");
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("deep/contexts.json");
         let mut contexts = Contexts::read(&path).expect("a missing file is empty");
         assert_eq!(contexts, Contexts::default());
         let flags = [("endpoints", "a:1,b:2"), ("user", "ana:secret"), ("password", "secret")];

@@ -19,32 +19,33 @@ pub(crate) struct Man {
 }
 
 impl Man {
-    pub(crate) fn run(self, mut table: Command, name: &str) -> CliResult {
-        table.build();
-        let Some(folder) = self.dir else { return print(&render_page(&table, name)?) };
-        let failed = |error: std::io::Error| CliError::io(format!("{}: {error}", folder.display()));
-        fs::create_dir_all(&folder).map_err(failed)?;
+    pub(crate) fn run(self, mut root: Command, name: &str) -> CliResult {
+        root.build();
+        let Some(dir) = self.dir else { return print(&render_page(&root, name)?) };
+        let failed = |error: std::io::Error| CliError::io(format!("{}: {error}", dir.display()));
+        fs::create_dir_all(&dir).map_err(failed)?;
         let mut pages = Vec::new();
-        collect_pages(&table, name, &mut pages)?;
+        collect_pages(&root, name, &mut pages)?;
         for (name, page) in &pages {
-            fs::write(folder.join(format!("{name}.1")), page).map_err(failed)?;
+            fs::write(dir.join(format!("{name}.1")), page).map_err(failed)?;
         }
-        print_line(&format!("{} pages written to {}", pages.len(), folder.display()))
+        print_line(&format!("{} pages written to {}", pages.len(), dir.display()))
     }
 }
 
 /// Collects the pages of a command and its subcommands.
-fn collect_pages(verb: &Command, name: &str, pages: &mut Vec<(String, Vec<u8>)>) -> CliResult {
-    pages.push((name.to_owned(), render_page(verb, name)?));
-    for inner in verb.get_subcommands().filter(|inner| inner.get_name() != "help" && !inner.is_hide_set()) {
+fn collect_pages(command: &Command, name: &str, pages: &mut Vec<(String, Vec<u8>)>) -> CliResult {
+    pages.push((name.to_owned(), render_page(command, name)?));
+    for inner in command.get_subcommands().filter(|inner| inner.get_name() != "help" && !inner.is_hide_set())
+    {
         collect_pages(inner, &format!("{name}-{}", inner.get_name()), pages)?;
     }
     Ok(())
 }
 
-fn render_page(verb: &Command, name: &str) -> Result<Vec<u8>, CliError> {
+fn render_page(command: &Command, name: &str) -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
-    let named = verb.clone().display_name(name.to_owned());
+    let named = command.clone().display_name(name.to_owned());
     let page = clap_mangen::Man::new(named).title(name.to_uppercase());
     page.render(&mut bytes).map_err(|error| CliError::io(error.to_string()))?;
     Ok(bytes)

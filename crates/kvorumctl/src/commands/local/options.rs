@@ -14,10 +14,10 @@ pub(crate) struct Options {}
 
 impl Options {
     pub(crate) fn run(session: &Session) -> CliResult {
-        let table = Globals::augment_args(Command::new("options").disable_help_flag(true));
+        let options = Globals::augment_args(Command::new("options").disable_help_flag(true));
         let template =
             format!("All commands of {} share these flags. {ENV_HELP}\n\n{{options}}", session.name);
-        let mut table = with_go_flags(table).help_template(template);
-        print(table.render_help().to_string().as_bytes())
+        let mut options = with_go_flags(options).help_template(template);
+        print(options.render_help().to_string().as_bytes())
     }
 }

@@ -70,15 +70,15 @@ impl Init {
         }
         // The printed flags contain absolute paths, so that they work in any directory.
         let folder = std::path::absolute(&self.dir).map_err(|error| CliError::io(error.to_string()))?;
-        let order = CertRequest {
+        let request = CertRequest {
             folder,
             hosts,
             client: self.client,
             validity: DAY * self.days,
             authority_validity: DAY * self.ca_days,
         };
-        let stock = generate_certs(&order).map_err(|error| CliError::io(error.to_string()))?;
-        print(instructions(session.name, &order, &stock).as_bytes())
+        let files = generate_certs(&request).map_err(|error| CliError::io(error.to_string()))?;
+        print(instructions(session.name, &request, &files).as_bytes())
     }
 }
 
@@ -87,8 +87,8 @@ fn is_ip_address(host: &str) -> bool {
 }
 
 /// The list of created files, and instructions for using them.
-fn instructions(program: &str, order: &CertRequest, stock: &CertFiles) -> String {
-    let CertFiles { authority, server, peer, client } = stock;
+fn instructions(program: &str, request: &CertRequest, files: &CertFiles) -> String {
+    let CertFiles { authority, server, peer, client } = files;
     let mut text = String::new();
     for GeneratedPair { pair, is_old } in [authority, server, peer, client] {
         let done = if *is_old { "kept" } else { "made" };
@@ -107,7 +107,7 @@ fn instructions(program: &str, order: &CertRequest, stock: &CertFiles) -> String
         shell_quote(&peer.pair.cert),
         shell_quote(&peer.pair.key),
     );
-    let first = order.hosts.first().map_or("localhost", String::as_str);
+    let first = request.hosts.first().map_or("localhost", String::as_str);
     let listened = if is_ip_address(first) { bracket_ipv6(first) } else { "0.0.0.0".to_owned() };
     let called = bracket_ipv6(first);
     let _ = write!(

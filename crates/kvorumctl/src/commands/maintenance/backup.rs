@@ -47,16 +47,16 @@ impl Backup {
             }
         }
         let (source, target) = (PathBuf::from(&self.data_dir), PathBuf::from(&self.target));
-        let target_log = Some(PathBuf::from(&self.target_log))
+        let target_wal = Some(PathBuf::from(&self.target_log))
             .filter(|log| !self.target_log.is_empty() && *log != target.join("member/wal"));
         let wal_dir = self.wal_dir;
         let done = with_progress(0, Progress::default(), move || {
             let (name, urls) = name_and_urls(&source, wal_dir.as_deref())?;
-            let founders: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
-            let (founders, urls) = (founders.join(","), urls.join(","));
-            let plan = RestorePlan::new(target.clone(), &name, &founders, &urls, "backup")
+            let initial_cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
+            let (initial_cluster, urls) = (initial_cluster.join(","), urls.join(","));
+            let plan = RestorePlan::new(target.clone(), &name, &initial_cluster, &urls, "backup")
                 .map_err(|error| CliError::error(error_chain(&error)))?;
-            let plan = RestorePlan { log: target_log, ..plan };
+            let plan = RestorePlan { log: target_wal, ..plan };
             let restored = restore_data_dir(&source, wal_dir.as_deref(), false, &plan).map_err(|error| {
                 let mut failure = restore_error(&error);
                 if !matches!(error, RestoreError::Taken(_) | RestoreError::LogTaken(_)) {
@@ -79,12 +79,9 @@ impl Backup {
 }
 
 /// The name and peer URLs of the member that owns the directory.
-fn name_and_urls(folder: &Path, log: Option<&Path>) -> Result<(String, Vec<String>), CliError> {
-    let member = if is_kvorum_dir(folder) {
-        member_of(folder, log).map_err(|error| restore_error(&error))?
-    } else {
-        None
-    };
+fn name_and_urls(dir: &Path, log: Option<&Path>) -> Result<(String, Vec<String>), CliError> {
+    let member =
+        if is_kvorum_dir(dir) { member_of(dir, log).map_err(|error| restore_error(&error))? } else { None };
     Ok(match member {
         Some(member) if member.is_started() => (member.name, member.peer_urls),
         Some(member) => (DEFAULT_NAME.to_owned(), member.peer_urls),

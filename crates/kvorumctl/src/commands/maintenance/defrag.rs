@@ -45,24 +45,24 @@ struct DefragProgress {
 
 impl Defrag {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        if let Some(folder) = self.data_dir {
-            return run_offline(folder).await;
+        if let Some(dir) = self.data_dir {
+            return run_offline(dir).await;
         }
         let all = endpoints(session, self.cluster).await?;
         let state = Mutex::new(DefragProgress {
             pending: all.iter().map(ToString::to_string).collect(),
             ..DefragProgress::default()
         });
-        let told = || state.lock().expect("not poisoned").stopped_message();
-        run_until_signal(defrag(session, &all, &state), told).await
+        let on_signal = || state.lock().expect("not poisoned").stopped_message();
+        run_until_signal(defrag(session, &all, &state), on_signal).await
     }
 }
 
 /// Defragments the database of a stopped member.
-pub(crate) async fn run_offline(folder: PathBuf) -> CliResult {
-    let (sight, name) = (Progress::default(), folder.display().to_string());
-    let seen = sight.clone();
-    let done = with_progress(0, sight, move || defragment(&folder, &seen)).await?;
+pub(crate) async fn run_offline(dir: PathBuf) -> CliResult {
+    let (progress, name) = (Progress::default(), dir.display().to_string());
+    let shared = progress.clone();
+    let done = with_progress(0, progress, move || defragment(&dir, &shared)).await?;
     let done = done.map_err(|error| {
         CliError::error(format!("Failed to defragment etcd data[{name}] ({})", error_chain(&error)))
     })?;
@@ -76,29 +76,29 @@ pub(crate) async fn run_offline(folder: PathBuf) -> CliResult {
 }
 
 async fn defrag(session: &Session, all: &[Endpoint], state: &Mutex<DefragProgress>) -> CliResult {
-    let held = || state.lock().expect("not poisoned");
+    let locked = || state.lock().expect("not poisoned");
     let mut failures = 0;
     for endpoint in all {
-        held().start_next();
+        locked().start_next();
         let client = session.client.for_endpoint(endpoint);
-        let began = Instant::now();
-        let answer = client.call(DefragmentRequest {}, session.timeout()).await;
+        let started = Instant::now();
+        let reply = client.call(DefragmentRequest {}, session.timeout()).await;
         let (took, stop) = if etcd_tool::is_active() {
-            (format!(". took {}", go::duration(began.elapsed())), ".")
+            (format!(". took {}", go::duration(started.elapsed())), ".")
         } else {
             (String::new(), "")
         };
-        match answer {
+        match reply {
             Ok(_) => {
-                held().done.push(endpoint.to_string());
+                locked().done.push(endpoint.to_string());
                 print_line(&format!("Finished defragmenting etcd member[{endpoint}]{took}"))?;
             }
-            Err(fault) => {
-                eprint_line(&format!("Failed to defragment etcd member[{endpoint}]{took}{stop} ({fault})"));
+            Err(error) => {
+                eprint_line(&format!("Failed to defragment etcd member[{endpoint}]{took}{stop} ({error})"));
                 failures += 1;
             }
         }
-        held().current = None;
+        locked().current = None;
     }
     if failures == 0 { Ok(()) } else { Err(CliError::silent(exit::ERROR)) }
 }
@@ -111,11 +111,15 @@ impl DefragProgress {
 
     fn stopped_message(&self) -> String {
         let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        let asked = self
+        let current = self
             .current
             .as_ref()
             .map(|name| format!("; {name} was started and may still be running"))
             .unwrap_or_default();
-        format!("defrag stopped: finished: {}{asked}; not started: {}", list(&self.done), list(&self.pending))
+        format!(
+            "defrag stopped: finished: {}{current}; not started: {}",
+            list(&self.done),
+            list(&self.pending)
+        )
     }
 }

@@ -29,7 +29,7 @@ impl HashKv {
             return Err(CliError::arguments("hashkv requires exactly one argument"));
         };
         let at = Some(Revision(self.rev)).filter(|at| at.0 > 0);
-        let hash = inspect_snapshot(name, 1, move |source, place| hash_file(source, at, place)).await?;
+        let hash = inspect_snapshot(name, 1, move |source, temp_dir| hash_file(source, at, temp_dir)).await?;
         output.show(&HashOutput(hash))
     }
 }

@@ -29,7 +29,7 @@ const PERF_DURATION: Duration = Duration::from_mins(1);
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
 
-/// The interval at which writes are handed out.
+/// The interval at which permits for writes are issued.
 const TICK: Duration = Duration::from_millis(10);
 
 /// The requirements: part of the requested rate, slowest request, and standard deviation.
@@ -133,9 +133,9 @@ async fn perf(session: &Session, load: &LoadArgs) -> CliResult {
 
 fn print_verdict(measured: &Measurement, rate: u64) -> Result<bool, CliError> {
     let mut good = true;
-    let mut verdict = |passed: bool, well: String, badly: String| {
+    let mut verdict = |passed: bool, pass_text: String, fail_text: String| {
         good &= passed;
-        print_line(&if passed { format!("PASS: {well}") } else { format!("FAIL: {badly}") })
+        print_line(&if passed { format!("PASS: {pass_text}") } else { format!("FAIL: {fail_text}") })
     };
     if !measured.failures.is_empty() {
         verdict(false, String::new(), "too many errors".to_owned())?;
@@ -214,8 +214,8 @@ fn with_cleanup_hint(cleared: CliResult, session: &Session, prefix: &str) -> Cli
 /// Fails if there are keys with the prefix, so that no other data is deleted.
 async fn expect_empty(session: &Session, prefix: &str) -> CliResult {
     let (key, range_end) = key_range(prefix.to_owned().into_bytes().into(), true, false);
-    let answer = session.call(RangeRequest { key, range_end, limit: 1, ..Default::default() }).await?;
-    if answer.kvs.is_empty() {
+    let reply = session.call(RangeRequest { key, range_end, limit: 1, ..Default::default() }).await?;
+    if reply.kvs.is_empty() {
         return Ok(());
     }
     let name = session.name;
@@ -237,8 +237,8 @@ async fn measure(
         Ok(Ok(())) => "its keys were deleted".to_owned(),
         _ => format!("its keys are still there; delete them with `{} del --prefix {prefix}`", session.name),
     };
-    let told = format!("check stopped after {} of {} writes; {left}", measured.latencies.len(), plan.writes);
-    Err(CliError { status, text: None, details: vec![told] })
+    let text = format!("check stopped after {} of {} writes; {left}", measured.latencies.len(), plan.writes);
+    Err(CliError { status, text: None, details: vec![text] })
 }
 
 /// Runs the workload with a progress bar on stderr.
@@ -250,19 +250,19 @@ async fn write_all(
 ) -> Result<Measurement, CliError> {
     let bar = progress::writes_bar(plan.writes);
     bar.enable_steady_tick(DRAW_INTERVAL);
-    let places: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
-    let (given, number) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU64::new(0)));
+    let endpoints: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
+    let (permits, number) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU64::new(0)));
     let mut writers = JoinSet::new();
-    let begun = Instant::now();
+    let started = Instant::now();
     // Only once, because it can ask for the password.
-    let config = config(&session.globals, places.iter().map(String::as_str))?;
+    let config = config(&session.globals, endpoints.iter().map(String::as_str))?;
     for _ in 0..plan.clients {
         let client = Client::new(config.clone());
         let writer = Writer {
             client,
             prefix: prefix.to_owned(),
             key_bytes: plan.key_bytes,
-            permits: Arc::clone(&given),
+            permits: Arc::clone(&permits),
             number: Arc::clone(&number),
             bar: bar.clone(),
             timeout: session.timeout(),
@@ -270,39 +270,40 @@ async fn write_all(
         writers.spawn(writer.run());
     }
     let stopped = tokio::select! {
-        () = issue_permits(&given, plan) => None,
+        () = issue_permits(&permits, plan) => None,
         status = stop.recv_exit_code() => Some(status),
     };
     // Let running writes complete, so that none of them follows the deletion of the keys.
-    given.close();
+    permits.close();
     let mut measured = Measurement { stopped, ..Measurement::default() };
     while let Some(written) = writers.join_next().await {
         let (seconds, failures) = written.map_err(|error| CliError::error(error.to_string()))?;
         measured.latencies.extend(seconds);
         measured.failures.extend(failures);
     }
-    measured.took = begun.elapsed();
+    measured.took = started.elapsed();
     bar.finish_and_clear();
     Ok(measured)
 }
 
-/// Hands out writes at the given rate, with at most one waiting per client.
-async fn issue_permits(given: &Semaphore, plan: Workload) {
-    let (begun, mut handed) = (Instant::now(), 0);
+/// Issues permits for writes at the given rate, with at most one waiting per client.
+async fn issue_permits(permits: &Semaphore, plan: Workload) {
+    let (started, mut issued) = (Instant::now(), 0);
     let mut ticks = interval(TICK);
-    while handed < plan.writes && (plan.rate.is_none() || begun.elapsed() < PERF_DURATION) {
+    while issued < plan.writes && (plan.rate.is_none() || started.elapsed() < PERF_DURATION) {
         ticks.tick().await;
-        let due = plan.rate.map_or(plan.writes, |rate| (begun.elapsed().as_secs_f64() * rate as f64) as u64);
+        let due =
+            plan.rate.map_or(plan.writes, |rate| (started.elapsed().as_secs_f64() * rate as f64) as u64);
         let free = match plan.rate {
-            Some(_) => plan.clients.saturating_sub(given.available_permits() as u64),
+            Some(_) => plan.clients.saturating_sub(permits.available_permits() as u64),
             None => plan.writes,
         };
-        let more = due.min(plan.writes).saturating_sub(handed).min(free);
-        given.add_permits(more as usize);
-        handed += more;
+        let more = due.min(plan.writes).saturating_sub(issued).min(free);
+        permits.add_permits(more as usize);
+        issued += more;
     }
-    // Wait until all writes that were handed out are taken.
-    while given.available_permits() > 0 {
+    // Wait until all permits are taken.
+    while permits.available_permits() > 0 {
         ticks.tick().await;
     }
 }
@@ -329,10 +330,10 @@ impl Writer {
             let mut key = format!("{}{number:016x}", self.prefix).into_bytes();
             key.resize(self.prefix.len() + self.key_bytes, 0);
             let request = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
-            let begun = Instant::now();
+            let started = Instant::now();
             match self.client.call(request, self.timeout).await {
-                Ok(_) => seconds.push(begun.elapsed().as_secs_f64()),
-                Err(fault) => failures.push(fault.to_string()),
+                Ok(_) => seconds.push(started.elapsed().as_secs_f64()),
+                Err(error) => failures.push(error.to_string()),
             }
             self.bar.inc(1);
         }
@@ -340,7 +341,6 @@ impl Writer {
     }
 }
 
-/// Deletes the written keys.
 /// The time to delete the keys of a check, as in etcdctl.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -379,7 +379,7 @@ async fn resident_memory(session: &Session) -> Result<f64, CliError> {
     const NAME: &str = "process_resident_memory_bytes ";
     let endpoint =
         session.client.endpoints().next().ok_or_else(|| CliError::error("no endpoint is given"))?;
-    let failed = |fault: ClientError| CliError::from(fault).wrap("cannot read the metrics: {}");
+    let failed = |error: ClientError| CliError::from(error).wrap("cannot read the metrics: {}");
     let page = session
         .client
         .for_endpoint(endpoint)

@@ -21,7 +21,7 @@ pub(crate) struct EndpointArgs {
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
-    verb: EndpointCommand,
+    action: EndpointCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -54,18 +54,18 @@ struct HashList(Vec<(String, HashKvResponse)>);
 impl EndpointArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let endpoints = endpoints(session, self.cluster).await?;
-        match self.verb {
+        match self.action {
             EndpointCommand::Health => check_all(session, &endpoints).await,
             EndpointCommand::Status => {
-                let (answers, failed) = call_all(session, &endpoints, StatusRequest {}, "status").await;
-                session.show(&StatusList(answers))?;
+                let (replies, failed) = call_all(session, &endpoints, StatusRequest {}, "status").await;
+                session.show(&StatusList(replies))?;
                 failed.map_or(Ok(()), |_| Err(CliError::silent(exit::ERROR)))
             }
             EndpointCommand::Hashkv { rev } => {
-                let (answers, failed) =
+                let (replies, failed) =
                     call_all(session, &endpoints, HashKvRequest { revision: rev }, "hash").await;
-                session.show(&HashList(answers))?;
-                failed.map_or(Ok(()), |fault| Err(CliError::error(fault.to_string())))
+                session.show(&HashList(replies))?;
+                failed.map_or(Ok(()), |error| Err(CliError::error(error.to_string())))
             }
         }
     }
@@ -88,52 +88,52 @@ pub(crate) async fn endpoints(session: &Session, cluster: bool) -> Result<Vec<En
 async fn call_all<C: Call>(
     session: &Session,
     endpoints: &[Endpoint],
-    question: C,
+    request: C,
     about: &str,
 ) -> (Vec<(String, C::Reply)>, Option<ClientError>)
 where
     C::Reply: Send,
 {
-    let asked: Vec<_> = endpoints
+    let tasks: Vec<_> = endpoints
         .iter()
         .map(|endpoint| {
-            let (client, question, patience) =
-                (session.client.for_endpoint(endpoint), question.clone(), session.timeout());
-            tokio::spawn(async move { client.call(question, patience).await })
+            let (client, request, timeout) =
+                (session.client.for_endpoint(endpoint), request.clone(), session.timeout());
+            tokio::spawn(async move { client.call(request, timeout).await })
         })
         .collect();
-    let (mut answers, mut failed) = (Vec::new(), None);
-    for (endpoint, asked) in endpoints.iter().zip(asked) {
-        match asked.await.expect("requests do not panic") {
-            Ok(answer) => answers.push((endpoint.to_string(), answer)),
-            Err(fault) => {
-                eprint_line(&format!("Failed to get the {about} of endpoint {endpoint} ({fault})"));
-                print_failures(&fault);
-                failed = Some(fault);
+    let (mut replies, mut failed) = (Vec::new(), None);
+    for (endpoint, tasks) in endpoints.iter().zip(tasks) {
+        match tasks.await.expect("requests do not panic") {
+            Ok(reply) => replies.push((endpoint.to_string(), reply)),
+            Err(error) => {
+                eprint_line(&format!("Failed to get the {about} of endpoint {endpoint} ({error})"));
+                print_failures(&error);
+                failed = Some(error);
             }
         }
     }
-    (answers, failed)
+    (replies, failed)
 }
 
 /// Prints the failures of the endpoints, since the error may only mention the timeout.
-fn print_failures(fault: &ClientError) {
-    for failure in fault.failures() {
+fn print_failures(error: &ClientError) {
+    for failure in error.failures() {
         eprint_line(&format!("endpoint {}: {}", failure.place, failure.reason));
     }
 }
 
 async fn check_all(session: &Session, endpoints: &[Endpoint]) -> CliResult {
-    let asked: Vec<_> = endpoints
+    let tasks: Vec<_> = endpoints
         .iter()
         .map(|endpoint| {
-            let (client, patience) = (session.client.for_endpoint(endpoint), session.timeout());
-            tokio::spawn(check_health(client, endpoint.to_string(), patience))
+            let (client, timeout) = (session.client.for_endpoint(endpoint), session.timeout());
+            tokio::spawn(check_health(client, endpoint.to_string(), timeout))
         })
         .collect();
     let mut healths = Vec::new();
-    for asked in asked {
-        healths.push(asked.await.expect("requests do not panic"));
+    for tasks in tasks {
+        healths.push(tasks.await.expect("requests do not panic"));
     }
     let all = healths.iter().all(|health| health.is_healthy);
     session.show(&HealthList(healths))?;
@@ -141,24 +141,24 @@ async fn check_all(session: &Session, endpoints: &[Endpoint]) -> CliResult {
 }
 
 /// A member is healthy if a linearizable read succeeds and there is no alarm. A denied read counts as success.
-async fn check_health(client: Client, endpoint: String, patience: Option<Duration>) -> Health {
-    let begun = Instant::now();
-    let read = client.call(RangeRequest { key: "health".into(), ..Default::default() }, patience).await;
+async fn check_health(client: Client, endpoint: String, timeout: Option<Duration>) -> Health {
+    let started = Instant::now();
+    let read = client.call(RangeRequest { key: "health".into(), ..Default::default() }, timeout).await;
     let error = match read {
-        Err(fault) if fault.code() != Some(client::Code::PermissionDenied) => fault.to_string(),
-        _ => alarm_text(&client, patience).await,
+        Err(cause) if cause.code() != Some(client::Code::PermissionDenied) => cause.to_string(),
+        _ => alarm_text(&client, timeout).await,
     };
-    Health { endpoint, is_healthy: error.is_empty(), took: begun.elapsed(), error }
+    Health { endpoint, is_healthy: error.is_empty(), took: started.elapsed(), error }
 }
 
-async fn alarm_text(client: &Client, patience: Option<Duration>) -> String {
-    match client.call(AlarmRequest::default(), patience).await {
-        Err(fault) if fault.code() == Some(client::Code::PermissionDenied) => String::new(),
+async fn alarm_text(client: &Client, timeout: Option<Duration>) -> String {
+    match client.call(AlarmRequest::default(), timeout).await {
+        Err(error) if error.code() == Some(client::Code::PermissionDenied) => String::new(),
         Err(_) => "Unable to fetch the alarm list".to_owned(),
-        Ok(answer) if answer.alarms.is_empty() => String::new(),
-        Ok(answer) => {
+        Ok(reply) if reply.alarms.is_empty() => String::new(),
+        Ok(reply) => {
             let name = |alarm: i32| AlarmType::try_from(alarm).map_or("UNKNOWN", |alarm| alarm.as_str_name());
-            let names = answer.alarms.iter().map(|alarm| name(alarm.alarm).to_owned() + " ");
+            let names = reply.alarms.iter().map(|alarm| name(alarm.alarm).to_owned() + " ");
             format!("Active Alarm(s): {}", names.collect::<String>())
         }
     }
@@ -302,13 +302,13 @@ impl Printable for StatusList {
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
         let status = |status| message("etcdserverpb.StatusResponse", status);
-        self.0.iter().map(|(endpoint, answer)| with_endpoint(endpoint, "Status", status(answer))).collect()
+        self.0.iter().map(|(endpoint, reply)| with_endpoint(endpoint, "Status", status(reply))).collect()
     }
 }
 
 impl Printable for HashList {
     fn simple(&self, _output: Output) -> Vec<u8> {
-        let line = |(endpoint, answer): &(String, HashKvResponse)| format!("{endpoint}, {}\n", answer.hash);
+        let line = |(endpoint, reply): &(String, HashKvResponse)| format!("{endpoint}, {}\n", reply.hash);
         self.0.iter().map(line).collect::<String>().into_bytes()
     }
 
@@ -318,12 +318,12 @@ impl Printable for HashList {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        for (endpoint, answer) in &self.0 {
-            fields.header(answer.header.as_ref());
+        for (endpoint, reply) in &self.0 {
+            fields.header(reply.header.as_ref());
             fields.quoted("Endpoint", endpoint.as_bytes());
-            fields.value("Hash", answer.hash);
+            fields.value("Hash", reply.hash);
             if etcd_tool::is_active() {
-                fields.value("HashRevision", answer.hash_revision);
+                fields.value("HashRevision", reply.hash_revision);
             }
             fields.blank_line();
         }
@@ -332,14 +332,12 @@ impl Printable for HashList {
 
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["Endpoint", "Hash"]);
-        self.0
-            .iter()
-            .for_each(|(endpoint, answer)| table.row(vec![endpoint.clone(), answer.hash.to_string()]));
+        self.0.iter().for_each(|(endpoint, reply)| table.row(vec![endpoint.clone(), reply.hash.to_string()]));
         Some(table)
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
-        let hash = |answer| message("etcdserverpb.HashKVResponse", answer);
-        self.0.iter().map(|(endpoint, answer)| with_endpoint(endpoint, "HashKV", hash(answer))).collect()
+        let hash = |reply| message("etcdserverpb.HashKVResponse", reply);
+        self.0.iter().map(|(endpoint, reply)| with_endpoint(endpoint, "HashKV", hash(reply))).collect()
     }
 }

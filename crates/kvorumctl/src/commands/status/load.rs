@@ -34,13 +34,13 @@ pub(super) fn fetch_usage(
     session: &Session,
     endpoint: &client::Endpoint,
 ) -> impl Future<Output = UsageResult> + use<> {
-    let (client, credentials, patience) =
+    let (client, credentials, timeout) =
         (session.client.for_endpoint(endpoint), session.credentials.clone(), session.timeout());
     async move {
-        let usage = client.call(UsageRequest::default(), patience).await?;
+        let usage = client.call(UsageRequest::default(), timeout).await?;
         let Some(user) = credentials.filter(|_| usage.v2_hidden) else { return Ok(usage) };
         client
-            .call(UsageRequest { v2_user: user.name.into(), v2_password: user.password.into() }, patience)
+            .call(UsageRequest { v2_user: user.name.into(), v2_password: user.password.into() }, timeout)
             .await
     }
 }
@@ -102,17 +102,17 @@ impl ClusterLoad {
     }
 
     /// Adds a member's clients and prefixes.
-    pub(super) fn add_usage(&mut self, member: &str, answer: &UsageResult) {
+    pub(super) fn add_usage(&mut self, member: &str, reply: &UsageResult) {
         let mut note = |text: String| self.notes.entry(text).or_default().push(member.to_owned());
-        let usage = match answer {
+        let usage = match reply {
             Ok(usage) => usage,
-            Err(fault) => {
-                let reason = match fault.code().map(i32::from) {
-                    Some(PERMISSION_DENIED) if fault.to_string().starts_with("etcdserver:") => {
+            Err(error) => {
+                let reason = match error.code().map(i32::from) {
+                    Some(PERMISSION_DENIED) if error.to_string().starts_with("etcdserver:") => {
                         "only root may see them".to_owned()
                     }
                     Some(UNIMPLEMENTED) => "etcd and Kvorum before 0.3.0 do not count them".to_owned(),
-                    _ => locate::error_reason(fault),
+                    _ => locate::error_reason(error),
                 };
                 return note(format!("no clients and prefixes: {reason}"));
             }
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn client_rates_are_summed_across_members() {
-        let answer = |seconds: u64, rows: &[(&str, u64)]| {
+        let reply = |seconds: u64, rows: &[(&str, u64)]| {
             let client = |&(name, count): &(&str, u64)| ClientUsage {
                 kind: Kind::User.into(),
                 name: name.to_owned(),
@@ -299,8 +299,8 @@ mod tests {
             Ok(UsageResponse { period_micros: seconds * 1_000_000, clients, ..UsageResponse::default() })
         };
         let mut load = ClusterLoad::default();
-        load.add_usage("m1", &answer(30, &[("ana", 90), ("bob", 60)]));
-        load.add_usage("m2", &answer(60, &[("bob", 120)]));
+        load.add_usage("m1", &reply(30, &[("ana", 90), ("bob", 60)]));
+        load.add_usage("m2", &reply(60, &[("bob", 120)]));
         let rows: Vec<_> = sort_by_weight(&load.clients)
             .iter()
             .map(|(who, rates)| format!("{} {}", label(who), rates.requests))

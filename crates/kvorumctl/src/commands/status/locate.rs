@@ -1,7 +1,7 @@
 //! Finds the endpoint at which each member answers, and what is known about one that does not.
 //!
-//! INVARIANT: a member counts as down only on the word of a member that answers. Its client URLs may just not be reachable
-//! from here.
+//! INVARIANT: a member counts as down only if another member reports no connection to it. Its client URLs may just be
+//! unreachable from here.
 //! INVARIANT: a proxy is not taken for a member.
 
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(super) struct MemberEndpoint {
 
 /// What the given endpoints lead to.
 pub(super) enum Topology {
-    /// All members, and the places of those that have started.
+    /// All members, and the endpoints of those that have started.
     Members(Vec<Member>, Vec<MemberEndpoint>),
     /// Only a gRPC proxy, whose member list names proxies. The status is that of any member behind it.
     Proxy(Endpoint, Box<StatusResponse>),
@@ -38,7 +38,7 @@ pub(super) enum PeerState {
     Down,
     /// One of them is connected to it.
     Unreachable,
-    /// None of them has told.
+    /// None of them has metrics.
     Unknown,
 }
 
@@ -81,7 +81,7 @@ pub(super) fn role(status: &StatusResponse) -> &'static str {
     }
 }
 
-/// The client waits for an endpoint that refuses connections, in case it starts. This does not.
+/// Fails at once if the connection is refused, whereas the client would retry.
 async fn connect(endpoint: &Endpoint, dial_timeout: Duration) -> Result<(), String> {
     client::open_socket(endpoint, &Config { dial_timeout, ..Config::default() }).await.map(drop)
 }
@@ -92,32 +92,32 @@ pub(super) fn status(
     endpoint: &Endpoint,
 ) -> impl Future<Output = Result<StatusResponse, ClientError>> + use<> {
     let (client, endpoint) = (session.client.for_endpoint(endpoint), endpoint.clone());
-    let (dial_timeout, patience) = (session.globals.dial_timeout, session.timeout());
+    let (dial_timeout, timeout) = (session.globals.dial_timeout, session.timeout());
     async move {
         connect(&endpoint, dial_timeout).await.map_err(|reason| {
             let failures = vec![client::EndpointFailure { place: endpoint.to_string(), reason }];
             ClientError::Deadline { failures, may_have_happened: false }
         })?;
-        client.call(StatusRequest {}, patience).await
+        client.call(StatusRequest {}, timeout).await
     }
 }
 
 /// The reason of the endpoint, if it is known.
-pub(super) fn error_reason(fault: &ClientError) -> String {
-    fault.failures().first().map_or_else(|| fault.to_string(), |failure| failure.reason.clone())
+pub(super) fn error_reason(error: &ClientError) -> String {
+    error.failures().first().map_or_else(|| error.to_string(), |failure| failure.reason.clone())
 }
 
 type StatusResults = Vec<(Endpoint, Result<StatusResponse, ClientError>)>;
 
 async fn status_of_all(session: &Session, endpoints: Vec<Endpoint>) -> StatusResults {
-    let mut asked = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for (at, endpoint) in endpoints.into_iter().enumerate() {
         let status = status(session, &endpoint);
-        asked.spawn(async move { (at, endpoint, status.await) });
+        tasks.spawn(async move { (at, endpoint, status.await) });
     }
-    let mut answers = asked.join_all().await;
-    answers.sort_by_key(|(at, ..)| *at);
-    answers.into_iter().map(|(_, endpoint, status)| (endpoint, status)).collect()
+    let mut replies = tasks.join_all().await;
+    replies.sort_by_key(|(at, ..)| *at);
+    replies.into_iter().map(|(_, endpoint, status)| (endpoint, status)).collect()
 }
 
 /// What to do about [`Topology::Proxy`].
@@ -132,7 +132,7 @@ pub(super) async fn locate_members(
     session: &Session,
 ) -> Result<(Vec<Member>, Vec<MemberEndpoint>), CliError> {
     match locate(session, false).await? {
-        Topology::Members(members, places) => Ok((members, places)),
+        Topology::Members(members, targets) => Ok((members, targets)),
         Topology::Proxy(endpoint, _) => Err(CliError {
             details: vec![format!("hint: {PROXY_HINT}")],
             ..CliError::error(proxy_text(&endpoint))
@@ -163,9 +163,9 @@ async fn is_proxy(session: &Session, endpoint: &Endpoint, member: u64) -> bool {
 
 /// With `given_only`, other endpoints than the given ones are not tried. Fails if none of the given ones answers.
 pub(super) async fn locate(session: &Session, given_only: bool) -> Result<Topology, CliError> {
-    let mut answers = status_of_all(session, session.client.endpoints().cloned().collect()).await;
+    let mut replies = status_of_all(session, session.client.endpoints().cloned().collect()).await;
     let (mut list, mut proxy) = (None, None);
-    for (endpoint, status) in &answers {
+    for (endpoint, status) in &replies {
         let Ok(status) = status else { continue };
         // The list that a member has needs no leader.
         let request = MemberListRequest { linearizable: false };
@@ -177,50 +177,50 @@ pub(super) async fn locate(session: &Session, given_only: bool) -> Result<Topolo
         }
         proxy.get_or_insert_with(|| Topology::Proxy(endpoint.clone(), Box::new(status.clone())));
     }
-    let Some(list) = list else { return proxy.ok_or_else(|| unreachable_error(answers)) };
+    let Some(list) = list else { return proxy.ok_or_else(|| unreachable_error(replies)) };
     let urls = |member: &Member| {
         member.client_ur_ls.iter().filter_map(|url| Endpoint::parse(url).ok()).collect::<Vec<_>>()
     };
     let is_from = |member: &Member, status: &StatusResponse| {
         status.header.is_some_and(|header| header.member_id == member.id)
     };
-    let found = |member: &Member, answers: &StatusResults| {
-        answers.iter().position(|(_, status)| status.as_ref().is_ok_and(|status| is_from(member, status)))
+    let found = |member: &Member, replies: &StatusResults| {
+        replies.iter().position(|(_, status)| status.as_ref().is_ok_and(|status| is_from(member, status)))
     };
-    // A proxy is the place of a member only if that has no other.
+    // A proxy counts as the endpoint of a member only if that has no other.
     let mut proxied = StatusResults::new();
-    for (endpoint, status) in std::mem::take(&mut answers) {
+    for (endpoint, status) in std::mem::take(&mut replies) {
         let is_advertised = list.members.iter().flat_map(urls).any(|url| is_same_endpoint(&url, &endpoint));
         let header = status.as_ref().ok().and_then(|status| status.header);
         let is_proxied = match header.filter(|_| !is_advertised && list.members.len() > 1) {
             Some(header) => is_proxy(session, &endpoint, header.member_id).await,
             None => false,
         };
-        if is_proxied { &mut proxied } else { &mut answers }.push((endpoint, status));
+        if is_proxied { &mut proxied } else { &mut replies }.push((endpoint, status));
     }
     if !given_only {
-        let missing = list.members.iter().filter(|member| found(member, &answers).is_none()).flat_map(urls);
-        let new = missing.filter(|url| answers.iter().all(|(known, _)| known != url)).collect();
-        answers.extend(status_of_all(session, new).await);
+        let missing = list.members.iter().filter(|member| found(member, &replies).is_none()).flat_map(urls);
+        let new = missing.filter(|url| replies.iter().all(|(known, _)| known != url)).collect();
+        replies.extend(status_of_all(session, new).await);
     }
-    answers.extend(proxied);
-    let place = |member: &Member| {
+    replies.extend(proxied);
+    let to_target = |member: &Member| {
         let advertised = || {
-            answers
+            replies
                 .iter()
                 .position(|(endpoint, _)| urls(member).iter().any(|url| is_same_endpoint(url, endpoint)))
         };
-        let (endpoint, status) = answers[found(member, &answers).or_else(advertised)?].clone();
+        let (endpoint, status) = replies[found(member, &replies).or_else(advertised)?].clone();
         let status = match status {
             Ok(status) if is_from(member, &status) => Ok(status),
             Ok(_) => Err("another member answers there".to_owned()),
-            Err(fault) => Err(error_reason(&fault)),
+            Err(error) => Err(error_reason(&error)),
         };
         Some(MemberEndpoint { member: member.clone(), endpoint, status })
     };
-    let mut places: Vec<MemberEndpoint> = list.members.iter().filter_map(place).collect();
-    places.sort_by_key(MemberEndpoint::name);
-    Ok(Topology::Members(list.members, places))
+    let mut targets: Vec<MemberEndpoint> = list.members.iter().filter_map(to_target).collect();
+    targets.sort_by_key(MemberEndpoint::name);
+    Ok(Topology::Members(list.members, targets))
 }
 
 /// A given endpoint may lack the scheme.
@@ -228,17 +228,17 @@ fn is_same_endpoint(url: &Endpoint, endpoint: &Endpoint) -> bool {
     url == endpoint || url.as_str().split_once("://").is_some_and(|(_, address)| address == endpoint.as_str())
 }
 
-/// A member's own refusal says more than the endpoints that cannot be reached.
-fn unreachable_error(answers: StatusResults) -> CliError {
-    let faults: Vec<ClientError> = answers.into_iter().filter_map(|(_, status)| status.err()).collect();
-    if let Some(refusal) = faults.iter().find(|fault| fault.code().is_some()) {
-        return refusal.clone().into();
+/// The error if no member answers. An error response takes precedence over connection errors.
+fn unreachable_error(replies: StatusResults) -> CliError {
+    let errors: Vec<ClientError> = replies.into_iter().filter_map(|(_, status)| status.err()).collect();
+    if let Some(refused) = errors.iter().find(|error| error.code().is_some()) {
+        return refused.clone().into();
     }
-    let failures = faults.iter().flat_map(ClientError::failures).cloned().collect();
+    let failures = errors.iter().flat_map(ClientError::failures).cloned().collect();
     let details = CliError::from(ClientError::Deadline { failures, may_have_happened: false }).details;
-    let text = match faults
+    let text = match errors
         .iter()
-        .find(|fault| matches!(fault, ClientError::Credentials(_)) && fault.failures().is_empty())
+        .find(|error| matches!(error, ClientError::Credentials(_)) && error.failures().is_empty())
     {
         Some(_) => "the login got no answer; it needs a leader",
         None => "no member answers",

@@ -24,38 +24,38 @@ struct MemberRows(Vec<[String; 7]>);
 
 impl Status {
     pub(crate) async fn run(session: &Session) -> CliResult {
-        let (members, places) = locate::locate_members(session).await?;
+        let (members, targets) = locate::locate_members(session).await?;
         let mut known = Vec::new();
-        if places.iter().any(|place| place.status.is_err()) {
-            for place in places.iter().filter(|place| place.status.is_ok()) {
-                known.extend(metrics::fetch(&session.client, &place.endpoint, session.timeout()).await);
+        if targets.iter().any(|target| target.status.is_err()) {
+            for target in targets.iter().filter(|target| target.status.is_ok()) {
+                known.extend(metrics::fetch(&session.client, &target.endpoint, session.timeout()).await);
             }
         }
-        let absence = |place: &MemberEndpoint| {
-            PeerState::from_metrics(place.member.id, known.iter().map(|(metrics, _)| metrics))
+        let peer_state = |target: &MemberEndpoint| {
+            PeerState::from_metrics(target.member.id, known.iter().map(|(metrics, _)| metrics))
         };
-        let row = |place: &MemberEndpoint| {
-            let (state, size, revision, problem) = match &place.status {
+        let row = |target: &MemberEndpoint| {
+            let (state, size, revision, problem) = match &target.status {
                 Ok(status) => (
                     locate::role(status),
                     go::format_size(status.db_size.unsigned_abs()),
                     status.header.unwrap_or_default().revision.to_string(),
                     status.errors.join(", "),
                 ),
-                Err(reason) => (absence(place).as_str(), String::new(), String::new(), reason.clone()),
+                Err(reason) => (peer_state(target).as_str(), String::new(), String::new(), reason.clone()),
             };
-            let id = format!("{:x}", place.member.id);
-            [place.name(), id, state.to_owned(), place.endpoint.to_string(), size, revision, problem]
+            let id = format!("{:x}", target.member.id);
+            [target.name(), id, state.to_owned(), target.endpoint.to_string(), size, revision, problem]
         };
         let unstarted = members.iter().filter(|member| member.client_ur_ls.is_empty());
         let unstarted = unstarted
             .map(|member| ["", &format!("{:x}", member.id), "unstarted", "", "", "", ""].map(str::to_owned));
-        session.show(&MemberRows(places.iter().map(row).chain(unstarted).collect()))?;
-        let is_ill = |place: &MemberEndpoint| match &place.status {
+        session.show(&MemberRows(targets.iter().map(row).chain(unstarted).collect()))?;
+        let is_unhealthy = |target: &MemberEndpoint| match &target.status {
             Ok(status) => status.leader == 0 || !status.errors.is_empty(),
-            Err(_) => absence(place) == PeerState::Down,
+            Err(_) => peer_state(target) == PeerState::Down,
         };
-        if places.iter().any(is_ill) { Err(CliError::silent(exit::ERROR)) } else { Ok(()) }
+        if targets.iter().any(is_unhealthy) { Err(CliError::silent(exit::ERROR)) } else { Ok(()) }
     }
 }
 

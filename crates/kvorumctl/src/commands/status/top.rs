@@ -118,8 +118,8 @@ impl Top {
     }
 
     async fn refresh_loop(&self, session: &Session) -> CliResult {
-        let (_, places) = locate::locate_members(session).await?;
-        let mut before = sample_members(session, &places).await;
+        let (_, targets) = locate::locate_members(session).await?;
+        let mut before = sample_members(session, &targets).await;
         let mut since = Instant::now();
         let mut watch = self.hot.then(|| {
             let everything = Bytes::from_static(b"\0");
@@ -127,7 +127,7 @@ impl Top {
                 WatchCreateRequest { key: everything.clone(), range_end: everything, ..Default::default() };
             Watch::open(&session.client, create)
         });
-        let mut heat = PrefixCounts::default();
+        let mut counts = PrefixCounts::default();
         let mut ticks =
             interval(if self.once { ONCE_INTERVAL } else { self.every.max(Duration::from_millis(100)) });
         // If an update takes too long, do not catch up with several updates in a row.
@@ -136,23 +136,23 @@ impl Top {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                Some(answer) = next_response(&mut watch) => {
-                    for pair in answer?.events.iter().filter_map(|event| event.kv.as_ref()) {
-                        heat.add(&pair.key, self.depth);
+                Some(reply) = next_response(&mut watch) => {
+                    for pair in reply?.events.iter().filter_map(|event| event.kv.as_ref()) {
+                        counts.add(&pair.key, self.depth);
                     }
                     continue;
                 }
             }
-            let now = sample_members(session, &places).await;
-            let mut picture = build_screen(session, &places, &before, &now, since.elapsed()).await;
+            let now = sample_members(session, &targets).await;
+            let mut screen = build_screen(session, &targets, &before, &now, since.elapsed()).await;
             if self.hot {
-                picture.hot = Some(heat.hottest(since.elapsed()));
+                screen.hot = Some(counts.hottest(since.elapsed()));
             }
             (before, since) = (now, Instant::now());
             if !self.once && io::stdout().is_terminal() {
                 print(CLEAR_SCREEN.as_bytes())?;
             }
-            session.show(&picture)?;
+            session.show(&screen)?;
             if self.once {
                 return Ok(());
             }
@@ -194,70 +194,72 @@ impl PrefixCounts {
 }
 
 /// Reads all members in parallel and returns the results in order.
-async fn sample_members(session: &Session, places: &[MemberEndpoint]) -> Vec<MemberSample> {
-    let mut asked = JoinSet::new();
-    for (at, place) in places.iter().enumerate() {
-        let (id, endpoint, patience) = (place.member.id, place.endpoint.clone(), session.timeout());
+async fn sample_members(session: &Session, targets: &[MemberEndpoint]) -> Vec<MemberSample> {
+    let mut tasks = JoinSet::new();
+    for (at, target) in targets.iter().enumerate() {
+        let (id, endpoint, timeout) = (target.member.id, target.endpoint.clone(), session.timeout());
         let (client, status) = (session.client.clone(), locate::status(session, &endpoint));
         let usage = load::fetch_usage(session, &endpoint);
-        asked.spawn(async move {
-            let begun = Instant::now();
+        tasks.spawn(async move {
+            let started = Instant::now();
             let status =
                 status.await.ok().filter(|status| status.header.is_some_and(|header| header.member_id == id));
-            let round_trip = begun.elapsed();
+            let round_trip = started.elapsed();
             if status.is_none() {
                 return (at, MemberSample::default());
             }
-            let (page, usage) = tokio::join!(metrics::fetch(&client, &endpoint, patience), usage);
+            let (page, usage) = tokio::join!(metrics::fetch(&client, &endpoint, timeout), usage);
             let metrics =
                 page.map(|(metrics, _)| metrics).filter(|metrics| locate::is_from_member(metrics, id));
             (at, MemberSample { status, round_trip, metrics, usage: Some(usage) })
         });
     }
-    let mut seen = asked.join_all().await;
-    seen.sort_by_key(|(at, _)| *at);
-    seen.into_iter().map(|(_, seen)| seen).collect()
+    let mut sample = tasks.join_all().await;
+    sample.sort_by_key(|(at, _)| *at);
+    sample.into_iter().map(|(_, sample)| sample).collect()
 }
 
 async fn build_screen(
     session: &Session,
-    places: &[MemberEndpoint],
+    targets: &[MemberEndpoint],
     before: &[MemberSample],
     now: &[MemberSample],
     within: Duration,
 ) -> TopScreen {
-    let statuses = now.iter().filter_map(|seen| seen.status.as_ref());
-    let led = places
+    let statuses = now.iter().filter_map(|sample| sample.status.as_ref());
+    let with_leader = targets
         .iter()
         .zip(now)
-        .find(|(_, seen)| seen.status.as_ref().is_some_and(|status| status.leader != 0));
-    let leases = match led {
-        Some((place, _)) => session
+        .find(|(_, sample)| sample.status.as_ref().is_some_and(|status| status.leader != 0));
+    let leases = match with_leader {
+        Some((target, _)) => session
             .client
-            .for_endpoint(&place.endpoint)
+            .for_endpoint(&target.endpoint)
             .call(LeaseLeasesRequest {}, session.timeout())
             .await
             .ok(),
         None => None,
     };
     let applied = statuses.clone().map(|status| status.raft_index).max().unwrap_or(0);
-    let rows = places.iter().zip(before).zip(now).map(|((place, before), seen)| {
-        let absence =
-            PeerState::from_metrics(place.member.id, now.iter().filter_map(|seen| seen.metrics.as_ref()));
-        let silent = || MemberRow { name: place.name(), role: absence.as_str(), ..MemberRow::default() };
-        member_row(place.name(), before, seen, applied, within).unwrap_or_else(silent)
+    let rows = targets.iter().zip(before).zip(now).map(|((target, before), sample)| {
+        let state = PeerState::from_metrics(
+            target.member.id,
+            now.iter().filter_map(|sample| sample.metrics.as_ref()),
+        );
+        let silent = || MemberRow { name: target.name(), role: state.as_str(), ..MemberRow::default() };
+        member_row(target.name(), before, sample, applied, within).unwrap_or_else(silent)
     });
     let is_raised =
         |alarm: &&str| statuses.clone().flat_map(|status| &status.errors).any(|error| error.contains(alarm));
     let alarms = ["NOSPACE", "CORRUPT"].into_iter().filter(is_raised).map(str::to_owned).collect();
-    let keys = now.iter().filter_map(|seen| seen.metrics.as_ref()?.sum("etcd_debugging_mvcc_keys_total"));
+    let keys = now.iter().filter_map(|sample| sample.metrics.as_ref()?.sum("etcd_debugging_mvcc_keys_total"));
     let mut load = ClusterLoad::default();
-    for ((place, before), seen) in places.iter().zip(before).zip(now) {
-        let name = place.name();
-        if let Some(all) = &seen.metrics {
+    for ((target, before), sample) in targets.iter().zip(before).zip(now) {
+        let name = target.name();
+        if let Some(all) = &sample.metrics {
             load.add_queues(&name, all, &metrics_delta(before, all), within);
         }
-        if let Some(usage) = &seen.usage {
+        if let Some(usage) = &sample.usage {
             load.add_usage(&name, usage);
         }
     }
@@ -268,7 +270,7 @@ async fn build_screen(
             .max()
             .unwrap_or(0),
         keys: keys.reduce(f64::max),
-        leases: leases.map(|answer| answer.leases.len()),
+        leases: leases.map(|reply| reply.leases.len()),
         alarms,
         rows: rows.collect(),
         load,
@@ -345,17 +347,17 @@ impl Printable for TopScreen {
                 rows.push(cells.into_iter().chain(titles.iter().skip(2).map(|_| "-".to_owned())).collect());
                 continue;
             }
-            let whole = |number: f64| format!("{number:.0}");
+            let rounded = |number: f64| format!("{number:.0}");
             let compact = |text: String| text.replace(' ', "");
             rows.push(vec![
                 truncate_name(&row.name),
                 row.role.to_owned(),
                 compact(go::format_size(row.size)),
-                whole(row.puts),
-                whole(row.reads),
-                whole(row.txns),
-                whole(row.v2),
-                whole(row.watchers),
+                rounded(row.puts),
+                rounded(row.reads),
+                rounded(row.txns),
+                rounded(row.v2),
+                rounded(row.watchers),
                 row.sync.map_or("-".to_owned(), |sync| compact(format_seconds(sync))),
                 row.lag.to_string(),
                 compact(format_seconds(row.round_trip.as_secs_f64())),
@@ -438,13 +440,13 @@ mod tests {
 
     #[test]
     fn changes_are_counted_by_prefix() {
-        let mut heat = PrefixCounts::default();
+        let mut counts = PrefixCounts::default();
         for key in ["/a/b/c", "/a/b/d", "/a/x", "alone", "/a/b/e/f"] {
-            heat.add(key.as_bytes(), 2);
+            counts.add(key.as_bytes(), 2);
         }
-        let hottest = heat.hottest(Duration::from_secs(1));
+        let hottest = counts.hottest(Duration::from_secs(1));
         assert_eq!(hottest.first(), Some(&("\"/a/b/\"".to_owned(), 3.0)));
         assert_eq!(hottest.len(), 3);
-        assert!(heat.hottest(Duration::from_secs(1)).is_empty());
+        assert!(counts.hottest(Duration::from_secs(1)).is_empty());
     }
 }

@@ -10,11 +10,11 @@ use crate::commands::support::progress::{self, DRAW_INTERVAL};
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, exit};
 
-/// Runs `work`, which reads `bytes` in total (0 if unknown) and reports its progress in `sight`. A signal cancels it,
+/// Runs `work`, which reads `bytes` in total (0 if unknown) and reports its progress in `progress`. A signal cancels it,
 /// and then this function waits until `work` has cleaned up.
 pub(crate) async fn with_progress<T: Send + 'static>(
     bytes: u64,
-    sight: Progress,
+    progress: Progress,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, CliError> {
     let mut stop = StopSignal::listen()?;
@@ -24,26 +24,26 @@ pub(crate) async fn with_progress<T: Send + 'static>(
     let done = loop {
         tokio::select! {
             done = &mut working => break done,
-            () = stop.recv() => sight.stop(),
-            _ = draws.tick() => bar.set_position(sight.read_bytes()),
+            () = stop.recv() => progress.stop(),
+            _ = draws.tick() => bar.set_position(progress.read_bytes()),
         }
     };
     bar.finish_and_clear();
     done.map_err(|error| CliError::new(exit::ERROR, format!("the operation did not finish: {error}")))
 }
 
-/// Runs `look` on a snapshot file, which it reads `times` times. It gets a temporary directory for unpacked files.
+/// Runs `inspect` on a snapshot file, which it reads `times` times. It gets a temporary directory for unpacked files.
 pub(crate) async fn inspect_snapshot<T: Send + 'static, E: Error + Send + 'static>(
     name: &str,
     times: u64,
-    look: impl FnOnce(&mut SnapshotSource, &Path) -> Result<T, E> + Send + 'static,
+    inspect: impl FnOnce(&mut SnapshotSource, &Path) -> Result<T, E> + Send + 'static,
 ) -> Result<T, CliError> {
-    let sight = Progress::default();
-    let mut source = SnapshotSource::open(Path::new(name), sight.clone())
+    let progress = Progress::default();
+    let mut source = SnapshotSource::open(Path::new(name), progress.clone())
         .map_err(|error| CliError::error(error_chain(&error)))?;
     let bytes = source.bytes();
-    let place = tempfile::tempdir()
+    let temp_dir = tempfile::tempdir()
         .map_err(|error| CliError::io(format!("cannot create a temporary directory: {error}")))?;
-    let found = with_progress(bytes * times, sight, move || look(&mut source, place.path())).await?;
+    let found = with_progress(bytes * times, progress, move || inspect(&mut source, temp_dir.path())).await?;
     found.map_err(|error| CliError::error(error_chain(&error)))
 }

@@ -94,7 +94,7 @@ pub(crate) fn single_arg(args: &[String], otherwise: &str) -> Result<String, Cli
 pub(crate) struct TextReply {
     sentence: String,
     json: Value,
-    arg_bytes: Vec<u8>,
+    protobuf: Vec<u8>,
     header: Option<ResponseHeader>,
     fields: Fields,
 }
@@ -105,10 +105,10 @@ impl TextReply {
         sentence: impl Into<String>,
         name: &str,
         header: Option<ResponseHeader>,
-        answer: &impl Message,
+        reply: &impl Message,
     ) -> Self {
-        let (json, arg_bytes) = (message(name, answer), answer.encode_to_vec());
-        Self { sentence: sentence.into(), json, arg_bytes, header, fields: Fields::default() }
+        let (json, protobuf) = (message(name, reply), reply.encode_to_vec());
+        Self { sentence: sentence.into(), json, protobuf, header, fields: Fields::default() }
     }
 
     /// Adds fields.
@@ -144,6 +144,6 @@ impl Printable for TextReply {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.arg_bytes.clone())
+        Some(self.protobuf.clone())
     }
 }

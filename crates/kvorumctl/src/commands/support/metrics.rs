@@ -15,9 +15,9 @@ pub(crate) struct Metrics(BTreeMap<String, f64>);
 pub(crate) async fn fetch(
     client: &Client,
     endpoint: &Endpoint,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Option<(Metrics, HttpResponse)> {
-    let page = client.for_endpoint(endpoint).http_get("/metrics", None, patience).await.ok()?;
+    let page = client.for_endpoint(endpoint).http_get("/metrics", None, timeout).await.ok()?;
     (page.status == 200).then(|| (Metrics::parse(&String::from_utf8_lossy(&page.body)), page))
 }
 

@@ -67,10 +67,10 @@ impl RangePager {
         };
         let reply = match self.client.call(request, self.timeout).await {
             Ok(reply) => reply,
-            Err(fault) => {
+            Err(error) => {
                 // After an error, the caller can retry the same page.
                 self.next = Some(key);
-                return Err(fault.into());
+                return Err(error.into());
             }
         };
         let header = reply.header.unwrap_or_default();

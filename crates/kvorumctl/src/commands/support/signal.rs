@@ -36,14 +36,14 @@ impl StopSignal {
     }
 }
 
-/// Runs `work` until it completes or a signal arrives. In the latter case fails with the message `told`.
+/// Runs `work` until it completes or a signal arrives. In the latter case fails with the message `on_signal`.
 pub(crate) async fn run_until_signal(
     work: impl Future<Output = CliResult>,
-    told: impl FnOnce() -> String,
+    on_signal: impl FnOnce() -> String,
 ) -> CliResult {
     let mut stop = StopSignal::listen()?;
     tokio::select! {
         done = work => done,
-        status = stop.recv_exit_code() => Err(CliError { status, text: None, details: vec![told()] }),
+        status = stop.recv_exit_code() => Err(CliError { status, text: None, details: vec![on_signal()] }),
     }
 }

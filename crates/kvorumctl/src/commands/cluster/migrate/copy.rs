@@ -49,26 +49,26 @@ pub(crate) struct KeyDiff<'e> {
 impl Destination<'_> {
     /// Compares the entries with the existing keys.
     pub(crate) async fn diff<'e>(&self, entries: &'e [Entry]) -> Result<KeyDiff<'e>, CliError> {
-        let there = self.read_keys().await?;
-        let mut standing = KeyDiff::default();
+        let existing = self.read_keys().await?;
+        let mut diff = KeyDiff::default();
         for entry in entries {
-            match there.get(&entry.key) {
-                None => standing.missing.push(entry),
+            match existing.get(&entry.key) {
+                None => diff.missing.push(entry),
                 Some(kv) if is_same(entry, kv) => {
-                    standing.same += 1;
-                    standing.expiring.extend(entry.ttl.map(|_| (entry, kv.mod_revision)));
+                    diff.same += 1;
+                    diff.expiring.extend(entry.ttl.map(|_| (entry, kv.mod_revision)));
                 }
-                Some(kv) => standing.conflicting.push((entry, kv.mod_revision)),
+                Some(kv) => diff.conflicting.push((entry, kv.mod_revision)),
             }
         }
-        Ok(standing)
+        Ok(diff)
     }
 
     /// Writes missing keys, and replaces different ones and those that expire. Returns the revision of the last transaction.
-    pub(crate) async fn write(&self, standing: &KeyDiff<'_>) -> Result<i64, CliError> {
-        let missing = standing.missing.iter().map(|entry| (*entry, 0));
-        let there = standing.conflicting.iter().chain(&standing.expiring).copied();
-        let all: Vec<(&Entry, i64)> = missing.chain(there).collect();
+    pub(crate) async fn write(&self, diff: &KeyDiff<'_>) -> Result<i64, CliError> {
+        let missing = diff.missing.iter().map(|entry| (*entry, 0));
+        let existing = diff.conflicting.iter().chain(&diff.expiring).copied();
+        let all: Vec<(&Entry, i64)> = missing.chain(existing).collect();
         let (mut revision, mut rest) = (0, all.as_slice());
         while !rest.is_empty() {
             let mut bytes = 0;
@@ -77,8 +77,8 @@ impl Destination<'_> {
                 bytes <= TXN_BYTES_MAX
             };
             let length = rest.iter().take(TXN_KEYS_MAX).take_while(fits).count().max(1);
-            let (piece, later) = rest.split_at(length);
-            revision = self.write_txn(piece).await?;
+            let (batch, later) = rest.split_at(length);
+            revision = self.write_txn(batch).await?;
             self.written.fetch_add(length, Ordering::Relaxed);
             rest = later;
         }
@@ -88,11 +88,11 @@ impl Destination<'_> {
     /// Checks that all keys have the copied values. Returns the number of checked keys, including those that have
     /// expired since.
     pub(crate) async fn verify(&self, entries: &[Entry]) -> Result<usize, CliError> {
-        let there = self.read_keys().await?;
-        let is_over = |entry: &Entry| entry.ttl.is_some_and(|ttl| self.remaining_ttl(ttl) <= 0);
-        let wrong = entries.iter().filter(|entry| match there.get(&entry.key) {
+        let existing = self.read_keys().await?;
+        let has_expired = |entry: &Entry| entry.ttl.is_some_and(|ttl| self.remaining_ttl(ttl) <= 0);
+        let wrong = entries.iter().filter(|entry| match existing.get(&entry.key) {
             Some(kv) => kv.value != entry.value,
-            None => !is_over(entry),
+            None => !has_expired(entry),
         });
         let wrong: Vec<String> =
             wrong.map(|entry| format!("differs: {}", String::from_utf8_lossy(&entry.key))).collect();
@@ -104,16 +104,16 @@ impl Destination<'_> {
         Err(CliError { details, ..CliError::error(text) })
     }
 
-    async fn write_txn(&self, piece: &[(&Entry, i64)]) -> Result<i64, CliError> {
+    async fn write_txn(&self, batch: &[(&Entry, i64)]) -> Result<i64, CliError> {
         let mut leases = Vec::new();
         let (mut compare, mut success) = (Vec::new(), Vec::new());
-        for (entry, seen) in piece {
+        for (entry, mod_revision) in batch {
             let lease = match entry.ttl {
                 Some(ttl) => self.grant(ttl).await?,
                 None => 0,
             };
             leases.push(lease);
-            compare.push(compare_unchanged(entry.key.clone(), *seen));
+            compare.push(compare_unchanged(entry.key.clone(), *mod_revision));
             let (key, value) = (entry.key.clone(), entry.value.clone());
             let put = PutRequest { key, value, lease, ..PutRequest::default() };
             success.push(RequestOp { request: Some(request_op::Request::RequestPut(put)) });
@@ -177,11 +177,11 @@ fn is_same(entry: &Entry, kv: &KeyValue) -> bool {
 }
 
 /// A comparison that fails if the key was changed since it was read. A revision of 0 means that it did not exist.
-fn compare_unchanged(key: Bytes, seen: i64) -> Compare {
-    let (target, union) = if seen == 0 {
+fn compare_unchanged(key: Bytes, mod_revision: i64) -> Compare {
+    let (target, union) = if mod_revision == 0 {
         (CompareTarget::Create, TargetUnion::CreateRevision(0))
     } else {
-        (CompareTarget::Mod, TargetUnion::ModRevision(seen))
+        (CompareTarget::Mod, TargetUnion::ModRevision(mod_revision))
     };
     Compare {
         result: CompareResult::Equal.into(),

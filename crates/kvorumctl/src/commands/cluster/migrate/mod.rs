@@ -72,8 +72,8 @@ pub(crate) struct Migrate {
 
 impl Migrate {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        if let (Some(version), Some(folder)) = (&self.target_version, &self.data_dir) {
-            return version::check_target(version, folder);
+        if let (Some(version), Some(dir)) = (&self.target_version, &self.data_dir) {
+            return version::check_target(version, dir);
         }
         let written = AtomicUsize::new(0);
         run_until_signal(Box::pin(self.copy(session, &written)), || stopped_message(&written)).await
@@ -91,42 +91,42 @@ impl Migrate {
         let tree = source::read_tree(session, &self.paths, user).await?;
         let entries = source::to_entries(&tree, self.prefix.as_bytes());
         let (client, timeout, prefix) = (&target, session.timeout(), self.prefix.clone());
-        let copy = Destination { client, timeout, prefix, read_at, written };
-        let standing = copy.diff(&entries).await?;
-        let mut report = Report::new(&tree, &self.prefix, &standing);
+        let destination = Destination { client, timeout, prefix, read_at, written };
+        let diff = destination.diff(&entries).await?;
+        let mut report = Report::new(&tree, &self.prefix, &diff);
         if self.dry_run {
-            return self.print_dry_run(&standing, report, session);
+            return self.print_dry_run(&diff, report, session);
         }
-        if !standing.conflicting.is_empty() && !self.overwrite {
-            return Err(Self::conflict_error(&standing));
+        if !diff.conflicting.is_empty() && !self.overwrite {
+            return Err(Self::conflict_error(&diff));
         }
-        report.revision = copy.write(&standing).await.map_err(|mut failure| {
+        report.revision = destination.write(&diff).await.map_err(|mut failure| {
             failure.details.push(stopped_message(written));
             failure
         })?;
-        report.verified = copy.verify(&entries).await?;
+        report.verified = destination.verify(&entries).await?;
         report.index_after = source::index(session, &self.paths, user).await?;
         session.show(&report)
     }
 
-    fn print_dry_run(&self, standing: &KeyDiff<'_>, mut report: Report, session: &Session) -> CliResult {
+    fn print_dry_run(&self, diff: &KeyDiff<'_>, mut report: Report, session: &Session) -> CliResult {
         let show = |word: &str, key: &[u8]| print_line(&format!("{word} {}", String::from_utf8_lossy(key)));
-        for entry in &standing.missing {
+        for entry in &diff.missing {
             show("create", &entry.key)?;
         }
-        for (entry, _) in &standing.conflicting {
+        for (entry, _) in &diff.conflicting {
             show(if self.overwrite { "overwrite" } else { "exists" }, &entry.key)?;
         }
         report.dry_run = true;
         session.show(&report)
     }
 
-    fn conflict_error(standing: &KeyDiff<'_>) -> CliError {
-        let count = standing.conflicting.len();
+    fn conflict_error(diff: &KeyDiff<'_>) -> CliError {
+        let count = diff.conflicting.len();
         let text = format!("{count} keys exist with other values; nothing was copied");
         let name = |key: &[u8]| format!("exists: {}", String::from_utf8_lossy(key));
         let mut details: Vec<String> =
-            standing.conflicting.iter().take(LISTED_MAX).map(|(entry, _)| name(&entry.key)).collect();
+            diff.conflicting.iter().take(LISTED_MAX).map(|(entry, _)| name(&entry.key)).collect();
         if count > LISTED_MAX {
             details.push(format!("and {} more", count - LISTED_MAX));
         }

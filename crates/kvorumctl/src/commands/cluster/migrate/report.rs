@@ -28,7 +28,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn new(tree: &Tree, prefix: &str, standing: &KeyDiff<'_>) -> Self {
+    pub(crate) fn new(tree: &Tree, prefix: &str, diff: &KeyDiff<'_>) -> Self {
         let (files, directories, with_ttl) = tree.count();
         Self {
             dry_run: false,
@@ -38,9 +38,9 @@ impl Report {
             index: tree.index,
             index_after: tree.index,
             prefix: prefix.to_owned(),
-            created: standing.missing.len(),
-            overwritten: standing.conflicting.len(),
-            same: standing.same,
+            created: diff.missing.len(),
+            overwritten: diff.conflicting.len(),
+            same: diff.same,
             revision: 0,
             verified: 0,
             non_utf8: tree.non_utf8_paths(),

@@ -83,8 +83,8 @@ async fn get_v2(
     match (page.status, index, body) {
         (200, Some(index), Some(body)) => Ok((index, body)),
         (status, _, Some(body)) if body["errorCode"].is_number() => {
-            let told = |field: &str| body[field].as_str().unwrap_or_default().to_owned();
-            Err(CliError::error(format!("/{path}: {} ({status}): {}", told("message"), told("cause"))))
+            let json = |field: &str| body[field].as_str().unwrap_or_default().to_owned();
+            Err(CliError::error(format!("/{path}: {} ({status}): {}", json("message"), json("cause"))))
         }
         (404, ..) => Err(CliError {
             status: exit::ERROR,
@@ -100,14 +100,14 @@ fn not_a_node_error(path: &str) -> CliError {
 }
 
 /// Recursive, as deep as the response.
-fn parse_node(told: &Value) -> Option<Node> {
-    let nodes = told["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let value = told["value"].as_str().map(str::to_owned);
+fn parse_node(json: &Value) -> Option<Node> {
+    let nodes = json["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let value = json["value"].as_str().map(str::to_owned);
     Some(Node {
-        path: told["key"].as_str().unwrap_or_default().to_owned(),
-        value: if told["dir"].as_bool().unwrap_or(false) { None } else { Some(value?) },
+        path: json["key"].as_str().unwrap_or_default().to_owned(),
+        value: if json["dir"].as_bool().unwrap_or(false) { None } else { Some(value?) },
         // v2 omits a TTL of 0, so use the presence of the expiration.
-        ttl: told.get("expiration").map(|_| told["ttl"].as_i64().unwrap_or(0)),
+        ttl: json.get("expiration").map(|_| json["ttl"].as_i64().unwrap_or(0)),
         nodes: nodes.iter().map(parse_node).collect::<Option<_>>()?,
     })
 }
@@ -123,10 +123,10 @@ pub(crate) fn to_entries(tree: &Tree, prefix: &[u8]) -> Vec<Entry> {
     entries
 }
 
-fn add_entries(node: &Node, prefix: &[u8], around: Option<i64>, entries: &mut Vec<Entry>) {
-    let ttl = match (node.ttl, around) {
-        (Some(own), Some(around)) => Some(own.min(around)),
-        (own, around) => own.or(around),
+fn add_entries(node: &Node, prefix: &[u8], inherited: Option<i64>, entries: &mut Vec<Entry>) {
+    let ttl = match (node.ttl, inherited) {
+        (Some(own), Some(inherited)) => Some(own.min(inherited)),
+        (own, inherited) => own.or(inherited),
     };
     if ttl.is_some_and(|ttl| ttl <= 0) {
         return;
@@ -195,13 +195,13 @@ mod tests {
         ]});
         let tree = Tree { index: 7, nodes: parse_node(&root).expect("a tree").nodes };
         let entries = to_entries(&tree, b"/p/");
-        let told: Vec<_> = entries
+        let json: Vec<_> = entries
             .iter()
             .map(|entry| (String::from_utf8_lossy(&entry.key).into_owned(), entry.ttl))
             .collect();
         let expect =
             [("/p/a/", Some(9)), ("/p/a/b", Some(9)), ("/p/a/c", Some(5)), ("/p/e/", None), ("/p/f", None)];
-        assert_eq!(told, expect.map(|(key, ttl)| (key.to_owned(), ttl)));
+        assert_eq!(json, expect.map(|(key, ttl)| (key.to_owned(), ttl)));
         assert_eq!(tree.count(), (4, 2, 3));
         assert!(tree.non_utf8_paths().is_empty());
     }

@@ -56,12 +56,12 @@ impl Mirror {
                 requests = self.surplus_deletes(&key, &page).await?;
             }
             requests.extend(page.pairs.iter().filter_map(|pair| self.put_request(pair)));
-            for piece in split_txns(requests, self.operations_max()) {
+            for batch in split_txns(requests, self.operations_max()) {
                 if writes.len() >= WRITES_MAX {
                     join_one(&mut writes).await?;
                 }
                 let mut writer = self.writer();
-                writes.spawn(async move { writer.write(piece, None).await });
+                writes.spawn(async move { writer.write(batch, None).await });
             }
             let Some(next) = page.next else { break };
             key = next;
@@ -93,15 +93,15 @@ impl Mirror {
             let range_end = range_end.clone();
             let limit = PAGE_KEYS_MAX;
             let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
-            let there = self.call_with_retry(&self.target, request).await?;
-            for pair in &there.kvs {
+            let existing = self.call_with_retry(&self.target, request).await?;
+            for pair in &existing.kvs {
                 if !known.contains(&pair.key) && !self.is_position(&pair.key) {
                     let key = pair.key.clone();
                     surplus
                         .push(Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }));
                 }
             }
-            let Some(last) = there.kvs.last().filter(|_| there.more) else { return Ok(surplus) };
+            let Some(last) = existing.kvs.last().filter(|_| existing.more) else { return Ok(surplus) };
             key = next_key(&last.key);
         }
     }
@@ -109,12 +109,12 @@ impl Mirror {
     /// The range of the mirror at the destination: its prefix, or all keys.
     pub(super) fn target_range(&self) -> (Bytes, Bytes) {
         let flags = &self.flags;
-        let whole = match flags.dest_prefix.as_str() {
+        let target_prefix = match flags.dest_prefix.as_str() {
             "" if flags.no_dest_prefix => "",
             "" => flags.prefix.as_str(),
             prefix => prefix,
         };
-        key_range(whole.to_owned().into_bytes().into(), true, false)
+        key_range(target_prefix.to_owned().into_bytes().into(), true, false)
     }
 
     /// A writer that checks the position but does not change it.

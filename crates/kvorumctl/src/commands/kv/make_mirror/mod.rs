@@ -120,7 +120,7 @@ impl MakeMirror {
     }
 
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let [place] = self.args.as_slice() else {
+        let [destination] = self.args.as_slice() else {
             return Err(CliError::arguments("make-mirror takes one destination argument"));
         };
         if !self.dest_prefix.is_empty() && self.no_dest_prefix {
@@ -141,7 +141,7 @@ impl MakeMirror {
         // The rest is about the source.
         (globals.auth_jwt_token, globals.discovery_srv) = (None, None);
         globals.insecure_skip_tls_verify = false;
-        let target = Client::new(config(&globals, place.split(','))?);
+        let target = Client::new(config(&globals, destination.split(','))?);
         let progress = Arc::new(Progress::default());
         let mut mirror = Mirror {
             source: session.client.clone(),
@@ -154,7 +154,7 @@ impl MakeMirror {
         if mirror.flags.verify {
             return mirror.verify(session).await;
         }
-        let (source, question) = (mirror.source.clone(), mirror.revision_request());
+        let (source, request) = (mirror.source.clone(), mirror.revision_request());
         let (every, listen) = (mirror.flags.progress_every, mirror.flags.metrics_listen.clone());
         let has_position = mirror.flags.position.is_some();
         let work = async {
@@ -162,12 +162,12 @@ impl MakeMirror {
             tokio::select! {
                 done = Box::pin(mirror.run()) => done,
                 done = progress.report() => done,
-                done = progress.poll_source(&source, question, every) => done,
+                done = progress.poll_source(&source, request, every) => done,
                 done = served => done,
             }
         };
-        let told = || progress.stopped_message(has_position);
-        let done = Box::pin(run_until_signal(work, told)).await;
+        let on_signal = || progress.stopped_message(has_position);
+        let done = Box::pin(run_until_signal(work, on_signal)).await;
         done.map_err(|mut failure| {
             // If a signal stopped it, the message already contains this.
             if failure.text.is_some() {
@@ -227,34 +227,34 @@ impl Mirror {
         let (key, range_end) = self.range();
         let create = WatchCreateRequest { key, range_end, start_revision: start, ..Default::default() };
         let mut watch = Watch::open_ignoring_progress(&self.source, create);
-        let asking = watch.progress();
+        let watch_progress = watch.progress();
         let mut ticks = interval(PROGRESS_INTERVAL);
         self.progress.start_following(start - 1);
         loop {
-            let answer = tokio::select! {
-                answer = watch.next() => answer,
+            let reply = tokio::select! {
+                reply = watch.next() => reply,
                 _ = ticks.tick() => {
-                    asking.request();
+                    watch_progress.request();
                     continue;
                 }
             };
-            let Some(answer) = answer else { return Err(CliError::error("the watch has ended")) };
-            let answer = answer?;
-            if answer.canceled {
-                if answer.compact_revision > 0 && self.position.is_some() {
+            let Some(reply) = reply else { return Err(CliError::error("the watch has ended")) };
+            let reply = reply?;
+            if reply.canceled {
+                if reply.compact_revision > 0 && self.position.is_some() {
                     return Ok(true);
                 }
                 let compacted = "etcdserver: mvcc: required revision has been compacted";
-                let reason = if answer.compact_revision > 0 { compacted } else { &answer.cancel_reason };
+                let reason = if reply.compact_revision > 0 { compacted } else { &reply.cancel_reason };
                 return Err(CliError::new(exit::INTERRUPTED, reason));
             }
-            for change in answer.events.chunk_by(|one, next| revision(one) == revision(next)) {
+            for change in reply.events.chunk_by(|one, next| revision(one) == revision(next)) {
                 let requests = change.iter().filter_map(|event| self.event_request(event)).collect();
                 self.write(requests, change.first().map(|event| Stage::At(revision(event)))).await?;
                 self.progress.advance_to(change.first().map_or(0, revision));
             }
-            if answer.events.is_empty() {
-                self.progress.advance_to(answer.header.map_or(0, |header| header.revision));
+            if reply.events.is_empty() {
+                self.progress.advance_to(reply.header.map_or(0, |header| header.revision));
             }
         }
     }
@@ -279,8 +279,8 @@ impl Mirror {
     ) -> Result<C::Reply, CliError> {
         loop {
             match client.call(request.clone(), self.timeout).await {
-                Err(fault) if self.position.is_some() && is_transient(&fault) => sleep(RETRY_DELAY).await,
-                answer => return Ok(answer?),
+                Err(error) if self.position.is_some() && is_transient(&error) => sleep(RETRY_DELAY).await,
+                reply => return Ok(reply?),
             }
         }
     }
@@ -318,10 +318,10 @@ impl Mirror {
 }
 
 /// Whether an error is temporary, such as a missing leader or a lost connection.
-fn is_transient(fault: &ClientError) -> bool {
-    match fault {
+fn is_transient(error: &ClientError) -> bool {
+    match error {
         ClientError::Broken { .. } | ClientError::Deadline { .. } | ClientError::Cut { .. } => true,
-        fault => matches!(fault.code(), Some(Code::Unavailable | Code::ResourceExhausted)),
+        error => matches!(error.code(), Some(Code::Unavailable | Code::ResourceExhausted)),
     }
 }
 

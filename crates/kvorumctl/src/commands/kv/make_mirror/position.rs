@@ -65,22 +65,22 @@ impl Position {
     }
 
     /// Reads the position from the destination.
-    pub(super) async fn load(&mut self, target: &Client, patience: Option<Duration>) -> Result<(), CliError> {
-        self.load_with_revision(target, patience).await.map(drop)
+    pub(super) async fn load(&mut self, target: &Client, timeout: Option<Duration>) -> Result<(), CliError> {
+        self.load_with_revision(target, timeout).await.map(drop)
     }
 
     /// Reads the position from the destination. Returns the revision at which it was read.
     pub(super) async fn load_with_revision(
         &mut self,
         target: &Client,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<i64, CliError> {
         let request = RangeRequest { key: self.key.clone(), ..Default::default() };
-        let reply = target.call(request, patience).await?;
+        let reply = target.call(request, timeout).await?;
         let revision = reply.header.map_or(0, |header| header.revision);
-        let held = reply.kvs.into_iter().next().map(|pair| pair.value);
-        self.stage = held.as_ref().map(|held| self.decode(held)).transpose()?;
-        self.stored = held;
+        let stored = reply.kvs.into_iter().next().map(|pair| pair.value);
+        self.stage = stored.as_ref().map(|stored| self.decode(stored)).transpose()?;
+        self.stored = stored;
         Ok(revision)
     }
 
@@ -92,7 +92,7 @@ impl Position {
     /// A comparison that fails if the position was changed by another process.
     pub(super) fn compare(&self) -> Compare {
         let (target, union) = match &self.stored {
-            Some(held) => (CompareTarget::Value, TargetUnion::Value(held.clone())),
+            Some(stored) => (CompareTarget::Value, TargetUnion::Value(stored.clone())),
             None => (CompareTarget::Version, TargetUnion::Version(0)),
         };
         Compare {
@@ -135,9 +135,9 @@ impl Position {
             .into()
     }
 
-    fn decode(&self, held: &[u8]) -> Result<Stage, CliError> {
+    fn decode(&self, stored: &[u8]) -> Result<Stage, CliError> {
         let key = self.key.escape_ascii().to_string();
-        let value: Value = serde_json::from_slice(held).unwrap_or_default();
+        let value: Value = serde_json::from_slice(stored).unwrap_or_default();
         let (cluster, prefix) = (value["cluster"].as_str(), value["prefix"].as_str());
         let stage = value["revision"].as_i64().map(Stage::At);
         let stage = stage.or_else(|| value["copying"].as_i64().map(Stage::Copying));
@@ -147,7 +147,7 @@ impl Position {
             );
             return Err(CliError::error(text));
         };
-        // Missing in positions from before 2026-12-22.
+        // Older positions lack this field.
         let dest_prefix = value["destPrefix"].as_str().unwrap_or(&self.dest_prefix);
         if dest_prefix != self.dest_prefix {
             return Err(CliError::error(format!(
@@ -174,8 +174,8 @@ mod tests {
     #[test]
     fn position_of_another_mirror_is_refused() {
         let position = Position::new("mirror/app", 0xcafe, "app/", "copy/");
-        let held = position.encode(Stage::At(7));
-        assert_eq!(position.decode(&held).ok(), Some(Stage::At(7)));
+        let stored = position.encode(Stage::At(7));
+        assert_eq!(position.decode(&stored).ok(), Some(Stage::At(7)));
         let older = br#"{"cluster":"cafe","prefix":"app/","copying":5}"#;
         assert_eq!(position.decode(older).ok(), Some(Stage::Copying(5)));
         for other in [
@@ -183,7 +183,7 @@ mod tests {
             Position::new("mirror/app", 0xcafe, "", "copy/"),
             Position::new("mirror/app", 1, "app/", "copy/"),
         ] {
-            let refused = other.decode(&held).expect_err("another mirror");
+            let refused = other.decode(&stored).expect_err("another mirror");
             let text = refused.text.unwrap_or_default();
             assert!(text.contains("delete this one to copy everything again"), "{text}");
         }

@@ -103,37 +103,37 @@ impl Progress {
     pub(super) async fn poll_source(
         &self,
         source: &Client,
-        question: RangeRequest,
+        request: RangeRequest,
         every: Duration,
     ) -> CliResult {
         let mut ticks = interval(POLL_INTERVAL);
-        let (mut said, mut written) = (Instant::now(), 0);
+        let (mut received, mut written) = (Instant::now(), 0);
         loop {
             ticks.tick().await;
-            if let Ok(reply) = source.call(question.clone(), Some(POLL_INTERVAL)).await {
+            if let Ok(reply) = source.call(request.clone(), Some(POLL_INTERVAL)).await {
                 self.record_source(reply.header.map_or(0, |header| header.revision), Instant::now());
             }
-            if !every.is_zero() && said.elapsed() >= every {
+            if !every.is_zero() && received.elapsed() >= every {
                 let now = self.written.load(Ordering::Relaxed);
-                let rate = (now - written) as f64 / said.elapsed().as_secs_f64();
+                let rate = (now - written) as f64 / received.elapsed().as_secs_f64();
                 eprint_line(&self.status_line(rate));
-                (said, written) = (Instant::now(), now);
+                (received, written) = (Instant::now(), now);
             }
         }
     }
 
     fn record_source(&self, revision: i64, now: Instant) {
         self.source_revision.store(revision, Ordering::Relaxed);
-        let mut looks = self.pending.lock().expect("not poisoned");
+        let mut pending = self.pending.lock().expect("not poisoned");
         let at = self.revision.load(Ordering::Relaxed);
-        while looks.front().is_some_and(|(revision, _)| *revision <= at) {
-            looks.pop_front();
+        while pending.front().is_some_and(|(revision, _)| *revision <= at) {
+            pending.pop_front();
         }
-        if looks.back().is_none_or(|(known, _)| *known < revision)
-            && looks.len() < PENDING_MAX
+        if pending.back().is_none_or(|(known, _)| *known < revision)
+            && pending.len() < PENDING_MAX
             && revision > at
         {
-            looks.push_back((revision, now));
+            pending.push_back((revision, now));
         }
     }
 
@@ -141,8 +141,8 @@ impl Progress {
     fn lag(&self) -> (i64, Duration) {
         let at = self.revision.load(Ordering::Relaxed);
         let behind = (self.source_revision.load(Ordering::Relaxed) - at).max(0);
-        let looks = self.pending.lock().expect("not poisoned");
-        let first = looks.iter().find(|(revision, _)| *revision > at);
+        let pending = self.pending.lock().expect("not poisoned");
+        let first = pending.iter().find(|(revision, _)| *revision > at);
         (behind, first.map_or(Duration::ZERO, |(_, when)| when.elapsed()))
     }
 
@@ -211,10 +211,10 @@ impl Progress {
 
 /// Serves metrics, one request at a time. Never returns, also without an address.
 pub(super) async fn serve_metrics(listen: Option<String>, progress: Arc<Progress>) -> CliResult {
-    let Some(place) = listen else { return std::future::pending().await };
-    let listener = TcpListener::bind(&place)
+    let Some(listen_address) = listen else { return std::future::pending().await };
+    let listener = TcpListener::bind(&listen_address)
         .await
-        .map_err(|error| CliError::io(format!("metrics cannot be served at {place}: {error}")))?;
+        .map_err(|error| CliError::io(format!("metrics cannot be served at {listen_address}: {error}")))?;
     if let Ok(address) = listener.local_addr() {
         eprint_line(&format!("metrics: http://{address}/metrics"));
     }
@@ -226,13 +226,13 @@ pub(super) async fn serve_metrics(listen: Option<String>, progress: Arc<Progress
 }
 
 async fn handle_request(mut socket: TcpStream, progress: &Progress) -> std::io::Result<()> {
-    let mut said = Vec::new();
-    while !said.windows(4).any(|end| end == b"\r\n\r\n") && said.len() < REQUEST_BYTES_MAX {
-        if socket.read_buf(&mut said).await? == 0 {
+    let mut received = Vec::new();
+    while !received.windows(4).any(|end| end == b"\r\n\r\n") && received.len() < REQUEST_BYTES_MAX {
+        if socket.read_buf(&mut received).await? == 0 {
             return Ok(());
         }
     }
-    let (status, body) = if said.starts_with(b"GET /metrics ") {
+    let (status, body) = if received.starts_with(b"GET /metrics ") {
         ("200 OK", progress.metrics())
     } else {
         ("404 Not Found", "404 page not found\n".to_owned())

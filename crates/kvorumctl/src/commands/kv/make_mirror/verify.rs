@@ -65,13 +65,13 @@ impl Mirror {
         if let Some(key) = self.flags.position.clone() {
             self.init_position(&key).await?;
         }
-        let mut looks = 1;
+        let mut attempts = 1;
         let compared = loop {
             let compared = self.compare().await?;
-            if compared.different == 0 || looks == ATTEMPTS_MAX || self.position.is_none() {
+            if compared.different == 0 || attempts == ATTEMPTS_MAX || self.position.is_none() {
                 break compared;
             }
-            looks += 1;
+            attempts += 1;
             sleep(RETRY_DELAY).await;
         };
         session.show(&compared)?;

@@ -30,22 +30,22 @@ pub(super) struct Writer {
 
 /// Splits requests into transactions.
 pub(super) fn split_txns(requests: Vec<Request>, operations_max: usize) -> Vec<Vec<Request>> {
-    let mut pieces: Vec<Vec<Request>> = Vec::new();
+    let mut batches: Vec<Vec<Request>> = Vec::new();
     let mut bytes = 0;
     for request in requests {
         let size = request_bytes(&request);
-        match pieces.last_mut() {
-            Some(piece) if piece.len() < operations_max && bytes + size <= TXN_BYTES_MAX => {
+        match batches.last_mut() {
+            Some(batch) if batch.len() < operations_max && bytes + size <= TXN_BYTES_MAX => {
                 bytes += size;
-                piece.push(request);
+                batch.push(request);
             }
             _ => {
                 bytes = size;
-                pieces.push(vec![request]);
+                batches.push(vec![request]);
             }
         }
     }
-    pieces
+    batches
 }
 
 fn request_bytes(request: &Request) -> usize {
@@ -67,8 +67,8 @@ impl Mirror {
 
     /// Writes the requests and waits for confirmation. The last transaction also saves the position `stage`.
     pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<Stage>) -> CliResult {
-        let mut pieces = split_txns(requests, self.operations_max());
-        let last = pieces.pop().unwrap_or_default();
+        let mut batches = split_txns(requests, self.operations_max());
+        let last = batches.pop().unwrap_or_default();
         let mut writer = Writer {
             target: self.target.clone(),
             timeout: self.timeout,
@@ -76,8 +76,8 @@ impl Mirror {
             position: self.position.take(),
         };
         let done = async {
-            for piece in pieces {
-                writer.write(piece, None).await?;
+            for batch in batches {
+                writer.write(batch, None).await?;
             }
             writer.write(last, stage).await
         }
@@ -104,15 +104,15 @@ impl Writer {
         let request = TxnRequest { compare, success, ..Default::default() };
         let mut tries = 0;
         loop {
-            let fault = match self.target.call(request.clone(), self.timeout).await {
+            let error = match self.target.call(request.clone(), self.timeout).await {
                 Ok(reply) if reply.succeeded => break,
                 Ok(_) => None,
-                Err(fault) => Some(fault),
+                Err(error) => Some(error),
             };
-            match (fault, &mut self.position) {
-                (Some(fault @ ClientError::Broken { .. }), None) => self.back_off(&mut tries, &fault).await,
-                (Some(fault), Some(_)) if is_transient(&fault) => self.back_off(&mut tries, &fault).await,
-                (Some(fault), _) => return Err(fault.into()),
+            match (error, &mut self.position) {
+                (Some(error @ ClientError::Broken { .. }), None) => self.back_off(&mut tries, &error).await,
+                (Some(error), Some(_)) if is_transient(&error) => self.back_off(&mut tries, &error).await,
+                (Some(error), _) => return Err(error.into()),
                 // The transaction may have been executed by an earlier attempt whose response was lost.
                 (None, Some(position)) => {
                     position.load(&self.target, self.timeout).await?;
@@ -132,11 +132,11 @@ impl Writer {
     }
 
     /// Waits before the next attempt. After several failures, e.g. because the disk is full, prints a message.
-    async fn back_off(&self, tries: &mut u32, fault: &ClientError) {
+    async fn back_off(&self, tries: &mut u32, error: &ClientError) {
         self.progress.add_retry();
         *tries += 1;
         if *tries == WARN_AFTER_TRIES {
-            eprint_line(&format!("the destination does not accept writes ({fault}); retrying until it does"));
+            eprint_line(&format!("the destination does not accept writes ({error}); retrying until it does"));
         }
         sleep(RETRY_DELAY).await;
     }

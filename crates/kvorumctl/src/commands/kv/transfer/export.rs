@@ -47,14 +47,14 @@ enum Sink {
 
 impl Export {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let place = self.file.as_ref().map(|file| file.display().to_string());
-        let told = || match &place {
-            Some(place) => {
-                format!("export stopped: {place} was not written")
+        let path = self.file.as_ref().map(|file| file.display().to_string());
+        let on_signal = || match &path {
+            Some(path) => {
+                format!("export stopped: {path} was not written")
             }
             None => "export stopped: the output is incomplete and has no last line".to_owned(),
         };
-        run_until_signal(Box::pin(self.write(session)), told).await
+        run_until_signal(Box::pin(self.write(session)), on_signal).await
     }
 
     async fn write(&self, session: &Session) -> CliResult {
@@ -117,8 +117,8 @@ fn write_error(path: &Path, error: &std::io::Error) -> CliError {
 impl Sink {
     fn open(file: Option<&Path>) -> Result<Self, CliError> {
         let Some(path) = file else { return Ok(Self::Stdout) };
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let made = NamedTempFile::with_prefix_in(".export-", folder);
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let made = NamedTempFile::with_prefix_in(".export-", dir);
         Ok(Self::File(made.map_err(|error| write_error(path, &error))?))
     }
 

@@ -82,8 +82,8 @@ struct FileSummary {
 
 impl Import {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let checked = self.check_file()?;
-        let (exported, wanted) = (&checked.prefix[..], self.prefix.as_bytes());
+        let summary = self.check_file()?;
+        let (exported, wanted) = (&summary.prefix[..], self.prefix.as_bytes());
         if self.delete && !exported.starts_with(wanted) && !wanted.starts_with(exported) {
             return Err(self.file_error(format!(
                 "it contains no keys with the prefix {}, but those with {}, so --delete would delete everything there; \
@@ -101,17 +101,19 @@ impl Import {
             ));
         }
         let report = std::sync::Mutex::new(Report { dry_run: self.dry_run, ..Report::default() });
-        let held = || report.lock().expect("not poisoned");
-        let told = || format!("import stopped: {}; run it again to continue", held().summary());
+        let locked = || report.lock().expect("not poisoned");
+        let on_signal = || format!("import stopped: {}; run it again to continue", locked().summary());
         let work = async {
-            let result = self.import_all(session, &checked, &report).await;
+            let result = self.import_all(session, &summary, &report).await;
             result.map_err(|mut failure| {
-                failure.details.push(format!("before that, {}; run it again to continue", held().summary()));
+                failure
+                    .details
+                    .push(format!("before that, {}; run it again to continue", locked().summary()));
                 failure
             })?;
-            session.show(&*held())
+            session.show(&*locked())
         };
-        run_until_signal(Box::pin(work), told).await
+        run_until_signal(Box::pin(work), on_signal).await
     }
 
     fn file_error(&self, text: impl std::fmt::Display) -> CliError {
@@ -147,7 +149,7 @@ impl Import {
         let edited = |what: &str| {
             self.file_error(format!("{what}; if you have edited the file, add --skip-hash-check"))
         };
-        let (mut sum, mut prefix, mut keys, mut is_whole) = (Sha256::new(), None, 0, false);
+        let (mut sum, mut prefix, mut keys, mut is_complete) = (Sha256::new(), None, 0, false);
         let mut seen = HashMap::new();
         for line in self.lines()? {
             let (number, text) = line?;
@@ -159,7 +161,7 @@ impl Import {
                     return Err(self.file_error("the first line is not an export header"));
                 }
                 Line::Head { .. } => return Err(self.file_error(format!("line {number} is another header"))),
-                _ if is_whole && !self.skip_hash_check => {
+                _ if is_complete && !self.skip_hash_check => {
                     return Err(edited(&format!("line {number} is after the end")));
                 }
                 Line::Key(Entry { key, .. }) => {
@@ -176,13 +178,13 @@ impl Import {
                     if !self.skip_hash_check && (count != keys || sha256 != hex(&sum.clone().finalize())) {
                         return Err(edited("the checksum does not match: a line was changed or is missing"));
                     }
-                    is_whole = true;
+                    is_complete = true;
                 }
             }
             sum.update(&text);
         }
         // Also with --skip-hash-check: with a file that is cut off, --delete would delete the remaining keys.
-        let prefix = prefix.filter(|_| is_whole).ok_or_else(|| {
+        let prefix = prefix.filter(|_| is_complete).ok_or_else(|| {
             self.file_error(
                 "the file is incomplete: its last line is missing. If you have removed it, append {\"end\":true} and add \
                  --skip-hash-check",
@@ -207,11 +209,11 @@ impl Import {
     async fn import_all(
         &self,
         session: &Session,
-        checked: &FileSummary,
+        summary: &FileSummary,
         report: &std::sync::Mutex<Report>,
     ) -> CliResult {
         let bar = progress::counter("keys");
-        let (mut piece, mut bytes, mut known) = (Vec::new(), 0, BTreeSet::new());
+        let (mut batch, mut bytes, mut known) = (Vec::new(), 0, BTreeSet::new());
         let mut keys = 0;
         for line in self.lines()? {
             let Ok(Line::Key(Entry { key, value })) = parse_line(&line?.1) else { continue };
@@ -226,22 +228,22 @@ impl Import {
                 known.insert(key.clone());
             }
             let more = key.len() + value.len();
-            if piece.len() >= TXN_KEYS_MAX || bytes + more > TXN_BYTES_MAX && !piece.is_empty() {
-                bar.inc(piece.len() as u64);
-                self.import_batch(session, std::mem::take(&mut piece), report).await?;
+            if batch.len() >= TXN_KEYS_MAX || bytes + more > TXN_BYTES_MAX && !batch.is_empty() {
+                bar.inc(batch.len() as u64);
+                self.import_batch(session, std::mem::take(&mut batch), report).await?;
                 bytes = 0;
             }
             bytes += more;
-            piece.push((key, Bytes::from(value)));
+            batch.push((key, Bytes::from(value)));
         }
-        if keys != checked.keys {
+        if keys != summary.keys {
             return Err(CliError::error(format!("{} was changed during the import", self.file.display())));
         }
-        if !piece.is_empty() {
-            self.import_batch(session, piece, report).await?;
+        if !batch.is_empty() {
+            self.import_batch(session, batch, report).await?;
         }
         if self.delete {
-            self.delete_others(session, checked, &known, report).await?;
+            self.delete_others(session, summary, &known, report).await?;
         }
         bar.finish_and_clear();
         Ok(())
@@ -251,16 +253,16 @@ impl Import {
     async fn import_batch(
         &self,
         session: &Session,
-        piece: Vec<(Bytes, Bytes)>,
+        batch: Vec<(Bytes, Bytes)>,
         report: &std::sync::Mutex<Report>,
     ) -> CliResult {
-        let look =
+        let get =
             |key: &Bytes| Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
-        let looks = piece.iter().map(|(key, _)| RequestOp { request: Some(look(key)) }).collect();
-        let seen = session.call(TxnRequest { success: looks, ..Default::default() }).await?;
+        let gets = batch.iter().map(|(key, _)| RequestOp { request: Some(get(key)) }).collect();
+        let seen = session.call(TxnRequest { success: gets, ..Default::default() }).await?;
         let (mut compare, mut success) = (Vec::new(), Vec::new());
         let (mut created, mut updated, mut same) = (0, 0, 0);
-        for ((key, value), seen) in piece.into_iter().zip(seen.responses) {
+        for ((key, value), seen) in batch.into_iter().zip(seen.responses) {
             let Some(Response::ResponseRange(found)) = seen.response else { continue };
             let known = found.kvs.first();
             match known {
@@ -288,18 +290,18 @@ impl Import {
     async fn delete_others(
         &self,
         session: &Session,
-        checked: &FileSummary,
+        summary: &FileSummary,
         known: &BTreeSet<Bytes>,
         report: &std::sync::Mutex<Report>,
     ) -> CliResult {
-        let begin = self.target_prefix(&checked.prefix);
+        let begin = self.target_prefix(&summary.prefix);
         let mut pages =
             RangePager::new(&session.client, key_range(begin, true, false), 0, session.timeout()).keys_only();
         while let Some(page) = pages.next().await? {
             let others: Vec<_> = page.into_iter().filter(|pair| !known.contains(&pair.key)).collect();
-            for piece in others.chunks(TXN_KEYS_MAX) {
+            for batch in others.chunks(TXN_KEYS_MAX) {
                 let (mut compare, mut success) = (Vec::new(), Vec::new());
-                for pair in piece {
+                for pair in batch {
                     self.print_change('-', &pair.key)?;
                     compare.push(compare_unchanged(&pair.key, pair.mod_revision));
                     let delete = DeleteRangeRequest { key: pair.key.clone(), ..Default::default() };
@@ -307,7 +309,7 @@ impl Import {
                 }
                 let revision = self.write(session, compare, success).await?;
                 let mut report = report.lock().expect("not poisoned");
-                report.deleted += piece.len() as u64;
+                report.deleted += batch.len() as u64;
                 report.revision = report.revision.max(revision);
             }
         }

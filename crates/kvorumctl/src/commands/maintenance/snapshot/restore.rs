@@ -83,18 +83,18 @@ impl Restore {
     pub(crate) async fn run(self) -> CliResult {
         let plan = self.plan()?;
         let archive = self.archive();
-        let sight = Progress::default();
+        let progress = Progress::default();
         let (name, (done, plan)) = match (self.from_data_dir, self.args.as_slice()) {
-            (Some(folder), []) => {
-                if is_kvorum_dir(&folder) {
+            (Some(dir), []) => {
+                if is_kvorum_dir(&dir) {
                     // A member that still runs could acknowledge writes that the new cluster lacks.
-                    check_data_dir(&folder).map_err(|error| error_with_causes(&error))?;
+                    check_data_dir(&dir).map_err(|error| error_with_causes(&error))?;
                 }
-                log_step("restoring snapshot", &folder, &plan);
-                let (name, log) = (folder.display().to_string(), self.from_wal_dir);
+                log_step("restoring snapshot", &dir, &plan);
+                let (name, wal_dir) = (dir.display().to_string(), self.from_wal_dir);
                 let salvage = self.salvage;
-                let work = move || (restore_data_dir(&folder, log.as_deref(), salvage, &plan), plan);
-                (name, with_progress(0, sight, work).await?)
+                let work = move || (restore_data_dir(&dir, wal_dir.as_deref(), salvage, &plan), plan);
+                (name, with_progress(0, progress, work).await?)
             }
             (None, names @ ([] | [_])) => {
                 let path = match (names, &archive) {
@@ -104,13 +104,13 @@ impl Restore {
                     }
                     _ => return Err(CliError::arguments("snapshot restore requires exactly one argument")),
                 };
-                let mut source =
-                    SnapshotSource::open(&path, sight.clone()).map_err(|error| error_with_causes(&error))?;
+                let mut source = SnapshotSource::open(&path, progress.clone())
+                    .map_err(|error| error_with_causes(&error))?;
                 log_step("restoring snapshot", &path, &plan);
                 // The file is read for its checksum, for its keys, and for its values.
                 let bytes = source.bytes();
                 let work = move || (restore(&mut source, archive.as_ref(), &plan), plan);
-                (path.display().to_string(), with_progress(bytes * 3, sight, work).await?)
+                (path.display().to_string(), with_progress(bytes * 3, progress, work).await?)
             }
             _ => return Err(CliError::arguments("snapshot restore requires exactly one argument")),
         };
@@ -182,7 +182,7 @@ impl Restore {
         }
         let data_dir = match self.data_dir.as_str() {
             "" => PathBuf::from(format!("{}.etcd", self.name)),
-            folder => PathBuf::from(folder),
+            dir => PathBuf::from(dir),
         };
         let log = Some(PathBuf::from(&self.wal_dir))
             .filter(|log| !self.wal_dir.is_empty() && *log != data_dir.join("member/wal"));
@@ -200,12 +200,12 @@ impl Restore {
 
 /// Writes one of etcdutl's log lines.
 fn log_step(message: &str, source: &Path, plan: &RestorePlan) {
-    let log = plan.log.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
+    let wal_dir = plan.log.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
     let snap = plan.data_dir.join("member/snap");
-    let [source, log, data, snap] = [source, &log, &plan.data_dir, &snap].map(Path::to_string_lossy);
+    let [source, wal_dir, data, snap] = [source, &wal_dir, &plan.data_dir, &snap].map(Path::to_string_lossy);
     etcd_tool::log_columns(
         message,
-        &[("path", &source), ("wal-dir", &log), ("data-dir", &data), ("snap-dir", &snap)],
+        &[("path", &source), ("wal-dir", &wal_dir), ("data-dir", &data), ("snap-dir", &snap)],
     );
 }
 

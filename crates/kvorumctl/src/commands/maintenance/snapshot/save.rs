@@ -49,7 +49,7 @@ impl Save {
         let mut stop = StopSignal::listen()?;
         let mut part = PartFile::create(Path::new(name))?;
         log_json("created temporary db file", &[("path", &part.path.to_string_lossy())]);
-        let (endpoint, began) = (endpoints.concat(), Instant::now());
+        let (endpoint, started) = (endpoints.concat(), Instant::now());
         log_json("fetching snapshot", &[("endpoint", &endpoint)]);
         let version = tokio::select! {
             fetched = fetch(session, &mut part) => fetched?,
@@ -60,7 +60,7 @@ impl Save {
         };
         let size = go::format_size(part.bytes);
         part.finish(Path::new(name))?;
-        let took = go::duration(began.elapsed());
+        let took = go::duration(started.elapsed());
         log_json(
             "fetched snapshot",
             &[("endpoint", &endpoint), ("size", &size), ("took", &took), ("etcd-version", &version)],
@@ -87,35 +87,35 @@ struct PartFile {
 
 /// Returns the storage version, which etcd sends since 3.6.
 async fn fetch(session: &Session, part: &mut PartFile) -> Result<String, CliError> {
-    let interrupted = |fault| {
-        let mut failure = CliError::from(fault).with_status(exit::INTERRUPTED);
+    let interrupted = |error| {
+        let mut failure = CliError::from(error).with_status(exit::INTERRUPTED);
         failure.details.push("nothing was saved".to_owned());
         failure
     };
     // Check quickly whether the member responds. The first byte of a large snapshot takes longer, because the member
     // reads the whole database once to determine the size of the file.
-    if let Err(fault @ (ClientError::Deadline { .. } | ClientError::Broken { .. })) =
+    if let Err(error @ (ClientError::Deadline { .. } | ClientError::Broken { .. })) =
         session.client.call(StatusRequest {}, session.timeout()).await
     {
-        return Err(interrupted(fault));
+        return Err(interrupted(error));
     }
     let mut bar = progress::spinner("the member prepares the snapshot");
-    let mut pieces = session
+    let mut chunks = session
         .client
         .call_streaming(SnapshotRequest {}, session.long_timeout())
         .await
         .map_err(interrupted)?;
     let mut version = String::new();
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(interrupted)?;
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(interrupted)?;
         if part.bytes == 0 {
             bar.finish_and_clear();
             bar = progress::bytes_bar(0);
         }
-        part.write(&piece.blob)?;
-        bar.set_length(part.bytes + piece.remaining_bytes);
+        part.write(&chunk.blob)?;
+        bar.set_length(part.bytes + chunk.remaining_bytes);
         bar.set_position(part.bytes);
-        version = piece.version;
+        version = chunk.version;
     }
     bar.finish_and_clear();
     Ok(version)
@@ -132,16 +132,19 @@ impl PartFile {
         Ok(Self { path, file, hasher: Sha256::new(), tail: Vec::new(), bytes: 0, is_finished: false })
     }
 
-    fn io_error(&self, act: &str, error: &io::Error) -> CliError {
-        let text =
-            format!("could not {act} {} ({}); nothing was saved", self.path.display(), go_error_text(error));
+    fn io_error(&self, operation: &str, error: &io::Error) -> CliError {
+        let text = format!(
+            "could not {operation} {} ({}); nothing was saved",
+            self.path.display(),
+            go_error_text(error)
+        );
         CliError::new(exit::INTERRUPTED, text)
     }
 
-    fn write(&mut self, piece: &[u8]) -> CliResult {
-        self.file.write_all(piece).map_err(|error| self.io_error("write", &error))?;
-        self.bytes += piece.len() as u64;
-        self.tail.extend_from_slice(piece);
+    fn write(&mut self, chunk: &[u8]) -> CliResult {
+        self.file.write_all(chunk).map_err(|error| self.io_error("write", &error))?;
+        self.bytes += chunk.len() as u64;
+        self.tail.extend_from_slice(chunk);
         let known = self.tail.len().saturating_sub(CHECKSUM_BYTES);
         self.hasher.update(self.tail.drain(..known).as_slice());
         Ok(())
@@ -157,8 +160,8 @@ impl PartFile {
         self.file.sync_all().map_err(|error| self.io_error("sync", &error))?;
         std::fs::rename(&self.path, name).map_err(|error| self.io_error("rename", &error))?;
         self.is_finished = true;
-        let folder = name.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(folder).and_then(|folder| folder.sync_all()).map_err(|error| {
+        let dir = name.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| {
             CliError::io(format!("{} was saved, directory not synced: {error}", name.display()))
         })
     }

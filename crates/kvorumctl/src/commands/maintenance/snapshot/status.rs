@@ -22,8 +22,8 @@ impl Status {
             return Err(CliError::arguments("snapshot status requires exactly one argument"));
         };
         // The file is read twice: to check it, and to summarize it.
-        let found = inspect_snapshot(name, 2, |source, place| {
-            Ok::<_, DigestError>(StatusOutput(digest(source, place)?, source.storage_version()?))
+        let found = inspect_snapshot(name, 2, |source, temp_dir| {
+            Ok::<_, DigestError>(StatusOutput(digest(source, temp_dir)?, source.storage_version()?))
         });
         output.show(&found.await?)
     }

@@ -11,7 +11,7 @@ use crate::go;
 use crate::output::pluralize;
 use crate::session::Session;
 
-/// The 99th percentile of log syncs, in seconds.
+/// The 99th percentile of WAL syncs, in seconds.
 const SYNC_WARNING: f64 = 0.03;
 const SYNC_BAD: f64 = 0.128;
 /// The round trip between members, in seconds: half of a heartbeat interval, and twice the interval.
@@ -59,14 +59,14 @@ pub(super) fn evaluate(facts: &ClusterFacts, session: &Session) -> Vec<Finding> 
     findings.check_clocks();
     findings.check_local_certs();
     findings.check_security(session);
-    for told in &facts.probed {
-        findings.check_reachability(told);
-        findings.check_quota(told);
-        if let Some(metrics) = &told.metrics {
-            findings.check_disk(told, metrics);
-            findings.check_peers(told, metrics);
-            findings.check_process(told, metrics);
-            findings.check_member_certs(told, metrics);
+    for member in &facts.probed {
+        findings.check_reachability(member);
+        findings.check_quota(member);
+        if let Some(metrics) = &member.metrics {
+            findings.check_disk(member, metrics);
+            findings.check_peers(member, metrics);
+            findings.check_process(member, metrics);
+            findings.check_member_certs(member, metrics);
         }
     }
     findings.all
@@ -91,11 +91,11 @@ impl Findings<'_> {
         &mut self,
         level: Severity,
         area: &'static str,
-        told: Option<&MemberFacts>,
+        probed: Option<&MemberFacts>,
         text: String,
         hint: &'static str,
     ) {
-        let member = told.map(|told| told.name.clone()).unwrap_or_default();
+        let member = probed.map(|probed| probed.name.clone()).unwrap_or_default();
         let hint = Some(hint).filter(|hint| !hint.is_empty()).map(str::to_owned);
         self.all.push(Finding { level, area, member, text, hint });
     }
@@ -129,7 +129,7 @@ impl Findings<'_> {
         );
         self.add(level, "members", None, text, hint);
         // A linearizable read that has succeeded proves a majority.
-        if down > spare && self.facts.probed.iter().all(|told| told.read_latency.is_none()) {
+        if down > spare && self.facts.probed.iter().all(|probed| probed.read_latency.is_none()) {
             let text = format!(
                 "the members that answer have no connection to {down} of {voters} voters: they are no majority, so writes \
                  through them fail"
@@ -166,7 +166,7 @@ impl Findings<'_> {
             .facts
             .probed
             .iter()
-            .filter_map(|told| told.status.as_ref())
+            .filter_map(|member| member.status.as_ref())
             .map(|status| status.version.as_str())
             .collect();
         let list = versions.iter().copied().collect::<Vec<_>>().join(", ");
@@ -187,7 +187,7 @@ impl Findings<'_> {
     }
 
     fn check_leader(&mut self) {
-        let statuses = || self.facts.probed.iter().filter_map(|told| told.status.as_ref());
+        let statuses = || self.facts.probed.iter().filter_map(|probed| probed.status.as_ref());
         let leaders: BTreeSet<u64> = statuses().map(|status| status.leader).collect();
         let terms: BTreeSet<u64> = statuses().map(|status| status.raft_term).collect();
         match (leaders.len(), leaders.first()) {
@@ -251,7 +251,7 @@ impl Findings<'_> {
     }
 
     fn check_clocks(&mut self) {
-        let ahead: Vec<f64> = self.facts.probed.iter().filter_map(|told| told.clock_offset).collect();
+        let ahead: Vec<f64> = self.facts.probed.iter().filter_map(|member| member.clock_offset).collect();
         let (Some(least), Some(most)) =
             (ahead.iter().copied().reduce(f64::min), ahead.iter().copied().reduce(f64::max))
         else {
@@ -302,8 +302,8 @@ impl Findings<'_> {
 
     /// Kvorum's own version and level. Members of version 0.1, and of etcd, report neither.
     fn check_cluster_level(&mut self) {
-        for told in &self.facts.probed {
-            let Some(metrics) = &told.metrics else { continue };
+        for member in &self.facts.probed {
+            let Some(metrics) = &member.metrics else { continue };
             let (Some(cluster), Some(supported)) =
                 (metrics.sum("kvorum_cluster_level"), metrics.sum("kvorum_supported_level"))
             else {
@@ -321,12 +321,12 @@ impl Findings<'_> {
             } else {
                 (Severity::Fine, "")
             };
-            self.add(level, "version", Some(told), text, hint);
+            self.add(level, "version", Some(member), text, hint);
         }
     }
 
     fn check_security(&mut self, session: &Session) {
-        let metrics = self.facts.probed.iter().filter_map(|told| told.metrics.as_ref());
+        let metrics = self.facts.probed.iter().filter_map(|probed| probed.metrics.as_ref());
         if metrics.filter_map(|metrics| metrics.sum("kvorum_api_without_auth")).any(|open| open > 0.0) {
             let text =
                 "only one of v2 and v3 requires authentication: the other is open to everybody".to_owned();
@@ -338,9 +338,9 @@ impl Findings<'_> {
                 "enable it for both, or start with --enable-v2=false",
             );
         }
-        let open = self.facts.probed.iter().filter(|told| !told.secure).count();
+        let open = self.facts.probed.iter().filter(|probed| !probed.secure).count();
         let remote =
-            self.facts.probed.iter().filter(|told| !told.secure && !is_local(&told.endpoint)).count();
+            self.facts.probed.iter().filter(|probed| !probed.secure && !is_local(&probed.endpoint)).count();
         if remote > 0 {
             let text = format!("client connections to {remote} members are not encrypted");
             self.add(
@@ -377,9 +377,9 @@ impl Findings<'_> {
         }
     }
 
-    fn check_reachability(&mut self, told: &MemberFacts) {
-        if let Some(reason) = &told.error {
-            let (level, known, hint) = match self.facts.absence(told.id) {
+    fn check_reachability(&mut self, member: &MemberFacts) {
+        if let Some(reason) = &member.error {
+            let (level, known, hint) = match self.facts.absence(member.id) {
                 PeerState::Down => (
                     Severity::Bad,
                     "is down or cut off: no other member is connected to it, and it does not answer",
@@ -394,19 +394,21 @@ impl Findings<'_> {
                     (Severity::Warning, "may be down, or not reachable from here", "check that it is running")
                 }
             };
-            self.add(level, "reach", Some(told), format!("{known} ({}: {reason})", told.endpoint), hint);
+            self.add(level, "reach", Some(member), format!("{known} ({}: {reason})", member.endpoint), hint);
             return;
         }
-        let Some(status) = &told.status else { return };
-        let way = told.round_trip.unwrap_or_default().as_secs_f64();
-        match (told.read_latency, &told.read_error) {
+        let Some(status) = &member.status else { return };
+        let round_trip = member.round_trip.unwrap_or_default().as_secs_f64();
+        match (member.read_latency, &member.read_error) {
             (_, Some(reason)) => {
-                let text =
-                    format!("answers in {}, but linearizable reads fail: {reason}", format_seconds(way));
+                let text = format!(
+                    "answers in {}, but linearizable reads fail: {reason}",
+                    format_seconds(round_trip)
+                );
                 self.add(
                     Severity::Bad,
                     "reach",
-                    Some(told),
+                    Some(member),
                     text,
                     "the member has no contact with the leader",
                 );
@@ -415,10 +417,16 @@ impl Findings<'_> {
                 let level = if read >= READ_WARNING { Severity::Warning } else { Severity::Fine };
                 let text = format!(
                     "round trip {}, linearizable read {}",
-                    format_seconds(way),
+                    format_seconds(round_trip),
                     format_seconds(read.as_secs_f64())
                 );
-                self.add(level, "reach", Some(told), text, "slow disk, or slow network between the members");
+                self.add(
+                    level,
+                    "reach",
+                    Some(member),
+                    text,
+                    "slow disk, or slow network between the members",
+                );
             }
             (None, None) => {}
         }
@@ -428,27 +436,27 @@ impl Findings<'_> {
             self.add(
                 Severity::Warning,
                 "raft",
-                Some(told),
+                Some(member),
                 text,
                 "the disk or CPU of this member is too slow",
             );
         }
         if status.is_learner {
-            self.add(Severity::Note, "raft", Some(told), "learner: does not vote".to_owned(), "");
+            self.add(Severity::Note, "raft", Some(member), "learner: does not vote".to_owned(), "");
         }
         for error in &status.errors {
-            self.add(Severity::Bad, "raft", Some(told), error.clone(), "");
+            self.add(Severity::Bad, "raft", Some(member), error.clone(), "");
         }
     }
 
-    fn check_quota(&mut self, told: &MemberFacts) {
-        let Some(status) = &told.status else { return };
+    fn check_quota(&mut self, member: &MemberFacts) {
+        let Some(status) = &member.status else { return };
         let reported =
-            told.metrics.as_ref().and_then(|metrics| metrics.sum("etcd_server_quota_backend_bytes"));
+            member.metrics.as_ref().and_then(|metrics| metrics.sum("etcd_server_quota_backend_bytes"));
         let quota =
             if status.db_size_quota > 0 { status.db_size_quota as f64 } else { reported.unwrap_or(0.0) };
         let (size, used) = (status.db_size, status.db_size_in_use);
-        let slack = size - used;
+        let free = size - used;
         if quota > 0.0 {
             let part = size as f64 / quota;
             let text = format!(
@@ -457,24 +465,24 @@ impl Findings<'_> {
                 go::format_size(quota as u64),
                 part * 100.0
             );
-            let hint = if slack as f64 > size as f64 * FREE_RATIO_MIN {
+            let hint = if free as f64 > size as f64 * FREE_RATIO_MIN {
                 "more than half is free space: `defrag` returns it to the disk"
             } else {
                 "compact old revisions, delete keys, or raise --quota-backend-bytes; `keys stat` shows what is large"
             };
-            self.add(level(part, QUOTA_WARNING, QUOTA_BAD), "quota", Some(told), text, hint);
+            self.add(level(part, QUOTA_WARNING, QUOTA_BAD), "quota", Some(member), text, hint);
         }
-        if used > 0 && slack > FREE_BYTES_MIN && slack as f64 > size as f64 * FREE_RATIO_MIN {
+        if used > 0 && free > FREE_BYTES_MIN && free as f64 > size as f64 * FREE_RATIO_MIN {
             let text = format!(
                 "{} of {} are free space",
-                go::format_size(slack.unsigned_abs()),
+                go::format_size(free.unsigned_abs()),
                 go::format_size(size.unsigned_abs())
             );
-            self.add(Severity::Note, "quota", Some(told), text + "; `defrag` returns it to the disk", "");
+            self.add(Severity::Note, "quota", Some(member), text + "; `defrag` returns it to the disk", "");
         }
     }
 
-    fn check_disk(&mut self, told: &MemberFacts, metrics: &Metrics) {
+    fn check_disk(&mut self, member: &MemberFacts, metrics: &Metrics) {
         let Some(sync) = metrics.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99) else { return };
         let commit = metrics.quantile("etcd_disk_backend_commit_duration_seconds", 0.99);
         let commit =
@@ -482,15 +490,16 @@ impl Findings<'_> {
         let text = format!("99th percentile since start: log syncs {}{commit}", format_seconds(sync));
         let hint =
             "use a fast SSD, with no other programs writing to it; --wal-dir puts the log on its own disk";
-        self.add(level(sync, SYNC_WARNING, SYNC_BAD), "disk", Some(told), text, hint);
+        self.add(level(sync, SYNC_WARNING, SYNC_BAD), "disk", Some(member), text, hint);
     }
 
-    fn check_peers(&mut self, told: &MemberFacts, metrics: &Metrics) {
-        if let Some(way) = metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.99) {
-            let text = format!("99th percentile of round trips to other members: {}", format_seconds(way));
+    fn check_peers(&mut self, member: &MemberFacts, metrics: &Metrics) {
+        if let Some(round_trip) = metrics.quantile("etcd_network_peer_round_trip_time_seconds", 0.99) {
+            let text =
+                format!("99th percentile of round trips to other members: {}", format_seconds(round_trip));
             let hint =
                 "set --heartbeat-interval to about the round trip, and --election-timeout to ten times that";
-            self.add(level(way, PEER_WARNING, PEER_BAD), "network", Some(told), text, hint);
+            self.add(level(round_trip, PEER_WARNING, PEER_BAD), "network", Some(member), text, hint);
         }
         let uptime = metrics.sum("process_start_time_seconds").map_or(0.0, |start| now() as f64 - start);
         let hours = (uptime / 3600.0).max(1.0);
@@ -500,7 +509,7 @@ impl Findings<'_> {
             self.add(
                 Severity::Warning,
                 "leader",
-                Some(told),
+                Some(member),
                 text,
                 "usually caused by slow disks or a slow network",
             );
@@ -510,14 +519,14 @@ impl Findings<'_> {
             self.add(
                 Severity::Note,
                 "raft",
-                Some(told),
+                Some(member),
                 format!("{failed:.0} proposals failed since start"),
                 "",
             );
         }
     }
 
-    fn check_process(&mut self, told: &MemberFacts, metrics: &Metrics) {
+    fn check_process(&mut self, member: &MemberFacts, metrics: &Metrics) {
         let either = |one: &str, other: &str| metrics.sum(one).or_else(|| metrics.sum(other));
         let used = either("process_open_fds", "os_fd_used");
         let limit = either("process_max_fds", "os_fd_limit").filter(|limit| *limit > 0.0);
@@ -528,18 +537,18 @@ impl Findings<'_> {
                 "{used:.0} of {limit:.0} files open, {} of memory used",
                 go::format_size(memory as u64)
             );
-            self.add(level, "process", Some(told), text, "raise LimitNOFILE in its systemd unit");
+            self.add(level, "process", Some(member), text, "raise LimitNOFILE in its systemd unit");
         }
     }
 
-    fn check_member_certs(&mut self, told: &MemberFacts, metrics: &Metrics) {
+    fn check_member_certs(&mut self, member: &MemberFacts, metrics: &Metrics) {
         for (labels, end) in metrics.labelled("kvorum_tls_certificate_not_after_seconds") {
             let (level, words) = rate_expiry(end as i64);
             let what = labels.replace('"', "").replace(',', " ");
             self.add(
                 level,
                 "tls",
-                Some(told),
+                Some(member),
                 format!("{what}: {words}"),
                 "replace the file: it is loaded without a restart",
             );
@@ -548,9 +557,9 @@ impl Findings<'_> {
 }
 
 /// Whether an endpoint or URL is on the local machine.
-fn is_local(place: &str) -> bool {
-    let host = place.split_once("://").map_or(place, |(_, rest)| rest);
-    place.starts_with("unix") || ["127.", "localhost", "[::1]"].iter().any(|begin| host.starts_with(begin))
+fn is_local(endpoint: &str) -> bool {
+    let host = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    endpoint.starts_with("unix") || ["127.", "localhost", "[::1]"].iter().any(|begin| host.starts_with(begin))
 }
 
 /// Evaluates the end of the validity of a certificate.

@@ -54,56 +54,61 @@ impl ClusterFacts {
         Self { files: files(session), ..Self::default() }
     }
 
-    pub(super) async fn gather(session: &Session, members: Vec<Member>, places: Vec<MemberEndpoint>) -> Self {
+    pub(super) async fn gather(
+        session: &Session,
+        members: Vec<Member>,
+        targets: Vec<MemberEndpoint>,
+    ) -> Self {
         let mut facts = Self { members, ..Self::local(session) };
         // Listing alarms needs a leader.
-        let led = places.iter().find(|place| place.status.as_ref().is_ok_and(|status| status.leader != 0));
-        if let Some(place) = led
-            && let Ok(answer) = session
+        let with_leader =
+            targets.iter().find(|target| target.status.as_ref().is_ok_and(|status| status.leader != 0));
+        if let Some(target) = with_leader
+            && let Ok(reply) = session
                 .client
-                .for_endpoint(&place.endpoint)
+                .for_endpoint(&target.endpoint)
                 .call(AlarmRequest::default(), session.timeout())
                 .await
         {
             let word =
                 |kind: i32| AlarmType::try_from(kind).map_or("of an unknown kind", |kind| kind.as_str_name());
-            let told = answer.alarms.iter().map(|alarm| (alarm.member_id, word(alarm.alarm).to_owned()));
-            facts.alarms = Some(told.collect());
+            let probed = reply.alarms.iter().map(|alarm| (alarm.member_id, word(alarm.alarm).to_owned()));
+            facts.alarms = Some(probed.collect());
         }
-        let mut asked = JoinSet::new();
-        for place in places {
-            let secure = place.endpoint.is_secure(session.client.prefers_tls());
-            asked.spawn(probe_member(
-                session.client.for_endpoint(&place.endpoint),
-                place,
+        let mut tasks = JoinSet::new();
+        for target in targets {
+            let secure = target.endpoint.is_secure(session.client.prefers_tls());
+            tasks.spawn(probe_member(
+                session.client.for_endpoint(&target.endpoint),
+                target,
                 secure,
                 session.timeout(),
             ));
         }
-        facts.probed = asked.join_all().await;
+        facts.probed = tasks.join_all().await;
         facts.probed.sort_by(|one, other| one.name.cmp(&other.name));
         facts
     }
 
     /// What the others know about a member that does not answer.
     pub(super) fn absence(&self, member: u64) -> PeerState {
-        PeerState::from_metrics(member, self.probed.iter().filter_map(|told| told.metrics.as_ref()))
+        PeerState::from_metrics(member, self.probed.iter().filter_map(|facts| facts.metrics.as_ref()))
     }
 
     /// The number of voters that neither answer nor are connected to one that does.
     pub(super) fn voters_down(&self) -> usize {
-        let answers = |id| self.probed.iter().any(|told| told.id == id && told.error.is_none());
+        let replies = |id| self.probed.iter().any(|facts| facts.id == id && facts.error.is_none());
         let voters = self.members.iter().filter(|member| !member.is_learner);
-        voters.filter(|member| !answers(member.id) && self.absence(member.id) == PeerState::Down).count()
+        voters.filter(|member| !replies(member.id) && self.absence(member.id) == PeerState::Down).count()
     }
 
     pub(super) fn json(&self) -> Value {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
-        let one = |told: &MemberFacts| {
-            let status = told.status.as_ref();
+        let one = |facts: &MemberFacts| {
+            let status = facts.status.as_ref();
             json!({
-                "name": told.name,
-                "endpoint": told.endpoint,
+                "name": facts.name,
+                "endpoint": facts.endpoint,
                 "version": status.map(|status| status.version.clone()),
                 "leader": status.map(|status| format!("{:x}", status.leader)),
                 "raftTerm": status.map(|status| status.raft_term),
@@ -112,10 +117,10 @@ impl ClusterFacts {
                 "dbSize": status.map(|status| status.db_size),
                 "dbSizeInUse": status.map(|status| status.db_size_in_use),
                 "learner": status.map(|status| status.is_learner),
-                "roundTripSeconds": seconds(told.round_trip),
-                "readSeconds": seconds(told.read_latency),
-                "clockAheadSeconds": told.clock_offset,
-                "error": told.error,
+                "roundTripSeconds": seconds(facts.round_trip),
+                "readSeconds": seconds(facts.read_latency),
+                "clockAheadSeconds": facts.clock_offset,
+                "error": facts.error,
             })
         };
         self.probed.iter().map(one).collect()
@@ -124,54 +129,54 @@ impl ClusterFacts {
 
 async fn probe_member(
     client: Client,
-    place: MemberEndpoint,
+    target: MemberEndpoint,
     secure: bool,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> MemberFacts {
-    let (id, name) = (place.member.id, place.name());
-    let mut told =
-        MemberFacts { id, name, endpoint: place.endpoint.to_string(), secure, ..MemberFacts::default() };
-    match place.status {
-        Ok(status) => told.status = Some(status),
-        Err(reason) => return MemberFacts { error: Some(reason), ..told },
+    let (id, name) = (target.member.id, target.name());
+    let mut facts =
+        MemberFacts { id, name, endpoint: target.endpoint.to_string(), secure, ..MemberFacts::default() };
+    match target.status {
+        Ok(status) => facts.status = Some(status),
+        Err(reason) => return MemberFacts { error: Some(reason), ..facts },
     }
-    let mut ways = Vec::new();
+    let mut round_trips = Vec::new();
     for _ in 0..RTT_SAMPLES {
-        let begun = Instant::now();
-        match client.call(StatusRequest {}, patience).await {
+        let started = Instant::now();
+        match client.call(StatusRequest {}, timeout).await {
             // Through a proxy, another member may answer.
             Ok(status) if status.header.is_some_and(|header| header.member_id != id) => {}
-            Ok(status) => told.status = Some(status),
-            Err(fault) => {
-                told.error = Some(locate::error_reason(&fault));
-                return told;
+            Ok(status) => facts.status = Some(status),
+            Err(error) => {
+                facts.error = Some(locate::error_reason(&error));
+                return facts;
             }
         }
-        ways.push(begun.elapsed());
+        round_trips.push(started.elapsed());
     }
-    ways.sort_unstable();
-    told.round_trip = ways.get(RTT_SAMPLES / 2).copied();
-    let begun = Instant::now();
+    round_trips.sort_unstable();
+    facts.round_trip = round_trips.get(RTT_SAMPLES / 2).copied();
+    let started = Instant::now();
     let key = bytes::Bytes::from_static(b"health");
-    match client.call(RangeRequest { key, count_only: true, ..Default::default() }, patience).await {
-        Ok(_) => told.read_latency = Some(begun.elapsed()),
+    match client.call(RangeRequest { key, count_only: true, ..Default::default() }, timeout).await {
+        Ok(_) => facts.read_latency = Some(started.elapsed()),
         // The request was rejected after the leader had confirmed it, so the duration counts.
-        Err(fault) if fault.to_string().contains("permission denied") => {
-            told.read_latency = Some(begun.elapsed());
+        Err(error) if error.to_string().contains("permission denied") => {
+            facts.read_latency = Some(started.elapsed());
         }
-        Err(fault) => told.read_error = Some(fault.to_string()),
+        Err(error) => facts.read_error = Some(error.to_string()),
     }
-    let (asked, clock) = (Instant::now(), SystemTime::now());
-    let fetched = metrics::fetch(&client, &place.endpoint, patience).await;
+    let (tasks, clock) = (Instant::now(), SystemTime::now());
+    let fetched = metrics::fetch(&client, &target.endpoint, timeout).await;
     if let Some((metrics, page)) = fetched.filter(|(metrics, _)| locate::is_from_member(metrics, id)) {
         let date = page.headers.get("date").and_then(|date| date.to_str().ok()).and_then(parse_http_date);
-        let ours = clock + asked.elapsed() / 2;
+        let ours = clock + tasks.elapsed() / 2;
         let ours = ours.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64());
         // The date has no fractions; assume the middle of the second.
-        told.clock_offset = date.map(|date| date as f64 + 0.5 - ours);
-        told.metrics = Some(metrics);
+        facts.clock_offset = date.map(|date| date as f64 + 0.5 - ours);
+        facts.metrics = Some(metrics);
     }
-    told
+    facts
 }
 
 /// Parses an HTTP date into seconds since 1970.

@@ -63,8 +63,8 @@ struct Diagnosis {
 impl Doctor {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let (facts, mut findings) = match locate::locate(session, self.given_only).await {
-            Ok(Topology::Members(members, places)) => {
-                (ClusterFacts::gather(session, members, places).await, Vec::new())
+            Ok(Topology::Members(members, targets)) => {
+                (ClusterFacts::gather(session, members, targets).await, Vec::new())
             }
             Ok(Topology::Proxy(endpoint, status)) => {
                 let finding = Finding {
@@ -74,8 +74,8 @@ impl Doctor {
                     text: format!("{}: only what it forwards was checked", locate::proxy_text(&endpoint)),
                     hint: Some(locate::PROXY_HINT.to_owned()),
                 };
-                let place = MemberEndpoint { member: Member::default(), endpoint, status: Ok(*status) };
-                (ClusterFacts::gather(session, Vec::new(), vec![place]).await, vec![finding])
+                let target = MemberEndpoint { member: Member::default(), endpoint, status: Ok(*status) };
+                (ClusterFacts::gather(session, Vec::new(), vec![target]).await, vec![finding])
             }
             Err(failure) => (ClusterFacts::local(session), vec![Finding::from_error(failure)]),
         };
@@ -91,7 +91,7 @@ impl Doctor {
 }
 
 impl Finding {
-    /// Nothing is known about the cluster.
+    /// The finding for a cluster that could not be reached.
     fn from_error(failure: CliError) -> Self {
         let hint = failure.details.iter().find_map(|line| line.strip_prefix("hint: ")).map(str::to_owned);
         let causes = failure.details.into_iter().filter(|line| !line.starts_with("hint: "));
