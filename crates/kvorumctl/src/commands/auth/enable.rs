@@ -1,6 +1,6 @@
 //! `auth`: enables and disables authentication.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use prost::Message as _;
 use proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthStatusResponse,
@@ -8,7 +8,7 @@ use proto::etcdserverpb::{
 };
 use serde_json::Value;
 
-use crate::commands::support::common::TextReply;
+use crate::commands::support::common::{NoArguments, TextReply};
 use crate::error::{CliError, CliResult};
 use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
@@ -27,12 +27,6 @@ pub(crate) enum AuthCommand {
     Disable(NoArguments),
     /// Show whether authentication is on.
     Status(NoArguments),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct NoArguments {
-    #[arg(hide = true)]
-    args: Vec<String>,
 }
 
 impl AuthCommand {

@@ -13,7 +13,7 @@ use proto::etcdserverpb::{
 use serde_json::Value;
 use std::ffi::OsString;
 
-use crate::commands::support::common::{self, TextReply, key_range, single_arg};
+use crate::commands::support::common::{self, NoArguments, TextReply, key_range, single_arg};
 use crate::error::{CliError, CliResult};
 use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
@@ -40,12 +40,6 @@ pub(crate) enum RoleCommand {
 #[derive(Debug, Args)]
 pub(crate) struct RoleArgs {
     #[arg(value_name = "ROLE")]
-    args: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct NoArguments {
-    #[arg(hide = true)]
     args: Vec<String>,
 }
 

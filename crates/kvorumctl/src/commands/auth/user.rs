@@ -8,7 +8,7 @@ use proto::etcdserverpb::{
 };
 
 use crate::commands::auth::role::RoleOutput;
-use crate::commands::support::common::{TextReply, single_arg};
+use crate::commands::support::common::{NoArguments, TextReply, single_arg};
 use crate::error::{CliError, CliResult};
 use crate::output::print_line;
 use crate::password;
@@ -41,12 +41,6 @@ pub(crate) struct UserArgs {
 #[derive(Debug, Args)]
 pub(crate) struct UserAndRole {
     #[arg(value_name = "USER ROLE")]
-    args: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct NoArguments {
-    #[arg(hide = true)]
     args: Vec<String>,
 }
 

@@ -1,13 +1,11 @@
 //! `downgrade`: checks, starts or cancels a downgrade of the cluster.
 
 use clap::{Args, Subcommand};
-use prost::Message as _;
+use proto::etcdserverpb::DowngradeRequest;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
-use proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
-use serde_json::Value;
 
+use crate::commands::support::common::TextReply;
 use crate::error::{CliError, CliResult};
-use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -26,8 +24,6 @@ pub(crate) struct TargetVersion {
     args: Vec<String>,
 }
 
-struct DowngradeOutput(&'static str, DowngradeResponse);
-
 impl Downgrade {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let (action, verb, args) = match self {
@@ -41,26 +37,9 @@ impl Downgrade {
             _ => return Err(CliError::arguments("too many arguments")),
         };
         let request = DowngradeRequest { action: action.into(), version };
-        session.show(&DowngradeOutput(verb, session.call(request).await?))
-    }
-}
-
-impl Printable for DowngradeOutput {
-    fn simple(&self, _output: Output) -> Vec<u8> {
-        format!("Downgrade {} success, cluster version {}\n", self.0, self.1.version).into_bytes()
-    }
-
-    fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.DowngradeResponse", &self.1)
-    }
-
-    fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::from_header(self.1.header.as_ref());
-        fields.quoted("Version", self.1.version.as_bytes());
-        fields
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.1.encode_to_vec())
+        let reply = session.call(request).await?;
+        let sentence = format!("Downgrade {verb} success, cluster version {}", reply.version);
+        let text = TextReply::new(sentence, "etcdserverpb.DowngradeResponse", reply.header, &reply);
+        session.show(&text.with_fields("Version", [reply.version.into_bytes()]))
     }
 }

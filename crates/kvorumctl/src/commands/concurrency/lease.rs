@@ -2,13 +2,13 @@
 
 use clap::{Args, Subcommand};
 use client::{KeepAlive, KeepAliveEvent, keep_alive_once};
-use prost::Message as _;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader,
 };
 use serde_json::{Map, Value};
 
+use crate::commands::support::common::TextReply;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{Fields, Output, Printable, base64, message, print_line};
@@ -64,9 +64,6 @@ pub(crate) struct KeepAliveArgs {
     once: bool,
 }
 
-/// The lease ID and the response.
-struct RevokeOutput(i64, LeaseRevokeResponse);
-
 /// The response, and whether keys were requested.
 struct TtlOutput(LeaseTimeToLiveResponse, bool);
 
@@ -104,7 +101,9 @@ async fn grant(session: &Session, args: &[String]) -> CliResult {
 async fn revoke(session: &Session, args: &[String]) -> CliResult {
     let id = lease_id_arg(args, "lease revoke command needs 1 argument")?;
     let revoked = session.call(LeaseRevokeRequest { id }).await;
-    session.show(&RevokeOutput(id, revoked.map_err(|failure| failure.wrap("failed to revoke lease ({})"))?))
+    let reply = revoked.map_err(|failure| failure.wrap("failed to revoke lease ({})"))?;
+    let name = "etcdserverpb.LeaseRevokeResponse";
+    session.show(&TextReply::new(format!("lease {id:016x} revoked"), name, reply.header, &reply))
 }
 
 async fn keep_alive(session: &Session, flags: &KeepAliveArgs) -> CliResult {
@@ -160,24 +159,6 @@ impl Printable for LeaseGrantResponse {
 
     fn protobuf(&self) -> Option<Vec<u8>> {
         Some(header_bytes(self.header.as_ref()))
-    }
-}
-
-impl Printable for RevokeOutput {
-    fn simple(&self, _output: Output) -> Vec<u8> {
-        format!("lease {:016x} revoked\n", self.0).into_bytes()
-    }
-
-    fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.LeaseRevokeResponse", &self.1)
-    }
-
-    fn fields(&self, _output: Output) -> Fields {
-        Fields::from_header(self.1.header.as_ref())
-    }
-
-    fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(self.1.encode_to_vec())
     }
 }
 

@@ -1,11 +1,12 @@
 //! `alarm`: lists and disarms alarms.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use prost::Message as _;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 
+use crate::commands::support::common::NoArguments;
 use crate::error::{CliError, CliResult};
 use crate::output::{Fields, Output, Printable, message};
 use crate::session::Session;
@@ -16,12 +17,6 @@ pub(crate) enum AlarmCommand {
     List(NoArguments),
     /// Disarm all alarms.
     Disarm(NoArguments),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct NoArguments {
-    #[arg(hide = true)]
-    args: Vec<String>,
 }
 
 impl AlarmCommand {

@@ -4,14 +4,23 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
+use clap::Args;
 use client::prefix_end;
 use prost::Message;
-use proto::etcdserverpb::ResponseHeader;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::{Compare, ResponseHeader};
 use proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use crate::error::CliError;
 use crate::output::{Fields, Output, Printable, message};
+
+// For commands that report an argument with the message of etcdctl. A doc comment would become their help.
+#[derive(Debug, Args)]
+pub(crate) struct NoArguments {
+    #[arg(hide = true)]
+    pub(crate) args: Vec<String>,
+}
 
 /// A key and its value, each on its own line.
 pub(crate) fn format_pair(output: Output, pair: &KeyValue) -> Vec<u8> {
@@ -79,6 +88,22 @@ pub(crate) fn key_range(key: Bytes, prefix: bool, from_key: bool) -> (Bytes, Byt
         }
         (true, false) => (key, everything),
         (false, _) => (key, Bytes::new()),
+    }
+}
+
+/// A comparison that fails if the key was changed since it was read. A revision of 0 means that it did not exist.
+pub(crate) fn compare_unchanged(key: Bytes, mod_revision: i64) -> Compare {
+    let (target, union) = if mod_revision == 0 {
+        (CompareTarget::Create, TargetUnion::CreateRevision(0))
+    } else {
+        (CompareTarget::Mod, TargetUnion::ModRevision(mod_revision))
+    };
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: target.into(),
+        key,
+        target_union: Some(union),
+        ..Compare::default()
     }
 }
 

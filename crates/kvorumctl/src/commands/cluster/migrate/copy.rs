@@ -5,15 +5,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use client::{Client, prefix_end};
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use client::Client;
 use proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    request_op,
+    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
 };
 use proto::mvccpb::KeyValue;
 
 use super::source::Entry;
+use crate::commands::support::common::{compare_unchanged, key_range};
 use crate::error::CliError;
 
 /// The limits of one transaction, in keys and bytes. etcd's default limit is 128 operations and 1.5 MiB.
@@ -144,9 +143,7 @@ impl Destination<'_> {
 
     /// All keys with the prefix.
     async fn read_keys(&self) -> Result<BTreeMap<Bytes, KeyValue>, CliError> {
-        let prefix = Bytes::copy_from_slice(self.prefix.as_bytes());
-        let range_end = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix_end(&prefix) };
-        let mut key = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix };
+        let (mut key, range_end) = key_range(self.prefix.clone().into(), true, false);
         let mut keys = BTreeMap::new();
         let mut revision = 0;
         loop {
@@ -174,20 +171,4 @@ impl Destination<'_> {
 
 fn is_same(entry: &Entry, kv: &KeyValue) -> bool {
     kv.value == entry.value && (kv.lease != 0) == entry.ttl.is_some()
-}
-
-/// A comparison that fails if the key was changed since it was read. A revision of 0 means that it did not exist.
-fn compare_unchanged(key: Bytes, mod_revision: i64) -> Compare {
-    let (target, union) = if mod_revision == 0 {
-        (CompareTarget::Create, TargetUnion::CreateRevision(0))
-    } else {
-        (CompareTarget::Mod, TargetUnion::ModRevision(mod_revision))
-    };
-    Compare {
-        result: CompareResult::Equal.into(),
-        target: target.into(),
-        key,
-        target_union: Some(union),
-        ..Compare::default()
-    }
 }

@@ -108,13 +108,7 @@ impl Mirror {
 
     /// The range of the mirror at the destination: its prefix, or all keys.
     pub(super) fn target_range(&self) -> (Bytes, Bytes) {
-        let flags = &self.flags;
-        let target_prefix = match flags.dest_prefix.as_str() {
-            "" if flags.no_dest_prefix => "",
-            "" => flags.prefix.as_str(),
-            prefix => prefix,
-        };
-        key_range(target_prefix.to_owned().into_bytes().into(), true, false)
+        key_range(self.flags.target_prefix().to_owned().into(), true, false)
     }
 
     /// A writer that checks the position but does not change it.

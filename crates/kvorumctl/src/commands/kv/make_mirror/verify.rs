@@ -120,11 +120,7 @@ impl Mirror {
 
     async fn compare_at(&self, source_at: i64, target_at: i64) -> Result<Comparison, CliError> {
         let skipped = self.position.as_ref().map(Position::key);
-        let target_prefix = match self.flags.dest_prefix.as_bytes() {
-            [] if self.flags.no_dest_prefix => b"",
-            [] => self.flags.prefix.as_bytes(),
-            prefix => prefix,
-        };
+        let target_prefix = self.flags.target_prefix().as_bytes();
         let mut source =
             KeyReader::new(self, &self.source, self.flags.prefix.as_bytes(), None, self.range(), source_at);
         let mut target =

@@ -11,7 +11,6 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::Args;
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -19,7 +18,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::{Entry, Line, hex, parse_line};
-use crate::commands::support::common::key_range;
+use crate::commands::support::common::{compare_unchanged, key_range};
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
 use crate::commands::support::signal::run_until_signal;
@@ -274,7 +273,7 @@ impl Import {
                 None => created += 1,
             }
             self.print_change(if known.is_some() { '~' } else { '+' }, &key)?;
-            compare.push(compare_unchanged(&key, known.map_or(0, |known| known.mod_revision)));
+            compare.push(compare_unchanged(key.clone(), known.map_or(0, |known| known.mod_revision)));
             let put = PutRequest { key, value, ..Default::default() };
             success.push(RequestOp { request: Some(Request::RequestPut(put)) });
         }
@@ -303,7 +302,7 @@ impl Import {
                 let (mut compare, mut success) = (Vec::new(), Vec::new());
                 for pair in batch {
                     self.print_change('-', &pair.key)?;
-                    compare.push(compare_unchanged(&pair.key, pair.mod_revision));
+                    compare.push(compare_unchanged(pair.key.clone(), pair.mod_revision));
                     let delete = DeleteRangeRequest { key: pair.key.clone(), ..Default::default() };
                     success.push(RequestOp { request: Some(Request::RequestDeleteRange(delete)) });
                 }
@@ -335,21 +334,6 @@ impl Import {
             return Ok(reply.header.map_or(0, |header| header.revision));
         }
         Err(CliError::error("some keys were changed by other clients at the same time and were skipped"))
-    }
-}
-
-/// A comparison that fails if the key was changed since it was read. A revision of 0 means that it did not exist.
-fn compare_unchanged(key: &Bytes, seen: i64) -> Compare {
-    let (target, union) = match seen {
-        0 => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
-        seen => (CompareTarget::Mod, TargetUnion::ModRevision(seen)),
-    };
-    Compare {
-        result: CompareResult::Equal.into(),
-        target: target.into(),
-        key: key.clone(),
-        target_union: Some(union),
-        ..Default::default()
     }
 }
 
