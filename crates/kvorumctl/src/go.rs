@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::os::unix::ffi::OsStringExt as _;
-use std::time::Duration;
 
 /// Parses a decimal number, with the errors of Go's `strconv.ParseInt`.
 pub(crate) fn parse_int(text: &str) -> Result<i64, String> {
@@ -79,31 +78,6 @@ pub(crate) fn format_size(bytes: u64) -> String {
     let value = (value * 10.0 + 0.5).floor() / 10.0;
     let unit = UNITS.get(unit).unwrap_or(&"B");
     if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
-}
-
-/// Formats a duration like Go: `2.031167ms`, `1m0.5s`.
-pub(crate) fn duration(time: Duration) -> String {
-    let ns = time.as_nanos();
-    let fraction = |unit: f64| trim(&format!("{:.9}", ns as f64 / unit));
-    match ns {
-        0 => "0s".to_owned(),
-        1..=999 => format!("{ns}ns"),
-        1_000..=999_999 => format!("{}µs", fraction(1e3)),
-        1_000_000..=999_999_999 => format!("{}ms", fraction(1e6)),
-        _ => {
-            let (hours, minutes) = (time.as_secs() / 3600, time.as_secs() / 60 % 60);
-            let seconds = trim(&format!("{}.{:09}", time.as_secs() % 60, time.subsec_nanos()));
-            match (hours, minutes) {
-                (0, 0) => format!("{seconds}s"),
-                (0, minutes) => format!("{minutes}m{seconds}s"),
-                (hours, minutes) => format!("{hours}h{minutes}m{seconds}s"),
-            }
-        }
-    }
-}
-
-fn trim(number: &str) -> String {
-    number.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 /// Parses a quoted Go string, with `"` and escapes or with backquotes. Also returns the rest of the text.
@@ -207,17 +181,6 @@ mod tests {
             [format_size(7), format_size(20_480), format_size(1_500_000), format_size(999)],
             ["7 B", "20 kB", "1.5 MB", "999 B"]
         );
-    }
-
-    #[test]
-    fn times_are_written_as_go_writes_them() {
-        let ms = |ms| duration(Duration::from_millis(ms));
-        assert_eq!(
-            [ms(0), ms(12), ms(1500), ms(60_500), ms(3_600_000)],
-            ["0s", "12ms", "1.5s", "1m0.5s", "1h0m0s"]
-        );
-        assert_eq!(duration(Duration::from_nanos(2_031_167)), "2.031167ms");
-        assert_eq!(duration(Duration::from_nanos(1_500)), "1.5µs");
     }
 
     #[test]

@@ -84,7 +84,7 @@ async fn defrag(session: &Session, all: &[Endpoint], state: &Mutex<DefragProgres
         let started = Instant::now();
         let reply = client.call(DefragmentRequest {}, session.timeout()).await;
         let (took, stop) = if etcd_tool::is_active() {
-            (format!(". took {}", go::duration(started.elapsed())), ".")
+            (format!(". took {}", stdx::format_duration(started.elapsed())), ".")
         } else {
             (String::new(), "")
         };

@@ -170,7 +170,7 @@ impl Printable for HealthList {
         for health in &self.0 {
             let Health { endpoint, took, error, .. } = health;
             if health.is_healthy {
-                let took = go::duration(*took);
+                let took = stdx::format_duration(*took);
                 text.extend([endpoint, " is healthy: successfully committed proposal: took = ", &took, "\n"]);
             } else {
                 eprint_line(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}"));
@@ -188,7 +188,7 @@ impl Printable for HealthList {
         for health in &self.0 {
             fields.quoted("Endpoint", health.endpoint.as_bytes());
             fields.value("Health", health.is_healthy);
-            fields.value("Took", go::duration(health.took));
+            fields.value("Took", stdx::format_duration(health.took));
             fields.value("Error", &health.error);
             fields.blank_line();
         }
@@ -198,7 +198,12 @@ impl Printable for HealthList {
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["Endpoint", "Health", "Took", "Error"]);
         for Health { endpoint, is_healthy, took, error } in &self.0 {
-            table.row(vec![endpoint.clone(), is_healthy.to_string(), go::duration(*took), error.clone()]);
+            table.row(vec![
+                endpoint.clone(),
+                is_healthy.to_string(),
+                stdx::format_duration(*took),
+                error.clone(),
+            ]);
         }
         Some(table)
     }
@@ -208,7 +213,7 @@ impl Printable for HealthList {
             let mut object = Map::new();
             object.insert("endpoint".to_owned(), health.endpoint.clone().into());
             object.insert("health".to_owned(), health.is_healthy.into());
-            object.insert("took".to_owned(), go::duration(health.took).into());
+            object.insert("took".to_owned(), stdx::format_duration(health.took).into());
             if !health.error.is_empty() {
                 object.insert("error".to_owned(), health.error.clone().into());
             }

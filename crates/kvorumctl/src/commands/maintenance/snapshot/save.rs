@@ -60,7 +60,7 @@ impl Save {
         };
         let size = go::format_size(part.bytes);
         part.finish(Path::new(name))?;
-        let took = go::duration(started.elapsed());
+        let took = stdx::format_duration(started.elapsed());
         log_json(
             "fetched snapshot",
             &[("endpoint", &endpoint), ("size", &size), ("took", &took), ("etcd-version", &version)],
@@ -161,7 +161,7 @@ impl PartFile {
         std::fs::rename(&self.path, name).map_err(|error| self.io_error("rename", &error))?;
         self.is_finished = true;
         let dir = name.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| {
+        stdx::sync_path(dir).map_err(|error| {
             CliError::io(format!("{} was saved, directory not synced: {error}", name.display()))
         })
     }
