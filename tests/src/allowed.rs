@@ -51,8 +51,8 @@ pub fn load(heading: &str) -> anyhow::Result<Vec<AllowedDifference>> {
 
 /// Returns the ids of rows that covered no difference. `used` counts how often each row was used.
 pub fn unused<'a>(rows: &'a [AllowedDifference], used: &BTreeMap<usize, usize>) -> Vec<&'a str> {
-    let seen_nowhere = rows.iter().enumerate().filter(|(at, _)| !used.contains_key(at));
-    seen_nowhere.map(|(_, row)| row.id.as_str()).collect()
+    let unused = rows.iter().enumerate().filter(|(at, _)| !used.contains_key(at));
+    unused.map(|(_, row)| row.id.as_str()).collect()
 }
 
 fn parse(document: &str, heading: &str) -> anyhow::Result<Vec<AllowedDifference>> {

@@ -34,11 +34,11 @@ pub fn runtime() -> &'static Runtime {
     &RUNTIME
 }
 
-/// A channel to `address` that connects on first use. `patience` is the timeout for connecting and for each response.
-pub fn channel(address: SocketAddr, patience: Duration) -> anyhow::Result<Channel> {
+/// A channel to `address` that connects on first use. `timeout` is the timeout for connecting and for each response.
+pub fn channel(address: SocketAddr, timeout: Duration) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).context("an address")?;
     let _inside = RUNTIME.enter();
-    Ok(endpoint.timeout(patience).connect_timeout(patience).connect_lazy())
+    Ok(endpoint.timeout(timeout).connect_timeout(timeout).connect_lazy())
 }
 
 /// A client of one member.
@@ -54,8 +54,8 @@ impl Client {
     }
 
     /// The same with another timeout.
-    pub fn with_timeout(address: SocketAddr, patience: Duration) -> anyhow::Result<Self> {
-        Transport::grpc(address, patience).map(Self::from_transport)
+    pub fn with_timeout(address: SocketAddr, timeout: Duration) -> anyhow::Result<Self> {
+        Transport::grpc(address, timeout).map(Self::from_transport)
     }
 
     /// A client that uses this connection.

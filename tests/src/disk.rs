@@ -15,17 +15,17 @@ pub struct Disk {
 
 impl Disk {
     /// Mounts a file system of this size.
-    pub fn mount(folder: &Path, bytes: u64) -> anyhow::Result<Self> {
-        fs::create_dir_all(folder)?;
+    pub fn mount(dir: &Path, bytes: u64) -> anyhow::Result<Self> {
+        fs::create_dir_all(dir)?;
         let size = format!("size={bytes}");
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder);
+        mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir);
         let output = mount.output().context("run mount")?;
         ensure!(output.status.success(), "this test needs root: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(Self { dir: folder.to_owned() })
+        Ok(Self { dir: dir.to_owned() })
     }
 
-    /// The folder where it is mounted.
+    /// The directory where it is mounted.
     pub fn dir(&self) -> &Path {
         &self.dir
     }

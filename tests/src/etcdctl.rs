@@ -14,12 +14,12 @@ pub fn run(endpoints: &str, arguments: &[&str]) -> anyhow::Result<String> {
         .args(arguments)
         .output()
         .context("run etcdctl; `make test` installs etcd-client")?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
-        return Ok(said);
+        return Ok(stdout);
     }
-    let complained = String::from_utf8_lossy(&output.stderr);
-    bail!("etcdctl {} fails with {}: {said}{complained}", arguments.join(" "), output.status)
+    let errors = String::from_utf8_lossy(&output.stderr);
+    bail!("etcdctl {} fails with {}: {stdout}{errors}", arguments.join(" "), output.status)
 }
 
 /// The path of kvorumctl, which cargo builds next to the tests.
@@ -28,8 +28,8 @@ pub fn kvorumctl_path() -> anyhow::Result<PathBuf> {
         return Ok(PathBuf::from(path));
     }
     let test = env::current_exe().context("where this test is")?;
-    let folder = test.parent().and_then(Path::parent).context("the target folder")?;
-    Ok(folder.join("kvorumctl"))
+    let dir = test.parent().and_then(Path::parent).context("the target directory")?;
+    Ok(dir.join("kvorumctl"))
 }
 
 /// Creates a user `root` with the password `secret`, and a user `ana` with the password `word`, who may read keys
@@ -54,10 +54,10 @@ pub fn kvorumctl(arguments: &[&str]) -> anyhow::Result<String> {
         .args(arguments)
         .output()
         .context("run kvorumctl; `make test` builds it")?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
-        return Ok(said);
+        return Ok(stdout);
     }
-    let complained = String::from_utf8_lossy(&output.stderr);
-    bail!("kvorumctl {} fails with {}: {said}{complained}", arguments.join(" "), output.status)
+    let errors = String::from_utf8_lossy(&output.stderr);
+    bail!("kvorumctl {} fails with {}: {stdout}{errors}", arguments.join(" "), output.status)
 }

@@ -78,13 +78,13 @@ pub fn call(
     path: &str,
     metadata: &[(String, String)],
     message: &[u8],
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<Reply> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("a runtime")?;
     runtime.block_on(async {
-        tokio::time::timeout(patience, exchange(address, path, metadata, message))
+        tokio::time::timeout(timeout, exchange(address, path, metadata, message))
             .await
-            .with_context(|| format!("no answer within {patience:?}"))?
+            .with_context(|| format!("no answer within {timeout:?}"))?
     })
 }
 

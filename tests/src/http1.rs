@@ -74,8 +74,8 @@ pub fn request(method: &str, target: &str, headers: &[(String, String)], body: O
 }
 
 /// Sends `bytes` on a new connection and reads one response.
-pub fn exchange(address: SocketAddr, bytes: &[u8], patience: Duration) -> io::Result<Reply> {
-    let mut stream = connect(address, patience)?;
+pub fn exchange(address: SocketAddr, bytes: &[u8], timeout: Duration) -> io::Result<Reply> {
+    let mut stream = connect(address, timeout)?;
     // A server may respond and close before it has read an unwanted body, so a write error is not a failure yet.
     let written = stream.write_all(bytes);
     let mut reader = BufReader::new(stream);
@@ -114,10 +114,10 @@ impl Connection {
     }
 }
 
-fn connect(address: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, patience)?;
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+fn connect(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -134,9 +134,9 @@ pub struct LineStream {
 
 impl LineStream {
     /// Sends `bytes` on a new connection without reading anything.
-    pub fn open(address: SocketAddr, bytes: &[u8], patience: Duration) -> io::Result<Self> {
-        let mut stream = TcpStream::connect_timeout(&address, patience)?;
-        stream.set_read_timeout(Some(patience))?;
+    pub fn open(address: SocketAddr, bytes: &[u8], timeout: Duration) -> io::Result<Self> {
+        let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
         stream.set_nodelay(true)?;
         stream.write_all(bytes)?;
         Ok(Self { reader: BufReader::new(stream), pending: Vec::new(), ended: false, reply: None })
@@ -166,19 +166,19 @@ impl LineStream {
     /// Waits for the first byte of the response, and reads nothing.
     pub fn wait_first_byte(&self, time: Duration) -> io::Result<()> {
         let stream = self.reader.get_ref();
-        let patience = stream.read_timeout()?;
+        let timeout = stream.read_timeout()?;
         stream.set_read_timeout(Some(time))?;
         let peeked = stream.peek(&mut [0]);
-        stream.set_read_timeout(patience).and(peeked).map(drop)
+        stream.set_read_timeout(timeout).and(peeked).map(drop)
     }
 
     /// Receives a line within this time, not counting the head. `None` if nothing arrives, not even the end.
     pub fn receive_within(&mut self, time: Duration) -> io::Result<Option<String>> {
         let stream = self.reader.get_ref();
-        let patience = stream.read_timeout()?;
+        let timeout = stream.read_timeout()?;
         stream.set_read_timeout(Some(time))?;
         let received = self.receive();
-        self.reader.get_ref().set_read_timeout(patience)?;
+        self.reader.get_ref().set_read_timeout(timeout)?;
         match received {
             Ok(line) => Ok(Some(line.unwrap_or_else(|| "the end".to_owned()))),
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {

@@ -83,8 +83,8 @@ impl Connection {
         let last = most.split_off(most.len() - 1);
         let start = |_| {
             let (sender, rest) = mpsc::channel(1);
-            let pieces = tokio_stream::once(most.clone()).chain(ReceiverStream::new(rest));
-            let body = StreamBody::new(pieces.map(|piece| Ok::<_, Status>(Frame::data(piece))));
+            let chunks = tokio_stream::once(most.clone()).chain(ReceiverStream::new(rest));
+            let body = StreamBody::new(chunks.map(|chunk| Ok::<_, Status>(Frame::data(chunk))));
             Call { response: self.send(method, Body::new(body)), rest: Some((sender, last.clone())) }
         };
         (0..count).map(start).collect()

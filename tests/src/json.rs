@@ -25,14 +25,14 @@ pub fn call(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Val
     call_within(address, path, body, TIMEOUT)
 }
 
-/// Like [`call`], and gives up after `patience`.
+/// Like [`call`], and gives up after `timeout`.
 pub fn call_within(
     address: SocketAddr,
     path: &str,
     body: &Value,
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<Value> {
-    let reply = http1::exchange(address, &request(path, body), patience)?;
+    let reply = http1::exchange(address, &request(path, body), timeout)?;
     ensure!(reply.status == 200, "{path}: {}", reply.body_text());
     Ok(serde_json::from_slice(&reply.body)?)
 }

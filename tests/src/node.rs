@@ -73,7 +73,7 @@ impl Program {
             PathBuf::from(path)
         } else {
             let test = env::current_exe().context("where this test is")?;
-            test.parent().and_then(Path::parent).context("the target folder")?.join("kvorum")
+            test.parent().and_then(Path::parent).context("the target directory")?.join("kvorum")
         };
         ensure!(path.is_file(), "there is no {}; run `make test`, which builds it first", path.display());
         Ok(Self { path, flavor: Flavor::Kvorum })
@@ -121,11 +121,11 @@ impl Program {
     }
 }
 
-/// The cache folder that all checkouts share, as in the Makefile.
+/// The cache directory that all checkouts share, as in the Makefile.
 pub fn cache_dir() -> anyhow::Result<PathBuf> {
     let named = env::var_os("KVORUM_CACHE").map(PathBuf::from);
     let usual = || env::home_dir().map(|home| home.join(".cache/kvorum"));
-    named.or_else(usual).context("neither KVORUM_CACHE nor a home folder is known")
+    named.or_else(usual).context("neither KVORUM_CACHE nor a home directory is known")
 }
 
 /// A server with a temporary directory and two ports. Dropping it kills the process and deletes the directory. If the
@@ -156,7 +156,7 @@ impl Node {
         Ok(Self { client_port, peer_port, flags: flags(client_port, peer_port), process, _dir: dir })
     }
 
-    /// Starts a cluster of one member with plain HTTP, and waits until it is ready. `flags` are added to the usual ones.
+    /// Starts a single member with plain HTTP, and waits until it is ready. `flags` are added to the usual ones.
     pub fn start(program: &Program, flags: &[&str]) -> anyhow::Result<Self> {
         let mut last = None;
         for _ in 0..STARTS_MAX {

@@ -28,8 +28,8 @@ pub fn register_member(cluster: &mut Cluster, at: &[usize], more: &[&str]) -> an
     let peer_urls = format!("--peer-urls={}", setup.peer_url());
     let mut arguments = vec!["member", "add", &setup.name, &peer_urls];
     arguments.extend(more);
-    let said = etcdctl_with_retry(cluster, at, &arguments)?;
-    cluster.member_mut(number).setup.initial_cluster = parse_initial_cluster(&said)?;
+    let output = etcdctl_with_retry(cluster, at, &arguments)?;
+    cluster.member_mut(number).setup.initial_cluster = parse_initial_cluster(&output)?;
     Ok(number)
 }
 
@@ -42,8 +42,8 @@ pub fn replace(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
     remove(cluster, &others, id)?;
     cluster.member(number).wipe()?;
     let peer_urls = format!("--peer-urls={}", cluster.member(number).setup.peer_url());
-    let said = etcdctl_with_retry(cluster, &others, &["member", "add", &name, &peer_urls])?;
-    let initial_cluster = parse_initial_cluster(&said)?;
+    let output = etcdctl_with_retry(cluster, &others, &["member", "add", &name, &peer_urls])?;
+    let initial_cluster = parse_initial_cluster(&output)?;
     let setup = &mut cluster.member_mut(number).setup;
     (setup.initial_cluster, setup.state) = (initial_cluster, "existing");
     cluster.spawn(number)
@@ -52,7 +52,7 @@ pub fn replace(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
 /// Runs `snapshot restore` for this member.
 pub fn restore(cluster: &Cluster, number: usize, file: &Path, token: &str) -> anyhow::Result<()> {
     let member = cluster.member(number);
-    let (setup, folder) = (&member.setup, member.data_dir());
+    let (setup, dir) = (&member.setup, member.data_dir());
     crate::etcdctl::kvorumctl(&[
         "snapshot",
         "restore",
@@ -61,7 +61,7 @@ pub fn restore(cluster: &Cluster, number: usize, file: &Path, token: &str) -> an
         &format!("--initial-cluster={}", setup.initial_cluster),
         &format!("--initial-cluster-token={token}"),
         &format!("--initial-advertise-peer-urls={}", setup.peer_url()),
-        &format!("--data-dir={}", folder.display()),
+        &format!("--data-dir={}", dir.display()),
     ])?;
     Ok(())
 }
@@ -84,7 +84,7 @@ pub fn remove(cluster: &Cluster, at: &[usize], id: u64) -> anyhow::Result<String
 /// Raises an alarm, reads the metrics, and disarms it. The alarm's metric appears only after metrics were read while
 /// it was active.
 pub fn expose_alarm_metric(address: SocketAddr) -> anyhow::Result<()> {
-    let ask = |method, path, body: Option<&str>| {
+    let send = |method, path, body: Option<&str>| {
         let request = http1::request(method, path, &[], body.map(str::as_bytes));
         let reply = http1::exchange(address, &request, TIMEOUT)?;
         ensure!(reply.status == 200, "{path}: {}", reply.body_text());
@@ -92,10 +92,10 @@ pub fn expose_alarm_metric(address: SocketAddr) -> anyhow::Result<()> {
     };
     let alarm = |action: &str| {
         let body = format!(r#"{{"action":"{action}","memberID":"1","alarm":"NOSPACE"}}"#);
-        ask("POST", "/v3/maintenance/alarm", Some(&body))
+        send("POST", "/v3/maintenance/alarm", Some(&body))
     };
     alarm("ACTIVATE")?;
-    ask("GET", "/metrics", None)?;
+    send("GET", "/metrics", None)?;
     alarm("DEACTIVATE")
 }
 
@@ -110,18 +110,18 @@ pub fn etcdctl_with_retry(cluster: &Cluster, at: &[usize], arguments: &[&str]) -
         "no leader",
     ];
     let mut last = None;
-    let said = until(TIMEOUT, || match cluster.etcdctl(at, arguments) {
+    let output = until(TIMEOUT, || match cluster.etcdctl(at, arguments) {
         Err(error) if TRANSIENT.iter().any(|text| error.to_string().contains(text)) => {
             last = Some(error);
             None
         }
         other => Some(other),
     });
-    said.or_else(|| last.map(Err)).context("etcdctl was never run")?
+    output.or_else(|| last.map(Err)).context("etcdctl was never run")?
 }
 
-fn parse_initial_cluster(said: &str) -> anyhow::Result<String> {
-    let line = said.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
-    let line = line.with_context(|| format!("member add prints no ETCD_INITIAL_CLUSTER: {said}"))?;
+fn parse_initial_cluster(output: &str) -> anyhow::Result<String> {
+    let line = output.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
+    let line = line.with_context(|| format!("member add prints no ETCD_INITIAL_CLUSTER: {output}"))?;
     Ok(line.trim_matches('"').to_owned())
 }

@@ -141,7 +141,7 @@ impl Process {
         format!("    {}", last.join("\n    "))
     }
 
-    /// The folder with its data.
+    /// The directory with its data.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }

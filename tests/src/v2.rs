@@ -62,7 +62,7 @@ impl V2Client {
         parse_response(&reply.with_context(|| format!("{method} {path}"))?)
     }
 
-    /// Repeats [`V2Client::request`] until the response is not an error about a missing leader. Only for requests that may be
+    /// Repeats [`V2Client::request`] while the member has no leader. Only for requests that may be
     /// sent twice.
     pub fn request_with_retry(
         &mut self,
@@ -74,10 +74,10 @@ impl V2Client {
         let mut last = None;
         for _ in 0..TRIES_MAX {
             match self.request(method, path, form) {
-                Ok(told) if told.status < 500 => return Ok(told),
-                Ok(told) => {
+                Ok(response) if response.status < 500 => return Ok(response),
+                Ok(response) => {
                     self.next_member();
-                    last = Some(anyhow::anyhow!("{told:?}"));
+                    last = Some(anyhow::anyhow!("{response:?}"));
                 }
                 Err(error) => last = Some(error),
             }

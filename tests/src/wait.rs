@@ -9,11 +9,11 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a condition is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Calls `ask` until it returns something; `None` if `patience` runs out first.
-pub fn until<T>(patience: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
-    let end = Instant::now() + patience;
+/// Calls `poll` until it returns something; `None` if `timeout` runs out first.
+pub fn until<T>(timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
+    let end = Instant::now() + timeout;
     loop {
-        if let Some(found) = ask() {
+        if let Some(found) = poll() {
             return Some(found);
         }
         if Instant::now() >= end {

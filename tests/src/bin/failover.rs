@@ -94,13 +94,13 @@ fn print(
     name: &str,
     settings: &ClusterConfig,
     end: StopSignal,
-    mut costs: Vec<Downtime>,
+    mut downtimes: Vec<Downtime>,
 ) -> anyhow::Result<()> {
-    costs.sort_by_key(|cost| cost.gap);
-    let median = costs.get(costs.len() / 2).context("a round")?.gap;
-    let longest = costs.last().context("a round")?.gap;
-    let failed: usize = costs.iter().map(|cost| cost.failed).sum();
-    let all: Vec<String> = costs.iter().map(|cost| cost.gap.as_millis().to_string()).collect();
+    downtimes.sort_by_key(|downtime| downtime.gap);
+    let median = downtimes.get(downtimes.len() / 2).context("a round")?.gap;
+    let longest = downtimes.last().context("a round")?.gap;
+    let failed: usize = downtimes.iter().map(|downtime| downtime.failed).sum();
+    let all: Vec<String> = downtimes.iter().map(|downtime| downtime.gap.as_millis().to_string()).collect();
     let how = match end {
         StopSignal::Kill => "kill -9",
         StopSignal::Terminate => "SIGTERM",

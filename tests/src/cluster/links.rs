@@ -44,7 +44,7 @@ pub enum Link {
     Cut,
 }
 
-/// All lines between members.
+/// All links between members.
 #[derive(Debug)]
 pub struct Links {
     shared: Arc<LinkTable>,
@@ -165,9 +165,9 @@ impl Links {
 }
 
 impl LinkTable {
-    fn with_link<T>(&self, sender: usize, receiver: usize, use_it: impl Fn(&watch::Sender<Link>) -> T) -> T {
+    fn with_link<T>(&self, sender: usize, receiver: usize, action: impl Fn(&watch::Sender<Link>) -> T) -> T {
         let mut lines = self.links.lock().expect("nobody panics while holding it");
-        use_it(lines.entry((sender, receiver)).or_insert_with(|| watch::Sender::new(Link::Open)))
+        action(lines.entry((sender, receiver)).or_insert_with(|| watch::Sender::new(Link::Open)))
     }
 
     fn watch(&self, sender: usize, receiver: usize) -> watch::Receiver<Link> {
@@ -213,11 +213,11 @@ async fn copy_bytes(
     count: Option<&AtomicU64>,
 ) {
     let mut chunk = vec![0; CHUNK_BYTES];
-    let mut news = line.clone();
+    let mut changes = line.clone();
     loop {
         let read = tokio::select! {
             read = from.read(&mut chunk) => read,
-            _ = news.wait_for(|link| *link == Link::Cut) => return,
+            _ = changes.wait_for(|link| *link == Link::Cut) => return,
         };
         let Some(bytes) = read.ok().and_then(|length| chunk.get(..length)) else { return };
         if bytes.is_empty() || !wait_passable(&mut line).await || to.write_all(bytes).await.is_err() {

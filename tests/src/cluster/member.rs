@@ -1,4 +1,4 @@
-//! One process of a cluster: its flags, its folder, its ports, and its faults.
+//! One process of a cluster: its flags, its directory, its ports, and its faults.
 
 use std::fs;
 use std::io;
@@ -60,10 +60,10 @@ pub struct Member {
 }
 
 impl Member {
-    /// Creates a member without starting it. All its files are in `folder`.
-    pub(crate) fn new(program: Program, setup: MemberConfig, folder: PathBuf) -> anyhow::Result<Self> {
-        fs::create_dir_all(&folder).context("make the folder of a member")?;
-        let process = Process::new(&setup.name, program, folder);
+    /// Creates a member without starting it. All its files are in `dir`.
+    pub(crate) fn new(program: Program, setup: MemberConfig, dir: PathBuf) -> anyhow::Result<Self> {
+        fs::create_dir_all(&dir).context("make the directory of a member")?;
+        let process = Process::new(&setup.name, program, dir);
         Ok(Self { setup, process })
     }
 
@@ -117,7 +117,7 @@ impl Member {
     pub fn wipe(&self) -> anyhow::Result<()> {
         match fs::remove_dir_all(self.data_dir()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(error).context("remove the data folder")
+                Err(error).context("remove the data directory")
             }
             _ => Ok(()),
         }

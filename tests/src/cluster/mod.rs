@@ -2,7 +2,7 @@
 //! and restarted.
 //!
 //! INVARIANT: all processes are stopped when the cluster goes out of scope. If [`Cluster::done`] was not called, the
-//! test has failed: then the folder with data and logs is kept, and its path is printed.
+//! test has failed: then the directory with data and logs is kept, and its path is printed.
 
 mod lag;
 pub mod links;
@@ -119,7 +119,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all members with empty folders and waits until they are ready.
+    /// Starts all members with empty directories and waits until they are ready.
     pub fn start(settings: &ClusterConfig) -> anyhow::Result<Self> {
         let mut last = None;
         for _ in 0..STARTS_MAX {
@@ -138,14 +138,14 @@ impl Cluster {
     /// Creates a cluster without starting any process.
     pub fn prepare(settings: &ClusterConfig) -> anyhow::Result<Self> {
         ensure!(settings.size <= SIZE_MAX, "at most {SIZE_MAX} members");
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("kvorum-cluster-")
             .tempdir_in(temp_root(settings.on_disk))
-            .context("make a folder")?;
+            .context("make a directory")?;
         let links = settings.linked.then(Links::new).transpose()?;
         let settings = settings.clone();
         let mut cluster =
-            Self { settings, members: Vec::new(), links, created: 0, done: false, dir: Some(folder) };
+            Self { settings, members: Vec::new(), links, created: 0, done: false, dir: Some(dir) };
         for _ in 0..cluster.settings.size {
             cluster.add_process("new")?;
         }
@@ -176,8 +176,8 @@ impl Cluster {
             flags: self.flags(),
             environment: Vec::new(),
         };
-        let folder = self.dir().join(&setup.name);
-        self.members.push(Member::new(self.settings.program.clone(), setup, folder)?);
+        let dir = self.dir().join(&setup.name);
+        self.members.push(Member::new(self.settings.program.clone(), setup, dir)?);
         let all = self.initial_cluster();
         let member = self.members.last_mut().context("it was just added")?;
         member.setup.initial_cluster = all;
@@ -225,7 +225,7 @@ impl Cluster {
         self.links.as_ref().expect("the test asked for links")
     }
 
-    /// The folder of the cluster.
+    /// The directory of the cluster.
     pub fn dir(&self) -> &Path {
         self.dir.as_ref().expect("kept until the cluster is dropped").path()
     }
@@ -276,7 +276,7 @@ impl Cluster {
     /// The leader that these members currently agree on, if it is one of them.
     pub fn leader_among(&self, among: &[usize]) -> Option<usize> {
         let mut leader = None;
-        let mut who = None;
+        let mut index = None;
         for number in among {
             let status = self.member(*number).client().ok()?.status().ok()?;
             let id = status.header?.member_id;
@@ -285,10 +285,10 @@ impl Cluster {
             }
             leader = Some(status.leader);
             if id == status.leader {
-                who = Some(*number);
+                index = Some(*number);
             }
         }
-        who
+        index
     }
 
     /// Waits until these members agree on one of them as the leader.
@@ -360,8 +360,8 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if !self.done {
             eprint!("{}", self.logs());
-            if let Some(folder) = self.dir.take() {
-                eprintln!("data and logs stay in {}", folder.keep().display());
+            if let Some(dir) = self.dir.take() {
+                eprintln!("data and logs stay in {}", dir.keep().display());
             }
         }
         for member in &mut self.members {
@@ -385,7 +385,7 @@ pub fn is_etcd(program: &Program) -> bool {
     program.flavor == Flavor::Etcd
 }
 
-/// The parent of temporary folders. /tmp is in memory on many systems, but /var/tmp must survive a reboot.
+/// The parent of temporary directories. /tmp is in memory on many systems, but /var/tmp must survive a reboot.
 fn temp_root(on_disk: bool) -> PathBuf {
     let preferred = Path::new(if on_disk { "/var/tmp" } else { "/dev/shm" });
     if preferred.is_dir() { preferred.to_owned() } else { std::env::temp_dir() }

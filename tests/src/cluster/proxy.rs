@@ -22,7 +22,7 @@ pub enum ProxyKind {
     V2,
 }
 
-/// The process. It is killed when this is dropped. Its log is in the cluster's folder.
+/// The process. It is killed when this is dropped. Its log is in the cluster's directory.
 #[derive(Debug)]
 pub struct Proxy {
     /// Which proxy it is.

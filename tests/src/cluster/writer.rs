@@ -36,11 +36,11 @@ pub struct WriteReport {
 }
 
 impl Writer {
-    /// Starts to write keys with `prefix` through the member at `address`. `patience` is the timeout for each write.
-    pub fn start(address: SocketAddr, prefix: &str, patience: Duration) -> anyhow::Result<Self> {
+    /// Starts to write keys with `prefix` through the member at `address`. `timeout` is the timeout for each write.
+    pub fn start(address: SocketAddr, prefix: &str, timeout: Duration) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
-        let client = Client::with_timeout(address, patience)?;
+        let client = Client::with_timeout(address, timeout)?;
         let prefix = prefix.to_owned();
         let thread = thread::spawn({
             let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));

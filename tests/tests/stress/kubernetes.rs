@@ -46,12 +46,12 @@ fn kubeadm_flags(number: usize, ports: &[[u16; 3]]) -> Vec<String> {
 }
 
 /// Starts all members, and waits until they are healthy.
-fn start_members(program: &Program, folder: &Path, ports: &[[u16; 3]]) -> anyhow::Result<Vec<KillOnDrop>> {
+fn start_members(program: &Program, dir: &Path, ports: &[[u16; 3]]) -> anyhow::Result<Vec<KillOnDrop>> {
     let start = |number| {
-        let log = File::options().create(true).append(true).open(folder.join(format!("m{number}.log")))?;
+        let log = File::options().create(true).append(true).open(dir.join(format!("m{number}.log")))?;
         let mut command = Command::new(&program.path);
         Ok(KillOnDrop(
-            command.args(kubeadm_flags(number, ports)).env_clear().current_dir(folder).stderr(log).spawn()?,
+            command.args(kubeadm_flags(number, ports)).env_clear().current_dir(dir).stderr(log).spawn()?,
         ))
     };
     let members = (0..ports.len()).map(start).collect::<anyhow::Result<_>>()?;
@@ -64,22 +64,22 @@ fn start_members(program: &Program, folder: &Path, ports: &[[u16; 3]]) -> anyhow
     Ok(members)
 }
 
-fn start_api_server(folder: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Result<KillOnDrop> {
+fn start_api_server(dir: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Result<KillOnDrop> {
     let servers: Vec<String> =
         ports.iter().map(|[client, ..]| format!("https://127.0.0.1:{client}")).collect();
     let tls =
         ["--etcd-cafile=pki/ca.pem", "--etcd-certfile=pki/client.pem", "--etcd-keyfile=pki/client-key.pem"];
-    spawn_api_server(folder, &servers.join(","), &tls, port)
+    spawn_api_server(dir, &servers.join(","), &tls, port)
 }
 
-fn spawn_api_server(folder: &Path, servers: &str, flags: &[&str], port: u16) -> anyhow::Result<KillOnDrop> {
+fn spawn_api_server(dir: &Path, servers: &str, flags: &[&str], port: u16) -> anyhow::Result<KillOnDrop> {
     ensure!(
         Command::new(root().join(".ci/kubernetes")).status()?.success(),
         "kube-apiserver is not installed"
     );
-    fs::write(folder.join("tokens.csv"), "secret,admin,1,system:masters\n")?;
+    fs::write(dir.join("tokens.csv"), "secret,admin,1,system:masters\n")?;
     let key =
-        Command::new("openssl").args(["genrsa", "-out", "key.pem", "2048"]).current_dir(folder).status()?;
+        Command::new("openssl").args(["genrsa", "-out", "key.pem", "2048"]).current_dir(dir).status()?;
     ensure!(key.success(), "openssl fails");
     let child = Command::new(cache_dir()?.join("kubernetes/bin/kube-apiserver"))
         .args([format!("--etcd-servers={servers}"), format!("--secure-port={port}")])
@@ -92,8 +92,8 @@ fn spawn_api_server(folder: &Path, servers: &str, flags: &[&str], port: u16) -> 
         .args(["--cert-dir=certs", "--token-auth-file=tokens.csv", "--service-cluster-ip-range=10.0.0.0/24"])
         .args(["--service-account-key-file=key.pem", "--service-account-signing-key-file=key.pem"])
         .arg("--service-account-issuer=https://localhost")
-        .current_dir(folder)
-        .stderr(File::create(folder.join("kube-apiserver.log"))?)
+        .current_dir(dir)
+        .stderr(File::create(dir.join("kube-apiserver.log"))?)
         .spawn()?;
     Ok(KillOnDrop(child))
 }
@@ -128,12 +128,12 @@ fn wait_event(events: &Path, name: &str) -> anyhow::Result<()> {
     until(TIMEOUT, seen).map(drop).with_context(|| format!("the watch misses {name}"))
 }
 
-/// Creates a folder with certificates. It is kept if the test fails.
+/// Creates a directory with certificates. It is kept if the test fails.
 fn prepare_dir() -> anyhow::Result<PathBuf> {
-    let folder = tempfile::Builder::new().prefix("kvorum-kubernetes-").tempdir()?.keep();
-    eprintln!("data and logs are in {}", folder.display());
-    kvorumctl(&["tls", "init", "--hosts", "127.0.0.1", "--dir", &folder.join("pki").display().to_string()])?;
-    Ok(folder)
+    let dir = tempfile::Builder::new().prefix("kvorum-kubernetes-").tempdir()?.keep();
+    eprintln!("data and logs are in {}", dir.display());
+    kvorumctl(&["tls", "init", "--hosts", "127.0.0.1", "--dir", &dir.join("pki").display().to_string()])?;
+    Ok(dir)
 }
 
 /// Events are not in the API server's cache, so each list of them is one range of about 20 MB.
@@ -142,10 +142,10 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
     const EVENTS: &str = "/api/v1/namespaces/default/events";
     const EVENT_COUNT: usize = 15_000;
     const LISTS: usize = 30;
-    let folder = &prepare_dir()?;
+    let dir = &prepare_dir()?;
     let (ports, port) = ([[free_port()?, free_port()?, free_port()?]], free_port()?);
-    let members = start_members(&Program::kvorum()?, folder, &ports)?;
-    let api_server = start_api_server(folder, &ports, port)?;
+    let members = start_members(&Program::kvorum()?, dir, &ports)?;
+    let api_server = start_api_server(dir, &ports, port)?;
     get_with_retry(port, "/readyz")?;
     get_with_retry(port, "/api/v1/namespaces/default")?;
     let event = serde_json::json!({
@@ -165,8 +165,8 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
         command.args(["-w", "%{http_code} %{size_download} %{exitcode}"]).stdout(Stdio::piped()).spawn()
     };
     let outcome = |list: Child| anyhow::Ok(String::from_utf8(list.wait_with_output()?.stdout)?);
-    let alone = outcome(list(&folder.join("list"))?)?;
-    let count = String::from_utf8_lossy(&fs::read(folder.join("list"))?).matches("Counted").count();
+    let alone = outcome(list(&dir.join("list"))?)?;
+    let count = String::from_utf8_lossy(&fs::read(dir.join("list"))?).matches("Counted").count();
     ensure!(count == EVENT_COUNT, "a single list has {count} events: {alone}");
     let sent = || {
         json::metric(([127, 0, 0, 1], ports[0][2]).into(), "etcd_network_client_grpc_sent_bytes_total", "")
@@ -178,17 +178,17 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
     ensure!(failed.is_empty(), "{} lists differ from {alone:?} in status or size: {failed:?}", failed.len());
     ensure!(sent()? - sent_before > (LISTS * EVENT_COUNT * 1000) as f64, "the lists came from a cache");
     drop((api_server, members));
-    Ok(fs::remove_dir_all(folder)?)
+    Ok(fs::remove_dir_all(dir)?)
 }
 
 #[test]
 fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
-    let folder = &prepare_dir()?;
+    let dir = &prepare_dir()?;
     let ports =
         (0..3).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut members = start_members(&Program::release(Release::ALL[1])?, folder, &ports)?;
-    let (port, events) = (free_port()?, folder.join("events"));
-    let mut api_server = start_api_server(folder, &ports, port)?;
+    let mut members = start_members(&Program::release(Release::V3_5)?, dir, &ports)?;
+    let (port, events) = (free_port()?, dir.join("events"));
+    let mut api_server = start_api_server(dir, &ports, port)?;
     get_with_retry(port, "/readyz")?;
     create_config_map(port, "before")?;
     let stored = get_with_retry(port, &format!("{CONFIG_MAPS}/before"))?;
@@ -197,7 +197,7 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
     wait_event(&events, "before")?;
 
     for member in &members {
-        let mut command = rehearsal::command(Some(member.0.id()), &folder.join("scratch"))?;
+        let mut command = rehearsal::command(Some(member.0.id()), &dir.join("scratch"))?;
         let report =
             rehearsal::expect(&mut command, 0, &["on m0, m1, m2", "like etcd's HashKV", "Verdict: READY"])?;
         let trial = TrialServer::start(&report, &[])?;
@@ -210,8 +210,8 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
     for member in &mut members {
         until(TIMEOUT, || member.0.try_wait().ok().flatten()).context("etcd does not stop")?;
     }
-    let members = start_members(&Program::kvorum()?, folder, &ports)?;
-    (0..3).try_for_each(|number| fs::remove_dir_all(folder.join(format!("m{number}/etcd-backup"))))?;
+    let members = start_members(&Program::kvorum()?, dir, &ports)?;
+    (0..3).try_for_each(|number| fs::remove_dir_all(dir.join(format!("m{number}/etcd-backup"))))?;
 
     create_config_map(port, "after")?;
     wait_event(&events, "after")?;
@@ -224,7 +224,7 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
     get_with_retry(port, "/readyz")?;
     ensure!(api_server.0.try_wait()?.is_none(), "kube-apiserver has exited");
     drop((watch, api_server, members));
-    Ok(fs::remove_dir_all(folder)?)
+    Ok(fs::remove_dir_all(dir)?)
 }
 
 /// Each member is the leader once, so that the proxy also loses the one that has its watches.

@@ -51,8 +51,8 @@ fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
     };
     // Restores what the members have archived, whichever versions they run. It must reach a write from before.
     let ensure_restorable = |cluster: &Cluster| {
-        let said = cluster.etcdctl(&[1], &["--user=root:secret", "put", "marker", "x", "-w", "json"])?;
-        let wanted = serde_json::from_str::<serde_json::Value>(&said)?["header"]["revision"].clone();
+        let output = cluster.etcdctl(&[1], &["--user=root:secret", "put", "marker", "x", "-w", "json"])?;
+        let wanted = serde_json::from_str::<serde_json::Value>(&output)?["header"]["revision"].clone();
         let target = format!("--data-dir={}", backups.path().join(wanted.to_string()).display());
         let restore =
             || kvorumctl(&["snapshot", "restore", &archive, &format!("--to-revision={wanted}"), &target]);

@@ -19,24 +19,24 @@ use crate::world::World;
 
 impl World {
     /// Applies the waiting entries, stopping at each index where states are compared.
-    pub(crate) fn apply(&mut self, place: usize) -> CheckResult {
+    pub(crate) fn apply(&mut self, node: usize) -> CheckResult {
         loop {
-            let Some(life) = &mut self.members[place].process else { return Ok(()) };
-            let many = life.applying.iter().position(|entry| entry.index.0 % HASH_EVERY == 0);
-            let many = many.map_or(life.applying.len(), |last| last + 1);
-            let mut run: Vec<CommittedEntry<u64>> = life.applying.drain(..many).collect();
+            let Some(process) = &mut self.members[node].process else { return Ok(()) };
+            let many = process.applying.iter().position(|entry| entry.index.0 % HASH_EVERY == 0);
+            let many = many.map_or(process.applying.len(), |last| last + 1);
+            let mut run: Vec<CommittedEntry<u64>> = process.applying.drain(..many).collect();
             if run.is_empty() {
-                life.apply_scheduled = false;
+                process.apply_scheduled = false;
                 break;
             }
-            self.corrupt_entries(place, &mut run);
-            self.apply_run(place, run)?;
+            self.corrupt_entries(node, &mut run);
+            self.apply_run(node, run)?;
         }
-        self.handle_ready(place)
+        self.handle_ready(node)
     }
 
-    fn apply_run(&mut self, place: usize, run: Vec<CommittedEntry<u64>>) -> CheckResult {
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
+    fn apply_run(&mut self, node: usize, run: Vec<CommittedEntry<u64>>) -> CheckResult {
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
         let entries: Vec<Entry> = run
             .iter()
             .map(|entry| Entry {
@@ -47,33 +47,33 @@ impl World {
                 awaited: (0..entry.data.len()).collect(),
             })
             .collect();
-        let AppliedBatch { outcomes, changes } = life
+        let AppliedBatch { outcomes, changes } = process
             .machine
             .apply(&entries)
-            .map_err(|error| Violation::new("apply", format!("member {place}: {}", error_chain(&error))))?;
-        life.watches.notify(changes, self.planted);
+            .map_err(|error| Violation::new("apply", format!("member {node}: {}", error_chain(&error))))?;
+        process.watches.notify(changes, self.planted);
         for (entry, outcomes) in run.into_iter().zip(outcomes) {
-            self.check_applied(place, &entry, &outcomes)?;
-            self.notify_lessor(place, &outcomes);
+            self.check_applied(node, &entry, &outcomes)?;
+            self.notify_lessor(node, &outcomes);
             for (number, operation) in entry.tickets {
                 if operation >= LEASE_TICKETS {
-                    self.on_expiry_result(place, operation, true);
+                    self.on_expiry_result(node, operation, true);
                     continue;
                 }
-                self.acknowledge(place, entry.index.0, number, operation, &outcomes)?;
+                self.acknowledge(node, entry.index.0, number, operation, &outcomes)?;
             }
         }
-        self.compare_states(place)
+        self.compare_states(node)
     }
 
     fn check_applied(
         &mut self,
-        place: usize,
+        node: usize,
         entry: &CommittedEntry<u64>,
         outcomes: &[Outcome],
     ) -> CheckResult {
         let index = entry.index.0;
-        StateChecker::check_outcomes(&mut self.checks.committed, place, index, outcomes)?;
+        StateChecker::check_outcomes(&mut self.checks.committed, node, index, outcomes)?;
         if let Some(known) = self.checks.committed.entries().get(&index) {
             self.stats.expired += self.checks.expiry.check_applied(known.term, &known.commands, outcomes)?;
             let leases = &mut self.checks.leases;
@@ -83,49 +83,49 @@ impl World {
         if let Some(change) = entry.change
             && outcomes.first().is_some_and(|outcome| outcome.result.is_ok())
         {
-            self.on_change_applied(place, index, change)?;
+            self.on_change_applied(node, index, change)?;
         }
         Ok(())
     }
 
     /// The state machine has accepted a change of the membership.
-    fn on_change_applied(&mut self, place: usize, index: u64, change: Change) -> CheckResult {
-        self.trace.log(self.now, || format!("{place}    applied {change:?} at {index}"));
+    fn on_change_applied(&mut self, node: usize, index: u64, change: Change) -> CheckResult {
+        self.trace.log(self.now, || format!("{node}    applied {change:?} at {index}"));
         self.checks.membership.check_change(index, change)?;
-        let ignores = self.planted == Some(PlantedBug::IgnoreChange) && place == 0;
-        let id = self.members[place].id;
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
+        let ignores = self.planted == Some(PlantedBug::IgnoreChange) && node == 0;
+        let id = self.members[node].id;
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
         if ignores {
             return Ok(());
         }
-        life.replica.change_applied(change);
+        process.replica.change_applied(change);
         if change == Change::Remove(id) {
-            self.members[place].leaving = true;
+            self.members[node].leaving = true;
         }
         self.on_member_added(change);
         Ok(())
     }
 
     /// Compares states and member lists after a batch.
-    fn compare_states(&mut self, place: usize) -> CheckResult {
-        let Some(life) = &self.members[place].process else { return Ok(()) };
-        let index = life.machine.position().index.0;
-        self.checks.state.check_fingerprint(place, &life.machine)?;
+    fn compare_states(&mut self, node: usize) -> CheckResult {
+        let Some(process) = &self.members[node].process else { return Ok(()) };
+        let index = process.machine.position().index.0;
+        self.checks.state.check_fingerprint(node, &process.machine)?;
         if index % HASH_EVERY == 0 {
-            let rows =
-                read_rows(life.db.store()).map_err(|error| Violation::new("store", error_chain(&error)))?;
-            self.checks.state.check_hash(place, index, state::hash(&life.machine, &rows)?)?;
+            let rows = read_rows(process.db.store())
+                .map_err(|error| Violation::new("store", error_chain(&error)))?;
+            self.checks.state.check_hash(node, index, state::hash(&process.machine, &rows)?)?;
         }
         // While a snapshot waits for the disk, raft already uses the snapshot's member list.
-        if life.writing.iter().all(|append| append.snapshot.is_none()) {
-            self.checks.membership.check_replica(place, index, &life.replica.status())?;
+        if process.writing.iter().all(|append| append.snapshot.is_none()) {
+            self.checks.membership.check_replica(node, index, &process.replica.status())?;
         }
         Ok(())
     }
 
     fn acknowledge(
         &mut self,
-        place: usize,
+        node: usize,
         index: u64,
         number: usize,
         operation: u64,
@@ -138,7 +138,7 @@ impl World {
             let what = format!("entry {index} has a ticket for command {number}, which it does not have");
             return Err(Violation::new("committed", what));
         };
-        self.trace.log(self.now, || format!("{place}    operation {operation} done at {index}: {outcome:?}"));
+        self.trace.log(self.now, || format!("{node}    operation {operation} done at {index}: {outcome:?}"));
         let answer = Response::Done(Box::new(outcome));
         self.on_grant_response(operation, &answer)?;
         self.respond(operation, answer);
@@ -146,18 +146,18 @@ impl World {
     }
 
     /// Answers reads whose index has been reached.
-    pub(crate) fn release_reads(&mut self, place: usize) -> CheckResult {
+    pub(crate) fn release_reads(&mut self, node: usize) -> CheckResult {
         let early = self.planted == Some(PlantedBug::ReadBeforeApply);
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
-        let applied = life.machine.position().index;
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
+        let applied = process.machine.position().index;
         let ready: Vec<ReadyReads<u64>> =
-            life.pending_reads.extract_if(.., |read| early || read.index <= applied).collect();
+            process.pending_reads.extract_if(.., |read| early || read.index <= applied).collect();
         for ReadyReads { leader, tickets, .. } in ready {
             for ticket in tickets {
                 if ticket >= LEASE_TICKETS {
-                    self.on_leader_confirmed(place, ticket, leader)?;
+                    self.on_leader_confirmed(node, ticket, leader)?;
                 } else {
-                    self.answer_read(place, ticket)?;
+                    self.answer_read(node, ticket)?;
                 }
             }
         }
@@ -165,32 +165,32 @@ impl World {
     }
 
     /// Answers a read with the member's current state.
-    pub(crate) fn answer_read(&mut self, place: usize, operation: u64) -> CheckResult {
-        let Some(life) = &self.members[place].process else { return Ok(()) };
+    pub(crate) fn answer_read(&mut self, node: usize, operation: u64) -> CheckResult {
+        let Some(process) = &self.members[node].process else { return Ok(()) };
         let range = match &self.history.operations[operation as usize].request {
             Request::LinearRead(range) | Request::SerialRead(range) => range.clone(),
             Request::Write { .. } => KeyRange::all(),
         };
         // The v2 index is read first, because the state can only advance between the two.
-        let v2_index = life.machine.v2().index();
-        let (revision, reply) = life
+        let v2_index = process.machine.v2().index();
+        let (revision, reply) = process
             .machine
             .mvcc()
             .range(&RangeQuery::new(range))
             .map_err(|error| Violation::new("store", error_chain(&error)))?;
-        self.trace.log(self.now, || format!("{place}    read {operation} at revision {revision}"));
+        self.trace.log(self.now, || format!("{node}    read {operation} at revision {revision}"));
         self.stats.reads += 1;
         self.respond(operation, Response::Read { revision, pairs: reply.kvs, v2_index });
         Ok(())
     }
 
     /// If the member leads and v2 nodes are due, it proposes to expire them.
-    pub(crate) fn expire_v2_nodes(&mut self, place: usize) {
-        let member = &mut self.members[place];
-        let Some(life) = &mut member.process else { return };
-        let standing = life.replica.raft_state();
-        let anybody = self.planted == Some(PlantedBug::ExpireWithoutLead);
-        if !standing.confirmed && !anybody {
+    pub(crate) fn expire_v2_nodes(&mut self, node: usize) {
+        let member = &mut self.members[node];
+        let Some(process) = &mut member.process else { return };
+        let raft_state = process.replica.raft_state();
+        let skips_check = self.planted == Some(PlantedBug::ExpireWithoutLead);
+        if !raft_state.confirmed && !skips_check {
             return;
         }
         let clock = member.clock.wall(self.now);
@@ -198,27 +198,27 @@ impl World {
         // The last digits make the time unique.
         let number = self.stats.events % 1000;
         let now = Timestamp(clock.0 + ahead_ns - 1000 + number as i64);
-        if life.machine.v2().next_expiry().is_none_or(|due| due > now) {
+        if process.machine.v2().next_expiry().is_none_or(|due| due > now) {
             return;
         }
-        self.trace.log(self.now, || format!("{place}    proposes to expire what is due at {now:?}"));
-        self.checks.expiry.record_proposal(place, &standing, now, clock);
+        self.trace.log(self.now, || format!("{node}    proposes to expire what is due at {now:?}"));
+        self.checks.expiry.record_proposal(node, &raft_state, now, clock);
         let command = Command::V2 { write: Write::Expire { now, nodes_max: u64::MAX }, now };
-        let kind = if anybody { ProposalKind::Normal } else { ProposalKind::Chore(standing.term) };
+        let kind = if skips_check { ProposalKind::Normal } else { ProposalKind::Chore(raft_state.term) };
         let proposal = Proposal { data: command.encode(), ticket: u64::MAX, kind };
-        life.replica.propose(&mut vec![proposal]);
+        process.replica.propose(&mut vec![proposal]);
     }
 
     /// Planted fault: applies other entries than those committed.
-    fn corrupt_entries(&mut self, place: usize, run: &mut [CommittedEntry<u64>]) {
-        let clock = self.members[place].clock.wall(self.now);
+    fn corrupt_entries(&mut self, node: usize, run: &mut [CommittedEntry<u64>]) {
+        let clock = self.members[node].clock.wall(self.now);
         let skips = self.planted == Some(PlantedBug::SkipEntry) && self.rng.random_bool(0.02);
         if skips && let Some(entry) = run.last_mut() {
             entry.data = bytes::Bytes::new();
             entry.tickets.clear();
         }
-        let Some(life) = &self.members[place].process else { return };
-        let machine = &life.machine;
+        let Some(process) = &self.members[node].process else { return };
+        let machine = &process.machine;
         let changes: Box<dyn Fn(Command) -> Vec<Command>> = match self.planted {
             Some(PlantedBug::ApplyByClock) => Box::new(|command| vec![expire_by_local_clock(command, clock)]),
             Some(PlantedBug::LeaseEndsInParts) => Box::new(|command| split_revocation(command, machine)),

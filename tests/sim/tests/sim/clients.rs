@@ -40,29 +40,29 @@ impl World {
         if self.clients_stopped || self.clients[client].pending.is_some() {
             return Ok(());
         }
-        let Some(place) = self.pick_client_member(client) else {
+        let Some(node) = self.pick_client_member(client) else {
             let delay = self.rng.random_range(1..=5 * TICK);
             self.schedule(delay, Event::ClientStep(client));
             return Ok(());
         };
-        let ask = self.random_request(client, place);
-        let operation = self.submit(place, ask)?;
+        let request = self.random_request(client, node);
+        let operation = self.submit(node, request)?;
         if self.history.is_answered(operation) {
             let delay = self.rng.random_range(1..=self.plan.think_time);
             self.schedule(delay, Event::ClientStep(client));
             return Ok(());
         }
         self.clients[client].pending = Some(operation);
-        let patience = self.rng.random_range(5..=60) * TICK;
-        self.schedule(patience, Event::Timeout { client, operation });
-        self.handle_ready(place)
+        let timeout = self.rng.random_range(5..=60) * TICK;
+        self.schedule(timeout, Event::Timeout { client, operation });
+        self.handle_ready(node)
     }
 
     /// Chooses a member that accepts calls, usually the client's own.
     fn pick_client_member(&mut self, client: usize) -> Option<usize> {
-        let is_up = |place: &usize| {
-            self.members[*place].process.is_some()
-                && matches!(self.members[*place].state, MemberState::Active { .. })
+        let is_up = |node: &usize| {
+            self.members[*node].process.is_some()
+                && matches!(self.members[*node].state, MemberState::Active { .. })
         };
         let up: Vec<usize> = (0..self.members.len()).filter(is_up).collect();
         if up.is_empty() {
@@ -75,22 +75,26 @@ impl World {
     }
 
     /// Sends a request to a member, and returns the operation's number.
-    pub(crate) fn submit(&mut self, place: usize, ask: Request) -> Result<u64, crate::invariants::Violation> {
-        let life = self.members[place].process.as_ref().map_or(0, |life| life.number);
-        let operation = self.history.begin(place, life, ask.clone());
-        self.trace.log(self.now, || format!("{place}    operation {operation} asked: {}", describe(&ask)));
+    pub(crate) fn submit(
+        &mut self,
+        node: usize,
+        request: Request,
+    ) -> Result<u64, crate::invariants::Violation> {
+        let process = self.members[node].process.as_ref().map_or(0, |process| process.number);
+        let operation = self.history.begin(node, process, request.clone());
+        self.trace.log(self.now, || format!("{node}    operation {operation} asked: {}", describe(&request)));
         let planted = self.planted;
-        let Some(life) = &mut self.members[place].process else { return Ok(operation) };
-        match ask {
+        let Some(process) = &mut self.members[node].process else { return Ok(operation) };
+        match request {
             Request::Write { data } => {
                 let proposal = |ticket| Proposal { data: data.clone(), ticket, kind: ProposalKind::Normal };
                 let mut proposals = vec![proposal(operation)];
                 if planted == Some(PlantedBug::ProposeTwice) && operation.is_multiple_of(16) {
                     proposals.push(proposal(u64::MAX));
                 }
-                life.replica.propose(&mut proposals);
+                process.replica.propose(&mut proposals);
                 if planted == Some(PlantedBug::AnswerBeforeCommit) {
-                    let revision = life.machine.mvcc().revision().next();
+                    let revision = process.machine.mvcc().revision().next();
                     let result = Ok(command::Effect::Put(types::PutReply::default()));
                     self.respond(
                         operation,
@@ -99,16 +103,16 @@ impl World {
                 }
             }
             Request::LinearRead(_) => {
-                let leads = life.replica.raft_state().role == Role::Leader;
+                let leads = process.replica.raft_state().role == Role::Leader;
                 let at_once = planted == Some(PlantedBug::ReadWithoutIndex)
                     || (planted == Some(PlantedBug::ReadAsLeader) && leads);
                 if at_once {
-                    self.answer_read(place, operation)?;
+                    self.answer_read(node, operation)?;
                 } else {
-                    life.replica.read(&mut vec![operation]);
+                    process.replica.read(&mut vec![operation]);
                 }
             }
-            Request::SerialRead(_) => self.answer_read(place, operation)?,
+            Request::SerialRead(_) => self.answer_read(node, operation)?,
         }
         Ok(operation)
     }
@@ -148,7 +152,7 @@ impl World {
     }
 
     /// Chooses a random request.
-    fn random_request(&mut self, client: usize, place: usize) -> Request {
+    fn random_request(&mut self, client: usize, node: usize) -> Request {
         let number = self.history.next_id();
         let key = self.random_key();
         match weighted_index(&mut self.rng, &[30, 6, 10, 12, 22, 10, 12, 4, 3]) {
@@ -161,7 +165,7 @@ impl World {
             }
             4 => Request::LinearRead(self.random_range(&key)),
             5 => Request::SerialRead(self.random_range(&key)),
-            kind => self.random_v2_request(place, number, kind),
+            kind => self.random_v2_request(node, number, kind),
         }
     }
 
@@ -205,8 +209,8 @@ impl World {
         if self.rng.random_bool(0.5) { KeyRange::all() } else { KeyRange::single(new_key(key)) }
     }
 
-    fn random_v2_request(&mut self, place: usize, number: u64, kind: usize) -> Request {
-        let now = self.members[place].clock.wall(self.now);
+    fn random_v2_request(&mut self, node: usize, number: u64, kind: usize) -> Request {
+        let now = self.members[node].clock.wall(self.now);
         // The last digits make a delete unique.
         let now = Timestamp(now.0 - now.0 % 1_000_000 + number as i64);
         let path = Path::clean(&format!("/n{}", self.rng.random_range(0..self.plan.keys)));
@@ -269,8 +273,8 @@ fn compare_and_swap(key: &str, seen: u64, number: u64) -> Command {
     Command::Txn(Txn { compare, success: vec![put_op(key, number)], failure })
 }
 
-fn describe(ask: &Request) -> String {
-    match ask {
+fn describe(request: &Request) -> String {
+    match request {
         Request::Write { data } => match command::decode_commands(data.clone()) {
             Ok(commands) => format!("{commands:?}"),
             Err(error) => error.to_string(),

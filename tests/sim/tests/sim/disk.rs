@@ -1,4 +1,4 @@
-//! The disks of a member. The log uses the wal crate's simulated disk, behind a layer that can be full or ignore
+//! The disks of a member. The WAL uses the wal crate's simulated disk, behind a layer that can be full or ignore
 //! syncs. The database's disk is a copy of all rows as of the last flush.
 //!
 //! The database has no files here, because opening RocksDB takes longer than the rest of a run. Instead, a store is
@@ -16,18 +16,18 @@ use store::{Direction, Family, Options, Span, Store, StoreError};
 use wal::sim::SimDisk;
 use wal::{Disk, File};
 
-/// Faults of the log's disk.
+/// Faults of the WAL's disk.
 #[derive(Default)]
 pub(crate) struct DiskFaults {
     /// Every write fails.
     pub(crate) full: AtomicBool,
-    /// Planted fault: syncs of folders are ignored.
+    /// Planted fault: syncs of directories are ignored.
     pub(crate) ignores_dir_sync: AtomicBool,
     /// Planted fault: syncs of files are ignored.
     pub(crate) ignores_file_sync: AtomicBool,
 }
 
-/// The disk that the log uses.
+/// The disk that the WAL uses.
 pub(crate) struct WalDisk {
     inner: SimDisk,
     faults: Arc<DiskFaults>,
@@ -143,19 +143,19 @@ impl PooledStore {
     /// Provides a store that contains exactly `rows`.
     pub(crate) fn with_rows(rows: &Rows) -> Result<Self, StoreError> {
         let idle = POOL.with_borrow_mut(Vec::pop);
-        let lent = match idle {
+        let db = match idle {
             Some((store, uses)) => Self { store, uses: uses + 1 },
             None => Self { store: Arc::new(open()?), uses: 0 },
         };
-        let mut batch = lent.store.batch();
-        for (family, key, _) in read_rows(&lent.store)?.iter() {
+        let mut batch = db.store.batch();
+        for (family, key, _) in read_rows(&db.store)?.iter() {
             batch.delete(*family, key);
         }
         for (family, key, value) in rows.iter() {
             batch.put(*family, key, value);
         }
-        lent.store.write(batch)?;
-        Ok(lent)
+        db.store.write(batch)?;
+        Ok(db)
     }
 
     /// The store.

@@ -23,61 +23,61 @@ impl World {
         }
         let gap = self.rng.random_range(1..=self.plan.fault_gap);
         self.schedule(gap, Event::Fault);
-        let trouble = self.plan.random_fault(&mut self.rng);
-        let place = self.random_member();
-        self.trace.log(self.now, || format!("trouble: {trouble:?} ({place})"));
-        match trouble {
+        let fault = self.plan.random_fault(&mut self.rng);
+        let node = self.random_member();
+        self.trace.log(self.now, || format!("fault: {fault:?} ({node})"));
+        match fault {
             Fault::Network => self.network.quality = NetworkQuality::random(&mut self.rng),
             Fault::Partition => self.partition(),
             Fault::OneWay => {
                 let other = self.random_member();
-                self.network.set_link(place, other, false);
+                self.network.set_link(node, other, false);
             }
             Fault::Heal => self.network.heal(),
-            Fault::PowerLoss => self.lose_power(place),
+            Fault::PowerLoss => self.lose_power(node),
             Fault::PowerLossSoon => {
-                let changes = self.members[place].wal_disk.changes() + self.rng.random_range(0..12);
-                self.members[place].wal_disk.cut_power_at(changes);
+                let changes = self.members[node].wal_disk.changes() + self.rng.random_range(0..12);
+                self.members[node].wal_disk.cut_power_at(changes);
             }
-            Fault::Kill => self.kill(place),
+            Fault::Kill => self.kill(node),
             Fault::Blackout => {
-                for place in 0..self.members.len() {
-                    self.lose_power(place);
+                for node in 0..self.members.len() {
+                    self.lose_power(node);
                 }
             }
             Fault::Pause => {
                 let long = pick(&mut self.rng, &[5, 20, 60]);
-                self.members[place].paused_until = self.now + self.rng.random_range(1..=long * TICK);
+                self.members[node].paused_until = self.now + self.rng.random_range(1..=long * TICK);
             }
             Fault::ClockRate => {
                 let percent = pick(&mut self.rng, &[70, 85, 100, 100, 115, 140]);
                 let wall_percent = pick(&mut self.rng, &[0, 50, 100, 100, percent, 200]);
-                self.members[place].clock.set_rates(self.now, percent, wall_percent);
+                self.members[node].clock.set_rates(self.now, percent, wall_percent);
                 self.checks.leases.record_clock_rate(percent);
             }
             Fault::ClockJump => {
                 let by_ms = pick(&mut self.rng, &[-5000, -300, 300, 5000, 60_000]);
-                self.members[place].clock.jump(by_ms);
+                self.members[node].clock.jump(by_ms);
             }
             Fault::SlowDisk => {
-                self.members[place].disk_time = pick(&mut self.rng, &[200, 500, TICK, 10 * TICK, 40 * TICK]);
+                self.members[node].disk_time = pick(&mut self.rng, &[200, 500, TICK, 10 * TICK, 40 * TICK]);
             }
             Fault::SlowApply => {
-                self.members[place].apply_time = pick(&mut self.rng, &[0, 0, TICK, 20 * TICK, 80 * TICK]);
+                self.members[node].apply_time = pick(&mut self.rng, &[0, 0, TICK, 20 * TICK, 80 * TICK]);
             }
             Fault::FullDisk => {
-                self.members[place].disk_faults.full.store(true, Ordering::Relaxed);
+                self.members[node].disk_faults.full.store(true, Ordering::Relaxed);
                 let long = self.rng.random_range(5..=60) * TICK;
-                self.schedule(long, Event::FreeDisk(place));
+                self.schedule(long, Event::FreeDisk(node));
             }
             Fault::FailedSync => {
-                let sync = self.members[place].wal_disk.writes_and_syncs().1;
-                self.members[place].wal_disk.fail_sync(sync);
+                let sync = self.members[node].wal_disk.writes_and_syncs().1;
+                self.members[node].wal_disk.fail_sync(sync);
             }
             Fault::Transfer => return self.transfer_leadership(),
             Fault::Membership => return self.change_membership(),
-            Fault::Compaction => return self.compact(place),
-            Fault::Flush => return self.flush_if_running(place),
+            Fault::Compaction => return self.compact(node),
+            Fault::Flush => return self.flush_if_running(node),
         }
         Ok(())
     }
@@ -89,7 +89,7 @@ impl World {
 
     /// The members that are running or should be.
     pub(crate) fn active_members(&self) -> Vec<usize> {
-        let is_taken = |place: &usize| matches!(self.members[*place].state, MemberState::Active { .. });
+        let is_taken = |node: &usize| matches!(self.members[*node].state, MemberState::Active { .. });
         let taken: Vec<usize> = (0..self.members.len()).filter(is_taken).collect();
         if taken.is_empty() { vec![0] } else { taken }
     }
@@ -113,8 +113,8 @@ impl World {
         }
     }
 
-    fn lose_power(&mut self, place: usize) {
-        if self.members[place].process.is_none() {
+    fn lose_power(&mut self, node: usize) {
+        if self.members[node].process.is_none() {
             return;
         }
         let loss = match self.rng.random_range(0..4) {
@@ -122,12 +122,12 @@ impl World {
             1 => Loss::Nothing,
             _ => Loss::Seed(self.rng.random()),
         };
-        self.crash(place, Some(loss));
+        self.crash(node, Some(loss));
     }
 
-    fn kill(&mut self, place: usize) {
-        if self.members[place].process.is_some() {
-            self.crash(place, None);
+    fn kill(&mut self, node: usize) {
+        if self.members[node].process.is_some() {
+            self.crash(node, None);
         }
     }
 
@@ -135,18 +135,18 @@ impl World {
     fn transfer_leadership(&mut self) -> CheckResult {
         let target = self.random_member();
         let id = self.members[target].id;
-        for place in 0..self.members.len() {
-            if let Some(life) = &mut self.members[place].process {
-                life.replica.transfer_leadership(id);
+        for node in 0..self.members.len() {
+            if let Some(process) = &mut self.members[node].process {
+                process.replica.transfer_leadership(id);
             }
-            self.handle_ready(place)?;
+            self.handle_ready(node)?;
         }
         Ok(())
     }
 
-    fn compact(&mut self, place: usize) -> CheckResult {
-        let Some(life) = &self.members[place].process else { return Ok(()) };
-        let revision = life.machine.mvcc().revision().0;
+    fn compact(&mut self, node: usize) -> CheckResult {
+        let Some(process) = &self.members[node].process else { return Ok(()) };
+        let revision = process.machine.mvcc().revision().0;
         let back = self.rng.random_range(0..20);
         let revision = revision.saturating_sub(back);
         // Each revision is requested only once, so that each command can be found in the log.
@@ -154,22 +154,22 @@ impl World {
             return Ok(());
         }
         self.compacted = revision;
-        self.submit(place, Request::write(&Command::Compact(revision as i64)))?;
-        self.handle_ready(place)
+        self.submit(node, Request::write(&Command::Compact(revision as i64)))?;
+        self.handle_ready(node)
     }
 
-    fn flush_if_running(&mut self, place: usize) -> CheckResult {
-        if self.members[place].process.is_none() {
+    fn flush_if_running(&mut self, node: usize) -> CheckResult {
+        if self.members[node].process.is_none() {
             return Ok(());
         }
-        self.flush(place)?;
-        self.handle_ready(place)
+        self.flush(node)?;
+        self.handle_ready(node)
     }
 
     /// Requests a membership change from a random member, usually a valid one.
     fn change_membership(&mut self) -> CheckResult {
-        let place = self.random_member();
-        if self.members[place].process.is_none() {
+        let node = self.random_member();
+        if self.members[node].process.is_none() {
             return Ok(());
         }
         let (command, kind) = if self.rng.random_bool(0.25) {
@@ -178,23 +178,23 @@ impl World {
             let Some((command, change)) = self.random_change() else { return Ok(()) };
             (command, ProposalKind::Change(change))
         };
-        self.trace.log(self.now, || format!("{place}    is asked for {command:?}"));
+        self.trace.log(self.now, || format!("{node}    is asked for {command:?}"));
         // These commands are not searched in the log, so they may repeat.
         let proposal = Proposal { data: command.encode(), ticket: u64::MAX, kind };
-        if let Some(life) = &mut self.members[place].process {
-            life.replica.propose(&mut vec![proposal]);
+        if let Some(process) = &mut self.members[node].process {
+            process.replica.propose(&mut vec![proposal]);
         }
-        self.handle_ready(place)
+        self.handle_ready(node)
     }
 
     /// A command that changes the member list, but not the votes.
     fn random_member_update(&mut self) -> Command {
-        let place = self.rng.random_range(0..self.members.len());
-        let id = member_id(place);
+        let node = self.rng.random_range(0..self.members.len());
+        let id = member_id(node);
         match self.rng.random_range(0..3) {
-            0 => Command::SetMember(MemberRecord { name: "said".to_owned(), ..member_record(place, false) }),
+            0 => Command::SetMember(MemberRecord { name: "said".to_owned(), ..member_record(node, false) }),
             1 => {
-                let peer_urls = vec![format!("http://10.1.0.{place}:{}", self.rng.random_range(2380..=2382))];
+                let peer_urls = vec![format!("http://10.1.0.{node}:{}", self.rng.random_range(2380..=2382))];
                 Command::UpdateMember { id, peer_urls }
             }
             _ => Command::Alarm { raise: self.rng.random_bool(0.5), member: id, kind: AlarmKind::Corrupt },
@@ -202,45 +202,45 @@ impl World {
     }
 
     fn random_change(&mut self) -> Option<(Command, Change)> {
-        let roll = self.checks.membership.newest();
-        let voters: Vec<MemberId> = roll.voters.iter().copied().collect();
-        let everybody: Vec<MemberId> = roll.voters.iter().chain(&roll.learners).copied().collect();
+        let set = self.checks.membership.newest();
+        let voters: Vec<MemberId> = set.voters.iter().copied().collect();
+        let all: Vec<MemberId> = set.voters.iter().chain(&set.learners).copied().collect();
         let drawn = self.rng.random_range(0..10);
         if drawn < 4 {
             let learner = drawn < 3;
             // Sometimes choose a removed member, which must be rejected.
-            let removed: Vec<usize> = roll.removed.iter().map(|id| node_index(*id)).collect();
-            let place = if !removed.is_empty() && self.rng.random_bool(0.2) {
+            let removed: Vec<usize> = set.removed.iter().map(|id| node_index(*id)).collect();
+            let node = if !removed.is_empty() && self.rng.random_bool(0.2) {
                 pick(&mut self.rng, &removed)
             } else {
                 self.members.iter().position(|member| member.state == MemberState::Unused)?
             };
-            let id = member_id(place);
+            let id = member_id(node);
             let change = if learner { Change::AddLearner(id) } else { Change::AddVoter(id) };
-            return Some((Command::AddMember(member_record(place, learner)), change));
+            return Some((Command::AddMember(member_record(node, learner)), change));
         }
         if drawn < 7 {
-            let id = pick(&mut self.rng, if roll.learners.is_empty() { &voters } else { &everybody });
-            let id = roll.learners.first().copied().unwrap_or(id);
+            let id = pick(&mut self.rng, if set.learners.is_empty() { &voters } else { &all });
+            let id = set.learners.first().copied().unwrap_or(id);
             return Some((Command::PromoteMember(id), Change::Promote(id)));
         }
         if voters.len() < 3 && !self.rng.random_bool(0.15) {
             return None;
         }
-        let id = pick(&mut self.rng, &everybody);
+        let id = pick(&mut self.rng, &all);
         Some((Command::RemoveMember(id), Change::Remove(id)))
     }
 
     /// A member was added: it can be started now, and gets the current member list.
     pub(crate) fn on_member_added(&mut self, change: Change) {
         let (Change::AddVoter(id) | Change::AddLearner(id)) = change else { return };
-        let place = node_index(id);
-        if self.members[place].state != MemberState::Unused {
+        let node = node_index(id);
+        if self.members[node].state != MemberState::Unused {
             return;
         }
         let peers = self.checks.membership.newest().voters.into_iter().filter(|voter| *voter != id).collect();
-        self.members[place].state = MemberState::Active { peers };
+        self.members[node].state = MemberState::Active { peers };
         let delay = self.rng.random_range(1..=30 * TICK);
-        self.schedule(delay, Event::Start(place));
+        self.schedule(delay, Event::Start(node));
     }
 }

@@ -31,19 +31,19 @@ const POLL_TICKS: u64 = 10;
 impl World {
     /// Ends all faults and checks that the cluster recovers.
     pub(crate) fn heal(&mut self) -> CheckResult {
-        self.trace.log(self.now, || "no more troubles".to_owned());
+        self.trace.log(self.now, || "no more faults".to_owned());
         self.healing = true;
         self.network.heal();
         self.network.quality = NetworkQuality::PERFECT;
-        for place in 0..self.members.len() {
+        for node in 0..self.members.len() {
             let now = self.now;
-            let member = &mut self.members[place];
+            let member = &mut self.members[node];
             member.clock.set_rates(now, 100, 100);
             (member.disk_time, member.apply_time, member.paused_until) = (500, 0, now);
             member.disk_faults.full.store(false, Ordering::Relaxed);
             member.wal_disk.cut_power_at(u64::MAX);
             if member.is_down() {
-                self.schedule(5 * TICK, Event::Start(place));
+                self.schedule(5 * TICK, Event::Start(node));
             }
         }
         self.wait_until("a leader that all members follow", HEAL_TICKS_MAX, Self::is_recovered)?;
@@ -58,8 +58,8 @@ impl World {
         let began = self.now;
         while !holds(self) {
             require(NAME, self.now < end, || {
-                let stands: Vec<String> = self.members.iter().map(describe_member).collect();
-                format!("waited {ticks_max} ticks without faults for {what}:\n  {}", stands.join("\n  "))
+                let found: Vec<String> = self.members.iter().map(describe_member).collect();
+                format!("waited {ticks_max} ticks without faults for {what}:\n  {}", found.join("\n  "))
             })?;
             self.run_until(self.now + POLL_TICKS * TICK)?;
         }
@@ -69,30 +69,31 @@ impl World {
 
     /// The members of the cluster at this time.
     fn current_members(&self) -> Vec<usize> {
-        let roll = self.checks.membership.newest();
-        let ids = roll.voters.iter().chain(&roll.learners);
+        let set = self.checks.membership.newest();
+        let ids = set.voters.iter().chain(&set.learners);
         ids.map(|id| crate::member::node_index(*id)).collect()
     }
 
     fn is_recovered(&self) -> bool {
-        let seated = self.current_members();
-        let lives: Vec<_> = seated.iter().filter_map(|place| self.members[*place].process.as_ref()).collect();
+        let current = self.current_members();
+        let processes: Vec<_> =
+            current.iter().filter_map(|node| self.members[*node].process.as_ref()).collect();
         let last = self.checks.committed.last_index();
-        let leads = lives.iter().filter(|life| life.replica.raft_state().confirmed).count();
-        let leaders = lives.iter().map(|life| life.replica.raft_state().leader);
+        let leads = processes.iter().filter(|process| process.replica.raft_state().confirmed).count();
+        let leaders = processes.iter().map(|process| process.replica.raft_state().leader);
         let follow = leaders.clone().all(|leader| leader.0 != 0 && Some(leader) == leaders.clone().next());
-        let behind = lives.iter().any(|life| life.machine.position().index.0 + 20 < last);
-        lives.len() == seated.len() && leads == 1 && follow && !behind
+        let behind = processes.iter().any(|process| process.machine.position().index.0 + 20 < last);
+        processes.len() == current.len() && leads == 1 && follow && !behind
     }
 
     fn is_idle(&self) -> bool {
         let last = self.checks.committed.last_index();
-        self.current_members().into_iter().all(|place| {
-            self.members[place].process.as_ref().is_some_and(|life| {
-                life.machine.position().index.0 == last
-                    && life.replica.raft_state().commit.0 == last
-                    && life.writing.is_empty()
-                    && life.applying.is_empty()
+        self.current_members().into_iter().all(|node| {
+            self.members[node].process.as_ref().is_some_and(|process| {
+                process.machine.position().index.0 == last
+                    && process.replica.raft_state().commit.0 == last
+                    && process.writing.is_empty()
+                    && process.applying.is_empty()
             })
         })
     }
@@ -102,11 +103,11 @@ impl World {
         let mut waiting = self.current_members();
         for _ in 0..SERVE_TRIES_MAX {
             let mut asked = Vec::new();
-            for place in waiting {
+            for node in waiting {
                 let write = Request::write(&put("healed", self.history.next_id()));
-                let write = self.submit(place, write)?;
-                asked.push((place, [write, self.submit(place, Request::LinearRead(KeyRange::all()))?]));
-                self.handle_ready(place)?;
+                let write = self.submit(node, write)?;
+                asked.push((node, [write, self.submit(node, Request::LinearRead(KeyRange::all()))?]));
+                self.handle_ready(node)?;
             }
             self.run_until(self.now + SERVE_TICKS * TICK)?;
             let is_served = |operation: &u64| {
@@ -115,9 +116,8 @@ impl World {
             };
             asked.retain(|(_, operations)| !operations.iter().all(is_served));
             // A removal that was requested earlier may be applied only now.
-            let seated = self.current_members();
-            waiting =
-                asked.into_iter().map(|(place, _)| place).filter(|place| seated.contains(place)).collect();
+            let current = self.current_members();
+            waiting = asked.into_iter().map(|(node, _)| node).filter(|node| current.contains(node)).collect();
             if waiting.is_empty() {
                 return Ok(());
             }
@@ -130,44 +130,44 @@ impl World {
     fn check_history(&mut self) -> CheckResult {
         self.stats.terms = self.checks.leaders.terms();
         self.stats.changes = self.checks.membership.changes();
-        let past = WriteOrder::new(&self.history, &self.checks.committed)?;
-        linearizable::check(&self.history, &past)?;
-        reads::check(&self.history, &past)?;
+        let order = WriteOrder::new(&self.history, &self.checks.committed)?;
+        linearizable::check(&self.history, &order)?;
+        reads::check(&self.history, &order)?;
         self.drain_watches(&self.current_members())?;
-        for (range, previous, told) in self.watchers.received() {
-            watches::check(range, previous, told, &past)?;
+        for (range, prev_kv, received) in self.watchers.received() {
+            watches::check(range, prev_kv, received, &order)?;
         }
-        for place in self.current_members() {
-            let Some(life) = &self.members[place].process else { continue };
-            events::check(place, &life.machine, &past)?;
-            attachments::check(place, &life.machine, &past)?;
-            let index = life.machine.position().index.0;
-            let rows =
-                read_rows(life.db.store()).map_err(|error| Violation::new("store", error_chain(&error)))?;
-            self.checks.state.check_hash(place, index, state::hash(&life.machine, &rows)?)?;
-            self.checks.membership.check_replica(place, index, &life.replica.status())?;
+        for node in self.current_members() {
+            let Some(process) = &self.members[node].process else { continue };
+            events::check(node, &process.machine, &order)?;
+            attachments::check(node, &process.machine, &order)?;
+            let index = process.machine.position().index.0;
+            let rows = read_rows(process.db.store())
+                .map_err(|error| Violation::new("store", error_chain(&error)))?;
+            self.checks.state.check_hash(node, index, state::hash(&process.machine, &rows)?)?;
+            self.checks.membership.check_replica(node, index, &process.replica.status())?;
         }
         Ok(())
     }
 }
 
 fn describe_member(member: &crate::member::Member) -> String {
-    let place = member.node;
-    let Some(life) = &member.process else {
+    let node = member.node;
+    let Some(process) = &member.process else {
         let why = if member.state == MemberState::Removed { "left" } else { "is down" };
-        return format!("member {place} {why}");
+        return format!("member {node} {why}");
     };
-    let status = life.replica.status();
+    let status = process.replica.status();
     format!(
-        "member {place}: {:?} of term {}, leader {}, commit {}, log {}..={}, applied {}, writes {}, applies {}",
+        "member {node}: {:?} of term {}, leader {}, commit {}, log {}..={}, applied {}, writes {}, applies {}",
         status.role,
         status.term,
         status.leader,
         status.commit,
-        life.wal.first_index(),
-        life.wal.last_index(),
-        life.machine.position().index,
-        life.writing.len(),
-        life.applying.len()
+        process.wal.first_index(),
+        process.wal.last_index(),
+        process.machine.position().index,
+        process.writing.len(),
+        process.applying.len()
     )
 }

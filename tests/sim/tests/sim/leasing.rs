@@ -86,22 +86,22 @@ impl World {
         self.leasing.grants.retain(|_, sent| *sent + TIMEOUT > now);
         self.leasing.renewals.retain(|_, (_, sent)| *sent + TIMEOUT > now);
         let up: Vec<usize> = (0..self.members.len())
-            .filter(|place| {
-                let member = &self.members[*place];
+            .filter(|node| {
+                let member = &self.members[*node];
                 member.process.is_some() && matches!(member.state, MemberState::Active { .. })
             })
             .collect();
         if up.is_empty() {
             return Ok(());
         }
-        let place = pick(&mut self.leasing.rng, &up);
+        let node = pick(&mut self.leasing.rng, &up);
         if self.leasing.held.len() + self.leasing.grants.len() < HELD_MAX {
             let id = LeaseId(self.leasing.next_id);
             self.leasing.next_id += 1;
             let ttl = self.leasing.rng.random_range(1..=2);
-            let operation = self.submit(place, Request::write(&Command::GrantLease { id, ttl }))?;
+            let operation = self.submit(node, Request::write(&Command::GrantLease { id, ttl }))?;
             self.leasing.grants.insert(operation, now);
-            return self.handle_ready(place);
+            return self.handle_ready(node);
         }
         if self.leasing.held.is_empty() {
             return Ok(());
@@ -116,8 +116,8 @@ impl World {
             let id = self.leasing.held.remove(at);
             self.checks.leases.record_revoke(id);
             let revocation = Revocation { id, born: None };
-            self.submit(place, Request::write(&Command::RevokeLeases(vec![revocation])))?;
-            return self.handle_ready(place);
+            self.submit(node, Request::write(&Command::RevokeLeases(vec![revocation])))?;
+            return self.handle_ready(node);
         }
         let id = self.leasing.held[at];
         // Some leases are renewed just often enough.
@@ -128,7 +128,7 @@ impl World {
         self.leasing.renewals.insert(ticket, (id, now));
         let home = id.0 as usize % self.leasing.members.len();
         if self.leasing.rng.random_bool(0.1) || !up.contains(&self.leasing.members[home]) {
-            self.leasing.members[home] = place;
+            self.leasing.members[home] = node;
         }
         self.forward_renewal(self.leasing.members[home], ticket)
     }
@@ -143,53 +143,53 @@ impl World {
     }
 
     /// Forwards a renewal to the member's current leader.
-    fn forward_renewal(&mut self, place: usize, ticket: u64) -> CheckResult {
-        let Some(life) = &self.members[place].process else { return Ok(()) };
-        let leader = life.replica.raft_state().leader;
+    fn forward_renewal(&mut self, node: usize, ticket: u64) -> CheckResult {
+        let Some(process) = &self.members[node].process else { return Ok(()) };
+        let leader = process.replica.raft_state().leader;
         if leader == MemberId(0) {
             return Ok(());
         }
         let leader = node_index(leader);
-        if leader == place {
-            return self.renew(place, ticket);
+        if leader == node {
+            return self.renew(node, ticket);
         }
         let delay = self.leasing.rng.random_range(20..=3 * TICK);
-        if self.network.is_connected(place, leader) && self.members.get(leader).is_some() {
+        if self.network.is_connected(node, leader) && self.members.get(leader).is_some() {
             self.schedule(delay, Event::Renew { node: leader, ticket });
         }
         Ok(())
     }
 
     /// A renewal has arrived at a member.
-    pub(crate) fn renew(&mut self, place: usize, ticket: u64) -> CheckResult {
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
-        life.replica.read(&mut vec![ticket]);
-        self.handle_ready(place)
+    pub(crate) fn renew(&mut self, node: usize, ticket: u64) -> CheckResult {
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
+        process.replica.read(&mut vec![ticket]);
+        self.handle_ready(node)
     }
 
     /// After the renewal arrived, the leader was confirmed.
     pub(crate) fn on_leader_confirmed(
         &mut self,
-        place: usize,
+        node: usize,
         ticket: u64,
         leader: (Term, MemberId),
     ) -> CheckResult {
-        if leader.1 != self.members[place].id {
+        if leader.1 != self.members[node].id {
             return Ok(());
         }
-        let now_ms = self.lease_clock_ms(place);
-        self.finish_renewal(place, ticket, leader.0, now_ms)
+        let now_ms = self.lease_clock_ms(node);
+        self.finish_renewal(node, ticket, leader.0, now_ms)
     }
 
-    fn finish_renewal(&mut self, place: usize, ticket: u64, term: Term, now_ms: u64) -> CheckResult {
+    fn finish_renewal(&mut self, node: usize, ticket: u64, term: Term, now_ms: u64) -> CheckResult {
         let Some((id, sent)) = self.leasing.renewals.remove(&ticket) else { return Ok(()) };
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
         let kept = self.planted == Some(PlantedBug::LeaseTimeKept);
-        if life.lessor_state.lessor.term() != Some(term) && !kept {
+        if process.lessor_state.lessor.term() != Some(term) && !kept {
             return Ok(());
         }
-        let renewal = life.lessor_state.lessor.renew(id, now_ms);
-        self.trace.log(self.now, || format!("{place}    renews lease {id}: {renewal:?}"));
+        let renewal = process.lessor_state.lessor.renew(id, now_ms);
+        self.trace.log(self.now, || format!("{node}    renews lease {id}: {renewal:?}"));
         match renewal {
             Renewal::Renewed(_) => {
                 self.stats.renewed += 1;
@@ -217,18 +217,18 @@ impl World {
     }
 
     /// Tells a member's lessor the outcomes of applied commands.
-    pub(crate) fn notify_lessor(&mut self, place: usize, outcomes: &[command::Outcome]) {
-        let now_ms = self.lease_clock_ms(place);
-        let Some(life) = &mut self.members[place].process else { return };
+    pub(crate) fn notify_lessor(&mut self, node: usize, outcomes: &[command::Outcome]) {
+        let now_ms = self.lease_clock_ms(node);
+        let Some(process) = &mut self.members[node].process else { return };
         for outcome in outcomes {
             match &outcome.result {
                 Ok(Effect::Granted { id, ttl, born }) => {
                     let terms = LeaseInfo { ttl: *ttl, remaining: 0, born: *born, deadline: None };
-                    life.lessor_state.lessor.granted(*id, &terms, now_ms);
+                    process.lessor_state.lessor.granted(*id, &terms, now_ms);
                 }
                 Ok(Effect::Revoked(leases)) => {
                     for (id, born) in leases {
-                        life.lessor_state.lessor.ended(LeaseRef { id: *id, born: *born });
+                        process.lessor_state.lessor.ended(LeaseRef { id: *id, born: *born });
                     }
                 }
                 _ => {}
@@ -237,40 +237,40 @@ impl World {
     }
 
     /// A lessor's proposal was added to the log (`taken`), or definitely not.
-    pub(crate) fn on_expiry_result(&mut self, place: usize, ticket: u64, taken: bool) {
-        let Some(life) = &mut self.members[place].process else { return };
+    pub(crate) fn on_expiry_result(&mut self, node: usize, ticket: u64, taken: bool) {
+        let Some(process) = &mut self.members[node].process else { return };
         let Some((_, term, endings)) =
-            life.lessor_state.in_flight.take_if(|(under_way, ..)| *under_way == ticket)
+            process.lessor_state.in_flight.take_if(|(in_flight, ..)| *in_flight == ticket)
         else {
             return;
         };
         if !taken {
-            life.lessor_state.lessor.requeue(&endings);
+            process.lessor_state.lessor.requeue(&endings);
             self.checks.leases.record_rejection(term, &endings);
         }
     }
 
     /// A member's lessor checks its clock.
-    pub(crate) fn tick_lessor(&mut self, place: usize) {
-        let (planted, now_ms, now) = (self.planted, self.lease_clock_ms(place), self.now);
-        let Some(life) = &mut self.members[place].process else { return };
-        let standing = life.replica.raft_state();
-        let lessor_state = &mut life.lessor_state;
-        let reign = confirmed_term(lessor_state, &standing, life.machine.position().index);
+    pub(crate) fn tick_lessor(&mut self, node: usize) {
+        let (planted, now_ms, now) = (self.planted, self.lease_clock_ms(node), self.now);
+        let Some(process) = &mut self.members[node].process else { return };
+        let raft_state = process.replica.raft_state();
+        let lessor_state = &mut process.lessor_state;
+        let led_term = confirmed_term(lessor_state, &raft_state, process.machine.position().index);
         let leads = match planted {
             // It never restarts its counting, so it ignores renewals at other leaders.
             Some(PlantedBug::LeaseTimeKept) => Some(Term(0)),
             // After it has led once, it continues as if it were still the leader.
-            Some(PlantedBug::EndLeaseWithoutLead) => reign.or(lessor_state.lessor.term()),
-            _ => reign,
+            Some(PlantedBug::EndLeaseWithoutLead) => led_term.or(lessor_state.lessor.term()),
+            _ => led_term,
         };
-        let leases = life.machine.leases();
+        let leases = process.machine.leases();
         lessor_state.lessor.tick(now_ms, leads, false, || leases.list());
-        let anybody = planted == Some(PlantedBug::EndLeaseWithoutLead);
-        if lessor_state.in_flight.as_ref().is_some_and(|(_, term, _)| *term != standing.term) {
+        let skips_check = planted == Some(PlantedBug::EndLeaseWithoutLead);
+        if lessor_state.in_flight.as_ref().is_some_and(|(_, term, _)| *term != raft_state.term) {
             lessor_state.in_flight = None;
         }
-        if leads.is_none() || (reign.is_none() && !anybody) || lessor_state.in_flight.is_some() {
+        if leads.is_none() || (led_term.is_none() && !skips_check) || lessor_state.in_flight.is_some() {
             return;
         }
         let ahead_ms = if planted == Some(PlantedBug::EndLeaseByWrongClock) { 700 } else { 0 };
@@ -278,36 +278,36 @@ impl World {
         if endings.is_empty() {
             return;
         }
-        self.checks.leases.record_proposal(place, &standing, &endings, now);
+        self.checks.leases.record_proposal(node, &raft_state, &endings, now);
         let ticket = self.leasing.new_ticket();
-        self.trace.log(now, || format!("{place}    proposes to end {endings:?}"));
+        self.trace.log(now, || format!("{node}    proposes to end {endings:?}"));
         let revocations = endings.iter().map(|lease| Revocation { id: lease.id, born: Some(lease.born) });
         let command = Command::RevokeLeases(revocations.collect());
-        let kind = if anybody { ProposalKind::Normal } else { ProposalKind::Chore(standing.term) };
-        lessor_state.in_flight = Some((ticket, standing.term, endings));
-        life.replica.propose(&mut vec![Proposal { data: command.encode(), ticket, kind }]);
+        let kind = if skips_check { ProposalKind::Normal } else { ProposalKind::Chore(raft_state.term) };
+        lessor_state.in_flight = Some((ticket, raft_state.term, endings));
+        process.replica.propose(&mut vec![Proposal { data: command.encode(), ticket, kind }]);
     }
 
     /// A member's monotonic clock for leases.
-    fn lease_clock_ms(&self, place: usize) -> u64 {
-        self.members[place].clock.monotonic(self.now) / 1000
+    fn lease_clock_ms(&self, node: usize) -> u64 {
+        self.members[node].clock.monotonic(self.now) / 1000
     }
 }
 
 /// The term in which the member may end leases, determined as in the real program's thread.
 fn confirmed_term(
     lessor_state: &mut LessorState,
-    standing: &consensus::RaftState,
+    raft_state: &consensus::RaftState,
     applied: Index,
 ) -> Option<Term> {
-    if !standing.confirmed {
+    if !raft_state.confirmed {
         lessor_state.candidate = None;
         return None;
     }
     let committed = match lessor_state.candidate {
-        Some((term, committed)) if term == standing.term => committed,
-        _ => standing.commit,
+        Some((term, committed)) if term == raft_state.term => committed,
+        _ => raft_state.commit,
     };
-    lessor_state.candidate = Some((standing.term, committed));
-    (applied >= committed).then_some(standing.term)
+    lessor_state.candidate = Some((raft_state.term, committed));
+    (applied >= committed).then_some(raft_state.term)
 }

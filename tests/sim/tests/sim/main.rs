@@ -1,4 +1,4 @@
-//! The simulator: a whole cluster in one thread. It uses the real replica, log, state machine and keyspaces, on
+//! The simulator: a whole cluster in one thread. It uses the real replica, WAL, state machine and keyspaces, on
 //! simulated disks, network and clocks that are controlled by a seed.
 //!
 //! `make test` runs 200 seeds, `make sim SEEDS=10000` more. `SIM_SEED=7` runs a single one, with `SIM_TRACE=1` and
@@ -58,8 +58,8 @@ fn format_trace(seed: u64, planted: Option<PlantedBug>) -> (String, bool) {
 #[test]
 fn no_seed_breaks_an_invariant() {
     if let Some(seed) = env_number("SIM_SEED") {
-        let (story, good) = format_trace(seed, planted_fault());
-        eprintln!("{story}");
+        let (trace, good) = format_trace(seed, planted_fault());
+        eprintln!("{trace}");
         assert!(good, "seed {seed} breaks an invariant");
         return;
     }
@@ -112,11 +112,11 @@ fn planted_faults_are_found() {
 fn message_sent_before_sync_is_detected() {
     for planted in [PlantedBug::AcknowledgeBeforeSync, PlantedBug::VoteBeforeDurable] {
         let found = (1..=20).any(|seed| {
-            let mut world = world::World::new(seed, Some(planted), false).expect("a founder's state opens");
+            let mut world = world::World::new(seed, Some(planted), false).expect("the initial state opens");
             world.skip_internal_checks = false;
-            world.run().is_err_and(|violation| violation.property == "promises")
+            world.run().is_err_and(|violation| violation.property == "durability")
         });
-        assert!(found, "{planted:?} broke no promise");
+        assert!(found, "{planted:?} sent no message before its sync");
     }
     disk::close_pool();
 }

@@ -1,7 +1,7 @@
 //! A member without sockets, threads and real clock. It consists of the parts that survive a crash (disks, clock),
 //! and of its current process.
 //!
-//! It starts like the real program: first the database, then the log, then the replica.
+//! It starts like the real program: first the database, then the WAL, then the replica.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -36,7 +36,7 @@ pub(crate) struct Member {
     pub(crate) id: MemberId,
     /// Its index in the simulation.
     pub(crate) node: usize,
-    /// The log's disk.
+    /// The WAL's disk.
     pub(crate) wal_disk: SimDisk,
     /// The faults of that disk.
     pub(crate) disk_faults: Arc<DiskFaults>,
@@ -60,12 +60,12 @@ pub(crate) struct Member {
     pub(crate) apply_time: Micros,
 }
 
-/// Whether the place is used by a member.
+/// Whether a node of the simulation is a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MemberState {
     /// No member was added here yet.
     Unused,
-    /// A member that is running, or should be. For a new member, `told` contains the members at the time when it was
+    /// A member that is running, or should be. For a new member, `peers` contains the members at the time when it was
     /// added.
     Active { peers: Vec<MemberId> },
     /// The member was removed, and knows it.
@@ -87,7 +87,7 @@ pub(crate) struct FlushedState {
 pub(crate) struct Process {
     /// Its number.
     pub(crate) number: u64,
-    /// The log.
+    /// The WAL.
     pub(crate) wal: Wal,
     /// The state.
     pub(crate) machine: StateMachine,
@@ -113,15 +113,15 @@ pub(crate) struct Process {
     pub(crate) snapshots: Arc<Snapshots>,
     /// Fetched snapshots, by the name under which they were offered.
     pub(crate) fetched: BTreeMap<Bytes, Rows>,
-    /// Reads from the log for other members, pending or done.
+    /// Reads from the WAL for other members, pending or done.
     pub(crate) log_reads: VecDeque<LogRead>,
     /// The latest sequence number in a read context that was sent.
     pub(crate) newest_read: u64,
-    /// The log was released up to this index.
+    /// The WAL was released up to this index.
     pub(crate) released: u64,
 }
 
-/// An asynchronous read from the log. It can run before or after concurrent events.
+/// An asynchronous read from the WAL. It can run before or after concurrent events.
 pub(crate) enum LogRead {
     /// Pending.
     Pending(EntryFetch),
@@ -152,9 +152,9 @@ struct OfferState {
 
 impl SnapshotSource for Snapshots {
     fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
-        let mut desk = self.state.lock();
-        let fits = desk.newest.clone().filter(|mark| mark.index >= at_least && mark.has(to));
-        desk.wanted |= fits.is_none();
+        let mut state = self.state.lock();
+        let fits = state.newest.clone().filter(|mark| mark.index >= at_least && mark.has(to));
+        state.wanted |= fits.is_none();
         fits
     }
 }
@@ -182,19 +182,19 @@ impl Snapshots {
 }
 
 /// The record of a member in the member list.
-pub(crate) fn member_record(place: usize, learner: bool) -> MemberRecord {
+pub(crate) fn member_record(node: usize, learner: bool) -> MemberRecord {
     MemberRecord {
-        id: member_id(place),
-        name: format!("m{place}"),
-        peer_urls: vec![format!("http://10.0.0.{place}:2380")],
+        id: member_id(node),
+        name: format!("m{node}"),
+        peer_urls: vec![format!("http://10.0.0.{node}:2380")],
         client_urls: Vec::new(),
         learner,
     }
 }
 
 /// The id of a member: a large number that cannot be confused with others.
-pub(crate) fn member_id(place: usize) -> MemberId {
-    MemberId(0x1000_0000_0000_0a01 + ((place as u64) << 8))
+pub(crate) fn member_id(node: usize) -> MemberId {
+    MemberId(0x1000_0000_0000_0a01 + ((node as u64) << 8))
 }
 
 /// The index of a member in the simulation.
@@ -208,15 +208,15 @@ impl FlushedState {
         Self { rows: Rc::default(), position: Position::default(), origin: None }
     }
 
-    /// The database of a founding member.
-    pub(crate) fn bootstrap(founders: usize) -> Result<Self, Violation> {
+    /// The database of an initial member.
+    pub(crate) fn bootstrap(initial_nodes: usize) -> Result<Self, Violation> {
         let failed = |error: &dyn std::fmt::Display| Violation::new("start", error.to_string());
-        let lent = PooledStore::with_rows(&Rows::default()).map_err(|error| failed(&error))?;
-        let mut machine = StateMachine::open(Arc::clone(lent.store())).map_err(|error| failed(&error))?;
+        let db = PooledStore::with_rows(&Rows::default()).map_err(|error| failed(&error))?;
+        let mut machine = StateMachine::open(Arc::clone(db.store())).map_err(|error| failed(&error))?;
         let position = Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) };
-        let records: Vec<_> = (0..founders).map(|place| member_record(place, false)).collect();
+        let records: Vec<_> = (0..initial_nodes).map(|node| member_record(node, false)).collect();
         machine.bootstrap(position, &records).map_err(|error| failed(&error))?;
-        let rows = read_rows(lent.store()).map_err(|error| failed(&error))?;
+        let rows = read_rows(db.store()).map_err(|error| failed(&error))?;
         Ok(Self { rows, position, origin: None })
     }
 }
@@ -350,21 +350,21 @@ impl Member {
         Ok((wal, hard_state))
     }
 
-    /// The index and term at which the log must restart if it does not match the database: at the first start of a
-    /// founding member, or after an interrupted installation of a snapshot.
+    /// The index and term at which the WAL must restart if it does not match the database: at the first start of a
+    /// initial member, or after an interrupted installation of a snapshot.
     fn wal_reset_point(&self, wal: &Wal) -> Option<(u64, u64)> {
         let (first, last) = (wal.first_index(), wal.last_index());
         if let Some((index, term)) = self.flushed.origin {
-            // A log that starts after the snapshot has been continued since then.
-            let goes_on = first > index + 1 || wal.reader().term(index) == Some(term);
-            return (!goes_on).then_some((index, term));
+            // A WAL that starts after the snapshot has been continued since then.
+            let continues = first > index + 1 || wal.reader().term(index) == Some(term);
+            return (!continues).then_some((index, term));
         }
-        let founder = self.flushed.position.index.0 >= BOOTSTRAP_INDEX;
-        (founder && last < BOOTSTRAP_INDEX).then_some((BOOTSTRAP_INDEX, BOOTSTRAP_TERM))
+        let is_initial = self.flushed.position.index.0 >= BOOTSTRAP_INDEX;
+        (is_initial && last < BOOTSTRAP_INDEX).then_some((BOOTSTRAP_INDEX, BOOTSTRAP_TERM))
     }
 }
 
-/// Planted fault: removes the last entries from a log.
+/// Planted fault: removes the last entries from a WAL.
 fn truncate(wal: &mut Wal, hard_state: HardState) -> Result<(), wal::AppendError> {
     let (first, last) = (wal.first_index(), wal.last_index());
     let keep = last.saturating_sub(3).max(first - 1);
@@ -397,11 +397,11 @@ fn without_tombstones(rows: &Rows) -> Rows {
 
 /// Formats an error with its causes.
 pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut words = error.to_string();
+    let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {
-        words = format!("{words}: {inner}");
+        text = format!("{text}: {inner}");
         cause = inner.source();
     }
-    words
+    text
 }

@@ -59,12 +59,12 @@ impl Network {
     }
 
     /// Returns the delays after which a message arrives: none if it is lost, two if it is duplicated.
-    pub(crate) fn delays(&mut self, parcel: &Packet) -> Vec<Micros> {
-        if !self.is_connected(parcel.from, parcel.to) || self.rng.random_ratio(self.quality.lost, 1000) {
+    pub(crate) fn delays(&mut self, packet: &Packet) -> Vec<Micros> {
+        if !self.is_connected(packet.from, packet.to) || self.rng.random_ratio(self.quality.lost, 1000) {
             return Vec::new();
         }
         let mut delays = vec![self.delay()];
-        if parcel.raft && self.rng.random_ratio(self.quality.duplicated, 1000) {
+        if packet.raft && self.rng.random_ratio(self.quality.duplicated, 1000) {
             delays.push(self.delay());
         }
         delays
@@ -72,10 +72,10 @@ impl Network {
 
     /// Returns a random delay.
     pub(crate) fn delay(&mut self) -> Micros {
-        let weather = self.quality;
-        if self.rng.random_ratio(weather.late, 1000) {
-            return self.rng.random_range(weather.delay_max..=weather.late_max);
+        let quality = self.quality;
+        if self.rng.random_ratio(quality.late, 1000) {
+            return self.rng.random_range(quality.delay_max..=quality.late_max);
         }
-        self.rng.random_range(100..=weather.delay_max)
+        self.rng.random_range(100..=quality.delay_max)
     }
 }

@@ -88,7 +88,7 @@ pub(crate) enum Fault {
     Membership,
     /// The history of the keyspace is compacted.
     Compaction,
-    /// A member's database is flushed, and its log is released.
+    /// A member's database is flushed, and its WAL is released.
     Flush,
 }
 
@@ -118,7 +118,7 @@ const FAULTS: [(Fault, u64); 19] = [
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct RunPlan {
-    /// Number of founding members.
+    /// Number of initial members.
     pub(crate) initial_nodes: usize,
     /// Maximum number of members, including those that may join.
     pub(crate) nodes_max: usize,

@@ -12,15 +12,15 @@ pub(crate) enum PlantedBug {
     AcknowledgeBeforeSync,
     /// The disk reports a successful sync of a file without syncing it.
     IgnoreFileSync,
-    /// The disk reports a successful sync of a folder without syncing it.
+    /// The disk reports a successful sync of a directory without syncing it.
     IgnoreFolderSync,
     /// A term or a vote counts as durable before it is written.
     VoteBeforeDurable,
     /// Term and vote are lost at a restart.
     LoseHardState,
-    /// The log loses its last entries at a restart.
+    /// The WAL loses its last entries at a restart.
     TruncateLog,
-    /// The log is released up to the applied instead of the flushed index.
+    /// The WAL is released up to the applied instead of the flushed index.
     ReleaseTooFar,
     /// All processes of a member use the same boot nonce, so that read contexts and request numbers repeat.
     ReuseNonce,
@@ -60,13 +60,13 @@ pub(crate) enum PlantedBug {
     SnapshotWithoutRoster,
     /// A snapshot claims a later index than it contains.
     SnapshotTooNew,
-    /// A crash between installing the new state and resetting the log is not repaired.
+    /// A crash between installing the new state and resetting the WAL is not repaired.
     InstallWithoutReset,
     /// A member does not report a membership change to its replica.
     IgnoreChange,
     /// A removed member is accepted as a new one.
     RemovedReturns,
-    /// Two members use the same log.
+    /// Two members use the same WAL.
     SharedLog,
     /// While part of the history is read for slow watches, a change is not reported to the others.
     WatchLosesChange,
@@ -78,7 +78,7 @@ pub(crate) enum PlantedBug {
     WatchForgetsInstall,
     /// The end of a lease removes one of its keys in a separate revision.
     LeaseEndsInParts,
-    /// After a restart, a member forgets one of the keys attached to a lease.
+    /// After a restart, a member loses one of the keys attached to a lease.
     LeaseForgetsKey,
     /// A put without a lease leaves the key attached to its old lease.
     PutKeepsLease,
@@ -135,10 +135,10 @@ impl PlantedBug {
 /// Offset of the sequence number in a read context: it follows the member's id, process number and term.
 const SEQUENCE_OFFSET: usize = 24;
 
-/// Replaces the sequence number in `asker`'s read context in a raft message. Returns the new message and the old
+/// Replaces the sequence number in `requester`'s read context in a raft message. Returns the new message and the old
 /// number, or `None` if the message has no such context.
-pub(crate) fn with_sequence(message: &Bytes, asker: MemberId, sequence: u64) -> Option<(Bytes, u64)> {
-    let id = asker.0.to_be_bytes();
+pub(crate) fn with_sequence(message: &Bytes, requester: MemberId, sequence: u64) -> Option<(Bytes, u64)> {
+    let id = requester.0.to_be_bytes();
     let at = message.windows(id.len()).position(|window| window == id)? + SEQUENCE_OFFSET;
     let before: [u8; 8] = message.get(at..at + 8)?.try_into().ok()?;
     let mut changed = message.to_vec();

@@ -14,70 +14,70 @@ use crate::world::{Event, World};
 
 impl World {
     /// Processes the output of a replica until there is none left.
-    pub(crate) fn handle_ready(&mut self, place: usize) -> CheckResult {
+    pub(crate) fn handle_ready(&mut self, node: usize) -> CheckResult {
         loop {
-            let Some(life) = &mut self.members[place].process else { return Ok(()) };
-            life.replica.applied(life.machine.position().index);
-            let Some(output) = life.replica.output() else { break };
-            if let Some(broken) = life.replica.fatal_error() {
-                return Err(Violation::new("start", format!("member {place} gives up: {broken}")));
+            let Some(process) = &mut self.members[node].process else { return Ok(()) };
+            process.replica.applied(process.machine.position().index);
+            let Some(output) = process.replica.output() else { break };
+            if let Some(broken) = process.replica.fatal_error() {
+                return Err(Violation::new("start", format!("member {node} gives up: {broken}")));
             }
-            life.pending_reads.extend(output.readable);
+            process.pending_reads.extend(output.readable);
             // Messages are sent before the disk write, as in the real driver.
             for envelope in &output.messages {
-                self.send(place, envelope)?;
+                self.send(node, envelope)?;
             }
             if let Some(append) = output.append {
-                self.queue_append(place, append);
+                self.queue_append(node, append);
             }
-            self.commit(place, output.committed)?;
+            self.commit(node, output.committed)?;
             for (operation, why) in output.refused {
-                self.refuse(place, operation, why);
+                self.refuse(node, operation, why);
             }
             for offer in output.offers {
-                self.fetch_snapshot(place, offer);
+                self.fetch_snapshot(node, offer);
             }
-            self.start_log_reads(place);
+            self.start_log_reads(node);
         }
-        self.check_member(place)?;
-        self.release_reads(place)
+        self.check_member(node)?;
+        self.release_reads(node)
     }
 
     /// Checks a member after each step.
-    fn check_member(&mut self, place: usize) -> CheckResult {
-        let Some(life) = &self.members[place].process else { return Ok(()) };
-        let standing = life.replica.raft_state();
-        self.checks.leaders.check_role(place, &standing)?;
-        if standing.role == Role::Leader && standing.confirmed && life.writing.is_empty() {
-            let reader = life.wal.reader();
-            let (term, first) = (standing.term.0, reader.first_index());
-            self.checks.committed.check_leader(place, term, first, |index| reader.term(index))?;
+    fn check_member(&mut self, node: usize) -> CheckResult {
+        let Some(process) = &self.members[node].process else { return Ok(()) };
+        let raft_state = process.replica.raft_state();
+        self.checks.leaders.check_role(node, &raft_state)?;
+        if raft_state.role == Role::Leader && raft_state.confirmed && process.writing.is_empty() {
+            let reader = process.wal.reader();
+            let (term, first) = (raft_state.term.0, reader.first_index());
+            self.checks.committed.check_leader(node, term, first, |index| reader.term(index))?;
         }
         Ok(())
     }
 
-    fn queue_append(&mut self, place: usize, append: Append) {
+    fn queue_append(&mut self, node: usize, append: Append) {
         let planted = self.planted;
-        let Some(life) = &mut self.members[place].process else { return };
+        let Some(process) = &mut self.members[node].process else { return };
         let only_vote = append.entries.is_empty() && append.snapshot.is_none();
         let early = (planted == Some(PlantedBug::AcknowledgeBeforeSync) && append.snapshot.is_none())
             || (planted == Some(PlantedBug::VoteBeforeDurable) && only_vote);
         if early {
-            life.replica.persisted(append.number);
+            process.replica.persisted(append.number);
         }
-        life.writing.push_back(append);
-        self.begin_write(place);
+        process.writing.push_back(append);
+        self.begin_write(node);
     }
 
     /// The disk starts to write everything that waits, unless it is busy.
     pub(crate) fn begin_write(&mut self, node: usize) {
         let member = &mut self.members[node];
-        let Some(life) = &mut member.process else { return };
-        if life.writes_in_flight > 0 || life.writing.is_empty() {
+        let Some(process) = &mut member.process else { return };
+        if process.writes_in_flight > 0 || process.writing.is_empty() {
             return;
         }
-        life.writes_in_flight = life.writing.len();
-        let (number, time) = (life.number, member.disk_time);
+        process.writes_in_flight = process.writing.len();
+        let (number, time) = (process.number, member.disk_time);
         let delay = self.rng.random_range(20..=time);
         self.schedule(delay, Event::Written { node, process: number });
     }
@@ -94,27 +94,28 @@ impl World {
             });
         }
         let apply_time = self.members[node].apply_time;
-        let Some(life) = &mut self.members[node].process else { return Ok(()) };
-        let number = life.number;
-        life.applying.extend(entries);
-        if !life.apply_scheduled {
-            life.apply_scheduled = true;
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
+        let number = process.number;
+        process.applying.extend(entries);
+        if !process.apply_scheduled {
+            process.apply_scheduled = true;
             let delay: Micros = self.rng.random_range(0..=apply_time);
             self.schedule(delay, Event::Apply { node, process: number });
         }
         Ok(())
     }
 
-    fn refuse(&mut self, place: usize, operation: u64, why: ProposeError) {
-        self.trace.log(self.now, || format!("{place}    operation {operation} refused: {why:?}"));
+    fn refuse(&mut self, node: usize, operation: u64, why: ProposeError) {
+        self.trace.log(self.now, || format!("{node}    operation {operation} refused: {why:?}"));
         if operation >= LEASE_TICKETS {
-            self.on_expiry_result(place, operation, false);
+            self.on_expiry_result(node, operation, false);
         }
         if operation >= self.history.next_id() {
             return;
         }
         if self.planted == Some(PlantedBug::AnswerRefused) {
-            let revision = self.members[place].process.as_ref().map(|life| life.machine.mvcc().revision());
+            let revision =
+                self.members[node].process.as_ref().map(|process| process.machine.mvcc().revision());
             let result = Ok(command::Effect::Put(types::PutReply::default()));
             let outcome =
                 command::Outcome { revision: revision.unwrap_or_default(), result, lacks_rows: false };
@@ -129,13 +130,13 @@ impl World {
     fn start_log_reads(&mut self, node: usize) {
         let member = &mut self.members[node];
         let time = member.disk_time;
-        let Some(life) = &mut member.process else { return };
-        let number = life.number;
-        for fetch in life.replica.fetches() {
+        let Some(process) = &mut member.process else { return };
+        let number = process.number;
+        for fetch in process.replica.fetches() {
             let reading =
                 if self.rng.random_bool(0.5) { LogRead::Pending(fetch) } else { LogRead::Done(fetch.run()) };
-            if let Some(life) = &mut self.members[node].process {
-                life.log_reads.push_back(reading);
+            if let Some(process) = &mut self.members[node].process {
+                process.log_reads.push_back(reading);
             }
             let delay = self.rng.random_range(20..=time);
             self.schedule(delay, Event::LogRead { node, process: number });
@@ -143,19 +144,19 @@ impl World {
     }
 
     /// A read of log entries has finished.
-    pub(crate) fn finish_log_read(&mut self, place: usize) -> CheckResult {
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
-        match life.log_reads.pop_front() {
-            Some(LogRead::Pending(fetch)) => life.replica.fetched(fetch.run()),
-            Some(LogRead::Done(fetched)) => life.replica.fetched(fetched),
+    pub(crate) fn finish_log_read(&mut self, node: usize) -> CheckResult {
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
+        match process.log_reads.pop_front() {
+            Some(LogRead::Pending(fetch)) => process.replica.fetched(fetch.run()),
+            Some(LogRead::Done(fetched)) => process.replica.fetched(fetched),
             None => {}
         }
-        self.handle_ready(place)
+        self.handle_ready(node)
     }
 
     fn fetch_snapshot(&mut self, node: usize, offer: SnapshotOffer) {
-        let Some(life) = &self.members[node].process else { return };
-        let number = life.number;
+        let Some(process) = &self.members[node].process else { return };
+        let number = process.number;
         self.trace.log(self.now, || {
             format!("{node}    fetches the snapshot of {} from {:?}", offer.mark.index, offer.from)
         });

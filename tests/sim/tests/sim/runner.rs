@@ -19,9 +19,9 @@ pub(crate) fn run_traced(
     seed: u64,
     planted: Option<PlantedBug>,
 ) -> (Vec<String>, Result<RunStats, Violation>) {
-    let told = run_seed(seed, planted, true);
+    let received = run_seed(seed, planted, true);
     close_pool();
-    told
+    received
 }
 
 fn run_seed(

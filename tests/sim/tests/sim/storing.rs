@@ -1,5 +1,5 @@
-//! Disk operations of a member: writes to the log, flushes of the database, creating and installing snapshots, and
-//! releasing the log.
+//! Disk operations of a member: writes to the WAL, flushes of the database, creating and installing snapshots, and
+//! releasing the WAL.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -46,61 +46,61 @@ impl From<Violation> for WriteError {
 
 impl World {
     /// The disk has completed the current writes of a member, or fails.
-    pub(crate) fn on_write_done(&mut self, place: usize) -> CheckResult {
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
-        let count = std::mem::take(&mut life.writes_in_flight);
-        let appends: VecDeque<Append> = life.writing.drain(..count).collect();
-        match self.persist(place, appends) {
+    pub(crate) fn on_write_done(&mut self, node: usize) -> CheckResult {
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
+        let count = std::mem::take(&mut process.writes_in_flight);
+        let appends: VecDeque<Append> = process.writing.drain(..count).collect();
+        match self.persist(node, appends) {
             Ok(number) => {
-                let Some(life) = &mut self.members[place].process else { return Ok(()) };
-                let (first, last) = (life.wal.first_index(), life.wal.last_index());
-                self.trace.log(self.now, || format!("{place}    wrote {number}: log {first}..={last}"));
-                life.replica.persisted(number);
-                self.begin_write(place);
-                self.handle_ready(place)
+                let Some(process) = &mut self.members[node].process else { return Ok(()) };
+                let (first, last) = (process.wal.first_index(), process.wal.last_index());
+                self.trace.log(self.now, || format!("{node}    wrote {number}: log {first}..={last}"));
+                process.replica.persisted(number);
+                self.begin_write(node);
+                self.handle_ready(node)
             }
             Err(WriteError::Violation(violation)) => Err(violation),
             Err(WriteError::Disk) => {
-                self.on_disk_error(place);
+                self.on_disk_error(node);
                 Ok(())
             }
         }
     }
 
     /// A disk operation failed. If the disk is full or a sync failed, the process exits, otherwise it loses power.
-    fn on_disk_error(&mut self, place: usize) {
-        let full = self.members[place].disk_faults.full.load(std::sync::atomic::Ordering::Relaxed);
+    fn on_disk_error(&mut self, node: usize) {
+        let full = self.members[node].disk_faults.full.load(std::sync::atomic::Ordering::Relaxed);
         let loss = Loss::Seed(self.rng.random());
-        self.crash(place, (!full).then_some(loss));
+        self.crash(node, (!full).then_some(loss));
     }
 
     fn persist(&mut self, node: usize, appends: VecDeque<Append>) -> Result<u64, WriteError> {
         let entries: Vec<_> = appends.iter().flat_map(|append| append.entries.clone()).collect();
         let snapshots = appends.iter().filter(|append| append.snapshot.is_some()).count() as u64;
         let member = &mut self.members[node];
-        let Some(life) = &mut member.process else { return Err(WriteError::Disk) };
+        let Some(process) = &mut member.process else { return Err(WriteError::Disk) };
         let mut installer = SnapshotInstaller {
             node,
             planted: self.planted,
             rng: &mut self.rng,
             crashes: !self.healing,
             flushed: &mut member.flushed,
-            machine: &mut life.machine,
-            watches: &mut life.watches,
-            db: &mut life.db,
-            applying: &mut life.applying,
-            fetched: &mut life.fetched,
+            machine: &mut process.machine,
+            watches: &mut process.watches,
+            db: &mut process.db,
+            applying: &mut process.applying,
+            fetched: &mut process.fetched,
             violation: None,
         };
         let mut batch = Batch::new();
         let install = |mark: &SnapshotMeta| installer.install(mark);
-        let written = persist(&mut life.wal, &mut batch, appends.into_iter(), install);
+        let written = persist(&mut process.wal, &mut batch, appends.into_iter(), install);
         if let Some(violation) = installer.violation {
             return Err(WriteError::Violation(violation));
         }
         let number = written?.unwrap_or_default();
         self.stats.installs += snapshots;
-        let reader = life.wal.reader();
+        let reader = process.wal.reader();
         for entry in entries {
             if reader.term(entry.index) == Some(entry.term) {
                 let before = reader.term(entry.index - 1);
@@ -112,85 +112,86 @@ impl World {
     }
 
     /// A snapshot was fetched, or its sender has stopped or cannot be reached.
-    pub(crate) fn on_snapshot_fetched(&mut self, place: usize, offer: SnapshotOffer) -> CheckResult {
+    pub(crate) fn on_snapshot_fetched(&mut self, node: usize, offer: SnapshotOffer) -> CheckResult {
         let from = node_index(offer.from);
-        let giver = self.members.get(from).and_then(|giver| giver.process.as_ref());
-        let reached = self.network.is_connected(from, place) && self.network.is_connected(place, from);
-        let rows = giver
-            .filter(|giver| reached && offer.mark.id.starts_with(&snapshot_prefix(from, giver.number)))
+        let sender = self.members.get(from).and_then(|sender| sender.process.as_ref());
+        let reached = self.network.is_connected(from, node) && self.network.is_connected(node, from);
+        let rows = sender
+            .filter(|sender| reached && offer.mark.id.starts_with(&snapshot_prefix(from, sender.number)))
             .and_then(|_| self.snapshots.get(&offer.mark.id).cloned());
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
         if let Some(rows) = rows {
-            life.fetched.insert(offer.mark.id.clone(), rows);
-            life.replica.snapshot_fetched(offer);
+            process.fetched.insert(offer.mark.id.clone(), rows);
+            process.replica.snapshot_fetched(offer);
         } else {
-            life.replica.snapshot_failed(offer);
+            process.replica.snapshot_failed(offer);
         }
-        self.handle_ready(place)
+        self.handle_ready(node)
     }
 
-    /// Flushes the database, and releases the log up to that position.
-    pub(crate) fn flush(&mut self, place: usize) -> CheckResult {
+    /// Flushes the database, and releases the WAL up to that position.
+    pub(crate) fn flush(&mut self, node: usize) -> CheckResult {
         let planted = self.planted;
-        let member = &mut self.members[place];
-        let Some(life) = &mut member.process else { return Ok(()) };
+        let member = &mut self.members[node];
+        let Some(process) = &mut member.process else { return Ok(()) };
         // The pending installation of a snapshot will replace everything.
-        if life.writing.iter().any(|append| append.snapshot.is_some()) {
+        if process.writing.iter().any(|append| append.snapshot.is_some()) {
             return Ok(());
         }
-        let position = life.machine.position();
-        let mut rows = read_rows(life.db.store()).map_err(|error| store_violation(&error))?;
-        let hash = state::hash(&life.machine, &rows)?;
-        self.checks.state.check_hash(place, position.index.0, hash)?;
+        let position = process.machine.position();
+        let mut rows = read_rows(process.db.store()).map_err(|error| store_violation(&error))?;
+        let hash = state::hash(&process.machine, &rows)?;
+        self.checks.state.check_hash(node, position.index.0, hash)?;
         if planted == Some(PlantedBug::ApplyTwice) {
             rows = with_old_position(&rows, &member.flushed.rows);
         } else {
             member.flushed.position = position;
         }
         member.flushed.rows = rows;
-        self.trace.log(self.now, || format!("{place}    flushed {}", position.index));
-        self.release_wal(place);
+        self.trace.log(self.now, || format!("{node}    flushed {}", position.index));
+        self.release_wal(node);
         Ok(())
     }
 
-    /// Releases the log up to the flushed index, but keeps entries after a snapshot that may currently be fetched.
-    fn release_wal(&mut self, place: usize) {
+    /// Releases the WAL up to the flushed index, but keeps entries after a snapshot that may currently be fetched.
+    fn release_wal(&mut self, node: usize) {
         let planted = self.planted;
-        let member = &mut self.members[place];
-        let Some(life) = &mut member.process else { return };
+        let member = &mut self.members[node];
+        let Some(process) = &mut member.process else { return };
         let mut upto = member.flushed.position.index.0;
         if planted == Some(PlantedBug::ReleaseTooFar) {
-            upto = life.machine.position().index.0;
+            upto = process.machine.position().index.0;
         }
         if self.rng.random_bool(0.2) && !self.healing {
             // Withdraw an old offer. Without faults, a member may be fetching it, so it is kept: a member that always
             // receives new snapshots never learns the result of its writes.
-            life.snapshots.withdraw();
+            process.snapshots.withdraw();
         }
-        if let Some(offered) = life.snapshots.offered_index() {
+        if let Some(offered) = process.snapshots.offered_index() {
             upto = upto.min(offered);
         }
-        if upto <= life.released {
+        if upto <= process.released {
             return;
         }
-        life.released = upto;
-        if life.wal.release(upto).is_err() {
-            self.on_disk_error(place);
+        process.released = upto;
+        if process.wal.release(upto).is_err() {
+            self.on_disk_error(node);
         }
     }
 
     /// Creates the snapshot that the replica requested.
-    pub(crate) fn make_snapshot(&mut self, place: usize) -> CheckResult {
+    pub(crate) fn make_snapshot(&mut self, node: usize) -> CheckResult {
         let planted = self.planted;
-        let Some(life) = &mut self.members[place].process else { return Ok(()) };
-        if !life.snapshots.is_requested() || life.writing.iter().any(|append| append.snapshot.is_some()) {
+        let Some(process) = &mut self.members[node].process else { return Ok(()) };
+        if !process.snapshots.is_requested() || process.writing.iter().any(|append| append.snapshot.is_some())
+        {
             return Ok(());
         }
-        let mark = snapshot_mark(place, life, planted);
-        let rows = read_rows(life.db.store()).map_err(|error| store_violation(&error))?;
-        self.trace.log(self.now, || format!("{place}    made a snapshot of {}", mark.index));
+        let mark = snapshot_mark(node, process, planted);
+        let rows = read_rows(process.db.store()).map_err(|error| store_violation(&error))?;
+        self.trace.log(self.now, || format!("{node}    made a snapshot of {}", mark.index));
         self.snapshots.insert(mark.id.clone(), rows);
-        life.snapshots.offer(mark);
+        process.snapshots.offer(mark);
         Ok(())
     }
 
@@ -239,7 +240,7 @@ impl SnapshotInstaller<'_> {
             self.violation = Some(violation);
             return Err("it cannot be opened".to_owned());
         }
-        // After a crash here, the next start finds the new state with the old log.
+        // After a crash here, the next start finds the new state with the old WAL.
         self.crash_point()
     }
 
@@ -255,10 +256,10 @@ impl SnapshotInstaller<'_> {
             let others = rows.iter().filter(|row| !is_member(row));
             rows = Rc::new(others.chain(own.iter().filter(is_member)).cloned().collect());
         }
-        let lent = PooledStore::with_rows(&rows).map_err(|error| store_violation(&error))?;
+        let db = PooledStore::with_rows(&rows).map_err(|error| store_violation(&error))?;
         *self.machine =
-            StateMachine::open(Arc::clone(lent.store())).map_err(|error| store_violation(&error))?;
-        *self.db = lent;
+            StateMachine::open(Arc::clone(db.store())).map_err(|error| store_violation(&error))?;
+        *self.db = db;
         self.watches.replace(self.machine.mvcc(), self.planted);
         *self.flushed = FlushedState { rows, position, origin };
         let index = self.machine.position().index;
@@ -272,22 +273,22 @@ impl SnapshotInstaller<'_> {
     }
 }
 
-fn snapshot_prefix(place: usize, life: u64) -> Vec<u8> {
-    format!("{place}/{life}/").into_bytes()
+fn snapshot_prefix(node: usize, process: u64) -> Vec<u8> {
+    format!("{node}/{process}/").into_bytes()
 }
 
-fn snapshot_mark(place: usize, life: &Process, planted: Option<PlantedBug>) -> SnapshotMeta {
-    let mut position = life.machine.position();
+fn snapshot_mark(node: usize, process: &Process, planted: Option<PlantedBug>) -> SnapshotMeta {
+    let mut position = process.machine.position();
     if planted == Some(PlantedBug::SnapshotTooNew) {
         let next = position.index.0 + 1;
-        if let Some(term) = life.wal.reader().term(next) {
+        if let Some(term) = process.wal.reader().term(next) {
             (position.index.0, position.term.0) = (next, term);
         }
     }
     let (learners, voters): (Vec<_>, Vec<_>) =
-        life.machine.members().list().into_iter().partition(|member| member.learner);
+        process.machine.members().list().into_iter().partition(|member| member.learner);
     let ids = |members: Vec<types::MemberRecord>| members.into_iter().map(|member| member.id).collect();
-    let mut id = snapshot_prefix(place, life.number);
+    let mut id = snapshot_prefix(node, process.number);
     id.extend_from_slice(position.index.to_string().as_bytes());
     SnapshotMeta {
         index: position.index,

@@ -14,10 +14,10 @@ impl Trace {
         Self { lines: kept.then(Vec::new) }
     }
 
-    /// Records an event. `words` is only called if the trace is recorded.
-    pub(crate) fn log(&mut self, now: Micros, words: impl FnOnce() -> String) {
+    /// Records an event. `text` is only called if the trace is recorded.
+    pub(crate) fn log(&mut self, now: Micros, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
-            lines.push(format!("{:>9.3} ms  {}", now as f64 / 1000.0, words()));
+            lines.push(format!("{:>9.3} ms  {}", now as f64 / 1000.0, text()));
         }
     }
 

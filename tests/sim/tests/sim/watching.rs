@@ -170,9 +170,9 @@ impl Watcher {
         Self { member: None, stream: StreamId(0), outbox: Arc::default(), watches }
     }
 
-    fn connect(&mut self, window: &mut SimHub) {
+    fn connect(&mut self, watches: &mut SimHub) {
         self.outbox = Arc::default();
-        window.hub.open(self.stream, Arc::clone(&self.outbox), false);
+        watches.hub.open(self.stream, Arc::clone(&self.outbox), false);
         for part in &self.watches {
             let spec = WatchSpec {
                 range: part.range.clone(),
@@ -184,7 +184,7 @@ impl Watcher {
                 fragment: false,
                 id: None,
             };
-            window.hub.create(self.stream, &spec, window.clock);
+            watches.hub.create(self.stream, &spec, watches.clock);
         }
     }
 
@@ -241,12 +241,12 @@ impl World {
         let delay = self.watchers.rng.random_range(1..=2 * TICK);
         self.schedule(delay, Event::Watch);
         for member in &mut self.members {
-            let Some(life) = &mut member.process else { continue };
+            let Some(process) = &mut member.process else { continue };
             for _ in 0..self.watchers.rng.random_range(0..5) {
-                life.watches.step()?;
+                process.watches.step()?;
             }
             if self.watchers.rng.random_bool(0.5) {
-                life.watches.read_history();
+                process.watches.read_history();
             }
         }
         for at in 0..self.watchers.all.len() {
@@ -256,24 +256,24 @@ impl World {
     }
 
     /// Continues until every watcher has received everything from its member.
-    pub(crate) fn drain_watches(&mut self, seated: &[usize]) -> CheckResult {
+    pub(crate) fn drain_watches(&mut self, current: &[usize]) -> CheckResult {
         for at in 0..self.watchers.all.len() {
             // A member that was removed without knowing it is no longer up to date.
-            if self.watchers.all[at].member.is_some_and(|(place, _)| !seated.contains(&place)) {
+            if self.watchers.all[at].member.is_some_and(|(node, _)| !current.contains(&node)) {
                 self.disconnect_watcher(at);
             }
         }
         let mut quiet = 0;
         while quiet < 3 {
             quiet += 1;
-            for place in 0..self.members.len() {
-                let Some(life) = &mut self.members[place].process else { continue };
-                quiet = if life.watches.is_idle() { quiet } else { 0 };
-                life.watches.step()?;
-                life.watches.read_history();
+            for node in 0..self.members.len() {
+                let Some(process) = &mut self.members[node].process else { continue };
+                quiet = if process.watches.is_idle() { quiet } else { 0 };
+                process.watches.step()?;
+                process.watches.read_history();
             }
             for at in 0..self.watchers.all.len() {
-                if self.connect_watcher(at, seated) || self.poll_watcher(at)? {
+                if self.connect_watcher(at, current) || self.poll_watcher(at)? {
                     quiet = 0;
                 }
             }
@@ -297,17 +297,17 @@ impl World {
         Ok(())
     }
 
-    /// Connects a watcher that has no running member to one of `places`. Returns whether it connected.
-    fn connect_watcher(&mut self, at: usize, places: &[usize]) -> bool {
-        let lives = |&place: &usize| {
-            let member = &self.members[place];
+    /// Connects a watcher that has no running member to one of `nodes`. Returns whether it connected.
+    fn connect_watcher(&mut self, at: usize, nodes: &[usize]) -> bool {
+        let processes = |&node: &usize| {
+            let member = &self.members[node];
             member
                 .process
                 .as_ref()
                 .filter(|_| member.state != MemberState::Removed)
-                .map(|life| (place, life.number))
+                .map(|process| (node, process.number))
         };
-        let homes: Vec<(usize, u64)> = places.iter().filter_map(lives).collect();
+        let homes: Vec<(usize, u64)> = nodes.iter().filter_map(processes).collect();
         let watchers = &mut self.watchers;
         if watchers.all[at].member.is_some_and(|home| homes.contains(&home)) || homes.is_empty() {
             return false;
@@ -316,8 +316,8 @@ impl World {
         watchers.streams += 1;
         let watcher = &mut watchers.all[at];
         (watcher.member, watcher.stream) = (Some(home), StreamId(watchers.streams));
-        if let Some(life) = &mut self.members[home.0].process {
-            watcher.connect(&mut life.watches);
+        if let Some(process) = &mut self.members[home.0].process {
+            watcher.connect(&mut process.watches);
         }
         self.trace.log(self.now, || format!("{}    watcher {at} connects", home.0));
         true
@@ -325,37 +325,39 @@ impl World {
 
     fn disconnect_watcher(&mut self, at: usize) {
         let watcher = &mut self.watchers.all[at];
-        if let Some((place, number)) = watcher.member.take()
-            && let Some(life) = &mut self.members[place].process
-            && life.number == number
+        if let Some((node, number)) = watcher.member.take()
+            && let Some(process) = &mut self.members[node].process
+            && process.number == number
         {
-            life.watches.hub.close(watcher.stream);
+            process.watches.hub.close(watcher.stream);
         }
     }
 
     fn request_progress(&mut self, at: usize) {
         let watcher = &mut self.watchers.all[at];
-        let Some((place, number)) = watcher.member else { return };
-        let Some(life) = self.members[place].process.as_mut().filter(|life| life.number == number) else {
+        let Some((node, number)) = watcher.member else { return };
+        let Some(process) = self.members[node].process.as_mut().filter(|process| process.number == number)
+        else {
             return;
         };
         if self.planted == Some(PlantedBug::WatchProgressEarly)
             && watcher.watches.iter().all(|part| part.next.is_some())
         {
-            let revision = life.machine.mvcc().revision();
+            let revision = process.machine.mvcc().revision();
             let reply = Reply { id: WatchId::NONE, revision, body: Body::Progress };
             // This notification was requested.
             let _ = watcher.receive(reply);
             return;
         }
-        life.watches.hub.request_progress(watcher.stream);
+        process.watches.hub.request_progress(watcher.stream);
     }
 
     /// A watcher reads the available responses. Returns whether there were any.
     fn poll_watcher(&mut self, at: usize) -> Result<bool, Violation> {
         let watcher = &mut self.watchers.all[at];
-        let Some((place, number)) = watcher.member else { return Ok(false) };
-        let Some(life) = self.members[place].process.as_mut().filter(|life| life.number == number) else {
+        let Some((node, number)) = watcher.member else { return Ok(false) };
+        let Some(process) = self.members[node].process.as_mut().filter(|process| process.number == number)
+        else {
             return Ok(false);
         };
         let mut replies = VecDeque::new();
@@ -366,7 +368,7 @@ impl World {
             }
             Poll::Ready(TakeResult::Replies { room }) => {
                 if room {
-                    life.watches.inbox.push_back(HubMessage::Drained(watcher.stream));
+                    process.watches.inbox.push_back(HubMessage::Drained(watcher.stream));
                 }
             }
         }
@@ -383,7 +385,7 @@ impl World {
             self.stats.watch_replies += 1;
             watcher.receive(reply)?;
             if watcher.member.is_none() {
-                life.watches.hub.close(watcher.stream);
+                process.watches.hub.close(watcher.stream);
                 break;
             }
         }

@@ -170,11 +170,11 @@ impl World {
         let plan = RunPlan::random(&mut rng);
         let files = FlushedState::bootstrap(plan.initial_nodes)?;
         let members: Vec<Member> = (0..plan.nodes_max)
-            .map(|place| {
-                if place < plan.initial_nodes {
-                    Member::new(place, files.clone(), MemberState::Active { peers: Vec::new() })
+            .map(|node| {
+                if node < plan.initial_nodes {
+                    Member::new(node, files.clone(), MemberState::Active { peers: Vec::new() })
                 } else {
-                    Member::new(place, FlushedState::empty(), MemberState::Unused)
+                    Member::new(node, FlushedState::empty(), MemberState::Unused)
                 }
             })
             .collect();
@@ -212,19 +212,19 @@ impl World {
         Ok(world)
     }
 
-    fn ignore_syncs(&mut self, folders: bool) {
+    fn ignore_syncs(&mut self, dirs: bool) {
         for member in &self.members {
-            let manners = &member.disk_faults;
-            let spoilt = if folders { &manners.ignores_dir_sync } else { &manners.ignores_file_sync };
-            spoilt.store(true, std::sync::atomic::Ordering::Relaxed);
+            let faults = &member.disk_faults;
+            let ignores = if dirs { &faults.ignores_dir_sync } else { &faults.ignores_file_sync };
+            ignores.store(true, std::sync::atomic::Ordering::Relaxed);
         }
     }
 
     /// Executes the whole run.
     pub(crate) fn run(&mut self) -> CheckResult {
-        for place in 0..self.plan.initial_nodes {
+        for node in 0..self.plan.initial_nodes {
             let at = self.rng.random_range(0..3 * TICK);
-            self.schedule_at(at, Event::Start(place));
+            self.schedule_at(at, Event::Start(node));
         }
         for client in 0..self.clients.len() {
             let at = self.rng.random_range(10..=30) * TICK;
@@ -264,7 +264,7 @@ impl World {
     fn dispatch(&mut self, event: Event) -> CheckResult {
         if let Some((node, process)) = event.owner() {
             let member = &self.members[node];
-            if member.process.as_ref().is_none_or(|lives| lives.number != process) {
+            if member.process.as_ref().is_none_or(|processes| processes.number != process) {
                 return Ok(());
             }
             if member.paused_until > self.now {
@@ -275,7 +275,7 @@ impl World {
         }
         match event {
             Event::Tick { node, process } => self.tick(node, process),
-            Event::Arrive(parcel) => self.deliver(parcel),
+            Event::Arrive(packet) => self.deliver(packet),
             Event::Written { node, .. } => self.on_write_done(node),
             Event::Apply { node, .. } => self.apply(node),
             Event::Maintenance { node, process } => self.run_maintenance(node, process),
@@ -326,23 +326,23 @@ impl World {
         self.renew(node, ticket)
     }
 
-    fn deliver(&mut self, parcel: Packet) -> CheckResult {
-        let (from, to) = (parcel.from, parcel.to);
+    fn deliver(&mut self, packet: Packet) -> CheckResult {
+        let (from, to) = (packet.from, packet.to);
         let member = &self.members[to];
         if member.paused_until > self.now {
-            self.schedule_at(member.paused_until, Event::Arrive(parcel));
+            self.schedule_at(member.paused_until, Event::Arrive(packet));
             return Ok(());
         }
-        let lives = (self.members[from].starts, member.starts);
+        let processes = (self.members[from].starts, member.starts);
         // Messages are dropped if the link was cut meanwhile, or if either process of a connection has stopped.
-        if !self.network.is_connected(from, to) || (!parcel.raft && parcel.processes != lives) {
+        if !self.network.is_connected(from, to) || (!packet.raft && packet.processes != processes) {
             return Ok(());
         }
         let (from_id, to_id) = (member_id(from), member_id(to));
         let planted = self.planted;
-        let Some(life) = &mut self.members[to].process else { return Ok(()) };
+        let Some(process) = &mut self.members[to].process else { return Ok(()) };
         // The transport rejects connections from and to removed members.
-        if life.machine.members().is_removed(from_id) {
+        if process.machine.members().is_removed(from_id) {
             if self.network.is_connected(to, from) {
                 self.retire_if_removed(from);
             }
@@ -352,15 +352,15 @@ impl World {
             Envelope::decode(from_id, to_id, bytes)
                 .map_err(|error| Violation::new("messages", error.to_string()))
         };
-        let mut envelope = decode(parcel.bytes.clone())?;
+        let mut envelope = decode(packet.bytes.clone())?;
         if planted == Some(PlantedBug::ReuseReadContext)
             && envelope.describe().starts_with("ReadIndexResp ")
-            && let Some((answer, _)) = with_sequence(&parcel.bytes, to_id, life.newest_read)
+            && let Some((answer, _)) = with_sequence(&packet.bytes, to_id, process.newest_read)
         {
             envelope = decode(answer)?;
         }
         self.trace.log(self.now, || format!("{to} <- {from}  {}", envelope.describe()));
-        life.replica.receive(envelope);
+        process.replica.receive(envelope);
         self.handle_ready(to)
     }
 
@@ -368,13 +368,13 @@ impl World {
     /// may need its vote to find out. (The real program keeps running for a fixed time, because it cannot know. If it
     /// is disconnected for all of that time or stops earlier, a cluster of two can permanently lose its leader, as
     /// with etcd.)
-    fn retire_if_removed(&mut self, place: usize) {
-        let id = member_id(place);
+    fn retire_if_removed(&mut self, node: usize) {
+        let id = member_id(node);
         let voters = self.checks.membership.newest().voters;
         let knows = |voter: &MemberId| {
             let member = &self.members[node_index(*voter)];
             // Only the flushed state counts, because members must still know it after a restart.
-            let commit = member.process.as_ref().map_or(0, |life| life.wal.hard_state().commit);
+            let commit = member.process.as_ref().map_or(0, |process| process.wal.hard_state().commit);
             self.checks
                 .membership
                 .members_at(commit.max(member.flushed.position.index.0))
@@ -384,18 +384,19 @@ impl World {
         if voters.iter().filter(|voter| knows(voter)).count() * 2 <= voters.len() {
             return;
         }
-        self.trace.log(self.now, || format!("{place} was removed and leaves"));
-        let member = &mut self.members[place];
+        self.trace.log(self.now, || format!("{node} was removed and leaves"));
+        let member = &mut self.members[node];
         (member.state, member.process) = (MemberState::Removed, None);
     }
 
     /// Sends a message of a member.
     pub(crate) fn send(&mut self, from: usize, envelope: &Envelope) -> CheckResult {
-        let promise = durability::parse_claim(envelope);
-        if let Some(promise) = promise {
-            self.checks.leaders.record_sent(from, promise.term());
-            if let Some(life) = self.members[from].process.as_ref().filter(|_| !self.skip_internal_checks) {
-                promise.check(from, &life.wal)?;
+        let claim = durability::parse_claim(envelope);
+        if let Some(claim) = claim {
+            self.checks.leaders.record_sent(from, claim.term());
+            if let Some(process) = self.members[from].process.as_ref().filter(|_| !self.skip_internal_checks)
+            {
+                claim.check(from, &process.wal)?;
             }
         }
         let to = node_index(envelope.to);
@@ -403,30 +404,30 @@ impl World {
         if self.planted == Some(PlantedBug::ReuseReadContext)
             && envelope.describe().starts_with("ReadIndex ")
             && let Some((question, sequence)) = with_sequence(&bytes, envelope.from, 0)
-            && let Some(life) = &mut self.members[from].process
+            && let Some(process) = &mut self.members[from].process
         {
             bytes = question;
-            life.newest_read = life.newest_read.max(sequence);
+            process.newest_read = process.newest_read.max(sequence);
         }
         let raft = bytes.first() == Some(&1);
         let processes = (self.members[from].starts, self.members.get(to).map_or(0, |member| member.starts));
-        let parcel = Packet { from, to, processes, raft, bytes };
+        let packet = Packet { from, to, processes, raft, bytes };
         if to >= self.members.len() {
             return Err(Violation::new("messages", format!("{from} sends to nobody: {envelope:?}")));
         }
-        let delays = self.network.delays(&parcel);
+        let delays = self.network.delays(&packet);
         self.trace.log(self.now, || {
             let fate = if delays.is_empty() { "  (lost)" } else { "" };
             format!("{from} -> {to}  {}{fate}", envelope.describe())
         });
         if delays.is_empty()
             && self.rng.random_bool(0.3)
-            && let Some(life) = &mut self.members[from].process
+            && let Some(process) = &mut self.members[from].process
         {
-            life.replica.unreachable(envelope.to);
+            process.replica.unreachable(envelope.to);
         }
         for delay in delays {
-            self.schedule(delay, Event::Arrive(parcel.clone()));
+            self.schedule(delay, Event::Arrive(packet.clone()));
         }
         Ok(())
     }
@@ -451,34 +452,35 @@ impl World {
                 return Err(Violation::new("start", format!("member {node} does not start: {why}")));
             }
         }
-        let Some(life) = &member.process else { return Ok(()) };
-        let number = life.number;
-        let (first, last) = (life.wal.first_index(), life.wal.last_index());
-        let (term, applied) = (life.replica.raft_state().term.0, life.machine.position().index);
+        let Some(process) = &member.process else { return Ok(()) };
+        let number = process.number;
+        let (first, last) = (process.wal.first_index(), process.wal.last_index());
+        let (term, applied) = (process.replica.raft_state().term.0, process.machine.position().index);
         self.trace.log(self.now, || {
-            format!("{node} starts life {number}: log {first}..={last}, term {term}, applied {applied}")
+            format!("{node} starts process {number}: log {first}..={last}, term {term}, applied {applied}")
         });
         if !self.skip_internal_checks {
             self.checks.leaders.check_start(node, term)?;
         }
-        let (tick, chores) = (self.rng.random_range(0..TICK), self.rng.random_range(0..self.plan.flush_gap));
+        let (tick, maintenance) =
+            (self.rng.random_range(0..TICK), self.rng.random_range(0..self.plan.flush_gap));
         self.schedule(tick, Event::Tick { node, process: number });
-        self.schedule(chores, Event::Maintenance { node, process: number });
+        self.schedule(maintenance, Event::Maintenance { node, process: number });
         self.handle_ready(node)
     }
 
     /// A member's process stops, and will be restarted.
-    pub(crate) fn crash(&mut self, place: usize, loss: Option<Loss>) {
-        let member = &mut self.members[place];
-        self.trace.log(self.now, || format!("{place} ends: {loss:?}"));
+    pub(crate) fn crash(&mut self, node: usize, loss: Option<Loss>) {
+        let member = &mut self.members[node];
+        self.trace.log(self.now, || format!("{node} ends: {loss:?}"));
         self.stats.crashes += 1;
         member.stop(loss);
-        if self.planted == Some(PlantedBug::SharedLog) && place < 2 {
-            let log = self.members[place].wal_disk.clone();
-            self.members[1 - place].wal_disk = log;
+        if self.planted == Some(PlantedBug::SharedLog) && node < 2 {
+            let log = self.members[node].wal_disk.clone();
+            self.members[1 - node].wal_disk = log;
         }
         let soon = if self.healing { 5 } else { pick(&mut self.rng, &[2, 10, 40, 120]) };
         let delay = self.rng.random_range(1..=soon * TICK);
-        self.schedule(delay, Event::Start(place));
+        self.schedule(delay, Event::Start(node));
     }
 }

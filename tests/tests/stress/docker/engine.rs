@@ -23,7 +23,7 @@ const PROMETHEUS_IMAGE: &str = "kvorum-test-prometheus";
 
 /// A Docker engine with a compose command.
 pub(crate) struct Engine {
-    /// The process and folder of an engine that was started here.
+    /// The process and directory of an engine that was started here.
     daemon: Option<(Child, TempDir)>,
     host: Option<String>,
     /// `docker compose` or `docker-compose`.
@@ -63,15 +63,15 @@ impl Engine {
 
     /// Builds the image for Prometheus in compose.yaml from this machine's program.
     pub(crate) fn build_prometheus_image(&self, program: &Path) -> anyhow::Result<()> {
-        let folder = tempfile::tempdir().context("make a folder")?;
-        std::fs::copy(program, folder.path().join("prometheus")).context("copy prometheus")?;
+        let dir = tempfile::tempdir().context("make a directory")?;
+        std::fs::copy(program, dir.path().join("prometheus")).context("copy prometheus")?;
         let base = if self.host.is_some() { "gcr.io/distroless/cc-debian12" } else { RUNTIME_IMAGE };
         let text = format!(
             "FROM {base}\nCOPY prometheus /bin/prometheus\nWORKDIR /prometheus\nENTRYPOINT [\"/bin/prometheus\"]\n"
         );
-        std::fs::write(folder.path().join("Dockerfile"), text).context("write its Dockerfile")?;
-        let folder = folder.path().to_str().context("a folder's name is text")?;
-        self.docker(&["build", "--quiet", "--tag", PROMETHEUS_IMAGE, folder]).map(drop)
+        std::fs::write(dir.path().join("Dockerfile"), text).context("write its Dockerfile")?;
+        let dir = dir.path().to_str().context("a directory's name is text")?;
+        self.docker(&["build", "--quiet", "--tag", PROMETHEUS_IMAGE, dir]).map(drop)
     }
 
     /// Runs docker.
@@ -122,8 +122,8 @@ impl Engine {
     }
 
     fn start(&mut self) -> anyhow::Result<()> {
-        let folder = tempfile::Builder::new().prefix("kvorum-docker-").tempdir().context("make a folder")?;
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::Builder::new().prefix("kvorum-docker-").tempdir().context("make a directory")?;
+        let at = |name: &str| dir.path().join(name);
         let host = format!("unix://{}", at("socket").display());
         let log = File::create(at("log")).context("make its log")?;
         let child = Command::new("dockerd")
@@ -143,7 +143,7 @@ impl Engine {
             .context("start dockerd")?;
         let log = at("log");
         self.host = Some(host);
-        self.daemon = Some((child, folder));
+        self.daemon = Some((child, dir));
         let answers = until(START_TIMEOUT, || {
             let (child, _) = self.daemon.as_mut()?;
             let ended = child.try_wait().ok().flatten();
@@ -161,7 +161,7 @@ impl Engine {
 
     fn stop(&mut self) {
         if let Some((mut child, _folder)) = self.daemon.take() {
-            // On SIGTERM it unmounts its file systems. Only then the folder can be deleted.
+            // On SIGTERM it unmounts its file systems. Only then the directory can be deleted.
             let _ = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
             let ended = until(START_TIMEOUT, || child.try_wait().ok().flatten());
             if ended.is_none() && child.kill().is_err() {

@@ -98,11 +98,11 @@ async fn run_informers(cluster: &Cluster) -> anyhow::Result<()> {
     for (number, other) in states {
         ensure!(other == state, "client {number} holds another state at revision {revision}");
     }
-    let told = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let (writes, relists, expired) = (told(&shared.writes), told(&shared.relists), told(&shared.expired));
+    let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    let (writes, relists, expired) = (read(&shared.writes), read(&shared.relists), read(&shared.expired));
     eprintln!(
         "{writes} writes, {} refused, {expired} lists expired, {relists} new lists after a compaction",
-        told(&shared.conflicts)
+        read(&shared.conflicts)
     );
     ensure!(writes > 0, "no client has written anything");
     ensure!(expired >= left && relists >= left, "history was not compacted under {left} clients");

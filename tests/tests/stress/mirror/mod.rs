@@ -170,17 +170,20 @@ const VERIFY_FLAGS: [&str; 3] = ["--prefix=load/", "--dest-prefix=copy/", "--pos
 
 /// Compares the hashes of both clusters while the mirror is running.
 fn check_hashes_equal(source: &Cluster, target: &Cluster) -> anyhow::Result<()> {
-    let said = run_verify(source, target, &VERIFY_FLAGS)?;
-    ensure!(said["equal"] == true && said["source"]["sha256"] == said["destination"]["sha256"], "{said}");
-    ensure!(said["source"]["keys"].as_u64() > Some(1500), "{said}");
+    let output = run_verify(source, target, &VERIFY_FLAGS)?;
+    ensure!(
+        output["equal"] == true && output["source"]["sha256"] == output["destination"]["sha256"],
+        "{output}"
+    );
+    ensure!(output["source"]["keys"].as_u64() > Some(1500), "{output}");
     Ok(())
 }
 
 fn check_difference_is_reported(source: &Cluster, target: &Cluster) -> anyhow::Result<()> {
     target.member(0).client()?.put("copy/first/7", "something else")?;
-    let said = run_verify(source, target, &VERIFY_FLAGS)?;
-    ensure!(said["equal"] == false && said["different"] == 2, "expected two differences: {said}");
-    ensure!(said["named"].to_string().contains("first/7"), "{said}");
+    let output = run_verify(source, target, &VERIFY_FLAGS)?;
+    ensure!(output["equal"] == false && output["different"] == 2, "expected two differences: {output}");
+    ensure!(output["named"].to_string().contains("first/7"), "{output}");
     Ok(())
 }
 
@@ -194,13 +197,13 @@ fn run_verify(source: &Cluster, target: &Cluster, words: &[&str]) -> anyhow::Res
         .arg(urls(target))
         .output()
         .context("run kvorumctl")?;
-    let said: serde_json::Value =
+    let report: serde_json::Value =
         serde_json::from_slice(&output.stdout).with_context(|| format!("--verify says {output:?}"))?;
     ensure!(
-        output.status.code() == Some(i32::from(said["equal"] != true)),
+        output.status.code() == Some(i32::from(report["equal"] != true)),
         "the exit status is wrong: {output:?}"
     );
-    Ok(said)
+    Ok(report)
 }
 
 /// Mirrors from etcd and to etcd: existing keys, new keys, transactions and deletes. Then it is stopped with Ctrl-C.
@@ -236,8 +239,8 @@ fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
         client.delete(&format!("{prefix}7"))?;
         let arrived = || there.get(&format!("{prefix}7")).ok().filter(Option::is_none).map(drop);
         until(TIMEOUT, arrived).context("a deleted key still exists in the destination")?;
-        let said = run_verify(source, target, &[&format!("--prefix={prefix}"), "--position=mirror/at"])?;
-        ensure!(said["equal"] == true && said["source"]["keys"] == 40, "{said}");
+        let output = run_verify(source, target, &[&format!("--prefix={prefix}"), "--position=mirror/at"])?;
+        ensure!(output["equal"] == true && output["source"]["keys"] == 40, "{output}");
         let address = lines
             .by_ref()
             .map_while(Result::ok)

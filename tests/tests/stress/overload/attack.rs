@@ -49,9 +49,9 @@ impl AttackScale {
 
     /// Reduces the number of half-open connections to what the limit of open files allows.
     pub(crate) fn limit_to_files(self, files_max: u64) -> Self {
-        let room =
+        let available =
             usize::try_from(files_max).unwrap_or(usize::MAX).saturating_sub(self.slow + self.large + 500);
-        Self { half_open: self.half_open.min(room), ..self }
+        Self { half_open: self.half_open.min(available), ..self }
     }
 }
 
@@ -81,8 +81,8 @@ async fn run(
     scale: AttackScale,
 ) -> anyhow::Result<(AttackReport, Vec<TcpStream>)> {
     let over = Arc::new(AtomicBool::new(false));
-    let behaving = tokio::spawn(run_good_client(port, Arc::clone(&tls), Arc::clone(&over)));
-    let coming = tokio::spawn(reconnect_repeatedly(port, Arc::clone(&tls), Arc::clone(&over)));
+    let good_client = tokio::spawn(run_good_client(port, Arc::clone(&tls), Arc::clone(&over)));
+    let reconnecting = tokio::spawn(reconnect_repeatedly(port, Arc::clone(&tls), Arc::clone(&over)));
     let mut half_open = Vec::new();
     for _ in 0..scale.half_open {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.context("a half-open connection")?;
@@ -115,11 +115,11 @@ async fn run(
         }
     }
     over.store(true, Ordering::Relaxed);
-    let (mut times, good_failed) = behaving.await??;
-    let longest_new = coming.await??;
+    let (mut times, good_failed) = good_client.await??;
+    let longest_new = reconnecting.await??;
     times.sort_unstable();
     let at = |part: usize| times.get(times.len() * part / 100).copied().unwrap_or_default();
-    let told = AttackReport {
+    let report = AttackReport {
         large_done,
         slow_ended,
         good_requests: times.len(),
@@ -129,7 +129,7 @@ async fn run(
         longest: times.last().copied().unwrap_or_default(),
         longest_new,
     };
-    Ok((told, half_open))
+    Ok((report, half_open))
 }
 
 /// Repeatedly puts a small value. Returns the time of each put, and the number of failures.

@@ -47,7 +47,7 @@ fn ignore_value_puts_of_large_value_use_bounded_memory() -> anyhow::Result<()> {
         anyhow::Ok(())
     })?;
     let used = memory_peak(cluster.member(0).pid().context("it runs")?)?;
-    // It applies the log again.
+    // It replays the WAL.
     cluster.member_mut(0).kill()?;
     cluster.restart(0)?;
     cluster.wait_leader()?;
@@ -76,7 +76,7 @@ fn txn_with_oversized_response_uses_bounded_memory() -> anyhow::Result<()> {
     }
     ensure!(client.get("written")? == Some((WRITES - 1).to_string()), "the writes had no effect");
     cluster.wait_equal(&[0, 1, 2])?;
-    // It applies the log again.
+    // It replays the WAL.
     cluster.member_mut(1).kill()?;
     cluster.restart(1)?;
     let is_back = until(TIMEOUT, || cluster.member(1).client().ok()?.get("written").ok());

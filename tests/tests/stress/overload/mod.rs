@@ -3,7 +3,7 @@
 //! One test attacks a member with TLS in several ways at once, while a well-behaved client uses it: thousands of incomplete
 //! handshakes, request bodies that do not end, and many large requests at the same time.
 //!
-//! `make test-full` runs a small attack. `HOSTILE=full make test-full FLAGS='--no-capture bears_the_hostile'` runs one
+//! `make test-full` runs a small attack. `HOSTILE=full make test-full FLAGS='--no-capture under_attack'` runs one
 //! with 10,000 half-open handshakes, 1,000 slow bodies, and 200 clients with 1.5 MiB each. Both check the memory, and
 //! print the latencies of the well-behaved client.
 //!
@@ -42,16 +42,16 @@ fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
     ensure!(!is_full || scale == wanted, "{:?} open files are too few for {wanted:?}", limit.maximum);
     let mut target = AttackTarget::start()?;
     let before = target.election_count()?;
-    let (told, half_open) = attack::attack(&target, scale)?;
+    let (report, half_open) = attack::attack(&target, scale)?;
     let memory = target.memory_peak()?;
-    eprintln!("{scale:?}: {told:?}, memory at most {} MiB", memory >> 20);
+    eprintln!("{scale:?}: {report:?}, memory at most {} MiB", memory >> 20);
     ensure!(target.node.is_running(), "the member has exited:\n{}", target.node.log());
     ensure!(memory < MEMORY_MAX, "{} MiB", memory >> 20);
     ensure!(target.election_count()? <= before, "there was an election");
-    ensure!(told.good_failed == 0, "{} requests of the well-behaved client failed", told.good_failed);
+    ensure!(report.good_failed == 0, "{} requests of the well-behaved client failed", report.good_failed);
     ensure!(
-        told.large_done == scale.large,
-        "of {} large requests, some were not served: {told:?}",
+        report.large_done == scale.large,
+        "of {} large requests, some were not served: {report:?}",
         scale.large
     );
     // Closed connections are counted in the metrics.
@@ -63,7 +63,7 @@ fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
     };
     ensure!(
         until(TIMEOUT, ended).is_some(),
-        "of {} handshakes {} gave way and {} were ended",
+        "of {} handshakes {} were evicted and {} timed out",
         scale.half_open,
         target.counter(crowded)?,
         target.counter(late)?
@@ -76,7 +76,7 @@ fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
             r#"kvorum_gateway_limits_total{limit="gave-way"}"#,
         ];
         let counted = slow.iter().map(|name| target.counter(name)).sum::<anyhow::Result<f64>>()?;
-        ensure!(told.slow_ended > 0 && counted > 0.0, "no slow body was ended: {told:?}");
+        ensure!(report.slow_ended > 0 && counted > 0.0, "no slow body was ended: {report:?}");
     }
     Ok(())
 }

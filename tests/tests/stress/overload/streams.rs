@@ -184,7 +184,7 @@ impl Attack {
             (0..self.calls).flat_map(|number| frame(kind, flags, 2 * number + 1, payload)).collect()
         };
         let mut rounds = vec![for_each_call(HEADERS, END_HEADERS, &head)];
-        rounds.extend(self.body.chunks(FRAME_BYTES_MAX).map(|piece| for_each_call(DATA, 0, piece)));
+        rounds.extend(self.body.chunks(FRAME_BYTES_MAX).map(|chunk| for_each_call(DATA, 0, chunk)));
         rounds.extend(self.end_stream.then(|| for_each_call(DATA, END_STREAM, &[])));
         rounds
     }

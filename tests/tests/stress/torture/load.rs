@@ -73,8 +73,8 @@ pub(crate) fn write_until_killed(
     let channel = runtime.block_on(connect(address))?;
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
-            let chance = StdRng::seed_from_u64(seed.wrapping_add(writer as u64));
-            runtime.spawn(write(KvClient::new(channel.clone()), Arc::clone(&shared), writer, chance))
+            let rng = StdRng::seed_from_u64(seed.wrapping_add(writer as u64));
+            runtime.spawn(write(KvClient::new(channel.clone()), Arc::clone(&shared), writer, rng))
         })
         .collect();
     let v2_writers: Vec<_> = (0..V2_WRITERS)
@@ -151,12 +151,12 @@ fn collect(node: &Value, found: &mut RecoveredData) {
     }
 }
 
-async fn write(mut client: KvClient<Channel>, shared: Arc<WriterState>, writer: usize, mut chance: StdRng) {
+async fn write(mut client: KvClient<Channel>, shared: Arc<WriterState>, writer: usize, mut rng: StdRng) {
     loop {
-        let first = key("", writer, chance.random_range(0..KEYS));
-        let second = key("", writer, chance.random_range(0..KEYS));
-        let value = chance.random::<u64>().to_string();
-        let write: PendingWrite = match chance.random_range(0..10) {
+        let first = key("", writer, rng.random_range(0..KEYS));
+        let second = key("", writer, rng.random_range(0..KEYS));
+        let value = rng.random::<u64>().to_string();
+        let write: PendingWrite = match rng.random_range(0..10) {
             0 | 1 if shared.exists(&first) => vec![(first, None)],
             2 | 3 if first != second => vec![(first, Some(value.clone())), (second, Some(value))],
             _ => vec![(first, Some(value))],
@@ -190,11 +190,11 @@ fn put(key: &str, value: &str) -> PutRequest {
 }
 
 fn v2_write(address: SocketAddr, shared: &WriterState, writer: usize, seed: u64) {
-    let mut chance = StdRng::seed_from_u64(seed.wrapping_sub(writer as u64).wrapping_sub(1));
+    let mut rng = StdRng::seed_from_u64(seed.wrapping_sub(writer as u64).wrapping_sub(1));
     loop {
-        let key = key("/", writer, chance.random_range(0..KEYS));
-        let remove = shared.exists(&key) && chance.random_range(0..5) == 0;
-        let value = chance.random::<u64>().to_string();
+        let key = key("/", writer, rng.random_range(0..KEYS));
+        let remove = shared.exists(&key) && rng.random_range(0..5) == 0;
+        let value = rng.random::<u64>().to_string();
         let target = format!("/v2/keys{key}");
         let request = if remove {
             http1::request("DELETE", &target, &[], None)

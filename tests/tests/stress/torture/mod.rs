@@ -1,4 +1,4 @@
-//! Kills a process with kill -9 under load, again and again with the same data folder.
+//! Kills a process with kill -9 under load, again and again with the same data directory.
 //!
 //! After each restart, every acknowledged write must exist with its value and revision, transactions must be complete
 //! or missing, and revisions and v2 indexes must continue without being reused.
@@ -45,31 +45,31 @@ fn acknowledged_writes_survive_a_hundred_kills() {
 
 fn survives_kills(rounds: usize) {
     let seed = env::var("TORTURE_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random);
-    let mut story = String::new();
-    if let Err(error) = torture(seed, rounds, &mut story) {
-        panic!("TORTURE_SEED={seed}: {error:#}\nthe last rounds:\n{}", last_lines(&story));
+    let mut report = String::new();
+    if let Err(error) = torture(seed, rounds, &mut report) {
+        panic!("TORTURE_SEED={seed}: {error:#}\nthe last rounds:\n{}", last_lines(&report));
     }
-    eprint!("{}", last_lines(&story));
+    eprint!("{}", last_lines(&report));
 }
 
-fn torture(seed: u64, rounds: usize, story: &mut String) -> anyhow::Result<()> {
-    let mut chance = StdRng::seed_from_u64(seed);
+fn torture(seed: u64, rounds: usize, report: &mut String) -> anyhow::Result<()> {
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut node = Node::start(&Program::kvorum()?, &[])?;
     let mut ledger = WriteLedger::default();
     for round in 1..=rounds {
         if round % COMPACTED_EVERY == 0 {
             load::compact(node.address(), ledger.revision_max())?;
         }
-        let goal = chance.random_range(ACKNOWLEDGED_MIN..ACKNOWLEDGED_MAX);
-        let acknowledged = load::write_until_killed(&mut node, &mut ledger, chance.random(), goal)
+        let goal = rng.random_range(ACKNOWLEDGED_MIN..ACKNOWLEDGED_MAX);
+        let acknowledged = load::write_until_killed(&mut node, &mut ledger, rng.random(), goal)
             .with_context(|| format!("round {round}, under load"))?;
         if round % STARTS_KILLED_EVERY == 0 {
-            kill_while_starting(&mut node, chance.random_range(0..120))?;
+            kill_while_starting(&mut node, rng.random_range(0..120))?;
         }
         node.restart().with_context(|| format!("round {round}, restart"))?;
         let found = load::read_all(node.address()).with_context(|| format!("round {round}, reading all"))?;
         writeln!(
-            story,
+            report,
             "  round {round}: {acknowledged} acknowledged, revision {} (v2 index {}), {} keys",
             found.revision,
             found.v2_index,
@@ -89,9 +89,9 @@ fn kill_while_starting(node: &mut Node, milliseconds: u64) -> anyhow::Result<()>
     node.kill()
 }
 
-fn last_lines(story: &str) -> String {
+fn last_lines(report: &str) -> String {
     const LINES_MAX: usize = 5;
-    let lines: Vec<&str> = story.lines().collect();
+    let lines: Vec<&str> = report.lines().collect();
     let mut last =
         lines.iter().skip(lines.len().saturating_sub(LINES_MAX)).copied().collect::<Vec<_>>().join("\n");
     last.push('\n');

@@ -9,16 +9,16 @@ use super::{CheckResult, require};
 const NAME: &str = "attachments";
 
 /// Compares a member's leases with those that result from the log.
-pub(crate) fn check(place: usize, machine: &StateMachine, past: &WriteOrder) -> CheckResult {
-    let (leases, model) = (machine.leases(), past.model());
+pub(crate) fn check(node: usize, machine: &StateMachine, order: &WriteOrder) -> CheckResult {
+    let (leases, model) = (machine.leases(), order.model());
     let (held, wanted) = (leases.ids(), model.leases().collect::<Vec<_>>());
     require(NAME, held == wanted, || {
-        format!("member {place} holds leases {held:?}; the log results in {wanted:?}")
+        format!("member {node} holds leases {held:?}; the log results in {wanted:?}")
     })?;
     for id in held {
         let (keys, wanted) = (leases.keys(id), model.attached_keys(id));
         require(NAME, keys == wanted, || {
-            format!("at member {place} {keys:?} are attached to lease {id}; the log results in {wanted:?}")
+            format!("at member {node} {keys:?} are attached to lease {id}; the log results in {wanted:?}")
         })?;
     }
     Ok(())

@@ -62,7 +62,7 @@ impl CommittedLog {
     /// A member leads in a term: it must have the last entry that was committed in an earlier term.
     pub(crate) fn check_leader(
         &self,
-        place: usize,
+        node: usize,
         term: u64,
         first: u64,
         term_at: impl Fn(u64) -> Option<u64>,
@@ -72,7 +72,7 @@ impl CommittedLog {
         let found = term_at(*index);
         require(NAME, found == Some(entry.term), || {
             format!(
-                "member {place} leads and has term {found:?} at index {index}, where term {} is committed",
+                "member {node} leads and has term {found:?} at index {index}, where term {} is committed",
                 entry.term
             )
         })
@@ -81,8 +81,8 @@ impl CommittedLog {
     /// A command was answered: it must be at this position in the log.
     pub(crate) fn check_response(&self, index: u64, number: usize, wanted: &Bytes) -> CheckResult {
         let entry = self.entries.get(&index);
-        let stands = entry.and_then(|entry| entry.commands.get(number)).map(Command::encode);
-        require(NAME, stands.as_ref() == Some(wanted), || {
+        let found = entry.and_then(|entry| entry.commands.get(number)).map(Command::encode);
+        require(NAME, found.as_ref() == Some(wanted), || {
             format!("the response was for command {number} of entry {index}, which is another command")
         })
     }

@@ -1,4 +1,4 @@
-//! When a message is sent, everything that it promises is on the sender's disk: its term (including its vote), and
+//! When a message is sent, everything that it claims is on the sender's disk: its term (including its vote), and
 //! the entries that it acknowledges. Only a leader may send entries that are not on its own disk yet.
 
 use consensus::Envelope;
@@ -6,24 +6,24 @@ use wal::Wal;
 
 use super::{CheckResult, require};
 
-const NAME: &str = "promises";
+const NAME: &str = "durability";
 
-/// The promises of a message.
+/// What a message claims to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DurabilityClaim {
     term: u64,
     acknowledged: Option<u64>,
 }
 
-/// Reads the promises of a message; `None` if there are none, as in a pre-vote request.
+/// Reads the claim of a message; `None` if there is none, as in a pre-vote request.
 pub(crate) fn parse_claim(envelope: &Envelope) -> Option<DurabilityClaim> {
-    let words = envelope.describe();
+    let text = envelope.describe();
     let number = |name: &str| {
-        let rest = words.split_once(name)?.1;
+        let rest = text.split_once(name)?.1;
         rest.split(' ').next()?.parse::<u64>().ok()
     };
-    let kind = words.split(' ').next()?;
-    let rejects = words.contains(" rejected");
+    let kind = text.split(' ').next()?;
+    let rejects = text.contains(" rejected");
     match kind {
         "RequestVote" | "Append" | "Heartbeat" | "HeartbeatResponse" => {
             Some(DurabilityClaim { term: number("term=")?, acknowledged: None })
@@ -43,16 +43,16 @@ impl DurabilityClaim {
         self.term
     }
 
-    /// Checks that the promises survive a power failure.
-    pub(crate) fn check(self, place: usize, wal: &Wal) -> CheckResult {
+    /// Checks that the claim survives a power failure.
+    pub(crate) fn check(self, node: usize, wal: &Wal) -> CheckResult {
         let (term, last) = (wal.hard_state().term, wal.last_index());
         require(NAME, self.term <= term, || {
-            format!("member {place} sends a message in term {}, but has only term {term} on disk", self.term)
+            format!("member {node} sends a message in term {}, but has only term {term} on disk", self.term)
         })?;
         // Entries acknowledged in an older term were on disk, but a later leader may have replaced them since.
         let acknowledged = self.acknowledged.filter(|_| self.term == term).unwrap_or_default();
         require(NAME, acknowledged <= last, || {
-            format!("member {place} acknowledges index {acknowledged}, but its log ends at {last} on disk")
+            format!("member {node} acknowledges index {acknowledged}, but its log ends at {last} on disk")
         })
     }
 }

@@ -13,14 +13,14 @@ const NAME: &str = "events";
 const SAMPLES_MAX: u64 = 24;
 
 /// Compares a member's history with the states of the model.
-pub(crate) fn check(place: usize, machine: &StateMachine, past: &WriteOrder) -> CheckResult {
+pub(crate) fn check(node: usize, machine: &StateMachine, order: &WriteOrder) -> CheckResult {
     let mvcc = machine.mvcc();
     let (newest, compacted) = (mvcc.revision().0, mvcc.compacted().0);
-    require(NAME, newest == past.revision() && compacted == past.model().compacted(), || {
+    require(NAME, newest == order.revision() && compacted == order.model().compacted(), || {
         format!(
-            "member {place} is at revision {newest}, compacted {compacted}; the log results in {} and {}",
-            past.revision(),
-            past.model().compacted()
+            "member {node} is at revision {newest}, compacted {compacted}; the log results in {} and {}",
+            order.revision(),
+            order.model().compacted()
         )
     })?;
     let first = compacted.max(1);
@@ -31,10 +31,10 @@ pub(crate) fn check(place: usize, machine: &StateMachine, past: &WriteOrder) -> 
         query.at = Some(revision);
         let (_, reply) = mvcc
             .range(&query)
-            .map_err(|error| Violation::new(NAME, format!("member {place}, revision {revision}: {error}")))?;
-        past.check_read(NAME, &query.range, revision, &reply.kvs)?;
+            .map_err(|error| Violation::new(NAME, format!("member {node}, revision {revision}: {error}")))?;
+        order.check_read(NAME, &query.range, revision, &reply.kvs)?;
         if revision.0 > first {
-            let changed = past.model().keys_at(revision.0) != past.model().keys_at(revision.0 - 1);
+            let changed = order.model().keys_at(revision.0) != order.model().keys_at(revision.0 - 1);
             require(NAME, changed, || format!("revision {revision} changed nothing"))?;
         }
     }

@@ -30,11 +30,11 @@ impl ExpiryChecker {
     pub(crate) fn record_proposal(
         &mut self,
         node: usize,
-        standing: &RaftState,
+        raft_state: &RaftState,
         now: Timestamp,
         clock: Timestamp,
     ) {
-        let (term, confirmed) = (standing.term.0, standing.confirmed);
+        let (term, confirmed) = (raft_state.term.0, raft_state.confirmed);
         self.proposed.insert(now, ExpiryProposal { node, term, confirmed, clock });
     }
 
@@ -58,16 +58,16 @@ impl ExpiryChecker {
         let found = self.proposed.get(&now);
         require(NAME, found.is_some(), || format!("an unproposed expiry at {now:?} was applied"))?;
         let Some(proposed) = found else { return Ok(0) };
-        let place = proposed.node;
+        let node = proposed.node;
         require(NAME, proposed.confirmed && proposed.term == term, || {
             format!(
-                "member {place} expired nodes in term {term}; when it proposed that, it was in term {} and {}",
+                "member {node} expired nodes in term {term}; when it proposed that, it was in term {} and {}",
                 proposed.term,
                 if proposed.confirmed { "led" } else { "did not lead" }
             )
         })?;
         require(NAME, now <= proposed.clock, || {
-            format!("member {place} expired nodes as of {now:?}, when its clock showed {:?}", proposed.clock)
+            format!("member {node} expired nodes as of {now:?}, when its clock showed {:?}", proposed.clock)
         })?;
         let Ok(Effect::V2(Ok(events))) = &outcome.result else { return Ok(0) };
         for event in events {

@@ -22,28 +22,26 @@ impl LeaderChecker {
     }
 
     /// Checks the current role and term of a member.
-    pub(crate) fn check_role(&mut self, place: usize, standing: &RaftState) -> CheckResult {
-        let term = standing.term.0;
-        if standing.role == Role::Leader {
-            let first = *self.by_term.entry(term).or_insert(place);
-            require(NAME, first == place, || {
-                format!("members {first} and {place} both lead in term {term}")
-            })?;
+    pub(crate) fn check_role(&mut self, node: usize, raft_state: &RaftState) -> CheckResult {
+        let term = raft_state.term.0;
+        if raft_state.role == Role::Leader {
+            let first = *self.by_term.entry(term).or_insert(node);
+            require(NAME, first == node, || format!("members {first} and {node} both lead in term {term}"))?;
         }
         Ok(())
     }
 
     /// A member sent a message in this term, which it must never forget.
-    pub(crate) fn record_sent(&mut self, place: usize, term: u64) {
-        let known = self.terms.entry(place).or_default();
+    pub(crate) fn record_sent(&mut self, node: usize, term: u64) {
+        let known = self.terms.entry(node).or_default();
         *known = term.max(*known);
     }
 
     /// A member starts with this term.
-    pub(crate) fn check_start(&self, place: usize, term: u64) -> CheckResult {
-        let known = self.terms.get(&place).copied().unwrap_or_default();
+    pub(crate) fn check_start(&self, node: usize, term: u64) -> CheckResult {
+        let known = self.terms.get(&node).copied().unwrap_or_default();
         require(NAME, known <= term, || {
-            format!("member {place} starts in term {term}, but has sent messages in term {known}")
+            format!("member {node} starts in term {term}, but has sent messages in term {known}")
         })
     }
 }

@@ -68,13 +68,13 @@ impl LeaseChecker {
     pub(crate) fn record_proposal(
         &mut self,
         node: usize,
-        standing: &RaftState,
+        raft_state: &RaftState,
         endings: &[LeaseRef],
         now: Micros,
     ) {
         for lease in endings {
-            let confirmed = standing.confirmed;
-            self.proposed.entry((lease.id, standing.term)).or_insert(ExpiryProposal {
+            let confirmed = raft_state.confirmed;
+            self.proposed.entry((lease.id, raft_state.term)).or_insert(ExpiryProposal {
                 node,
                 confirmed,
                 at: now,

@@ -42,21 +42,24 @@ impl WriteOrder {
     pub(crate) fn new(history: &History, committed: &CommittedLog) -> Result<Self, super::Violation> {
         let numbers: BTreeMap<&Bytes, u64> =
             (0..history.next_id()).filter_map(|number| Some((history.data(number)?, number))).collect();
-        let mut past = Self { model: Model::new(), positions: BTreeMap::new() };
+        let mut order = Self { model: Model::new(), positions: BTreeMap::new() };
         for (index, entry) in committed.entries() {
             for (at, command) in entry.commands.iter().enumerate() {
-                let expected = past.model.apply(*index, command);
-                let place =
-                    WritePosition { position: (*index, at), revision: past.model.revision(), expected };
+                let expected = order.model.apply(*index, command);
+                let written =
+                    WritePosition { position: (*index, at), revision: order.model.revision(), expected };
                 let Some(number) = numbers.get(&command.encode()) else { continue };
-                let earlier = past.positions.insert(*number, place);
+                let earlier = order.positions.insert(*number, written);
                 require(NAME, earlier.is_none(), || {
                     let first = earlier.map(|earlier| earlier.position);
-                    format!("operation {number} was executed twice, at {first:?} and at {:?}", place.position)
+                    format!(
+                        "operation {number} was executed twice, at {first:?} and at {:?}",
+                        written.position
+                    )
                 })?;
             }
         }
-        Ok(past)
+        Ok(order)
     }
 
     /// The latest revision.
@@ -101,13 +104,13 @@ struct HighWaterMark {
 }
 
 /// Checks a whole history.
-pub(crate) fn check(history: &History, past: &WriteOrder) -> CheckResult {
+pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
     let mut moments: Vec<(u64, u64, bool)> = Vec::new();
     for (operation, number) in history.operations.iter().zip(0..) {
         moments.push((operation.began, number, true));
         moments.extend(operation.ended.map(|ended| (ended, number, false)));
         if matches!(operation.response, Some(Response::Refused)) {
-            check_refused(past, number)?;
+            check_refused(order, number)?;
         }
     }
     moments.sort_unstable();
@@ -115,16 +118,16 @@ pub(crate) fn check(history: &History, past: &WriteOrder) -> CheckResult {
     for (_, number, begins) in moments {
         let operation = &history.operations[number as usize];
         if begins {
-            check_begin(past, number, operation, ended)?;
+            check_begin(order, number, operation, ended)?;
         } else {
-            check_end(past, number, operation, &mut ended)?;
+            check_end(order, number, operation, &mut ended)?;
         }
     }
     Ok(())
 }
 
 /// An operation must not be placed before those that had ended when it began.
-fn check_begin(past: &WriteOrder, number: u64, operation: &Operation, ended: HighWaterMark) -> CheckResult {
+fn check_begin(order: &WriteOrder, number: u64, operation: &Operation, ended: HighWaterMark) -> CheckResult {
     match (&operation.request, &operation.response) {
         (Request::LinearRead(_), Some(Response::Read { revision, v2_index, .. })) => {
             require(NAME, revision.0 >= ended.revision && *v2_index >= ended.v2_index, || {
@@ -136,9 +139,9 @@ fn check_begin(past: &WriteOrder, number: u64, operation: &Operation, ended: Hig
             })
         }
         (Request::Write { .. }, _) => {
-            let Some(place) = past.positions.get(&number) else { return Ok(()) };
-            require(NAME, place.position > ended.position && place.revision >= ended.revision, || {
-                format!("write {number} is at {place:?}, before operations that ended earlier: {ended:?}")
+            let Some(at) = order.positions.get(&number) else { return Ok(()) };
+            require(NAME, at.position > ended.position && at.revision >= ended.revision, || {
+                format!("write {number} is at {at:?}, before operations that ended earlier: {ended:?}")
             })
         }
         _ => Ok(()),
@@ -147,29 +150,29 @@ fn check_begin(past: &WriteOrder, number: u64, operation: &Operation, ended: Hig
 
 /// Checks that a response matches the order, and updates `ended`.
 fn check_end(
-    past: &WriteOrder,
+    order: &WriteOrder,
     number: u64,
     operation: &Operation,
     ended: &mut HighWaterMark,
 ) -> CheckResult {
     match (&operation.request, &operation.response) {
         (Request::Write { .. }, Some(Response::Done(outcome))) => {
-            let place = past.positions.get(&number);
-            require(NAME, place.is_some(), || {
+            let at = order.positions.get(&number);
+            require(NAME, at.is_some(), || {
                 format!("write {number} was acknowledged by member {} and is not in the log", operation.node)
             })?;
-            let Some(place) = place else { return Ok(()) };
-            let fits = outcome.revision.0 == place.revision && is_expected(outcome, place.expected);
-            require(NAME, fits, || format!("write {number} returned {outcome:?}, expected {place:?}"))?;
-            ended.position = ended.position.max(place.position);
-            ended.revision = ended.revision.max(place.revision);
+            let Some(at) = at else { return Ok(()) };
+            let fits = outcome.revision.0 == at.revision && is_expected(outcome, at.expected);
+            require(NAME, fits, || format!("write {number} returned {outcome:?}, expected {at:?}"))?;
+            ended.position = ended.position.max(at.position);
+            ended.revision = ended.revision.max(at.revision);
             if let Ok(Effect::V2(Ok(events))) = &outcome.result {
                 ended.v2_index = events.iter().map(|event| event.index).fold(ended.v2_index, u64::max);
             }
             Ok(())
         }
         (Request::LinearRead(range), Some(Response::Read { revision, pairs, v2_index })) => {
-            past.check_read(NAME, range, *revision, pairs)?;
+            order.check_read(NAME, range, *revision, pairs)?;
             ended.revision = ended.revision.max(revision.0);
             ended.v2_index = ended.v2_index.max(*v2_index);
             Ok(())
@@ -178,11 +181,9 @@ fn check_end(
     }
 }
 
-fn check_refused(past: &WriteOrder, number: u64) -> CheckResult {
-    let place = past.positions.get(&number);
-    require(NAME, place.is_none(), || {
-        format!("write {number} was reported as not executed, but is at {place:?}")
-    })
+fn check_refused(order: &WriteOrder, number: u64) -> CheckResult {
+    let at = order.positions.get(&number);
+    require(NAME, at.is_none(), || format!("write {number} was reported as not executed, but is at {at:?}"))
 }
 
 fn is_expected(outcome: &Outcome, expected: ExpectedResult) -> bool {

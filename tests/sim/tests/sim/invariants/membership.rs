@@ -35,7 +35,7 @@ impl MembershipChecker {
 
     /// The member list after the entry at `index`.
     pub(crate) fn members_at(&self, index: u64) -> MemberSet {
-        self.history.range(..=index).next_back().map(|(_, roll)| roll.clone()).unwrap_or_default()
+        self.history.range(..=index).next_back().map(|(_, set)| set.clone()).unwrap_or_default()
     }
 
     /// The number of changes.
@@ -53,41 +53,41 @@ impl MembershipChecker {
         if self.history.contains_key(&index) {
             return Ok(());
         }
-        let mut roll = self.members_at(index);
+        let mut set = self.members_at(index);
         let id = change.member();
-        require(NAME, !roll.removed.contains(&id), || {
+        require(NAME, !set.removed.contains(&id), || {
             format!("entry {index} adds member {id} again, which was removed")
         })?;
         let legal = match change {
-            Change::AddVoter(_) => !roll.learners.contains(&id) && roll.voters.insert(id),
-            Change::AddLearner(_) => !roll.voters.contains(&id) && roll.learners.insert(id),
-            Change::Promote(_) => roll.learners.remove(&id) && roll.voters.insert(id),
+            Change::AddVoter(_) => !set.learners.contains(&id) && set.voters.insert(id),
+            Change::AddLearner(_) => !set.voters.contains(&id) && set.learners.insert(id),
+            Change::Promote(_) => set.learners.remove(&id) && set.voters.insert(id),
             Change::Remove(_) => {
-                roll.removed.insert(id);
-                roll.voters.remove(&id) | roll.learners.remove(&id)
+                set.removed.insert(id);
+                set.voters.remove(&id) | set.learners.remove(&id)
             }
         };
         require(NAME, legal, || {
             format!("entry {index} has the accepted change {change:?}, which changes nothing")
         })?;
-        require(NAME, !roll.voters.is_empty(), || format!("entry {index} leaves no voting member"))?;
-        self.history.insert(index, roll);
+        require(NAME, !set.voters.is_empty(), || format!("entry {index} leaves no voting member"))?;
+        self.history.insert(index, set);
         Ok(())
     }
 
     /// The member list that a member uses after it applied `index`.
-    pub(crate) fn check_replica(&self, place: usize, index: u64, status: &ReplicaStatus) -> CheckResult {
-        let roll = self.members_at(index);
-        let same = roll.voters.iter().eq(&status.voters) && roll.learners.iter().eq(&status.learners);
+    pub(crate) fn check_replica(&self, node: usize, index: u64, status: &ReplicaStatus) -> CheckResult {
+        let set = self.members_at(index);
+        let same = set.voters.iter().eq(&status.voters) && set.learners.iter().eq(&status.learners);
         require(NAME, same, || {
             format!(
-                "member {place} has applied {index} and has voters {:?}, learners {:?}; the log results in {roll:?}",
+                "member {node} has applied {index} and has voters {:?}, learners {:?}; the log results in {set:?}",
                 status.voters, status.learners
             )
         })?;
-        let stranger = status.peers.iter().find(|peer| roll.removed.contains(&peer.id));
-        require(NAME, stranger.is_none(), || {
-            format!("member {place} leads and still tracks the progress of {stranger:?}, which was removed")
+        let tracked = status.peers.iter().find(|peer| set.removed.contains(&peer.id));
+        require(NAME, tracked.is_none(), || {
+            format!("member {node} leads and still tracks the progress of {tracked:?}, which was removed")
         })
     }
 }

@@ -126,11 +126,11 @@ impl Model {
     }
 
     /// Executes a change of the keys, which creates at most one revision.
-    fn transact<T>(&mut self, does: impl FnOnce(&mut PendingTxn<'_>) -> T) -> T {
+    fn transact<T>(&mut self, body: impl FnOnce(&mut PendingTxn<'_>) -> T) -> T {
         let before = Rc::clone(&self.states[self.revision() as usize]);
         let (keys, revision) = ((*before).clone(), self.revision() + 1);
         let mut change = PendingTxn { before: &before, leases: &self.leases, keys, revision, changed: false };
-        let done = does(&mut change);
+        let done = body(&mut change);
         let PendingTxn { keys, changed, .. } = change;
         if changed {
             self.states.push(Rc::new(keys));
@@ -175,9 +175,9 @@ impl PendingTxn<'_> {
         ExpectedResult::Put
     }
 
-    fn delete(&mut self, goes: impl Fn(&[u8], &Value) -> bool) -> u64 {
+    fn delete(&mut self, matches: impl Fn(&[u8], &Value) -> bool) -> u64 {
         let before = self.keys.len();
-        self.keys.retain(|key, value| !goes(key, value));
+        self.keys.retain(|key, value| !matches(key, value));
         let deleted = (before - self.keys.len()) as u64;
         self.changed |= deleted > 0;
         deleted
@@ -216,9 +216,9 @@ impl PendingTxn<'_> {
 impl Value {
     /// Whether a pair that was read is equal to this value.
     pub(crate) fn matches(&self, pair: &KeyValue) -> bool {
-        let told = (pair.create_revision.0, pair.mod_revision.0, pair.version);
+        let received = (pair.create_revision.0, pair.mod_revision.0, pair.version);
         self.bytes == pair.value.as_ref()
-            && (self.created, self.modified, self.version) == told
+            && (self.created, self.modified, self.version) == received
             && self.lease == pair.lease
     }
 }

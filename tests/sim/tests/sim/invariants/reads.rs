@@ -10,7 +10,7 @@ use crate::history::{History, Request, Response};
 const NAME: &str = "reads";
 
 /// Compares all serializable reads of a history with the states of the model.
-pub(crate) fn check(history: &History, past: &WriteOrder) -> CheckResult {
+pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
     let mut newest: BTreeMap<(usize, u64), u64> = BTreeMap::new();
     let mut reads: Vec<_> = history.operations.iter().filter(|read| read.ended.is_some()).collect();
     reads.sort_by_key(|read| read.ended);
@@ -20,7 +20,7 @@ pub(crate) fn check(history: &History, past: &WriteOrder) -> CheckResult {
         else {
             continue;
         };
-        past.check_read(NAME, range, *revision, pairs)?;
+        order.check_read(NAME, range, *revision, pairs)?;
         let seen = newest.entry((read.node, read.process)).or_default();
         require(NAME, *seen <= revision.0, || {
             format!("member {} returned revision {} after {seen}", read.node, revision.0)

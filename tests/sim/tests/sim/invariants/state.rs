@@ -27,35 +27,35 @@ pub(crate) struct StateChecker {
 
 impl StateChecker {
     /// A member has this state at this index.
-    pub(crate) fn check_hash(&mut self, place: usize, index: u64, hash: u64) -> CheckResult {
-        let (first, who) = *self.by_index.entry(index).or_insert((hash, place));
-        require(NAME, first == hash, || format!("members {who} and {place} differ at index {index}"))
+    pub(crate) fn check_hash(&mut self, node: usize, index: u64, hash: u64) -> CheckResult {
+        let (first, who) = *self.by_index.entry(index).or_insert((hash, node));
+        require(NAME, first == hash, || format!("members {who} and {node} differ at index {index}"))
     }
 
     /// Compares the member's fingerprint for this index, which members also compare with each other.
-    pub(crate) fn check_fingerprint(&mut self, place: usize, machine: &StateMachine) -> CheckResult {
+    pub(crate) fn check_fingerprint(&mut self, node: usize, machine: &StateMachine) -> CheckResult {
         let index = machine.position().index;
-        let told = machine.fingerprints().at(index);
-        require(NAME, told.is_some(), || format!("member {place} has no fingerprint of {index}"))?;
-        let (first, who) = self.fingerprints.entry(index.0).or_insert((told, place));
-        require(NAME, *first == told, || {
-            format!("members {who} and {place} have different fingerprints at index {index}")
+        let received = machine.fingerprints().at(index);
+        require(NAME, received.is_some(), || format!("member {node} has no fingerprint of {index}"))?;
+        let (first, who) = self.fingerprints.entry(index.0).or_insert((received, node));
+        require(NAME, *first == received, || {
+            format!("members {who} and {node} have different fingerprints at index {index}")
         })
     }
 
     /// A member applied an entry with these outcomes.
     pub(crate) fn check_outcomes(
         committed: &mut CommittedLog,
-        place: usize,
+        node: usize,
         index: u64,
         outcomes: &[Outcome],
     ) -> CheckResult {
         let Some(entry) = committed.entry_mut(index) else {
-            return Err(Violation::new(NAME, format!("member {place} applied {index}, never committed")));
+            return Err(Violation::new(NAME, format!("member {node} applied {index}, never committed")));
         };
         let first = entry.outcomes.get_or_insert_with(|| outcomes.to_vec());
         require(NAME, first == outcomes, || {
-            format!("entry {index} has other outcomes at member {place}: {outcomes:?}, not {first:?}")
+            format!("entry {index} has other outcomes at member {node}: {outcomes:?}, not {first:?}")
         })
     }
 }

@@ -27,12 +27,12 @@ pub(crate) enum WatchMessage {
 pub(crate) fn check(
     range: &KeyRange,
     prev_kv: bool,
-    told: &[WatchMessage],
+    received: &[WatchMessage],
     order: &WriteOrder,
 ) -> CheckResult {
     let mut watch = WatchChecker { range, prev_kv, next: None, order };
-    for told in told {
-        match told {
+    for received in received {
+        match received {
             WatchMessage::Created(revision) => {
                 let next = *watch.next.get_or_insert(*revision);
                 require(NAME, next == *revision, || format!("a watch resumes at {revision}, not {next}"))?;
@@ -89,11 +89,11 @@ impl WatchChecker<'_> {
         })?;
         self.check_no_gap(revision, "the next event")?;
         let wanted = self.changed_keys(revision);
-        let mut told: Vec<&Event> = events.iter().collect();
-        told.sort_by(|one, other| one.kv.key.cmp(&other.kv.key));
-        let keys: Vec<&[u8]> = told.iter().map(|event| event.kv.key.as_ref()).collect();
+        let mut received: Vec<&Event> = events.iter().collect();
+        received.sort_by(|one, other| one.kv.key.cmp(&other.kv.key));
+        let keys: Vec<&[u8]> = received.iter().map(|event| event.kv.key.as_ref()).collect();
         require(NAME, keys == wanted, || format!("at {revision} received {keys:?}, not {wanted:?}"))?;
-        for event in told {
+        for event in received {
             self.check_event(event, revision)?;
         }
         self.next = Some(revision + 1);

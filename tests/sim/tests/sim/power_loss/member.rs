@@ -23,7 +23,7 @@ const V2_FIRST_INDEX: u64 = 3;
 
 /// Everything that survives a crash: the disks, and what clients know.
 pub(crate) struct Disks {
-    /// The disk of the log.
+    /// The disk of the WAL.
     pub(crate) wal: SimDisk,
     database: Options,
     path: PathBuf,
@@ -74,7 +74,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts a member on `disks` and lets it apply the entries in its log.
+    /// Starts a member on `disks` and lets it apply the entries in its WAL.
     pub(crate) fn start(disks: &Disks, number: u32) -> Result<Self, RunError> {
         let refused =
             |error: &dyn std::error::Error| RunError::Refused(format!("{error}: {:?}", error.source()));
@@ -99,25 +99,29 @@ impl Process {
         let replica = Replica::new(&config, wal.reader(), hard_state, Arc::new(NoSnapshots))
             .map_err(|error| refused(&error))?;
         let acknowledged = disks.acknowledged.clone();
-        let mut life = Self { number, wal, machine, replica, applied: 0, acknowledged };
-        life.handle_ready()?;
-        life.applied = life.applied_count();
-        Ok(life)
+        let mut process = Self { number, wal, machine, replica, applied: 0, acknowledged };
+        process.handle_ready()?;
+        process.applied = process.applied_count();
+        Ok(process)
     }
 
     /// Proposes `many` commands at once and processes them.
     pub(crate) fn propose(&mut self, many: usize) -> Result<(), RunError> {
         let mut proposals = (self.applied..self.applied + many)
-            .map(|place| {
-                let value = format!("life {} place {place}", self.number);
-                Proposal { data: command(place, &value).encode(), ticket: value, kind: ProposalKind::Normal }
+            .map(|position| {
+                let value = format!("life {} place {position}", self.number);
+                Proposal {
+                    data: command(position, &value).encode(),
+                    ticket: value,
+                    kind: ProposalKind::Normal,
+                }
             })
             .collect();
         self.replica.propose(&mut proposals);
         self.handle_ready()
     }
 
-    /// Flushes the database and releases the log up to that position.
+    /// Flushes the database and releases the WAL up to that position.
     pub(crate) fn flush(&mut self) -> Result<(), RunError> {
         let store = self.machine.store();
         store.flush().map_err(|error| RunError::Refused(error.to_string()))?;
@@ -138,27 +142,28 @@ impl Process {
         let all = mvcc.range(&RangeQuery::new(KeyRange::all())).expect("readable").1;
         for pair in all.kvs {
             // The key's revision shows which command wrote it, because commands alternate between v3 and v2.
-            let place = usize::try_from(pair.mod_revision.0 - 2).expect("small") * 2;
+            let position = usize::try_from(pair.mod_revision.0 - 2).expect("small") * 2;
             let value = String::from_utf8(pair.value.to_vec()).expect("text");
-            assert_eq!(pair.key, key(place).into_bytes(), "{note}: place {place}");
+            assert_eq!(pair.key, key(position).into_bytes(), "{note}: place {position}");
             assert_eq!(
-                place,
-                last_write_to_key(place, self.applied),
-                "{note}: an older value shows at {place}"
+                position,
+                last_write_to_key(position, self.applied),
+                "{note}: an older value shows at {position}"
             );
-            check_value(&value, place, acknowledged, note);
+            check_value(&value, position, acknowledged, note);
         }
-        for place in
-            (1..self.applied).step_by(2).filter(|place| *place == last_write_to_key(*place, self.applied))
+        for position in (1..self.applied)
+            .step_by(2)
+            .filter(|position| *position == last_write_to_key(*position, self.applied))
         {
-            let get = v2::Get { path: path(place), recursive: false, sorted: false };
+            let get = v2::Get { path: path(position), recursive: false, sorted: false };
             let event = self
                 .machine
                 .v2()
                 .get(&get, Timestamp(0))
                 .unwrap_or_else(|refusal| panic!("{note}: {refusal:?}"));
             let value = String::from_utf8(event.node.value.expect("a file").to_vec()).expect("text");
-            check_value(&value, place, acknowledged, note);
+            check_value(&value, position, acknowledged, note);
         }
     }
 
@@ -194,8 +199,8 @@ impl Process {
                     self.acknowledged.truncate(self.applied - tickets.len());
                     while self.acknowledged.len() < self.applied - tickets.len() {
                         // This command was never acknowledged, but has survived. From now on it must be kept.
-                        let place = self.acknowledged.len();
-                        self.acknowledged.push(self.value_at(place).unwrap_or_default());
+                        let position = self.acknowledged.len();
+                        self.acknowledged.push(self.value_at(position).unwrap_or_default());
                     }
                     self.acknowledged.extend(tickets);
                 }
@@ -219,15 +224,15 @@ impl Process {
         v3 + v2
     }
 
-    fn value_at(&self, place: usize) -> Option<String> {
-        let value = if place.is_multiple_of(2) {
-            let mut query = RangeQuery::new(KeyRange::single(key(place)));
-            query.at = Some(types::Revision(place as u64 / 2 + 2));
+    fn value_at(&self, position: usize) -> Option<String> {
+        let value = if position.is_multiple_of(2) {
+            let mut query = RangeQuery::new(KeyRange::single(key(position)));
+            query.at = Some(types::Revision(position as u64 / 2 + 2));
             self.machine.mvcc().range(&query).ok()?.1.kvs.pop()?.value
         } else {
-            let get = v2::Get { path: path(place), recursive: false, sorted: false };
+            let get = v2::Get { path: path(position), recursive: false, sorted: false };
             let node = self.machine.v2().get(&get, Timestamp(0)).ok()?.node;
-            (node.modified_index == place as u64 / 2 + 1 + V2_FIRST_INDEX).then_some(node.value?)?
+            (node.modified_index == position as u64 / 2 + 1 + V2_FIRST_INDEX).then_some(node.value?)?
         };
         String::from_utf8(value.to_vec()).ok()
     }
@@ -261,11 +266,11 @@ fn member_record() -> MemberRecord {
 
 /// The command at a position: even ones write v3, odd ones v2. A lost value may only reappear at the position where
 /// it was proposed.
-fn command(place: usize, value: &str) -> Command {
+fn command(position: usize, value: &str) -> Command {
     let value = Bytes::copy_from_slice(value.as_bytes());
-    if place.is_multiple_of(2) {
+    if position.is_multiple_of(2) {
         Command::Put(Put {
-            key: key(place),
+            key: key(position),
             value,
             lease: LeaseId::NONE,
             prev_kv: false,
@@ -274,29 +279,32 @@ fn command(place: usize, value: &str) -> Command {
         })
     } else {
         let write =
-            Write::Set { path: path(place), value, dir: false, expiry: Expiry::Never, refresh: false };
+            Write::Set { path: path(position), value, dir: false, expiry: Expiry::Never, refresh: false };
         Command::V2 { write, now: Timestamp(0) }
     }
 }
 
-fn key(place: usize) -> Key {
-    Key::new(format!("k{}", place / 2 % KEYS).into()).expect("not empty")
+fn key(position: usize) -> Key {
+    Key::new(format!("k{}", position / 2 % KEYS).into()).expect("not empty")
 }
 
-fn path(place: usize) -> Path {
-    Path::clean(&format!("/k{}", place / 2 % KEYS))
+fn path(position: usize) -> Path {
+    Path::clean(&format!("/k{}", position / 2 % KEYS))
 }
 
-fn check_value(value: &str, place: usize, acknowledged: &[String], note: &str) {
-    assert!(value.ends_with(&format!(" place {place}")), "{note}: {value:?} was never proposed at {place}");
+fn check_value(value: &str, position: usize, acknowledged: &[String], note: &str) {
+    assert!(
+        value.ends_with(&format!(" place {position}")),
+        "{note}: {value:?} was never proposed at {position}"
+    );
     // Nothing is known about a command that survived without an acknowledgement and was overwritten before the check.
-    if let Some(expected) = acknowledged.get(place).filter(|expected| !expected.is_empty()) {
-        assert_eq!(value, expected, "{note}: place {place}");
+    if let Some(expected) = acknowledged.get(position).filter(|expected| !expected.is_empty()) {
+        assert_eq!(value, expected, "{note}: place {position}");
     }
 }
 
 /// The last position below `applied` that writes the same key in the same keyspace.
-fn last_write_to_key(place: usize, applied: usize) -> usize {
+fn last_write_to_key(position: usize, applied: usize) -> usize {
     let period = 2 * KEYS;
-    place + (applied - 1 - place) / period * period
+    position + (applied - 1 - position) / period * period
 }

@@ -1,9 +1,9 @@
-//! Simulates power loss for a complete member without sockets: replica, log, state machine and database, on a disk
+//! Simulates power loss for a complete member without sockets: replica, WAL, state machine and database, on a disk
 //! that can lose any subset of the unsynced data.
 //!
 //! After each loss, the member must start, have every acknowledged command, have no command that was never proposed,
 //! have no gaps, and continue. The database keeps its last flushed state, which can be any position before the end of
-//! the log.
+//! the WAL.
 
 mod member;
 
@@ -19,14 +19,14 @@ const SMALL_HISTORY: [Step; 4] = [Step::Propose(2), Step::Flush, Step::Propose(1
 enum Step {
     /// Proposes this many commands at once and waits for them.
     Propose(usize),
-    /// Flushes the database and releases the log up to that position.
+    /// Flushes the database and releases the WAL up to that position.
     Flush,
 }
 
-fn run_step(life: &mut Process, step: Step) -> Result<(), RunError> {
+fn run_step(process: &mut Process, step: Step) -> Result<(), RunError> {
     match step {
-        Step::Propose(many) => life.propose(many),
-        Step::Flush => life.flush(),
+        Step::Propose(many) => process.propose(many),
+        Step::Flush => process.flush(),
     }
 }
 
@@ -36,14 +36,14 @@ fn small_history(change: u64) -> (Disks, bool) {
     disks.wal.cut_power_at(change);
     let mut cut = false;
     match Process::start(&disks, 0) {
-        Ok(mut life) => {
+        Ok(mut process) => {
             for step in SMALL_HISTORY {
-                if run_step(&mut life, step).is_err() {
+                if run_step(&mut process, step).is_err() {
                     cut = true;
                     break;
                 }
             }
-            disks.acknowledged = life.stop();
+            disks.acknowledged = process.stop();
         }
         Err(_) => cut = true,
     }
@@ -64,11 +64,11 @@ fn small_histories_survive_losing_any_unsynced_writes() {
         for kept in 0..1_u64 << pending {
             losses += 1;
             let after = disks.after_power_loss(Loss::Keep(kept));
-            let mut life = Process::start(&after, 1).unwrap_or_else(|stop| {
+            let mut process = Process::start(&after, 1).unwrap_or_else(|stop| {
                 panic!("no start after a loss at change {change}, kept {kept:b}: {stop:?}")
             });
-            life.check(&disks.acknowledged, &format!("change {change}, kept {kept:b}"));
-            life.propose(1).expect("the member accepts commands");
+            process.check(&disks.acknowledged, &format!("change {change}, kept {kept:b}"));
+            process.propose(1).expect("the member accepts commands");
         }
     }
     assert!(losses > 100, "only {losses} losses were tried");
@@ -78,50 +78,50 @@ fn small_histories_survive_losing_any_unsynced_writes() {
 fn long_histories_survive_random_power_losses() {
     let first: u64 = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     for seed in first..first + 150 {
-        let mut chance = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         let mut disks = Disks::new();
-        for number in 0..chance.random_range(2..6) {
+        for number in 0..rng.random_range(2..6) {
             let note = format!("SEED={seed}, life {number}");
-            if chance.random_bool(0.8) {
-                disks.wal.cut_power_at(disks.wal.changes() + chance.random_range(0..60));
+            if rng.random_bool(0.8) {
+                disks.wal.cut_power_at(disks.wal.changes() + rng.random_range(0..60));
             }
             match Process::start(&disks, number) {
-                Ok(mut life) => {
-                    life.check(&disks.acknowledged, &note);
-                    for _ in 0..chance.random_range(1..40) {
-                        let step = if chance.random_bool(0.15) {
+                Ok(mut process) => {
+                    process.check(&disks.acknowledged, &note);
+                    for _ in 0..rng.random_range(1..40) {
+                        let step = if rng.random_bool(0.15) {
                             Step::Flush
                         } else {
-                            Step::Propose(chance.random_range(1..8))
+                            Step::Propose(rng.random_range(1..8))
                         };
-                        if run_step(&mut life, step).is_err() {
+                        if run_step(&mut process, step).is_err() {
                             break;
                         }
                     }
-                    disks.acknowledged = life.stop();
+                    disks.acknowledged = process.stop();
                 }
                 Err(RunError::PowerLost) => {}
                 Err(stop) => panic!("{note}: {stop:?}"),
             }
-            let loss = if chance.random_bool(0.2) { Loss::All } else { Loss::Seed(chance.random()) };
+            let loss = if rng.random_bool(0.2) { Loss::All } else { Loss::Seed(rng.random()) };
             disks = disks.after_power_loss(loss);
         }
-        let life =
+        let process =
             Process::start(&disks, 99).unwrap_or_else(|stop| panic!("SEED={seed}, last start: {stop:?}"));
-        life.check(&disks.acknowledged, &format!("SEED={seed}, at the end"));
+        process.check(&disks.acknowledged, &format!("SEED={seed}, at the end"));
     }
 }
 
 #[test]
 fn check_detects_lost_acknowledged_write() {
     let mut disks = Disks::new();
-    let mut life = Process::start(&disks, 0).expect("starts");
-    life.propose(3).expect("proposed");
-    disks.acknowledged = life.stop();
+    let mut process = Process::start(&disks, 0).expect("starts");
+    process.propose(3).expect("proposed");
+    disks.acknowledged = process.stop();
     disks.acknowledged.push("a command that was never proposed".to_owned());
-    let life = Process::start(&disks, 1).expect("starts");
+    let process = Process::start(&disks, 1).expect("starts");
     let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        life.check(&disks.acknowledged, "on purpose");
+        process.check(&disks.acknowledged, "on purpose");
     }));
     assert!(seen.is_err(), "a missing acknowledged command must be detected");
 }

@@ -58,7 +58,7 @@ impl Server {
         run(Connection::open(host, self.address))
     }
 
-    /// Sends a herd of lists on each connection, and returns when each list is either answered or waiting.
+    /// Sends [`LIST_COUNT`] lists on each connection, and returns when each list is either answered or waiting.
     fn stall(&self, connections: &[&Connection]) -> anyhow::Result<Vec<Call>> {
         let calls: Vec<Call> = connections
             .iter()

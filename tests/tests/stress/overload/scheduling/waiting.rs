@@ -73,11 +73,11 @@ fn v2_lists_wait_and_are_all_served() -> anyhow::Result<()> {
     server.done()
 }
 
-/// Each response of a herd must equal that of an idle member.
+/// Each of many concurrent responses must equal that of an idle member.
 fn check_http1_lists_served(server: &Server, request: &[u8]) -> anyhow::Result<()> {
     let alone = &http1::exchange(server.address, request, TIMEOUT)?;
     ensure!(alone.status == 200 && alone.body.len() > VALUES * VALUE_BYTES, "{}", alone.status_line);
-    let herd = (0..LIST_COUNT)
+    let lists = (0..LIST_COUNT)
         .map(|_| LineStream::open(server.address, request, TIMEOUT))
         .collect::<Result<Vec<_>, _>>()?;
     queues::wait_length(server.address, LARGE, |length| length > 0)?;
@@ -88,7 +88,7 @@ fn check_http1_lists_served(server: &Server, request: &[u8]) -> anyhow::Result<(
         Ok(())
     };
     thread::scope(|scope| {
-        let readers: Vec<_> = herd.into_iter().map(|call| scope.spawn(move || read(call))).collect();
+        let readers: Vec<_> = lists.into_iter().map(|call| scope.spawn(move || read(call))).collect();
         readers.into_iter().try_for_each(|reader| reader.join().expect("no panic"))
     })
 }

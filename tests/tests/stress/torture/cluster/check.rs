@@ -258,16 +258,16 @@ impl<'a> Checker<'a> {
     }
 
     fn stats(&self) -> HistoryStats {
-        let mut tally =
+        let mut stats =
             HistoryStats { observed_unknown: self.observed_unknown.len(), ..HistoryStats::default() };
         for operation in self.operations {
             match operation.outcome {
-                Outcome::Written(_) => tally.writes += 1,
-                Outcome::Read(..) => tally.reads += 1,
-                Outcome::Unknown => tally.unknown += 1,
+                Outcome::Written(_) => stats.writes += 1,
+                Outcome::Read(..) => stats.reads += 1,
+                Outcome::Unknown => stats.unknown += 1,
             }
         }
-        tally
+        stats
     }
 
     fn operation(&self, number: usize) -> anyhow::Result<&'a Operation> {

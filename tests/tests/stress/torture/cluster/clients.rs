@@ -104,10 +104,10 @@ impl LoadClient {
             let key = self.rng.random_range(0..KEYS);
             let kind = self.random_request(key);
             let began = self.history.now();
-            let told = self.execute(key, &kind).await;
+            let result = self.execute(key, &kind).await;
             let ended = self.history.now();
-            let failed = told.is_none();
-            let outcome = told.unwrap_or(Outcome::Unknown);
+            let failed = result.is_none();
+            let outcome = result.unwrap_or(Outcome::Unknown);
             self.track_revision(key, &kind, &outcome);
             self.history.add(Operation { client: self.number, key, kind, outcome, began, ended });
             if failed {
@@ -141,9 +141,9 @@ impl LoadClient {
         }
     }
 
-    fn track_revision(&mut self, key: usize, act: &OpKind, outcome: &Outcome) {
+    fn track_revision(&mut self, key: usize, kind: &OpKind, outcome: &Outcome) {
         let known = match outcome {
-            Outcome::Written(_) if *act == OpKind::Delete => 0,
+            Outcome::Written(_) if *kind == OpKind::Delete => 0,
             Outcome::Written(at) => *at,
             Outcome::Read(_, seen) => seen.as_ref().map_or(0, |(_, written)| *written),
             Outcome::Unknown => return,
@@ -154,10 +154,10 @@ impl LoadClient {
     }
 
     /// `None` if the outcome is unknown.
-    async fn execute(&mut self, key: usize, act: &OpKind) -> Option<Outcome> {
+    async fn execute(&mut self, key: usize, kind: &OpKind) -> Option<Outcome> {
         let client = &mut self.connection;
         let name = format!("key-{key}");
-        match act {
+        match kind {
             OpKind::Put(value) if extra_key_count(value) == 0 => {
                 let reply = client.put(put(&name, value)).await.ok()?.into_inner();
                 Some(Outcome::Written(revision(reply.header)?))

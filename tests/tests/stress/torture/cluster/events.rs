@@ -64,25 +64,30 @@ pub(crate) fn extra_key(key: &str, number: usize) -> String {
 
 /// Fails unless the events contain everything that happened up to `revision`, in order and exactly once.
 pub(crate) fn check(events: &[WatchEvent], revision: i64, operations: &[Operation]) -> anyhow::Result<()> {
-    let mut held: BTreeMap<&str, KeyState> = BTreeMap::new();
+    let mut state: BTreeMap<&str, KeyState> = BTreeMap::new();
     let mut by_revision: BTreeMap<i64, &WatchEvent> = BTreeMap::new();
     for (expected, of_revision) in
         (FIRST_REVISION..).zip(events.chunk_by(|one, other| one.revision == other.revision))
     {
         let first = of_revision.first().context("a revision without events")?;
         ensure!(first.revision == expected, "revision {expected} is missing or repeated: {first:?}");
-        let (told, wanted) = (of_revision.iter().map(|event| event.key.clone()), expected_keys(first, &held));
-        ensure!(told.clone().eq(wanted.clone()), "expected {wanted:?}, got {:?}", told.collect::<Vec<_>>());
+        let (actual, wanted) =
+            (of_revision.iter().map(|event| event.key.clone()), expected_keys(first, &state));
+        ensure!(
+            actual.clone().eq(wanted.clone()),
+            "expected {wanted:?}, got {:?}",
+            actual.collect::<Vec<_>>()
+        );
         for event in of_revision {
             ensure!(event.key.starts_with("key-"), "the event does not match the filter: {event:?}");
             ensure!(event.value == first.value, "{event:?} does not belong to {first:?}");
-            check_transition(held.get(event.key.as_str()), event)?;
+            check_transition(state.get(event.key.as_str()), event)?;
             match &event.value {
                 Some(value) => {
-                    held.insert(&event.key, (value.clone(), event.revision, event.created, event.version));
+                    state.insert(&event.key, (value.clone(), event.revision, event.created, event.version));
                 }
                 None => {
-                    held.remove(event.key.as_str());
+                    state.remove(event.key.as_str());
                 }
             }
         }
@@ -94,26 +99,29 @@ pub(crate) fn check(events: &[WatchEvent], revision: i64, operations: &[Operatio
 }
 
 /// All keys of a revision whose first event is `first`, in the order in which they were written.
-fn expected_keys(first: &WatchEvent, held: &BTreeMap<&str, KeyState>) -> Vec<String> {
+fn expected_keys(first: &WatchEvent, state: &BTreeMap<&str, KeyState>) -> Vec<String> {
     let others: Vec<String> = if let Some(value) = &first.value {
         (0..extra_key_count(value)).map(|number| extra_key(&first.key, number)).collect()
     } else {
         let prefix = format!("{}/", first.key);
-        held.keys().filter(|key| key.starts_with(&prefix)).map(|key| (*key).to_owned()).collect()
+        state.keys().filter(|key| key.starts_with(&prefix)).map(|key| (*key).to_owned()).collect()
     };
     [first.key.clone()].into_iter().chain(others).collect()
 }
 
 /// Checks that an event matches the previous state of the key.
-fn check_transition(held: Option<&KeyState>, event: &WatchEvent) -> anyhow::Result<()> {
-    let before = held.map(|(value, at, _, _)| (value.clone(), *at));
+fn check_transition(state: Option<&KeyState>, event: &WatchEvent) -> anyhow::Result<()> {
+    let before = state.map(|(value, at, _, _)| (value.clone(), *at));
     ensure!(event.prev == before, "the previous value should be {before:?}: {event:?}");
     if event.value.is_none() {
-        ensure!(held.is_some() && event.version == 0 && event.created == 0, "nothing was removed: {event:?}");
+        ensure!(
+            state.is_some() && event.version == 0 && event.created == 0,
+            "nothing was removed: {event:?}"
+        );
         return Ok(());
     }
     let (created, version) =
-        held.map_or((event.revision, 1), |(_, _, created, version)| (*created, version + 1));
+        state.map_or((event.revision, 1), |(_, _, created, version)| (*created, version + 1));
     ensure!(
         event.created == created && event.version == version,
         "expected create revision {created}, version {version}: {event:?}"

@@ -67,14 +67,14 @@ pub(super) const ALL: [Fault; 16] = [
 
 impl Fault {
     /// Chooses a random fault.
-    pub(crate) fn random(chance: &mut StdRng) -> Self {
-        ALL.get(chance.random_range(0..ALL.len())).copied().unwrap_or(Fault::Kill)
+    pub(crate) fn random(rng: &mut StdRng) -> Self {
+        ALL.get(rng.random_range(0..ALL.len())).copied().unwrap_or(Fault::Kill)
     }
 
     /// Causes the fault, waits for one to three election timeouts, and undoes it. Stopped processes are not
     /// restarted.
-    pub(crate) fn inject(self, cluster: &mut Cluster, chance: &mut StdRng) -> anyhow::Result<()> {
-        let some = chance.random_range(0..cluster.len());
+    pub(crate) fn inject(self, cluster: &mut Cluster, rng: &mut StdRng) -> anyhow::Result<()> {
+        let some = rng.random_range(0..cluster.len());
         let leader = cluster.leader().unwrap_or(some);
         let one = match self {
             Self::KillLeader
@@ -92,7 +92,7 @@ impl Fault {
                 cluster.member_mut(one).kill()?;
                 cluster.spawn(one)?;
                 // Reason to sleep: the start is interrupted at a random moment.
-                thread::sleep(Duration::from_millis(chance.random_range(0..200)));
+                thread::sleep(Duration::from_millis(rng.random_range(0..200)));
                 cluster.member_mut(one).kill()?;
             }
             Self::KillAll => (0..cluster.len()).try_for_each(|number| cluster.member_mut(number).kill())?,
@@ -120,10 +120,10 @@ impl Fault {
                 }
             }
             Self::OneWay => {
-                cluster.links().set(one, others[chance.random_range(0..others.len())], Link::Silent);
+                cluster.links().set(one, others[rng.random_range(0..others.len())], Link::Silent);
             }
             Self::Slow => {
-                let delay = Duration::from_millis(chance.random_range(5..40));
+                let delay = Duration::from_millis(rng.random_range(5..40));
                 for other in &others {
                     cluster.links().set_both(one, *other, Link::Slow(delay));
                 }
@@ -131,7 +131,7 @@ impl Fault {
         }
         let election = Duration::from_millis(cluster.settings().election_ms);
         // Reason to sleep: the duration of the fault is random.
-        thread::sleep(election.mul_f64(chance.random_range(1.0..3.0)));
+        thread::sleep(election.mul_f64(rng.random_range(1.0..3.0)));
         if matches!(self, Self::Pause | Self::PauseLeader) {
             cluster.member(one).resume()?;
         }

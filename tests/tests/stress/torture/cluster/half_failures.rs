@@ -103,7 +103,7 @@ pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> a
     let leader = cluster.wait_leader()?;
     let mut torture = Torture::new(cluster, proxy, seed);
     torture.start_watchers()?;
-    let (run, contest) = (&RunState::new(&torture, leader), &LockContention::default());
+    let (run, contention) = (&RunState::new(&torture, leader), &LockContention::default());
     let clients = Clients::start(&run.route, &torture.history, &torture.values, seed, false)?;
     let noisy = torture.start_noise(NOISE)?;
     // A proxy may choose a follower, whose pause would use up a short margin.
@@ -113,7 +113,7 @@ pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> a
         let forwarded = scope.spawn(|| lease_holders::renew(run, leader + 1, RENEW_MARGIN));
         let dead = scope.spawn(|| lease_holders::abandon(run));
         let lockers: Vec<_> =
-            (0..4).map(|number| scope.spawn(move || contest.contend(run, seed ^ number))).collect();
+            (0..4).map(|number| scope.spawn(move || contention.contend(run, seed ^ number))).collect();
         let has_failed = || [&late, &forwarded, &dead].iter().any(|holder| holder.is_finished());
         let faulted = cause_faults(&mut torture, run, leader, operations, has_failed);
         run.end();
@@ -126,16 +126,16 @@ pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> a
     // A write that is forwarded into the partition below would keep its memory for longer than `finish` waits.
     clients.finish()?;
     if run.route.proxy.is_some() {
-        contest.check_cancellation(run)?;
+        contention.check_cancellation(run)?;
     } else {
         check_abandoned_write_is_dropped(&mut torture.cluster)?;
     }
-    let (locked, departed) = contest.check(run)?;
+    let (locked, gave_up) = contention.check(run)?;
     // Each call for the lock creates and deletes a key, and there is one write after the partition.
-    torture.heal_and_check(2 * usize::try_from(locked + departed)? + 1)?;
-    ensure!(renewed > 0 && expired > 0 && locked > 0 && departed > 0, "a kind of client did nothing");
-    let story = torture.finish()?;
-    eprint!("{renewed} renewals, {expired} expiries, {locked} locks, {departed} callers left; {story}");
+    torture.heal_and_check(2 * usize::try_from(locked + gave_up)? + 1)?;
+    ensure!(renewed > 0 && expired > 0 && locked > 0 && gave_up > 0, "a kind of client did nothing");
+    let report = torture.finish()?;
+    eprint!("{renewed} renewals, {expired} expiries, {locked} locks, {gave_up} callers left; {report}");
     Ok(())
 }
 
@@ -197,13 +197,13 @@ impl HalfFailure {
         cluster: &Cluster,
         run: &RunState,
         leader: usize,
-        chance: &mut StdRng,
+        rng: &mut StdRng,
     ) -> anyhow::Result<()> {
-        let (followers, length) = (cluster.others(leader), chance.random_range(700..ELECTION_MS / 2));
+        let (followers, length) = (cluster.others(leader), rng.random_range(700..ELECTION_MS / 2));
         let victims = match self {
             Self::PausedFollowers => followers.clone(),
             Self::PausedLeader | Self::SlowLeaderSyncs => vec![leader],
-            Self::PausedFollower => vec![followers[chance.random_range(0..2)]],
+            Self::PausedFollower => vec![followers[rng.random_range(0..2)]],
             Self::SlowSyncs | Self::SlowLookupsAndBlockedLogs => vec![0, 1, 2],
         };
         // A sync that begins at the end of the fault lasts as long again.
@@ -237,13 +237,13 @@ fn check_abandoned_write_is_dropped(cluster: &mut Cluster) -> anyhow::Result<()>
     cluster.links().partition(&[away], &cluster.others(away), Link::Cut);
     until(ROUND_TIMEOUT, || (client.status().ok()?.leader == 0).then_some(()))
         .context("it still has a leader")?;
-    let patience = Duration::from_millis(500);
+    let timeout = Duration::from_millis(500);
     ensure!(
-        json::call_within(address, "kv/put", &json!({"key": base64("abandoned/json")}), patience).is_err()
+        json::call_within(address, "kv/put", &json!({"key": base64("abandoned/json")}), timeout).is_err()
     );
-    ensure!(::tests::Client::with_timeout(address, patience)?.put("abandoned/grpc", "").is_err());
+    ensure!(::tests::Client::with_timeout(address, timeout)?.put("abandoned/grpc", "").is_err());
     // The member has a moment to notice that the second client has left too.
-    ensure!(json::call_within(address, "kv/range", &json!({"key": base64("abandoned")}), patience).is_err());
+    ensure!(json::call_within(address, "kv/range", &json!({"key": base64("abandoned")}), timeout).is_err());
     cluster.links().heal();
     until(ROUND_TIMEOUT, || client.put("key-later", "").ok()).context("no write after the partition")?;
     let found = client.list("abandoned/")?.kvs;

@@ -78,7 +78,7 @@ impl History {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Forgets all but the first operations, as a restore does. They still count as progress.
+    /// Drops all but the first operations, as a restore does. They still count as progress.
     pub(crate) fn truncate(&self, length: usize) {
         self.operations.lock().expect("nobody panics while holding it").truncate(length);
     }

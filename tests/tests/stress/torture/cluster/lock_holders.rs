@@ -41,46 +41,46 @@ struct LockState {
 impl LockContention {
     /// Locks and unlocks until the run is over. Leases outlive it, so only its member removes the key of a caller.
     pub(super) fn contend(&self, run: &RunState, seed: u64) -> anyhow::Result<()> {
-        let mut chance = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         while run.is_active() {
             if run.route.proxy.is_some() {
-                self.contend_through_proxy(run, &mut chance)?;
+                self.contend_through_proxy(run, &mut rng)?;
                 continue;
             }
-            let member = run.route.address(chance.random_range(0..run.members.len()));
+            let member = run.route.address(rng.random_range(0..run.members.len()));
             let lease = Client::with_timeout(member, TIMEOUT)?.grant(3600)?;
             let body = json!({"name": base64(NAME), "lease": lease}).to_string();
             let request = http1::request("POST", "/v3/lock/lock", &[], Some(body.as_bytes()));
             let call = LineStream::open(member, &request, TIMEOUT)?;
-            let Some(held) = self.wait(call, Duration::from_millis(chance.random_range(1..150)))? else {
+            let Some(held) = self.wait(call, Duration::from_millis(rng.random_range(1..150)))? else {
                 continue;
             };
-            self.hold(lease, &mut chance)?;
+            self.hold(lease, &mut rng)?;
             json::call(member, "lock/unlock", &json!({"key": held["key"]}))?;
         }
         Ok(())
     }
 
-    fn hold(&self, lease: i64, chance: &mut StdRng) -> anyhow::Result<()> {
+    fn hold(&self, lease: i64, rng: &mut StdRng) -> anyhow::Result<()> {
         let other = self.state().owner.replace(lease);
         ensure!(other.is_none(), "the leases {lease} and {other:?} own the lock");
         // Reason to sleep: others give up meanwhile.
-        thread::sleep(Duration::from_millis(chance.random_range(0..80)));
+        thread::sleep(Duration::from_millis(rng.random_range(0..80)));
         let mut ledger = self.state();
         (ledger.owner, ledger.locked) = (None, ledger.locked + 1);
         Ok(())
     }
 
-    /// Behind a proxy, the lock can be granted while the news of a departure is on its way, and a response can be lost.
+    /// Behind a proxy, the lock can be granted while a cancellation is on its way, and a response can be lost.
     /// So each attempt ends with the revocation of its lease.
-    fn contend_through_proxy(&self, run: &RunState, chance: &mut StdRng) -> anyhow::Result<()> {
+    fn contend_through_proxy(&self, run: &RunState, rng: &mut StdRng) -> anyhow::Result<()> {
         let (lease, call) = start_lock(run)?;
-        let (began, patience) = (Instant::now(), Duration::from_millis(chance.random_range(1..150)));
-        let gives_up = || began.elapsed() > patience && self.state().owner.is_some();
+        let (began, timeout) = (Instant::now(), Duration::from_millis(rng.random_range(1..150)));
+        let gives_up = || began.elapsed() > timeout && self.state().owner.is_some();
         until(PROXY_TIMEOUT, || (call.is_finished() || gives_up()).then_some(()));
         call.abort();
         if client::runtime().block_on(call).unwrap_or_default() {
-            self.hold(lease, chance)?;
+            self.hold(lease, rng)?;
         } else {
             self.state().gave_up += 1;
         }
@@ -106,10 +106,10 @@ impl LockContention {
         revoke(run, owner)
     }
 
-    /// Gives up after `patience`, but only while another client owns the lock: otherwise the answer may be on its way.
-    fn wait(&self, call: LineStream, patience: Duration) -> anyhow::Result<Option<Value>> {
+    /// Gives up after `timeout`, but only while another client owns the lock: otherwise the answer may be on its way.
+    fn wait(&self, call: LineStream, timeout: Duration) -> anyhow::Result<Option<Value>> {
         let mut call = Some(call);
-        let ended = until(TIMEOUT, || match call.as_ref()?.wait_first_byte(patience) {
+        let ended = until(TIMEOUT, || match call.as_ref()?.wait_first_byte(timeout) {
             Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                 Some(Err(error))
             }

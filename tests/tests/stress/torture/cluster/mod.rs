@@ -104,7 +104,7 @@ fn three_members_survive_random_faults() {
         ran.and_then(|()| torture.finish())
     });
     match result {
-        Ok(story) => eprint!("{story}"),
+        Ok(report) => eprint!("{report}"),
         Err(error) => panic!("TORTURE_SEED={seed}: {error:#}"),
     }
 }
@@ -124,7 +124,7 @@ fn checker_detects_stale_serializable_reads() {
 fn serializable_reads_are_caught() -> anyhow::Result<bool> {
     let mut torture = Torture::start(1)?;
     let mut caught = false;
-    for parting in 0..PARTITIONS_MAX {
+    for partition in 0..PARTITIONS_MAX {
         let seed = torture.rng.random();
         let clients = Clients::start(&torture.route, &torture.history, &torture.values, seed, true)?;
         torture.wait_acknowledged(torture.history.acknowledged() + 100)?;
@@ -132,7 +132,7 @@ fn serializable_reads_are_caught() -> anyhow::Result<bool> {
         torture.cluster.wait_ready()?;
         clients.finish()?;
         if let Err(error) = check(&torture.history.operations()) {
-            eprintln!("found after {} partitions: {error:#}", parting + 1);
+            eprintln!("found after {} partitions: {error:#}", partition + 1);
             caught = true;
             break;
         }
@@ -238,7 +238,7 @@ impl Torture {
         )?)
     }
 
-    /// Stops the watchers, which are the last clients, and waits until all memory is returned. Returns the story.
+    /// Stops the watchers, which are the last clients, and waits until all memory is returned. Returns the report.
     fn finish(self) -> anyhow::Result<String> {
         self.check_forwarded()?;
         self.watchers.map_or(Ok(()), Watchers::finish)?;
@@ -305,7 +305,7 @@ impl Torture {
         let (revision, hash) = self.cluster.wait_equal(&[0, 1, 2])?;
         let v2_keys = v2::check_equal(&self.cluster, &self.v2_acknowledged)?;
         let operations = self.history.operations();
-        let tally = check_with_other_writers(&operations, other_revisions)
+        let stats = check_with_other_writers(&operations, other_revisions)
             .context("the history is not linearizable")?;
         let watched =
             self.watchers.as_ref().map(|watchers| watchers.check(revision, &operations)).transpose();
@@ -314,7 +314,7 @@ impl Torture {
             self.report,
             "{} writes, {} reads, {} unknown ({} turned up); revision {revision}, hash {hash:08x}, {v2_keys} v2 keys; watchers \
              resumed {resumed} times",
-            tally.writes, tally.reads, tally.unknown, tally.observed_unknown
+            stats.writes, stats.reads, stats.unknown, stats.observed_unknown
         )?;
         Ok(())
     }

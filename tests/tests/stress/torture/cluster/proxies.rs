@@ -81,7 +81,7 @@ fn torture(seed: u64, kind: ProxyKind, operations: u64, is_long: bool) -> anyhow
 }
 
 fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Result<()> {
-    let contest = &LockContention::default();
+    let contention = &LockContention::default();
     // A lease can only be lost in an outage that is longer than its TTL. A short run has one of these.
     let long = TTL + Duration::from_secs(1);
     let length = if is_long { long } else { Duration::ZERO };
@@ -96,12 +96,12 @@ fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Resu
     let mut faults: Vec<Step> = faults.into_iter().map(Step::Fault).collect();
     faults.insert(torture.rng.random_range(0..=faults.len()), Step::Compaction);
 
-    round(torture, contest, OPERATIONS_SHORT / 5, &[])?;
+    round(torture, contention, OPERATIONS_SHORT / 5, &[])?;
     let file = torture.cluster.dir().join("snapshot.db");
     let endpoint = torture.cluster.member(0).setup.client_url();
     kvorumctl(&["--endpoints", &endpoint, "snapshot", "save", &file.to_string_lossy()])?;
     let (length, v2_acknowledged) = (torture.history.operations().len(), torture.v2_acknowledged.clone());
-    round(torture, contest, operations / 2, &outages)?;
+    round(torture, contention, operations / 2, &outages)?;
 
     let revision = restore(&mut torture.cluster, &file)?;
     torture.history.truncate(length);
@@ -111,17 +111,17 @@ fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Resu
     let old = torture.watchers.replace(new).context("no watchers")?;
     ensure!(old.revision() > revision, "the restore has lost no revision");
     writeln!(torture.report, "  restored revision {revision} at {}", old.revision())?;
-    round(torture, contest, operations / 2, &faults)?;
-    let (locked, departed) = contest.counts();
-    ensure!(locked > 0 && departed > 0, "{locked} clients got the lock, and {departed} have left");
-    writeln!(torture.report, "  {locked} locks, {departed} callers left")?;
+    round(torture, contention, operations / 2, &faults)?;
+    let (locked, gave_up) = contention.counts();
+    ensure!(locked > 0 && gave_up > 0, "{locked} clients got the lock, and {gave_up} have left");
+    writeln!(torture.report, "  {locked} locks, {gave_up} callers left")?;
     old.finish()
 }
 
 /// Takes the steps under load, goes on until this many operations have succeeded, and checks everything.
 fn round(
     torture: &mut Torture,
-    contest: &LockContention,
+    contention: &LockContention,
     operations: u64,
     steps: &[Step],
 ) -> anyhow::Result<()> {
@@ -132,7 +132,7 @@ fn round(
     let (waiter, seed) = (waiter.as_ref(), torture.rng.random::<u64>());
     write!(torture.report, "  {steps:?}: ")?;
     thread::scope(|scope| {
-        let lockers = (0..3).map(|number| scope.spawn(move || contest.contend(run, seed ^ number)));
+        let lockers = (0..3).map(|number| scope.spawn(move || contention.contend(run, seed ^ number)));
         let clients: Vec<_> =
             lockers.chain(waiter.map(|waiter| scope.spawn(|| waiter.follow(run)))).collect();
         let take_steps = |torture: &mut Torture| {
@@ -144,8 +144,8 @@ fn round(
         run.end();
         clients.into_iter().try_for_each(|client| client.join().expect("no panic")).and(loaded)
     })?;
-    let (locked, departed) = contest.check(run)?;
-    torture.heal_and_check(2 * usize::try_from(locked + departed)?)
+    let (locked, gave_up) = contention.check(run)?;
+    torture.heal_and_check(2 * usize::try_from(locked + gave_up)?)
 }
 
 impl Step {

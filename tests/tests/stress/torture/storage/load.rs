@@ -56,8 +56,8 @@ impl Load {
         }
         let mut load = Self { members: members.clone(), shared: Arc::default(), threads: Vec::new() };
         for number in 0..OWNERS {
-            let random = StdRng::seed_from_u64(seed.wrapping_add(number));
-            let mut owner = KeyOwner::new(Session::new(members.clone(), number as usize), number, random);
+            let rng = StdRng::seed_from_u64(seed.wrapping_add(number));
+            let mut owner = KeyOwner::new(Session::new(members.clone(), number as usize), number, rng);
             load.repeat(Duration::ZERO, move |is_last| {
                 if is_last { owner.range().and_then(|()| owner.read_v2()) } else { owner.step() }.map(|()| 1)
             });

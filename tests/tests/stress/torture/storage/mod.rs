@@ -36,9 +36,9 @@ const FILLER_MIB: usize = 24;
 enum FailpointTrigger {
     /// The load, up to this many times.
     Load(u32),
-    /// Much more log.
+    /// Many more WAL bytes.
     Log,
-    /// So much log during its absence that it needs a snapshot.
+    /// So many writes while it is down that it needs a snapshot.
     Absence,
 }
 
@@ -67,7 +67,7 @@ fn stored_data_survives_every_failpoint() -> anyhow::Result<()> {
 }
 
 fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut cluster =
         Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).linked().on_disk().flags(&FLAGS))?;
     (0..2).try_for_each(|number| cluster.spawn(number))?;
@@ -79,17 +79,17 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
         cluster
             .member(0)
             .client()?
-            .put(&format!("ballast/{number}"), &Alphanumeric.sample_string(&mut random, 1 << 20))?;
+            .put(&format!("ballast/{number}"), &Alphanumeric.sample_string(&mut rng, 1 << 20))?;
     }
     let load = Load::start(&cluster, seed, true)?;
     let mut rounds = 0;
     while rounds < FAILPOINTS.len() || load.operations() < operations {
         let (failpoint, cause) = FAILPOINTS[rounds % FAILPOINTS.len()];
-        let round = crash_at_failpoint(&mut cluster, failpoint, cause, &mut random).and_then(|()| {
+        let round = crash_at_failpoint(&mut cluster, failpoint, cause, &mut rng).and_then(|()| {
             // Replacing a member needs a client with credentials; the other torture test does that.
             let fault =
-                std::iter::repeat_with(|| Fault::random(&mut random)).find(|fault| *fault != Fault::Replace);
-            fault.context("a fault")?.inject(&mut cluster, &mut random)?;
+                std::iter::repeat_with(|| Fault::random(&mut rng)).find(|fault| *fault != Fault::Replace);
+            fault.context("a fault")?.inject(&mut cluster, &mut rng)?;
             cluster.start_all()
         });
         // A client's finding says more than what it has caused.
@@ -108,9 +108,9 @@ fn crash_at_failpoint(
     cluster: &mut Cluster,
     failpoint: &str,
     cause: FailpointTrigger,
-    random: &mut StdRng,
+    rng: &mut StdRng,
 ) -> anyhow::Result<()> {
-    let number = random.random_range(0..cluster.len());
+    let number = rng.random_range(0..cluster.len());
     let others = cluster.others(number).into_iter().map(|other| cluster.member(other).address());
     let mut session = Session::new(others.collect(), 0);
     // It enters the log, and stores nothing.
@@ -118,32 +118,32 @@ fn crash_at_failpoint(
         json!({"failure": [{"request_put": {"key": b64("filler"), "value": b64(&"x".repeat(1 << 20))}}]});
     let filler = filler.to_string();
     let mut fill_log = |mib| (0..mib).try_for_each(|_| session.v3_with_retry("kv/txn", &filler).map(drop));
-    let count = if let FailpointTrigger::Load(most) = cause { random.random_range(1..=most) } else { 1 };
+    let count = if let FailpointTrigger::Load(most) = cause { rng.random_range(1..=most) } else { 1 };
     for attempt in 1..=4 {
         cluster.member_mut(number).kill()?;
         if cause == FailpointTrigger::Absence {
             fill_log(140 * attempt)?;
         }
-        let goes_on = |cluster: &Cluster| match cause {
+        let continues = |cluster: &Cluster| match cause {
             FailpointTrigger::Load(_) => Ok(true),
             FailpointTrigger::Log => fill_log(1).map(|()| true),
             FailpointTrigger::Absence => Ok(!cluster.member(number).is_healthy()),
         };
-        if run_until_crash(cluster, number, failpoint, count, goes_on)? {
+        if run_until_crash(cluster, number, failpoint, count, continues)? {
             return cluster.restart(number);
         }
     }
     anyhow::bail!("the failpoint was not reached")
 }
 
-/// Starts a member that dies at the `count`th time that it reaches a failpoint, and waits for that while `goes_on`.
+/// Starts a member that dies at the `count`th time that it reaches a failpoint, and waits for that while `continues`.
 /// Returns whether it has died.
 fn run_until_crash(
     cluster: &mut Cluster,
     number: usize,
     failpoint: &str,
     count: u32,
-    mut goes_on: impl FnMut(&Cluster) -> anyhow::Result<bool>,
+    mut continues: impl FnMut(&Cluster) -> anyhow::Result<bool>,
 ) -> anyhow::Result<bool> {
     let variable = ("KVORUM_FAILPOINT".to_owned(), format!("{failpoint}:{count}"));
     cluster.member_mut(number).setup.environment = vec![variable];
@@ -154,7 +154,7 @@ fn run_until_crash(
         if !cluster.member_mut(number).is_running() {
             return Some(Ok(true));
         }
-        goes_on(cluster).map(|goes_on| (!goes_on).then_some(false)).transpose()
+        continues(cluster).map(|continues| (!continues).then_some(false)).transpose()
     });
     if !has_died.context("the failpoint was not reached")?? {
         return Ok(false);
