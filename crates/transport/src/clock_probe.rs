@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::fetch;
 use crate::remote_peer::RemotePeer;
-use crate::transport::TransportState;
+use crate::state::TransportState;
 
 /// The time before the first comparison, and between two.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,31 +22,31 @@ pub(crate) fn wall_ms() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64)
 }
 
-/// Runs until the contact is stopped.
-pub(crate) async fn run(shared: Arc<TransportState>, contact: Arc<RemotePeer>) {
+/// Runs until the peer is stopped.
+pub(crate) async fn run(shared: Arc<TransportState>, peer: Arc<RemotePeer>) {
     let probing = async {
         let mut warned: Option<Instant> = None;
         loop {
             sleep(PROBE_INTERVAL).await;
-            let Some(seconds) = offset_seconds(&shared, &contact).await else { continue };
-            contact.set_clock_offset(seconds);
+            let Some(seconds) = offset_seconds(&shared, &peer).await else { continue };
+            peer.set_clock_offset(seconds);
             if seconds.abs() > OFFSET_SECONDS_MAX && warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
                 warned = Some(Instant::now());
                 tracing::warn!(
-                    { "remote-peer-id" } = %contact.id, { "clock-drift" } = format!("{seconds:.3}s"),
+                    { "remote-peer-id" } = %peer.id, { "clock-drift" } = format!("{seconds:.3}s"),
                     "prober found high clock drift"
                 );
             }
         }
     };
-    contact.stop.run_until_cancelled(probing).await;
+    peer.stop.run_until_cancelled(probing).await;
 }
 
 /// How far the peer's clock is ahead, at least: it was read between the request and the response.
-async fn offset_seconds(shared: &TransportState, contact: &RemotePeer) -> Option<f64> {
-    contact.health().connected_since?;
+async fn offset_seconds(shared: &TransportState, peer: &RemotePeer) -> Option<f64> {
+    peer.health().connected_since?;
     let sent_ms = wall_ms();
-    let response = fetch::from_peer(shared, contact, "/version", None).await.ok()?;
+    let response = fetch::from_peer(shared, peer, "/version", None).await.ok()?;
     let (peer_ms, received_ms) = (response.wall_ms, wall_ms());
     // Only a connection whose response was read is used again.
     response.read_to_end(fetch::RESPONSE_BYTES_MAX).await.ok()?;

@@ -29,7 +29,7 @@ pub struct Config {
     pub peer_urls: Vec<String>,
     /// The heartbeat interval. Other intervals are derived from it.
     pub heartbeat: Duration,
-    /// Maximum size of the send queue per peer and lane, in bytes. A single larger frame is also accepted.
+    /// Maximum size of the send queue per peer and channel, in bytes. A single larger frame is also accepted.
     pub queue_bytes_max: usize,
     /// The TLS configuration for https URLs. Without it, connections to them fail.
     pub tls: Option<Arc<tls::Client>>,

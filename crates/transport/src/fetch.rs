@@ -10,18 +10,18 @@ use http::header::HeaderMap;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
+use serde::{Deserialize, Serialize};
 use tls::Client;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use types::{ClusterId, MemberId, MemberRecord};
 
 use crate::frame::{FrameDecoder, FrameError};
-use crate::handlers::MemberJson;
 use crate::peer_conn::{Address, AddressError};
 use crate::peer_headers;
 use crate::pool::Pool;
 use crate::remote_peer::RemotePeer;
-use crate::transport::TransportState;
+use crate::state::TransportState;
 
 /// A response is aborted if no data arrives for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,6 +101,32 @@ pub struct MemberList {
     pub members: Vec<MemberRecord>,
 }
 
+/// A member in the JSON format of etcd's peer port.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MemberJson {
+    id: u64,
+    #[serde(rename = "peerURLs", default)]
+    peer_urls: Option<Vec<String>>,
+    #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
+    learner: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    name: String,
+    #[serde(rename = "clientURLs", default, skip_serializing_if = "Vec::is_empty")]
+    client_urls: Vec<String>,
+}
+
+impl From<MemberRecord> for MemberJson {
+    fn from(member: MemberRecord) -> Self {
+        Self {
+            id: member.id.0,
+            peer_urls: Some(member.peer_urls),
+            learner: member.learner,
+            name: member.name,
+            client_urls: member.client_urls,
+        }
+    }
+}
+
 /// Requests `path` from `url`, of which only scheme, host and port are used. This works without a transport, and does
 /// not identify the sender. `tls` is needed for https. After the lookup, it takes at most `time_max`.
 pub async fn get_url(
@@ -113,14 +139,14 @@ pub async fn get_url(
     if !address.is_unix {
         dial::prefetch(address.host()).await;
     }
-    let asked = async {
+    let request = async {
         let pool = Pool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
         let mut response = Response::request(&pool, url, path, None, HeaderMap::new()).await?;
         let (status, cluster) = (response.status.as_u16(), response.cluster);
         let body = response.collect(RESPONSE_BYTES_MAX).await?;
         Ok(FullResponse { status, cluster, body })
     };
-    timeout(time_max, asked).await.unwrap_or(Err(FetchError::Silence(time_max)))
+    timeout(time_max, request).await.unwrap_or(Err(FetchError::Silence(time_max)))
 }
 
 /// Requests the member list from `url`. `tls` is needed for https.
@@ -148,17 +174,16 @@ pub async fn get_members(
 /// Sends a request to a peer, trying its URLs in turn. With a body, it is a POST.
 pub(crate) async fn from_peer(
     shared: &TransportState,
-    contact: &RemotePeer,
+    peer: &RemotePeer,
     path: &str,
-    question: Option<Bytes>,
+    inquiry: Option<Bytes>,
 ) -> Result<Response, FetchError> {
-    let mut last = FetchError::Unknown(contact.id);
+    let mut last = FetchError::Unknown(peer.id);
     let config = &shared.config;
-    let pool =
-        contact.pool(|| Pool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_timeout()));
-    for url in &contact.urls() {
-        let headers = shared.headers(contact.id);
-        match Response::request(&pool, url, path, question.clone(), headers).await {
+    let pool = peer.pool(|| Pool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_timeout()));
+    for url in &peer.urls() {
+        let headers = shared.headers(peer.id);
+        match Response::request(&pool, url, path, inquiry.clone(), headers).await {
             Ok(response) => return response.error_for_status().await,
             Err(error) => last = error,
         }
@@ -190,13 +215,13 @@ impl Response {
         pool: &Pool,
         url: &str,
         path: &str,
-        question: Option<Bytes>,
+        inquiry: Option<Bytes>,
         headers: HeaderMap,
     ) -> Result<Self, FetchError> {
         let address = Address::parse(url)?;
         let uri = format!("{}://{}{path}", address.scheme(), address.authority);
-        let request = if question.is_some() { Request::post(uri) } else { Request::get(uri) };
-        let mut request = request.body(Full::new(question.unwrap_or_default()))?;
+        let request = if inquiry.is_some() { Request::post(uri) } else { Request::get(uri) };
+        let mut request = request.body(Full::new(inquiry.unwrap_or_default()))?;
         *request.headers_mut() = headers;
         let response = timeout(READ_TIMEOUT, pool.request(request)).await;
         let response = response.map_err(|_| FetchError::Silence(READ_TIMEOUT))?;
@@ -225,8 +250,8 @@ impl Response {
     /// Reads the next frame of a body that consists of frames, such as a snapshot file. `None` at the end.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, FetchError> {
         loop {
-            if let Some(piece) = self.ready.pop_front() {
-                return Ok(Some(piece));
+            if let Some(chunk) = self.ready.pop_front() {
+                return Ok(Some(chunk));
             }
             match self.next_data().await? {
                 Some(data) => {
@@ -246,14 +271,14 @@ impl Response {
     }
 
     async fn collect(&mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
-        let mut whole = Vec::new();
+        let mut body = Vec::new();
         while let Some(data) = self.next_data().await? {
-            if whole.len() + data.len() > bytes_max {
+            if body.len() + data.len() > bytes_max {
                 return Err(FetchError::Long(bytes_max));
             }
-            whole.extend_from_slice(&data);
+            body.extend_from_slice(&data);
         }
-        Ok(whole.into())
+        Ok(body.into())
     }
 
     async fn next_data(&mut self) -> Result<Option<Bytes>, FetchError> {

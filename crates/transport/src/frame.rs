@@ -41,7 +41,7 @@ pub enum FrameError {
     Length(usize),
 }
 
-/// Encodes frames. The resulting pieces form the stream, in this order.
+/// Encodes frames. The resulting chunks form the stream, in this order.
 #[derive(Debug, Default)]
 pub struct FrameEncoder {
     scratch: BytesMut,
@@ -67,7 +67,7 @@ impl FrameEncoder {
         }
     }
 
-    /// Takes the encoded frames, in as few pieces as reasonable.
+    /// Takes the encoded frames, in as few chunks as reasonable.
     pub fn chunks(&mut self) -> impl Iterator<Item = Bytes> {
         if !self.scratch.is_empty() {
             self.chunks.push(self.scratch.split().freeze());
@@ -76,7 +76,7 @@ impl FrameEncoder {
     }
 }
 
-/// Decodes the frames of a stream that arrives in pieces of any size.
+/// Decodes the frames of a stream that arrives in chunks of any size.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
     /// An incomplete frame.
@@ -84,25 +84,25 @@ pub struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// Decodes the next piece, and appends the completed payloads to `ready`.
-    pub fn push(&mut self, mut piece: Bytes, ready: &mut Vec<Bytes>) -> Result<(), FrameError> {
-        while !piece.is_empty() {
+    /// Decodes the next chunk, and appends the completed payloads to `ready`.
+    pub fn push(&mut self, mut chunk: Bytes, ready: &mut Vec<Bytes>) -> Result<(), FrameError> {
+        while !chunk.is_empty() {
             if self.partial.is_empty()
-                && let Some(length) = frame_bytes(&piece)?
-                && piece.len() >= length
+                && let Some(length) = frame_bytes(&chunk)?
+                && chunk.len() >= length
             {
                 // The usual case, without copying.
-                ready.push(verify_frame(piece.split_to(length))?);
+                ready.push(verify_frame(chunk.split_to(length))?);
                 continue;
             }
             let wanted = frame_bytes(&self.partial)?.unwrap_or(HEADER_BYTES);
             let missing = wanted - self.partial.len();
-            let taken = missing.min(piece.len());
+            let taken = missing.min(chunk.len());
             if taken > self.partial.capacity() - self.partial.len() {
                 self.partial.reserve(missing.min(RESERVED_BYTES_MAX).max(taken));
             }
-            self.partial.extend_from_slice(&piece[..taken]);
-            piece.advance(taken);
+            self.partial.extend_from_slice(&chunk[..taken]);
+            chunk.advance(taken);
             if frame_bytes(&self.partial)?.is_some_and(|length| length == self.partial.len()) {
                 ready.push(verify_frame(self.partial.split().freeze())?);
             }
@@ -143,9 +143,9 @@ mod tests {
     use super::*;
 
     fn encode(payloads: &[Bytes]) -> Vec<u8> {
-        let mut packer = FrameEncoder::default();
-        payloads.iter().cloned().for_each(|payload| packer.push(payload));
-        packer.chunks().flat_map(|piece| piece.to_vec()).collect()
+        let mut encoder = FrameEncoder::default();
+        payloads.iter().cloned().for_each(|payload| encoder.push(payload));
+        encoder.chunks().flat_map(|chunk| chunk.to_vec()).collect()
     }
 
     fn samples() -> Vec<Bytes> {
@@ -159,12 +159,12 @@ mod tests {
     fn frames_round_trip_with_any_chunk_size() {
         let (samples, stream) = (samples(), encode(&samples()));
         for size in [1, 2, 7, 8, 9, 100, 16_384, stream.len()] {
-            let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
-            for piece in stream.chunks(size) {
-                unpacker.push(Bytes::copy_from_slice(piece), &mut ready).expect("not damaged");
+            let (mut decoder, mut ready) = (FrameDecoder::default(), Vec::new());
+            for chunk in stream.chunks(size) {
+                decoder.push(Bytes::copy_from_slice(chunk), &mut ready).expect("not damaged");
             }
             assert!(ready == samples, "pieces of {size}");
-            assert!(!unpacker.has_partial_frame());
+            assert!(!decoder.has_partial_frame());
         }
     }
 
@@ -173,17 +173,17 @@ mod tests {
         assert_eq!(encode(&[Bytes::from_static(b"a")]), [1, 0, 0, 0, 0xf8, 0x09, 0xce, 0xee, b'a']);
     }
 
-    // Found by the fuzz target `frames`: each piece allocated a new buffer, in total three times the limit.
+    // Found by the fuzz target `frames`: each chunk allocated a new buffer, in total three times the limit.
     #[test]
     fn decoder_reserves_claimed_length_once() {
-        let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
+        let (mut decoder, mut ready) = (FrameDecoder::default(), Vec::new());
         let length = u32::try_from(FRAME_BYTES_MAX).expect("a length");
         let begin = [&length.to_le_bytes()[..], &[0; 100]].concat();
         for byte in &begin {
-            unpacker.push(Bytes::copy_from_slice(&[*byte]), &mut ready).expect("not damaged yet");
+            decoder.push(Bytes::copy_from_slice(&[*byte]), &mut ready).expect("not damaged yet");
         }
-        let room = unpacker.partial.capacity();
-        assert!(room < RESERVED_BYTES_MAX + 100, "{room} bytes of room");
+        let capacity = decoder.partial.capacity();
+        assert!(capacity < RESERVED_BYTES_MAX + 100, "{capacity} bytes of room");
     }
 
     #[test]
@@ -192,22 +192,22 @@ mod tests {
         for bit in 0..stream.len() * 8 {
             let mut bad = stream.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
-            let taken = unpacker.push(bad.into(), &mut ready);
-            assert!(ready.is_empty() && (taken.is_err() || unpacker.has_partial_frame()), "bit {bit}");
+            let (mut decoder, mut ready) = (FrameDecoder::default(), Vec::new());
+            let taken = decoder.push(bad.into(), &mut ready);
+            assert!(ready.is_empty() && (taken.is_err() || decoder.has_partial_frame()), "bit {bit}");
         }
     }
 
     #[test]
     fn encoder_merges_small_frames_and_does_not_copy_large_ones() {
         let large = Bytes::from(vec![7; COPY_BYTES_MAX]);
-        let mut packer = FrameEncoder::default();
-        packer.push(Bytes::from_static(b"a"));
-        packer.push(Bytes::from_static(b"b"));
-        packer.push(large.clone());
-        packer.push(Bytes::from_static(b"c"));
-        let pieces: Vec<Bytes> = packer.chunks().collect();
-        assert_eq!(pieces.iter().map(Bytes::len).collect::<Vec<_>>(), [26, COPY_BYTES_MAX, 9]);
-        assert_eq!(pieces[1].as_ptr(), large.as_ptr());
+        let mut encoder = FrameEncoder::default();
+        encoder.push(Bytes::from_static(b"a"));
+        encoder.push(Bytes::from_static(b"b"));
+        encoder.push(large.clone());
+        encoder.push(Bytes::from_static(b"c"));
+        let chunks: Vec<Bytes> = encoder.chunks().collect();
+        assert_eq!(chunks.iter().map(Bytes::len).collect::<Vec<_>>(), [26, COPY_BYTES_MAX, 9]);
+        assert_eq!(chunks[1].as_ptr(), large.as_ptr());
     }
 }

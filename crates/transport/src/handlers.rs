@@ -17,20 +17,20 @@ use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode, request};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use types::{Index, MemberId, MemberRecord};
 
+use crate::fetch::MemberJson;
 use crate::frame::FrameEncoder;
 use crate::peer_headers::{self, HandshakeError};
 use crate::port::InboundConn;
 use crate::response_body::{ResponseBody, WRITE_TIMEOUT};
-use crate::transport::TransportState;
+use crate::state::TransportState;
 
-/// Files are read and sent in pieces of this size, in bytes.
+/// Files are read and sent in chunks of this size, in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Maximum number of pieces that are read ahead.
+/// Maximum number of chunks that are read ahead.
 const CHUNKS_MAX: usize = 2;
 
 /// Maximum size of an inquiry and of its response, in bytes.
@@ -43,43 +43,17 @@ pub const CONVERSION_PATH: &str = "/kvorum/conversion";
 const JSON: &str = "application/json";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// A member in the JSON format of etcd's peer port.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct MemberJson {
-    pub(crate) id: u64,
-    #[serde(rename = "peerURLs", default)]
-    pub(crate) peer_urls: Option<Vec<String>>,
-    #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) learner: bool,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) name: String,
-    #[serde(rename = "clientURLs", default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) client_urls: Vec<String>,
-}
-
-impl From<MemberRecord> for MemberJson {
-    fn from(member: MemberRecord) -> Self {
-        Self {
-            id: member.id.0,
-            peer_urls: Some(member.peer_urls),
-            learner: member.learner,
-            name: member.name,
-            client_urls: member.client_urls,
-        }
-    }
-}
-
 /// Answers a GET request.
 pub(crate) async fn handle_get(
     shared: &Arc<TransportState>,
-    visit: &InboundConn,
+    conn: &InboundConn,
     request: &request::Parts,
 ) -> Response<ResponseBody> {
     let path = request.uri.path();
     let is_get = request.method == Method::GET;
     match path {
         "/version" | "/members" if !is_get => not_allowed("GET"),
-        "/version" => version(shared, visit, request),
+        "/version" => version(shared, conn, request),
         "/members" => with_cluster_id(
             shared,
             text_response(StatusCode::OK, JSON, members_json(shared.peer_api.members())),
@@ -97,12 +71,12 @@ pub(crate) async fn handle_get(
             None => not_found("404 page not found"),
             Some(_) if !is_get => error_response(StatusCode::BAD_REQUEST, "a stream needs HTTP/2 and a lane"),
             Some(path) => {
-                let visitor = match shared.check_request(request) {
-                    Ok(visitor) => visitor.member,
-                    Err(refusal) => return reject_response(shared, &refusal),
+                let member = match shared.check_request(request) {
+                    Ok(member) => member.member,
+                    Err(error) => return reject_response(shared, &error),
                 };
-                visit.is_member();
-                handle_member_get(shared, visitor, path, request.uri.query().unwrap_or_default()).await
+                conn.authenticate();
+                handle_member_get(shared, member, path, request.uri.query().unwrap_or_default()).await
             }
         },
     }
@@ -111,32 +85,32 @@ pub(crate) async fn handle_get(
 /// Answers an inquiry.
 pub(crate) async fn handle_inquiry(
     shared: &Arc<TransportState>,
-    visit: &InboundConn,
+    conn: &InboundConn,
     request: &request::Parts,
     body: Incoming,
 ) -> Response<ResponseBody> {
-    if let Err(refusal) = shared.check_request(request) {
-        return reject_response(shared, &refusal);
+    if let Err(error) = shared.check_request(request) {
+        return reject_response(shared, &error);
     }
-    visit.is_member();
-    let Ok(question) = Limited::new(body, INQUIRY_BYTES_MAX).collect().await else {
+    conn.authenticate();
+    let Ok(inquiry) = Limited::new(body, INQUIRY_BYTES_MAX).collect().await else {
         return error_response(StatusCode::BAD_REQUEST, "the body is not valid, or too long");
     };
-    match shared.peer_api.inquire(question.to_bytes()).await {
-        Some(answer) => text_response(StatusCode::OK, "application/octet-stream", answer),
+    match shared.peer_api.inquire(inquiry.to_bytes()).await {
+        Some(response) => text_response(StatusCode::OK, "application/octet-stream", response),
         None => error_response(StatusCode::SERVICE_UNAVAILABLE, "this member cannot answer now"),
     }
 }
 
 /// An error response with the cluster id, as in etcd.
-pub(crate) fn reject_response(shared: &TransportState, refusal: &HandshakeError) -> Response<ResponseBody> {
-    with_cluster_id(shared, error_response(refusal.status(), &refusal.to_string()))
+pub(crate) fn reject_response(shared: &TransportState, error: &HandshakeError) -> Response<ResponseBody> {
+    with_cluster_id(shared, error_response(error.status(), &error.to_string()))
 }
 
-fn version(shared: &TransportState, visit: &InboundConn, request: &request::Parts) -> Response<ResponseBody> {
+fn version(shared: &TransportState, conn: &InboundConn, request: &request::Parts) -> Response<ResponseBody> {
     let mut response = text_response(StatusCode::OK, JSON, shared.peer_api.version());
     if peer_headers::check(request, &shared.config, |member| shared.peer_api.is_removed(member)).is_ok() {
-        visit.is_member();
+        conn.authenticate();
         response.headers_mut().insert(peer_headers::TIME, crate::clock_probe::wall_ms().into());
     }
     response
@@ -154,8 +128,8 @@ fn reject_etcd_peer(shared: &TransportState, request: &request::Parts) -> Respon
         peer_headers::cluster_id(&request.headers).is_some_and(|cluster| cluster != shared.config.cluster);
     // Only to log the reason.
     let _ = shared.check_request(request);
-    let sentence = if is_foreign { "cluster ID mismatch" } else { "incompatible version" };
-    with_cluster_id(shared, error_response(StatusCode::PRECONDITION_FAILED, sentence))
+    let message = if is_foreign { "cluster ID mismatch" } else { "incompatible version" };
+    with_cluster_id(shared, error_response(StatusCode::PRECONDITION_FAILED, message))
 }
 
 async fn handle_member_get(
@@ -177,7 +151,7 @@ async fn handle_member_get(
             }
         }
         (Some("snapshot"), Some(id), file_response) => {
-            let Ok(place) = Arc::clone(&shared.fetches).try_acquire_owned() else {
+            let Ok(permit) = Arc::clone(&shared.fetches).try_acquire_owned() else {
                 return error_response(
                     StatusCode::SERVICE_UNAVAILABLE,
                     "too many concurrent requests for snapshots",
@@ -190,7 +164,7 @@ async fn handle_member_get(
                     let (shared, id, file_response) =
                         (Arc::clone(shared), id.to_owned(), file_response.to_owned());
                     let source = SnapshotFile { shared, member, id, file_response };
-                    self::file_response(source, offset, place).await
+                    self::file_response(source, offset, permit).await
                 }
             }
         }
@@ -198,9 +172,9 @@ async fn handle_member_get(
     }
 }
 
-async fn manifest(shared: &Arc<TransportState>, visitor: MemberId, id: String) -> Response<ResponseBody> {
+async fn manifest(shared: &Arc<TransportState>, member: MemberId, id: String) -> Response<ResponseBody> {
     let peer_api = Arc::clone(&shared.peer_api);
-    match flatten_join(shared.handle.spawn_blocking(move || peer_api.snapshot(visitor, &id)).await) {
+    match flatten_join(shared.handle.spawn_blocking(move || peer_api.snapshot(member, &id)).await) {
         Ok(Some(manifest)) => text_response(StatusCode::OK, "application/octet-stream", manifest),
         Ok(None) => not_found("no such snapshot"),
         Err(error) => error_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
@@ -219,8 +193,8 @@ impl SnapshotFile {
         let handle = self.shared.handle.clone();
         let (peer_api, id, file) =
             (Arc::clone(&self.shared.peer_api), self.id.clone(), self.file_response.clone());
-        let visitor = self.member;
-        let read = move || peer_api.snapshot_piece(visitor, &id, &file, offset, CHUNK_BYTES);
+        let member = self.member;
+        let read = move || peer_api.snapshot_piece(member, &id, &file, offset, CHUNK_BYTES);
         (self, flatten_join(handle.spawn_blocking(read).await))
     }
 }
@@ -228,17 +202,17 @@ impl SnapshotFile {
 async fn file_response(
     source: SnapshotFile,
     offset: u64,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> Response<ResponseBody> {
     let (source, first) = source.read(offset).await;
     match first {
         Ok(Some(first)) => {
-            let (pieces, receiver) = mpsc::channel(CHUNKS_MAX);
+            let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
             let shared = Arc::clone(&source.shared);
             let stop = shared.stop.child_token();
             let task = async move {
-                stop.run_until_cancelled(send_file(source, offset, first, pieces)).await;
-                drop(place);
+                stop.run_until_cancelled(send_file(source, offset, first, chunks)).await;
+                drop(permit);
             };
             shared.tasks.spawn_on(task, &shared.handle);
             typed_response("application/octet-stream", ResponseBody::Chunks(receiver))
@@ -248,30 +222,30 @@ async fn file_response(
     }
 }
 
-/// Sends a file in frames of one piece each, until its end or until the client is gone.
+/// Sends a file in frames of one chunk each, until its end or until the client is gone.
 async fn send_file(
     mut source: SnapshotFile,
     mut offset: u64,
-    mut piece: Bytes,
-    pieces: mpsc::Sender<io::Result<Bytes>>,
+    mut chunk: Bytes,
+    chunks: mpsc::Sender<io::Result<Bytes>>,
 ) {
-    let mut packer = FrameEncoder::default();
-    while !piece.is_empty() {
-        offset += piece.len() as u64;
-        packer.push(piece);
-        for packed in packer.chunks() {
-            if !matches!(timeout(WRITE_TIMEOUT, pieces.send(Ok(packed))).await, Ok(Ok(()))) {
+    let mut encoder = FrameEncoder::default();
+    while !chunk.is_empty() {
+        offset += chunk.len() as u64;
+        encoder.push(chunk);
+        for packed in encoder.chunks() {
+            if !matches!(timeout(WRITE_TIMEOUT, chunks.send(Ok(packed))).await, Ok(Ok(()))) {
                 return;
             }
         }
         let (back, next) = source.read(offset).await;
         source = back;
-        piece = match next {
+        chunk = match next {
             Ok(next) => next.unwrap_or_default(),
             Err(error) => {
                 tracing::warn!(%error, snapshot = source.id, file = source.file_response, "cannot read a snapshot");
                 // This fails if the client is gone.
-                let _ = pieces.try_send(Err(error));
+                let _ = chunks.try_send(Err(error));
                 return;
             }
         };
@@ -299,8 +273,8 @@ fn not_found(what: &str) -> Response<ResponseBody> {
 }
 
 /// An error in the format of Go's HTTP server.
-fn error_response(status: StatusCode, sentence: &str) -> Response<ResponseBody> {
-    let mut response = text_response(status, PLAIN, format!("{sentence}\n"));
+fn error_response(status: StatusCode, message: &str) -> Response<ResponseBody> {
+    let mut response = text_response(status, PLAIN, format!("{message}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);
     response

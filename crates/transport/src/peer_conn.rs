@@ -119,47 +119,47 @@ type Revocation = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 impl PeerConn {
     /// Connects to `address` within `time_max`. `tls` is needed for https. The connection is closed if sent data is not
-    /// acknowledged for `silence_max`.
+    /// acknowledged for `peer_timeout`.
     pub(crate) async fn dial(
         address: &Address,
         tls: Option<&Client>,
         time_max: Duration,
-        silence_max: Duration,
+        peer_timeout: Duration,
     ) -> io::Result<Self> {
-        let connected = timeout(time_max, Self::connect(address, tls, silence_max)).await;
+        let connected = timeout(time_max, Self::connect(address, tls, peer_timeout)).await;
         connected.map_err(|_| {
             io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {time_max:?}"))
         })?
     }
 
-    async fn connect(address: &Address, tls: Option<&Client>, silence_max: Duration) -> io::Result<Self> {
+    async fn connect(address: &Address, tls: Option<&Client>, peer_timeout: Duration) -> io::Result<Self> {
         if address.is_unix {
             return Self::start_tls(
                 UnixStream::connect(&address.authority).await?,
                 address,
                 tls,
-                silence_max,
+                peer_timeout,
             )
             .await;
         }
         let socket = dial::connect_from(LOCAL_ADDRESS.get().copied(), &address.authority).await?;
         socket.set_nodelay(true)?;
-        Self::start_tls(socket, address, tls, silence_max).await
+        Self::start_tls(socket, address, tls, peer_timeout).await
     }
 
     async fn start_tls(
         socket: impl Socket + 'static,
         address: &Address,
         tls: Option<&Client>,
-        silence_max: Duration,
+        peer_timeout: Duration,
     ) -> io::Result<Self> {
         if !address.is_tls {
-            return Self::new(Box::new(socket), None, silence_max);
+            return Self::new(Box::new(socket), None, peer_timeout);
         }
         let tls = tls.ok_or_else(|| io::Error::other("TLS for peer connections is not configured"))?;
         let stream = tls.connect_stream(address.host(), socket).await?;
         let revoked = Box::pin(tls.revoked(&stream));
-        Self::new(Box::new(stream), Some(revoked), silence_max)
+        Self::new(Box::new(stream), Some(revoked), peer_timeout)
     }
 
     /// Sets up an incoming connection, including the TLS handshake if `tls` is given. `None` if it was rejected, which
@@ -167,7 +167,7 @@ impl PeerConn {
     pub(crate) async fn accept(
         socket: AcceptedSocket,
         tls: Option<&Server>,
-        silence_max: Duration,
+        peer_timeout: Duration,
     ) -> io::Result<Option<Self>> {
         fn split_session<S: Socket + 'static>(
             tls: &Server,
@@ -195,20 +195,20 @@ impl PeerConn {
                 }
             }
         };
-        accepted.map(|(socket, revoked)| Self::new(socket, revoked, silence_max)).transpose()
+        accepted.map(|(socket, revoked)| Self::new(socket, revoked, peer_timeout)).transpose()
     }
 
-    fn new(socket: Box<dyn Socket>, revoked: Option<Revocation>, silence_max: Duration) -> io::Result<Self> {
-        let wire = Self { socket, revoked, peeked: Bytes::new(), counters: Arc::default() };
-        wire.set_tcp_user_timeout(silence_max)?;
-        Ok(wire)
+    fn new(socket: Box<dyn Socket>, revoked: Option<Revocation>, peer_timeout: Duration) -> io::Result<Self> {
+        let conn = Self { socket, revoked, peeked: Bytes::new(), counters: Arc::default() };
+        conn.set_tcp_user_timeout(peer_timeout)?;
+        Ok(conn)
     }
 
-    /// Closes the connection if sent data is not acknowledged for `silence_max`. The kernel's default is a quarter of
+    /// Closes the connection if sent data is not acknowledged for `peer_timeout`. The kernel's default is a quarter of
     /// an hour, and after a network failure its retries become rare, so a new connection is faster than waiting for
     /// recovery.
-    pub(crate) fn set_tcp_user_timeout(&self, silence_max: Duration) -> io::Result<()> {
-        self.socket.tcp().map_or(Ok(()), |tcp| SockRef::from(tcp).set_tcp_user_timeout(Some(silence_max)))
+    pub(crate) fn set_tcp_user_timeout(&self, peer_timeout: Duration) -> io::Result<()> {
+        self.socket.tcp().map_or(Ok(()), |tcp| SockRef::from(tcp).set_tcp_user_timeout(Some(peer_timeout)))
     }
 
     /// The byte counters, which can outlive the connection.
@@ -218,14 +218,14 @@ impl PeerConn {
 
     /// Whether the client uses HTTP/2. Waits for its first bytes.
     pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
-        let mut ahead = BytesMut::from(&self.peeked[..]);
-        while ahead.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&ahead) {
-            if self.socket.read_buf(&mut ahead).await? == 0 {
+        let mut peeked = BytesMut::from(&self.peeked[..]);
+        while peeked.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&peeked) {
+            if self.socket.read_buf(&mut peeked).await? == 0 {
                 break;
             }
         }
-        self.counters.read.fetch_add(ahead.len() as u64, Ordering::Relaxed);
-        self.peeked = ahead.freeze();
+        self.counters.read.fetch_add(peeked.len() as u64, Ordering::Relaxed);
+        self.peeked = peeked.freeze();
         Ok(self.peeked.starts_with(HTTP2_PREFACE))
     }
 }
@@ -268,9 +268,9 @@ impl AsyncWrite for PeerConn {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        chunks: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(context, pieces))?;
+        let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(context, chunks))?;
         self.counters.written.fetch_add(written as u64, Ordering::Relaxed);
         Poll::Ready(Ok(written))
     }

@@ -115,11 +115,11 @@ pub(crate) fn check(
     config: &Config,
     is_removed: impl Fn(MemberId) -> bool,
 ) -> Result<PeerIdentity, HandshakeError> {
-    let shown = |name: &HeaderName| {
+    let header = |name: &HeaderName| {
         request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().trim()
     };
     // As in etcd, the version is checked first, because other versions may have a different cluster header.
-    let (server, least, form) = (shown(&VERSION), shown(&VERSION_MIN), shown(&PROTOCOL));
+    let (server, least, form) = (header(&VERSION), header(&VERSION_MIN), header(&PROTOCOL));
     let fits = major_minor(server) >= major_minor(VERSION_OLDEST)
         && major_minor(least) <= major_minor(&config.version)
         && form == PROTOCOL_VERSION;
@@ -127,21 +127,21 @@ pub(crate) fn check(
         let (server, least, form) = (server.to_owned(), least.to_owned(), form.to_owned());
         return Err(HandshakeError::Version { server, least, form });
     }
-    if shown(&CLUSTER) != config.cluster.to_string() {
-        return Err(HandshakeError::Cluster { got: shown(&CLUSTER).to_owned(), want: config.cluster });
+    if header(&CLUSTER) != config.cluster.to_string() {
+        return Err(HandshakeError::Cluster { got: header(&CLUSTER).to_owned(), want: config.cluster });
     }
-    let member = u64::from_str_radix(shown(&SENDER), 16).map_err(|_| HandshakeError::Nameless)?;
+    let member = u64::from_str_radix(header(&SENDER), 16).map_err(|_| HandshakeError::Nameless)?;
     let member = MemberId(member);
     if is_removed(member) {
         return Err(HandshakeError::Removed);
     }
-    if shown(&RECEIVER) != config.member.to_string() {
-        return Err(HandshakeError::Receiver { got: shown(&RECEIVER).to_owned(), want: config.member });
+    if header(&RECEIVER) != config.member.to_string() {
+        return Err(HandshakeError::Receiver { got: header(&RECEIVER).to_owned(), want: config.member });
     }
     if member == config.member {
         return Err(HandshakeError::Mirror(member));
     }
-    let urls = shown(&PEER_URLS).split(',').map(str::trim).filter(|url| !url.is_empty());
+    let urls = header(&PEER_URLS).split(',').map(str::trim).filter(|url| !url.is_empty());
     Ok(PeerIdentity { member, peer_urls: urls.take(PEER_URLS_MAX).map(str::to_owned).collect() })
 }
 
@@ -202,8 +202,8 @@ mod tests {
         let (mut parts, ()) = Request::new(()).into_parts();
         parts.headers = headers;
         match check(&parts, &receiver, |member| member == MemberId(9)) {
-            Ok(visitor) => format!("welcome {} {:?}", visitor.member, visitor.peer_urls),
-            Err(refusal) => format!("{} {refusal}", refusal.status().as_u16()),
+            Ok(identity) => format!("welcome {} {:?}", identity.member, identity.peer_urls),
+            Err(error) => format!("{} {error}", error.status().as_u16()),
         }
     }
 

@@ -28,13 +28,13 @@ pub(crate) struct Pool(Arc<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture + Send
 
 impl Pool {
     /// Creates a pool whose connections belong to the runtime of `handle`, whichever runtime sends a request.
-    pub(crate) fn new(handle: &Handle, tls: Option<tls::Client>, dial_time_max: Duration) -> Self {
+    pub(crate) fn new(handle: &Handle, tls: Option<tls::Client>, dial_timeout: Duration) -> Self {
         let runtime = handle.clone();
         let connector = tower::service_fn(move |uri: Uri| {
             let tls = tls.clone();
             let dialing = AbortOnDropHandle::new(runtime.spawn(async move {
                 let address = Address::parse(&uri.to_string()).map_err(std::io::Error::other)?;
-                PeerConn::dial(&address, tls.as_ref(), dial_time_max, TCP_USER_TIMEOUT).await
+                PeerConn::dial(&address, tls.as_ref(), dial_timeout, TCP_USER_TIMEOUT).await
             }));
             Box::pin(async move { dialing.await?.map(TokioIo::new) })
         });

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::peer_conn::{ByteCounters, PeerConn};
 use crate::response_body::WRITE_TIMEOUT;
 use crate::socket::{AcceptedSocket, Listener};
-use crate::transport::TransportState;
+use crate::state::TransportState;
 use crate::{handlers, receiver};
 
 /// Maximum number of connections that are not yet authenticated as a member's. Further ones wait to be accepted, and
@@ -38,15 +38,15 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// An incoming connection.
 #[derive(Debug)]
 pub(crate) struct InboundConn {
-    /// Its place among the unauthenticated connections.
+    /// Its slot among the unauthenticated connections.
     slot: Mutex<Option<OwnedSemaphorePermit>>,
     is_member: AtomicBool,
     pub(crate) stop: CancellationToken,
 }
 
 impl InboundConn {
-    /// The connection is authenticated as a member's, and releases its place.
-    pub(crate) fn is_member(&self) {
+    /// The connection is authenticated as a member's, and releases its slot.
+    pub(crate) fn authenticate(&self) {
         self.is_member.store(true, Ordering::Relaxed);
         drop(self.slot.lock().take());
     }
@@ -62,14 +62,14 @@ pub(crate) async fn serve(shared: &Arc<TransportState>, listener: Listener, tls:
                 Ok(slot) => Some(slot),
                 Err(_) => return,
             },
-            // With TLS, a connection takes its place after the handshake. The number of handshakes is limited
+            // With TLS, a connection takes its slot after the handshake. The number of handshakes is limited
             // separately.
             Some(_) => None,
         };
         match listener.accept().await {
             Ok(socket) => {
-                let door = AcceptState { slots: Arc::clone(&slots), slot, tls: tls.clone() };
-                shared.tasks.spawn_on(accept_connection(Arc::clone(shared), socket, door), &shared.handle);
+                let state = AcceptState { slots: Arc::clone(&slots), slot, tls: tls.clone() };
+                shared.tasks.spawn_on(accept_connection(Arc::clone(shared), socket, state), &shared.handle);
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a peer connection");
@@ -86,50 +86,50 @@ struct AcceptState {
     tls: Option<Arc<Server>>,
 }
 
-async fn accept_connection(shared: Arc<TransportState>, socket: AcceptedSocket, door: AcceptState) {
-    let accepted = PeerConn::accept(socket, door.tls.as_deref(), shared.config.peer_timeout());
-    let Some(wire) = shared.stop.run_until_cancelled(accepted).await else { return };
-    match wire {
+async fn accept_connection(shared: Arc<TransportState>, socket: AcceptedSocket, state: AcceptState) {
+    let accepted = PeerConn::accept(socket, state.tls.as_deref(), shared.config.peer_timeout());
+    let Some(stream) = shared.stop.run_until_cancelled(accepted).await else { return };
+    match stream {
         Ok(None) => {}
-        Ok(Some(wire)) => {
-            // The connection is closed if there is no free place. The client will try again.
-            let Some(slot) = door.slot.or_else(|| door.slots.try_acquire_owned().ok()) else { return };
-            let visit = Arc::new(InboundConn {
+        Ok(Some(stream)) => {
+            // The connection is closed if there is no free slot. The client will try again.
+            let Some(slot) = state.slot.or_else(|| state.slots.try_acquire_owned().ok()) else { return };
+            let conn = Arc::new(InboundConn {
                 slot: Mutex::new(Some(slot)),
                 is_member: AtomicBool::new(false),
                 stop: shared.stop.child_token(),
             });
-            let watch = close_on_timeout(Arc::clone(&visit), Arc::clone(wire.counters()));
+            let watch = close_on_timeout(Arc::clone(&conn), Arc::clone(stream.counters()));
             shared.tasks.spawn_on(watch, &shared.handle);
-            let stop = visit.stop.clone();
-            stop.run_until_cancelled(serve_connection(&shared, wire, &visit)).await;
+            let stop = conn.stop.clone();
+            stop.run_until_cancelled(serve_connection(&shared, stream, &conn)).await;
             stop.cancel();
         }
         Err(error) => tracing::debug!(%error, "a peer connection ended before it was set up"),
     }
 }
 
-async fn serve_connection(shared: &Arc<TransportState>, mut wire: PeerConn, visit: &Arc<InboundConn>) {
-    match timeout(AUTH_TIMEOUT, wire.is_http2()).await {
-        Ok(Ok(true)) => receiver::receive(shared, wire, visit).await,
-        Ok(Ok(false)) => serve_http1(shared, wire, visit).await,
+async fn serve_connection(shared: &Arc<TransportState>, mut stream: PeerConn, conn: &Arc<InboundConn>) {
+    match timeout(AUTH_TIMEOUT, stream.is_http2()).await {
+        Ok(Ok(true)) => receiver::receive(shared, stream, conn).await,
+        Ok(Ok(false)) => serve_http1(shared, stream, conn).await,
         Ok(Err(_)) | Err(_) => {}
     }
 }
 
-async fn serve_http1(shared: &Arc<TransportState>, wire: PeerConn, visit: &Arc<InboundConn>) {
+async fn serve_http1(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<InboundConn>) {
     // A client that fetches a snapshot may have to wait for its disk.
-    if wire.set_tcp_user_timeout(WRITE_TIMEOUT).is_err() {
+    if stream.set_tcp_user_timeout(WRITE_TIMEOUT).is_err() {
         return;
     }
     let service = service_fn(|request: Request<Incoming>| async {
         let (parts, body) = request.into_parts();
         let mut response = if parts.method == Method::POST && parts.uri.path() == handlers::INQUIRY_PATH {
-            handlers::handle_inquiry(shared, visit, &parts, body).await
+            handlers::handle_inquiry(shared, conn, &parts, body).await
         } else {
-            handlers::handle_get(shared, visit, &parts).await
+            handlers::handle_get(shared, conn, &parts).await
         };
-        if !visit.is_member.load(Ordering::Relaxed) {
+        if !conn.is_member.load(Ordering::Relaxed) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         Ok::<_, Infallible>(response)
@@ -139,21 +139,21 @@ async fn serve_http1(shared: &Arc<TransportState>, wire: PeerConn, visit: &Arc<I
     server.header_read_timeout(None);
     // Go writes header names this way.
     server.title_case_headers(true);
-    if let Err(error) = server.serve_connection(TokioIo::new(wire), service).await {
+    if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
         tracing::debug!(%error, "a peer connection ended early");
     }
 }
 
 /// Closes a connection that exceeds its time limit.
-async fn close_on_timeout(visit: Arc<InboundConn>, meter: Arc<ByteCounters>) {
+async fn close_on_timeout(conn: Arc<InboundConn>, counters: Arc<ByteCounters>) {
     let too_long = async {
         sleep(AUTH_TIMEOUT).await;
         let mut seen = 0;
-        while visit.is_member.load(Ordering::Relaxed) && seen != meter.read() + meter.written() {
-            seen = meter.read() + meter.written();
+        while conn.is_member.load(Ordering::Relaxed) && seen != counters.read() + counters.written() {
+            seen = counters.read() + counters.written();
             sleep(IDLE_TIME_MAX).await;
         }
     };
-    visit.stop.run_until_cancelled(too_long).await;
-    visit.stop.cancel();
+    conn.stop.run_until_cancelled(too_long).await;
+    conn.stop.cancel();
 }

@@ -1,4 +1,4 @@
-//! The send queue of one lane to one peer: limited in bytes, filled by any thread, and drained by one task.
+//! The send queue of one channel to one peer: limited in bytes, filled by any thread, and drained by one task.
 //!
 //! INVARIANT: accepted frames are sent in order. If one is dropped, all accepted frames after it are dropped too.
 
@@ -53,10 +53,10 @@ impl SendQueue {
             state.has_loss = true;
         }
         // The task is also woken when a frame is dropped, because it has to report the loss.
-        let sleeper = state.waker.take();
+        let waker = state.waker.take();
         drop(state);
-        if let Some(sleeper) = sleeper {
-            sleeper.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
         taken
     }
@@ -79,7 +79,7 @@ impl SendQueue {
         // The queue is empty again, and the loss was reported.
         state.has_loss &= !state.is_reported;
         state.is_reported = false;
-        if !state.waker.as_ref().is_some_and(|sleeper| sleeper.will_wake(context.waker())) {
+        if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             state.waker = Some(context.waker().clone());
         }
         false
@@ -109,10 +109,10 @@ impl SendQueue {
     /// Whether a loss must be reported now. Returns `true` only once while the queue stays full.
     pub(crate) fn take_loss(&self) -> bool {
         let mut state = self.state.lock();
-        let tell = state.has_loss && !(state.open && state.is_reported);
+        let must_report = state.has_loss && !(state.open && state.is_reported);
         state.is_reported |= state.has_loss;
         state.has_loss = false;
-        tell
+        must_report
     }
 
     /// Total number of dropped frames.

@@ -20,7 +20,7 @@ use crate::peer_conn::PeerConn;
 use crate::peer_headers::PeerIdentity;
 use crate::port::InboundConn;
 use crate::remote_peer::RemotePeer;
-use crate::transport::TransportState;
+use crate::state::TransportState;
 use crate::{Channel, handlers, response_body};
 
 /// The HTTP/2 flow control window, in bytes.
@@ -33,7 +33,7 @@ const REQUESTS_MAX: u32 = 8;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 
 /// Serves a connection until it ends.
-pub(crate) async fn receive(shared: &Arc<TransportState>, wire: PeerConn, conn: &Arc<InboundConn>) {
+pub(crate) async fn receive(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<InboundConn>) {
     let mut builder = server::Builder::new();
     builder
         .initial_window_size(WINDOW_BYTES)
@@ -41,10 +41,10 @@ pub(crate) async fn receive(shared: &Arc<TransportState>, wire: PeerConn, conn: 
         .max_frame_size(DATA_BYTES_MAX)
         .max_concurrent_streams(REQUESTS_MAX)
         .max_header_list_size(HEADERS_BYTES_MAX);
-    match builder.handshake(wire).await {
+    match builder.handshake(stream).await {
         Ok(connection) => {
-            let mut reception = Http2Receiver { shared, conn, connection, stream: None, ready: Vec::new() };
-            poll_fn(|context| reception.poll(context)).await;
+            let mut receiver = Http2Receiver { shared, conn, connection, stream: None, ready: Vec::new() };
+            poll_fn(|context| receiver.poll(context)).await;
         }
         Err(error) => tracing::debug!(%error, "a peer connection ended early"),
     }
@@ -75,41 +75,54 @@ impl Http2Receiver<'_> {
     }
 
     fn handle_request(&mut self, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
-        let lane = match (request.method(), request.uri().path()) {
+        let channel = match (request.method(), request.uri().path()) {
             (&Method::POST, "/kvorum/stream/vital") => Channel::Vital,
             (&Method::POST, "/kvorum/stream/bulk") => Channel::Bulk,
             _ => {
-                let (shared, visit) = (Arc::clone(self.shared), Arc::clone(self.conn));
+                let (shared, conn) = (Arc::clone(self.shared), Arc::clone(self.conn));
                 let (parts, _) = request.into_parts();
                 let task = async move {
-                    let response = handlers::handle_get(&shared, &visit, &parts).await;
-                    visit.stop.run_until_cancelled(response_body::send(response, respond)).await;
+                    let response = handlers::handle_get(&shared, &conn, &parts).await;
+                    conn.stop.run_until_cancelled(response_body::send(response, respond)).await;
                 };
                 self.shared.tasks.spawn_on(task, &self.shared.handle);
                 return;
             }
         };
-        self.open_stream(request, respond, lane);
+        self.open_stream(request, respond, channel);
     }
 
-    fn open_stream(&mut self, request: Request<RecvStream>, mut respond: SendResponse<Bytes>, lane: Channel) {
+    fn open_stream(
+        &mut self,
+        request: Request<RecvStream>,
+        mut respond: SendResponse<Bytes>,
+        channel: Channel,
+    ) {
         let (parts, body) = request.into_parts();
         let sender = match self.shared.check_request(&parts) {
             Ok(sender) if self.stream.is_none() => sender,
             Ok(_) => return respond.send_reset(Reason::REFUSED_STREAM),
-            Err(refusal) => {
-                let response = handlers::reject_response(self.shared, &refusal);
+            Err(error) => {
+                let response = handlers::reject_response(self.shared, &error);
                 self.shared.tasks.spawn_on(response_body::send(response, respond), &self.shared.handle);
                 return;
             }
         };
-        self.conn.is_member();
-        if let Ok(answer) = respond.send_response(Response::new(()), false) {
-            let (serial, peer) = self.shared.register_inbound(&sender, lane, self.conn.stop.clone());
+        self.conn.authenticate();
+        if let Ok(response) = respond.send_response(Response::new(()), false) {
+            let (serial, peer) = self.shared.register_inbound(&sender, channel, self.conn.stop.clone());
             let decoder = FrameDecoder::default();
             let shared = self.shared;
-            self.stream =
-                Some(InboundStream { shared, sender, lane, serial, peer, body, decoder, _response: answer });
+            self.stream = Some(InboundStream {
+                shared,
+                sender,
+                channel,
+                serial,
+                peer,
+                body,
+                decoder,
+                _response: response,
+            });
         }
     }
 }
@@ -118,7 +131,7 @@ impl Http2Receiver<'_> {
 struct InboundStream<'a> {
     shared: &'a Arc<TransportState>,
     sender: PeerIdentity,
-    lane: Channel,
+    channel: Channel,
     serial: u64,
     peer: Option<Arc<RemotePeer>>,
     body: RecvStream,
@@ -131,13 +144,13 @@ impl InboundStream<'_> {
     /// Delivers the available frames. Breaks when the stream has ended.
     fn deliver_frames(&mut self, ready: &mut Vec<Bytes>) -> std::ops::ControlFlow<()> {
         // Data arrives only while the connection is polled, which has just happened, so no waker is needed.
-        let mut silent = Context::from_waker(Waker::noop());
+        let mut noop = Context::from_waker(Waker::noop());
         let mut taken = 0;
         let over = loop {
-            match self.body.poll_data(&mut silent) {
-                Poll::Ready(Some(Ok(piece))) => {
-                    taken += piece.len();
-                    if let Err(error) = self.decoder.push(piece, ready) {
+            match self.body.poll_data(&mut noop) {
+                Poll::Ready(Some(Ok(chunk))) => {
+                    taken += chunk.len();
+                    if let Err(error) = self.decoder.push(chunk, ready) {
                         let from = self.sender.member;
                         tracing::warn!({ "remote-peer-id" } = %from, %error, "closed a stream from a peer because its \
                             data is damaged");
@@ -149,9 +162,9 @@ impl InboundStream<'_> {
             }
         };
         if !ready.is_empty() {
-            if let Some(contact) = &self.peer {
+            if let Some(peer) = &self.peer {
                 let bytes: usize = ready.iter().map(Bytes::len).sum();
-                contact.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+                peer.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             }
             self.shared.inbox.receive(self.sender.member, std::mem::take(ready));
         }
@@ -164,6 +177,6 @@ impl InboundStream<'_> {
 
 impl Drop for InboundStream<'_> {
     fn drop(&mut self) {
-        self.shared.unregister_inbound(self.sender.member, self.lane, self.serial);
+        self.shared.unregister_inbound(self.sender.member, self.channel, self.serial);
     }
 }

@@ -38,7 +38,7 @@ struct ConnectionStatus {
     connected_since: Option<Instant>,
     round_trip: Option<Duration>,
     clock_offset_seconds: f64,
-    /// The connections for requests. They are dropped with the vital lane: what broke that has broken them too.
+    /// The connections for requests. They are dropped with the vital channel: what broke that has broken them too.
     pool: Option<Pool>,
     /// The reason of the last failure, which is already logged.
     last_error: Option<String>,
@@ -48,7 +48,7 @@ impl RemotePeer {
     pub(crate) fn new(
         id: MemberId,
         urls: &[String],
-        invited: bool,
+        configured: bool,
         config: &Config,
         stop: CancellationToken,
     ) -> Self {
@@ -59,7 +59,7 @@ impl RemotePeer {
             vital: SendQueue::new(config.queue_bytes_max),
             bulk: SendQueue::new(config.queue_bytes_max),
             status: Mutex::default(),
-            configured: AtomicBool::new(invited),
+            configured: AtomicBool::new(configured),
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             losses: AtomicU64::new(0),
@@ -68,8 +68,8 @@ impl RemotePeer {
         }
     }
 
-    pub(crate) fn queue(&self, lane: Channel) -> &SendQueue {
-        match lane {
+    pub(crate) fn queue(&self, channel: Channel) -> &SendQueue {
+        match channel {
             Channel::Vital => &self.vital,
             Channel::Bulk => &self.bulk,
         }
@@ -106,13 +106,13 @@ impl RemotePeer {
     }
 
     /// A stream to the peer was established.
-    pub(crate) fn on_stream_opened(&self, lane: Channel) {
-        self.queue(lane).open();
-        if lane == Channel::Vital {
-            let mut standing = self.status.lock();
-            standing.connected_since = Some(Instant::now());
-            standing.last_error = None;
-            drop(standing);
+    pub(crate) fn on_stream_opened(&self, channel: Channel) {
+        self.queue(channel).open();
+        if channel == Channel::Vital {
+            let mut status = self.status.lock();
+            status.connected_since = Some(Instant::now());
+            status.last_error = None;
+            drop(status);
             tracing::info!({ "remote-peer-id" } = %self.id, "peer became active");
             // Start scripts wait for this line.
             tracing::info!({ "remote-peer-id" } = %self.id, "established TCP streaming connection with remote peer");
@@ -120,14 +120,14 @@ impl RemotePeer {
     }
 
     /// The stream to the peer has ended, or could not be established. Returns whether there was one.
-    pub(crate) fn on_stream_closed(&self, lane: Channel) -> bool {
-        if lane == Channel::Vital {
-            let mut standing = self.status.lock();
-            self.losses.fetch_add(standing.connected_since.is_some().into(), Ordering::Relaxed);
-            *standing =
-                ConnectionStatus { last_error: standing.last_error.take(), ..ConnectionStatus::default() };
+    pub(crate) fn on_stream_closed(&self, channel: Channel) -> bool {
+        if channel == Channel::Vital {
+            let mut status = self.status.lock();
+            self.losses.fetch_add(status.connected_since.is_some().into(), Ordering::Relaxed);
+            *status =
+                ConnectionStatus { last_error: status.last_error.take(), ..ConnectionStatus::default() };
         }
-        let queue = self.queue(lane);
+        let queue = self.queue(channel);
         let was_open = queue.is_open();
         queue.close();
         was_open
@@ -135,10 +135,10 @@ impl RemotePeer {
 
     /// Logs why there is no stream, unless the reason is the same as before.
     pub(crate) fn log_failure(&self, reason: &str) {
-        let mut standing = self.status.lock();
-        if standing.last_error.as_deref() != Some(reason) {
-            standing.last_error = Some(reason.to_owned());
-            drop(standing);
+        let mut status = self.status.lock();
+        if status.last_error.as_deref() != Some(reason) {
+            status.last_error = Some(reason.to_owned());
+            drop(status);
             tracing::warn!({ "remote-peer-id" } = %self.id, error = reason, "peer became inactive");
         }
     }
@@ -160,11 +160,11 @@ impl RemotePeer {
     }
 
     pub(crate) fn health(&self) -> PeerHealth {
-        let standing = self.status.lock();
+        let status = self.status.lock();
         PeerHealth {
             id: self.id,
-            connected_since: standing.connected_since,
-            round_trip: standing.round_trip,
+            connected_since: status.connected_since,
+            round_trip: status.round_trip,
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),
             losses: self.losses.load(Ordering::Relaxed),

@@ -1,4 +1,4 @@
-//! The body of a response: complete, or streamed in pieces.
+//! The body of a response: complete, or streamed in chunks.
 
 use std::io;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) enum ResponseBody {
     /// The complete body, until it is sent.
     Full(Option<Bytes>),
-    /// Streamed pieces. An error aborts the body, which the client notices.
+    /// Streamed chunks. An error aborts the body, which the client notices.
     Chunks(mpsc::Receiver<io::Result<Bytes>>),
 }
 
@@ -38,8 +38,8 @@ impl Body for ResponseBody {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         match self.get_mut() {
             Self::Full(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Self::Chunks(pieces) => {
-                pieces.poll_recv(context).map(|piece| piece.map(|piece| piece.map(Frame::data)))
+            Self::Chunks(chunks) => {
+                chunks.poll_recv(context).map(|chunk| chunk.map(|chunk| chunk.map(Frame::data)))
             }
         }
     }
@@ -58,16 +58,17 @@ impl Body for ResponseBody {
 
 /// Sends a response over HTTP/2. Errors are ignored, because they mean that the client is gone.
 pub(crate) async fn send(response: Response<ResponseBody>, mut respond: SendResponse<Bytes>) {
-    let (parts, mut reply) = response.into_parts();
+    let (parts, mut body) = response.into_parts();
     let Ok(mut stream) = respond.send_response(Response::from_parts(parts, ()), false) else { return };
-    while let Some(frame) = reply.frame().await {
+    while let Some(frame) = body.frame().await {
         let Ok(frame) = frame else { return stream.send_reset(h2::Reason::INTERNAL_ERROR) };
         let Ok(mut data) = frame.into_data() else { continue };
         while !data.is_empty() {
             stream.reserve_capacity(data.len());
-            let room = timeout(WRITE_TIMEOUT, std::future::poll_fn(|context| stream.poll_capacity(context)));
-            let Ok(Some(Ok(room))) = room.await else { return };
-            if stream.send_data(data.split_to(room.min(data.len())), false).is_err() {
+            let capacity =
+                timeout(WRITE_TIMEOUT, std::future::poll_fn(|context| stream.poll_capacity(context)));
+            let Ok(Some(Ok(capacity))) = capacity.await else { return };
+            if stream.send_data(data.split_to(capacity.min(data.len())), false).is_err() {
                 return;
             }
         }

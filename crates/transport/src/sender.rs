@@ -1,4 +1,4 @@
-//! The sending side of a lane: a task that maintains the connection to one peer and drains its queue.
+//! The sending side of a channel: a task that maintains the connection to one peer and drains its queue.
 //!
 //! The task polls the queue, the stream and the connection itself, so that a frame causes at most one wake-up, and all
 //! waiting frames are sent with one write.
@@ -23,7 +23,7 @@ use crate::config::BACKOFF_MAX;
 use crate::frame::FrameEncoder;
 use crate::peer_conn::{Address, PeerConn};
 use crate::remote_peer::RemotePeer;
-use crate::transport::TransportState;
+use crate::state::TransportState;
 use crate::{Channel, peer_headers};
 
 /// Maximum size of the frames that are passed to HTTP/2 at once, in bytes.
@@ -59,49 +59,49 @@ impl StreamError {
     }
 }
 
-/// Maintains a stream to `contact` until it is stopped.
-pub(crate) async fn run(shared: Arc<TransportState>, contact: Arc<RemotePeer>, lane: Channel) {
-    let stop = contact.stop.clone();
-    let end = stop.run_until_cancelled(reconnect_loop(&shared, &contact, lane)).await;
+/// Maintains a stream to `peer` until it is stopped.
+pub(crate) async fn run(shared: Arc<TransportState>, peer: Arc<RemotePeer>, channel: Channel) {
+    let stop = peer.stop.clone();
+    let end = stop.run_until_cancelled(reconnect_loop(&shared, &peer, channel)).await;
     debug_assert!(end.is_none(), "only the token ends it");
-    contact.on_stream_closed(lane);
+    peer.on_stream_closed(channel);
 }
 
-async fn reconnect_loop(shared: &TransportState, contact: &RemotePeer, lane: Channel) {
-    let mut pause = shared.config.backoff_min();
+async fn reconnect_loop(shared: &TransportState, peer: &RemotePeer, channel: Channel) {
+    let mut backoff = shared.config.backoff_min();
     // After a stream has broken, the next attempts check whether the peer's process still exists.
-    let mut looks = 0;
+    let mut probes = 0;
     loop {
         // A connection from the peer during the attempt or the following pause shows that it is reachable.
-        let called = contact.retry_now.notified();
-        let (mut broke, mut stood, mut refused) = (false, false, true);
-        for url in &contact.urls() {
+        let retry_now = peer.retry_now.notified();
+        let (mut broke, mut was_stable, mut refused) = (false, false, true);
+        for url in &peer.urls() {
             let began = Instant::now();
-            let loss = run_stream(shared, contact, lane, url).await;
-            let was_open = contact.on_stream_closed(lane);
+            let failure = run_stream(shared, peer, channel, url).await;
+            let was_open = peer.on_stream_closed(channel);
             broke |= was_open;
-            stood |= was_open && began.elapsed() > shared.config.backoff_min();
-            refused &= matches!(loss, StreamError::Refused(_));
-            if was_open || contact.queue(lane).take_loss() {
-                shared.inbox.unreachable(contact.id);
+            was_stable |= was_open && began.elapsed() > shared.config.backoff_min();
+            refused &= matches!(failure, StreamError::Refused(_));
+            if was_open || peer.queue(channel).take_loss() {
+                shared.inbox.unreachable(peer.id);
             }
-            match loss {
-                StreamError::Other(reason) | StreamError::Refused(reason) => contact.log_failure(&reason),
+            match failure {
+                StreamError::Other(reason) | StreamError::Refused(reason) => peer.log_failure(&reason),
                 StreamError::Removed => {
-                    contact.log_failure(&peer_headers::HandshakeError::Removed.to_string());
-                    shared.inbox.removed(contact.id);
+                    peer.log_failure(&peer_headers::HandshakeError::Removed.to_string());
+                    shared.inbox.removed(peer.id);
                 }
             }
             if began.elapsed() > BACKOFF_MAX + shared.config.dial_timeout() {
                 // The stream existed for a while.
-                pause = shared.config.backoff_min();
+                backoff = shared.config.backoff_min();
             }
         }
-        if looks > 0 && refused && lane == Channel::Vital {
-            shared.inbox.peer_down(contact.id);
+        if probes > 0 && refused && channel == Channel::Vital {
+            shared.inbox.peer_down(peer.id);
         }
-        looks = if broke { LIVENESS_PROBES } else { looks.saturating_sub(1) };
-        if stood {
+        probes = if broke { LIVENESS_PROBES } else { probes.saturating_sub(1) };
+        if was_stable {
             // Reconnect at once, unless the stream ended as soon as it was established.
             continue;
         }
@@ -109,32 +109,32 @@ async fn reconnect_loop(shared: &TransportState, contact: &RemotePeer, lane: Cha
         let share = rand::random_range(0.5..=1.0);
         sleep(RETRY_PAUSE_MIN.mul_f64(share)).await;
         tokio::select! {
-            () = sleep(pause.saturating_sub(RETRY_PAUSE_MIN).mul_f64(share)) => pause = (pause * 2).min(BACKOFF_MAX),
-            () = called => pause = shared.config.backoff_min(),
+            () = sleep(backoff.saturating_sub(RETRY_PAUSE_MIN).mul_f64(share)) => backoff = (backoff * 2).min(BACKOFF_MAX),
+            () = retry_now => backoff = shared.config.backoff_min(),
         }
     }
 }
 
 /// Runs one stream from beginning to end.
-async fn run_stream(shared: &TransportState, contact: &RemotePeer, lane: Channel, url: &str) -> StreamError {
+async fn run_stream(shared: &TransportState, peer: &RemotePeer, channel: Channel, url: &str) -> StreamError {
     let time_max = shared.config.dial_timeout();
-    let mut pump = match timeout(time_max, OutboundStream::connect(shared, contact, lane, url)).await {
-        Ok(Ok(pump)) => pump,
-        Ok(Err(loss)) => return loss,
+    let mut outbound = match timeout(time_max, OutboundStream::connect(shared, peer, channel, url)).await {
+        Ok(Ok(outbound)) => outbound,
+        Ok(Err(failure)) => return failure,
         Err(_) => return StreamError::Other(format!("no response from {url} within {time_max:?}")),
     };
-    contact.on_stream_opened(lane);
-    if lane == Channel::Vital {
-        shared.inbox.reached(contact.id);
+    peer.on_stream_opened(channel);
+    if channel == Channel::Vital {
+        shared.inbox.reached(peer.id);
     }
-    poll_fn(|context| pump.poll(context)).await
+    poll_fn(|context| outbound.poll(context)).await
 }
 
 /// An established stream.
 struct OutboundStream<'a> {
     shared: &'a TransportState,
     peer: &'a RemotePeer,
-    lane: Channel,
+    channel: Channel,
     connection: client::Connection<PeerConn, Bytes>,
     /// Kept so that the connection stays open.
     _requests: SendRequest<Bytes>,
@@ -149,7 +149,7 @@ impl<'a> OutboundStream<'a> {
     async fn connect(
         shared: &'a TransportState,
         peer: &'a RemotePeer,
-        lane: Channel,
+        channel: Channel,
         url: &str,
     ) -> Result<Self, StreamError> {
         let config = &shared.config;
@@ -161,18 +161,18 @@ impl<'a> OutboundStream<'a> {
                 _ => StreamError::Other(reason),
             }
         };
-        let (tls, dial_time_max) = (config.tls.as_deref(), config.dial_timeout());
-        let wire =
-            PeerConn::dial(&address, tls, dial_time_max, config.peer_timeout()).await.map_err(unreachable)?;
-        let meter = Arc::clone(wire.counters());
+        let (tls, dial_timeout) = (config.tls.as_deref(), config.dial_timeout());
+        let conn =
+            PeerConn::dial(&address, tls, dial_timeout, config.peer_timeout()).await.map_err(unreachable)?;
+        let counters = Arc::clone(conn.counters());
         let broken =
             |error: h2::Error| StreamError::from_h2(&format!("{url} does not respond like a member"), &error);
         let mut builder = client::Builder::new();
         builder.max_send_buffer_size(SEND_BUFFER_BYTES_MAX).enable_push(false);
-        let (mut requests, mut connection) = builder.handshake(wire).await.map_err(broken)?;
+        let (mut requests, mut connection) = builder.handshake(conn).await.map_err(broken)?;
         let pings = connection.ping_pong().expect("called only once");
         let (response, body) =
-            requests.send_request(stream_request(shared, peer, lane, &address), false).map_err(broken)?;
+            requests.send_request(stream_request(shared, peer, channel, &address), false).map_err(broken)?;
         let response = tokio::select! {
             response = response => response.map_err(broken)?,
             ended = &mut connection => return Err(ended.err().map_or_else(
@@ -189,12 +189,13 @@ impl<'a> OutboundStream<'a> {
                 status.as_u16()
             )));
         }
-        let keepalive = Keepalive::new(pings, meter, lane, config.ping_interval(), config.peer_timeout());
+        let keepalive =
+            Keepalive::new(pings, counters, channel, config.ping_interval(), config.peer_timeout());
         let (frames, encoder) = (Vec::new(), FrameEncoder::default());
         Ok(Self {
             shared,
             peer,
-            lane,
+            channel,
             connection,
             _requests: requests,
             body,
@@ -223,12 +224,12 @@ impl<'a> OutboundStream<'a> {
                 break;
             }
         }
-        if self.peer.queue(self.lane).take_loss() {
+        if self.peer.queue(self.channel).take_loss() {
             self.shared.inbox.unreachable(self.peer.id);
         }
         // Responses arrive only while the connection is polled, which has just happened.
-        let mut silent = Context::from_waker(Waker::noop());
-        if self.response.poll_data(&mut silent).is_ready() || self.body.poll_reset(&mut silent).is_ready() {
+        let mut noop = Context::from_waker(Waker::noop());
+        if self.response.poll_data(&mut noop).is_ready() || self.body.poll_reset(&mut noop).is_ready() {
             return Poll::Ready(StreamError::Other("the peer ended the stream".to_owned()));
         }
         match self.keepalive.poll(context) {
@@ -236,7 +237,7 @@ impl<'a> OutboundStream<'a> {
                 "no response for {:?}",
                 self.shared.config.peer_timeout()
             ))),
-            PingStatus::Pong(after) if self.lane == Channel::Vital => {
+            PingStatus::Pong(after) if self.channel == Channel::Vital => {
                 self.peer.set_round_trip(after);
                 self.shared.inbox.round_trip(self.peer.id, after);
                 Poll::Pending
@@ -250,14 +251,14 @@ impl<'a> OutboundStream<'a> {
         if !self.has_capacity() {
             return Ok(true);
         }
-        let left = self.peer.queue(self.lane).take(&mut self.frames, BATCH_BYTES_MAX, context);
+        let left = self.peer.queue(self.channel).take(&mut self.frames, BATCH_BYTES_MAX, context);
         let mut sent = 0;
         for frame in self.frames.drain(..) {
             sent += frame.len() as u64;
             self.encoder.push(frame);
         }
-        for piece in self.encoder.chunks() {
-            self.body.send_data(piece, false)?;
+        for chunk in self.encoder.chunks() {
+            self.body.send_data(chunk, false)?;
         }
         self.peer.sent_bytes.fetch_add(sent, Ordering::Relaxed);
         Ok(left)
@@ -272,11 +273,11 @@ impl<'a> OutboundStream<'a> {
 
 fn stream_request(
     shared: &TransportState,
-    contact: &RemotePeer,
-    lane: Channel,
+    peer: &RemotePeer,
+    channel: Channel,
     address: &Address,
 ) -> Request<()> {
-    let path = match lane {
+    let path = match channel {
         Channel::Vital => "vital",
         Channel::Bulk => "bulk",
     };
@@ -284,14 +285,14 @@ fn stream_request(
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     *request.uri_mut() = uri.parse().expect("the authority was parsed before");
-    *request.headers_mut() = shared.headers(contact.id);
+    *request.headers_mut() = shared.headers(peer.id);
     request
 }
 
-async fn read_reason(answer: &mut RecvStream) -> String {
+async fn read_reason(response: &mut RecvStream) -> String {
     let mut reason = Vec::new();
-    while let Some(Ok(piece)) = answer.data().await {
-        reason.extend_from_slice(&piece);
+    while let Some(Ok(chunk)) = response.data().await {
+        reason.extend_from_slice(&chunk);
         if reason.len() > REASON_BYTES_MAX {
             break;
         }
@@ -305,8 +306,8 @@ struct Keepalive {
     pings: PingPong,
     sent_at: Option<Instant>,
     ticks: Interval,
-    meter: Arc<crate::peer_conn::ByteCounters>,
-    /// On a lane with long transfers, written data also counts as a sign of life.
+    counters: Arc<crate::peer_conn::ByteCounters>,
+    /// On a channel with long transfers, written data also counts as a sign of life.
     writes_count: bool,
     last_bytes: u64,
     silent_ticks: u32,
@@ -322,21 +323,21 @@ enum PingStatus {
 impl Keepalive {
     fn new(
         pings: PingPong,
-        meter: Arc<crate::peer_conn::ByteCounters>,
-        lane: Channel,
-        every: Duration,
-        silence_max: Duration,
+        counters: Arc<crate::peer_conn::ByteCounters>,
+        channel: Channel,
+        period: Duration,
+        peer_timeout: Duration,
     ) -> Self {
-        let mut ticks = interval(every);
+        let mut ticks = interval(period);
         // After a pause of this process, the peer gets its full time again.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let silent_ticks_max = silence_max.div_duration_f64(every).ceil() as u32;
-        let writes_count = lane == Channel::Bulk;
+        let silent_ticks_max = peer_timeout.div_duration_f64(period).ceil() as u32;
+        let writes_count = channel == Channel::Bulk;
         Self {
             pings,
             sent_at: None,
             ticks,
-            meter,
+            counters,
             writes_count,
             last_bytes: 0,
             silent_ticks: 0,
@@ -345,16 +346,16 @@ impl Keepalive {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> PingStatus {
-        let mut beat = PingStatus::Pending;
-        let mut silent = Context::from_waker(Waker::noop());
+        let mut status = PingStatus::Pending;
+        let mut noop = Context::from_waker(Waker::noop());
         if let Some(sent_at) = self.sent_at
-            && let Poll::Ready(Ok(_)) = self.pings.poll_pong(&mut silent)
+            && let Poll::Ready(Ok(_)) = self.pings.poll_pong(&mut noop)
         {
             self.sent_at = None;
-            beat = PingStatus::Pong(sent_at.elapsed());
+            status = PingStatus::Pong(sent_at.elapsed());
         }
         while self.ticks.poll_tick(context).is_ready() {
-            let seen = self.meter.read() + if self.writes_count { self.meter.written() } else { 0 };
+            let seen = self.counters.read() + if self.writes_count { self.counters.written() } else { 0 };
             self.silent_ticks = if seen == self.last_bytes { self.silent_ticks + 1 } else { 0 };
             self.last_bytes = seen;
             if self.silent_ticks > self.silent_ticks_max {
@@ -365,6 +366,6 @@ impl Keepalive {
                 self.sent_at = Some(Instant::now());
             }
         }
-        beat
+        status
     }
 }

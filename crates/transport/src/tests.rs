@@ -109,28 +109,28 @@ impl PeerApi for Recorder {
         (index.0 == 7).then_some(u64::MAX)
     }
 
-    fn inquire(&self, question: Bytes) -> InquiryFuture {
-        Box::pin(async move { question.strip_prefix(b"echo ").map(Bytes::copy_from_slice) })
+    fn inquire(&self, inquiry: Bytes) -> InquiryFuture {
+        Box::pin(async move { inquiry.strip_prefix(b"echo ").map(Bytes::copy_from_slice) })
     }
 
-    fn snapshot(&self, _visitor: MemberId, id: &str) -> io::Result<Option<Bytes>> {
+    fn snapshot(&self, _member: MemberId, id: &str) -> io::Result<Option<Bytes>> {
         Ok((id == "5-1").then(|| Bytes::from_static(b"manifest")))
     }
 
     fn snapshot_piece(
         &self,
-        _visitor: MemberId,
+        _member: MemberId,
         id: &str,
         file: &str,
         offset: u64,
-        most: usize,
+        length_max: usize,
     ) -> io::Result<Option<Bytes>> {
         if (id, file) != ("5-1", "a/b") {
             return Ok(None);
         }
         let bytes = self.file.lock().clone();
         let from = usize::try_from(offset).expect("small").min(bytes.len());
-        Ok(Some(bytes.slice(from..bytes.len().min(from + most))))
+        Ok(Some(bytes.slice(from..bytes.len().min(from + length_max))))
     }
 }
 
@@ -160,8 +160,8 @@ impl Node {
         self.transport.set_peers(peers.iter().map(peer).collect());
     }
 
-    fn send(&self, to: u64, lane: Channel, frame: impl Into<Bytes>) -> bool {
-        self.transport.send(MemberId(to), lane, frame.into())
+    fn send(&self, to: u64, channel: Channel, frame: impl Into<Bytes>) -> bool {
+        self.transport.send(MemberId(to), channel, frame.into())
     }
 
     fn is_connected(&self, to: u64) -> bool {
@@ -169,7 +169,7 @@ impl Node {
         peers.iter().any(|peer| peer.id == MemberId(to) && peer.connected_since.is_some())
     }
 
-    /// Waits until both lanes accept frames.
+    /// Waits until both channels accept frames.
     async fn wait_connected(&self, to: u64) {
         until("both lanes", || {
             self.send(to, Channel::Vital, "hello") && self.send(to, Channel::Bulk, "hello")
@@ -404,9 +404,9 @@ async fn corrupt_frame_closes_stream_undelivered() {
     *request.headers_mut() = peer_headers::build(&config(1), MemberId(2));
     let (answer, mut body) = requests.send_request(request, false).expect("open");
     assert_eq!(answer.await.expect("a response").status(), 200);
-    let mut packer = crate::frame::FrameEncoder::default();
-    packer.push(Bytes::from_static(b"good"));
-    let good = packer.chunks().next().expect("one");
+    let mut encoder = crate::frame::FrameEncoder::default();
+    encoder.push(Bytes::from_static(b"good"));
+    let good = encoder.chunks().next().expect("one");
     let mut bad = good.to_vec();
     bad[9] ^= 1;
     body.send_data(good, false).expect("open");
@@ -427,8 +427,8 @@ async fn snapshot_file_is_fetched_from_any_offset() {
         let path = format!("/kvorum/snapshot/5-1/a/b?offset={offset}");
         let mut response = a.transport.get(MemberId(2), &path).await.expect("exists");
         let mut fetched = Vec::new();
-        while let Some(piece) = response.next_chunk().await.expect("intact") {
-            fetched.extend_from_slice(&piece);
+        while let Some(chunk) = response.next_chunk().await.expect("intact") {
+            fetched.extend_from_slice(&chunk);
         }
         assert!(fetched == file[offset..], "from {offset}");
     }
@@ -459,8 +459,8 @@ async fn unauthenticated_requests_get_etcd_responses() {
     assert_eq!(get("/raft").await, "405 - Method Not Allowed\n");
     assert_eq!(get("/raft/stream/message/1").await, "412 abc incompatible version\n");
     assert!(get("/kvorum/snapshot/5-1").await.starts_with("412 abc request version incompatible"));
-    let census = get_members(&node.url, None, TIMEOUT).await.expect("a response");
-    assert_eq!((census.cluster, census.members), (Some(ClusterId(0xabc)), node.recorder.members()));
+    let list = get_members(&node.url, None, TIMEOUT).await.expect("a response");
+    assert_eq!((list.cluster, list.members), (Some(ClusterId(0xabc)), node.recorder.members()));
     assert!(get_url("http://127.0.0.1:1", "/version", None, TIMEOUT).await.is_err());
 }
 

@@ -1,17 +1,17 @@
 //! Batches: records that are appended together, already encoded as they are written to disk.
 //!
 //! A batch is filled, passed to [`crate::Wal::append`], cleared and filled again. Its buffer is the only copy that the
-//! log makes of an entry. This module does no file I/O.
+//! WAL makes of an entry. This module does no file I/O.
 
-use crate::log::AppendError;
+use crate::error::AppendError;
 use crate::record::{
-    EntryId, HardState, Kind, MARK_BYTES, START_BYTES, SegmentStart, entry_bytes, hard_bytes, mark_bytes,
-    put_record, start_bytes,
+    ENTRY_ID_RECORD_BYTES, EntryId, HardState, Kind, START_BYTES, SegmentStart, entry_bytes, entry_id_bytes,
+    hard_bytes, put_record, start_bytes,
 };
 
-/// Space reserved before the records, for the records that only the log can add: the start record of a segment, and the
+/// Space reserved before the records, for the records that only the WAL can add: the start record of a segment, and the
 /// cut record if the entries replace a suffix.
-const PREFIX_BYTES: usize = START_BYTES + MARK_BYTES;
+const PREFIX_BYTES: usize = START_BYTES + ENTRY_ID_RECORD_BYTES;
 /// A buffer that grew beyond this size for one batch is shrunk again.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 /// Offsets in a segment have 32 bits; half of that leaves space for everything around a batch.
@@ -56,18 +56,18 @@ impl Batch {
     ///
     /// If the entry does not follow the previous one, or the batch gets too large, `append` reports the error.
     pub fn entry(&mut self, index: u64, term: u64, kind: u8, context: &[u8], data: &[u8]) {
-        let placed = EntryOffset { index, term, at: self.buffer.len() };
+        let entry = EntryOffset { index, term, at: self.buffer.len() };
         if let Some(last) = self.entries.last()
             && (last.index.checked_add(1) != Some(index) || term < last.term)
         {
-            self.error.get_or_insert(BatchError::Gap(placed, last.index));
+            self.error.get_or_insert(BatchError::Gap(entry, last.index));
             return;
         }
         if self.error.is_some() || self.buffer.len() + context.len() + data.len() > MAX_BYTES {
             self.error.get_or_insert(BatchError::TooLarge);
             return;
         }
-        self.entries.push(placed);
+        self.entries.push(entry);
         let head = entry_bytes(index, term, kind, context.len() as u32);
         put_record(&mut self.buffer, Kind::Entry, &[&head, context, data]);
     }
@@ -93,16 +93,16 @@ impl Batch {
         self.buffer.len() == PREFIX_BYTES && self.error.is_none()
     }
 
-    /// The bytes that the batch will take in the log.
+    /// The bytes that the batch will take in the WAL.
     pub fn bytes(&self) -> usize {
         self.buffer.len() - PREFIX_BYTES
     }
 
-    /// A batch that empties the log, which continues after `mark`.
-    pub(crate) fn reset(mark: EntryId, hard: Option<HardState>) -> Self {
+    /// A batch that empties the WAL, which continues after `entry_id`.
+    pub(crate) fn reset(entry_id: EntryId, hard: Option<HardState>) -> Self {
         let mut batch = Self::new();
-        put_record(&mut batch.buffer, Kind::Reset, &[&mark_bytes(mark)]);
-        batch.reset = Some(mark);
+        put_record(&mut batch.buffer, Kind::Reset, &[&entry_id_bytes(entry_id)]);
+        batch.reset = Some(entry_id);
         if let Some(hard) = hard {
             batch.hard_state(hard);
         }
@@ -112,7 +112,7 @@ impl Batch {
     pub(crate) fn check(&self) -> Result<(), AppendError> {
         match self.error {
             None => Ok(()),
-            Some(BatchError::Gap(placed, last)) => Err(AppendError::Gap { index: placed.index, last }),
+            Some(BatchError::Gap(entry, last)) => Err(AppendError::Gap { index: entry.index, last }),
             Some(BatchError::TooLarge) => Err(AppendError::TooLarge),
         }
     }
@@ -125,11 +125,11 @@ impl Batch {
         self.hard
     }
 
-    pub(crate) fn reset_mark(&self) -> Option<EntryId> {
+    pub(crate) fn reset_id(&self) -> Option<EntryId> {
         self.reset
     }
 
-    /// Writes the records that only the log can add, and returns the start of the bytes to write and the bytes.
+    /// Writes the records that only the WAL can add, and returns the start of the bytes to write and the bytes.
     pub(crate) fn write_prefix(
         &mut self,
         start: Option<&SegmentStart>,
@@ -140,11 +140,11 @@ impl Batch {
             put_record(&mut front, Kind::SegmentStart, &[&start_bytes(start)]);
         }
         if let Some(cut) = cut {
-            put_record(&mut front, Kind::Cut, &[&mark_bytes(cut)]);
+            put_record(&mut front, Kind::Cut, &[&entry_id_bytes(cut)]);
         }
         let begin = PREFIX_BYTES - front.len();
-        if let Some(room) = self.buffer.get_mut(begin..PREFIX_BYTES) {
-            room.copy_from_slice(&front);
+        if let Some(prefix) = self.buffer.get_mut(begin..PREFIX_BYTES) {
+            prefix.copy_from_slice(&front);
         }
         (begin, self.buffer.get_mut(begin..).unwrap_or_default())
     }

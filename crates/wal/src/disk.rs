@@ -1,4 +1,4 @@
-//! The file system operations that the log needs, as traits, so that tests can simulate a power loss between any two.
+//! The file system operations that the WAL needs, as traits, so that tests can simulate a power loss between any two.
 //!
 //! [`OsDisk`] is the real implementation. Nothing here retries, buffers or interprets: every error is returned.
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// later write and sync walks all blocks of its folio.
 const ZERO_BYTES: usize = 64 << 10;
 
-/// A directory that belongs to the log.
+/// A directory that belongs to the WAL.
 ///
 /// Names are plain file names. Creating, renaming and removing files is durable only after [`Disk::sync_dir`].
 pub trait Disk: Send + Sync {
@@ -56,9 +56,9 @@ pub trait File: Send + Sync {
         let zeros = vec![0; ZERO_BYTES.min(target.saturating_sub(source) as usize)];
         let mut at = source;
         while at < target {
-            let piece = zeros.get(..(target - at).min(ZERO_BYTES as u64) as usize).unwrap_or(&zeros);
-            self.pwrite(at, piece)?;
-            at += piece.len() as u64;
+            let chunk = zeros.get(..(target - at).min(ZERO_BYTES as u64) as usize).unwrap_or(&zeros);
+            self.pwrite(at, chunk)?;
+            at += chunk.len() as u64;
         }
         Ok(())
     }
@@ -92,6 +92,10 @@ impl<T> DiskContext<T> for io::Result<T> {
 pub struct OsDisk {
     path: PathBuf,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `OsDisk`")]
+pub type Folder = OsDisk;
 
 impl OsDisk {
     /// The directory at `path`.
@@ -132,7 +136,7 @@ impl Disk for OsDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {
-            // A name that is not UTF-8 cannot belong to the log.
+            // A name that is not UTF-8 cannot belong to the WAL.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -141,7 +145,7 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        fs::File::open(&self.path)?.sync_all()
+        stdx::sync_path(&self.path)
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -1,4 +1,4 @@
-//! The identity of a log: the file `meta`, written once, as the last step of creating a log.
+//! The identity of a WAL: the file `meta`, written once, as the last step of creating a WAL.
 //!
 //! INVARIANT: if `meta` exists, the first segment exists too.
 //! INVARIANT: the size of 48 bytes and the meaning of the first 16 bytes never change in later versions.
@@ -6,8 +6,8 @@
 use bytes::Buf;
 
 use crate::disk::{Disk, DiskContext};
+use crate::error::OpenError;
 use crate::preallocate::segment_id;
-use crate::recover::OpenError;
 
 pub(crate) const META: &str = "meta";
 pub(crate) const META_NEW: &str = "meta.new";
@@ -17,7 +17,7 @@ const MAGIC: &[u8; 8] = b"KVORUMWL";
 pub(crate) const FORMAT: u32 = 1;
 const META_BYTES: usize = 48;
 
-/// Whether a directory with these files contains a log, intact or not. A first start that was interrupted before its log
+/// Whether a directory with these files contains a WAL, intact or not. A first start that was interrupted before its WAL
 /// was complete leaves none.
 pub fn is_initialized(names: &[String]) -> bool {
     let has = |name: &str| names.iter().any(|known| known == name);
@@ -25,19 +25,19 @@ pub fn is_initialized(names: &[String]) -> bool {
     has(META) || !has(META_NEW) && names.iter().any(|name| segment_id(name).is_some())
 }
 
-/// The owner of the log in the directory `path`, if that can be read.
+/// The owner of the WAL in the directory `path`, if that can be read.
 pub fn read_identity(path: &std::path::Path) -> Option<Identity> {
     Identity::decode(&std::fs::read(path.join(META)).ok()?).ok()
 }
 
-/// The owner of a log. The member compares it at start, because it must not use the log of another member or cluster.
+/// The owner of a WAL. The member compares it at start, because it must not use the WAL of another member or cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.
     pub cluster: u64,
     /// The member's id.
     pub member: u64,
-    /// Chosen at random when the log is created. It is part of every checksum, so that a client cannot construct a
+    /// Chosen at random when the WAL is created. It is part of every checksum, so that a client cannot construct a
     /// value whose bytes are a valid record.
     pub salt: u64,
 }

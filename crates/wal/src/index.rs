@@ -1,6 +1,6 @@
 //! The in-memory index of entry positions: eight bytes per entry, and one item per term.
 //!
-//! It holds positions, not data. Only the owner of the log changes it; readers copy from it under a short lock.
+//! It holds positions, not data. Only the owner of the WAL changes it; readers copy from it under a short lock.
 //!
 //! INVARIANT: `positions` are ascending, and each lies in a file of `segments`.
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::disk::File;
 use crate::record::EntryId;
 
-/// A position in the log: segment id in the high bits, offset in the low bits, so that positions sort by time of
+/// A position in the WAL: segment id in the high bits, offset in the low bits, so that positions sort by time of
 /// writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position(u64);
@@ -29,7 +29,7 @@ impl Position {
     }
 }
 
-/// A file of the log.
+/// A file of the WAL.
 #[derive(Clone)]
 pub(crate) struct Segment {
     pub(crate) id: u32,
@@ -74,13 +74,13 @@ impl Index {
     }
 
     /// Adds the next entry.
-    pub(crate) fn push(&mut self, term: u64, place: Position) {
-        debug_assert!(self.positions.back().is_none_or(|last| *last < place), "places ascend");
+    pub(crate) fn push(&mut self, term: u64, position: Position) {
+        debug_assert!(self.positions.back().is_none_or(|last| *last < position), "places ascend");
         let index = self.last().index + 1;
         if self.term_starts.back().is_none_or(|run| run.term != term) {
             self.term_starts.push_back(EntryId { index, term });
         }
-        self.positions.push_back(place);
+        self.positions.push_back(position);
     }
 
     /// Drops all entries after `index`.
@@ -144,7 +144,7 @@ impl Index {
     /// The oldest segment that is still needed. The newest always is: its start record replaces all older segments.
     fn oldest_needed(&self) -> u32 {
         let newest = self.segments.back().map_or(0, |segment| segment.id);
-        self.positions.front().map_or(newest, |place| place.segment())
+        self.positions.front().map_or(newest, |position| position.segment())
     }
 }
 

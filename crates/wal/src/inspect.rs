@@ -1,6 +1,6 @@
-//! Read-only inspection of a log, whether or not a member uses it: every record is read and verified as at a start.
+//! Read-only inspection of a WAL, whether or not a member uses it: every record is read and verified as at a start.
 //!
-//! The log is read through [`ReadOnlyDisk`], which opens files read-only and ignores all writes. A start only rewrites
+//! The WAL is read through [`ReadOnlyDisk`], which opens files read-only and ignores all writes. A start only rewrites
 //! or zeroes the end of the last segment, and nothing after that is read.
 //!
 //! INVARIANT: no file is created, written, renamed or removed.
@@ -14,16 +14,17 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskContext, File};
+use crate::error::OpenError;
 use crate::identity::{Identity, META};
 use crate::log::WalEnd;
 use crate::preallocate::segment_id;
 use crate::reader::WalReader;
 use crate::record::CrcSeed;
-use crate::recover::{OpenError, Recovered, SegmentScan};
+use crate::recover::{Recovered, SegmentScan};
 
-/// The result of inspecting a log.
+/// The result of inspecting a WAL.
 pub struct Inspection {
-    /// The owner of the log, or `None` if it cannot be read.
+    /// The owner of the WAL, or `None` if it cannot be read.
     pub identity: Option<Identity>,
     /// The number of segments, including those that are prepared but unused.
     pub segments: usize,
@@ -35,12 +36,12 @@ pub struct Inspection {
     pub reader: Option<WalReader>,
 }
 
-/// Inspects the log in the directory `path`. `None` if there is no log.
+/// Inspects the WAL in the directory `path`. `None` if there is no WAL.
 pub fn inspect(path: PathBuf) -> Result<Option<Inspection>, OpenError> {
-    Ok(inspect_with_end(path)?.map(|(look, _)| look))
+    Ok(inspect_with_end(path)?.map(|(inspection, _)| inspection))
 }
 
-/// Like [`look`], with the end of the log, unless it is damaged.
+/// Like [`inspect()`], with the end of the WAL, unless it is damaged.
 pub fn inspect_with_end(path: PathBuf) -> Result<Option<(Inspection, Option<WalEnd>)>, OpenError> {
     let disk = ReadOnlyDisk { path };
     let names = disk.list().context("list", "the files")?;
@@ -58,9 +59,9 @@ pub fn inspect_with_end(path: PathBuf) -> Result<Option<(Inspection, Option<WalE
     };
     let identity = match identity {
         Ok(identity) => identity,
-        Err(refused) => {
+        Err(error) => {
             return Ok(Some((
-                Inspection { identity: None, segments, bytes, found: Err(refused), reader: None },
+                Inspection { identity: None, segments, bytes, found: Err(error), reader: None },
                 None,
             )));
         }
@@ -80,7 +81,7 @@ struct ReadOnlyDisk {
 
 impl ReadOnlyDisk {
     fn bytes(&self, name: &str) -> u64 {
-        fs::metadata(self.path.join(name)).map_or(0, |about| about.len())
+        fs::metadata(self.path.join(name)).map_or(0, |metadata| metadata.len())
     }
 }
 
@@ -114,7 +115,7 @@ impl Disk for ReadOnlyDisk {
 struct ReadOnlyFile(fs::File);
 
 impl File for ReadOnlyFile {
-    /// Ignored: a start writes only at the end of the log, and nothing is read from there afterwards.
+    /// Ignored: a start writes only at the end of the WAL, and nothing is read from there afterwards.
     fn pwrite(&self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
         Ok(())
     }

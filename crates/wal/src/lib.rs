@@ -1,13 +1,13 @@
 //! The write-ahead log: the entries and votes that this member must not forget.
 //!
-//! Records are appended, chained by CRC, and synced to disk once per batch. The log knows terms and indexes, but not
+//! Records are appended, chained by CRC, and synced to disk once per batch. The WAL knows terms and indexes, but not
 //! the meaning of entries. It never retries a failed write, and it does not use a clock. `docs/FORMATS.md` describes
 //! the files byte by byte.
 //!
 //! INVARIANT: a batch is acknowledged only after the `fdatasync` that covers it has returned.
 //! INVARIANT: indexes have no gaps, and acknowledged records are never overwritten in place.
 //! INVARIANT: a start cuts off only unacknowledged data; damage before that is reported with file and offset.
-//! INVARIANT: after a failed write or sync, the log rejects all calls, and its owner ends the process.
+//! INVARIANT: after a failed write or sync, the WAL rejects all calls, and its owner ends the process.
 
 mod log;
 
@@ -15,6 +15,9 @@ mod batch;
 mod inspect;
 mod reader;
 
+#[doc(hidden)]
+mod deprecated;
+mod error;
 mod identity;
 mod record;
 mod recover;
@@ -28,10 +31,13 @@ pub mod disk;
 pub mod sim;
 
 pub use batch::Batch;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use disk::{Disk, DiskError, File, OsDisk};
+pub use error::{AppendError, OpenError};
 pub use identity::{Identity, is_initialized, read_identity};
 pub use inspect::{Inspection, inspect, inspect_with_end};
-pub use log::{AppendError, Config, Durability, Observer, Wal, WalEnd};
+pub use log::{Config, Durability, Observer, Wal, WalEnd};
 pub use reader::{Entry, ReadError, WalReader};
 pub use record::HardState;
-pub use recover::{OpenError, Recovered, TornTail};
+pub use recover::{Recovered, TornTail};

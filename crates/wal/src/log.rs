@@ -1,4 +1,4 @@
-//! The log from its owner's point of view: open, append, reset, release.
+//! The WAL from its owner's point of view: open, append, reset, release.
 //!
 //! All calls block. To read while the owner waits for the disk, use a [`WalReader`].
 //!
@@ -11,19 +11,20 @@ use parking_lot::Mutex;
 
 use crate::batch::Batch;
 use crate::disk::{Disk, DiskContext, DiskError};
+use crate::error::{AppendError, OpenError};
 use crate::identity::Identity;
 use crate::index::{Index, Position, Segment};
 use crate::preallocate::{SegmentAllocator, SegmentSource, segment_name};
 use crate::reader::WalReader;
-use crate::record::{CrcSeed, EntryId, HardState, MARK_BYTES, START_BYTES, SegmentStart, chain};
-use crate::recover::{OpenError, Recovered, recover};
+use crate::record::{CrcSeed, ENTRY_ID_RECORD_BYTES, EntryId, HardState, START_BYTES, SegmentStart, chain};
+use crate::recover::{Recovered, recover};
 
-/// The configuration of a log.
+/// The configuration of a WAL.
 #[derive(Clone)]
 pub struct Config {
     /// The size of a segment file, at least 4 KiB. A larger batch gets a longer segment.
     pub segment_bytes: u64,
-    /// The identity for a new log. An existing log keeps its own: see [`Recovered::identity`].
+    /// The identity for a new WAL. An existing WAL keeps its own: see [`Recovered::identity`].
     pub identity: Identity,
     /// Whether a thread prepares segments. If not, the call that needs a segment creates it, which is deterministic.
     pub background: bool,
@@ -38,7 +39,7 @@ impl Config {
     }
 }
 
-/// A place in the files of a log. Unlike the last index, the end of a log never goes back.
+/// A position in the files of a WAL. Unlike the last index, the end of a WAL never goes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct WalEnd {
@@ -49,7 +50,7 @@ pub struct WalEnd {
 }
 
 impl WalEnd {
-    /// The place at `offset` in a segment.
+    /// The position at `offset` in a segment.
     pub fn new(segment: u32, offset: u32) -> Self {
         Self { segment, offset }
     }
@@ -60,7 +61,7 @@ impl WalEnd {
     }
 }
 
-/// Receives events of the log, on the owner's thread. The log itself has no clock.
+/// Receives events of the WAL, on the owner's thread. The WAL itself has no clock.
 pub trait Observer: Send + Sync {
     /// This many bytes were written to the file system.
     fn wrote(&self, _bytes: u64) {}
@@ -70,7 +71,7 @@ pub trait Observer: Send + Sync {
     fn sync_ends(&self) {}
     /// Everything up to this index is durable. Called after [`Self::sync_ends`].
     fn durable(&self, _index: u64) {}
-    /// The files are durable up to `end`. Also called when the log is opened.
+    /// The files are durable up to `end`. Also called when the WAL is opened.
     fn synced_to(&self, _end: WalEnd) {}
     /// A new segment is in use.
     fn segment_begun(&self) {}
@@ -91,37 +92,7 @@ pub enum Durability {
     Later,
 }
 
-/// Why an append failed.
-#[derive(Debug, thiserror::Error)]
-pub enum AppendError {
-    /// A disk operation failed. The log is now unusable: end the process, do not retry.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// An earlier call failed.
-    #[error("the log rejects all writes after an earlier failure")]
-    Failed,
-    /// The entry does not follow the last one. Nothing was written.
-    #[error("entry {index} does not follow entry {last} in the log")]
-    Gap {
-        /// The rejected entry.
-        index: u64,
-        /// The last entry that it could follow.
-        last: u64,
-    },
-    /// The entry would replace one that was released or is part of a snapshot. Nothing was written.
-    #[error("entry {index} is before the log's first entry {first}")]
-    Released {
-        /// The rejected entry.
-        index: u64,
-        /// The first entry that can be replaced.
-        first: u64,
-    },
-    /// The batch is larger than 1 GiB. Nothing was written.
-    #[error("the batch exceeds the maximum size of a segment")]
-    TooLarge,
-}
-
-/// The log. It has a single owner on a single thread.
+/// The WAL. It has a single owner on a single thread.
 pub struct Wal {
     index: Arc<Mutex<Index>>,
     current: Segment,
@@ -141,13 +112,13 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log on `disk`, or creates it.
+    /// Opens the WAL on `disk`, or creates it.
     pub fn open(disk: Arc<dyn Disk>, config: &Config) -> Result<(Self, Recovered), OpenError> {
         let found = recover(disk.as_ref(), config)?;
         let next = found.segment.id.saturating_add(1);
         let segment_bytes = config.segment_bytes.clamp(4096, u64::from(u32::MAX / 2));
-        let maker = SegmentAllocator::new(disk, segment_bytes, next, &found.spares)?;
-        let preallocated = Arc::clone(&maker.preallocated);
+        let allocator = SegmentAllocator::new(disk, segment_bytes, next, &found.spares)?;
+        let preallocated = Arc::clone(&allocator.preallocated);
         preallocated.store(found.segment.bytes.saturating_sub(u64::from(found.tail)), Ordering::Relaxed);
         config.observer.synced_to(WalEnd::new(found.segment.id, found.tail));
         let wal = Self {
@@ -159,7 +130,7 @@ impl Wal {
             synced: found.tail,
             hard: found.recovered.hard_state,
             seed: found.seed,
-            segments: SegmentSource::new(maker, config.background)?,
+            segments: SegmentSource::new(allocator, config.background)?,
             preallocated,
             observer: Arc::clone(&config.observer),
             failed: false,
@@ -178,7 +149,7 @@ impl Wal {
         self.fail_stop(|wal| Ok(wal.sync_current()?))
     }
 
-    /// Durably empties the log, because a snapshot up to `index` and `term` has replaced its entries. The next entry is
+    /// Durably empties the WAL, because a snapshot up to `index` and `term` has replaced its entries. The next entry is
     /// `index + 1`.
     pub fn reset_to(&mut self, index: u64, term: u64, hard: Option<HardState>) -> Result<(), AppendError> {
         let mut batch = Batch::reset(EntryId { index, term }, hard);
@@ -212,7 +183,7 @@ impl Wal {
         self.index.lock().first()
     }
 
-    /// The index of the last entry, or the one before the first if the log is empty.
+    /// The index of the last entry, or the one before the first if the WAL is empty.
     pub fn last_index(&self) -> u64 {
         self.index.lock().last().index
     }
@@ -254,7 +225,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Returns where the log must be cut before the entries of `batch` are appended, if necessary.
+    /// Returns where the WAL must be cut before the entries of `batch` are appended, if necessary.
     fn check_follows(&self, batch: &Batch) -> Result<Option<EntryId>, AppendError> {
         let Some(entry) = batch.entries().first() else { return Ok(None) };
         let index = self.index.lock();
@@ -272,7 +243,7 @@ impl Wal {
 
     /// Starts the next segment if `bytes` and a cut record do not fit into the current one.
     fn roll_segment_if_full(&mut self, bytes: usize) -> Result<Option<SegmentStart>, DiskError> {
-        let needed = (bytes + MARK_BYTES) as u64;
+        let needed = (bytes + ENTRY_ID_RECORD_BYTES) as u64;
         if u64::from(self.tail) + needed <= self.current.bytes {
             return Ok(None);
         }
@@ -319,11 +290,11 @@ impl Wal {
     /// Adds the written entries to the index. `offset` maps a position in the batch's buffer to one in the file.
     fn index_batch(&mut self, batch: &Batch, cut: Option<EntryId>, offset: impl Fn(usize) -> u32) {
         let mut index = self.index.lock();
-        if let Some(mark) = batch.reset_mark() {
-            index.reset(mark);
+        if let Some(entry_id) = batch.reset_id() {
+            index.reset(entry_id);
         }
-        if let Some(mark) = cut {
-            index.truncate(mark.index);
+        if let Some(entry_id) = cut {
+            index.truncate(entry_id.index);
         }
         for entry in batch.entries() {
             index.push(entry.term, Position::new(self.current.id, offset(entry.at)));
@@ -339,8 +310,8 @@ impl Wal {
         // The records that make these segments unnecessary may not be durable yet.
         self.sync_current()?;
         loop {
-            let spent = self.index.lock().take_obsolete();
-            match spent {
+            let obsolete = self.index.lock().take_obsolete();
+            match obsolete {
                 Some(segment) => {
                     fail::fail_point!("before-log-deletion");
                     self.segments.retire(segment)?;

@@ -27,7 +27,7 @@ const SPARE_SUFFIX: &str = ".spare";
 const READY_SEGMENTS: usize = 2;
 /// The number of old files kept for reuse.
 const SPARES_MAX: usize = 2;
-/// If the disk was full, the thread tries again after this time, or earlier if the log needs the segment.
+/// If the disk was full, the thread tries again after this time, or earlier if the WAL needs the segment.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The file name of segment `id`.
@@ -52,7 +52,7 @@ pub(crate) struct SegmentAllocator {
     segment_bytes: u64,
     next_id: u32,
     spares: VecDeque<(String, Arc<dyn File>)>,
-    /// See [`crate::WalReader::preallocated_bytes`]. The log subtracts what it uses.
+    /// See [`crate::WalReader::preallocated_bytes`]. The WAL subtracts what it uses.
     pub(crate) preallocated: Arc<AtomicU64>,
 }
 
@@ -158,46 +158,50 @@ fn ids_exhausted_error(name: &str) -> DiskError {
     DiskError { action: "number the segment after", name: name.to_owned(), source }
 }
 
-/// The source of new segments for the log.
+/// The source of new segments for the WAL.
 pub(crate) enum SegmentSource {
     Inline(SegmentAllocator),
     Thread(Preallocator),
 }
 
 impl SegmentSource {
-    pub(crate) fn new(maker: SegmentAllocator, background: bool) -> Result<Self, DiskError> {
-        if background { Preallocator::start(maker).map(Self::Thread) } else { Ok(Self::Inline(maker)) }
+    pub(crate) fn new(allocator: SegmentAllocator, background: bool) -> Result<Self, DiskError> {
+        if background {
+            Preallocator::start(allocator).map(Self::Thread)
+        } else {
+            Ok(Self::Inline(allocator))
+        }
     }
 
     /// A handle for [`PreallocatorState::release_unused`]. Without a thread, nothing is prepared in advance.
     pub(crate) fn shared(&self) -> Weak<PreallocatorState> {
         match self {
             Self::Inline(_) => Weak::new(),
-            Self::Thread(maker_thread) => Arc::downgrade(&maker_thread.shared),
+            Self::Thread(preallocator) => Arc::downgrade(&preallocator.shared),
         }
     }
 
     /// Returns the next segment, and waits if it is not ready.
     pub(crate) fn take(&mut self) -> Result<Segment, DiskError> {
         match self {
-            Self::Inline(maker) => maker.allocate(),
-            Self::Thread(maker_thread) => maker_thread.take(),
+            Self::Inline(allocator) => allocator.allocate(),
+            Self::Thread(preallocator) => preallocator.take(),
         }
     }
 
     /// Returns a segment that is no longer needed. Segments must be returned from old to new.
     pub(crate) fn retire(&mut self, segment: Segment) -> Result<(), DiskError> {
         match self {
-            Self::Inline(maker) => maker.retire(&segment),
-            Self::Thread(maker_thread) => {
-                maker_thread.retire(segment);
+            Self::Inline(allocator) => allocator.retire(&segment),
+            Self::Thread(preallocator) => {
+                preallocator.retire(segment);
                 Ok(())
             }
         }
     }
 }
 
-/// The thread that prepares segments, and the state that it shares with the log.
+/// The thread that prepares segments, and the state that it shares with the WAL.
 pub(crate) struct Preallocator {
     shared: Arc<PreallocatorState>,
     thread: Option<JoinHandle<()>>,
@@ -210,7 +214,7 @@ pub(crate) struct PreallocatorState {
 }
 
 impl PreallocatorState {
-    /// Has the thread remove the files that the log can do without, and waits for that.
+    /// Has the thread remove the files that the WAL can do without, and waits for that.
     pub(crate) fn release_unused(&self) {
         let mut segments = self.segments.lock();
         segments.release_wanted = true;
@@ -223,9 +227,9 @@ impl PreallocatorState {
 #[derive(Default)]
 struct SegmentQueues {
     ready: VecDeque<Segment>,
-    // The log is waiting for a segment.
+    // The WAL is waiting for a segment.
     wanted: bool,
-    // Somebody is waiting for unused files to be removed.
+    // A caller is waiting for unused files to be removed.
     release_wanted: bool,
     retired: VecDeque<Segment>,
     failed: Option<DiskError>,
@@ -233,12 +237,12 @@ struct SegmentQueues {
 }
 
 impl Preallocator {
-    fn start(maker: SegmentAllocator) -> Result<Self, DiskError> {
+    fn start(allocator: SegmentAllocator) -> Result<Self, DiskError> {
         let shared = Arc::new(PreallocatorState::default());
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
-            .name("wal-segments".to_owned())
-            .spawn(move || run_preallocator(maker, &theirs))
+            .name("wal-prealloc".to_owned())
+            .spawn(move || run_preallocator(allocator, &theirs))
             .context("start the thread that prepares", "segments")?;
         Ok(Self { shared, thread: Some(thread) })
     }
@@ -282,8 +286,8 @@ impl Drop for Preallocator {
     }
 }
 
-fn run_preallocator(mut maker: SegmentAllocator, shared: &PreallocatorState) {
-    // Whatever the reason for the end, the log must not wait for a thread that no longer exists.
+fn run_preallocator(mut allocator: SegmentAllocator, shared: &PreallocatorState) {
+    // Whatever the reason for the end, the WAL must not wait for a thread that no longer exists.
     let _stop = StopOnDrop(shared);
     loop {
         let (retired, was_wanted, releases) = {
@@ -303,10 +307,10 @@ fn run_preallocator(mut maker: SegmentAllocator, shared: &PreallocatorState) {
             (retired, segments.wanted, releases)
         };
         let done = match &retired {
-            Some(segment) => maker.retire(segment).map(|()| None),
-            None if releases => maker.release_unused(shared).map(|()| None),
-            None if was_wanted => maker.allocate().map(Some),
-            None => maker.preallocate().map(Some),
+            Some(segment) => allocator.retire(segment).map(|()| None),
+            None if releases => allocator.release_unused(shared).map(|()| None),
+            None if was_wanted => allocator.allocate().map(Some),
+            None => allocator.preallocate().map(Some),
         };
         let mut segments = shared.segments.lock();
         // A failure answers the request as well.
@@ -316,7 +320,7 @@ fn run_preallocator(mut maker: SegmentAllocator, shared: &PreallocatorState) {
         }
         match done {
             Ok(made) => segments.ready.extend(made),
-            // The disk was full, but no data is lost, and the log did not need the segment yet.
+            // The disk was full, but no data is lost, and the WAL did not need the segment yet.
             Err(error) if error.source.kind() == ErrorKind::StorageFull && !was_wanted && !releases => {
                 // Its file still exists. Removing a later one first would leave a gap.
                 if let Some(segment) = retired {
@@ -390,29 +394,29 @@ mod tests {
         }
     }
 
-    fn start_preallocator(tight: &FillableDisk) -> Preallocator {
-        let maker = SegmentAllocator::new(Arc::new(tight.clone()), 1 << 12, 1, &[])
+    fn start_preallocator(fillable: &FillableDisk) -> Preallocator {
+        let allocator = SegmentAllocator::new(Arc::new(fillable.clone()), 1 << 12, 1, &[])
             .expect("there is nothing to clean");
-        Preallocator::start(maker).expect("a thread starts")
+        Preallocator::start(allocator).expect("a thread starts")
     }
 
     #[test]
     fn preallocation_resumes_when_disk_has_space() {
-        let tight = FillableDisk::default();
-        tight.full.store(true, Ordering::SeqCst);
-        let maker_thread = start_preallocator(&tight);
-        while !tight.refused.load(Ordering::SeqCst) {
+        let fillable = FillableDisk::default();
+        fillable.full.store(true, Ordering::SeqCst);
+        let preallocator = start_preallocator(&fillable);
+        while !fillable.refused.load(Ordering::SeqCst) {
             std::thread::yield_now();
         }
-        tight.full.store(false, Ordering::SeqCst);
-        assert!(maker_thread.take().is_ok());
+        fillable.full.store(false, Ordering::SeqCst);
+        assert!(preallocator.take().is_ok());
     }
 
     #[test]
     fn take_fails_when_disk_is_full() {
-        let tight = FillableDisk::default();
-        tight.full.store(true, Ordering::SeqCst);
-        let error = start_preallocator(&tight).take().err().expect("there is no room");
+        let fillable = FillableDisk::default();
+        fillable.full.store(true, Ordering::SeqCst);
+        let error = start_preallocator(&fillable).take().err().expect("there is no room");
         assert_eq!(error.source.kind(), ErrorKind::StorageFull);
     }
 }

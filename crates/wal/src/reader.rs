@@ -30,11 +30,11 @@ pub struct Entry {
     pub index: u64,
     /// The term of the leader that created it.
     pub term: u64,
-    /// Not interpreted by the log.
+    /// Not interpreted by the WAL.
     pub kind: u8,
-    /// Not interpreted by the log.
+    /// Not interpreted by the WAL.
     pub context: Bytes,
-    /// Not interpreted by the log.
+    /// Not interpreted by the WAL.
     pub data: Bytes,
 }
 
@@ -47,13 +47,13 @@ pub enum ReadError {
     /// The first of the requested entries have been released.
     #[error("the log begins at {first}")]
     Released {
-        /// The first entry in the log.
+        /// The first entry in the WAL.
         first: u64,
     },
     /// The last of the requested entries do not exist yet.
     #[error("the log ends at {last}")]
     Unwritten {
-        /// The last entry in the log.
+        /// The last entry in the WAL.
         last: u64,
     },
     /// The stored bytes were changed. The member must stop.
@@ -61,14 +61,14 @@ pub enum ReadError {
     Damaged {
         /// The index of the entry.
         index: u64,
-        /// The file in the log's directory.
+        /// The file in the WAL's directory.
         file: String,
         /// The start of its record.
         offset: u64,
     },
 }
 
-/// Reads the log. Cheap to clone.
+/// Reads the WAL. Cheap to clone.
 #[derive(Clone)]
 pub struct WalReader {
     index: Arc<Mutex<Index>>,
@@ -82,7 +82,7 @@ impl WalReader {
         Self { index, seed, preallocated: Arc::default(), preallocator: Weak::new() }
     }
 
-    /// The same for a log that is being written.
+    /// The same for a WAL that is being written.
     pub(crate) fn with_preallocator(
         self,
         preallocated: Arc<AtomicU64>,
@@ -92,10 +92,10 @@ impl WalReader {
     }
 
     /// If the disk is almost full, removes the old segments that are kept for reuse, and if necessary all prepared
-    /// segments but one. They are prepared again when there is room. No entry is affected.
+    /// segments but one. They are prepared again when there is free space. No entry is affected.
     pub fn release_unused(&self) {
-        if let Some(supply) = self.preallocator.upgrade() {
-            supply.release_unused();
+        if let Some(preallocator) = self.preallocator.upgrade() {
+            preallocator.release_unused();
         }
     }
 
@@ -109,7 +109,7 @@ impl WalReader {
         self.index.lock().first()
     }
 
-    /// The index of the last entry, or the one before the first if the log is empty.
+    /// The index of the last entry, or the one before the first if the WAL is empty.
     pub fn last_index(&self) -> u64 {
         self.index.lock().last().index
     }
@@ -119,52 +119,52 @@ impl WalReader {
         self.index.lock().term(index)
     }
 
-    /// Pairs of an index and the bytes of log before that entry, in order: the first entry, the last one, and one for
-    /// about every `step_bytes` in between. Empty if the log is empty.
+    /// Pairs of an index and the bytes of WAL before that entry, in order: the first entry, the last one, and one for
+    /// about every `step_bytes` in between. Empty if the WAL is empty.
     pub fn size_samples(&self, step_bytes: u64) -> Vec<(u64, u64)> {
         let index = self.index.lock();
         let (first, last) = (index.first(), index.last().index);
-        let (mut milestones, mut bytes) = (Vec::new(), 0);
+        let (mut samples, mut bytes) = (Vec::new(), 0);
         let mut before: Option<Position> = None;
-        for (at, place) in (first..=last).map_while(|at| Some((at, index.position(at)?))) {
+        for (at, position) in (first..=last).map_while(|at| Some((at, index.position(at)?))) {
             bytes += before.map_or(0, |before| {
                 let end = match index.segment(before.segment()) {
                     // The next entry did not fit into the rest of this segment.
-                    Some(segment) if before.segment() != place.segment() => segment.bytes,
-                    _ => u64::from(place.offset()),
+                    Some(segment) if before.segment() != position.segment() => segment.bytes,
+                    _ => u64::from(position.offset()),
                 };
                 end.saturating_sub(u64::from(before.offset()))
             });
-            before = Some(place);
-            let is_far = milestones.last().is_none_or(|(_, known)| bytes >= known + step_bytes);
+            before = Some(position);
+            let is_far = samples.last().is_none_or(|(_, known)| bytes >= known + step_bytes);
             if is_far || at == last {
-                milestones.push((at, bytes));
+                samples.push((at, bytes));
             }
         }
-        milestones
+        samples
     }
 
-    /// Entries from `low` (inclusive) to `high` (exclusive): as many as fit into `max_bytes` of log, but at least one.
+    /// Entries from `low` (inclusive) to `high` (exclusive): as many as fit into `max_bytes` of WAL, but at least one.
     pub fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, ReadError> {
-        let (places, segments) = self.locate_entries(low, high, max_bytes)?;
-        let mut entries = Vec::with_capacity(places.len());
+        let (positions, segments) = self.locate_entries(low, high, max_bytes)?;
+        let mut entries = Vec::with_capacity(positions.len());
         let mut window = ReadBuffer::default();
         let mut used = 0;
-        for (at, (place, index)) in places.iter().zip(low..).enumerate() {
+        for (at, (position, index)) in positions.iter().zip(low..).enumerate() {
             let damaged = || ReadError::Damaged {
                 index,
-                file: segment_name(place.segment()),
-                offset: u64::from(place.offset()),
+                file: segment_name(position.segment()),
+                offset: u64::from(position.offset()),
             };
             let segment =
-                segments.iter().find(|segment| segment.id == place.segment()).ok_or_else(damaged)?;
-            let ahead = read_ahead(places.get(at..).unwrap_or_default(), max_bytes.saturating_sub(used));
-            let bytes = window.record(segment, *place, ahead)?.ok_or_else(damaged)?;
+                segments.iter().find(|segment| segment.id == position.segment()).ok_or_else(damaged)?;
+            let ahead = read_ahead(positions.get(at..).unwrap_or_default(), max_bytes.saturating_sub(used));
+            let bytes = window.record(segment, *position, ahead)?.ok_or_else(damaged)?;
             used += bytes.len() as u64;
             if used > max_bytes && at > 0 {
                 break;
             }
-            let record = parse(&bytes, self.seed, place.segment()).ok_or_else(damaged)?;
+            let record = parse(&bytes, self.seed, position.segment()).ok_or_else(damaged)?;
             entries.push(
                 decode_entry(&bytes, &record).filter(|entry| entry.index == index).ok_or_else(damaged)?,
             );
@@ -187,28 +187,29 @@ impl WalReader {
         if high > last.saturating_add(1) {
             return Err(ReadError::Unwritten { last });
         }
-        let mut places: Vec<Position> = Vec::new();
+        let mut positions: Vec<Position> = Vec::new();
         let mut segments: Vec<Segment> = Vec::new();
         let mut bytes = 0;
-        for place in (low..high).map_while(|at| index.position(at)).take(MAX_ENTRIES) {
-            if let Some(before) = places.last().filter(|before| before.segment() == place.segment()) {
-                bytes += u64::from(place.offset() - before.offset());
+        for position in (low..high).map_while(|at| index.position(at)).take(MAX_ENTRIES) {
+            if let Some(before) = positions.last().filter(|before| before.segment() == position.segment()) {
+                bytes += u64::from(position.offset() - before.offset());
             } else {
-                segments.extend(index.segment(place.segment()).cloned());
+                segments.extend(index.segment(position.segment()).cloned());
             }
-            if bytes >= max_bytes && !places.is_empty() {
+            if bytes >= max_bytes && !positions.is_empty() {
                 break;
             }
-            places.push(place);
+            positions.push(position);
         }
-        Ok((places, segments))
+        Ok((positions, segments))
     }
 }
 
-/// How many bytes to read from the first of `places`: all that are in the same segment, and a little for the last one.
-fn read_ahead(places: &[Position], budget: u64) -> u64 {
-    let Some(first) = places.first() else { return 0 };
-    let end = places.iter().take_while(|place| place.segment() == first.segment()).last().unwrap_or(first);
+/// How many bytes to read from the first of `positions`: all that are in the same segment, and a little for the last one.
+fn read_ahead(positions: &[Position], budget: u64) -> u64 {
+    let Some(first) = positions.first() else { return 0 };
+    let end =
+        positions.iter().take_while(|position| position.segment() == first.segment()).last().unwrap_or(first);
     let span = u64::from(end.offset() - first.offset()) + READ_AHEAD_BYTES.start();
     span.min(budget).clamp(*READ_AHEAD_BYTES.start(), *READ_AHEAD_BYTES.end())
 }
@@ -222,28 +223,35 @@ struct ReadBuffer {
 }
 
 impl ReadBuffer {
-    /// The bytes of the record at `place`, or `None` if there cannot be a record.
-    fn record(&mut self, segment: &Segment, place: Position, ahead: u64) -> Result<Option<Bytes>, DiskError> {
-        if self.slice(place, HEAD_BYTES).is_none() {
-            self.load(segment, place, ahead)?;
+    /// The bytes of the record at `position`, or `None` if there cannot be a record.
+    fn record(
+        &mut self,
+        segment: &Segment,
+        position: Position,
+        ahead: u64,
+    ) -> Result<Option<Bytes>, DiskError> {
+        if self.slice(position, HEAD_BYTES).is_none() {
+            self.load(segment, position, ahead)?;
         }
-        let Some(total) = self.slice(place, HEAD_BYTES).and_then(|head| claimed_size(&head)) else {
+        let Some(total) = self.slice(position, HEAD_BYTES).and_then(|head| claimed_size(&head)) else {
             return Ok(None);
         };
-        if self.slice(place, total).is_none() && u64::from(place.offset()) + total as u64 <= segment.bytes {
-            self.load(segment, place, ahead.max(total as u64))?;
+        if self.slice(position, total).is_none()
+            && u64::from(position.offset()) + total as u64 <= segment.bytes
+        {
+            self.load(segment, position, ahead.max(total as u64))?;
         }
-        Ok(self.slice(place, total))
+        Ok(self.slice(position, total))
     }
 
-    fn slice(&self, place: Position, length: usize) -> Option<Bytes> {
-        let at = u64::from(place.offset()).checked_sub(self.offset)? as usize;
+    fn slice(&self, position: Position, length: usize) -> Option<Bytes> {
+        let at = u64::from(position.offset()).checked_sub(self.offset)? as usize;
         let end = at.checked_add(length)?;
-        (self.segment == place.segment() && end <= self.bytes.len()).then(|| self.bytes.slice(at..end))
+        (self.segment == position.segment() && end <= self.bytes.len()).then(|| self.bytes.slice(at..end))
     }
 
-    fn load(&mut self, segment: &Segment, place: Position, length: u64) -> Result<(), DiskError> {
-        let offset = u64::from(place.offset());
+    fn load(&mut self, segment: &Segment, position: Position, length: u64) -> Result<(), DiskError> {
+        let offset = u64::from(position.offset());
         let mut bytes = vec![0; length.min(segment.bytes.saturating_sub(offset)) as usize];
         segment.file.pread(offset, &mut bytes).context("read", &segment_name(segment.id))?;
         *self = Self { segment: segment.id, offset, bytes: bytes.into() };

@@ -3,8 +3,8 @@
 //! Every record can be verified alone, because its checksum covers its copy of the previous checksum; and in its chain,
 //! because that copy must equal the checksum of the previous record. This module does no file I/O.
 //!
-//! INVARIANT: the seed of a checksum consists of the log's identity, its secret salt and the segment id. So bytes of
-//! another log, from an earlier use of the file, or chosen by a client are never valid records.
+//! INVARIANT: the seed of a checksum consists of the WAL's identity, its secret salt and the segment id. So bytes of
+//! another WAL, from an earlier use of the file, or chosen by a client are never valid records.
 
 use std::ops::Range;
 
@@ -19,11 +19,11 @@ pub(crate) const ALIGN: usize = 8;
 /// The size of a whole start record.
 pub(crate) const START_BYTES: usize = HEAD_BYTES + 48;
 /// The size of a whole cut or reset record.
-pub(crate) const MARK_BYTES: usize = HEAD_BYTES + 16;
+pub(crate) const ENTRY_ID_RECORD_BYTES: usize = HEAD_BYTES + 16;
 /// The size of an entry's payload before its context.
 pub(crate) const ENTRY_BYTES: usize = 24;
 
-/// What consensus needs after a restart besides the entries. The log does not interpret it.
+/// What consensus needs after a restart besides the entries. The WAL does not interpret it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The newest known term.
@@ -65,9 +65,9 @@ pub(crate) enum Payload<'a> {
     SegmentStart(SegmentStart),
     Entry(RawEntry<'a>),
     Hard(HardState),
-    /// The log now ends here; the entries after it are being replaced.
+    /// The WAL now ends here; the entries after it are being replaced.
     Cut(EntryId),
-    /// The log is now empty, and continues after this index.
+    /// The WAL is now empty, and continues after this index.
     Reset(EntryId),
 }
 
@@ -94,7 +94,7 @@ pub(crate) struct Record<'a> {
     pub(crate) total: usize,
 }
 
-/// The seed of all checksums of one log.
+/// The seed of all checksums of one WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CrcSeed(u32);
 
@@ -135,7 +135,7 @@ pub(crate) struct UnverifiedRecord {
     pub(crate) covered: Range<usize>,
 }
 
-/// Returns the start of `bytes` as a suspect if it claims to be a record of segment `id` that fits into `left` bytes.
+/// Returns the start of `bytes` as an unverified record if it claims to be a record of segment `id` that fits into `left` bytes.
 pub(crate) fn parse_unverified(bytes: &[u8], left: usize, id: u32) -> Option<UnverifiedRecord> {
     if u32_at(bytes, 8)? != id || *bytes.get(20)? == 0 {
         return None;
@@ -176,12 +176,12 @@ impl<'a> Record<'a> {
                 previous_end: bytes.try_get_u32_le().ok()?,
                 previous_chain: bytes.try_get_u32_le().ok()?,
                 hard: take_hard(&mut bytes)?,
-                last: take_mark(&mut bytes)?,
+                last: take_entry_id(&mut bytes)?,
             }),
             kind if kind == Kind::Entry as u8 => return take_entry(bytes).map(Payload::Entry),
             kind if kind == Kind::Hard as u8 => Payload::Hard(take_hard(&mut bytes)?),
-            kind if kind == Kind::Cut as u8 => Payload::Cut(take_mark(&mut bytes)?),
-            kind if kind == Kind::Reset as u8 => Payload::Reset(take_mark(&mut bytes)?),
+            kind if kind == Kind::Cut as u8 => Payload::Cut(take_entry_id(&mut bytes)?),
+            kind if kind == Kind::Reset as u8 => Payload::Reset(take_entry_id(&mut bytes)?),
             _ => return None,
         };
         bytes.is_empty().then_some(payload)
@@ -230,7 +230,7 @@ pub(crate) fn start_bytes(start: &SegmentStart) -> [u8; 48] {
     bytes[..4].copy_from_slice(&start.previous_end.to_le_bytes());
     bytes[4..8].copy_from_slice(&start.previous_chain.to_le_bytes());
     bytes[8..32].copy_from_slice(&hard_bytes(&start.hard));
-    bytes[32..].copy_from_slice(&mark_bytes(start.last));
+    bytes[32..].copy_from_slice(&entry_id_bytes(start.last));
     bytes
 }
 
@@ -242,10 +242,10 @@ pub(crate) fn hard_bytes(hard: &HardState) -> [u8; 24] {
     bytes
 }
 
-pub(crate) fn mark_bytes(mark: EntryId) -> [u8; 16] {
+pub(crate) fn entry_id_bytes(entry_id: EntryId) -> [u8; 16] {
     let mut bytes = [0; 16];
-    bytes[..8].copy_from_slice(&mark.index.to_le_bytes());
-    bytes[8..].copy_from_slice(&mark.term.to_le_bytes());
+    bytes[..8].copy_from_slice(&entry_id.index.to_le_bytes());
+    bytes[8..].copy_from_slice(&entry_id.term.to_le_bytes());
     bytes
 }
 
@@ -270,7 +270,7 @@ fn take_hard(bytes: &mut &[u8]) -> Option<HardState> {
     })
 }
 
-fn take_mark(bytes: &mut &[u8]) -> Option<EntryId> {
+fn take_entry_id(bytes: &mut &[u8]) -> Option<EntryId> {
     Some(EntryId { index: bytes.try_get_u64_le().ok()?, term: bytes.try_get_u64_le().ok()? })
 }
 
@@ -353,8 +353,8 @@ mod tests {
 
     #[test]
     fn record_layout_is_stable() {
-        let (bytes, _) = encode_records(&[(Kind::Cut, &mark_bytes(EntryId { index: 0x0102, term: 3 }))]);
-        assert_eq!(bytes.len(), MARK_BYTES);
+        let (bytes, _) = encode_records(&[(Kind::Cut, &entry_id_bytes(EntryId { index: 0x0102, term: 3 }))]);
+        assert_eq!(bytes.len(), ENTRY_ID_RECORD_BYTES);
         assert_eq!(
             &bytes[8..],
             [7, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 4, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0]

@@ -1,7 +1,7 @@
-//! Recovery at start: reads and verifies the log, cuts off a torn tail, and rejects damage.
+//! Recovery at start: reads and verifies the WAL, cuts off a torn tail, and rejects damage.
 //!
 //! How a torn tail is distinguished from damage: every record says how much of its segment was synced when it was
-//! written. The first bad record is the end of the log, unless a later valid record says that the bad one was already
+//! written. The first bad record is the end of the WAL, unless a later valid record says that the bad one was already
 //! synced: then it was complete once, and has been damaged. All segments except the last must be complete, since the
 //! start record of the next one contains their end and their checksum.
 //!
@@ -9,7 +9,8 @@
 //! that. Rewriting is necessary because after a failed sync, the kernel may consider pages clean that never reached the
 //! disk. Zeroing is necessary because a record of the lost tail must not fit into the chain again later.
 
-use crate::disk::{Disk, DiskContext, DiskError, File};
+use crate::disk::{Disk, DiskContext, File};
+use crate::error::OpenError;
 use crate::identity::{Identity, META, META_NEW};
 use crate::index::{Index, Position, Segment};
 use crate::log::{Config, WalEnd};
@@ -21,54 +22,25 @@ use crate::record::{
 use crate::search::{claims_synced, has_synced_record};
 use crate::window::SegmentWindow;
 
-/// The first segment of a log is small, so that a new member starts quickly. The thread creates the large ones.
+/// The first segment of a WAL is small, so that a new member starts quickly. The thread creates the large ones.
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
-/// An index that no real log reaches. Sums of valid indexes cannot overflow.
+/// An index that no real WAL reaches. Sums of valid indexes cannot overflow.
 const INDEX_MAX: u64 = u64::MAX / 2;
 /// The part to be zeroed is checked in blocks of this size, one page.
 const PAGE_BYTES: usize = 4096;
 
-/// Why a log cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// A disk operation failed.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// Synced data was changed. The member must not start from this log.
-    #[error("the log is damaged: {why} in {file} at byte {offset}")]
-    Damaged {
-        /// The file in the log's directory.
-        file: String,
-        /// The start of the first bad record.
-        offset: u64,
-        /// What is wrong.
-        why: &'static str,
-    },
-    /// The log was written by a newer version.
-    #[error("the log has format {found}, this version reads up to {supported}: start a newer version")]
-    NewerFormat {
-        /// The format of the log.
-        found: u32,
-        /// The newest supported format.
-        supported: u32,
-    },
-    /// There are segments, but the file that identifies the log is missing.
-    #[error("the log directory contains segments, but the file 'meta' that identifies the log is missing")]
-    NoIdentity,
-}
-
 /// The recovered state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// The owner of the log. The caller compares it with its own identity.
+    /// The owner of the WAL. The caller compares it with its own identity.
     pub identity: Identity,
-    /// Whether the log was newly created.
+    /// Whether the WAL was newly created.
     pub created: bool,
     /// The last hard state.
     pub hard_state: HardState,
     /// The first entry that can be read. It may have been released earlier, since only whole segments are removed.
     pub first_index: u64,
-    /// The index of the last entry, or the one before the first if the log is empty.
+    /// The index of the last entry, or the one before the first if the WAL is empty.
     pub last_index: u64,
     /// The term of the entry before the first one.
     pub base_term: u64,
@@ -79,13 +51,13 @@ pub struct Recovered {
 /// A tail that was never acknowledged and has been cut off.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// The file in the log's directory.
+    /// The file in the WAL's directory.
     pub file: String,
-    /// The new end of the log.
+    /// The new end of the WAL.
     pub offset: u64,
 }
 
-/// The recovered log, ready for appending.
+/// The recovered WAL, ready for appending.
 pub(crate) struct RecoveredWal {
     pub(crate) recovered: Recovered,
     pub(crate) seed: CrcSeed,
@@ -97,7 +69,7 @@ pub(crate) struct RecoveredWal {
     pub(crate) spares: Vec<String>,
 }
 
-/// Opens the log, or creates it.
+/// Opens the WAL, or creates it.
 pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<RecoveredWal, OpenError> {
     let mut names = disk.list().context("list", "the files")?;
     let created = !names.iter().any(|name| name == META);
@@ -109,8 +81,8 @@ pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<RecoveredWal, 
     let mut ids: Vec<u32> = names.iter().filter_map(|name| segment_id(name)).collect();
     ids.sort_unstable();
     let mut scan = SegmentScan::new(disk, CrcSeed::new(&identity));
-    let begun = scan.count_used_segments(&ids)?;
-    let (current, unused) = scan.read_all(&ids, begun)?;
+    let used_count = scan.count_used_segments(&ids)?;
+    let (current, unused) = scan.read_all(&ids, used_count)?;
     for name in unused.into_iter().map(segment_name).chain([SEGMENT_NEW, META_NEW].map(str::to_owned)) {
         if names.contains(&name) {
             disk.remove(&name).context("remove", &name)?;
@@ -123,7 +95,7 @@ pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<RecoveredWal, 
 /// Creates the first segment, and then the identity, whose existence implies that the segment exists.
 fn create(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<(), OpenError> {
     // An interrupted creation leaves `meta.new` behind: its directory entry is durable before that of the segment.
-    // Segments without it belong to a log whose identity was lost.
+    // Segments without it belong to a WAL whose identity was lost.
     if names.iter().any(|name| segment_id(name).is_some()) && !names.iter().any(|name| name == META_NEW) {
         return Err(OpenError::NoIdentity);
     }
@@ -163,7 +135,7 @@ pub(crate) struct SegmentScan<'a> {
     cut: Option<TornTail>,
 }
 
-/// The segment to which the log continues to write.
+/// The segment to which the WAL continues to write.
 struct TailSegment {
     segment: Segment,
     tail: u32,
@@ -196,20 +168,20 @@ impl<'a> SegmentScan<'a> {
         identity: Identity,
         ids: &[u32],
     ) -> (Index, Result<(Recovered, WalEnd), OpenError>) {
-        let read = self.count_used_segments(ids).and_then(|begun| self.read_all(ids, begun));
+        let read = self.count_used_segments(ids).and_then(|used_count| self.read_all(ids, used_count));
         match read {
             Ok((current, _)) => {
                 let found = self.finish(current, identity, false, Vec::new());
                 (found.index, Ok((found.recovered, WalEnd::new(found.segment.id, found.tail))))
             }
-            Err(refused) => (self.index, Err(refused)),
+            Err(error) => (self.index, Err(error)),
         }
     }
 
     /// The number of segments in use: those up to the last one with a valid start record.
     fn count_used_segments(&self, ids: &[u32]) -> Result<usize, OpenError> {
-        let mut begun = ids.len();
-        while let Some(id) = begun.checked_sub(1).and_then(|at| ids.get(at)) {
+        let mut used_count = ids.len();
+        while let Some(id) = used_count.checked_sub(1).and_then(|at| ids.get(at)) {
             let segment = self.open(*id)?;
             let mut window = SegmentWindow::new(&segment);
             let first = window.read_at(0, START_BYTES).context("read", &segment_name(*id))?;
@@ -217,21 +189,21 @@ impl<'a> SegmentScan<'a> {
                 break;
             }
             self.refuse_if_synced(*id, &mut window, 0)?;
-            begun -= 1;
+            used_count -= 1;
         }
-        if begun == 0 {
+        if used_count == 0 {
             return Err(damaged_error(
                 ids.first().copied().unwrap_or(1),
                 0,
                 "no segment has a valid start record",
             ));
         }
-        Ok(begun)
+        Ok(used_count)
     }
 
     /// Reads the segments in use, repairs the last one, and returns it with the ids of the unused segments.
-    fn read_all(&mut self, ids: &[u32], begun: usize) -> Result<(TailSegment, Vec<u32>), OpenError> {
-        let (used, unused) = ids.split_at(begun.min(ids.len()));
+    fn read_all(&mut self, ids: &[u32], used_count: usize) -> Result<(TailSegment, Vec<u32>), OpenError> {
+        let (used, unused) = ids.split_at(used_count.min(ids.len()));
         let mut last: Option<(Segment, ValidExtent)> = None;
         for id in used {
             let segment = self.open(*id)?;
@@ -299,8 +271,8 @@ impl<'a> SegmentScan<'a> {
         let last = self.index.last();
         match record.decode() {
             None => return refuse("a record of unknown kind or layout"),
-            Some(Payload::SegmentStart(SegmentStart { last: mark, .. }) | Payload::Reset(mark))
-                if mark.index > INDEX_MAX =>
+            Some(Payload::SegmentStart(SegmentStart { last: entry_id, .. }) | Payload::Reset(entry_id))
+                if entry_id.index > INDEX_MAX =>
             {
                 return refuse("an index above the valid maximum");
             }
@@ -323,14 +295,18 @@ impl<'a> SegmentScan<'a> {
                 self.index.push(entry.term, Position::new(id, offset as u32));
             }
             Some(Payload::Hard(hard)) => self.hard = hard,
-            Some(Payload::Cut(mark)) if mark.index > last.index => return refuse("a cut beyond the end"),
+            Some(Payload::Cut(entry_id)) if entry_id.index > last.index => {
+                return refuse("a cut beyond the end");
+            }
             // The replaced entries may have been in segments that were released since.
-            Some(Payload::Cut(mark)) if mark.index < self.index.base().index => self.index.reset(mark),
-            Some(Payload::Cut(mark)) if self.index.term(mark.index) != Some(mark.term) => {
+            Some(Payload::Cut(entry_id)) if entry_id.index < self.index.base().index => {
+                self.index.reset(entry_id);
+            }
+            Some(Payload::Cut(entry_id)) if self.index.term(entry_id.index) != Some(entry_id.term) => {
                 return refuse("a cut with the wrong term");
             }
-            Some(Payload::Cut(mark)) => self.index.truncate(mark.index),
-            Some(Payload::Reset(mark)) => self.index.reset(mark),
+            Some(Payload::Cut(entry_id)) => self.index.truncate(entry_id.index),
+            Some(Payload::Reset(entry_id)) => self.index.reset(entry_id),
         }
         Ok(())
     }

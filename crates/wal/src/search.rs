@@ -13,7 +13,7 @@ use crate::record::{ALIGN, CrcSeed, parse_unverified};
 /// The distance between stored checksums.
 const CRC_BLOCK_BYTES: usize = 64;
 
-/// Each byte once for the stored checksums, and up to one grain at both ends of every candidate. Two candidates cannot
+/// Each byte once for the stored checksums, and up to one block at both ends of every candidate. Two candidates cannot
 /// be closer than twice [`ALIGN`], unless the length that they claim is as small as a segment id.
 #[cfg(test)]
 const HASHED_PER_BYTE_MAX: u64 = 1 + 2 * CRC_BLOCK_BYTES as u64 / ALIGN as u64;
@@ -22,7 +22,7 @@ const HASHED_PER_BYTE_MAX: u64 = 1 + 2 * CRC_BLOCK_BYTES as u64 / ALIGN as u64;
 /// written when more than `tail` bytes were synced.
 pub(crate) fn claims_synced(bytes: &[u8], (at, left): (usize, usize), tail: usize, id: u32) -> bool {
     parse_unverified(bytes, left, id)
-        .is_some_and(|suspect| (tail + 1..=at).contains(&(suspect.synced as usize)))
+        .is_some_and(|candidate| (tail + 1..=at).contains(&(candidate.synced as usize)))
 }
 
 /// Whether `behind`, which is everything after `tail`, contains a valid record of segment `id` that was written when
@@ -36,9 +36,9 @@ fn search(sums: &RangeCrcs<'_>, tail: usize, seed: CrcSeed, id: u32) -> bool {
     let mut at = tail.next_multiple_of(ALIGN) - tail;
     while let Some(rest) = sums.bytes.get(at..).filter(|rest| !rest.is_empty()) {
         if claims_synced(rest, (tail + at, rest.len()), tail, id)
-            && let Some(suspect) = parse_unverified(rest, rest.len(), id)
-            && sums.range_crc(seed, at + suspect.covered.start, at + suspect.covered.end)
-                == Some(suspect.chain)
+            && let Some(candidate) = parse_unverified(rest, rest.len(), id)
+            && sums.range_crc(seed, at + candidate.covered.start, at + candidate.covered.end)
+                == Some(candidate.chain)
         {
             return true;
         }
@@ -56,7 +56,7 @@ struct RangeCrcs<'a> {
 }
 
 struct CrcTable {
-    /// The checksum of everything before each grain.
+    /// The checksum of everything before each block.
     prefixes: Vec<u32>,
     /// Factors that extend a checksum by a number of zeros: for each length below [`STRIDE`], and for its multiples.
     short_shifts: Vec<u32>,
@@ -86,15 +86,15 @@ impl<'a> RangeCrcs<'a> {
 
     /// The checksum of everything before `end`.
     fn prefix_crc(&self, table: &CrcTable, end: usize) -> Option<u32> {
-        let grain = end / CRC_BLOCK_BYTES;
-        Some(self.append(*table.prefixes.get(grain)?, self.bytes.get(grain * CRC_BLOCK_BYTES..end)?))
+        let block = end / CRC_BLOCK_BYTES;
+        Some(self.append(*table.prefixes.get(block)?, self.bytes.get(block * CRC_BLOCK_BYTES..end)?))
     }
 
     fn build_table(&self) -> CrcTable {
         let mut sum = 0;
         let mut prefixes = vec![0];
-        for grain in self.bytes.chunks_exact(CRC_BLOCK_BYTES) {
-            sum = self.append(sum, grain);
+        for block in self.bytes.chunks_exact(CRC_BLOCK_BYTES) {
+            sum = self.append(sum, block);
             prefixes.push(sum);
         }
         let short_shifts = powers(crc32c::crc32c_combine(GF_ONE, 0, 1), STRIDE);
@@ -205,17 +205,17 @@ mod tests {
             ends in (0usize..20_000, 0usize..20_000),
         ) {
             let (begin, end) = (ends.0.min(ends.1), ends.0.max(ends.1));
-            let direct = bytes.get(begin..end).map(|piece| crc32c::crc32c_append(seed, piece));
+            let direct = bytes.get(begin..end).map(|chunk| crc32c::crc32c_append(seed, chunk));
             proptest::prop_assert_eq!(RangeCrcs::new(&bytes).range_crc(seed, begin, end), direct);
         }
 
         #[test]
         fn search_agrees_with_brute_force(
-            pieces in proptest::collection::vec((0u8..4, 0u32..900, 0usize..9), 0..30),
+            chunks in proptest::collection::vec((0u8..4, 0u32..900, 0usize..9), 0..30),
             tail in 0usize..300,
         ) {
             let mut bytes = Vec::new();
-            for (what, number, length) in pieces {
+            for (what, number, length) in chunks {
                 match what {
                     0 => bytes.extend(record(number, &vec![1; length])),
                     1 => bytes.extend(forged_headers(16 * length, number, number)),

@@ -138,10 +138,10 @@ impl SimDisk {
     #[must_use]
     pub fn power_loss(&self, loss: Loss) -> Self {
         let state = self.state.lock();
-        let mut chance = LossPicker::new(loss);
+        let mut picker = LossPicker::new(loss);
         let mut names = state.durable_names.clone();
         let mut files = state.files.clone();
-        for change in state.pending.iter().filter(|_| chance.keeps()) {
+        for change in state.pending.iter().filter(|_| picker.keeps()) {
             change.persist(&mut names, &mut files);
         }
         for content in files.values_mut() {

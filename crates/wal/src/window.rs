@@ -1,4 +1,4 @@
-//! Reads a segment in pieces at start, so that a large segment does not have to fit into memory.
+//! Reads a segment in chunks at start, so that a large segment does not have to fit into memory.
 
 use std::io;
 
@@ -52,8 +52,8 @@ mod tests {
 
     #[test]
     fn window_returns_file_bytes_at_any_offset() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let disk = OsDisk::new(folder.path());
+        let dir = tempfile::tempdir().expect("a folder");
+        let disk = OsDisk::new(dir.path());
         let file: Arc<dyn crate::disk::File> = disk.create("x").expect("a file");
         let bytes: Vec<u8> = (0..3 * WINDOW_BYTES as u64 + 5).map(|at| (at % 251) as u8).collect();
         file.pwrite(0, &bytes).expect("the disk works");

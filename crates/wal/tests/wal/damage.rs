@@ -1,4 +1,4 @@
-//! Damage, failed calls and reused files: what the log must reject, and what it must not mistake for its own records.
+//! Damage, failed calls and reused files: what the WAL must reject, and what it must not mistake for its own records.
 
 use std::sync::Arc;
 

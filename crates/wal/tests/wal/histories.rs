@@ -1,4 +1,4 @@
-//! Random operations compared with the model, on the real file system and on the test double, without crashes.
+//! Random operations compared with the model, on the real file system and on the simulated disk, without crashes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,16 +37,16 @@ fn wal_on_sim_disk_matches_model() {
 #[test]
 fn wal_on_real_files_matches_model() {
     for seed in 0..20 {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let disk: Arc<dyn Disk> = Arc::new(OsDisk::new(folder.path()));
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let disk: Arc<dyn Disk> = Arc::new(OsDisk::new(dir.path()));
         run_history(&disk, seed, true, 80);
     }
 }
 
 #[test]
 fn released_segments_are_recycled() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let disk: Arc<dyn Disk> = Arc::new(OsDisk::new(folder.path()));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::new(dir.path()));
     let config = config(true);
     let mut run = ModelRunner::default();
     run.open(Arc::clone(&disk), &config).expect("a new log opens");

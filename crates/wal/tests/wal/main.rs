@@ -1,4 +1,4 @@
-//! The log through its public interface.
+//! The WAL through its public interface.
 
 mod damage;
 mod histories;

@@ -99,14 +99,14 @@ fn honest_disk(disk: SimDisk) -> Arc<dyn Disk> {
 /// Runs `ops` until the power fails at change `cut`. Returns whether it did.
 fn run_until_power_loss(
     disk: &SimDisk,
-    front: DiskWrapper,
+    wrap: DiskWrapper,
     ops: &[Op],
     cut: Option<u64>,
 ) -> (ModelRunner, bool) {
     if let Some(cut) = cut {
         disk.cut_power_at(cut);
     }
-    let (shared, config) = (front(disk.clone()), config(false));
+    let (shared, config) = (wrap(disk.clone()), config(false));
     let mut run = ModelRunner::default();
     if let Err(why) = run.open(Arc::clone(&shared), &config) {
         assert!(why.contains("simulated"), "{why}");
@@ -116,8 +116,8 @@ fn run_until_power_loss(
     (run, died)
 }
 
-/// Opens the log after a loss, appends, loses everything unsynced again, and opens it again.
-fn check_recovery(run: &ModelRunner, disk: SimDisk, front: DiskWrapper) -> Result<(), String> {
+/// Opens the WAL after a loss, appends, loses everything unsynced again, and opens it again.
+fn check_recovery(run: &ModelRunner, disk: SimDisk, wrap: DiskWrapper) -> Result<(), String> {
     let config = config(false);
     let mut next = ModelRunner {
         acked: run.acked.clone(),
@@ -127,23 +127,23 @@ fn check_recovery(run: &ModelRunner, disk: SimDisk, front: DiskWrapper) -> Resul
     };
     let mut disk = disk;
     for (op, loss) in [(append(&[40, 3], 0, true), Loss::All), (append(&[700], 1, false), Loss::Nothing)] {
-        let shared = front(disk.clone());
+        let shared = wrap(disk.clone());
         next.open(Arc::clone(&shared), &config)?;
         next.apply(&op, &shared, &config).map_err(|error| error.to_string())?;
         disk = disk.power_loss(loss);
     }
-    next.open(front(disk), &config)
+    next.open(wrap(disk), &config)
 }
 
 /// Tries every point and every subset. Returns the number of losses survived, or the first failure.
-fn check_all_losses(name: &str, ops: &[Op], front: DiskWrapper) -> Result<u64, String> {
+fn check_all_losses(name: &str, ops: &[Op], wrap: DiskWrapper) -> Result<u64, String> {
     let whole = SimDisk::default();
-    let (_, died) = run_until_power_loss(&whole, front, ops, None);
+    let (_, died) = run_until_power_loss(&whole, wrap, ops, None);
     assert!(!died, "{name}: the history itself must work");
     let mut losses = 0;
     for cut in 0..=whole.changes() {
         let disk = SimDisk::default();
-        let (run, _) = run_until_power_loss(&disk, front, ops, Some(cut));
+        let (run, _) = run_until_power_loss(&disk, wrap, ops, Some(cut));
         let pending = disk.pending();
         let subsets: Vec<Loss> = if pending <= 11 {
             (0..1 << pending).map(Loss::Keep).collect()
@@ -152,10 +152,10 @@ fn check_all_losses(name: &str, ops: &[Op], front: DiskWrapper) -> Result<u64, S
         };
         for loss in subsets {
             losses += 1;
-            check_recovery(&run, disk.power_loss(loss), front)
+            check_recovery(&run, disk.power_loss(loss), wrap)
                 .map_err(|why| format!("{name}: power off at change {cut}, {loss:?}: {why}"))?;
         }
-        check_recovery(&run, disk.restart(), front)
+        check_recovery(&run, disk.restart(), wrap)
             .map_err(|why| format!("{name}: killed at change {cut}: {why}"))?;
     }
     Ok(losses)

@@ -1,6 +1,6 @@
-//! A simple model of the log, and a runner that applies operations to both and compares them.
+//! A simple model of the WAL, and a runner that applies operations to both and compares them.
 //!
-//! INVARIANT: after any crash, the log consists of everything acknowledged, followed by some prefix of the records that
+//! INVARIANT: after any crash, the WAL consists of everything acknowledged, followed by some prefix of the records that
 //! were being written.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) fn config(background: bool) -> Config {
     Config { segment_bytes: 4096, background, ..Config::new(IDENTITY) }
 }
 
-/// An operation on a log.
+/// An operation on a WAL.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     /// Appends entries with `sizes` bytes of data, starting `back` entries before the end, in a term increased by
@@ -31,7 +31,7 @@ pub(crate) enum Op {
     Release {
         keep: u64,
     },
-    /// Resets the log to an index that is `ahead` entries after the end.
+    /// Resets the WAL to an index that is `ahead` entries after the end.
     Reset {
         ahead: u64,
     },
@@ -80,7 +80,7 @@ impl State {
         }
     }
 
-    /// Compares the state with an open log.
+    /// Compares the state with an open WAL.
     fn check(&self, wal: &Wal, found: &Recovered) -> Result<(), String> {
         if found.last_index != self.last() {
             return Err(format!("last index {} instead of {}", found.last_index, self.last()));
@@ -98,7 +98,7 @@ impl State {
         self.check_entries(wal, found.first_index)
     }
 
-    /// Compares all entries from `first` on, read in pieces.
+    /// Compares all entries from `first` on, read in chunks.
     pub(crate) fn check_entries(&self, wal: &Wal, first: u64) -> Result<(), String> {
         let reader = wal.reader();
         let (mut low, high) = (first, self.last() + 1);
@@ -120,10 +120,10 @@ impl State {
     }
 }
 
-/// A log and its model.
+/// A WAL and its model.
 pub(crate) struct ModelRunner {
     pub(crate) wal: Option<Wal>,
-    /// The state that the log has acknowledged.
+    /// The state that the WAL has acknowledged.
     pub(crate) acked: State,
     /// The records appended since, which are not acknowledged.
     pub(crate) steps: Vec<RecordEffect>,
@@ -138,14 +138,14 @@ impl Default for ModelRunner {
 }
 
 impl ModelRunner {
-    /// The current state of the log.
+    /// The current state of the WAL.
     pub(crate) fn state(&self) -> State {
         let mut state = self.acked.clone();
         self.steps.iter().for_each(|step| state.apply(step));
         state
     }
 
-    /// Opens the log, and checks that it contains everything acknowledged and a prefix of what followed.
+    /// Opens the WAL, and checks that it contains everything acknowledged and a prefix of what followed.
     pub(crate) fn open(&mut self, disk: Arc<dyn Disk>, config: &Config) -> Result<(), String> {
         self.wal = None;
         let (wal, found) = Wal::open(disk, config).map_err(|error| format!("{error}: {error:?}"))?;
