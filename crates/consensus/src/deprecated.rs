@@ -3,18 +3,51 @@
 #![allow(deprecated, reason = "they refer to each other")]
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use types::MemberId;
+use wal::{Batch, Wal};
 
-use crate::driver::Driver;
 use crate::driver::stepper::DynStepper;
+use crate::driver::{Driver, DriverError, QueueError, ReplicaHandle};
+use crate::mailbox::{Closed, Mailbox};
+use crate::message::{Envelope, PeerChannel};
+use crate::proposal::ProposalKind;
+use crate::replica::{Append, Replica};
+use crate::snapshot::SnapshotMeta;
+use crate::status::RaftState;
+use crate::storage::LogError;
+
 #[deprecated(note = "use `DriverError` and `QueueError`")]
 pub use crate::driver::{DriverError as Failure, QueueError as Refused};
-use crate::proposal::ProposalKind;
-#[deprecated(note = "use `ProposeError`")]
-pub use crate::proposal::ProposeError as NotTaken;
+#[deprecated(note = "use `PeerChannel`")]
+pub use crate::message::PeerChannel as Lane;
+#[deprecated(note = "use `MemberChange`, `ProposalKind` and `ProposeError`")]
+pub use crate::proposal::{MemberChange as Change, ProposalKind as Kind, ProposeError as NotTaken};
+
+#[deprecated(note = "use `persist`")]
+pub fn write_down(
+    wal: &mut Wal,
+    batch: &mut Batch,
+    appends: impl Iterator<Item = Append>,
+    install: impl FnMut(&SnapshotMeta) -> Result<(), String>,
+) -> Result<Option<u64>, DriverError> {
+    crate::driver::wal_writer::persist(wal, batch, appends, install)
+}
+
 #[deprecated(note = "use `RaftState`")]
-pub use crate::status::RaftState as Standing;
+pub type Standing = RaftState;
+#[deprecated(note = "use `CommittedEntry`")]
+pub type Committed<W> = crate::proposal::CommittedEntry<W>;
+#[deprecated(note = "use `ReadyReads`")]
+pub type Readable<R> = crate::proposal::ReadyReads<R>;
+#[deprecated(note = "use `SnapshotMeta`")]
+pub type SnapshotMark = SnapshotMeta;
+#[deprecated(note = "use `EntryFetch`")]
+pub type Fetch = crate::storage::fetch::EntryFetch;
+#[deprecated(note = "use `FetchedEntries`")]
+pub type Fetched = crate::storage::fetch::FetchedEntries;
 
 /// Steps the replica when it is dropped.
 #[deprecated(note = "use `Driver::step`")]
@@ -28,14 +61,106 @@ impl Drop for Nudge {
 }
 
 #[doc(hidden)]
+impl Envelope {
+    #[deprecated(note = "use `channel`")]
+    pub fn lane(&self) -> PeerChannel {
+        self.channel()
+    }
+}
+
+#[doc(hidden)]
+impl<T> Mailbox<T> {
+    #[deprecated(note = "use `push_no_wake`")]
+    pub fn leave(&self, item: T) -> Result<(), Closed> {
+        self.push_no_wake(item)
+    }
+
+    #[deprecated(note = "use `wake`")]
+    pub fn rouse(&self) {
+        self.wake();
+    }
+
+    #[deprecated(note = "use `spin_wait`")]
+    pub fn look_out(&self, span: Duration) -> bool {
+        self.spin_wait(span)
+    }
+}
+
+#[doc(hidden)]
+impl<W, R> Replica<W, R> {
+    #[deprecated(note = "use `fatal_error`")]
+    pub fn broken(&mut self) -> Option<LogError> {
+        self.fatal_error()
+    }
+
+    #[deprecated(note = "use `report_peer_down`")]
+    pub fn gone(&mut self, member: MemberId) {
+        self.report_peer_down(member);
+    }
+
+    #[deprecated(note = "use `broadcast_heartbeat`")]
+    pub fn reach_out(&mut self) {
+        self.broadcast_heartbeat();
+    }
+
+    #[deprecated(note = "use `transfer_leadership`")]
+    pub fn transfer(&mut self, member: MemberId) {
+        self.transfer_leadership(member);
+    }
+
+    #[deprecated(note = "use `skip_commit_broadcast`")]
+    pub fn tell_commits_later(&mut self, later: bool) {
+        self.skip_commit_broadcast(later);
+    }
+
+    #[deprecated(note = "use `drop_tickets`")]
+    pub fn forget_tickets(&mut self) {
+        self.drop_tickets();
+    }
+
+    #[deprecated(note = "use `batch_threshold_bytes`")]
+    pub fn patience_bytes(&mut self) -> usize {
+        self.batch_threshold_bytes()
+    }
+
+    #[deprecated(note = "use `enable_async_fetch`")]
+    pub fn read_aside(&mut self) {
+        self.enable_async_fetch();
+    }
+
+    #[deprecated(note = "use `raft_state`")]
+    pub fn standing(&self) -> RaftState {
+        self.raft_state()
+    }
+}
+
+#[doc(hidden)]
 impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
     #[deprecated(note = "use `Driver::queue_proposal` and `Driver::step`")]
-    pub fn propose(&self, data: Bytes, kind: ProposalKind, ticket: W) -> Result<Option<Nudge>, Refused> {
+    pub fn propose(&self, data: Bytes, kind: ProposalKind, ticket: W) -> Result<Option<Nudge>, QueueError> {
         Ok(self.queue_proposal(data, kind, ticket)?.then(|| Nudge(self.stepper())))
     }
 
     #[deprecated(note = "use `Driver::queue_read` and `Driver::step`")]
-    pub fn read(&self, ticket: R) -> Result<Option<Nudge>, Refused> {
+    pub fn read(&self, ticket: R) -> Result<Option<Nudge>, QueueError> {
         Ok(self.queue_read(ticket)?.then(|| Nudge(self.stepper())))
+    }
+
+    #[deprecated(note = "use `transfer_leadership`")]
+    pub fn transfer(&self, member: MemberId) {
+        self.transfer_leadership(member);
+    }
+}
+
+#[doc(hidden)]
+impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
+    #[deprecated(note = "use `report_peer_down`")]
+    pub fn gone(&self, member: MemberId) {
+        self.report_peer_down(member);
+    }
+
+    #[deprecated(note = "use `broadcast_heartbeat`")]
+    pub fn reach_out(&self) {
+        self.broadcast_heartbeat();
     }
 }

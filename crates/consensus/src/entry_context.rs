@@ -11,7 +11,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 use types::MemberId;
 
-use crate::proposal::Change;
+use crate::proposal::MemberChange;
 
 const RUN_BYTES: usize = 32;
 
@@ -62,7 +62,7 @@ pub(crate) fn encode(runs: &[ForwardedRun]) -> Vec<u8> {
 /// Encodes the context of a membership change, and creates raft's description of it.
 pub(crate) fn encode_conf_change(
     command: &[u8],
-    change: Change,
+    change: MemberChange,
     run: Option<ForwardedRun>,
 ) -> (Vec<u8>, ConfChange) {
     let mut context = Vec::with_capacity(1 + RUN_BYTES + command.len());
@@ -75,7 +75,7 @@ pub(crate) fn encode_conf_change(
 }
 
 /// Decodes an entry: its commands, the membership change that it requests, and its runs.
-pub(crate) fn read(entry: Entry) -> (Bytes, Option<Change>, Vec<ForwardedRun>) {
+pub(crate) fn read(entry: Entry) -> (Bytes, Option<MemberChange>, Vec<ForwardedRun>) {
     let mut context = entry.context.clone();
     match entry.get_entry_type() {
         EntryType::EntryNormal => {
@@ -93,12 +93,12 @@ pub(crate) fn read(entry: Entry) -> (Bytes, Option<Change>, Vec<ForwardedRun>) {
 
 /// Converts the change to raft's type. The context byte distinguishes a promotion from a new voter, which raft does
 /// not.
-pub(crate) fn to_raft(change: Change) -> ConfChange {
+pub(crate) fn to_raft(change: MemberChange) -> ConfChange {
     let (kind, mark) = match change {
-        Change::AddVoter(_) => (ConfChangeType::AddNode, 0),
-        Change::AddLearner(_) => (ConfChangeType::AddLearnerNode, 0),
-        Change::Promote(_) => (ConfChangeType::AddNode, 1),
-        Change::Remove(_) => (ConfChangeType::RemoveNode, 0),
+        MemberChange::AddVoter(_) => (ConfChangeType::AddNode, 0),
+        MemberChange::AddLearner(_) => (ConfChangeType::AddLearnerNode, 0),
+        MemberChange::Promote(_) => (ConfChangeType::AddNode, 1),
+        MemberChange::Remove(_) => (ConfChangeType::RemoveNode, 0),
     };
     let mut raft = ConfChange { node_id: change.member().0, ..ConfChange::default() };
     raft.set_change_type(kind);
@@ -106,12 +106,12 @@ pub(crate) fn to_raft(change: Change) -> ConfChange {
     raft
 }
 
-fn from_raft(change: &ConfChange) -> Option<Change> {
+fn from_raft(change: &ConfChange) -> Option<MemberChange> {
     let member = MemberId(change.node_id);
     (member.0 != 0).then(|| match change.get_change_type() {
-        ConfChangeType::AddNode if change.context.first() == Some(&1) => Change::Promote(member),
-        ConfChangeType::AddNode => Change::AddVoter(member),
-        ConfChangeType::AddLearnerNode => Change::AddLearner(member),
-        ConfChangeType::RemoveNode => Change::Remove(member),
+        ConfChangeType::AddNode if change.context.first() == Some(&1) => MemberChange::Promote(member),
+        ConfChangeType::AddNode => MemberChange::AddVoter(member),
+        ConfChangeType::AddLearnerNode => MemberChange::AddLearner(member),
+        ConfChangeType::RemoveNode => MemberChange::Remove(member),
     })
 }

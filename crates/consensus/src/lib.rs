@@ -1,16 +1,17 @@
 //! Consensus: puts opaque commands into a single order that a majority has on disk. The only crate that uses raft.
 //!
 //! [`Replica`] is raft without I/O: events go in, and work comes out. [`Driver`] runs it in a member. The threads that
-//! bring events step the replica, which never waits for disk or network; a separate thread writes the log. This crate
+//! submit events step the replica, which never waits for disk or network; a separate thread writes the WAL. This crate
 //! does not know the meaning of an entry. It returns the ticket of the request that it belongs to.
 //!
-//! INVARIANT: an entry is handed out as committed only after it is durable on a majority, and on this member if that is
+//! INVARIANT: an entry is reported as committed only after it is durable on a majority, and on this member if that is
 //! needed for the majority.
 //! INVARIANT: term and vote are durable before any message that depends on them is sent.
 //! INVARIANT: a proposal that is reported as refused never takes effect. If a ticket is dropped, the result is unknown.
 //! INVARIANT: a read is released at an index that was committed after the read began, by a leader that has committed an
 //! entry in its term.
 
+#[doc(hidden)]
 mod deprecated;
 mod driver;
 mod entry_context;
@@ -29,7 +30,7 @@ pub use driver::wal_writer::persist;
 pub use driver::{Driver, DriverConfig, DriverError, QueueError, ReplicaHandle, Sink};
 pub use mailbox::{Closed, Mailbox};
 pub use message::{DecodeError, Envelope, PeerChannel};
-pub use proposal::{Change, CommittedEntry, Proposal, ProposalKind, ProposeError, ReadyReads};
+pub use proposal::{CommittedEntry, MemberChange, Proposal, ProposalKind, ProposeError, ReadyReads};
 pub use replica::{Append, Output, Replica, ReplicaConfig};
 pub use snapshot::{NoSnapshots, SnapshotMeta, SnapshotOffer, SnapshotSource};
 pub use status::{Membership, PeerProgress, PeerState, RaftState, ReplicaStatus, Role};

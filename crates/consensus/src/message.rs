@@ -10,7 +10,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use types::{MemberId, Term};
 
-use crate::proposal::{Change, ProposalKind, ProposeError};
+use crate::proposal::{MemberChange, ProposalKind, ProposeError};
 
 /// The stream for a message. Small urgent messages must not wait behind large ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(crate) struct Forward {
     pub(crate) term: u64,
     pub(crate) nonce: u64,
     pub(crate) first: u64,
-    pub(crate) proposals: Vec<(Option<Change>, Bytes)>,
+    pub(crate) proposals: Vec<(Option<MemberChange>, Bytes)>,
 }
 
 #[derive(Clone, Debug)]
@@ -253,30 +253,30 @@ fn is_peer_message(kind: MessageType) -> bool {
     }
 }
 
-fn put_change(out: &mut BytesMut, change: Option<Change>) {
+fn put_change(out: &mut BytesMut, change: Option<MemberChange>) {
     let number = match change {
         None => return out.put_u8(0),
-        Some(Change::AddVoter(_)) => 1,
-        Some(Change::AddLearner(_)) => 2,
-        Some(Change::Promote(_)) => 3,
-        Some(Change::Remove(_)) => 4,
+        Some(MemberChange::AddVoter(_)) => 1,
+        Some(MemberChange::AddLearner(_)) => 2,
+        Some(MemberChange::Promote(_)) => 3,
+        Some(MemberChange::Remove(_)) => 4,
     };
     out.put_u8(number);
     out.put_u64(change.map_or(0, |change| change.member().0));
 }
 
 #[allow(clippy::option_option, reason = "`None` is an error, `Some(None)` is no change")]
-fn read_change(bytes: &mut Bytes) -> Option<Option<Change>> {
+fn read_change(bytes: &mut Bytes) -> Option<Option<MemberChange>> {
     let number = bytes.try_get_u8().ok()?;
     if number == 0 {
         return Some(None);
     }
     let member = MemberId(bytes.try_get_u64().ok()?);
     Some(Some(match number {
-        1 => Change::AddVoter(member),
-        2 => Change::AddLearner(member),
-        3 => Change::Promote(member),
-        4 => Change::Remove(member),
+        1 => MemberChange::AddVoter(member),
+        2 => MemberChange::AddLearner(member),
+        3 => MemberChange::Promote(member),
+        4 => MemberChange::Remove(member),
         _ => return None,
     }))
 }
@@ -319,7 +319,7 @@ fn read_forward_refused(bytes: &mut Bytes) -> Option<ForwardRefused> {
 }
 
 /// The encoding of a proposal's kind. Internal proposals are never forwarded.
-pub(crate) fn conf_change_of(kind: ProposalKind) -> Option<Change> {
+pub(crate) fn conf_change_of(kind: ProposalKind) -> Option<MemberChange> {
     match kind {
         ProposalKind::Change(change) => Some(change),
         ProposalKind::Normal | ProposalKind::Chore(Term(_)) => None,

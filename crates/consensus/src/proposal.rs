@@ -5,7 +5,7 @@ use types::{Index, MemberId, Term};
 
 /// A membership change. It takes effect when [`crate::Replica::change_applied`] is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum MemberChange {
     /// Adds a new member as a voter.
     AddVoter(MemberId),
     /// Adds a new member as a learner.
@@ -16,7 +16,7 @@ pub enum Change {
     Remove(MemberId),
 }
 
-impl std::fmt::Display for Change {
+impl std::fmt::Display for MemberChange {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let action = match self {
             Self::AddVoter(_) => "add voter",
@@ -28,7 +28,7 @@ impl std::fmt::Display for Change {
     }
 }
 
-impl Change {
+impl MemberChange {
     /// The member that is changed.
     pub fn member(self) -> MemberId {
         match self {
@@ -45,7 +45,7 @@ pub enum ProposalKind {
     /// An internal task of a leader. Dropped unless this member still leads in this term, and never forwarded.
     Chore(Term),
     /// A membership change. Only one can be in progress at a time.
-    Change(Change),
+    Change(MemberChange),
 }
 
 /// An encoded command with its ticket.
@@ -83,7 +83,7 @@ pub struct CommittedEntry<W> {
     /// The commands of the entry, possibly none.
     pub data: Bytes,
     /// The membership change that its only command requests.
-    pub change: Option<Change>,
+    pub change: Option<MemberChange>,
     /// The tickets of the commands that were proposed by this process, each with the position of its command in the
     /// entry, ascending.
     pub tickets: Vec<(usize, W)>,

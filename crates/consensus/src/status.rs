@@ -76,8 +76,8 @@ pub struct ReplicaStatus {
 impl ReplicaStatus {
     /// The best target for a leadership transfer: the recently active voter with the most entries.
     pub fn transfer_target(&self) -> Option<MemberId> {
-        let heirs = self.peers.iter().filter(|peer| peer.active && !peer.learner);
-        heirs.max_by_key(|peer| peer.matched).map(|transfer_target| transfer_target.id)
+        let candidates = self.peers.iter().filter(|peer| peer.active && !peer.learner);
+        candidates.max_by_key(|peer| peer.matched).map(|peer| peer.id)
     }
 }
 

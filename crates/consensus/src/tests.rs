@@ -1,7 +1,5 @@
-//! Step-by-step tests of the replica of a single-member cluster, with a real log on a simulated disk; and of the
+//! Step-by-step tests of the replica of a single-member cluster, with a real WAL on a simulated disk; and of the
 //! driver.
-
-#![allow(deprecated, reason = "a nudge queues and steps, so this tests both ways to call the driver")]
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -69,22 +67,22 @@ fn propose(replica: &mut TestReplica, proposals: &[(&'static str, &'static str)]
 
 /// Does the work of all outputs. Returns the committed entries and released reads as text.
 fn drain_outputs(replica: &mut TestReplica, wal: &mut Wal) -> Vec<String> {
-    let mut story = Vec::new();
+    let mut events = Vec::new();
     while let Some(output) = replica.output() {
         for entry in output.committed {
             let data = String::from_utf8_lossy(&entry.data).into_owned();
             let tickets: Vec<_> = entry.tickets.iter().map(|(_, ticket)| ticket).collect();
-            story.push(format!("{}@{} {data} {tickets:?}", entry.index, entry.term));
+            events.push(format!("{}@{} {data} {tickets:?}", entry.index, entry.term));
         }
         for read in output.readable {
-            story.push(format!("read at {} {:?}", read.index, read.tickets));
+            events.push(format!("read at {} {:?}", read.index, read.tickets));
         }
         if let Some(append) = output.append {
             write(wal, &append);
             replica.persisted(append.number);
         }
     }
-    story
+    events
 }
 
 fn write(wal: &mut Wal, append: &Append) {
@@ -102,9 +100,9 @@ fn first_leader_has_term_two_and_reads_wait_for_its_commit() {
     assert_eq!((replica.raft_state().role, replica.raft_state().leader), (Role::Candidate, MemberId(0)));
     assert!(!replica.raft_state().confirmed);
     assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []", "read at 2 [\"r\"]"]);
-    let standing = replica.raft_state();
-    assert_eq!((standing.term, standing.leader, standing.role), (Term(2), MemberId(7), Role::Leader));
-    assert!(standing.confirmed);
+    let state = replica.raft_state();
+    assert_eq!((state.term, state.leader, state.role), (Term(2), MemberId(7), Role::Leader));
+    assert!(state.confirmed);
 }
 
 #[test]
@@ -164,7 +162,7 @@ fn committed_entries_are_replayed_after_crash() {
 
     let (mut wal, hard_state) = open(&disk.power_loss(Loss::All));
     let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
-    // The state machine had nothing on disk, so all entries are handed out again, without tickets.
+    // The state machine had nothing on disk, so all entries are delivered again, without tickets.
     assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []", "3@2 a []", "4@3  []"]);
 }
 
@@ -192,10 +190,10 @@ impl RecordingSink {
     }
 
     fn wait(&self, what: &str, until: impl Fn(&SinkEvents) -> bool) {
-        let mut seen = self.0.0.lock();
-        while !until(&seen) {
+        let mut events = self.0.0.lock();
+        while !until(&events) {
             assert!(
-                !self.0.1.wait_for(&mut seen, Duration::from_secs(20)).timed_out(),
+                !self.0.1.wait_for(&mut events, Duration::from_secs(20)).timed_out(),
                 "timed out waiting for {what}"
             );
         }
@@ -204,15 +202,16 @@ impl RecordingSink {
 
 impl Sink<&'static str, &'static str> for RecordingSink {
     fn committed(&self, entries: Vec<CommittedEntry<&'static str>>) {
-        self.record(|seen| {
-            seen.committed
+        self.record(|events| {
+            events
+                .committed
                 .extend(entries.into_iter().flat_map(|entry| entry.tickets).map(|(_, ticket)| ticket));
         });
     }
     fn wake_applier(&self) {}
     fn apply_here(&self) {}
     fn readable(&self, reads: Vec<ReadyReads<&'static str>>) {
-        self.record(|seen| seen.released.extend(reads.into_iter().flat_map(|read| read.tickets)));
+        self.record(|events| events.released.extend(reads.into_iter().flat_map(|read| read.tickets)));
     }
     fn refused(&self, _tickets: Vec<(&'static str, ProposeError)>) {}
     fn messages(&self, _messages: Vec<Envelope>) {}
@@ -220,9 +219,8 @@ impl Sink<&'static str, &'static str> for RecordingSink {
     fn install(&self, _mark: &SnapshotMeta) -> Result<(), String> {
         Err("there are no snapshots".to_owned())
     }
-    fn raft_state_changed(&self, _standing: RaftState) {}
     fn failed(&self, _failure: DriverError) {
-        self.record(|seen| seen.failed = true);
+        self.record(|events| events.failed = true);
     }
 }
 
@@ -236,51 +234,66 @@ fn start_driver_with_tick(
 ) -> (Driver<&'static str, &'static str>, RecordingSink) {
     let (wal, hard_state) = open(disk);
     let replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
-    let watcher = RecordingSink::default();
+    let sink = RecordingSink::default();
     let config = DriverConfig { tick, waiting_max: 64 };
     let driver = Driver::start(
         config,
         replica,
         wal,
-        |_| Arc::new(watcher.clone()),
+        |_| Arc::new(sink.clone()),
         Arc::new(AtomicU64::new(BOOTSTRAP_INDEX)),
     )
     .expect("threads start");
-    (driver, watcher)
+    (driver, sink)
+}
+
+/// Steps the replica if the result of queueing a request asks for it.
+fn step_if_asked<T: Send + 'static>(
+    driver: &Driver<T, T>,
+    queued: Result<bool, QueueError>,
+) -> Result<(), QueueError> {
+    if queued? {
+        driver.step();
+    }
+    Ok(())
+}
+
+fn put<T: Send + 'static>(driver: &Driver<T, T>, ticket: T) -> Result<(), QueueError> {
+    step_if_asked(driver, driver.queue_proposal(Bytes::from_static(b"put"), ProposalKind::Normal, ticket))
 }
 
 #[test]
 fn driver_commits_reads_and_stops() {
-    let (driver, watcher) = start_driver(&SimDisk::default());
-    driver.propose(Bytes::from_static(b"a"), ProposalKind::Normal, "write").expect("taken");
-    driver.read("read").expect("taken");
-    watcher.wait("the write and the read", |seen| seen.committed == ["write"] && seen.released == ["read"]);
+    let (driver, sink) = start_driver(&SimDisk::default());
+    put(&driver, "write").expect("taken");
+    step_if_asked(&driver, driver.queue_read("read")).expect("taken");
+    sink.wait("the write and the read", |events| {
+        events.committed == ["write"] && events.released == ["read"]
+    });
     driver.stop();
-    assert_eq!(driver.propose(Bytes::new(), ProposalKind::Normal, "late").err(), Some(QueueError::Stopped));
+    assert_eq!(put(&driver, "late").err(), Some(QueueError::Stopped));
 }
 
 #[test]
 fn failed_sync_stops_driver_without_committing() {
     let disk = SimDisk::default();
-    let (driver, watcher) = start_driver(&disk);
-    driver.propose(Bytes::from_static(b"a"), ProposalKind::Normal, "before").expect("taken");
-    watcher.wait("the first write", |seen| seen.committed == ["before"]);
+    let (driver, sink) = start_driver(&disk);
+    put(&driver, "before").expect("taken");
+    sink.wait("the first write", |events| events.committed == ["before"]);
     disk.fail_sync(disk.writes_and_syncs().1);
-    driver.propose(Bytes::from_static(b"b"), ProposalKind::Normal, "after").expect("taken");
-    watcher.wait("the failure", |seen| seen.failed);
-    while driver.propose(Bytes::from_static(b"c"), ProposalKind::Normal, "late").err()
-        != Some(QueueError::Stopped)
-    {
+    put(&driver, "after").expect("taken");
+    sink.wait("the failure", |events| events.failed);
+    while put(&driver, "late").err() != Some(QueueError::Stopped) {
         std::thread::yield_now();
     }
     driver.stop();
-    assert_eq!(watcher.0.0.lock().committed, ["before"]);
+    assert_eq!(sink.0.0.lock().committed, ["before"]);
 }
 
 #[test]
 fn concurrent_requests_are_answered_without_ticks() {
-    // Without ticks, only the threads that bring events step the replica.
-    let (driver, watcher) = start_driver_with_tick(&SimDisk::default(), Duration::from_hours(1));
+    // Without ticks, only the threads that submit events step the replica.
+    let (driver, sink) = start_driver_with_tick(&SimDisk::default(), Duration::from_hours(1));
     let (threads, each) = (8, 500);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -288,12 +301,12 @@ fn concurrent_requests_are_answered_without_ticks() {
                 for number in 0..each {
                     loop {
                         let taken = if number % 3 == 0 {
-                            driver.read("read")
+                            step_if_asked(&driver, driver.queue_read("read"))
                         } else {
-                            driver.propose(Bytes::from_static(b"c"), ProposalKind::Normal, "write")
+                            put(&driver, "write")
                         };
                         match taken {
-                            Ok(nudge) => break drop(nudge),
+                            Ok(()) => break,
                             Err(QueueError::Busy) => std::thread::yield_now(),
                             Err(QueueError::Stopped) => panic!("the driver has stopped"),
                         }
@@ -303,6 +316,6 @@ fn concurrent_requests_are_answered_without_ticks() {
         }
     });
     let all = threads * each;
-    watcher.wait("all of them", |seen| seen.committed.len() + seen.released.len() == all);
+    sink.wait("all of them", |events| events.committed.len() + events.released.len() == all);
     driver.stop();
 }

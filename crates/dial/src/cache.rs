@@ -66,7 +66,7 @@ impl<K: Ord, V: Clone + Send + Sync + 'static> Cache<K, V> {
             entry.send_modify(|entry| entry.is_running = true);
             let done = Arc::clone(entry);
             // Not in a runtime's pool: the end of a program would wait for it.
-            let spawned = std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
+            let spawned = std::thread::Builder::new().name("dns-lookup".to_owned()).spawn(move || {
                 let result = lookup().map_err(|error| error.to_string());
                 done.send_replace(Entry { is_running: false, last: Some((Instant::now(), result)) });
             });

@@ -5,6 +5,8 @@
 
 mod chain;
 mod clock;
+#[doc(hidden)]
+mod deprecated;
 mod duration;
 mod fs;
 mod local_waker;
@@ -14,6 +16,8 @@ mod wake_batch;
 
 pub use chain::error_chain;
 pub use clock::{Clock, ManualClock, SystemClock};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use duration::{format_duration, parse_duration};
 pub use fs::{sync_path, write_atomic};
 pub use local_waker::LocalWaker;

@@ -1,10 +1,10 @@
 //! Wakes many tasks of a single-threaded runtime from another thread, at the cost of a single wakeup.
 //!
-//! Each wakeup of such a runtime from outside goes through a locked queue and writes to a file descriptor. A bell takes
+//! Each wakeup of such a runtime from outside goes through a locked queue and writes to a file descriptor. A local waker takes
 //! many wakers at once, calls only one of them from outside, and calls the others on the runtime's own thread, where
 //! this is very cheap.
 //!
-//! INVARIANT: every waker passed to a bell is called, at the latest when the bell is removed.
+//! INVARIANT: every waker passed to a local waker is called, at the latest when that is removed.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -28,23 +28,23 @@ struct State {
 }
 
 impl LocalWaker {
-    /// The bell of the current thread, if it has one.
+    /// The local waker of the current thread, if it has one.
     pub fn current() -> Option<Arc<Self>> {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    /// Installs a bell on the current thread, which must also run the returned future. The future never completes;
-    /// dropping it removes the bell.
+    /// Installs a local waker on the current thread, which must also run the returned future. The future never completes;
+    /// dropping it removes the local waker.
     pub fn install() -> impl Future<Output = ()> + use<> {
-        let bell = Arc::new(Self::default());
-        CURRENT.set(Some(Arc::clone(&bell)));
-        let up = InstallGuard(bell);
+        let local = Arc::new(Self::default());
+        CURRENT.set(Some(Arc::clone(&local)));
+        let guard = InstallGuard(local);
         let mut due = Vec::new();
         poll_fn(move |context| {
-            let mut state = up.0.lock();
+            let mut state = guard.0.lock();
             std::mem::swap(&mut state.wakers, &mut due);
             match &mut state.task {
-                Some(ringer) => ringer.clone_from(context.waker()),
+                Some(task) => task.clone_from(context.waker()),
                 none => *none = Some(context.waker().clone()),
             }
             drop(state);
@@ -53,19 +53,19 @@ impl LocalWaker {
         })
     }
 
-    /// Calls all wakers on the bell's thread, and leaves `wakers` empty. Can be called from any thread.
+    /// Calls all wakers on its thread, and leaves `wakers` empty. Can be called from any thread.
     pub fn wake_all(&self, wakers: &mut Vec<Waker>) {
         let mut state = self.lock();
         if state.is_removed {
             drop(state);
             return wakers.drain(..).for_each(Waker::wake);
         }
-        let is_ringing = !state.wakers.is_empty();
+        let is_woken = !state.wakers.is_empty();
         state.wakers.append(wakers);
-        let ringer = if is_ringing { None } else { state.task.clone() };
+        let task = if is_woken { None } else { state.task.clone() };
         drop(state);
-        if let Some(ringer) = ringer {
-            ringer.wake();
+        if let Some(task) = task {
+            task.wake();
         }
     }
 
@@ -75,7 +75,7 @@ impl LocalWaker {
     }
 }
 
-/// Removes the bell when it is dropped.
+/// Removes the local waker when it is dropped.
 struct InstallGuard(Arc<LocalWaker>);
 
 impl Drop for InstallGuard {
@@ -85,11 +85,11 @@ impl Drop for InstallGuard {
         let wakers = std::mem::take(&mut state.wakers);
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
-        // The thread may have another bell by now, or may be exiting.
-        let _ = CURRENT.try_with(|here| {
-            let mut here = here.borrow_mut();
-            if here.as_ref().is_some_and(|here| Arc::ptr_eq(here, &self.0)) {
-                *here = None;
+        // The thread may have another local waker by now, or may be exiting.
+        let _ = CURRENT.try_with(|current| {
+            let mut current = current.borrow_mut();
+            if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, &self.0)) {
+                *current = None;
             }
         });
     }
@@ -112,32 +112,32 @@ mod tests {
         }
     }
 
-    fn wake_count(of: &Arc<WakeCounter>) -> usize {
-        of.0.load(Ordering::Relaxed)
+    fn wake_count(counter: &Arc<WakeCounter>) -> usize {
+        counter.0.load(Ordering::Relaxed)
     }
 
     #[test]
     fn wake_all_needs_one_cross_thread_wakeup() {
         assert!(LocalWaker::current().is_none());
-        let (ringer, task) = (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
-        let waker = Waker::from(Arc::clone(&ringer));
+        let (runner, task) = (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
+        let waker = Waker::from(Arc::clone(&runner));
         let mut context = Context::from_waker(&waker);
         {
-            let mut up = pin!(LocalWaker::install());
-            let bell = LocalWaker::current().expect("the bell is installed");
-            assert!(up.as_mut().poll(&mut context).is_pending());
+            let mut guard = pin!(LocalWaker::install());
+            let local = LocalWaker::current().expect("it is installed");
+            assert!(guard.as_mut().poll(&mut context).is_pending());
             let mut wakers = vec![Waker::from(Arc::clone(&task)); 3];
-            bell.wake_all(&mut wakers);
-            bell.wake_all(&mut vec![Waker::from(Arc::clone(&task))]);
+            local.wake_all(&mut wakers);
+            local.wake_all(&mut vec![Waker::from(Arc::clone(&task))]);
             assert!(wakers.is_empty());
-            assert_eq!((wake_count(&ringer), wake_count(&task)), (1, 0));
-            assert!(up.as_mut().poll(&mut context).is_pending());
-            assert_eq!((wake_count(&ringer), wake_count(&task)), (1, 4));
-            // After that, the next wakeup calls the ringer again.
-            bell.wake_all(&mut vec![Waker::from(Arc::clone(&task))]);
-            assert_eq!((wake_count(&ringer), wake_count(&task)), (2, 4));
+            assert_eq!((wake_count(&runner), wake_count(&task)), (1, 0));
+            assert!(guard.as_mut().poll(&mut context).is_pending());
+            assert_eq!((wake_count(&runner), wake_count(&task)), (1, 4));
+            // After that, the next wakeup calls its task again.
+            local.wake_all(&mut vec![Waker::from(Arc::clone(&task))]);
+            assert_eq!((wake_count(&runner), wake_count(&task)), (2, 4));
         }
-        // Dropping the bell calls the remaining wakers.
+        // Dropping the local waker calls the remaining wakers.
         assert_eq!(wake_count(&task), 5);
         assert!(LocalWaker::current().is_none());
     }
@@ -145,20 +145,20 @@ mod tests {
     #[test]
     fn removed_local_waker_wakes_directly() {
         let task = Arc::new(WakeCounter::default());
-        let up = LocalWaker::install();
-        let bell = LocalWaker::current().expect("the bell is installed");
-        drop(up);
-        bell.wake_all(&mut vec![Waker::from(Arc::clone(&task)); 2]);
+        let guard = LocalWaker::install();
+        let local = LocalWaker::current().expect("it is installed");
+        drop(guard);
+        local.wake_all(&mut vec![Waker::from(Arc::clone(&task)); 2]);
         assert_eq!(wake_count(&task), 2);
     }
 
     #[test]
     fn wakers_queued_before_first_poll_are_woken() {
         let task = Arc::new(WakeCounter::default());
-        let mut up = pin!(LocalWaker::install());
-        let bell = LocalWaker::current().expect("the bell is installed");
-        bell.wake_all(&mut vec![Waker::from(Arc::clone(&task))]);
-        assert!(up.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        let mut guard = pin!(LocalWaker::install());
+        let local = LocalWaker::current().expect("it is installed");
+        local.wake_all(&mut vec![Waker::from(Arc::clone(&task))]);
+        assert!(guard.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         assert_eq!(wake_count(&task), 1);
     }
 }

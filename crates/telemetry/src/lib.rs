@@ -5,6 +5,8 @@
 //!
 //! INVARIANT: a log output that fails or blocks never stops a member.
 
+#[doc(hidden)]
+mod deprecated;
 mod histograms;
 mod log;
 mod log_format;
@@ -16,6 +18,8 @@ mod sinks;
 mod stripes;
 mod traces;
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use log::{
     FATAL, Log, LogError, LogLevel, LogOutput, LogSettings, dropped_log_lines, flush_log, init_log,
     init_queued_log, init_terminal_log,

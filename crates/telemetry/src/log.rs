@@ -198,8 +198,8 @@ fn build_subscriber(
 }
 
 fn targets(level: LogLevel) -> Targets {
-    let guests = NOISY_TARGETS.map(|guest| (guest, level.filter().min(LevelFilter::WARN)));
-    Targets::new().with_default(level.filter()).with_targets(guests).with_target(FATAL, LevelFilter::ERROR)
+    let noisy = NOISY_TARGETS.map(|target| (target, level.filter().min(LevelFilter::WARN)));
+    Targets::new().with_default(level.filter()).with_targets(noisy).with_target(FATAL, LevelFilter::ERROR)
 }
 
 #[cfg(test)]
@@ -218,15 +218,14 @@ mod tests {
     }
 
     fn capture_text(level: LogLevel, format: LogFormat, write: impl FnOnce(&Log)) -> String {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let outputs =
-            [LogOutput::File(folder.path().join("a.log")), LogOutput::File(folder.path().join("b.log"))];
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let outputs = [LogOutput::File(dir.path().join("a.log")), LogOutput::File(dir.path().join("b.log"))];
         let settings = LogSettings { level, outputs: outputs.to_vec(), format, rotation: None };
         let outputs = Tee::open(&settings.outputs, settings.rotation.as_ref()).expect("the files open");
         let (log, subscriber) = build_subscriber(settings.level, LineFormat(Some(settings.format)), outputs);
         tracing::subscriber::with_default(subscriber, || write(&log));
         let [a, b] =
-            ["a.log", "b.log"].map(|name| fs::read_to_string(folder.path().join(name)).expect("written"));
+            ["a.log", "b.log"].map(|name| fs::read_to_string(dir.path().join(name)).expect("written"));
         assert_eq!(a, b, "every output gets every line");
         a
     }

@@ -138,7 +138,7 @@ fn caller(file: &str, line: u32) -> String {
     let mut parts = file.rsplit('/').filter(|part| *part != "src");
     let name = parts.next().unwrap_or_default();
     match parts.next() {
-        Some(folder) => format!("{folder}/{name}:{line}"),
+        Some(dir) => format!("{dir}/{name}:{line}"),
         None => format!("{name}:{line}"),
     }
 }

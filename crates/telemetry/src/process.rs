@@ -1,11 +1,11 @@
-//! Facts about this process from the operating system: the `process_*` metrics, and two metrics of etcd's own.
+//! Statistics of this process from the operating system: the `process_*` metrics, and two metrics of etcd's own.
 
 use std::fs;
 
 use metrics::{Gauge, Key, KeyName, Level, Metadata, Recorder, SharedString};
 use metrics_process::Collector;
 
-/// Facts about this process at one moment. A value is zero if it is unknown.
+/// Statistics of this process at one moment. A value is zero if it is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessStats {
     /// The program and its arguments.
@@ -102,10 +102,10 @@ mod tests {
 
     #[test]
     fn process_stats_report_own_process() {
-        let facts = ProcessStats::read();
-        assert!(facts.command_line.first().is_some_and(|program| program.contains("telemetry")), "{facts:?}");
-        assert!(facts.descriptors_max > 0 && facts.heap_bytes > 0, "{facts:?}");
-        assert!(facts.resident_bytes > facts.heap_bytes, "{facts:?}");
+        let stats = ProcessStats::read();
+        assert!(stats.command_line.first().is_some_and(|program| program.contains("telemetry")), "{stats:?}");
+        assert!(stats.descriptors_max > 0 && stats.heap_bytes > 0, "{stats:?}");
+        assert!(stats.resident_bytes > stats.heap_bytes, "{stats:?}");
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl Queue {
     pub(crate) fn start(write: impl Fn(&[u8]) + Send + 'static) -> io::Result<Arc<Self>> {
         let queue = Arc::new(Self::default());
         let own = Arc::clone(&queue);
-        std::thread::Builder::new().name("log".to_owned()).spawn(move || own.run(write))?;
+        std::thread::Builder::new().name("logger".to_owned()).spawn(move || own.run(write))?;
         Ok(queue)
     }
 

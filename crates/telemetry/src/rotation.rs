@@ -61,7 +61,7 @@ impl Rotation {
                 value.as_u64().ok_or_else(|| format!("{name} must be a non-negative integer, not {value}"))
             }
         };
-        let yes = |name: &str| match map.get(name) {
+        let flag = |name: &str| match map.get(name) {
             None => Ok(false),
             Some(value) => {
                 value.as_bool().ok_or_else(|| format!("{name} must be true or false, not {value}"))
@@ -75,8 +75,8 @@ impl Rotation {
             file_bytes_max: megabytes.saturating_mul(1 << 20),
             age_max: (days > 0).then(|| DAY.saturating_mul(days)),
             backups_max: (backups > 0).then_some(backups),
-            local_time: yes("localtime")?,
-            compress: yes("compress")?,
+            local_time: flag("localtime")?,
+            compress: flag("compress")?,
         })
     }
 }
@@ -130,32 +130,32 @@ impl LogFile {
         let now = OffsetDateTime::now_utc();
         let now = if rotation.local_time { OffsetDateTime::now_local().unwrap_or(now) } else { now };
         let stamp = now.format(TIMESTAMP).map_err(io::Error::other)?;
-        let (stem, ending) = split_extension(&self.path);
-        let backup = self.path.with_file_name(format!("{stem}-{stamp}{ending}"));
+        let (stem, extension) = split_extension(&self.path);
+        let backup = self.path.with_file_name(format!("{stem}-{stamp}{extension}"));
         fs::rename(&self.path, &backup)?;
         *open = OpenFile::open(&self.path)?;
         let (path, rotation) = (self.path.clone(), *rotation);
         // Compressing a large file must not block threads that log.
-        let tidy = move || {
+        let clean_up = move || {
             if rotation.compress {
                 drop(compress(&backup));
             }
             drop(remove_old_backups(&path, &rotation));
         };
-        thread::Builder::new().name("log-rotation".to_owned()).spawn(tidy).map(drop)
+        thread::Builder::new().name("log-rotation".to_owned()).spawn(clean_up).map(drop)
     }
 }
 
 /// Splits `a.log` into `a` and `.log`.
 fn split_extension(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.map(|part| part.to_string_lossy().into_owned());
-    let ending = text(path.extension()).map(|ending| format!(".{ending}")).unwrap_or_default();
-    (text(path.file_stem()).unwrap_or_default(), ending)
+    let extension = text(path.extension()).map(|extension| format!(".{extension}")).unwrap_or_default();
+    (text(path.file_stem()).unwrap_or_default(), extension)
 }
 
 fn compress(path: &Path) -> io::Result<()> {
-    let packed = PathBuf::from(format!("{}.gz", path.display()));
-    let mut out = GzEncoder::new(File::create(&packed)?, Compression::default());
+    let compressed = PathBuf::from(format!("{}.gz", path.display()));
+    let mut out = GzEncoder::new(File::create(&compressed)?, Compression::default());
     io::copy(&mut File::open(path)?, &mut out)?;
     out.finish()?.sync_all()?;
     fs::remove_file(path)
@@ -163,17 +163,17 @@ fn compress(path: &Path) -> io::Result<()> {
 
 /// Deletes old files that exceed the maximum age or number.
 fn remove_old_backups(path: &Path, rotation: &Rotation) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let (stem, ending) = split_extension(path);
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let (stem, extension) = split_extension(path);
     let is_backup = |name: &str| {
         let name = name.strip_suffix(".gz").unwrap_or(name);
-        let stamp = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&ending));
+        let stamp = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&extension));
         stamp.is_some_and(|stamp| {
             stamp.len() == TIMESTAMP_LENGTH
                 && stamp.bytes().all(|byte| byte.is_ascii_digit() || b"-T.".contains(&byte))
         })
     };
-    let entries = fs::read_dir(folder)?.flatten();
+    let entries = fs::read_dir(dir)?.flatten();
     let mut backups: Vec<String> =
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     backups.retain(|name| is_backup(name));
@@ -183,7 +183,7 @@ fn remove_old_backups(path: &Path, rotation: &Rotation) -> io::Result<()> {
     let mut known: Vec<&str> = backups.iter().map(|name| name.strip_suffix(".gz").unwrap_or(name)).collect();
     known.dedup();
     for name in &backups {
-        let file = folder.join(name);
+        let file = dir.join(name);
         let position = known.iter().position(|known| name.starts_with(known)).unwrap_or_default();
         // The file may have been deleted by someone else.
         let Ok(age) = fs::metadata(&file).and_then(|file| file.modified()) else { continue };
@@ -227,10 +227,10 @@ mod tests {
 
     #[test]
     fn full_file_is_rotated_and_oldest_backup_removed() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("a.log");
-        fs::write(folder.path().join("a-other.log"), "not ours").expect("written");
-        fs::write(folder.path().join("a-2020-01-01T00-00-00.000.log"), "old").expect("written");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("a.log");
+        fs::write(dir.path().join("a-other.log"), "not ours").expect("written");
+        fs::write(dir.path().join("a-2020-01-01T00-00-00.000.log"), "old").expect("written");
         let rotation =
             Rotation { file_bytes_max: 8, backups_max: Some(1), ..Rotation::parse("{}").expect("valid") };
         let file = LogFile::open(&path, Some(rotation)).expect("the log opens");
@@ -239,7 +239,7 @@ mod tests {
         }
         assert_eq!(fs::read_to_string(&path).expect("exists"), "second\n");
         remove_old_backups(&path, &rotation).expect("cleaned");
-        let mut names: Vec<String> = fs::read_dir(folder.path())
+        let mut names: Vec<String> = fs::read_dir(dir.path())
             .expect("exists")
             .flatten()
             .map(|entry| entry.file_name().to_string_lossy().into_owned())
@@ -247,22 +247,22 @@ mod tests {
         names.sort();
         assert_eq!(names.len(), 3, "{names:?}");
         assert!(names.contains(&"a-other.log".to_owned()) && !names.iter().any(|name| name.contains("2020")));
-        let backup = folder.path().join(names.iter().find(|name| name.starts_with("a-20")).expect("moved"));
+        let backup = dir.path().join(names.iter().find(|name| name.starts_with("a-20")).expect("moved"));
         assert_eq!(fs::read_to_string(&backup).expect("exists"), "first\n");
         compress(&backup).expect("packed");
         let mut text = String::new();
-        let packed = File::open(format!("{}.gz", backup.display())).expect("exists");
-        io::Read::read_to_string(&mut flate2::read::GzDecoder::new(packed), &mut text).expect("gzip");
+        let compressed = File::open(format!("{}.gz", backup.display())).expect("exists");
+        io::Read::read_to_string(&mut flate2::read::GzDecoder::new(compressed), &mut text).expect("gzip");
         assert!(text == "first\n" && !backup.exists());
     }
 
     #[test]
     fn reopen_creates_new_file_after_rename() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("a.log");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("a.log");
         let file = LogFile::open(&path, None).expect("the log opens");
         file.write_line(b"first\n").expect("written");
-        fs::rename(&path, folder.path().join("a.log.1")).expect("moved");
+        fs::rename(&path, dir.path().join("a.log.1")).expect("moved");
         file.reopen().expect("opened");
         file.write_line(b"second\n").expect("written");
         assert_eq!(fs::read_to_string(&path).expect("exists"), "second\n");

@@ -57,7 +57,7 @@ impl Sink {
         }
     }
 
-    /// Makes room for the last lines if this is a pipe, so that its reader finds them later.
+    /// Makes space for the last lines if this is a pipe, so that its reader finds them later.
     fn enlarge_pipe(&self) {
         // It fails for everything else.
         let _ = match self {
@@ -123,9 +123,9 @@ impl Tee {
 
     /// Waits for a limited time until the queued lines are written.
     pub(crate) fn flush(&self) {
-        let (began, (patience, time_max)) = (Instant::now(), FLUSH_TIMES_MAX);
+        let (began, (first_wait, time_max)) = (Instant::now(), FLUSH_TIMES_MAX);
         for (sink, queue) in self.sinks.iter().zip(&*self.queues) {
-            if !queue.flush(began + patience) {
+            if !queue.flush(began + first_wait) {
                 sink.enlarge_pipe();
                 queue.flush(began + time_max);
             }

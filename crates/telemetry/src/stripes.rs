@@ -67,13 +67,13 @@ pub(crate) struct StripedCounters(Mutex<CounterTable>);
 #[derive(Default)]
 struct CounterTable {
     by_key: HashMap<Key, Arc<StripedCounter>>,
-    /// The block with free places.
+    /// The block with free slots.
     block: Option<Arc<Block>>,
 }
 
 impl StripedCounters {
-    /// Returns the counter with this key, and creates it if necessary. `shown` creates the exporter's counter.
-    pub(crate) fn counter(&self, key: &Key, shown: impl FnOnce() -> Counter) -> Counter {
+    /// Returns the counter with this key, and creates it if necessary. `exported` creates the exporter's counter.
+    pub(crate) fn counter(&self, key: &Key, exported: impl FnOnce() -> Counter) -> Counter {
         let CounterTable { by_key, block } = &mut *self.0.lock();
         if let Some(known) = by_key.get(key) {
             return Counter::from_arc(Arc::clone(known));
@@ -84,7 +84,8 @@ impl StripedCounters {
         }
         let fresh = || Arc::new(std::array::from_fn(|_| std::array::from_fn(|_| AtomicU64::new(0))));
         let block = Arc::clone(block.get_or_insert_with(fresh));
-        let striped = Arc::new(StripedCounter { block, at, minimum: AtomicU64::new(0), exported: shown() });
+        let striped =
+            Arc::new(StripedCounter { block, at, minimum: AtomicU64::new(0), exported: exported() });
         by_key.insert(key.clone(), Arc::clone(&striped));
         Counter::from_arc(striped)
     }

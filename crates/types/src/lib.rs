@@ -4,6 +4,8 @@
 //! rely on well-formed values.
 
 mod auth;
+#[doc(hidden)]
+mod deprecated;
 mod event;
 mod history;
 mod id;
@@ -20,6 +22,8 @@ pub mod v2auth;
 mod watch;
 
 pub use auth::{Access, AuthChange, AuthOpError, AuthOutcome, Author, Identity, Permission, ROOT};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use event::{Event, EventKind};
 pub use history::{HISTORY_LEVEL, HISTORY_ROW, History, HistoryId};
 pub use id::{ClusterId, LeaseId, MemberId};

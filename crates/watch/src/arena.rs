@@ -1,18 +1,18 @@
-//! An arena with numbered places, like a slab, but allocated in blocks ("boards") of a fixed size.
+//! An arena with numbered slots, like a slab, but allocated in blocks of a fixed size.
 //!
 //! A slab in one allocation is copied when it grows and leaves freed memory of the same size behind; blocks never move.
 //! There may be a million watches, so the memory per watch matters.
 
 use std::ops::{Index, IndexMut};
 
-/// The number of places in a block.
+/// The number of slots in a block.
 const BLOCK_SLOTS: usize = 1024;
 
-/// No place.
+/// No slot.
 const NONE: u32 = u32::MAX;
 
 enum Slot<T> {
-    /// An empty place, with the previously freed place.
+    /// An empty slot, with the previously freed slot.
     Vacant(u32),
     Occupied(T),
 }
@@ -37,56 +37,56 @@ impl<T> Arena<T> {
         self.len
     }
 
-    /// Stores an item and returns its place.
-    pub(crate) fn insert(&mut self, thing: T) -> usize {
+    /// Stores an item and returns its slot.
+    pub(crate) fn insert(&mut self, item: T) -> usize {
         self.len += 1;
         if self.first_vacant != NONE {
             let at = self.first_vacant as usize;
-            let place = &mut self.blocks[at / BLOCK_SLOTS][at % BLOCK_SLOTS];
-            let Slot::Vacant(next) = std::mem::replace(place, Slot::Occupied(thing)) else {
-                unreachable!("the free list contains only empty places")
+            let slot = &mut self.blocks[at / BLOCK_SLOTS][at % BLOCK_SLOTS];
+            let Slot::Vacant(next) = std::mem::replace(slot, Slot::Occupied(item)) else {
+                unreachable!("the free list contains only empty slots")
             };
             self.first_vacant = next;
             return at;
         }
-        if self.blocks.last().is_none_or(|board| board.len() == BLOCK_SLOTS) {
+        if self.blocks.last().is_none_or(|block| block.len() == BLOCK_SLOTS) {
             self.blocks.push(Vec::with_capacity(BLOCK_SLOTS));
         }
         let full = (self.blocks.len() - 1) * BLOCK_SLOTS;
-        let board = self.blocks.last_mut().expect("there is at least one block");
-        board.push(Slot::Occupied(thing));
-        full + board.len() - 1
+        let block = self.blocks.last_mut().expect("there is at least one block");
+        block.push(Slot::Occupied(item));
+        full + block.len() - 1
     }
 
-    /// Removes the item at a place, which must not be empty.
+    /// Removes the item at a slot, which must not be empty.
     pub(crate) fn remove(&mut self, at: usize) -> T {
-        let place = &mut self.blocks[at / BLOCK_SLOTS][at % BLOCK_SLOTS];
-        let Slot::Occupied(thing) = std::mem::replace(place, Slot::Vacant(self.first_vacant)) else {
-            panic!("place {at} is empty")
+        let slot = &mut self.blocks[at / BLOCK_SLOTS][at % BLOCK_SLOTS];
+        let Slot::Occupied(item) = std::mem::replace(slot, Slot::Vacant(self.first_vacant)) else {
+            panic!("slot {at} is empty")
         };
         self.first_vacant = at as u32;
         self.len -= 1;
         if self.len == 0 {
-            // No places are in use: free all memory except one block.
+            // No slots are in use: free all memory except one block.
             self.blocks.truncate(1);
             self.blocks.iter_mut().for_each(Vec::clear);
             self.first_vacant = NONE;
         }
-        thing
+        item
     }
 
-    /// The item at a place, if any.
+    /// The item at a slot, if any.
     pub(crate) fn get(&self, at: usize) -> Option<&T> {
         match self.blocks.get(at / BLOCK_SLOTS)?.get(at % BLOCK_SLOTS)? {
-            Slot::Occupied(thing) => Some(thing),
+            Slot::Occupied(item) => Some(item),
             Slot::Vacant(_) => None,
         }
     }
 
-    /// All items with their places.
+    /// All items with their slots.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &T)> {
-        self.blocks.iter().flatten().enumerate().filter_map(|(at, place)| match place {
-            Slot::Occupied(thing) => Some((at, thing)),
+        self.blocks.iter().flatten().enumerate().filter_map(|(at, slot)| match slot {
+            Slot::Occupied(item) => Some((at, item)),
             Slot::Vacant(_) => None,
         })
     }
@@ -97,8 +97,8 @@ impl<T> Index<usize> for Arena<T> {
 
     fn index(&self, at: usize) -> &T {
         match &self.blocks[at / BLOCK_SLOTS][at % BLOCK_SLOTS] {
-            Slot::Occupied(thing) => thing,
-            Slot::Vacant(_) => panic!("place {at} is empty"),
+            Slot::Occupied(item) => item,
+            Slot::Vacant(_) => panic!("slot {at} is empty"),
         }
     }
 }
@@ -106,8 +106,8 @@ impl<T> Index<usize> for Arena<T> {
 impl<T> IndexMut<usize> for Arena<T> {
     fn index_mut(&mut self, at: usize) -> &mut T {
         match &mut self.blocks[at / BLOCK_SLOTS][at % BLOCK_SLOTS] {
-            Slot::Occupied(thing) => thing,
-            Slot::Vacant(_) => panic!("place {at} is empty"),
+            Slot::Occupied(item) => item,
+            Slot::Vacant(_) => panic!("slot {at} is empty"),
         }
     }
 }
@@ -119,8 +119,8 @@ mod tests {
     #[test]
     fn arena_reuses_freed_slots_and_keeps_others() {
         let mut arena = Arena::default();
-        let places: Vec<usize> = (0..3 * BLOCK_SLOTS).map(|number| arena.insert(number)).collect();
-        assert_eq!(places, (0..3 * BLOCK_SLOTS).collect::<Vec<_>>());
+        let slots: Vec<usize> = (0..3 * BLOCK_SLOTS).map(|number| arena.insert(number)).collect();
+        assert_eq!(slots, (0..3 * BLOCK_SLOTS).collect::<Vec<_>>());
         for at in [5, BLOCK_SLOTS, 2 * BLOCK_SLOTS - 1] {
             assert_eq!(arena.remove(at), at);
             assert_eq!(arena.get(at), None);
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn empty_arena_keeps_one_block() {
         let mut arena = Arena::default();
-        let places: Vec<usize> = (0..=BLOCK_SLOTS).map(|number| arena.insert(number)).collect();
-        for at in places {
+        let slots: Vec<usize> = (0..=BLOCK_SLOTS).map(|number| arena.insert(number)).collect();
+        for at in slots {
             arena.remove(at);
         }
         assert_eq!((arena.blocks.len(), arena.get(0)), (1, None));

@@ -178,9 +178,9 @@ fn load_revision(items: &mut [BatchItem], mvcc: &Mvcc) -> Result<usize, ReadErro
         items.iter_mut().filter(|item| item.need >= LoadLevel::Value).map(|item| &mut item.change),
     )?;
     let lacking = items.iter_mut().filter(|item| item.need == LoadLevel::PrevKv && item.lacks_previous());
-    let (changes, places): (Vec<_>, Vec<_>) = lacking.map(|item| (&item.change, &mut item.previous)).unzip();
-    for (place, previous) in places.into_iter().zip(mvcc.before_revision_of_each(&changes)?) {
-        *place = PrevKv::Known(previous);
+    let (changes, targets): (Vec<_>, Vec<_>) = lacking.map(|item| (&item.change, &mut item.previous)).unzip();
+    for (target, previous) in targets.into_iter().zip(mvcc.before_revision_of_each(&changes)?) {
+        *target = PrevKv::Known(previous);
     }
     let needed = items.iter().filter(|item| item.need >= LoadLevel::Value);
     Ok(needed.map(|item| item.change.key().len() + item.change.value().len() + item.previous_bytes()).sum())

@@ -20,8 +20,8 @@ impl Hub {
         }
         self.mark_lagging(after);
         if self.synced.len() > 0 {
-            for part in split_changes(list, &self.limits) {
-                self.deliver(&mut Batch::new(part, self.limits.piece_bytes_max), None)?;
+            for chunk in split_changes(list, &self.limits) {
+                self.deliver(&mut Batch::new(chunk, self.limits.piece_bytes_max), None)?;
             }
         }
         self.synced_revision = until;
@@ -84,7 +84,7 @@ impl Hub {
             };
             match events {
                 Ok(events) => {
-                    watcher.set_told(true);
+                    watcher.set_had_events(true);
                     let stream = &mut streams[watcher.stream as usize];
                     if stream.pending.is_empty() {
                         touched.push(watcher.stream);
@@ -158,7 +158,7 @@ fn queue_reply(
 
 /// Splits changes into parts of limited size, one per reply. All changes of a revision stay in one part.
 fn split_changes(mut rest: Vec<Change>, limits: &Limits) -> Vec<Vec<Change>> {
-    let mut parts = Vec::new();
+    let mut chunks = Vec::new();
     loop {
         let (mut bytes, mut last) = (0, None);
         let end = rest.iter().enumerate().position(|(at, change)| {
@@ -172,8 +172,8 @@ fn split_changes(mut rest: Vec<Change>, limits: &Limits) -> Vec<Vec<Change>> {
         });
         let Some(end) = end else { break };
         let later = rest.split_off(end);
-        parts.push(std::mem::replace(&mut rest, later));
+        chunks.push(std::mem::replace(&mut rest, later));
     }
-    parts.push(rest);
-    parts
+    chunks.push(rest);
+    chunks
 }

@@ -309,9 +309,9 @@ impl Hub {
     /// Adds a watch to the index of synced or of lagging watches.
     pub(crate) fn add_to_index(&mut self, slot: u32, range: &types::KeyRange, lags: bool) {
         let index = if lags { &mut self.lagging } else { &mut self.synced };
-        let (group, place) = index.insert(range, slot);
+        let (group, group_pos) = index.insert(range, slot);
         let watcher = &mut self.watchers[slot as usize];
-        (watcher.group, watcher.group_pos) = (group, place);
+        (watcher.group, watcher.group_pos) = (group, group_pos);
         watcher.set_lagging(lags);
         if lags {
             self.streams[watcher.stream as usize].lagging += 1;
@@ -359,11 +359,11 @@ impl Hub {
             return;
         }
         watcher.set_blocked(false);
-        let seat = watcher.list_pos;
+        let list_pos = watcher.list_pos;
         let blocked = &mut self.streams[watcher.stream as usize].blocked;
-        blocked.swap_remove(seat as usize);
-        if let Some(&moved) = blocked.get(seat as usize) {
-            self.watchers[moved as usize].list_pos = seat;
+        blocked.swap_remove(list_pos as usize);
+        if let Some(&moved) = blocked.get(list_pos as usize) {
+            self.watchers[moved as usize].list_pos = list_pos;
         }
     }
 

@@ -45,12 +45,12 @@ impl WatchGroup {
     }
 
     /// Removes a watch. Returns whether the group is empty, and which watch was moved to the free position.
-    pub(crate) fn remove(&mut self, place: u32) -> (bool, Option<u32>) {
+    pub(crate) fn remove(&mut self, group_pos: u32) -> (bool, Option<u32>) {
         match self {
             Self::One(_) => (true, None),
             Self::Many(slots) => {
-                slots.swap_remove(place as usize);
-                (slots.is_empty(), slots.get(place as usize).copied())
+                slots.swap_remove(group_pos as usize);
+                (slots.is_empty(), slots.get(group_pos as usize).copied())
             }
         }
     }
@@ -88,8 +88,8 @@ impl Index {
         self.count += 1;
         self.long_key_bytes += long_key_bytes(range);
         let Some(key) = range.as_single() else {
-            let (group, place) = self.ranges.insert(range, slot);
-            return (group | RANGE_FLAG, place);
+            let (group, group_pos) = self.ranges.insert(range, slot);
+            return (group | RANGE_FLAG, group_pos);
         };
         let Self { table, singles, hasher, .. } = self;
         let hash = hasher.hash_one(key.as_ref());
@@ -103,16 +103,16 @@ impl Index {
     }
 
     /// Removes a watch. Returns the watch that was moved to its position, if any.
-    pub(crate) fn remove(&mut self, group: u32, place: u32) -> Option<u32> {
+    pub(crate) fn remove(&mut self, group: u32, group_pos: u32) -> Option<u32> {
         self.count -= 1;
         if self.long_key_bytes > 0 {
             self.long_key_bytes -= long_key_bytes(&self.range_of(group));
         }
         if group & RANGE_FLAG != 0 {
-            return self.ranges.remove(group & !RANGE_FLAG, place);
+            return self.ranges.remove(group & !RANGE_FLAG, group_pos);
         }
         let single = &mut self.singles[group as usize];
-        let (is_empty, moved) = single.members.remove(place);
+        let (is_empty, moved) = single.members.remove(group_pos);
         if is_empty {
             let single = self.singles.remove(group as usize);
             let hash = self.hasher.hash_one(&*single.key);

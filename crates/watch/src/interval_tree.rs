@@ -64,8 +64,8 @@ impl IntervalTree {
     }
 
     /// Removes a watch. Returns the watch that was moved to its position, if any.
-    pub(crate) fn remove(&mut self, group: u32, place: u32) -> Option<u32> {
-        let (is_empty, moved) = self.nodes[group as usize].members.remove(place);
+    pub(crate) fn remove(&mut self, group: u32, group_pos: u32) -> Option<u32> {
+        let (is_empty, moved) = self.nodes[group as usize].members.remove(group_pos);
         if is_empty {
             self.root = self.remove_node(self.root, group);
             self.nodes.remove(group as usize);

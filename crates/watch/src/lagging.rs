@@ -47,9 +47,9 @@ struct HistoryChunk {
 
 impl HistoryChunk {
     fn read_keys(mvcc: &Mvcc, from: Revision, limits: &Limits) -> Result<Self, ReadError> {
-        let (piece, _) =
+        let (changes, _) =
             mvcc.change_keys(from, 0, limits.piece_changes_max, limits.piece_bytes_max, |_| false)?;
-        Ok(Self { from, until: piece.until, batch: Batch::new(piece.list, usize::MAX) })
+        Ok(Self { from, until: changes.until, batch: Batch::new(changes.list, usize::MAX) })
     }
 
     fn read_values(mut self, mvcc: &Mvcc, limits: &Limits) -> Result<Self, ReadError> {
@@ -75,7 +75,7 @@ impl HistoryFetch {
     pub fn run(self) -> FetchedHistory {
         FetchedHistory(match self.unloaded {
             None => HistoryChunk::read_keys(&self.mvcc, self.from, &self.limits),
-            Some(part) => part.read_values(&self.mvcc, &self.limits),
+            Some(chunk) => chunk.read_values(&self.mvcc, &self.limits),
         })
     }
 }
@@ -105,8 +105,8 @@ impl Hub {
     /// Delivers a part of the history. An error means damaged data, and the member must stop.
     pub fn fetched(&mut self, fetched: FetchedHistory) -> Result<(), ReadError> {
         self.cohorts.is_reading = false;
-        let mut part = match fetched.0 {
-            Ok(part) => part,
+        let mut chunk = match fetched.0 {
+            Ok(chunk) => chunk,
             Err(ReadError::Compacted) => {
                 self.cancel_compacted_cohorts();
                 return Ok(());
@@ -114,11 +114,11 @@ impl Hub {
             Err(error) => return Err(error),
         };
         // Also after the values were read, because watches may have joined meanwhile.
-        if self.mark_needed(&mut part) {
-            self.cohorts.unloaded = Some(part);
+        if self.mark_needed(&mut chunk) {
+            self.cohorts.unloaded = Some(chunk);
             return Ok(());
         }
-        let Some((cohort, until)) = self.advance(part)? else { return Ok(()) };
+        let Some((cohort, until)) = self.advance(chunk)? else { return Ok(()) };
         if until >= self.synced_revision {
             self.mark_synced(cohort, until);
         } else if self.synced_revision.0 - until.0 <= self.limits.join_revisions_max {
@@ -169,16 +169,16 @@ impl Hub {
     /// Removes a watch from its cohort, if it has one.
     pub(crate) fn leave_cohort(&mut self, slot: u32) {
         let watcher = &mut self.watchers[slot as usize];
-        let (cohort, seat) = (watcher.cohort, watcher.list_pos);
+        let (cohort, list_pos) = (watcher.cohort, watcher.list_pos);
         if cohort == NO_SLOT {
             return;
         }
         watcher.cohort = NO_SLOT;
         let cohorts = &mut self.cohorts;
         let Cohort { next, members, is_receiving } = &mut cohorts.all[cohort as usize];
-        members.swap_remove(seat as usize);
-        if let Some(&moved) = members.get(seat as usize) {
-            self.watchers[moved as usize].list_pos = seat;
+        members.swap_remove(list_pos as usize);
+        if let Some(&moved) = members.get(list_pos as usize) {
+            self.watchers[moved as usize].list_pos = list_pos;
         } else if members.is_empty() && !*is_receiving {
             cohorts.by_next.remove(next);
             cohorts.all.remove(cohort as usize);
@@ -186,8 +186,8 @@ impl Hub {
     }
 
     /// Notes what the cohorts that a part serves need of it. Returns whether something is still to be read.
-    fn mark_needed(&self, part: &mut HistoryChunk) -> bool {
-        let served = part.from..=part.until;
+    fn mark_needed(&self, chunk: &mut HistoryChunk) -> bool {
+        let served = chunk.from..=chunk.until;
         let need = |slot: &u32| {
             let watcher = &self.watchers[*slot as usize];
             let cohort = self.cohorts.all.get(watcher.cohort as usize);
@@ -198,10 +198,10 @@ impl Hub {
             }
         };
         let mut is_unloaded = false;
-        for hits in self.lagging.matches(part.batch.keys()).chunk_by(|one, other| one.0 == other.0) {
+        for hits in self.lagging.matches(chunk.batch.keys()).chunk_by(|one, other| one.0 == other.0) {
             let need = self.lagging.members(hits[0].0).iter().map(need).max().unwrap_or_default();
             for (_, at) in hits {
-                is_unloaded |= part.batch.need(*at, need);
+                is_unloaded |= chunk.batch.need(*at, need);
             }
         }
         is_unloaded
@@ -209,8 +209,8 @@ impl Hub {
 
     /// Delivers a part of the history to all cohorts that need it and merges them. Returns the merged cohort and its
     /// revision.
-    fn advance(&mut self, part: HistoryChunk) -> Result<Option<(u32, Revision)>, ReadError> {
-        let HistoryChunk { from, until, mut batch } = part;
+    fn advance(&mut self, chunk: HistoryChunk) -> Result<Option<(u32, Revision)>, ReadError> {
+        let HistoryChunk { from, until, mut batch } = chunk;
         let cohorts = &mut self.cohorts;
         let reached: Vec<u32> = cohorts.by_next.range(from..=until.max(from)).map(|(_, at)| *at).collect();
         for at in &reached {
@@ -255,19 +255,19 @@ impl Hub {
     fn close_gap(&mut self, cohort: u32, until: Revision) -> Result<(), ReadError> {
         let from = until.next();
         debug_assert_eq!(self.cohorts.all[cohort as usize].next, from, "it continues after the last read");
-        let mut part = match HistoryChunk::read_keys(&self.mvcc, from, &self.limits) {
+        let mut chunk = match HistoryChunk::read_keys(&self.mvcc, from, &self.limits) {
             Err(ReadError::Compacted) => return Ok(()),
             read => read?,
         };
-        self.mark_needed(&mut part);
-        if part.batch.keys().count() > self.limits.piece_changes_max {
+        self.mark_needed(&mut chunk);
+        if chunk.batch.keys().count() > self.limits.piece_changes_max {
             // It ends with a large revision, for whose values other watches must not wait.
-            self.cohorts.unloaded = Some(part);
+            self.cohorts.unloaded = Some(chunk);
             return Ok(());
         }
-        match part.read_values(&self.mvcc, &self.limits) {
-            Ok(part) => {
-                if let Some((cohort, until)) = self.advance(part)?
+        match chunk.read_values(&self.mvcc, &self.limits) {
+            Ok(chunk) => {
+                if let Some((cohort, until)) = self.advance(chunk)?
                     && until >= self.synced_revision
                 {
                     self.mark_synced(cohort, until);

@@ -24,6 +24,8 @@ mod progress;
 
 mod arena;
 mod batch;
+#[doc(hidden)]
+mod deprecated;
 mod id_table;
 mod index;
 mod interval_tree;
@@ -32,6 +34,8 @@ mod watcher;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use hub::{Counts, Hub, StreamId};
 pub use lagging::{FetchedHistory, HistoryFetch};
 pub use limits::Limits;

@@ -305,7 +305,7 @@ mod tests {
         assert_eq!(accepted, [[4; 16].as_slice(), &[1; 84]].concat());
         assert_eq!(fill(&Outbox::default(), 1000, &total), 100, "small events go on");
 
-        // What a reader has taken counts until it comes back. Then the hub hears of the room, also without a reply.
+        // What a reader has taken counts until it comes back. Then the hub learns of the free space, also without a reply.
         assert_eq!(take(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
         assert_eq!(fill(&stalled[99], MIB, &total), 0);
         assert_eq!(take(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));

@@ -25,14 +25,14 @@ impl Hub {
         }
         self.refresh_revision();
         let seen = self.synced_revision;
-        let can_be_paid = |at: &u32| {
+        let can_reply = |at: &u32| {
             let stream = &self.streams[*at as usize];
             let is_complete =
                 stream.lagging == 0 && stream.progress_requested.is_some_and(|owed| owed <= seen);
             is_complete && !stream.starts_after(seen)
         };
-        let paid: Vec<u32> = self.progress_requests.iter().copied().filter(can_be_paid).collect();
-        for at in paid {
+        let ready: Vec<u32> = self.progress_requests.iter().copied().filter(can_reply).collect();
+        for at in ready {
             self.progress_requests.remove(&at);
             self.streams[at as usize].progress_requested = None;
             self.send_control(at, WatchId::NONE, seen, Body::Progress);
@@ -63,10 +63,10 @@ impl Hub {
         let slots: Vec<u32> = self.streams[at as usize].progress_watches.iter().copied().collect();
         for slot in slots {
             let watcher = &mut self.watchers[slot as usize];
-            let was_told = watcher.was_told();
-            watcher.set_told(false);
+            let had_events = watcher.had_events();
+            watcher.set_had_events(false);
             // A watch that starts in the future would start too early if its client resumed it from this revision.
-            if !was_told && !watcher.is_lagging() && watcher.from <= seen.next() {
+            if !had_events && !watcher.is_lagging() && watcher.from <= seen.next() {
                 let id = watcher.id;
                 self.send_control(at, id, seen, Body::Progress);
             }

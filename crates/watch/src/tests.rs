@@ -30,17 +30,17 @@ struct IndexWithModel {
 
 impl IndexWithModel {
     fn insert(&mut self, range: KeyRange) {
-        let (group, place) = self.index.insert(&range, self.list.len() as u32);
+        let (group, group_pos) = self.index.insert(&range, self.list.len() as u32);
         assert_eq!(self.index.range_of(group), range);
-        self.list.push(Some((range, group, place)));
+        self.list.push(Some((range, group, group_pos)));
     }
 
     fn remove(&mut self, slot: usize) {
-        let Some((_, group, place)) = self.list[slot].take() else { return };
-        if let Some(moved) = self.index.remove(group, place) {
+        let Some((_, group, group_pos)) = self.list[slot].take() else { return };
+        if let Some(moved) = self.index.remove(group, group_pos) {
             let moved = self.list[moved as usize].as_mut().expect("the watch exists");
             assert_eq!(moved.1, group);
-            moved.2 = place;
+            moved.2 = group_pos;
         }
     }
 

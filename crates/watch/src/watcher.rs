@@ -20,7 +20,7 @@ pub(crate) struct Watcher {
     pub(crate) cohort: u32,
     pub(crate) list_pos: u32,
     flags: u8,
-    // Not one of the flags: the invalid values of a `bool` give `Arena` a niche to mark empty places at no cost.
+    // Not one of the flags: the invalid values of a `bool` give `Arena` a niche to mark empty slots at no cost.
     blocked: bool,
 }
 
@@ -29,7 +29,7 @@ const WITHOUT_DELETES: u8 = 2;
 const PREVIOUS: u8 = 4;
 const FRAGMENT: u8 = 8;
 const NOTIFY: u8 = 16;
-const TOLD: u8 = 32;
+const HAD_EVENTS: u8 = 32;
 const LAGGING: u8 = 64;
 
 /// Which events of a batch a watch receives, and whether with previous values.
@@ -117,7 +117,7 @@ impl Watcher {
     }
 
     flags! {
-        was_told set_told TOLD
+        had_events set_had_events HAD_EVENTS
         is_lagging set_lagging LAGGING
     }
 }

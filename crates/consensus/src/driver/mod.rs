@@ -1,5 +1,5 @@
-//! Runs a replica in a member. The replica is stepped in [`Stepper`] by the threads that bring events. There is one
-//! thread for writing the log, one for reading it for lagging members, and one for the clock.
+//! Runs a replica in a member. The replica is stepped in [`Stepper`] by the threads that submit events. There is one
+//! thread for writing the WAL, one for reading it for lagging members, and one for the clock.
 
 pub(crate) mod stepper;
 pub(crate) mod wal_writer;
@@ -18,7 +18,7 @@ use crate::driver::stepper::{DynStepper, Input, Stepper};
 use crate::driver::wal_writer::{WalJob, WalWriter};
 use crate::mailbox::Mailbox;
 use crate::message::Envelope;
-use crate::proposal::{Change, CommittedEntry, Proposal, ProposalKind, ProposeError, ReadyReads};
+use crate::proposal::{CommittedEntry, MemberChange, Proposal, ProposalKind, ProposeError, ReadyReads};
 use crate::replica::Replica;
 use crate::snapshot::{SnapshotMeta, SnapshotOffer};
 use crate::status::{RaftState, ReplicaStatus};
@@ -41,9 +41,12 @@ pub trait Sink<W, R>: Send + Sync + 'static {
     fn messages(&self, messages: Vec<Envelope>);
     /// Accepts committed entries, in order and exactly once. They may wait until one of the next two methods is called.
     fn committed(&self, entries: Vec<CommittedEntry<W>>);
-    /// Entries are ready to be applied by another thread.
-    fn wake_applier(&self);
-    /// Entries are ready to be applied, and the caller has no more log writes to do. It can apply them itself, which
+    /// Entries are ready to be applied by another thread. Must be implemented: the default only serves older code.
+    #[allow(deprecated, reason = "older code implements the old name")]
+    fn wake_applier(&self) {
+        self.rouse();
+    }
+    /// Entries are ready to be applied, and the caller has no more WAL writes to do. It can apply them itself, which
     /// avoids waking another thread, or leave them to one. Called outside of replica steps.
     fn apply_here(&self);
     /// Reads that can be answered once their index has been applied.
@@ -51,25 +54,35 @@ pub trait Sink<W, R>: Send + Sync + 'static {
     /// Proposals that have certainly not been executed.
     fn refused(&self, tickets: Vec<(W, ProposeError)>);
     /// The term, leader, role, membership or commit index has changed.
-    fn raft_state_changed(&self, standing: RaftState);
+    #[allow(deprecated, reason = "older code implements the old name")]
+    fn raft_state_changed(&self, state: RaftState) {
+        self.standing(state);
+    }
     /// A snapshot has to be fetched. It replaces any earlier offer. The result is reported through the
     /// [`ReplicaHandle`].
     fn offer(&self, offer: SnapshotOffer);
     /// Replaces the state machine's data with the fetched snapshot, durably and for all readers, before it returns.
-    /// Called by the thread that writes the log, outside of replica steps and before the log is emptied. Committed
-    /// entries that were handed out earlier must not be applied afterwards. An error ends the member.
+    /// Called by the thread that writes the WAL, outside of replica steps and before the WAL is emptied. Committed
+    /// entries that were delivered earlier must not be applied afterwards. An error ends the member.
     fn install(&self, mark: &SnapshotMeta) -> Result<(), String>;
     /// The member must stop: nothing more will be committed here.
-    fn failed(&self, failure: DriverError);
+    fn failed(&self, error: DriverError);
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `wake_applier`")]
+    fn rouse(&self) {}
+    #[doc(hidden)]
+    #[deprecated(note = "use `raft_state_changed`")]
+    fn standing(&self, _state: RaftState) {}
 }
 
 /// Why a driver has stopped by itself.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
-    /// The log could not be written.
+    /// The WAL could not be written.
     #[error(transparent)]
     Append(#[from] AppendError),
-    /// The log is not consistent.
+    /// The WAL is not consistent.
     #[error(transparent)]
     Log(#[from] LogError),
     /// A snapshot could not be installed.
@@ -83,7 +96,7 @@ pub enum DriverError {
     /// raft reached an impossible state.
     #[error("raft failed: {0}")]
     Raft(String),
-    /// Writing the log, or installing a snapshot, has panicked.
+    /// Writing the WAL, or installing a snapshot, has panicked.
     #[error("writing the log has panicked: {0}")]
     Writing(String),
 }
@@ -116,7 +129,7 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
     }
 
     /// The state machine has accepted a membership change. Must be called before the entry is reported as applied.
-    pub fn change_applied(&self, change: Change) {
+    pub fn change_applied(&self, change: MemberChange) {
         self.submit(Input::ConfChanged(change));
     }
 
@@ -164,7 +177,7 @@ pub struct Driver<W, R> {
     stepper: Arc<Stepper<W, R>>,
     jobs: Arc<Mailbox<WalJob>>,
     fetches: Arc<Mailbox<EntryFetch>>,
-    // Any item wakes the clock thread to step the replica. Closing the mailbox ends the thread.
+    // Any item wakes the tick thread to step the replica. Closing the mailbox ends the thread.
     tick_wakeups: Arc<Mailbox<()>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -182,7 +195,6 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
         // Bounded by the replica, which outputs entries only as fast as proposals are accepted.
         let (jobs, tick_wakeups) = (Arc::new(Mailbox::new()), Arc::new(Mailbox::new()));
         let fetches = Arc::new(Mailbox::new());
-        let (work, readings, relief) = (Arc::clone(&jobs), Arc::clone(&fetches), Arc::clone(&tick_wakeups));
         replica.enable_async_fetch();
         let stepper = Arc::new_cyclic(|stepper| {
             let sink = sink(ReplicaHandle(Weak::clone(stepper)));
@@ -190,31 +202,32 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
                 replica,
                 WalWriter::new(wal),
                 sink,
-                work,
-                readings,
+                Arc::clone(&jobs),
+                Arc::clone(&fetches),
                 applied,
-                relief,
+                Arc::clone(&tick_wakeups),
                 config.waiting_max,
             )
         });
         let driver = Self { stepper, jobs, fetches, tick_wakeups, threads: Mutex::new(Vec::new()) };
-        let (stepper, jobs, tick_wakeups) = (&driver.stepper, &driver.jobs, &driver.tick_wakeups);
-        let log = thread::Builder::new().name("wal".into()).spawn({
-            let (jobs, stepper) = (Arc::clone(jobs), Arc::clone(stepper));
-            move || wal_writer::run(&jobs, &*stepper)
+        driver.spawn("wal", &driver.jobs, wal_writer::run)?;
+        driver.spawn("wal-reader", &driver.fetches, run_wal_reader)?;
+        driver.spawn("raft-tick", &driver.tick_wakeups, move |wakeups, stepper| {
+            run_ticker(wakeups, stepper, config.tick);
         })?;
-        driver.threads.lock().push(log);
-        let readings = thread::Builder::new().name("wal-readings".into()).spawn({
-            let (fetches, stepper) = (Arc::clone(&driver.fetches), Arc::clone(stepper));
-            move || run_wal_reader(&fetches, &stepper)
-        })?;
-        driver.threads.lock().push(readings);
-        let clock = thread::Builder::new().name("ticks".into()).spawn({
-            let (tick_wakeups, stepper) = (Arc::clone(tick_wakeups), Arc::clone(stepper));
-            move || run_ticker(&tick_wakeups, &stepper, config.tick)
-        })?;
-        driver.threads.lock().push(clock);
         Ok(driver)
+    }
+
+    fn spawn<T: Send + 'static>(
+        &self,
+        name: &str,
+        mailbox: &Arc<Mailbox<T>>,
+        run: impl FnOnce(&Mailbox<T>, &Stepper<W, R>) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let (mailbox, stepper) = (Arc::clone(mailbox), Arc::clone(&self.stepper));
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || run(&mailbox, &stepper))?;
+        self.threads.lock().push(thread);
+        Ok(())
     }
 
     /// A handle that does not keep the driver alive.
@@ -267,13 +280,13 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
 
     /// Entries up to `index` are no longer needed here, because their effects are on disk.
     pub fn release(&self, index: Index) {
-        // If the log has stopped, there is nothing to release.
+        // If the WAL has stopped, there is nothing to release.
         let _ = self.jobs.put(WalJob::Release(index.0));
     }
 }
 
 impl<W, R> Driver<W, R> {
-    /// Stops the threads and waits for them. Queued log writes are completed first.
+    /// Stops the threads and waits for them. Queued WAL writes are completed first.
     pub fn stop(&self) {
         self.tick_wakeups.close();
         self.jobs.close();
@@ -306,15 +319,15 @@ fn run_wal_reader<W: Send + 'static, R: Send + 'static>(
 
 /// Drives the clock, and steps the replica for threads that have other work to do, until the mailbox is closed.
 fn run_ticker<W: Send + 'static, R: Send + 'static>(
-    time: &Mailbox<()>,
+    tick_wakeups: &Mailbox<()>,
     stepper: &Stepper<W, R>,
     tick: Duration,
 ) {
-    let mut calls = Vec::new();
+    let mut wakeups = Vec::new();
     // The first tick is immediate: it processes the replica's initial output.
     let mut next = Instant::now();
-    while time.take(&mut calls, Some(next)) {
-        calls.clear();
+    while tick_wakeups.take(&mut wakeups, Some(next)) {
+        wakeups.clear();
         let now = Instant::now();
         if now < next {
             stepper.step_and_wake();

@@ -1,4 +1,4 @@
-//! Steps the replica on the threads that bring events, instead of a dedicated thread.
+//! Steps the replica on the threads that submit events, instead of a dedicated thread.
 //!
 //! A step takes a few microseconds of computation. Waking a thread for it, and waking the caller afterwards, would cost
 //! more. So a thread with an event steps the replica itself, unless another thread is already doing so: that thread
@@ -8,9 +8,9 @@
 //! that was told to step.
 //! INVARIANT: a step does no disk or network I/O, so that raft's clock continues while a disk stalls.
 //!
-//! A single voter on a fast disk needs no other thread for a few small writes: the caller that steps writes the log
+//! A single voter on a fast disk needs no other thread for a few small writes: the caller that steps writes the WAL
 //! after the step, reports this to the replica, and lets the state machine apply the entries
-//! (docs/decisions/0014-who-brings-it-does-it.md). While it writes, other threads queue their proposals, which it
+//! (docs/decisions/0014-apply-without-hand-off.md). While it writes, other threads queue their proposals, which it
 //! processes in its next step.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,7 +26,7 @@ use crate::driver::wal_writer::{SyncLatency, WalJob, WalWriter};
 use crate::driver::{DriverError, QueueError, Sink};
 use crate::mailbox::{Closed, Mailbox};
 use crate::message::Envelope;
-use crate::proposal::{Change, Proposal};
+use crate::proposal::{MemberChange, Proposal};
 use crate::replica::{Append, Output, Replica};
 use crate::snapshot::SnapshotOffer;
 use crate::status::{RaftState, ReplicaStatus};
@@ -37,7 +37,7 @@ pub(crate) enum Input<W, R> {
     Propose(Proposal<W>),
     Read(R),
     Receive(Vec<Envelope>),
-    ConfChanged(Change),
+    ConfChanged(MemberChange),
     SnapshotFetched(SnapshotOffer),
     SnapshotFailed(SnapshotOffer),
     EntriesFetched(FetchedEntries),
@@ -51,7 +51,7 @@ pub(crate) enum Input<W, R> {
     Failed(DriverError),
 }
 
-/// The replica, the queue of events, and the log. `W` and `R` are the tickets of writes and reads.
+/// The replica, the queue of events, and the WAL. `W` and `R` are the tickets of writes and reads.
 pub(crate) struct Stepper<W, R> {
     input_queue: Mutex<InputQueue<W, R>>,
     step_state: Mutex<StepState<W, R>>,
@@ -59,10 +59,10 @@ pub(crate) struct Stepper<W, R> {
     sync_latency: SyncLatency,
     jobs: Arc<Mailbox<WalJob>>,
     sink: Arc<dyn Sink<W, R>>,
-    // Wakes the clock thread, which continues when a client's thread has done enough work for others.
+    // Wakes the tick thread, which continues when a client's thread has done enough work for others.
     tick_wakeups: Arc<Mailbox<()>>,
     waiting_max: usize,
-    // The log thread applies entries, which can take long, and writes nothing meanwhile.
+    // The WAL thread applies entries, which can take long, and writes nothing meanwhile.
     wal_thread_applies: AtomicBool,
 }
 
@@ -70,9 +70,9 @@ pub(crate) struct Stepper<W, R> {
 const RECEIVED_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of steps that one thread does when other threads keep adding events.
 const STEPS_MAX: usize = 8;
-/// The maximum number of log writes that one thread does when other threads keep adding proposals.
+/// The maximum number of WAL writes that one thread does when other threads keep adding proposals.
 const INLINE_WRITES_MAX: usize = 2;
-/// Writes with more proposals are left to the log thread, which can continue to write while they are applied.
+/// Writes with more proposals are left to the WAL thread, which can continue to write while they are applied.
 const INLINE_PROPOSALS_MAX: usize = 8;
 /// The same for writes with more bytes.
 const INLINE_WRITE_BYTES_MAX: usize = 32 << 10;
@@ -81,7 +81,7 @@ const INLINE_WRITE_BYTES_MAX: usize = 32 << 10;
 pub(crate) enum WriteOutcome {
     Empty,
     Persisted,
-    /// The log has failed, and everyone has been notified.
+    /// The WAL has failed, and everyone has been notified.
     Failed,
 }
 
@@ -90,7 +90,7 @@ pub(crate) enum WriteOutcome {
 struct StepResult {
     // There are entries to apply.
     committed: bool,
-    // There are log writes for which no thread was woken.
+    // There are WAL writes for which no thread was woken.
     has_appends: bool,
     // The number of proposals in these steps.
     proposals: usize,
@@ -152,7 +152,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     #[allow(clippy::too_many_arguments, reason = "they are separate components")]
     pub(crate) fn new(
         replica: Replica<W, R>,
-        log_writer: WalWriter,
+        wal_writer: WalWriter,
         sink: Arc<dyn Sink<W, R>>,
         jobs: Arc<Mailbox<WalJob>>,
         fetches: Arc<Mailbox<EntryFetch>>,
@@ -186,7 +186,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         Self {
             input_queue: Mutex::new(input_queue),
             step_state: Mutex::new(step_state),
-            wal_writer: Mutex::new(log_writer),
+            wal_writer: Mutex::new(wal_writer),
             sync_latency: SyncLatency::default(),
             jobs,
             sink,
@@ -247,28 +247,28 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         }
     }
 
-    /// Acquires the right to write the log.
+    /// Acquires the right to write the WAL.
     pub(crate) fn wal_writer(&self) -> MutexGuard<'_, WalWriter> {
         self.wal_writer.lock()
     }
 
-    /// Writes everything that is queued for the log. The caller has to step the replica afterwards.
-    pub(crate) fn write(&self, mut log_writer: MutexGuard<'_, WalWriter>) -> WriteOutcome {
+    /// Writes everything that is queued for the WAL. The caller has to step the replica afterwards.
+    pub(crate) fn write(&self, mut wal_writer: MutexGuard<'_, WalWriter>) -> WriteOutcome {
         let began = Instant::now();
-        // A bug while writing must stop the member too: a leader without a log would keep its followers, but commit
+        // A bug while writing must stop the member too: a leader without a WAL would keep its followers, but commit
         // nothing.
-        let write = || log_writer.write(&self.jobs, |mark| self.sink.install(mark));
+        let write = || wal_writer.write(&self.jobs, |mark| self.sink.install(mark));
         let written = catch_unwind(AssertUnwindSafe(write))
             .unwrap_or_else(|panic| Err(DriverError::Writing(panic_text(&*panic))));
-        let (news, wrote) = match written {
+        let (input, wrote) = match written {
             Ok(Some(durable)) => (Input::Persisted(durable), WriteOutcome::Persisted),
             Ok(None) => return WriteOutcome::Empty,
             Err(error) => (Input::Failed(error), WriteOutcome::Failed),
         };
         self.sync_latency.record(began.elapsed());
         // Before another thread can write, so that the events are in order.
-        self.push_no_wake(news);
-        drop(log_writer);
+        self.push_no_wake(input);
+        drop(wal_writer);
         if matches!(wrote, WriteOutcome::Failed) {
             // First report the failure, then close the mailbox: a step that finds it closed does not ask for the
             // reason.
@@ -298,7 +298,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         status
     }
 
-    /// Steps the replica after a log write, on the log thread.
+    /// Steps the replica after a WAL write, on the WAL thread.
     pub(crate) fn step_after_write(&self) {
         if self.step_all().committed {
             if self.jobs.is_empty() {
@@ -325,12 +325,12 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     pub(crate) fn close(&self) {
         let mut input_queue = self.input_queue.lock();
         input_queue.closed = true;
-        let unseen = std::mem::take(&mut input_queue.inputs);
+        let unprocessed = std::mem::take(&mut input_queue.inputs);
         drop(input_queue);
-        for input in unseen {
-            // The step that closes this may have found the log closed without having seen why.
-            if let Input::Failed(failure) = input {
-                self.sink.failed(failure);
+        for input in unprocessed {
+            // The step that closes this may have found the WAL closed without having seen why.
+            if let Input::Failed(error) = input {
+                self.sink.failed(error);
             }
         }
         self.step_state.lock().replica.drop_tickets();
@@ -340,29 +340,29 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
 impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     /// Steps the replica, and wakes the threads that have to continue.
     pub(crate) fn step_and_wake(&self) {
-        let done = self.step_all();
-        self.wake(done);
+        let result = self.step_all();
+        self.wake(result);
     }
 
-    fn wake(&self, done: StepResult) {
-        if done.has_appends {
+    fn wake(&self, result: StepResult) {
+        if result.has_appends {
             self.jobs.wake();
         }
-        if done.committed {
+        if result.committed {
             self.sink.wake_applier();
         }
     }
 
     /// Steps the replica until no events are queued.
     fn step_all(&self) -> StepResult {
-        let mut done = StepResult::default();
+        let mut result = StepResult::default();
         for _ in 0..STEPS_MAX {
             // The thread that is stepping checks for new events after it has released the lock.
-            let Some(mut step_state) = self.step_state.try_lock() else { return done };
-            let (ticked, applied) = {
+            let Some(mut step_state) = self.step_state.try_lock() else { return result };
+            let (is_tick_due, applied) = {
                 let mut input_queue = self.input_queue.lock();
                 if input_queue.closed {
-                    return done;
+                    return result;
                 }
                 // Read together with the inputs: a membership change is reported before its index counts as applied,
                 // and must be processed in the same order.
@@ -375,56 +375,57 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
             if self.wal_thread_applies.load(Ordering::Relaxed) {
                 step_state.replica.reset_disk_stall();
             }
-            let goes_on = step_state.step(ticked, applied);
-            done = done.merge(std::mem::take(&mut step_state.result));
-            let (patience_bytes, alone) =
+            let is_running = step_state.step(is_tick_due, applied);
+            result = result.merge(std::mem::take(&mut step_state.result));
+            let (threshold, is_single_voter) =
                 (step_state.replica.batch_threshold_bytes(), step_state.replica.is_single_voter());
             {
                 let mut input_queue = self.input_queue.lock();
-                (input_queue.batch_threshold_bytes, input_queue.is_single_voter) = (patience_bytes, alone);
+                (input_queue.batch_threshold_bytes, input_queue.is_single_voter) =
+                    (threshold, is_single_voter);
             }
             drop(step_state);
-            if !goes_on {
+            if !is_running {
                 self.close();
-                return done;
+                return result;
             }
             let mut input_queue = self.input_queue.lock();
             if !input_queue.needs_step() {
                 // A step that was asked for during this one did nothing, so the next caller owes a new one.
                 input_queue.is_step_owed = false;
-                return done;
+                return result;
             }
         }
         // It is closed only when the member stops.
         let _ = self.tick_wakeups.put(());
-        done
+        result
     }
 }
 
 impl<W: Send + 'static, R: Send + 'static> DynStepper for Stepper<W, R> {
     /// Steps the replica, and does the resulting work as far as it is fast.
     fn step_and_write(&self) {
-        let mut done = self.step_all();
+        let mut result = self.step_all();
         let mut wrote = false;
         for _ in 0..INLINE_WRITES_MAX {
-            if !(done.has_appends && done.is_small() && self.is_sync_fast()) {
+            if !(result.has_appends && result.is_small() && self.is_sync_fast()) {
                 break;
             }
             // The thread that is writing may not have seen the newest appends.
-            let Some(log_writer) = self.wal_writer.try_lock() else { break };
-            match self.write(log_writer) {
+            let Some(wal_writer) = self.wal_writer.try_lock() else { break };
+            match self.write(wal_writer) {
                 WriteOutcome::Persisted => wrote = true,
                 WriteOutcome::Empty => {}
                 WriteOutcome::Failed => return,
             }
-            let committed = done.committed;
-            done = self.step_all();
-            done.committed |= committed;
+            let committed = result.committed;
+            result = self.step_all();
+            result.committed |= committed;
         }
-        if wrote && !done.has_appends && done.committed {
+        if wrote && !result.has_appends && result.committed {
             return self.sink.apply_here();
         }
-        self.wake(done);
+        self.wake(result);
     }
 }
 
@@ -445,11 +446,11 @@ struct StepState<W, R> {
 
 impl<W: 'static, R: 'static> StepState<W, R> {
     /// Steps the replica with all queued events. Returns `false` if the replica has stopped.
-    fn step(&mut self, ticked: bool, applied: Index) -> bool {
-        // raft panics if it finds an impossible state, for example because of a damaged log. That must stop the member,
+    fn step(&mut self, is_tick_due: bool, applied: Index) -> bool {
+        // raft panics if it finds an impossible state, for example because of a damaged WAL. That must stop the member,
         // not only the current thread.
-        match catch_unwind(AssertUnwindSafe(|| self.step_or_panic(ticked, applied))) {
-            Ok(goes_on) => goes_on,
+        match catch_unwind(AssertUnwindSafe(|| self.step_or_panic(is_tick_due, applied))) {
+            Ok(is_running) => is_running,
             Err(panic) => {
                 self.sink.failed(DriverError::Raft(panic_text(&*panic)));
                 false
@@ -457,8 +458,8 @@ impl<W: 'static, R: 'static> StepState<W, R> {
         }
     }
 
-    fn step_or_panic(&mut self, ticked: bool, applied: Index) -> bool {
-        if ticked {
+    fn step_or_panic(&mut self, is_tick_due: bool, applied: Index) -> bool {
+        if is_tick_due {
             self.replica.tick();
         }
         for input in self.inputs.drain(..) {
@@ -481,8 +482,8 @@ impl<W: 'static, R: 'static> StepState<W, R> {
                 Input::DiskFull(full) => self.replica.set_disk_full(full),
                 Input::FullDiskAllowance(bytes) => self.replica.set_full_disk_allowance(bytes),
                 Input::Persisted(number) => self.replica.persisted(number),
-                Input::Failed(failure) => {
-                    self.sink.failed(failure);
+                Input::Failed(error) => {
+                    self.sink.failed(error);
                     return false;
                 }
             }
@@ -516,13 +517,13 @@ impl<W: 'static, R: 'static> StepState<W, R> {
         // Report the leader first: a response must not have an older term than its entry.
         self.notify_raft_state();
         if !output.messages.is_empty() {
-            // Send the messages before the log is written, so that the other members write at the same time.
+            // Send the messages before the WAL is written, so that the other members write at the same time.
             self.sink.messages(output.messages);
         }
         if let Some(append) = output.append
             && self.queue_append(append).is_err()
         {
-            // The log has failed and reported it, or the member is stopping.
+            // The WAL has failed and reported it, or the member is stopping.
             return false;
         }
         if !output.refused.is_empty() {
@@ -552,10 +553,10 @@ impl<W: 'static, R: 'static> StepState<W, R> {
     }
 
     fn notify_raft_state(&mut self) {
-        let standing = self.replica.raft_state();
-        if standing != self.raft_state {
-            self.raft_state = standing;
-            self.sink.raft_state_changed(standing);
+        let raft_state = self.replica.raft_state();
+        if raft_state != self.raft_state {
+            self.raft_state = raft_state;
+            self.sink.raft_state_changed(raft_state);
         }
     }
 }

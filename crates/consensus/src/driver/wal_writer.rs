@@ -1,4 +1,4 @@
-//! Writes the log: everything that was queued during the last sync is written together, with one sync.
+//! Writes the WAL: everything that was queued during the last sync is written together, with one sync.
 //!
 //! There is a thread for this. If the disk is fast and there is little to write, the thread that proposed it writes
 //! instead ([`crate::driver::stepper`]), because waking another one would take longer.
@@ -17,7 +17,7 @@ use crate::mailbox::Mailbox;
 use crate::replica::Append;
 use crate::snapshot::SnapshotMeta;
 
-/// A job for the log.
+/// A job for the WAL.
 pub(crate) enum WalJob {
     /// Write this and make it durable.
     Append(Append),
@@ -25,7 +25,7 @@ pub(crate) enum WalJob {
     Release(u64),
 }
 
-/// How long the log thread polls for more work: a client that waits for each of its writes sends the next one within
+/// How long the WAL thread polls for more work: a client that waits for each of its writes sends the next one within
 /// this time. With other voters, one of their responses has to arrive first, which takes longer. And if several members
 /// share a machine, polling would take the CPU time that they need.
 const POLL_TIME_MAX: Duration = Duration::from_micros(100);
@@ -42,7 +42,7 @@ const FAST_SYNCS_MAX: u32 = 64;
 /// With this count, the next write is expected to be fast.
 const FAST_SYNCS_MIN: u32 = 16;
 
-/// The log files. Whoever holds its lock may write.
+/// The WAL files. Whoever holds its lock may write.
 pub(crate) struct WalWriter {
     wal: Wal,
     batch: Batch,
@@ -65,7 +65,7 @@ impl WalWriter {
         run_jobs(&mut self.wal, &mut self.batch, self.taken.drain(..), install)
     }
 
-    /// Ends the log with an extra record, so that the next start can distinguish damage in the last acknowledged record
+    /// Ends the WAL with an extra record, so that the next start can distinguish damage in the last acknowledged record
     /// from a torn write.
     fn seal(&mut self) {
         self.batch.clear();
@@ -81,11 +81,11 @@ impl WalWriter {
 pub(crate) struct SyncLatency(AtomicU32);
 
 impl SyncLatency {
-    /// Records the duration of a write, including the sync. Called by the holder of the log writer.
+    /// Records the duration of a write, including the sync. Called by the holder of the WAL writer.
     pub(crate) fn record(&self, took: Duration) {
-        let quick = self.0.load(Ordering::Relaxed);
-        let quick = if took <= FAST_SYNC { (quick + 1).min(FAST_SYNCS_MAX) } else { quick / 2 };
-        self.0.store(quick, Ordering::Relaxed);
+        let fast = self.0.load(Ordering::Relaxed);
+        let fast = if took <= FAST_SYNC { (fast + 1).min(FAST_SYNCS_MAX) } else { fast / 2 };
+        self.0.store(fast, Ordering::Relaxed);
     }
 
     /// Whether the next write is expected to be fast.
@@ -94,9 +94,9 @@ impl SyncLatency {
     }
 }
 
-/// Runs until the mailbox is closed or the log has failed.
+/// Runs until the mailbox is closed or the WAL has failed.
 pub(crate) fn run<W: Send + 'static, R: Send + 'static>(jobs: &Mailbox<WalJob>, stepper: &Stepper<W, R>) {
-    let mut poller = AdaptiveSpinner::default();
+    let mut spinner = AdaptiveSpinner::default();
     while jobs.wait(None) {
         match stepper.write(stepper.wal_writer()) {
             // This thread steps the replica with the result, so that waiting proposals become the next job.
@@ -104,7 +104,7 @@ pub(crate) fn run<W: Send + 'static, R: Send + 'static>(jobs: &Mailbox<WalJob>, 
                 stepper.step_after_write();
                 // If writes are fast, they are not left to this thread, so polling is useless.
                 if stepper.is_single_voter() && !stepper.is_sync_fast() {
-                    poller.spin_wait(jobs);
+                    spinner.spin_wait(jobs);
                 }
             }
             WriteOutcome::Empty => {}
@@ -136,9 +136,9 @@ impl AdaptiveSpinner {
         self.skipped = 0;
         let began = Instant::now();
         let value = if jobs.spin_wait(POLL_TIME_MAX) { POLL_HIT_CREDIT } else { Duration::ZERO };
-        let most = nanoseconds(POLL_CREDIT_MAX);
-        let won = nanoseconds(value) - nanoseconds(began.elapsed());
-        self.credit_ns = (self.credit_ns + won).clamp(-nanoseconds(POLL_TIME_MAX), most);
+        let limit = nanoseconds(POLL_CREDIT_MAX);
+        let gain = nanoseconds(value) - nanoseconds(began.elapsed());
+        self.credit_ns = (self.credit_ns + gain).clamp(-nanoseconds(POLL_TIME_MAX), limit);
     }
 }
 
@@ -169,9 +169,9 @@ fn run_jobs(
 }
 
 /// Writes appends in order, with one sync. Returns the number of the last one, up to which they are durable. `install`
-/// durably activates the state of a snapshot; it is called before the log is reset to the snapshot.
+/// durably activates the state of a snapshot; it is called before the WAL is reset to the snapshot.
 ///
-/// Used by both the log thread and the simulator.
+/// Used by both the WAL thread and the simulator.
 pub fn persist(
     wal: &mut Wal,
     batch: &mut Batch,
@@ -208,7 +208,7 @@ pub fn persist(
     Ok(durable)
 }
 
-/// Empties the log, which continues after an installed snapshot.
+/// Empties the WAL, which continues after an installed snapshot.
 pub(crate) fn reset_to_snapshot(
     wal: &mut Wal,
     mark: &SnapshotMeta,

@@ -8,7 +8,7 @@ use raft::eraftpb::Entry;
 /// A member accepts no more entries while this many bytes of committed entries are not applied, so that its memory
 /// use is bounded even if the other members are faster.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-/// What an entry takes in the log beside its content, at most.
+/// What an entry takes in the WAL beside its content, at most.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Tracks committed entries that are not applied yet, and whether the disk is full.
@@ -24,7 +24,7 @@ pub(crate) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Records entries that were handed out as committed.
+    /// Records entries that were delivered as committed.
     pub(crate) fn add(&mut self, entries: &[Entry]) {
         if let Some(last) = entries.last() {
             let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
@@ -52,7 +52,7 @@ impl Backpressure {
         self.allowance = if is_written { bytes } else { bytes.min(self.allowance) };
     }
 
-    /// Whether all entries that were handed out have been applied.
+    /// Whether all entries that were delivered have been applied.
     pub(crate) fn is_applied(&self) -> bool {
         self.unapplied.is_empty()
     }

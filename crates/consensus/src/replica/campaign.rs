@@ -13,7 +13,7 @@ const APPLY_HANG_ELECTIONS: u64 = 10;
 impl<W, R> Replica<W, R> {
     /// Makes another member lead if a disk hangs. The followers' disks are enough to commit entries, but a leader only
     /// applies what is on its own disk, and until then nobody gets an answer from it. The database can be on another disk
-    /// than the log.
+    /// than the WAL.
     pub(crate) fn step_down_if_stalled(&mut self) {
         if self.is_leader() && !self.is_single_voter() && (self.disk_hangs() || self.applying_hangs()) {
             let disk = if self.disk_hangs() { "log" } else { "database" };

@@ -25,7 +25,7 @@ use wal::WalReader;
 use crate::entry_context;
 use crate::logger::logger;
 use crate::message::{Body, Envelope};
-use crate::proposal::{Change, CommittedEntry, ProposeError, ReadyReads};
+use crate::proposal::{CommittedEntry, MemberChange, ProposeError, ReadyReads};
 use crate::replica::backpressure::Backpressure;
 use crate::replica::election::{ElectionTimer, NEVER_TICKS};
 use crate::replica::proposal_queue::ProposalQueue;
@@ -69,7 +69,7 @@ pub struct ReplicaConfig {
     pub weigh: fn(&[u8]) -> usize,
 }
 
-/// Data to be written to the log.
+/// Data to be written to the WAL.
 pub struct Append {
     /// Must be passed to [`Replica::persisted`] when the data is durable.
     pub number: u64,
@@ -102,7 +102,7 @@ impl Append {
 
 /// The work after a step.
 pub struct Output<W, R> {
-    /// Data to be written to the log.
+    /// Data to be written to the WAL.
     pub append: Option<Append>,
     /// Messages to other members. They can be sent immediately, and any of them may be lost.
     pub messages: Vec<Envelope>,
@@ -160,7 +160,7 @@ struct WriteProgress {
     last_confirmed: u64,
     // The tick at which a write last became durable, or nothing was left to write.
     progressed_at: u64,
-    // The last term and vote that were passed to the log.
+    // The last term and vote that were passed to the WAL.
     vote: (u64, u64),
     // Messages to be sent when the write with this number is durable.
     after_persist: VecDeque<(u64, Vec<Envelope>)>,
@@ -169,7 +169,7 @@ struct WriteProgress {
 /// Snapshots that are being sent or received.
 #[derive(Default)]
 pub(crate) struct SnapshotTransfers {
-    /// Offers to be handed out.
+    /// Offers to be delivered.
     pub(crate) offers: Vec<SnapshotOffer>,
     /// The snapshot that is being fetched.
     pub(crate) fetching: Option<SnapshotMeta>,
@@ -180,7 +180,7 @@ pub(crate) struct SnapshotTransfers {
 }
 
 impl<W, R> Replica<W, R> {
-    /// Creates a replica from the saved state of the log and the state machine.
+    /// Creates a replica from the saved state of the WAL and the state machine.
     pub fn new(
         config: &ReplicaConfig,
         reader: WalReader,
@@ -337,7 +337,7 @@ impl<W, R> Replica<W, R> {
         self.confirm_persisted(number);
     }
 
-    /// The log has been busy with other work since the last tick, so the disk is not to blame for its silence.
+    /// The WAL thread was busy with other work since the last tick, so this time does not count as a disk stall.
     pub(crate) fn reset_disk_stall(&mut self) {
         self.writes.progressed_at = self.now;
     }
@@ -358,7 +358,7 @@ impl<W, R> Replica<W, R> {
     /// The state machine has applied entries up to this index. Call [`Replica::change_applied`] for changes first.
     pub fn applied(&mut self, index: Index) {
         let log = &self.node.raft.raft_log;
-        // A snapshot can be applied before the log is known to be durable.
+        // A snapshot can be applied before the WAL is known to be durable.
         let index = index.0.min(log.committed).min(log.persisted);
         let on_disk = log.persisted;
         if index > log.applied {
@@ -366,12 +366,12 @@ impl<W, R> Replica<W, R> {
             self.node.advance_apply_to(index);
         }
         self.backpressure.remove(index);
-        let is_alone = self.node.raft.prs().iter().nth(1).is_none();
-        self.node.mut_store().trim(index.min(on_disk), is_alone);
+        let has_no_peers = self.node.raft.prs().iter().nth(1).is_none();
+        self.node.mut_store().trim(index.min(on_disk), has_no_peers);
     }
 
     /// The state machine has accepted a membership change, which now takes effect.
-    pub fn change_applied(&mut self, change: Change) {
+    pub fn change_applied(&mut self, change: MemberChange) {
         if self.writes.last_snapshot != 0 || self.node.raft.snap().is_some() {
             // raft already uses the members of the snapshot, which include this older change.
             return;
@@ -451,8 +451,8 @@ impl<W, R> Replica<W, R> {
         let mut ready = self.node.ready();
         let (number, must_sync, entries) = (ready.number(), ready.must_sync(), ready.take_entries());
         let snapshot = (!ready.snapshot().is_empty()).then(|| SnapshotMeta::from_raft(ready.snapshot()));
-        let mut held_back = ready.take_persisted_messages();
-        let at_once = ready.take_messages();
+        let mut after_persist = ready.take_persisted_messages();
+        let immediate = ready.take_messages();
         let (read_states, committed) = (ready.take_read_states(), ready.take_committed_entries());
         self.writes.last_number = number;
         if let Some(state) = ready.hs().cloned() {
@@ -471,15 +471,15 @@ impl<W, R> Replica<W, R> {
         self.node.advance_append_async(ready);
 
         if self.writes.last_persisted >= self.writes.last_vote {
-            let envelopes = self.build_envelopes(at_once);
+            let envelopes = self.build_envelopes(immediate);
             self.outbox.extend(envelopes);
         } else {
             // In a cluster with learners, the only voter becomes leader before its vote for itself is on disk.
-            held_back.extend(at_once);
+            after_persist.extend(immediate);
         }
-        held_back.retain(|message| !self.is_duplicate_ack(message));
-        if !held_back.is_empty() {
-            let envelopes = self.build_envelopes(held_back);
+        after_persist.retain(|message| !self.is_duplicate_ack(message));
+        if !after_persist.is_empty() {
+            let envelopes = self.build_envelopes(after_persist);
             self.writes.after_persist.push_back((number, envelopes));
         }
         // Write the commit index of a membership change now: after a crash, this member must know that it is committed,
@@ -502,13 +502,13 @@ impl<W, R> Replica<W, R> {
 
     fn build_envelopes(&mut self, mut messages: Vec<Message>) -> Vec<Envelope> {
         drop_redundant_appends(&mut messages);
-        let pack = |message: Message| {
+        let wrap = |message: Message| {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.snapshots.offered.insert(message.to, (message.clone(), 0));
             }
             Envelope { from: self.id, to: MemberId(message.to), body: Body::Raft(message) }
         };
-        messages.into_iter().map(pack).collect()
+        messages.into_iter().map(wrap).collect()
     }
 
     /// An append without entries only reports a commit, and raft responds by repeating its last acknowledgement. Once
@@ -579,12 +579,12 @@ fn drop_redundant_appends(messages: &mut Vec<Message>) {
     let is_append = |message: &Message| message.get_msg_type() == MessageType::MsgAppend;
     for at in (0..messages.len()).rev() {
         let (to, index) = (messages[at].to, messages[at].index);
-        let needless = is_append(&messages[at])
+        let is_redundant = is_append(&messages[at])
             && messages[at].entries.is_empty()
             && messages[at + 1..]
                 .iter()
                 .any(|later| is_append(later) && later.to == to && later.index == index);
-        if needless {
+        if is_redundant {
             messages.remove(at);
         }
     }

@@ -47,7 +47,7 @@ pub(crate) struct ProposalQueue<W> {
 pub(crate) struct PendingProposal<W> {
     pub(crate) data: Bytes,
     pub(crate) kind: ProposalKind,
-    pub(crate) owner: Proposer<W>,
+    pub(crate) proposer: Proposer<W>,
     pub(crate) since: u64,
 }
 
@@ -95,14 +95,14 @@ impl<W> ProposalQueue<W> {
         if self.is_full() {
             self.refused.push((ticket, ProposeError::NoRoom));
         } else {
-            self.push_back(PendingProposal { data, kind, owner: Proposer::Local(ticket), since: now });
+            self.push_back(PendingProposal { data, kind, proposer: Proposer::Local(ticket), since: now });
         }
     }
 
     /// Returns a proposal to the end of the queue.
-    pub(crate) fn push_back(&mut self, held: PendingProposal<W>) {
-        self.pending_bytes += held.data.len();
-        self.pending.push_back(held);
+    pub(crate) fn push_back(&mut self, pending: PendingProposal<W>) {
+        self.pending_bytes += pending.data.len();
+        self.pending.push_back(pending);
     }
 
     /// Queues a proposal that another member forwarded. Returns `false` if the queue is full.
@@ -110,14 +110,14 @@ impl<W> ProposalQueue<W> {
         &mut self,
         data: Bytes,
         kind: ProposalKind,
-        owner: Proposer<W>,
+        proposer: Proposer<W>,
         now: u64,
     ) -> bool {
-        let room = !self.is_full();
-        if room {
-            self.push_back(PendingProposal { data, kind, owner, since: now });
+        let has_space = !self.is_full();
+        if has_space {
+            self.push_back(PendingProposal { data, kind, proposer, since: now });
         }
-        room
+        has_space
     }
 
     fn is_full(&self) -> bool {
@@ -130,15 +130,16 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Whether a condition is true for all waiting proposals.
-    pub(crate) fn all_pending(&self, is_such: impl Fn(&PendingProposal<W>) -> bool) -> bool {
-        self.pending.iter().all(is_such)
+    pub(crate) fn all_pending(&self, condition: impl Fn(&PendingProposal<W>) -> bool) -> bool {
+        self.pending.iter().all(condition)
     }
 
     /// Drops the waiting proposals whose callers have left. They are in no log.
     pub(crate) fn withdraw_abandoned(&mut self) {
-        self.pending.retain(|held| {
-            let is_abandoned = matches!(&held.owner, Proposer::Local(ticket) if (self.is_abandoned)(ticket));
-            self.pending_bytes -= if is_abandoned { held.data.len() } else { 0 };
+        self.pending.retain(|pending| {
+            let is_abandoned =
+                matches!(&pending.proposer, Proposer::Local(ticket) if (self.is_abandoned)(ticket));
+            self.pending_bytes -= if is_abandoned { pending.data.len() } else { 0 };
             !is_abandoned
         });
     }
@@ -153,10 +154,10 @@ impl<W> ProposalQueue<W> {
     /// Reports that a proposal has certainly not been executed. The caller has to send a refusal for another member.
     pub(crate) fn refuse(
         &mut self,
-        owner: Proposer<W>,
+        proposer: Proposer<W>,
         why: ProposeError,
     ) -> Option<(MemberId, ForwardRefused)> {
-        match owner {
+        match proposer {
             Proposer::Local(ticket) => {
                 self.refused.push((ticket, why));
                 None
@@ -208,12 +209,12 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Checks whether `count` forwarded proposals, starting at `first`, are new to the leader of `term`.
-    pub(crate) fn accept_forward(&mut self, term: u64, life: (u64, u64), first: u64, count: u64) -> bool {
+    pub(crate) fn accept_forward(&mut self, term: u64, process: (u64, u64), first: u64, count: u64) -> bool {
         if self.expected_term != term {
             self.expected_sequences.clear();
             self.expected_term = term;
         }
-        let next = self.expected_sequences.entry(life).or_default();
+        let next = self.expected_sequences.entry(process).or_default();
         let new = first >= *next;
         if new {
             *next = first + count;
@@ -233,21 +234,22 @@ impl<W> ProposalQueue<W> {
         &mut self,
         entry: (u64, u64),
         runs: &[ForwardedRun],
-        life: (u64, u64),
+        process: (u64, u64),
     ) -> Vec<(usize, W)> {
         let (index, term) = entry;
         let mut tickets = Vec::new();
         // The index has been used, or the term is over: all following entries are of this term or a later one.
-        let is_settled = |awaited: &mut UncommittedEntry<W>| awaited.index <= index || awaited.term < term;
-        while let Some(awaited) = self.uncommitted.pop_front_if(is_settled) {
-            if (awaited.index, awaited.term) == (index, term) {
-                tickets = awaited.tickets;
+        let is_settled =
+            |uncommitted: &mut UncommittedEntry<W>| uncommitted.index <= index || uncommitted.term < term;
+        while let Some(uncommitted) = self.uncommitted.pop_front_if(is_settled) {
+            if (uncommitted.index, uncommitted.term) == (index, term) {
+                tickets = uncommitted.tickets;
             } else {
-                let overtaken = awaited.tickets.into_iter();
+                let overtaken = uncommitted.tickets.into_iter();
                 self.refused.extend(overtaken.map(|(_, ticket)| (ticket, ProposeError::Overtaken)));
             }
         }
-        for run in runs.iter().filter(|run| (run.origin, run.nonce) == life) {
+        for run in runs.iter().filter(|run| (run.origin, run.nonce) == process) {
             for number in 0..run.count {
                 if let Some(forwarded) = self.forwarded.remove(&(run.first + u64::from(number))) {
                     tickets.push(((run.position + number) as usize, forwarded.ticket));
@@ -267,7 +269,7 @@ impl<W> ProposalQueue<W> {
                 return;
             };
             if kind == ProposalKind::Normal {
-                self.push_back(PendingProposal { data, kind, owner: Proposer::Local(ticket), since });
+                self.push_back(PendingProposal { data, kind, proposer: Proposer::Local(ticket), since });
             } else {
                 self.refused.push((ticket, ProposeError::Overtaken));
             }
@@ -276,17 +278,17 @@ impl<W> ProposalQueue<W> {
 
     /// A snapshot has replaced the log up to an entry. The results of earlier proposals are unknown.
     pub(crate) fn skip_to(&mut self, index: u64, term: u64) {
-        self.uncommitted.retain(|awaited| awaited.index > index);
+        self.uncommitted.retain(|uncommitted| uncommitted.index > index);
         self.forwarded.retain(|_, forwarded| forwarded.term > term);
     }
 
     /// Gives up on proposals from before `oldest`, because their clients have timed out.
     pub(crate) fn expire(&mut self, oldest: u64) {
-        while self.pending.front().is_some_and(|held| held.since < oldest) {
-            let Some(held) = self.pending.pop_front() else { break };
-            self.pending_bytes -= held.data.len();
+        while self.pending.front().is_some_and(|pending| pending.since < oldest) {
+            let Some(pending) = self.pending.pop_front() else { break };
+            self.pending_bytes -= pending.data.len();
             // Other members have their own timeout.
-            let _ = self.refuse(held.owner, ProposeError::NoRoom);
+            let _ = self.refuse(pending.proposer, ProposeError::NoRoom);
         }
         while self.forwarded.first_key_value().is_some_and(|(_, forwarded)| forwarded.since < oldest) {
             // It may still be executed, so the ticket is dropped without a result.
@@ -322,12 +324,12 @@ impl<W> EntryBuilder<W> {
         self.commands.is_empty()
     }
 
-    pub(crate) fn push(&mut self, held: PendingProposal<W>, weight: usize) {
+    pub(crate) fn push(&mut self, pending: PendingProposal<W>, weight: usize) {
         let position = self.commands.len();
         self.weight = self.weight.saturating_add(weight);
-        self.bytes += held.data.len();
-        self.commands.push(held.data);
-        match held.owner {
+        self.bytes += pending.data.len();
+        self.commands.push(pending.data);
+        match pending.proposer {
             Proposer::Local(ticket) => self.tickets.push((position, ticket)),
             Proposer::Remote { origin, nonce, sequence } => {
                 let position = position as u32;
@@ -352,7 +354,7 @@ impl<W> EntryBuilder<W> {
     }
 }
 
-/// Refuses all forwarded proposals in a draft.
+/// Refuses all forwarded proposals in an entry that is being built.
 pub(crate) fn refusals(
     from: MemberId,
     runs: &[ForwardedRun],

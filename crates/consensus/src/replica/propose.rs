@@ -8,7 +8,7 @@ use types::MemberId;
 use crate::entry_context;
 use crate::entry_context::ForwardedRun;
 use crate::message::{Body, Envelope, Forward, ForwardRefused, conf_change_of};
-use crate::proposal::{Change, Proposal, ProposalKind, ProposeError};
+use crate::proposal::{MemberChange, Proposal, ProposalKind, ProposeError};
 use crate::replica::proposal_queue::{EntryBuilder, PendingProposal, Proposer, refusals};
 use crate::replica::{Replica, UNCOMMITTED_BYTES_MAX};
 
@@ -59,9 +59,9 @@ impl<W, R> Replica<W, R> {
     // Checks only the first proposal, so that a busy leader does not go through the whole queue each time. The others may
     // commit and apply faster than this member applies, so that its own clients' limits do not protect its memory.
     fn can_propose_first(&self) -> bool {
-        let has_room =
-            self.queue.first_pending().is_some_and(|held| self.fits_uncommitted_limit(held.data.len()));
-        has_room && !self.backpressure.is_behind()
+        let fits =
+            self.queue.first_pending().is_some_and(|pending| self.fits_uncommitted_limit(pending.data.len()));
+        fits && !self.backpressure.is_behind()
     }
 
     fn fits_uncommitted_limit(&self, bytes: usize) -> bool {
@@ -70,89 +70,93 @@ impl<W, R> Replica<W, R> {
     }
 
     fn propose_pending(&mut self) {
-        let mut draft = EntryBuilder::default();
-        let mut kept = VecDeque::new();
-        for held in self.queue.take_pending() {
-            match held.kind {
+        let mut entry = EntryBuilder::default();
+        let mut deferred = VecDeque::new();
+        for pending in self.queue.take_pending() {
+            match pending.kind {
                 ProposalKind::Chore(term) if term.0 != self.node.raft.term => {
-                    self.refuse(held.owner, ProposeError::NotLeader);
+                    self.refuse(pending.proposer, ProposeError::NotLeader);
                 }
                 ProposalKind::Change(change) => {
-                    self.propose_entry(std::mem::take(&mut draft));
-                    kept.extend(self.propose_change(held, change));
+                    self.propose_entry(std::mem::take(&mut entry));
+                    deferred.extend(self.propose_change(pending, change));
                 }
                 ProposalKind::Normal | ProposalKind::Chore(_) => {
-                    let weight = (self.weigh)(&held.data);
-                    if !draft.is_empty() && draft.weight.saturating_add(weight) > ENTRY_BYTES_MAX {
-                        self.propose_entry(std::mem::take(&mut draft));
+                    let weight = (self.weigh)(&pending.data);
+                    if !entry.is_empty() && entry.weight.saturating_add(weight) > ENTRY_BYTES_MAX {
+                        self.propose_entry(std::mem::take(&mut entry));
                     }
-                    if kept.is_empty() && self.fits_uncommitted_limit(draft.bytes + held.data.len()) {
-                        draft.push(held, weight);
+                    if deferred.is_empty() && self.fits_uncommitted_limit(entry.bytes + pending.data.len()) {
+                        entry.push(pending, weight);
                     } else {
-                        kept.push_back(held);
+                        deferred.push_back(pending);
                     }
                 }
             }
         }
-        self.propose_entry(draft);
-        for held in kept {
-            self.queue.push_back(held);
+        self.propose_entry(entry);
+        for pending in deferred {
+            self.queue.push_back(pending);
         }
     }
 
-    fn propose_entry(&mut self, draft: EntryBuilder<W>) {
-        if draft.is_empty() {
+    fn propose_entry(&mut self, entry: EntryBuilder<W>) {
+        if entry.is_empty() {
             return;
         }
         let before = self.node.raft.raft_log.last_index();
-        let proposed = self.node.propose(entry_context::encode(&draft.runs), draft.data());
+        let proposed = self.node.propose(entry_context::encode(&entry.runs), entry.data());
         let index = self.node.raft.raft_log.last_index();
         if proposed.is_ok() && index == before + 1 {
-            self.queue.track_entry(index, self.node.raft.term, draft.tickets);
+            self.queue.track_entry(index, self.node.raft.term, entry.tickets);
         } else {
             // raft rejects it only if the leader is overloaded or is stepping down. The data is not in the log.
             tracing::warn!(error = proposed.err().map(|error| error.to_string()), "raft refused a proposal");
-            self.outbox.extend(refusals(self.id, &draft.runs, ProposeError::NoRoom));
-            for (_, ticket) in draft.tickets {
+            self.outbox.extend(refusals(self.id, &entry.runs, ProposeError::NoRoom));
+            for (_, ticket) in entry.tickets {
                 self.refuse(Proposer::Local(ticket), ProposeError::NoRoom);
             }
         }
     }
 
     /// Proposes a membership change, or returns it to be queued.
-    fn propose_change(&mut self, held: PendingProposal<W>, change: Change) -> Option<PendingProposal<W>> {
+    fn propose_change(
+        &mut self,
+        pending: PendingProposal<W>,
+        change: MemberChange,
+    ) -> Option<PendingProposal<W>> {
         if self.node.raft.has_pending_conf() {
             // A committed change only has to be applied here. The caller may know it already, from a faster member.
-            let is_made = self.node.raft.pending_conf_index <= self.node.raft.raft_log.committed;
+            let is_committed = self.node.raft.pending_conf_index <= self.node.raft.raft_log.committed;
             // A new leader does not know whether a change in its log is still pending. This resolves itself.
-            if is_made || self.change_term != self.node.raft.term {
-                return Some(held);
+            if is_committed || self.change_term != self.node.raft.term {
+                return Some(pending);
             }
-            self.refuse(held.owner, ProposeError::ChangePending);
+            self.refuse(pending.proposer, ProposeError::ChangePending);
             return None;
         }
-        if let Change::Promote(learner) = change
+        if let MemberChange::Promote(learner) = change
             && !self.has_caught_up(learner)
         {
-            self.refuse(held.owner, ProposeError::NotCaughtUp);
+            self.refuse(pending.proposer, ProposeError::NotCaughtUp);
             return None;
         }
-        let run = match &held.owner {
+        let run = match &pending.proposer {
             Proposer::Local(_) => None,
             Proposer::Remote { origin, nonce, sequence } => {
                 Some(ForwardedRun { origin: *origin, nonce: *nonce, first: *sequence, position: 0, count: 1 })
             }
         };
-        let (context, raft_change) = entry_context::encode_conf_change(&held.data, change, run);
+        let (context, raft_change) = entry_context::encode_conf_change(&pending.data, change, run);
         let before = self.node.raft.raft_log.last_index();
         let proposed = self.node.propose_conf_change(context, raft_change);
         let index = self.node.raft.raft_log.last_index();
         if proposed.is_err() || index != before + 1 {
-            self.refuse(held.owner, ProposeError::NoRoom);
+            self.refuse(pending.proposer, ProposeError::NoRoom);
             return None;
         }
         self.change_term = self.node.raft.term;
-        if let Proposer::Local(ticket) = held.owner {
+        if let Proposer::Local(ticket) = pending.proposer {
             self.queue.track_entry(index, self.node.raft.term, vec![(0, ticket)]);
         }
         None
@@ -170,17 +174,17 @@ impl<W, R> Replica<W, R> {
     /// Called if this member is not the leader. Refuses internal tasks. Drops proposals that others forwarded, because
     /// the term for which they were sent is over; the other members learn this from the log.
     fn refuse_leader_only(&mut self) {
-        let is_here = |held: &PendingProposal<W>| {
-            matches!((&held.owner, held.kind), (Proposer::Local(_), ProposalKind::Normal))
+        let is_local = |pending: &PendingProposal<W>| {
+            matches!((&pending.proposer, pending.kind), (Proposer::Local(_), ProposalKind::Normal))
         };
-        if self.queue.all_pending(is_here) {
+        if self.queue.all_pending(is_local) {
             return;
         }
-        for held in self.queue.take_pending() {
-            match (held.kind, held.owner) {
+        for pending in self.queue.take_pending() {
+            match (pending.kind, pending.proposer) {
                 (_, Proposer::Remote { .. }) => {}
-                (ProposalKind::Chore(_), owner) => self.refuse(owner, ProposeError::NotLeader),
-                (kind, owner) => self.queue.push_back(PendingProposal { kind, owner, ..held }),
+                (ProposalKind::Chore(_), proposer) => self.refuse(proposer, ProposeError::NotLeader),
+                (kind, proposer) => self.queue.push_back(PendingProposal { kind, proposer, ..pending }),
             }
         }
     }
@@ -189,20 +193,20 @@ impl<W, R> Replica<W, R> {
         let (term, leader) = (self.node.raft.term, self.leader());
         let mut message = Forward { term, nonce: self.boot_nonce, first: 0, proposals: Vec::new() };
         let mut bytes = 0;
-        for held in self.queue.take_pending() {
-            let Proposer::Local(ticket) = held.owner else { continue };
+        for pending in self.queue.take_pending() {
+            let Proposer::Local(ticket) = pending.proposer else { continue };
             if !self.queue.can_forward() {
-                self.queue.push_back(PendingProposal { owner: Proposer::Local(ticket), ..held });
+                self.queue.push_back(PendingProposal { proposer: Proposer::Local(ticket), ..pending });
                 continue;
             }
-            if bytes > 0 && bytes + held.data.len() > FORWARD_BYTES_MAX {
+            if bytes > 0 && bytes + pending.data.len() > FORWARD_BYTES_MAX {
                 let proposals = std::mem::take(&mut message.proposals);
                 self.send_forward(leader, Forward { proposals, ..message });
                 bytes = 0;
             }
-            bytes += held.data.len();
-            let proposal = (conf_change_of(held.kind), held.data.clone());
-            let sequence = self.queue.forward(held.data, held.kind, ticket, term, self.now);
+            bytes += pending.data.len();
+            let proposal = (conf_change_of(pending.kind), pending.data.clone());
+            let sequence = self.queue.forward(pending.data, pending.kind, ticket, term, self.now);
             if message.proposals.is_empty() {
                 message.first = sequence;
             }
@@ -223,7 +227,7 @@ impl<W, R> Replica<W, R> {
     /// immediately.
     pub fn batch_threshold_bytes(&mut self) -> usize {
         let log = &self.node.raft.raft_log;
-        let under_way = if self.is_leader() {
+        let in_flight = if self.is_leader() {
             if self.is_single_voter_writing() {
                 return usize::MAX;
             }
@@ -232,7 +236,7 @@ impl<W, R> Replica<W, R> {
             // A message without a response for more than a tick may be lost, so nothing waits for it.
             self.queue.forwards_in_flight(self.now.saturating_sub(1))
         };
-        if under_way >= IN_FLIGHT_MAX { BATCH_BYTES_MAX } else { 0 }
+        if in_flight >= IN_FLIGHT_MAX { BATCH_BYTES_MAX } else { 0 }
     }
 
     /// Proposals forwarded by another member. Only the leader of the term for which they were sent accepts them, and
@@ -248,8 +252,8 @@ impl<W, R> Replica<W, R> {
         let mut refused = Vec::new();
         for ((change, data), sequence) in proposals.into_iter().zip(first..) {
             let kind = change.map_or(ProposalKind::Normal, ProposalKind::Change);
-            let owner = Proposer::Remote { origin: from.0, nonce, sequence };
-            if !self.queue.push_remote(data, kind, owner, self.now) {
+            let proposer = Proposer::Remote { origin: from.0, nonce, sequence };
+            if !self.queue.push_remote(data, kind, proposer, self.now) {
                 refused.push(sequence);
             }
         }
@@ -268,8 +272,8 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    fn refuse(&mut self, owner: Proposer<W>, why: ProposeError) {
-        if let Some((to, refused)) = self.queue.refuse(owner, why) {
+    fn refuse(&mut self, proposer: Proposer<W>, why: ProposeError) {
+        if let Some((to, refused)) = self.queue.refuse(proposer, why) {
             self.send(to, Body::ForwardRefused(refused));
         }
     }

@@ -52,16 +52,16 @@ impl<R> ReadQueue<R> {
     }
 
     fn push(&mut self, since: u64, tickets: &mut Vec<R>) {
-        match self.pending.iter_mut().find(|held| held.since == since) {
-            Some(held) => held.tickets.append(tickets),
+        match self.pending.iter_mut().find(|pending| pending.since == since) {
+            Some(pending) => pending.tickets.append(tickets),
             None => self.pending.push(PendingReads { since, tickets: std::mem::take(tickets) }),
         }
     }
 
     /// Gives up on reads from before `oldest`, because their clients have timed out.
     pub(crate) fn expire(&mut self, oldest: u64) {
-        self.pending.retain(|held| held.since >= oldest);
-        self.in_flight.retain(|asked| asked.since >= oldest);
+        self.pending.retain(|pending| pending.since >= oldest);
+        self.in_flight.retain(|request| request.since >= oldest);
     }
 }
 
@@ -75,10 +75,15 @@ impl<W, R> Replica<W, R> {
     /// Processes queued reads as soon as there is a leader, and repeats requests that raft has dropped.
     pub(crate) fn flush_reads(&mut self) {
         let (term, leader) = (Term(self.node.raft.term), self.leader());
-        while self.reads.in_flight.front().is_some_and(|asked| (asked.term, asked.leader) != (term, leader)) {
+        while self
+            .reads
+            .in_flight
+            .front()
+            .is_some_and(|request| (request.term, request.leader) != (term, leader))
+        {
             // raft drops read requests when their term ends.
-            if let Some(mut asked) = self.reads.in_flight.pop_front() {
-                self.reads.push(asked.since, &mut asked.tickets);
+            if let Some(mut request) = self.reads.in_flight.pop_front() {
+                self.reads.push(request.since, &mut request.tickets);
             }
         }
         // raft would silently drop a request before the first commit of the term.
@@ -88,17 +93,17 @@ impl<W, R> Replica<W, R> {
         for at in 0..self.reads.in_flight.len() {
             if self.reads.in_flight[at].retry_at <= self.now {
                 let sequence = self.request_read_index();
-                let asked = &mut self.reads.in_flight[at];
-                asked.retry_at = self.now + 2 * (self.now - asked.since).max(RETRY_TICKS);
-                asked.sequences.push(sequence);
+                let request = &mut self.reads.in_flight[at];
+                request.retry_at = self.now + 2 * (self.now - request.since).max(RETRY_TICKS);
+                request.sequences.push(sequence);
             }
         }
         if self.reads.pending.is_empty() || self.reads.in_flight.len() >= READ_INDEXES_IN_FLIGHT_MAX {
             return;
         }
-        let mut held = self.reads.pending.drain(..);
-        let mut tickets = held.next().map_or_else(Vec::new, |first| first.tickets);
-        for more in held {
+        let mut pending = self.reads.pending.drain(..);
+        let mut tickets = pending.next().map_or_else(Vec::new, |first| first.tickets);
+        for more in pending {
             tickets.extend(more.tickets);
         }
         let sequences = vec![self.request_read_index()];
@@ -132,13 +137,18 @@ impl<W, R> Replica<W, R> {
         if nonce != self.boot_nonce {
             return None;
         }
-        let position = self.reads.in_flight.iter().position(|asked| asked.sequences.contains(&sequence))?;
-        let mut asked = self.reads.in_flight.remove(position)?;
-        if asked.term.0 != self.node.raft.term {
-            self.reads.push(asked.since, &mut asked.tickets);
+        let position =
+            self.reads.in_flight.iter().position(|request| request.sequences.contains(&sequence))?;
+        let mut request = self.reads.in_flight.remove(position)?;
+        if request.term.0 != self.node.raft.term {
+            self.reads.push(request.since, &mut request.tickets);
             return None;
         }
-        Some(ReadyReads { index: Index(index), leader: (asked.term, asked.leader), tickets: asked.tickets })
+        Some(ReadyReads {
+            index: Index(index),
+            leader: (request.term, request.leader),
+            tickets: request.tickets,
+        })
     }
 }
 
@@ -153,7 +163,7 @@ mod tests {
         reads.push(9, &mut vec!["young"]);
         reads.push(9, &mut vec!["as young"]);
         reads.expire(5);
-        let left: Vec<_> = reads.pending.iter().flat_map(|held| &held.tickets).copied().collect();
+        let left: Vec<_> = reads.pending.iter().flat_map(|pending| &pending.tickets).copied().collect();
         assert_eq!(left, ["young", "as young"]);
     }
 }

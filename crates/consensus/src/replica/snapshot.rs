@@ -15,12 +15,12 @@ use crate::storage::fetch::{EntryFetch, FetchedEntries};
 impl<W, R> Replica<W, R> {
     /// A snapshot has been fetched and can be installed.
     pub fn snapshot_fetched(&mut self, offer: SnapshotOffer) {
-        let catching_up = &mut self.snapshots;
-        if catching_up.fetching.as_ref() == Some(&offer.mark) {
-            catching_up.fetching = None;
+        let snapshots = &mut self.snapshots;
+        if snapshots.fetching.as_ref() == Some(&offer.mark) {
+            snapshots.fetching = None;
         }
-        if catching_up.fetched.as_ref().is_none_or(|fetched| fetched.mark.index < offer.mark.index) {
-            catching_up.fetched = Some(offer);
+        if snapshots.fetched.as_ref().is_none_or(|fetched| fetched.mark.index < offer.mark.index) {
+            snapshots.fetched = Some(offer);
         }
     }
 
@@ -53,14 +53,14 @@ impl<W, R> Replica<W, R> {
             return;
         }
         let is_known = |known: &SnapshotMeta| *known == mark;
-        let catching_up = &mut self.snapshots;
-        if catching_up.fetching.as_ref().is_some_and(is_known)
-            || catching_up.fetched.as_ref().is_some_and(|fetched| is_known(&fetched.mark))
+        let snapshots = &mut self.snapshots;
+        if snapshots.fetching.as_ref().is_some_and(is_known)
+            || snapshots.fetched.as_ref().is_some_and(|fetched| is_known(&fetched.mark))
         {
             return;
         }
-        catching_up.fetching = Some(mark.clone());
-        catching_up.offers.push(SnapshotOffer { from: MemberId(message.from), mark });
+        snapshots.fetching = Some(mark.clone());
+        snapshots.offers.push(SnapshotOffer { from: MemberId(message.from), mark });
     }
 
     /// Sets whether the disk is full. If it is, this member ignores entries and snapshots as if they had been lost on
@@ -70,7 +70,7 @@ impl<W, R> Replica<W, R> {
         self.backpressure.set_disk_full(full);
     }
 
-    /// Accepts this many more bytes of entries although the disk is full, because the log has space for them. A cluster
+    /// Accepts this many more bytes of entries although the disk is full, because the WAL has space for them. A cluster
     /// in which most disks are full can then still commit the deletes and compactions that free them.
     pub fn set_full_disk_allowance(&mut self, bytes: usize) {
         let log = &self.node.raft.raft_log;
@@ -78,7 +78,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Passes a fetched snapshot to raft, as if the current leader had sent it: a snapshot contains only committed
-    /// entries, so any leader could have. Waits until all committed entries that were handed out have been applied.
+    /// entries, so any leader could have. Waits until all committed entries that were delivered have been applied.
     /// Otherwise, a later membership change from one of them would be applied to the members of the snapshot, which
     /// already include it.
     pub(crate) fn step_fetched_snapshot(&mut self) {
@@ -116,18 +116,18 @@ impl<W, R> Replica<W, R> {
         if self.snapshots.offered.is_empty() {
             return;
         }
-        let (raft, leads) = (&self.node.raft, self.is_leader());
-        let (mut again, mut needless) = (Vec::new(), Vec::new());
+        let (raft, is_leader) = (&self.node.raft, self.is_leader());
+        let (mut again, mut redundant) = (Vec::new(), Vec::new());
         self.snapshots.offered.retain(|to, (message, ticks)| {
             let index = message.get_snapshot().get_metadata().index;
             let progress = raft.prs().get(*to).filter(|progress| {
                 progress.state == ProgressState::Snapshot && progress.pending_snapshot == index
             });
-            let open = leads && message.term == raft.term && progress.is_some();
+            let open = is_leader && message.term == raft.term && progress.is_some();
             if open && progress.is_some_and(|progress| progress.matched >= index) {
                 // A late rejection made raft offer a snapshot that the member had already acknowledged. The member
                 // acknowledges it again, but raft ignores that, and would send neither entries nor another offer.
-                needless.push(*to);
+                redundant.push(*to);
                 return false;
             }
             *ticks += 1;
@@ -136,7 +136,7 @@ impl<W, R> Replica<W, R> {
             }
             open
         });
-        for to in needless {
+        for to in redundant {
             self.node.report_snapshot(to, SnapshotStatus::Finish);
         }
         let from = self.id;

@@ -66,8 +66,8 @@ impl AsyncReads {
 
     /// Returns the reads that raft has asked for.
     pub(crate) fn take_fetches(&mut self, reader: &WalReader) -> Vec<EntryFetch> {
-        let (wanted, generation) = (std::mem::take(&mut self.requests.get_mut().ranges), self.generation);
-        wanted
+        let (ranges, generation) = (std::mem::take(&mut self.requests.get_mut().ranges), self.generation);
+        ranges
             .into_iter()
             .map(|(low, high)| EntryFetch { reader: reader.clone(), low, high, generation })
             .collect()
@@ -107,14 +107,14 @@ impl AsyncReads {
                 bytes_max,
             ));
         }
-        let mut asked = self.requests.borrow_mut();
-        let known = asked.waiters.contains_key(&low);
-        let questions = asked.waiters.entry(low).or_default();
-        if questions.len() < WAITERS_MAX {
-            questions.push(context);
+        let mut requests = self.requests.borrow_mut();
+        let known = requests.waiters.contains_key(&low);
+        let waiters = requests.waiters.entry(low).or_default();
+        if waiters.len() < WAITERS_MAX {
+            waiters.push(context);
         }
         if !known {
-            asked.ranges.push((low, high));
+            requests.ranges.push((low, high));
         }
         None
     }

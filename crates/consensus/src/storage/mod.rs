@@ -1,5 +1,5 @@
 //! The log as raft sees it. Entries that are being written or were written recently are in memory; older ones are read
-//! from the log files.
+//! from the WAL.
 
 pub(crate) mod fetch;
 
@@ -20,10 +20,10 @@ const CACHE_BYTES_MAX: usize = 16 << 20;
 /// The same without any peers.
 const CACHE_BYTES_MAX_NO_PEERS: usize = 256 << 10;
 
-/// The log and the database do not fit together, or cannot be read.
+/// The WAL and the database do not fit together, or cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The database is ahead of the log: files from different members or times were mixed.
+    /// The database is ahead of the WAL: files from different members or times were mixed.
     #[error(
         "the database contains entries up to index {applied}, but the log ends at {last}: log files \
          are missing or were replaced; restore the data directory from a backup or replace this member"
@@ -34,7 +34,7 @@ pub enum LogError {
         /// The last index in the log.
         last: u64,
     },
-    /// There is a gap between the database and the log.
+    /// There is a gap between the database and the WAL.
     #[error(
         "the database contains entries up to index {applied}, but the log begins at {first}: log files \
          are missing or were replaced; restore the data directory from a backup or replace this member"
@@ -56,7 +56,7 @@ pub enum LogError {
         /// The last index in the log.
         last: u64,
     },
-    /// The log cannot be read.
+    /// The WAL cannot be read.
     #[error("the log cannot be read")]
     Unreadable(#[source] ReadError),
     /// raft rejected the saved state.
@@ -72,7 +72,7 @@ pub(crate) struct RaftStorage {
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     last_on_disk_at_start: u64,
-    // The index and term of a snapshot that replaces the log, until the log files have been reset.
+    // The index and term of a snapshot that replaces the log, until the WAL has been reset.
     base: Option<(u64, u64)>,
     source: Arc<dyn SnapshotSource>,
     pub(crate) async_reads: AsyncReads,
@@ -112,7 +112,7 @@ impl RaftStorage {
         self.reader.clone()
     }
 
-    /// The log files have been reset to the snapshot.
+    /// The WAL has been reset to the snapshot.
     pub(crate) fn end_install(&mut self) {
         self.base = None;
     }
@@ -139,8 +139,8 @@ impl RaftStorage {
     }
 
     /// Removes applied entries that are on disk from memory, oldest first, down to the limit.
-    pub(crate) fn trim(&mut self, applied: u64, is_alone: bool) {
-        let bytes_max = if is_alone { CACHE_BYTES_MAX_NO_PEERS } else { CACHE_BYTES_MAX };
+    pub(crate) fn trim(&mut self, applied: u64, has_no_peers: bool) {
+        let bytes_max = if has_no_peers { CACHE_BYTES_MAX_NO_PEERS } else { CACHE_BYTES_MAX };
         while self.cache_bytes > bytes_max && self.cache.front().is_some_and(|entry| entry.index <= applied) {
             if let Some(entry) = self.cache.pop_front() {
                 self.cache_bytes -= entry_bytes(&entry);
@@ -204,7 +204,7 @@ pub(crate) fn limit_size<'e>(entries: impl Iterator<Item = &'e Entry>, bytes_max
     taken
 }
 
-/// Converts an entry of the log files to one of raft.
+/// Converts an entry of the WAL to one of raft.
 pub(crate) fn from_wal(read: wal::Entry) -> Entry {
     let mut entry = Entry {
         index: read.index,
@@ -226,7 +226,7 @@ pub fn commands_in(entry: wal::Entry) -> bytes::Bytes {
     crate::entry_context::read(from_wal(entry)).0
 }
 
-/// The entry type, as stored in the log files.
+/// The entry type, as stored in the WAL.
 pub(crate) fn wal_entry_kind(entry: &Entry) -> u8 {
     match entry.get_entry_type() {
         EntryType::EntryNormal => 0,

@@ -1,4 +1,4 @@
-//! A simulated cluster in one thread: replicas with real logs on simulated disks, and a network that the test controls.
+//! A simulated cluster in one thread: replicas with real WALs on simulated disks, and a network that the test controls.
 //! It also checks the invariants that must always hold.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,7 +13,7 @@ use wal::{Batch, Durability, HardState, Identity, Wal};
 
 use crate::driver::wal_writer::reset_to_snapshot;
 use crate::{
-    Append, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Change, CommittedEntry, EntryFetch, Envelope, Proposal,
+    Append, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, EntryFetch, Envelope, MemberChange, Proposal,
     ProposalKind, ReadyReads, Replica, ReplicaConfig, Role, SnapshotMeta, SnapshotOffer, SnapshotSource,
 };
 
@@ -40,10 +40,10 @@ struct SimSnapshots(Arc<Mutex<SnapshotStore>>);
 
 impl SnapshotSource for SimSnapshots {
     fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
-        let mut shelf = self.0.lock();
+        let mut snapshots = self.0.lock();
         let fits = |machine: &&StateMachine| machine.index >= at_least.0 && machine.has(to);
-        let mark = shelf.newest.as_ref().filter(fits).map(StateMachine::snapshot_meta);
-        shelf.wanted |= mark.is_none();
+        let mark = snapshots.newest.as_ref().filter(fits).map(StateMachine::snapshot_meta);
+        snapshots.wanted |= mark.is_none();
         mark
     }
 }
@@ -63,14 +63,14 @@ impl StateMachine {
         }
     }
 
-    fn apply_change(&mut self, change: Change) {
+    fn apply_change(&mut self, change: MemberChange) {
         let member = change.member();
         self.voters.retain(|voter| *voter != member);
         self.learners.retain(|learner| *learner != member);
         match change {
-            Change::AddVoter(_) | Change::Promote(_) => self.voters.push(member),
-            Change::AddLearner(_) => self.learners.push(member),
-            Change::Remove(_) => {}
+            MemberChange::AddVoter(_) | MemberChange::Promote(_) => self.voters.push(member),
+            MemberChange::AddLearner(_) => self.learners.push(member),
+            MemberChange::Remove(_) => {}
         }
     }
 }
@@ -118,7 +118,7 @@ pub(crate) struct SimCluster {
 impl SimCluster {
     /// Creates a cluster of the members 1 to `voters`.
     pub(crate) fn new(voters: u64) -> Self {
-        let mut net = Self {
+        let mut sim = Self {
             nodes: BTreeMap::new(),
             in_flight: VecDeque::new(),
             cut: BTreeSet::new(),
@@ -140,9 +140,9 @@ impl SimCluster {
                 voters: all.clone(),
                 ..StateMachine::default()
             };
-            net.add(id, machine);
+            sim.add(id, machine);
         }
-        net
+        sim
     }
 
     /// Adds a member that knows the other members and has no data.
@@ -223,7 +223,7 @@ impl SimCluster {
         node.fetches.clear();
     }
 
-    /// Flushes the state machine, and releases the log up to that point.
+    /// Flushes the state machine, and releases the WAL up to that point.
     pub(crate) fn flush_and_release(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         node.flushed = node.machine.clone();
@@ -358,16 +358,16 @@ impl SimCluster {
         let node = self.nodes.get_mut(&id).expect("a member");
         let replica = node.replica.as_mut().expect("running");
         assert!(replica.fatal_error().is_none(), "{id} reports that it lost acknowledged entries");
-        let standing = replica.raft_state();
-        let mut shelf = node.snapshots.lock();
-        if std::mem::take(&mut shelf.wanted) {
-            shelf.newest = Some(node.machine.clone());
+        let state = replica.raft_state();
+        let mut snapshots = node.snapshots.lock();
+        if std::mem::take(&mut snapshots.wanted) {
+            snapshots.newest = Some(node.machine.clone());
         }
-        drop(shelf);
-        if standing.role == Role::Leader {
-            match self.leaders.insert(standing.term.0, id) {
-                None => self.record(&format!("{id} leads in term {}", standing.term)),
-                Some(other) => assert_eq!(other, id, "two leaders in term {}", standing.term),
+        drop(snapshots);
+        if state.role == Role::Leader {
+            match self.leaders.insert(state.term.0, id) {
+                None => self.record(&format!("{id} leads in term {}", state.term)),
+                Some(other) => assert_eq!(other, id, "two leaders in term {}", state.term),
             }
         }
     }
@@ -437,7 +437,7 @@ impl SimCluster {
         let here = self.nodes.get_mut(&id).expect("a member");
         let replica = here.replica.as_mut().expect("running");
         if let Some(machine) = found.filter(|machine| machine.index == at) {
-            // Only the files. They replace the state machine's data when the log is written.
+            // Only the files. They replace the state machine's data when the WAL is written.
             here.snapshots.lock().newest = Some(machine);
             replica.snapshot_fetched(offer.clone());
             self.record(&format!("{id} fetched {at} from {}", offer.from));
@@ -447,7 +447,7 @@ impl SimCluster {
         }
     }
 
-    /// Executes the next queued log write. Returns `false` if there is none, or if the disk is slow.
+    /// Executes the next queued WAL write. Returns `false` if there is none, or if the disk is slow.
     fn write(&mut self, id: u64) -> bool {
         let node = self.nodes.get_mut(&id).expect("a member");
         if node.slow_disk {
@@ -456,7 +456,7 @@ impl SimCluster {
         self.write_one(id)
     }
 
-    /// Executes the next queued log write, even if the disk is slow.
+    /// Executes the next queued WAL write, even if the disk is slow.
     pub(crate) fn write_one(&mut self, id: u64) -> bool {
         let node = self.nodes.get_mut(&id).expect("a member");
         let (Some(append), Some(wal)) = (node.appends.pop_front(), &mut node.wal) else { return false };
@@ -508,8 +508,8 @@ impl SimCluster {
 }
 
 /// Compares the events since the last call with a text, ignoring indentation.
-pub(crate) fn check_events(net: &mut SimCluster, expected: &str) {
+pub(crate) fn check_events(sim: &mut SimCluster, expected: &str) {
     let expected: Vec<_> = expected.trim().lines().map(str::trim).collect();
-    let story = net.events();
-    assert!(story.lines().eq(expected), "unexpected events:\n{story}");
+    let events = sim.events();
+    assert!(events.lines().eq(expected), "unexpected events:\n{events}");
 }

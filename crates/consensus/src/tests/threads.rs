@@ -11,10 +11,11 @@ use types::{Index, MemberId, Term};
 use wal::sim::SimDisk;
 use wal::{HardState, Identity, Wal};
 
+use super::{put, step_if_asked};
 use crate::{
-    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Change, CommittedEntry, Driver, DriverConfig, DriverError, Envelope,
-    Mailbox, ProposalKind, ProposeError, QueueError, RaftState, ReadyReads, Replica, ReplicaConfig,
-    ReplicaHandle, Role, Sink, SnapshotMeta, SnapshotOffer, SnapshotSource,
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, Driver, DriverConfig, DriverError, Envelope, Mailbox,
+    MemberChange, ProposalKind, ProposeError, QueueError, ReadyReads, Replica, ReplicaConfig, ReplicaHandle,
+    Role, Sink, SnapshotMeta, SnapshotOffer, SnapshotSource,
 };
 
 type Inboxes = Arc<Vec<Mailbox<Envelope>>>;
@@ -58,7 +59,6 @@ impl Sink<(), ()> for CountingSink {
     fn refused(&self, tickets: Vec<((), ProposeError)>) {
         self.refused.fetch_add(tickets.len() as u64, Ordering::Relaxed);
     }
-    fn raft_state_changed(&self, _standing: RaftState) {}
     fn offer(&self, offer: SnapshotOffer) {
         self.replica_handle.snapshot_fetched(offer);
     }
@@ -101,16 +101,16 @@ struct Member {
     receiver: Option<JoinHandle<()>>,
 }
 
-fn start(id: u64, lines: &Inboxes, founder: bool) -> Member {
+fn start(id: u64, inboxes: &Inboxes, is_bootstrap: bool) -> Member {
     let identity = Identity { cluster: 1, member: id, salt: 3 };
     let (mut wal, recovered) =
         Wal::open(Arc::new(SimDisk::default()), &wal::Config::new(identity)).expect("opens");
     let mut hard_state = recovered.hard_state;
-    if founder {
+    if is_bootstrap {
         hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
         wal.reset_to(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("begins");
     }
-    let first = if founder { BOOTSTRAP_INDEX } else { 0 };
+    let first = if is_bootstrap { BOOTSTRAP_INDEX } else { 0 };
     let config = ReplicaConfig {
         member: MemberId(id),
         voters: [1, 2, 3].map(MemberId).to_vec(),
@@ -132,7 +132,7 @@ fn start(id: u64, lines: &Inboxes, founder: bool) -> Member {
     let sink = |replica_handle: ReplicaHandle<(), ()>| {
         let made = Arc::new(CountingSink {
             id: MemberId(id),
-            inboxes: Arc::clone(lines),
+            inboxes: Arc::clone(inboxes),
             applied: Arc::clone(&applied),
             term: AtomicU64::new(0),
             answered: AtomicU64::new(0),
@@ -147,24 +147,24 @@ fn start(id: u64, lines: &Inboxes, founder: bool) -> Member {
     let driver =
         Driver::start(driver_config, replica, wal, sink, Arc::clone(&applied)).expect("threads start");
     let machine = machine.expect("it was made");
-    let line = thread::spawn({
-        let (lines, machine) = (Arc::clone(lines), Arc::clone(&machine));
+    let receiver = thread::spawn({
+        let (inboxes, machine) = (Arc::clone(inboxes), Arc::clone(&machine));
         move || {
             let mut taken = Vec::new();
-            while lines[id as usize].take(&mut taken, None) {
+            while inboxes[id as usize].take(&mut taken, None) {
                 machine.replica_handle.receive(std::mem::take(&mut taken));
             }
         }
     });
-    Member { driver: Arc::new(driver), sink: machine, receiver: Some(line) }
+    Member { driver: Arc::new(driver), sink: machine, receiver: Some(receiver) }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
         self.driver.stop();
         self.sink.inboxes[self.sink.id.0 as usize].close();
-        if let Some(line) = self.receiver.take() {
-            line.join().expect("no panic");
+        if let Some(receiver) = self.receiver.take() {
+            receiver.join().expect("no panic");
         }
     }
 }
@@ -183,12 +183,12 @@ fn wait(what: &str, members: &[Member], until: impl Fn() -> bool) {
 fn send_request(driver: &Driver<(), ()>, number: u64) {
     loop {
         let taken = if number.is_multiple_of(4) {
-            driver.read(())
+            step_if_asked(driver, driver.queue_read(()))
         } else {
-            driver.propose(Bytes::from_static(b"command"), ProposalKind::Normal, ())
+            put(driver, ())
         };
         match taken {
-            Ok(nudge) => return drop(nudge),
+            Ok(()) => return,
             Err(QueueError::Busy) => thread::yield_now(),
             Err(QueueError::Stopped) => panic!("the driver has stopped"),
         }
@@ -197,8 +197,8 @@ fn send_request(driver: &Driver<(), ()>, number: u64) {
 
 #[test]
 fn threaded_cluster_answers_all_requests_and_adds_learner() {
-    let lines: Inboxes = Arc::new((0..=4).map(|_| Mailbox::new()).collect());
-    let mut members: Vec<_> = (1..=3).map(|id| start(id, &lines, true)).collect();
+    let inboxes: Inboxes = Arc::new((0..=4).map(|_| Mailbox::new()).collect());
+    let mut members: Vec<_> = (1..=3).map(|id| start(id, &inboxes, true)).collect();
     let leads = |member: &Member| member.driver.status().role == Role::Leader;
     wait("a leader", &members, || members.iter().any(leads));
     let each = 3000;
@@ -219,9 +219,10 @@ fn threaded_cluster_answers_all_requests_and_adds_learner() {
     // A fast member puts thousands of commands into a few entries.
     let applied = members[leader].sink.applied.load(Ordering::Acquire);
     members[leader].driver.release(Index(applied.saturating_sub(10)));
-    members.push(start(4, &lines, false));
-    let add = ProposalKind::Change(Change::AddLearner(MemberId(4)));
-    drop(members[leader].driver.propose(Bytes::from_static(b"add"), add, ()).expect("taken"));
+    members.push(start(4, &inboxes, false));
+    let add = ProposalKind::Change(MemberChange::AddLearner(MemberId(4)));
+    let driver = &members[leader].driver;
+    step_if_asked(driver, driver.queue_proposal(Bytes::from_static(b"add"), add, ())).expect("queued");
     wait("the snapshot", &members, || members[3].sink.installed.load(Ordering::Acquire) > 0);
     (0..100).for_each(|number| send_request(&members[3].driver, number));
     wait("its own", &members, || members[3].sink.answered.load(Ordering::Relaxed) == 100);

@@ -244,20 +244,20 @@ fn measure_catch_up() {
     let outboxes = bench.open(100);
     (0..10_000).for_each(|at| bench.watch(at % 100, format!("key{at}"), Some(2)));
     let mut replies = VecDeque::new();
-    let (mut events, mut pieces) = (0, 0);
+    let (mut events, mut chunks) = (0, 0);
     let began = processor_time();
     while let Some(fetch) = bench.hub.next_fetch() {
         bench.hub.fetched(fetch.run()).expect("undamaged");
         events += read(&mut bench, &outboxes, &mut replies);
-        pieces += 1;
+        chunks += 1;
     }
     assert_eq!((events, bench.hub.counts().lagging), (CHANGES, 0));
     check_time_per_event(
-        &format!("10,000 lagging watches, {pieces} pieces of history"),
+        &format!("10,000 lagging watches, {chunks} pieces of history"),
         events,
         processor_time().saturating_sub(began),
     );
-    assert!(pieces <= 2 * CHANGES / 1000, "{pieces} pieces were read");
+    assert!(chunks <= 2 * CHANGES / 1000, "{chunks} pieces were read");
 }
 
 fn check_time_per_event(what: &str, events: usize, taken: Duration) {

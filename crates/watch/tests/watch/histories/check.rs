@@ -80,8 +80,8 @@ impl ModelWatch {
     }
 
     /// The next event that it should receive.
-    fn next<'p>(&mut self, past: &'p ModelHistory) -> Option<&'p Event> {
-        while let Some(event) = past.events.get(self.position) {
+    fn next<'p>(&mut self, model: &'p ModelHistory) -> Option<&'p Event> {
+        while let Some(event) = model.events.get(self.position) {
             if self.wants(event) {
                 return Some(event);
             }
@@ -119,63 +119,63 @@ impl StreamChecker {
     }
 
     pub(crate) fn ids(&self) -> Vec<WatchId> {
-        self.watches.iter().filter(|(_, seen)| !seen.ended).map(|(id, _)| *id).collect()
+        self.watches.iter().filter(|(_, watch)| !watch.ended).map(|(id, _)| *id).collect()
     }
 
-    pub(crate) fn check_reply(&mut self, reply: &Reply, past: &ModelHistory) {
+    pub(crate) fn check_reply(&mut self, reply: &Reply, model: &ModelHistory) {
         let Reply { id, revision, body } = reply;
         match body {
             Body::Created => {
-                let mut seen = self.requested.pop_front().expect("a pending request");
+                let mut watch = self.requested.pop_front().expect("a pending request");
                 assert!(
-                    revision.0 >= seen.requested_at,
+                    revision.0 >= watch.requested_at,
                     "created at {revision}, asked at {}",
-                    seen.requested_at
+                    watch.requested_at
                 );
-                assert!(seen.spec.id.is_none_or(|chosen| chosen == *id));
-                seen.start = Some(seen.spec.start.map_or(revision.0 + 1, |start| start.0));
-                let before = self.watches.insert(*id, seen);
+                assert!(watch.spec.id.is_none_or(|chosen| chosen == *id));
+                watch.start = Some(watch.spec.start.map_or(revision.0 + 1, |start| start.0));
+                let before = self.watches.insert(*id, watch);
                 assert!(before.is_none_or(|before| before.ended), "{id:?} already exists");
             }
             Body::Refused(why) => {
-                let seen = self.requested.pop_front().expect("a pending request");
+                let watch = self.requested.pop_front().expect("a pending request");
                 let taken =
-                    seen.spec.id.is_some_and(|id| self.watches.get(&id).is_some_and(|seen| !seen.ended));
-                assert!(taken || seen.spec.range.is_empty(), "{why}");
+                    watch.spec.id.is_some_and(|id| self.watches.get(&id).is_some_and(|watch| !watch.ended));
+                assert!(taken || watch.spec.range.is_empty(), "{why}");
             }
             Body::Canceled { compacted: None } => self.watch_mut(*id).ended = true,
             Body::Canceled { compacted: Some(compacted) } => {
                 self.counts.compacted += 1;
-                assert!(compacted.0 <= past.compacted);
-                let seen = self.watch_mut(*id);
-                let at = seen.next(past).map_or(u64::MAX, |event| event.kv.mod_revision.0);
-                let position = seen.start.unwrap_or(0).min(at);
+                assert!(compacted.0 <= model.compacted);
+                let watch = self.watch_mut(*id);
+                let at = watch.next(model).map_or(u64::MAX, |event| event.kv.mod_revision.0);
+                let position = watch.start.unwrap_or(0).min(at);
                 assert!(position < compacted.0, "compacted at {compacted}, wants {at}");
-                seen.ended = true;
+                watch.ended = true;
             }
             Body::Events { events, .. } => {
                 self.counts.events += events.len();
-                let seen = self.watch_mut(*id);
+                let watch = self.watch_mut(*id);
                 for event in events.iter() {
-                    let expect = seen.next(past).expect("no further event");
-                    assert_same_event(&event.event, expect, seen.spec.prev_kv, past.compacted);
-                    seen.position += 1;
+                    let expect = watch.next(model).expect("no further event");
+                    assert_same_event(&event.event, expect, watch.spec.prev_kv, model.compacted);
+                    watch.position += 1;
                 }
                 let last = events.last().expect("not empty").event.kv.mod_revision;
-                seen.last = last.0;
+                watch.last = last.0;
                 assert!(*revision >= last);
-                let next = seen.next(past).map(|event| event.kv.mod_revision);
+                let next = watch.next(model).map(|event| event.kv.mod_revision);
                 assert!(next.is_none_or(|next| next > last), "the events of revision {last} were split");
             }
             Body::Progress => {
                 self.counts.progress += 1;
                 let all = self.watches.iter_mut().filter(|(of, _)| *id == WatchId::NONE || id == *of);
-                for (id, seen) in all.filter(|(_, seen)| !seen.ended) {
-                    let missing = seen.next(past).filter(|event| event.kv.mod_revision <= *revision);
+                for (id, watch) in all.filter(|(_, watch)| !watch.ended) {
+                    let missing = watch.next(model).filter(|event| event.kv.mod_revision <= *revision);
                     assert!(missing.is_none(), "progress at {revision}, {id:?} did not receive {missing:?}");
-                    let start = seen.start.unwrap_or_default();
+                    let start = watch.start.unwrap_or_default();
                     assert!(revision.0 + 1 >= start, "progress at {revision}, {id:?} starts at {start}");
-                    assert!(revision.0 >= seen.last, "progress at {revision}, {id:?} was at {}", seen.last);
+                    assert!(revision.0 >= watch.last, "progress at {revision}, {id:?} was at {}", watch.last);
                 }
             }
         }
@@ -183,21 +183,23 @@ impl StreamChecker {
 
     /// Whether a watch starts after the revision that follows `revision`.
     pub(crate) fn starts_after(&self, revision: u64) -> bool {
-        self.watches.values().any(|seen| !seen.ended && seen.start.is_some_and(|start| start > revision + 1))
+        self.watches
+            .values()
+            .any(|watch| !watch.ended && watch.start.is_some_and(|start| start > revision + 1))
     }
 
     /// Checks that every watch has received everything, once nothing is in flight.
-    pub(crate) fn check_complete(&mut self, past: &ModelHistory) {
+    pub(crate) fn check_complete(&mut self, model: &ModelHistory) {
         assert!(self.requested.is_empty(), "a watch was asked for and never answered");
-        for (id, seen) in self.watches.iter_mut().filter(|(_, seen)| !seen.ended) {
-            assert_eq!(seen.next(past), None, "{id:?} did not receive this event");
+        for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| !watch.ended) {
+            assert_eq!(watch.next(model), None, "{id:?} did not receive this event");
         }
     }
 
     fn watch_mut(&mut self, id: WatchId) -> &mut ModelWatch {
-        let seen = self.watches.get_mut(&id).expect("a watch that was created");
-        assert!(!seen.ended, "{id:?} was canceled before");
-        seen
+        let watch = self.watches.get_mut(&id).expect("a watch that was created");
+        assert!(!watch.ended, "{id:?} was canceled before");
+        watch
     }
 }
 

@@ -28,22 +28,22 @@ fn run_seeds(seeds: std::ops::Range<u64>) {
     };
     let (mut events, mut lagged, mut canceled, mut progress) = (0, 0, 0, 0);
     for seed in seeds {
-        let told = catch_unwind(AssertUnwindSafe(|| {
-            let mut world = Simulation::new(seed);
+        let totals = catch_unwind(AssertUnwindSafe(|| {
+            let mut sim = Simulation::new(seed);
             for _ in 0..STEPS {
-                world.step();
+                sim.step();
             }
-            world.run_until_idle();
-            (world.counts.events, world.lagged, world.counts.compacted, world.counts.progress)
+            sim.run_until_idle();
+            (sim.counts.events, sim.lagged, sim.counts.compacted, sim.counts.progress)
         }));
-        let told = told.unwrap_or_else(|panic| {
+        let totals = totals.unwrap_or_else(|panic| {
             eprintln!("seed {seed}");
             resume_unwind(panic)
         });
-        events += told.0;
-        lagged += told.1;
-        canceled += told.2;
-        progress += told.3;
+        events += totals.0;
+        lagged += totals.1;
+        canceled += totals.2;
+        progress += totals.3;
     }
     eprintln!(
         "{events} events, {lagged} steps with lagging watches, {canceled} compacted, {progress} progress"

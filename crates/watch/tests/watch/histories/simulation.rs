@@ -75,7 +75,7 @@ impl Simulation {
             ..Limits::default()
         };
         let hub = Hub::new(Arc::clone(&mvcc), limits);
-        let mut world = Self {
+        let mut sim = Self {
             rng,
             store,
             mvcc,
@@ -90,8 +90,8 @@ impl Simulation {
             counts: Counts::default(),
             lagged: 0,
         };
-        world.connect();
-        world
+        sim.connect();
+        sim
     }
 
     pub(crate) fn step(&mut self) {
