@@ -9,7 +9,7 @@ use apply::{Position, RestoreClusterError, StateMachine};
 use etcdfile::ImportError;
 use etcdfolder::EtcdDataDir;
 use folder::DataDirError;
-use snap::{SnapshotHeader, unpack, verify};
+use snap::SnapshotHeader;
 use store::{Options, Store, StoreError};
 use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
 use wal::{HardState, Identity, Wal};
@@ -168,7 +168,7 @@ pub fn restore(
 ) -> Result<RestoreReport, RestoreError> {
     let ground = TargetDirs::check_empty(plan)?;
     match source.format() {
-        FileFormat::Archive => drop(source.read_archive(|archive| verify(archive))?),
+        FileFormat::Archive => source.verify_archive()?,
         FileFormat::Bolt => source.check_bolt(plan.skip_hash_check)?,
     }
     create_or_clean_up(ground, plan, |received| {
@@ -262,7 +262,7 @@ fn import_archive(
     received: &Path,
     plan: &RestorePlan,
 ) -> Result<Origin, RestoreError> {
-    let head = source.read_archive(|archive| unpack(archive, received)).map_err(|error| match error {
+    let head = source.unpack_archive(received).map_err(|error| match error {
         // The source was readable in the first pass, so this is a write error.
         SourceError::Io { source, .. } => RestoreError::Disk { path: plan.data_dir.clone(), source },
         other => other.into(),

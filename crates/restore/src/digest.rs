@@ -1,11 +1,10 @@
 //! The summary of a snapshot that `snapshot status` shows.
 //!
-//! To count the rows, the database is unpacked into a temporary directory.
+//! To count the rows of an old archive, its database is unpacked into a temporary directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use snap::{unpack, verify};
 use store::{Direction, Family, Options, Span, Store, StoreError};
 use types::Revision;
 
@@ -61,9 +60,9 @@ pub fn digest(source: &mut SnapshotSource, place: &Path) -> Result<Digest, Diges
 }
 
 fn digest_archive(source: &mut SnapshotSource, place: &Path) -> Result<Digest, DigestError> {
-    source.read_archive(|archive| verify(archive))?;
+    source.verify_archive()?;
     let database = place.join("database");
-    source.read_archive(|archive| unpack(archive, &database)).map_err(|error| match error {
+    source.unpack_archive(&database).map_err(|error| match error {
         // The source was readable in the first pass, so this is a write error.
         SourceError::Io { source, .. } => DigestError::Disk { path: place.to_owned(), source },
         other => other.into(),

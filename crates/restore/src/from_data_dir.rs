@@ -5,7 +5,7 @@
 //!
 //! INVARIANT: entries are applied in order, each exactly once, and none after a gap or damage.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -182,8 +182,8 @@ fn copy_database(database: &Path, into: &Path) -> io::Result<()> {
         if entry.file_type()?.is_file() && is_data {
             let target = into.join(name);
             fs::copy(entry.path(), &target)?;
-            File::open(&target)?.sync_all()?;
+            stdx::sync_path(&target)?;
         }
     }
-    File::open(into)?.sync_all()
+    stdx::sync_path(into)
 }

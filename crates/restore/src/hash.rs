@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bolt::Reader;
 use mvcc::{HashKv, Mvcc, OpenError, ReadError};
-use snap::unpack;
 use types::Revision;
 
 use crate::create::open_store;
@@ -58,9 +57,7 @@ pub fn hash_file(
     }
     let database = place.join("database");
     match source.format() {
-        FileFormat::Archive => {
-            source.read_archive(|archive| unpack(archive, &database)).map_err(RestoreError::from)?;
-        }
+        FileFormat::Archive => drop(source.unpack_archive(&database).map_err(RestoreError::from)?),
         FileFormat::Bolt => drop(source.import_bolt(&database)?),
     }
     let store = open_store(&database).map_err(RestoreError::from)?;

@@ -14,6 +14,8 @@ mod bolt_file;
 mod convert;
 mod create;
 mod defragment;
+#[doc(hidden)]
+mod deprecated;
 mod digest;
 mod from_data_dir;
 mod hash;
@@ -28,6 +30,8 @@ pub use convert::{
 };
 pub use create::{Origin, RestoreError, RestoreReport, restore, restore_data_dir};
 pub use defragment::{DefragReport, defragment};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use digest::{Digest, DigestError, digest};
 pub use from_data_dir::{check_data_dir, is_kvorum_dir, member_of};
 pub use hash::{FileHash, HashError, hash_file};

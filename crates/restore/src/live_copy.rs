@@ -6,7 +6,7 @@
 //! INVARIANT: the two copies contain every entry that was in the log when the copying began.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -59,12 +59,12 @@ pub(crate) fn copy_database(database: &Path, into: &Path) -> io::Result<()> {
 fn finish(copy: &Path, wanted: &[OsString]) -> io::Result<()> {
     for name in file_names(copy)? {
         if wanted.binary_search(&name).is_ok() {
-            File::open(copy.join(name))?.sync_all()?;
+            stdx::sync_path(copy.join(name))?;
         } else {
             fs::remove_file(copy.join(name))?;
         }
     }
-    File::open(copy)?.sync_all()
+    stdx::sync_path(copy)
 }
 
 /// The name and the length of the current manifest.

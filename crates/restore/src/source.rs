@@ -1,12 +1,10 @@
 //! A snapshot file: detects its format, and can be read several times. Reading can be canceled.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
-use snap::{SnapshotHeader, UnpackError};
 
 /// The offset of the magic number in files of bbolt, etcd's database, and its bytes.
 const BOLT_MAGIC_AT: usize = 16;
@@ -34,9 +32,9 @@ pub struct SnapshotSource {
 /// The format of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileFormat {
-    /// An archive with the files of the database, as saved by versions up to 2026-11-22; also used for unknown formats.
+    /// The old archive of database files (`deprecated::archive`), or an unknown format.
     Archive,
-    /// A bbolt database, as saved by etcd and by current versions.
+    /// A bbolt database, as saved by etcd and by every release of Kvorum.
     Bolt,
 }
 
@@ -128,30 +126,6 @@ impl SnapshotSource {
 
     pub(crate) fn format(&self) -> FileFormat {
         self.format
-    }
-
-    /// Runs `read` from the start of the file and converts its errors.
-    pub(crate) fn read_archive(
-        &mut self,
-        read: impl FnOnce(&mut Self) -> Result<SnapshotHeader, UnpackError>,
-    ) -> Result<SnapshotHeader, SourceError> {
-        self.file.seek(SeekFrom::Start(0)).map_err(|source| self.io_error(source))?;
-        read(self).map_err(|error| match error {
-            _ if self.progress.is_stopped() => SourceError::Stopped,
-            UnpackError::Io(source) => self.io_error(source),
-            UnpackError::Foreign => SourceError::Foreign(self.path.clone()),
-            // A file that is too short for a header is only a truncated snapshot if it starts like one.
-            UnpackError::CutOff if !self.has_archive_magic() => SourceError::Foreign(self.path.clone()),
-            UnpackError::Format(_) => SourceError::Newer { path: self.path.clone(), what: error.to_string() },
-            other => SourceError::Damaged { path: self.path.clone(), what: other.to_string() },
-        })
-    }
-
-    fn has_archive_magic(&mut self) -> bool {
-        let mut begin = [0; 8];
-        self.file.seek(SeekFrom::Start(0)).is_ok()
-            && self.file.read_exact(&mut begin).is_ok()
-            && &begin == snap::ARCHIVE_MAGIC
     }
 
     pub(crate) fn io_error(&self, source: io::Error) -> SourceError {

@@ -53,12 +53,7 @@ pub fn prune(folder: &Path, is_kept: impl Fn(&str) -> bool) -> io::Result<()> {
         }
     }
     if has_removed {
-        sync_folder(folder)?;
+        stdx::sync_path(folder)?;
     }
     Ok(())
-}
-
-/// Makes new and removed entries of a directory durable.
-pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
 }

@@ -1,9 +1,9 @@
-//! The id of a snapshot: its last log entry.
+//! What identifies a snapshot: its last log entry, and in a file also its origin.
 
 use std::fmt;
 use std::str::FromStr;
 
-use types::{Index, Term};
+use types::{ClusterId, Index, MemberId, Revision, Term};
 
 /// Identifies a snapshot. Different members may have different files for the same id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -12,6 +12,19 @@ pub struct SnapshotId {
     pub index: Index,
     /// The term of the last entry.
     pub term: Term,
+}
+
+/// The metadata in a snapshot file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotHeader {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The member that created the snapshot.
+    pub member: MemberId,
+    /// The last entry in the snapshot.
+    pub id: SnapshotId,
+    /// The revision of the v3 keyspace.
+    pub revision: Revision,
 }
 
 /// The text is not a snapshot id.

@@ -11,7 +11,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
-use crate::files::sync_folder;
 use crate::manifest::{CHUNK_BYTES, FileEntry, Manifest};
 
 /// A snapshot that is being received.
@@ -237,10 +236,10 @@ impl Receiver {
             // An earlier attempt may not have made its files durable.
             sync_or_remove(&file, &path)?;
         }
-        sync_folder(&self.folder).map_err(disk_error("sync", &self.folder))?;
+        stdx::sync_path(&self.folder).map_err(disk_error("sync", &self.folder))?;
         // Also makes the entry of the directory itself durable.
         if let Some(parent) = self.folder.parent() {
-            sync_folder(parent).map_err(disk_error("sync", parent))?;
+            stdx::sync_path(parent).map_err(disk_error("sync", parent))?;
         }
         Ok(self.folder)
     }
@@ -265,7 +264,7 @@ impl Receiver {
         }
         // Only one file is synced at a time, so that not much of the received data is not yet durable.
         self.wait_for_sync()?;
-        let thread = thread::Builder::new().name("settle".to_owned()).spawn({
+        let thread = thread::Builder::new().name("snap-sync".to_owned()).spawn({
             let path = path.clone();
             move || sync_or_remove(&file, &path)
         });

@@ -35,7 +35,8 @@ pub enum ConvertError {
     /// The member was removed, or has not yet received the entry that added it.
     #[error("its log does not list it as a member: empty the directory, and add the member again")]
     NotAMember,
-    /// Not returned: a conversion takes another name for its backup.
+    #[doc(hidden)]
+    #[deprecated(note = "never returned: a conversion takes another name for its backup")]
     #[error("{} has data from an earlier conversion: move or delete it", .0.display())]
     BackupExists(PathBuf),
     /// A disk is too small for both versions of the data.
@@ -100,7 +101,7 @@ type PartialImport = (Import, Arc<Store>);
 
 /// The data of a stopped etcd, and its conversion into a [`StagingDir`].
 pub struct Conversion {
-    staging: Arc<StagingDir>,
+    pub(crate) staging: Arc<StagingDir>,
     etcd: EtcdDataDir,
     summary: Summary,
     partial_import: Mutex<Option<PartialImport>>,
@@ -113,11 +114,6 @@ impl std::fmt::Debug for Conversion {
 }
 
 impl Conversion {
-    /// Reads a data directory, and checks that it can be converted. `None` if it is not etcd's. Changes nothing.
-    pub fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<Self>, ConvertError> {
-        StagingDir::find(data_dir, wal_dir)?.map(|draft| Self::read(Arc::new(draft))).transpose()
-    }
-
     /// Reads the log in the data directory of `draft`. Changes nothing.
     pub fn read(staging: Arc<StagingDir>) -> Result<Self, ConvertError> {
         let DirLayout { data_dir, etcd_wal, .. } = &staging.placement;
@@ -140,16 +136,6 @@ impl Conversion {
     /// The member for which results are completed here.
     pub fn owner(&self) -> MemberIdentity {
         MemberIdentity { cluster: self.summary.cluster, member: self.summary.member, term: self.summary.term }
-    }
-
-    /// The directory that has etcd's database afterwards.
-    pub fn backup(&self) -> PathBuf {
-        self.staging.backup_dir()
-    }
-
-    /// The size of etcd's database, and of what was written so far, in bytes.
-    pub fn progress(&self) -> (u64, u64) {
-        self.staging.progress()
     }
 
     /// The digest of the state after entry `index`, and that index. It is a later one if the database already has later
@@ -191,14 +177,10 @@ impl Conversion {
         self.replace(|| self.complete(rand::random()))
     }
 
-    /// Leaves a member that only knows its peers, and gets the data from one that has converted it.
-    pub fn follow(&self) -> Result<(), ConvertError> {
-        let Summary { cluster, member, members, .. } = &self.summary;
-        self.discard()?;
-        self.replace(|| self.staging.complete_empty((*cluster, *member), members, None))
-    }
-
-    fn replace(&self, complete: impl FnOnce() -> Result<(), ConvertError>) -> Result<(), ConvertError> {
+    pub(crate) fn replace(
+        &self,
+        complete: impl FnOnce() -> Result<(), ConvertError>,
+    ) -> Result<(), ConvertError> {
         // If this fails too, the next attempt removes the draft.
         complete().inspect_err(|_| drop(self.discard()))?;
         self.staging.activate()

@@ -237,7 +237,7 @@ impl StagingDir {
     }
 
     /// The directory into which [`Self::activate`] will move etcd's files.
-    pub(super) fn backup_dir(&self) -> PathBuf {
+    pub(crate) fn backup_dir(&self) -> PathBuf {
         if !self.placement.is_nested {
             return self.dir.clone();
         }

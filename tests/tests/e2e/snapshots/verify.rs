@@ -11,7 +11,7 @@ use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, Program};
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use snap::{ArchiveFiles, SnapshotHeader, SnapshotId};
+use snap::{SnapshotHeader, SnapshotId};
 use types::{ClusterId, Index, MemberId, Revision, Term};
 
 use crate::snapshots::state::{ROOT, ctl, dump_state, hash, populate};
@@ -228,8 +228,9 @@ fn restore_from_data_dir_keeps_the_last_acknowledged_write() -> anyhow::Result<(
     cluster.done()
 }
 
-/// Versions before 2026-11-22 saved the files of the database. Such snapshots must still be restored.
+/// Every release restores an archive of database files, although none saves one.
 #[test]
+#[expect(deprecated, reason = "the archive format is still read")]
 fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
     let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     populate(&cluster, 0)?;
@@ -259,7 +260,7 @@ fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
         },
         revision: Revision(number(&said["database"]["revision"])?),
     };
-    let mut writer = ArchiveFiles::take(database)?.pack(head);
+    let mut writer = snap::ArchiveFiles::take(database)?.pack(head);
     let mut bytes = Vec::new();
     while let Some(chunk) = writer.next_chunk()? {
         bytes.extend_from_slice(&chunk);

@@ -1,4 +1,4 @@
-//! A snapshot as a single stream of bytes, for backups: a header with the list of files, their contents in chunks with
+//! A snapshot as a single stream of bytes: a header with the list of files, their contents in chunks with
 //! checksums, and a SHA-256 of everything at the end.
 //!
 //! The format is in docs/FORMATS.md. The length is known in advance, and is always a multiple of 512 plus 32, by which
@@ -6,41 +6,31 @@
 //!
 //! INVARIANT: a successfully unpacked archive is durable, and identical to what was packed.
 
+mod unpack;
+
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
-use types::{ClusterId, MemberId, Revision};
+
+pub use unpack::{UnpackError, unpack, verify};
 
 use crate::files::is_valid_name;
-use crate::{CHUNK_BYTES, ListFilesError, SnapshotId};
+use crate::{CHUNK_BYTES, ListFilesError, SnapshotHeader};
 
 /// The first bytes of an archive.
 pub const ARCHIVE_MAGIC: &[u8; 8] = b"KVORUMAR";
-pub(crate) const FORMAT: u32 = 1;
+const FORMAT: u32 = 1;
 /// Magic, format, number of files, cluster, member, index, term and revision.
-pub(crate) const HEADER_BYTES: usize = 8 + 4 + 4 + 5 * 8;
+const HEADER_BYTES: usize = 8 + 4 + 4 + 5 * 8;
 /// Maximum number of files in an archive.
-pub(crate) const FILES_MAX: usize = 1 << 16;
+const FILES_MAX: usize = 1 << 16;
 /// The data before the SHA-256 is padded to a multiple of this size, in bytes.
-pub(crate) const ALIGN_BYTES: u64 = 512;
+const ALIGN_BYTES: u64 = 512;
 /// Size of the SHA-256 at the end, in bytes.
 pub const CHECKSUM_BYTES: usize = 32;
-
-/// The metadata in the header of an archive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SnapshotHeader {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The member that created the snapshot.
-    pub member: MemberId,
-    /// The last entry in the snapshot.
-    pub id: SnapshotId,
-    /// The revision of the v3 keyspace.
-    pub revision: Revision,
-}
 
 /// The files for an archive. Each is deleted after it was read, and the rest when this value is dropped.
 #[derive(Debug)]

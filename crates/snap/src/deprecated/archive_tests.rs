@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use types::{ClusterId, Index, MemberId, Revision, Term};
 
-use super::*;
+use crate::*;
 
 const HEADER: SnapshotHeader = SnapshotHeader {
     cluster: ClusterId(0xabc),

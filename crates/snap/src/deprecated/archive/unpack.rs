@@ -8,11 +8,9 @@ use bytes::Buf;
 use sha2::{Digest, Sha256};
 use types::{ClusterId, Index, MemberId, Revision, Term};
 
-use crate::archive::{
-    ALIGN_BYTES, ARCHIVE_MAGIC, CHECKSUM_BYTES, FILES_MAX, FORMAT, HEADER_BYTES, SnapshotHeader,
-};
-use crate::files::{is_valid_name, sync_folder};
-use crate::{CHUNK_BYTES, SnapshotId};
+use super::{ALIGN_BYTES, ARCHIVE_MAGIC, CHECKSUM_BYTES, FILES_MAX, FORMAT, HEADER_BYTES};
+use crate::files::is_valid_name;
+use crate::{CHUNK_BYTES, SnapshotHeader, SnapshotId};
 
 /// Why an archive could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -53,9 +51,9 @@ pub fn unpack(archive: impl Read, folder: &Path) -> Result<SnapshotHeader, Unpac
         Err(error) => return Err(error.into()),
     }
     let head = read(archive, Some(folder))?;
-    sync_folder(folder)?;
+    stdx::sync_path(folder)?;
     if let Some(parent) = folder.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        sync_folder(parent)?;
+        stdx::sync_path(parent)?;
     }
     Ok(head)
 }
