@@ -7,15 +7,15 @@
 //! INVARIANT: every error is one sentence that says what is wrong and, if possible, what to do.
 //! INVARIANT: every request to a member or a service has a constant time limit.
 
-mod error;
-
+#[doc(hidden)]
+mod deprecated;
 mod discovery;
 mod discovery_proxy;
+mod error;
+mod http;
 mod join;
 mod peer_urls;
 mod srv;
-
-mod http;
 
 #[cfg(test)]
 mod tests;
@@ -29,6 +29,8 @@ use tokio::task::JoinSet;
 use transport::{MemberList, get_members};
 use types::{ClusterId, MemberId, MemberRecord};
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use discovery::DiscoveryError;
 pub use discovery_proxy::discovered_members;
 pub use error::BootstrapError;

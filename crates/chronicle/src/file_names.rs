@@ -1,9 +1,8 @@
 //! The file names in an archive directory. Several members and histories can share a directory, because their names differ.
 //! Versions before 0.3 wrote names without a history, and ignore those with one.
 
-use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use types::{HistoryId, Index, MemberId};
 
@@ -94,11 +93,6 @@ pub fn log_files(folder: &Path) -> io::Result<Vec<LogFile>> {
 /// The snapshots of all histories in `folder`, sorted by their last entries. Unfinished ones are ignored.
 pub fn snapshot_files(folder: &Path) -> io::Result<Vec<SnapshotFile>> {
     list_files(folder, SnapshotFile::parse)
-}
-
-/// Syncs the directory, which makes the file names in it durable.
-pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
 }
 
 fn list_files<T: Ord>(folder: &Path, read: impl Fn(&Path) -> Option<T>) -> io::Result<Vec<T>> {

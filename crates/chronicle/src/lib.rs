@@ -7,6 +7,8 @@
 //! INVARIANT: [`EntryCursor`] returns every entry after a given index once, in order and without gaps, or fails.
 
 mod cursor;
+#[doc(hidden)]
+mod deprecated;
 mod file_names;
 mod format;
 mod reader;
@@ -16,7 +18,9 @@ mod writer;
 mod tests;
 
 pub use cursor::{CursorError, EntryCursor};
-pub use file_names::{LogFile, SnapshotFile, log_files, snapshot_files, sync_folder};
+#[doc(hidden)]
+pub use deprecated::*;
+pub use file_names::{LogFile, SnapshotFile, log_files, snapshot_files};
 pub use format::{Chunk, Entry, FileHeader};
 pub use reader::{ReadError, Reader, last_entry};
 pub use writer::Writer;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use types::HistoryId;
 
-use crate::file_names::{LogFile, sync_folder};
+use crate::file_names::LogFile;
 use crate::format::{Entry, FileHeader, encode};
 
 /// A writer of one archive file. After an error, continue with a new file.
@@ -38,7 +38,7 @@ impl Writer {
         let (bytes, crc) = head.encode();
         file.write_all(&bytes)?;
         file.sync_data()?;
-        sync_folder(folder)?;
+        stdx::sync_path(folder)?;
         Ok(Self { file, crc, bytes: bytes.len() as u64 })
     }
 

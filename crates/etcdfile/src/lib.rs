@@ -6,6 +6,8 @@
 //! INVARIANT: the separate bucket is only used if nothing was written to the file since this crate created it.
 
 mod buckets;
+#[doc(hidden)]
+mod deprecated;
 mod digest;
 mod export;
 mod hash;
@@ -14,6 +16,8 @@ mod kvorum_bucket;
 mod messages;
 mod revision;
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use digest::{Digest, digest, storage_version};
 pub use export::{ExportError, write, write_with_history};
 pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};

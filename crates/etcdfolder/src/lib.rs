@@ -8,7 +8,10 @@
 
 mod applier;
 mod data_dir;
+#[doc(hidden)]
+mod deprecated;
 mod digest;
+mod error;
 mod go_time;
 mod import;
 mod log;
@@ -22,6 +25,9 @@ mod v2_tree;
 mod version;
 
 pub use data_dir::{DataDirError, EtcdDataDir};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use digest::Digest;
-pub use import::{DirImportError, Import, import_dir};
+pub use error::DirImportError;
+pub use import::{Import, import_dir};
 pub use summary::{Summary, summarize, wal_end};

@@ -17,6 +17,8 @@
 //! INVARIANT: `format` is durable before anything is written to `wal`, `db` or `snap`.
 
 mod control;
+#[doc(hidden)]
+mod deprecated;
 mod generation;
 mod nested;
 mod read_only;
@@ -28,6 +30,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 pub use control::{ControlData, ControlFile};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use generation::{Generation, Generations};
 pub use nested::{NESTED, is_link_or_mount, link_nested, member_dir};
 pub use read_only::{ReadOnlyDataDir, open_read_only};
@@ -36,8 +40,6 @@ pub use wal_dir::is_same_file;
 /// The highest format version that this version writes. Data with a higher number is rejected.
 pub const FORMAT: u32 = types::LEVEL;
 
-/// The row in the family `Meta` that has the last entry of etcd's log, in data that was converted from its directory.
-pub const CONVERTED_ROW: &[u8] = apply::ConversionMark::INDEX_ROW;
 /// After a conversion, `--wal-dir` still has etcd's log, and ours is in this directory below it.
 pub const CONVERTED_WAL: &str = "kvorum";
 /// A conversion keeps etcd's files in a directory whose name starts like this.
@@ -404,20 +406,15 @@ fn write_format(member: &Path, format: u32) -> Result<(), DataDirError> {
 
 /// Writes the file `name` atomically and durably, by way of `name.tmp`.
 pub fn replace_file(folder: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
-    let draft = folder.join(format!("{name}.tmp"));
-    let write = || {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&draft, folder.join(name))
-    };
-    write().map_err(io_error("write the file", &draft))?;
+    let temp = folder.join(format!("{name}.tmp"));
+    stdx::write_atomic(&temp, &folder.join(name), 0o600, |file| file.write_all(bytes))
+        .map_err(io_error("write the file", &temp))?;
     sync(folder)
 }
 
 /// Makes new, renamed and removed entries of a directory durable.
 pub fn sync(folder: &Path) -> Result<(), DataDirError> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_error("sync the directory", folder))
+    stdx::sync_path(folder).map_err(io_error("sync the directory", folder))
 }
 
 pub(crate) fn io_error(act: &'static str, path: &Path) -> impl Fn(io::Error) -> DataDirError {

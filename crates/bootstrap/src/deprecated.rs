@@ -1,0 +1,46 @@
+//! Names of earlier releases.
+
+use members::InitialCluster;
+use types::ClusterId;
+
+use crate::{BootstrapConfig, BootstrapError, BootstrapParams, DiscoveryError, ReachablePeer};
+
+#[deprecated(note = "use `BootstrapParams`")]
+pub type Plan = BootstrapParams;
+#[deprecated(note = "use `ClusterSource`")]
+pub use crate::ClusterSource as Source;
+#[deprecated(note = "use `BootstrapConfig`")]
+pub type Beginning = BootstrapConfig;
+#[deprecated(note = "use `create_or_join`")]
+pub async fn begin(plan: &BootstrapParams) -> Result<BootstrapConfig, BootstrapError> {
+    crate::create_or_join(plan).await
+}
+#[deprecated(note = "use `create_or_join_with_proxy`")]
+pub async fn begin_with_proxy(
+    plan: &BootstrapParams,
+    proxy: Option<&str>,
+) -> Result<BootstrapConfig, BootstrapError> {
+    crate::create_or_join_with_proxy(plan, proxy).await
+}
+#[deprecated(note = "use `config_from_flags`")]
+pub fn guess(plan: &BootstrapParams) -> BootstrapConfig {
+    crate::config_from_flags(plan)
+}
+#[deprecated(note = "use `parse_initial_cluster`")]
+pub fn listed(plan: &BootstrapParams, list: &str) -> Result<InitialCluster, BootstrapError> {
+    crate::parse_initial_cluster(plan, list)
+}
+#[deprecated(note = "use `ReachablePeer`")]
+pub type Neighbour = ReachablePeer;
+#[deprecated(note = "use `reachable_peers`")]
+pub async fn neighbours(plan: &BootstrapParams) -> Vec<ReachablePeer> {
+    crate::reachable_peers(plan).await
+}
+#[deprecated(note = "use `check_cluster_id`")]
+pub fn check_neighbours(neighbours: &[ReachablePeer], own: ClusterId) -> Result<(), BootstrapError> {
+    crate::check_cluster_id(neighbours, own)
+}
+#[deprecated(note = "use `discovered_members`")]
+pub async fn registered(url: &str, proxy: Option<&str>) -> Result<String, DiscoveryError> {
+    crate::discovered_members(url, proxy).await
+}

@@ -1,0 +1,64 @@
+//! Names of earlier releases.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::{DataDir, DataDirError, Generation, Generations, ReadOnlyDataDir};
+
+#[deprecated(note = "use `apply::ConversionMark::INDEX_ROW`")]
+pub const CONVERTED_ROW: &[u8] = apply::ConversionMark::INDEX_ROW;
+#[deprecated(note = "use `ControlData`")]
+pub type Control = crate::ControlData;
+#[deprecated(note = "use `DataDir`")]
+pub type Folder = DataDir;
+#[deprecated(note = "use `DataDirError`")]
+pub use crate::DataDirError as FolderError;
+#[deprecated(note = "use `CONVERTED_WAL`")]
+pub const CONVERTED_LOG: &str = crate::CONVERTED_WAL;
+#[deprecated(note = "use `open_with_wal`")]
+pub fn open_with_log(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDirError> {
+    crate::open_with_wal(path, log)
+}
+#[deprecated(note = "use `has_wal`")]
+pub fn has_log(path: &Path) -> bool {
+    crate::has_wal(path)
+}
+#[deprecated(note = "use `is_empty_dir`")]
+pub fn is_free(path: &Path) -> io::Result<bool> {
+    crate::is_empty_dir(path)
+}
+#[deprecated(note = "use `ReadOnlyDataDir`")]
+pub type Look = ReadOnlyDataDir;
+#[deprecated(note = "use `open_read_only`")]
+pub fn look(path: &Path) -> Result<ReadOnlyDataDir, DataDirError> {
+    crate::open_read_only(path)
+}
+
+#[doc(hidden)]
+impl DataDir {
+    #[deprecated(note = "use `mark_wal_created`")]
+    pub fn remember_log(&self) -> Result<(), DataDirError> {
+        self.mark_wal_created()
+    }
+}
+
+#[doc(hidden)]
+impl Generations {
+    #[deprecated(note = "use `current`")]
+    pub fn live(&self) -> Result<Generation, DataDirError> {
+        self.current()
+    }
+}
+
+#[doc(hidden)]
+impl ReadOnlyDataDir {
+    #[deprecated(note = "use `find_wal`")]
+    pub fn find_log(&self, wanted: Option<&Path>) -> PathBuf {
+        self.find_wal(wanted)
+    }
+
+    #[deprecated(note = "use `had_wal`")]
+    pub fn had_log(&self) -> bool {
+        self.had_wal()
+    }
+}
