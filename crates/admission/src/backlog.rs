@@ -1,4 +1,4 @@
-//! Limits the memory that waits for clients, and that exists before anybody could be asked: requests of streams, the
+//! Limits the memory that is buffered for clients without a permit: requests of streams, the
 //! heads of calls and the beginnings of their bodies, and responses without a reservation.
 //!
 //! Each connection has an [`MemoryAccount`]. If all of them together exceed the limit, the connection that holds most is
@@ -19,10 +19,10 @@ use telemetry::Counter;
 use crate::client::Client;
 use crate::scheduler::Scheduler;
 
-/// Accounts are booked in whole steps, so that ordinary traffic rarely takes the lock that all connections share.
+/// Accounts are recorded in whole steps, so that ordinary traffic rarely takes the lock that all connections share.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// What a piece of a response costs besides its data, mostly its place in the queue of an HTTP/2 connection.
+/// What a chunk of a response costs besides its data, mostly its place in the queue of an HTTP/2 connection.
 const CHUNK_OVERHEAD_BYTES: usize = 384;
 
 /// The accounts of all connections.
@@ -97,7 +97,7 @@ impl Backlog {
         {
             ledger.steps -= steps;
             self.closed.increment(1);
-            // Marked under the lock, so that it is not booked again.
+            // Marked under the lock, so that it is not recorded again.
             closed.extend(
                 largest.upgrade().inspect(|largest| largest.is_closed.store(true, Ordering::Relaxed)),
             );
@@ -183,7 +183,7 @@ impl MemoryCharge {
         another
     }
 
-    /// Counts `piece` on the same account until its last reference is dropped.
+    /// Counts `chunk` on the same account until its last reference is dropped.
     pub fn track_chunk(&self, chunk: Bytes) -> Bytes {
         Bytes::from_owner(ChargedChunk { _charge: self.sibling(chunk.len() + CHUNK_OVERHEAD_BYTES), chunk })
     }
@@ -215,7 +215,7 @@ impl Drop for MemoryCharge {
     }
 }
 
-/// A connection takes a piece long before the client has received it, so the piece carries its charge.
+/// A connection takes a chunk long before the client has received it, so the chunk carries its charge.
 struct ChargedChunk {
     chunk: Bytes,
     _charge: MemoryCharge,

@@ -1,6 +1,6 @@
-//! The rule of every queue: who gets a part of a capacity, and who is next. There is no clock, lock or task here.
+//! The policy of every queue: how its capacity is shared, and which waiter is next. There is no clock, lock or task here.
 //!
-//! Waiters are served in [`WfqSchedule`] by client, within a client in turn by connection, and within a connection in their order.
+//! Waiters are ordered by a [`WfqSchedule`]: by client, within a client in turn by connection, and within a connection in their order.
 //! A client or connection that holds something gets more only while it leaves enough free for others (dynamic
 //! thresholds, as in the shared buffer of a switch). Otherwise its turn is skipped. If the next waiter lacks only free
 //! capacity, nobody overtakes it, so that large requests do not starve.
@@ -8,7 +8,7 @@
 //! The memory that requests hold while they wait is shared by the same rule. That limits the length of the queue.
 //!
 //! INVARIANT: the holders together have at most the capacity, unless there is only one.
-//! INVARIANT: if somebody waits, somebody holds.
+//! INVARIANT: there are waiters only while some capacity is held.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -183,7 +183,7 @@ impl<W> FairQueue<W> {
         })
     }
 
-    /// Whether somebody waits for what a new request of this flow would take.
+    /// Whether another request waits for what a new request of this flow would take.
     fn is_overtaking(&self, flow: &Flow) -> bool {
         let own = self.clients.get(&flow.client).is_some_and(|client| {
             client.connections.get(&flow.connection).is_some_and(|connection| connection.turn.is_some())
@@ -192,7 +192,7 @@ impl<W> FairQueue<W> {
         own || self.next_flow().is_some()
     }
 
-    /// Changes the loads and the waiters of a flow. Then gives a turn to who waits, and forgets who has nothing.
+    /// Changes the loads and the waiters of a flow. Then schedules it if it has waiters, and removes it if it is idle.
     fn update_flow<T>(
         &mut self,
         flow: &Flow,

@@ -1,4 +1,4 @@
-//! Admission control: decides when a request gets memory, a thread, or a place on its way through Raft.
+//! Admission control: decides when a request gets memory, a thread, or capacity for a Raft proposal.
 //!
 //! A member has one [`Scheduler`]. It has a [`Queue`] for each resource and size of request, so that a request waits only
 //! for others of its own size. All queues follow one rule, which `fair_queue` states. The gateway runs each call inside a
@@ -11,7 +11,7 @@
 //! out. A holder that waits for its client is ended after [`Config::stall_timeout`] if others wait. And a queue in which
 //! nothing is held admits any request.
 //!
-//! INVARIANT: a request is refused only if its part of a queue is full, and then it has not been executed.
+//! INVARIANT: a request is refused only if its share of a queue is full, and then it has not been executed.
 
 mod backlog;
 mod client;

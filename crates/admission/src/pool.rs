@@ -1,6 +1,6 @@
-//! A fair queue for tasks: permits, waiting, and a monitor that runs while somebody waits.
+//! A fair queue for tasks: permits, waiting, and a monitor that runs while requests wait.
 //!
-//! The monitor ends transfers that have stalled, and logs who causes the waiting.
+//! The monitor ends transfers that have stalled, and logs the client that holds most.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::client::Flow;
 use crate::fair_queue::FairQueue;
 
-/// How often the monitor looks, unless the stall timeout is shorter.
+/// How often the monitor runs, unless the stall timeout is shorter.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 const MONITOR_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// Shorter waits are not logged.
@@ -23,7 +23,7 @@ const LOGGED_WAIT_MIN: Duration = Duration::from_secs(1);
 /// The minimum time between two log lines about one queue.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The request's part of a queue is full.
+/// The request's share of a queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueFull;
@@ -237,7 +237,7 @@ impl Permit {
     }
 
     /// From now on, the holder depends on its client. While others wait and [`Permit::record_progress`] has not been called for
-    /// the stall timeout, `on_stall` is called again and again. It must see to it that this is dropped.
+    /// the stall timeout, `on_stall` is called again and again. It must cause this permit to be dropped.
     pub fn on_stall(&mut self, on_stall: impl Fn() + Send + Sync + 'static) {
         debug_assert!(self.record_progress.is_none(), "a permit belongs to one transfer");
         let progress =

@@ -100,7 +100,7 @@ impl Request {
         self.state.lock().prefix.get_or_insert(prefix);
     }
 
-    /// Marks a call that waits for other clients, such as a lock. It reserves no memory, which it could keep for ever.
+    /// Marks a call that waits for other clients, such as a lock. It reserves no memory, which it could keep forever.
     pub fn set_blocking(&self) {
         self.state.lock().is_blocking = true;
     }

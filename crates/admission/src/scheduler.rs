@@ -16,7 +16,7 @@ use crate::usage::{TopUsage, UsageTable};
 const QUEUED_BYTES_MAX: usize = 256 << 20;
 /// Larger writes are large.
 const SMALL_WRITE_BYTES_MAX: usize = 32 << 10;
-/// Raft's log has one order, so a write waits for all that were admitted before it. These are the bytes on their way.
+/// Raft's log has one order, so a write waits for all that were admitted before it. These are the bytes in flight.
 const SMALL_WRITES_BYTES: usize = 4 << 20;
 const LARGE_WRITES_BYTES: usize = 4 << 20;
 /// With fewer threads, a connection, its client and another client could not each have one more than the one before.
@@ -34,7 +34,7 @@ pub enum Queue {
     SmallResponses,
     /// Like [`Queue::SmallResponses`]. Any single key fits, and a page of Kubernetes.
     MediumResponses,
-    /// Like [`Queue::SmallResponses`]. Also the current parts of range streams.
+    /// Like [`Queue::SmallResponses`]. Also the current chunks of range streams.
     LargeResponses,
     /// Like [`Queue::SmallResponses`], up to the maximum size.
     HugeResponses,

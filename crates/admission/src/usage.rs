@@ -1,6 +1,6 @@
 //! The clients and key prefixes that have caused most work lately.
 //!
-//! A full table forgets its lighter half. So a heavy entry stays, and its figures lack at most its first requests.
+//! A full table evicts its lighter half. So a heavy entry stays, and its figures lack at most its first requests.
 //!
 //! INVARIANT: the memory does not depend on the number of clients or keys.
 

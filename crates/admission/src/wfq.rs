@@ -1,6 +1,6 @@
-//! Takes turns by size (weighted fair queueing).
+//! Weighted fair queueing: orders waiters by the size of their requests.
 //!
-//! A clock shows what each waiter would have got if everything served had been divided among all. A new waiter is due when
+//! A virtual clock shows what each waiter would have got if everything served had been divided among all. A new waiter is due when
 //! it has advanced by the size of its next request. So a smaller request passes larger ones of others, however many wait,
 //! but only until the clock has reached theirs.
 
@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 /// The clock counts in such fractions of a unit.
 const TICKS_PER_UNIT: u128 = 1 << 20;
 
-/// The order of those who wait.
+/// The order of the waiters.
 pub(crate) struct WfqSchedule<K> {
     clock: u128,
-    /// Orders those who are due at the same time by their arrival.
+    /// Orders waiters that are due at the same time by their arrival.
     arrivals: u64,
     due: BTreeMap<(u128, u64), (K, usize)>,
 }
 
-/// A place in [`WfqSchedule`].
+/// A waiter's position in [`WfqSchedule`].
 #[derive(Clone, Copy)]
 pub(crate) struct WfqSlot {
     start: u128,
@@ -40,7 +40,7 @@ impl<K: Clone> WfqSchedule<K> {
         self.due.is_empty()
     }
 
-    /// Those who wait and the sizes of their next requests, in their order.
+    /// The waiters and the sizes of their next requests, in their order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(K, usize)> {
         self.due.values()
     }

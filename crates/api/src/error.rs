@@ -35,7 +35,7 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
-macro_rules! faults {
+macro_rules! api_errors {
     ($($(#[$doc:meta])* $name:ident = $code:ident, $text:literal;)*) => {
         /// Every error that a member can return to a client.
         #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ macro_rules! faults {
     };
 }
 
-faults! {
+api_errors! {
     /// The key in the request is empty.
     EmptyKey = InvalidArgument, "etcdserver: key is not provided";
     /// A put with `ignore_value` or `ignore_lease` for a missing key, or an empty operation in a transaction.

@@ -175,7 +175,7 @@ pub trait Member: Send + Sync + 'static {
     /// awaited before a stream starts.
     async fn wait_for_token(&self) {}
 
-    /// Waits until this member has begun to stop. Calls that may wait for ever end then.
+    /// Waits until this member has begun to stop. Calls that may wait forever end then.
     async fn draining(&self) {
         std::future::pending::<()>().await;
     }
@@ -275,7 +275,7 @@ pub trait Member: Send + Sync + 'static {
     /// All leases, sorted by id. Linearizable.
     async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, ApiError>;
 
-    /// Reads a range in parts, all at one revision, without holding all of it in memory.
+    /// Reads a range in chunks, all at one revision, without holding all of it in memory.
     async fn range_stream(
         &self,
         query: RangeQuery,
@@ -285,7 +285,7 @@ pub trait Member: Send + Sync + 'static {
     /// A snapshot of all data of this member, for backups.
     async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError>;
 
-    /// Starts a defragmentation, which returns free space to the file system in the background.
+    /// Returns free space to the file system, and waits until that is done. It continues if the caller stops waiting.
     async fn defragment(&self) -> Result<(), ApiError>;
 
     /// Validates, starts or cancels a downgrade. Returns the cluster version.

@@ -17,10 +17,10 @@ pub enum Downgrade {
     Cancel,
 }
 
-/// A part of a snapshot.
+/// A chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunk {
-    /// The number of bytes after this part, without the 32 bytes of the checksum, as in etcd.
+    /// The number of bytes after this chunk, without the 32 bytes of the checksum, as in etcd.
     pub remaining: u64,
     /// The content.
     pub bytes: Bytes,
@@ -29,14 +29,14 @@ pub struct SnapshotChunk {
 /// A snapshot that is being sent to a client.
 #[async_trait]
 pub trait SnapshotStream: Send {
-    /// The next part; `None` after the last. The last 32 bytes are the SHA-256 checksum of everything before them.
+    /// The next chunk; `None` after the last. The last 32 bytes are the SHA-256 checksum of everything before them.
     async fn next(&mut self) -> Result<Option<Reply<SnapshotChunk>>, ApiError>;
 }
 
-/// A range response in parts of limited size.
+/// A range response in chunks of limited size.
 #[async_trait]
 pub trait RangeStream: Send {
-    /// The next part; `None` after the last. All parts are of one revision; their headers have the revision at which
-    /// the stream started. Only the last part has `count` and `more`.
+    /// The next chunk; `None` after the last. All chunks are of one revision; their headers have the revision at which
+    /// the stream started. Only the last chunk has `count` and `more`.
     async fn next(&mut self) -> Result<Option<Reply<RangeReply>>, ApiError>;
 }

@@ -199,15 +199,15 @@ mod tests {
 /// The longest durations of the work that can delay requests, within some time span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StageLatencies {
-    /// Syncing the log to disk.
+    /// Syncing the WAL to disk.
     pub log_sync: Duration,
-    /// The 99th percentile of the last 100 log syncs.
+    /// The 99th percentile of the latest WAL syncs.
     pub log_sync_p99: Duration,
     /// Applying a batch of entries.
     pub apply: Duration,
 }
 
-/// What a member tells about itself. One of version 0.1 tells nothing but that it runs.
+/// A member's version and progress. A member of version 0.1 reports neither.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberReport {

@@ -171,9 +171,9 @@ async fn withdraw(member: Arc<dyn Member>, key: Key, stage: ClaimState) {
     };
     let Some(written) = written else { return };
     let deadline = Instant::now() + WITHDRAW_TIME_MAX;
-    while let Err(fault) = member.txn(delete_if_txn(&key, CompareTarget::Mod(written.to_wire())), false).await
-        && (fault.code() == Code::Unavailable || fault == ApiError::TooManyRequests)
-        && fault != ApiError::Stopped
+    while let Err(error) = member.txn(delete_if_txn(&key, CompareTarget::Mod(written.to_wire())), false).await
+        && (error.code() == Code::Unavailable || error == ApiError::TooManyRequests)
+        && error != ApiError::Stopped
         && Instant::now() < deadline
     {
         sleep(RETRY_PAUSE).await;

@@ -38,8 +38,8 @@ impl Observer {
     /// The next leader, or the next value of the current one. Cancel safe.
     pub async fn next(&mut self) -> Result<(Header, KeyValue), ApiError> {
         loop {
-            if let Some(said) = self.pending.pop_front() {
-                return Ok(said);
+            if let Some(leader) = self.pending.pop_front() {
+                return Ok(leader);
             }
             self.advance().await.map_err(|_| error::strip_code(ApiError::ObserveClosed))?;
         }

@@ -80,10 +80,10 @@ async fn lock_without_lease_grants_one() {
 #[tokio::test]
 async fn lock_errors_keep_text_and_lose_code() {
     let (_, member) = member().await;
-    let fault = lock(&member, name(), LeaseId(5)).await.expect_err("no such lease");
-    assert_eq!((fault.text(), fault.code()), ("etcdserver: requested lease not found", Code::Unknown));
-    let fault = unlock(&member, Bytes::new()).await.expect_err("no key");
-    assert_eq!((fault.text(), fault.code()), ("etcdserver: key is not provided", Code::Unknown));
+    let error = lock(&member, name(), LeaseId(5)).await.expect_err("no such lease");
+    assert_eq!((error.text(), error.code()), ("etcdserver: requested lease not found", Code::Unknown));
+    let error = unlock(&member, Bytes::new()).await.expect_err("no key");
+    assert_eq!((error.text(), error.code()), ("etcdserver: key is not provided", Code::Unknown));
 }
 
 #[tokio::test]
@@ -270,8 +270,8 @@ async fn campaign_fails_when_its_lease_expires() {
 async fn observer_receives_every_leader_and_value() {
     let (fake, member) = member().await;
     let mut observer = observe(Arc::clone(&member), name());
-    let nobody = tokio::time::timeout(Duration::from_millis(1), observer.next()).await;
-    assert!(nobody.is_err(), "there is no leader: {nobody:?}");
+    let no_leader = tokio::time::timeout(Duration::from_millis(1), observer.next()).await;
+    assert!(no_leader.is_err(), "there is no leader: {no_leader:?}");
     let one = campaign(&member, name(), A, value("one")).await.expect("free");
     let (header, kv) = with_timeout(observer.next()).await.expect("a leader");
     assert_eq!((header.revision, kv.value), (kv.mod_revision, value("one")));

@@ -84,15 +84,15 @@ pub struct Config {
     pub auto_disarm: bool,
     /// How much history automatic compaction keeps.
     pub retention: Retention,
-    /// The size of a log segment, in bytes.
+    /// The size of a WAL segment, in bytes.
     pub segment_bytes: u64,
-    /// The database is flushed when this many bytes of log would have to be replayed.
+    /// The database is flushed when this many bytes of WAL would have to be replayed.
     pub replay_bytes_max: u64,
-    /// The minimum database size, in bytes, for which an inventory of the live keys is kept to speed up the next start.
+    /// The minimum database size, in bytes, for which a key index cache of the live keys is kept to speed up the next start.
     pub inventory_bytes_min: u64,
-    /// How much log is kept for members that lag, in bytes. A member that lags further gets a snapshot.
+    /// How much WAL is kept for members that lag, in bytes. A member that lags further gets a snapshot.
     pub log_bytes_kept: u64,
-    /// Applying a run of entries is logged as slow if it takes longer than this.
+    /// Applying a batch of entries is logged as slow if it takes longer than this.
     pub slow_apply: Duration,
     /// The interval of progress notifications for idle watches that asked for them.
     pub watch_progress_every: Duration,

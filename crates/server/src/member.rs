@@ -1,4 +1,4 @@
-//! A running member: its parts, when it is ready to serve, and how it stops.
+//! A running member: its components, when it is ready to serve, and how it stops.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ const STARTUP_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A running member of a cluster.
 pub struct Member {
-    pub(crate) core: Arc<Node>,
+    pub(crate) node: Arc<Node>,
     pub(crate) watch_queue: Arc<WatchQueue>,
     pub(crate) cluster: ClusterId,
     pub(crate) id: MemberId,
@@ -78,7 +78,7 @@ impl Member {
 
     /// While this member leads, has all members compare their content after a compaction, at most once in `every`.
     pub fn check_after_compactions(&self, every: Duration) {
-        self.core.content_hashes.check_after_compactions(every);
+        self.node.content_hashes.check_after_compactions(every);
     }
 
     /// Serves other members on `listener`, with TLS if it is given, until the member stops.
@@ -90,7 +90,7 @@ impl Member {
         listener.set_nonblocking(true)?;
         let _on_their_runtime = self.peers.enter();
         let listener = TcpListener::from_std(listener)?;
-        self.peers.spawn(Arc::clone(&self.core.transport).serve(listener, tls));
+        self.peers.spawn(Arc::clone(&self.node.transport).serve(listener, tls));
         Ok(())
     }
 
@@ -103,13 +103,13 @@ impl Member {
         listener.set_nonblocking(true)?;
         let _on_their_runtime = self.peers.enter();
         let listener = tokio::net::UnixListener::from_std(listener)?;
-        self.peers.spawn(Arc::clone(&self.core.transport).serve_unix(listener, tls));
+        self.peers.spawn(Arc::clone(&self.node.transport).serve_unix(listener, tls));
         Ok(())
     }
 
     /// Waits until this member has failed or left the cluster, and returns the reason. The process should then exit.
     pub async fn ended(&self) -> StopReason {
-        self.core.shared.ended().await
+        self.node.shared.ended().await
     }
 
     /// Waits until this member can serve clients: it has applied everything that was committed when it started, and
@@ -117,12 +117,12 @@ impl Member {
     pub async fn ready(&self) {
         let ready = async {
             // Raft gives up on a read index if there is no leader for a long time.
-            while !matches!(self.core.read_index().await, Ok(Some(_))) {
+            while !matches!(self.node.read_index().await, Ok(Some(_))) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            if self.settings.corrupt_check_at_start && !self.core.shared.is_initial_check_done() {
-                corrupt_check::initial_check(&self.core, self.id).await;
-                self.core.shared.set_initial_check_done();
+            if self.settings.corrupt_check_at_start && !self.node.shared.is_initial_check_done() {
+                corrupt_check::initial_check(&self.node, self.id).await;
+                self.node.shared.set_initial_check_done();
             }
             // Polling is cheap enough here: a start is not a hot path.
             while !self.has_joined() {
@@ -132,7 +132,7 @@ impl Member {
         let mut ready = pin!(async {
             tokio::select! {
                 () = ready => {}
-                () = restore_check::run(&self.core, self.id) => {}
+                () = restore_check::run(&self.node, self.id) => {}
             }
         });
         while tokio::time::timeout(STARTUP_LOG_INTERVAL, &mut ready).await.is_err() {
@@ -142,18 +142,19 @@ impl Member {
 
     /// Whether the cluster knows this member's client URLs, and the initial corruption check, if any, has run.
     pub(crate) fn has_joined(&self) -> bool {
-        let replicated = self.core.state.load();
+        let replicated = self.node.state.load();
         replicated.members.get(self.id).is_some_and(|member| !member.client_urls.is_empty())
             && !apply::ConversionMark::is_awaited(&replicated.store, self.id)
-            && (!self.settings.corrupt_check_at_start || self.core.shared.is_initial_check_done())
+            && (!self.settings.corrupt_check_at_start || self.node.shared.is_initial_check_done())
     }
 
     fn log_not_ready(&self) {
-        let replicated = self.core.state.load();
-        let away = self.core.transport.peers().into_iter().filter(|peer| peer.connected_since.is_none());
-        let away = away.filter_map(|peer| replicated.members.get(peer.id));
-        let unreachable = away.flat_map(|member| member.peer_urls).collect::<Vec<_>>().join(",");
-        if self.core.shared.leader() == MemberId(0) {
+        let replicated = self.node.state.load();
+        let disconnected =
+            self.node.transport.peers().into_iter().filter(|peer| peer.connected_since.is_none());
+        let disconnected = disconnected.filter_map(|peer| replicated.members.get(peer.id));
+        let unreachable = disconnected.flat_map(|member| member.peer_urls).collect::<Vec<_>>().join(",");
+        if self.node.shared.leader() == MemberId(0) {
             tracing::warn!(
                 unreachable,
                 "not serving clients yet: there is no leader; a majority of the members must run and reach each other"
@@ -167,9 +168,9 @@ impl Member {
     /// for an election. Await this before turning clients away. It takes at most 1.5 election timeouts.
     pub async fn step_down(&self) {
         let deadline = Instant::now() + self.settings.election * 3 / 2;
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         while shared.is_leader() && !shared.has_ended() && Instant::now() < deadline {
-            if !self.core.transfer_leadership(self.id) {
+            if !self.node.transfer_leadership(self.id) {
                 // Nobody can take over, or somebody just has.
                 break;
             }
@@ -192,9 +193,9 @@ impl Member {
         self.stop_signal.close();
         self.background_jobs.close();
         self.watch_queue.stop();
-        self.core.shared.set_stopping();
-        self.core.driver.stop();
-        self.core.transport.stop();
+        self.node.shared.set_stopping();
+        self.node.driver.stop();
+        self.node.transport.stop();
         self.applier.close();
         let threads = std::mem::take(&mut *self.threads.lock());
         if threads.is_empty() {
@@ -205,10 +206,10 @@ impl Member {
             // A panic was reported by its thread. The next start replays whatever the thread did not finish.
             let _ = thread.join();
         }
-        self.core.content_hashes.join();
+        self.node.content_hashes.join();
         self.join_backup_threads();
-        let replicated = self.core.state.load_full();
-        if !self.core.shared.has_failed() {
+        let replicated = self.node.state.load_full();
+        if !self.node.shared.has_failed() {
             self.flush(&replicated);
         }
         // A defragmentation changes no data, so there is no need to wait for the end of its current step.

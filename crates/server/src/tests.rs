@@ -34,7 +34,7 @@ const MEMBER: MemberId = MemberId(0xbee);
 const NEW_YEAR_NS: i64 = 1_767_225_600_000_000_000;
 
 fn config() -> Config {
-    let founder = MemberRecord {
+    let record = MemberRecord {
         id: MEMBER,
         name: "n".to_owned(),
         peer_urls: vec!["http://127.0.0.1:2380".to_owned()],
@@ -46,7 +46,7 @@ fn config() -> Config {
         member: MEMBER,
         cluster: ClusterId(0xcafe),
         beginning: InitialClusterState::Found,
-        founders: vec![founder],
+        founders: vec![record],
         force_alone: false,
         pre_vote: true,
         strict_reconfiguration: true,
@@ -131,8 +131,8 @@ async fn all_keys(member: &Member, consistency: Consistency) -> Vec<String> {
 #[tokio::test]
 async fn restart_keeps_both_keyspaces_and_revision() {
     let parent = tempfile::tempdir().expect("a folder for the test");
-    let folder = folder::open(parent.path()).expect("free");
-    let member = Member::start(&config(), &folder).expect("starts");
+    let data_dir = folder::open(parent.path()).expect("free");
+    let member = Member::start(&config(), &data_dir).expect("starts");
     wait_ready(&member).await;
     let first = member.put(put("a", "1")).await.expect("written");
     assert_eq!((first.header.revision, first.header.member), (Revision(2), MEMBER));
@@ -157,7 +157,7 @@ async fn restart_keeps_both_keyspaces_and_revision() {
     member.stop();
     drop(member);
 
-    let member = Member::start(&config(), &folder).expect("starts again");
+    let member = Member::start(&config(), &data_dir).expect("starts again");
     wait_ready(&member).await;
     assert_eq!(all_keys(&member, Consistency::Linearizable).await, ["a=2@3", "b=@3"]);
     assert_eq!(member.hash_kv(None).await.expect("hashed").body, hash);
@@ -214,7 +214,7 @@ async fn wal_failure_stops_member_and_keeps_acknowledged_writes() {
     assert_eq!(member.compact(physical).await.err(), Some(ApiError::Stopped));
     drop(member);
 
-    // A failed member flushes nothing, so all of this comes from the log.
+    // A failed member flushes nothing, so all of this comes from the WAL.
     let member = TestDisks { wal: disks.wal.restart(), ..disks }.start(&config()).await;
     let found = all_keys(&member, Consistency::Linearizable).await;
     assert!(found == ["a=kept@2"] || found == ["a=unknown@3"], "{found:?}");
@@ -241,7 +241,7 @@ impl Clock for FaultyClock {
 #[tokio::test]
 async fn thread_panic_stops_the_member() {
     let of_leases = |thread: &str| thread == "leases";
-    let of_others = |thread: &str| !["leases", "timekeeper"].contains(&thread);
+    let of_others = |thread: &str| !["leases", "periodic"].contains(&thread);
     for (fails_on, reason) in [
         (of_leases as fn(&str) -> bool, "the thread 'leases' has panicked: the clock is broken"),
         (of_others, "applying an entry has panicked: the clock is broken"),

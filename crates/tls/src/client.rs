@@ -114,8 +114,8 @@ impl Client {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(bare.to_owned()).map_err(|_| ConnectError::Host(host.to_owned()))?;
         let config = Arc::clone(&self.loaded.current().config);
-        let (done, told) = reject_reason::capture(TlsConnector::from(config).connect(name, socket)).await;
-        done.map_err(|error| match failure_text(&error, told) {
+        let (done, reason) = reject_reason::capture(TlsConnector::from(config).connect(name, socket)).await;
+        done.map_err(|error| match failure_text(&error, reason) {
             Some(text) => ConnectError::Refused(text),
             None => ConnectError::Broken(error),
         })
@@ -160,8 +160,8 @@ impl FileSource for ClientFiles {
         let mut config = match &settings.pair {
             None => builder.with_no_client_auth(),
             Some(pair) => {
-                let (own, shown) = load_certified_key(pair)?;
-                expiries.extend(Expiry::from_chain(&pair.cert, &shown));
+                let (own, chain) = load_certified_key(pair)?;
+                expiries.extend(Expiry::from_chain(&pair.cert, &chain));
                 builder.with_client_cert_resolver(own)
             }
         };

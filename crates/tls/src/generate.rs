@@ -73,19 +73,22 @@ enum CertPurpose {
 
 /// Generates the missing files in the directory. Fails if only one file of a pair exists, or if the existing CA was not
 /// created by this function.
-pub fn generate_certs(order: &CertRequest) -> Result<CertFiles, TlsError> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&order.folder);
-    made.map_err(|source| TlsError::Write { path: order.folder.clone(), source })?;
-    let place = |name: &str| locate_pair(&order.folder, name);
+pub fn generate_certs(request: &CertRequest) -> Result<CertFiles, TlsError> {
+    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&request.folder);
+    made.map_err(|source| TlsError::Write { path: request.folder.clone(), source })?;
+    let locate = |name: &str| locate_pair(&request.folder, name);
     let (authority, server, peer, client) =
-        (place("ca")?, place("server")?, place("peer")?, place("client")?);
-    let issuer =
-        if authority.is_old { load_ca(&authority.pair, order)? } else { create_ca(&authority.pair, order)? };
+        (locate("ca")?, locate("server")?, locate("peer")?, locate("client")?);
+    let issuer = if authority.is_old {
+        load_ca(&authority.pair, request)?
+    } else {
+        create_ca(&authority.pair, request)?
+    };
     let work = [(&server, CertPurpose::Server), (&peer, CertPurpose::Peer), (&client, CertPurpose::Client)];
     for (made, purpose) in work.into_iter().filter(|(made, _)| !made.is_old) {
         let refused = key_error(&made.pair);
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(refused)?;
-        let params = leaf_params(order, purpose).map_err(refused)?;
+        let params = leaf_params(request, purpose).map_err(refused)?;
         let signed = params.signed_by(&key, &issuer).map_err(refused)?;
         write_pair(&made.pair, &key, &signed.pem())?;
     }
@@ -108,26 +111,26 @@ fn locate_pair(folder: &Path, name: &str) -> Result<GeneratedPair, TlsError> {
 }
 
 /// Generates a CA.
-fn create_ca(pair: &CertPair, order: &CertRequest) -> Result<Issuer<'static, KeyPair>, TlsError> {
+fn create_ca(pair: &CertPair, request: &CertRequest) -> Result<Issuer<'static, KeyPair>, TlsError> {
     let refused = key_error(pair);
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(refused)?;
-    let params = authority(order);
+    let params = ca_params(request);
     let certificate = params.self_signed(&key).map_err(refused)?;
     write_pair(pair, &key, &certificate.pem())?;
     Ok(Issuer::new(params, key))
 }
 
 /// Loads the CA of an earlier run.
-fn load_ca(pair: &CertPair, order: &CertRequest) -> Result<Issuer<'static, KeyPair>, TlsError> {
+fn load_ca(pair: &CertPair, request: &CertRequest) -> Result<Issuer<'static, KeyPair>, TlsError> {
     let refused = key_error(pair);
     let unfit = |reason: String| TlsError::Certificate { path: pair.cert.clone(), reason };
     let der = files::read_certificates(&pair.cert)?.into_iter().next();
-    let shown = der.as_ref().and_then(|der| Certificate::parse(der).ok());
-    let shown = shown.ok_or_else(|| unfit("it cannot be parsed".to_owned()))?;
-    if shown.common_name.as_deref() != Some(CA_COMMON_NAME) || shown.subject != shown.issuer {
+    let parsed = der.as_ref().and_then(|der| Certificate::parse(der).ok());
+    let parsed = parsed.ok_or_else(|| unfit("it cannot be parsed".to_owned()))?;
+    if parsed.common_name.as_deref() != Some(CA_COMMON_NAME) || parsed.subject != parsed.issuer {
         return Err(unfit(format!(
             "it belongs to {} and was created by another tool; sign certificates with that tool",
-            shown.subject
+            parsed.subject
         )));
     }
     let text = files::read_pem(&pair.key)?;
@@ -139,25 +142,25 @@ fn load_ca(pair: &CertPair, order: &CertRequest) -> Result<Issuer<'static, KeyPa
     if !fits {
         return Err(TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() });
     }
-    Ok(Issuer::new(authority(order), key))
+    Ok(Issuer::new(ca_params(request), key))
 }
 
-fn authority(order: &CertRequest) -> CertificateParams {
-    let mut params = params_valid_for(order.authority_validity);
+fn ca_params(request: &CertRequest) -> CertificateParams {
+    let mut params = params_valid_for(request.authority_validity);
     params.distinguished_name.push(DnType::CommonName, CA_COMMON_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-fn leaf_params(order: &CertRequest, purpose: CertPurpose) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = params_valid_for(order.validity);
+fn leaf_params(request: &CertRequest, purpose: CertPurpose) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = params_valid_for(request.validity);
     let (name, usages) = match purpose {
         CertPurpose::Server => ("server", vec![ExtendedKeyUsagePurpose::ServerAuth]),
         CertPurpose::Peer => {
             ("peer", vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth])
         }
-        CertPurpose::Client => (order.client.as_str(), vec![ExtendedKeyUsagePurpose::ClientAuth]),
+        CertPurpose::Client => (request.client.as_str(), vec![ExtendedKeyUsagePurpose::ClientAuth]),
     };
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -166,8 +169,8 @@ fn leaf_params(order: &CertRequest, purpose: CertPurpose) -> Result<CertificateP
     let local = ["localhost", "127.0.0.1", "::1"];
     let hosts: Vec<&str> = match purpose {
         // Local clients use these names.
-        CertPurpose::Server => order.hosts.iter().map(String::as_str).chain(local).collect(),
-        CertPurpose::Peer => order.hosts.iter().map(String::as_str).collect(),
+        CertPurpose::Server => request.hosts.iter().map(String::as_str).chain(local).collect(),
+        CertPurpose::Peer => request.hosts.iter().map(String::as_str).collect(),
         CertPurpose::Client => Vec::new(),
     };
     for host in hosts {

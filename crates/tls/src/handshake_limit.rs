@@ -1,7 +1,7 @@
 //! Limits the number of concurrent handshakes. Above the limit, the oldest one is dropped.
 //!
-//! A normal handshake takes milliseconds, while an attacker's connection would occupy its place until the time limit.
-//! With many places, normal handshakes complete even among thousands of such connections.
+//! A normal handshake takes milliseconds, while an attacker's connection would occupy its slot until the time limit.
+//! With many slots, normal handshakes complete even among thousands of such connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The places for handshakes of one listener.
+/// The slots for handshakes of one listener.
 #[derive(Debug)]
 pub(crate) struct HandshakeLimit {
     slots_max: usize,
@@ -22,7 +22,7 @@ struct Slots {
     taken: BTreeMap<u64, Arc<Notify>>,
 }
 
-/// The place of one handshake, released on drop.
+/// The slot of one handshake, released on drop.
 #[derive(Debug)]
 pub(crate) struct HandshakeSlot<'a> {
     handshake_limit: &'a HandshakeLimit,
@@ -35,25 +35,25 @@ impl HandshakeLimit {
         Self { slots_max: places_max.max(1), slots: Mutex::default() }
     }
 
-    /// Takes a place. If all are taken, the oldest handshake loses its place.
+    /// Takes a slot. If all are taken, the oldest handshake loses its slot.
     pub(crate) fn acquire(&self) -> HandshakeSlot<'_> {
-        let mut places = self.slots.lock();
-        if places.taken.len() >= self.slots_max
-            && let Some((_, oldest)) = places.taken.pop_first()
+        let mut slots = self.slots.lock();
+        if slots.taken.len() >= self.slots_max
+            && let Some((_, oldest)) = slots.taken.pop_first()
         {
             oldest.notify_one();
         }
-        let number = places.next;
-        places.next += 1;
+        let number = slots.next;
+        slots.next += 1;
         let eviction = Arc::new(Notify::new());
-        places.taken.insert(number, Arc::clone(&eviction));
-        drop(places);
+        slots.taken.insert(number, Arc::clone(&eviction));
+        drop(slots);
         HandshakeSlot { handshake_limit: self, number, eviction }
     }
 }
 
 impl HandshakeSlot<'_> {
-    /// Completes when the place is lost.
+    /// Completes when the slot is lost.
     pub(crate) async fn evicted(&self) {
         self.eviction.notified().await;
     }
@@ -76,8 +76,8 @@ mod tests {
     #[test]
     fn full_limit_evicts_oldest_handshake() {
         let handshake_limit = HandshakeLimit::new(2);
-        let is_lost = |place: &HandshakeSlot<'_>| {
-            let lost = pin!(place.evicted());
+        let is_lost = |slot: &HandshakeSlot<'_>| {
+            let lost = pin!(slot.evicted());
             lost.poll(&mut Context::from_waker(Waker::noop())).is_ready()
         };
         let (first, second) = (handshake_limit.acquire(), handshake_limit.acquire());

@@ -142,11 +142,13 @@ impl Protocol {
                 Some((_, suite)) => chosen.push(*suite),
                 None if of_13.contains(name) => {}
                 None if UNSUPPORTED_SUITES.contains(name) => unsupported_suites.push((*name).to_owned()),
-                None => return Err(ProtocolError::Suite { name: (*name).to_owned(), known: known() }),
+                None => {
+                    return Err(ProtocolError::Suite { name: (*name).to_owned(), known: supported_names() });
+                }
             }
         }
         if chosen.is_empty() && max == Version::Tls12 || chosen.is_empty() && !unsupported_suites.is_empty() {
-            return Err(ProtocolError::NoSuite { given: suites.join(", "), known: known() });
+            return Err(ProtocolError::NoSuite { given: suites.join(", "), known: supported_names() });
         }
         Ok(Self { min, max, suites: Some(chosen), unsupported_suites })
     }
@@ -178,7 +180,7 @@ impl Protocol {
     }
 }
 
-fn known() -> String {
+fn supported_names() -> String {
     SUPPORTED_SUITES.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
 }
 

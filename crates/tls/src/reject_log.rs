@@ -48,16 +48,16 @@ impl RejectLog {
 
     /// The number of lines suppressed since the last one, or `None` if this line must be suppressed too.
     fn admit_line(&self) -> Option<u64> {
-        let mut second = self.window.lock();
-        if second.began.elapsed() >= Duration::from_secs(1) {
-            (second.began, second.lines) = (Instant::now(), 0);
+        let mut window = self.window.lock();
+        if window.began.elapsed() >= Duration::from_secs(1) {
+            (window.began, window.lines) = (Instant::now(), 0);
         }
-        if second.lines >= LINES_MAX {
-            second.suppressed += 1;
+        if window.lines >= LINES_MAX {
+            window.suppressed += 1;
             return None;
         }
-        second.lines += 1;
-        Some(std::mem::take(&mut second.suppressed))
+        window.lines += 1;
+        Some(std::mem::take(&mut window.suppressed))
     }
 }
 
@@ -67,12 +67,12 @@ mod tests {
 
     #[test]
     fn rejection_flood_is_rate_limited_and_counted() {
-        let refusals = RejectLog::new(PortKind::Client);
-        let told = (0..1000).filter_map(|_| refusals.admit_line()).count();
+        let reject_log = RejectLog::new(PortKind::Client);
+        let logged = (0..1000).filter_map(|_| reject_log.admit_line()).count();
         // On a very slow machine it may take more than a second.
-        assert!((10..100).contains(&told), "{told}");
-        refusals.window.lock().began -= Duration::from_secs(2);
-        assert!(refusals.admit_line().is_some_and(|suppressed| suppressed > 0));
-        assert_eq!(refusals.admit_line(), Some(0));
+        assert!((10..100).contains(&logged), "{logged}");
+        reject_log.window.lock().began -= Duration::from_secs(2);
+        assert!(reject_log.admit_line().is_some_and(|suppressed| suppressed > 0));
+        assert_eq!(reject_log.admit_line(), Some(0));
     }
 }

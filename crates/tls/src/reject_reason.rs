@@ -12,15 +12,15 @@ tokio::task_local! {
 
 /// Runs a handshake. Also returns the last reason that a verifier reported during it.
 pub(crate) async fn capture<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
-    let told = async {
+    let captured = async {
         let outcome = handshake.await;
         (outcome, REASON.with(RefCell::take))
     };
-    REASON.scope(RefCell::new(None), told).await
+    REASON.scope(RefCell::new(None), captured).await
 }
 
 /// Reports a reason to the current handshake.
 pub(crate) fn report(reason: String) {
     // This fails if there is no handshake.
-    let _ = REASON.try_with(|told| told.replace(Some(reason)));
+    let _ = REASON.try_with(|captured| captured.replace(Some(reason)));
 }

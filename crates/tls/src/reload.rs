@@ -61,29 +61,29 @@ impl<S: FileSource> Reloadable<S> {
     pub(crate) fn refresh(&self) -> (Arc<S::Value>, bool) {
         let mut is_new = false;
         let stamp = FileStamps::read(&self.files);
-        let mut look = self.refresh.lock();
-        if look.stamp != stamp {
+        let mut state = self.refresh.lock();
+        if state.stamp != stamp {
             match self.source.load() {
                 Ok(product) => {
                     self.value.store(Arc::new(product));
-                    (look.stamp, look.last_error) = (stamp, None);
+                    (state.stamp, state.last_error) = (stamp, None);
                     is_new = true;
                     tracing::info!(files = self.file_names(), "reloaded changed TLS files");
                 }
                 Err(error) => {
                     let text = error.to_string();
-                    if look.last_error.as_ref() != Some(&text) {
+                    if state.last_error.as_ref() != Some(&text) {
                         tracing::error!(
                             error = text,
                             files = self.file_names(),
                             "cannot load changed TLS files; the previous ones stay in use"
                         );
-                        look.last_error = Some(text);
+                        state.last_error = Some(text);
                     }
                 }
             }
         }
-        drop(look);
+        drop(state);
         (self.value.load_full(), is_new)
     }
 

@@ -77,9 +77,9 @@ impl CurrentCrls {
         async move {
             while let Some((leaf, others)) = chain.split_first() {
                 let revoked = lists.borrow_and_update().clone();
-                if let Some(Err(refusal)) = revoked.map(|revoked| revoked.check(leaf, others)) {
+                if let Some(Err(rejection)) = revoked.map(|revoked| revoked.check(leaf, others)) {
                     return tracing::warn!(
-                        error = refusal.message,
+                        error = rejection.message,
                         "closed a connection whose certificate was revoked"
                     );
                 }

@@ -17,10 +17,10 @@ use crate::certificate::Certificate;
 use crate::files;
 use crate::settings::CertPair;
 
-/// Returns the pair in `folder`, with etcd's file names `cert.pem` and `key.pem`. Generates it for `hosts` if it does
+/// Returns the pair in `dir`, with etcd's file names `cert.pem` and `key.pem`. Generates it for `hosts` if it does
 /// not exist or has expired.
-pub fn self_signed(folder: &Path, hosts: &[String], validity: Duration) -> Result<CertPair, TlsError> {
-    let pair = CertPair { cert: folder.join("cert.pem"), key: folder.join("key.pem") };
+pub fn self_signed(dir: &Path, hosts: &[String], validity: Duration) -> Result<CertPair, TlsError> {
+    let pair = CertPair { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
     let now = OffsetDateTime::now_utc();
     if pair.cert.exists() && pair.key.exists() {
         let first = files::read_certificates(&pair.cert)?.into_iter().next();
@@ -35,8 +35,8 @@ pub fn self_signed(folder: &Path, hosts: &[String], validity: Duration) -> Resul
     let params = cert_params(hosts, now, validity).map_err(refused)?;
     let certificate = params.self_signed(&key).map_err(refused)?;
     let failed = |path: &Path, source| TlsError::Write { path: path.to_owned(), source };
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(|source| failed(folder, source))?;
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(|source| failed(dir, source))?;
     write_atomically(&pair.key, 0o600, &key.serialize_pem()).map_err(|source| failed(&pair.key, source))?;
     write_atomically(&pair.cert, 0o644, &certificate.pem()).map_err(|source| failed(&pair.cert, source))?;
     Ok(pair)

@@ -142,16 +142,16 @@ impl Server {
         remote: SocketAddr,
         handshake: impl Future<Output = Result<Session<S>, HandshakeError>>,
     ) -> Option<Session<S>> {
-        let place = self.handshake_limit.acquire();
+        let slot = self.handshake_limit.acquire();
         let handshake = async {
             let timed = timeout(self.settings().handshake_time_max, handshake).await;
             timed.unwrap_or(Err(HandshakeError::TimedOut))
         };
         let outcome = tokio::select! {
             outcome = handshake => outcome,
-            () = place.evicted() => Err(HandshakeError::Evicted),
+            () = slot.evicted() => Err(HandshakeError::Evicted),
         };
-        drop(place);
+        drop(slot);
         match outcome {
             Ok(session) => {
                 self.metrics.done.increment(1);
@@ -200,22 +200,22 @@ impl Server {
         })?;
         let server_name = start.client_hello().server_name().unwrap_or_default().to_owned();
         let ready = self.current_config();
-        let (done, told) = reject_reason::capture(start.into_stream(Arc::clone(&ready.config))).await;
+        let (done, reason) = reject_reason::capture(start.into_stream(Arc::clone(&ready.config))).await;
         let stream = done.map_err(|error| {
-            failure_text(&error, told)
+            failure_text(&error, reason)
                 .map_or(HandshakeError::Closed, |text| refused_error(&server_name, text))
         })?;
         let Some(rules) = &self.settings().rules else { return Ok(Session { stream, peer_name: None }) };
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[CertificateDer<'_>]>::first);
-        let Some(shown) = shown.map(|leaf| Certificate::parse(leaf)) else {
+        let parsed = stream.get_ref().1.peer_certificates().and_then(<[CertificateDer<'_>]>::first);
+        let Some(parsed) = parsed.map(|leaf| Certificate::parse(leaf)) else {
             return Err(refused_error(&server_name, "tls: client didn't provide a certificate".to_owned()));
         };
-        let shown = shown.map_err(|error| refused_error(&server_name, error))?;
+        let parsed = parsed.map_err(|error| refused_error(&server_name, error))?;
         if rules.from_own_address {
-            let checked = addresses::check(&shown, remote.ip()).await;
-            checked.map_err(|error| refused_error(&server_name, format!("{error} ({shown})")))?;
+            let checked = addresses::check(&parsed, remote.ip()).await;
+            checked.map_err(|error| refused_error(&server_name, format!("{error} ({parsed})")))?;
         }
-        let peer_name = shown.common_name.filter(|_| rules.names_callers).map(Arc::from);
+        let peer_name = parsed.common_name.filter(|_| rules.names_callers).map(Arc::from);
         Ok(Session { stream, peer_name })
     }
 
@@ -276,8 +276,8 @@ impl FileSource for ServerFiles {
                 }))
             }
         };
-        let (own, shown) = load_certified_key(&settings.pair)?;
-        expiries.extend(Expiry::from_chain(&settings.pair.cert, &shown));
+        let (own, parsed) = load_certified_key(&settings.pair)?;
+        expiries.extend(Expiry::from_chain(&settings.pair.cert, &parsed));
         let mut config = builder.with_cert_resolver(own);
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
         if settings.rules.is_some() {
@@ -322,14 +322,14 @@ pub(crate) fn load_certified_key(
 ) -> Result<(Arc<SingleCertAndKey>, Vec<Certificate>), TlsError> {
     let chain = files::read_certificates(&pair.cert)?;
     let refused = |reason| TlsError::Certificate { path: pair.cert.clone(), reason };
-    let shown: Vec<_> =
+    let parsed: Vec<_> =
         chain.iter().map(|der| Certificate::parse(der).map_err(refused)).collect::<Result<_, _>>()?;
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&files::read_key(&pair.key)?);
     let key = key.map_err(|error| TlsError::Key { path: pair.key.clone(), reason: error.to_string() })?;
-    if key.public_key().zip(shown.first()).is_some_and(|(public, leaf)| *public != leaf.public_key[..]) {
+    if key.public_key().zip(parsed.first()).is_some_and(|(public, leaf)| *public != leaf.public_key[..]) {
         return Err(TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() });
     }
-    Ok((Arc::new(CertifiedKey::new(chain, key).into()), shown))
+    Ok((Arc::new(CertifiedKey::new(chain, key).into()), parsed))
 }
 
 /// Gives an error of an established connection the text that Go has for it. In TLS 1.3, a client learns only then that its
@@ -342,11 +342,11 @@ pub fn with_go_text(error: io::Error) -> io::Error {
     }
 }
 
-/// Explains why a handshake failed. `None` if the other side only closed the connection. `told` is the reason that a
+/// Explains why a handshake failed. `None` if the other side only closed the connection. `reason` is the reason that a
 /// verifier reported.
-pub(crate) fn failure_text(error: &io::Error, told: Option<String>) -> Option<String> {
-    if told.is_some() {
-        return told;
+pub(crate) fn failure_text(error: &io::Error, reason: Option<String>) -> Option<String> {
+    if reason.is_some() {
+        return reason;
     }
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {

@@ -18,19 +18,19 @@ use crate::{
 
 /// A directory with a CA and the certificates that it signs.
 struct TestCa {
-    folder: TempDir,
+    dir: TempDir,
     ca: Issuer<'static, KeyPair>,
 }
 
 impl TestCa {
     fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let ca = create_ca(&folder, "ca", OffsetDateTime::now_utc() + time::Duration::days(9));
-        Self { folder, ca }
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let ca = create_ca(&dir, "ca", OffsetDateTime::now_utc() + time::Duration::days(9));
+        Self { dir, ca }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn pair(&self, name: &str) -> CertPair {
@@ -102,13 +102,13 @@ fn cert_params(name: &str, hosts: &[&str]) -> CertificateParams {
     params
 }
 
-fn create_ca(folder: &TempDir, name: &str, until: OffsetDateTime) -> Issuer<'static, KeyPair> {
+fn create_ca(dir: &TempDir, name: &str, until: OffsetDateTime) -> Issuer<'static, KeyPair> {
     let mut params = cert_params(name, &[]);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = until;
     let key = KeyPair::generate().expect("a key");
     let certificate = params.self_signed(&key).expect("signed");
-    fs::write(folder.path().join(format!("{name}.pem")), certificate.pem()).expect("written");
+    fs::write(dir.path().join(format!("{name}.pem")), certificate.pem()).expect("written");
     Issuer::new(params, key)
 }
 
@@ -212,7 +212,7 @@ async fn chains_are_verified_as_in_go() {
 
     // An expired CA is not trusted.
     let yesterday = OffsetDateTime::now_utc() - time::Duration::days(1);
-    let old = create_ca(&test_ca.folder, "old", yesterday);
+    let old = create_ca(&test_ca.dir, "old", yesterday);
     let signed = test_ca.sign_by(&old, "late", &[], &[]);
     let (name, _) =
         handshake(test_ca.server_settings(server, Some("old.pem")), client(signed), "127.0.0.1").await;
@@ -227,8 +227,8 @@ async fn server_reloads_only_a_complete_certificate_pair() {
         Server::new(test_ca.server_settings(pair.clone(), None), &Registry::new()).expect("a server");
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let other = create_ca(&test_ca.folder, "other", OffsetDateTime::now_utc() + time::Duration::days(9));
-    let believed_by = async |trust: &str| {
+    let other = create_ca(&test_ca.dir, "other", OffsetDateTime::now_utc() + time::Duration::days(9));
+    let is_trusted_by = async |trust: &str| {
         let client = Client::new(test_ca.client_settings(None, trust), &Registry::new()).expect("a client");
         let serve = async {
             let (socket, _) = listener.accept().await.expect("a socket");
@@ -238,28 +238,28 @@ async fn server_reloads_only_a_complete_certificate_pair() {
             async { client.connect("127.0.0.1", TcpStream::connect(address).await.expect("a socket")).await };
         tokio::join!(serve, call).1.is_ok()
     };
-    assert!(believed_by("ca.pem").await && !believed_by("other.pem").await);
+    assert!(is_trusted_by("ca.pem").await && !is_trusted_by("other.pem").await);
     let next = test_ca.sign_by(&other, "next", &["127.0.0.1"], &[]);
     fs::rename(&next.cert, &pair.cert).expect("renamed");
-    assert!(believed_by("ca.pem").await, "the key does not match yet");
+    assert!(is_trusted_by("ca.pem").await, "the key does not match yet");
     fs::rename(&next.key, &pair.key).expect("renamed");
-    assert!(believed_by("other.pem").await && !believed_by("ca.pem").await);
+    assert!(is_trusted_by("other.pem").await && !is_trusted_by("ca.pem").await);
     fs::remove_file(&pair.cert).expect("removed");
-    assert!(believed_by("other.pem").await);
+    assert!(is_trusted_by("other.pem").await);
 }
 
 #[test]
 fn self_signed_certificate_is_reused() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let folder = folder.path().join("fixtures/client");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path().join("fixtures/client");
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-    let make = || self_signed(&folder, &hosts, Duration::from_hours(24)).expect("created");
-    let made = make();
-    let before = fs::read(&made.cert).expect("exists");
-    assert_eq!((make(), fs::read(&made.cert).expect("exists")), (made.clone(), before));
+    let make = || self_signed(&dir, &hosts, Duration::from_hours(24)).expect("created");
+    let pair = make();
+    let before = fs::read(&pair.cert).expect("exists");
+    assert_eq!((make(), fs::read(&pair.cert).expect("exists")), (pair.clone(), before));
     let settings = ServerSettings {
         side: PortKind::Client,
-        pair: made.clone(),
+        pair: pair.clone(),
         rules: None,
         protocol: Protocol::default(),
         inside: Vec::new(),
@@ -267,6 +267,6 @@ fn self_signed_certificate_is_reused() {
         handshake_time_max: Duration::from_secs(1),
     };
     assert!(Server::new(settings.clone(), &Registry::new()).is_ok());
-    let wrong = ServerSettings { pair: CertPair { key: made.cert.clone(), cert: made.cert }, ..settings };
+    let wrong = ServerSettings { pair: CertPair { key: pair.cert.clone(), cert: pair.cert }, ..settings };
     assert!(matches!(Server::new(wrong, &Registry::new()), Err(TlsError::NoKey { .. })));
 }

@@ -85,8 +85,8 @@ impl Roots {
 
     /// The names of the CAs, by which clients can select a certificate.
     pub(crate) fn subjects(&self) -> Vec<DistinguishedName> {
-        let told = self.all.iter().filter(|_| self.send_hints);
-        told.map(|root| DistinguishedName::in_sequence(root.anchor.subject.as_ref())).collect()
+        let hinted = self.all.iter().filter(|_| self.send_hints);
+        hinted.map(|root| DistinguishedName::in_sequence(root.anchor.subject.as_ref())).collect()
     }
 
     /// The parsed certificates of the CAs.
@@ -107,10 +107,10 @@ impl Roots {
             message: format!("x509: malformed certificate: {reason}"),
         })?;
         let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if let Some(sentence) = validity_error(&certificate, seconds) {
+        if let Some(message) = validity_error(&certificate, seconds) {
             return Err(CertRejection {
                 kind: CertificateError::Expired,
-                message: format!("{sentence} ({certificate})"),
+                message: format!("{message} ({certificate})"),
             });
         }
         let parsed = (!certificate.is_v1).then(|| EndEntityCert::try_from(leaf)).transpose();

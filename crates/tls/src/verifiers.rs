@@ -44,10 +44,10 @@ impl ClientVerifier {
         now: UnixTime,
     ) -> Result<(), CertRejection> {
         let certificate =
-            self.roots.verify(leaf, intermediates, now, CertUsage::Client).map_err(|refusal| {
+            self.roots.verify(leaf, intermediates, now, CertUsage::Client).map_err(|rejection| {
                 CertRejection {
-                    message: format!("tls: failed to verify client certificate: {}", refusal.message),
-                    ..refusal
+                    message: format!("tls: failed to verify client certificate: {}", rejection.message),
+                    ..rejection
                 }
             })?;
         if let Some(revoked) = &self.revoked {
@@ -69,10 +69,10 @@ impl ServerVerifier {
             revoked.check(leaf, intermediates)?;
         }
         let Some(roots) = &self.roots else { return Ok(()) };
-        let failed = |sentence: String| format!("tls: failed to verify certificate: {sentence}");
+        let failed = |message: String| format!("tls: failed to verify certificate: {message}");
         let certificate = roots
             .verify(leaf, intermediates, now, CertUsage::Server)
-            .map_err(|refusal| CertRejection { message: failed(refusal.message), ..refusal })?;
+            .map_err(|rejection| CertRejection { message: failed(rejection.message), ..rejection })?;
         let called = self.host.clone().unwrap_or_else(|| called.to_str().into_owned());
         certificate.check_host(&called).map_err(|why| CertRejection {
             kind: CertificateError::NotValidForName,
@@ -132,9 +132,9 @@ fn verify_tls12_signature(
     }
 }
 
-fn report_rejection(refusal: CertRejection) -> Error {
-    report(refusal.message);
-    Error::InvalidCertificate(refusal.kind)
+fn report_rejection(rejection: CertRejection) -> Error {
+    report(rejection.message);
+    Error::InvalidCertificate(rejection.kind)
 }
 
 impl ClientCertVerifier for ClientVerifier {

@@ -55,10 +55,10 @@ impl FakeStore {
         state.keys.values().map(|kv| format!("{}={}", text(&kv.key), text(&kv.value))).collect()
     }
 
-    /// Waits until `is_so` is true for the keys.
-    pub(crate) async fn until_keys(&self, is_so: impl Fn(&[String]) -> bool) {
+    /// Waits until `condition` is true for the keys.
+    pub(crate) async fn until_keys(&self, condition: impl Fn(&[String]) -> bool) {
         let mut changes = self.changed.subscribe();
-        while !is_so(&self.keys()) {
+        while !condition(&self.keys()) {
             changes.changed().await.expect("the fake exists");
         }
     }
@@ -163,8 +163,8 @@ impl Keyspace {
                     OpReply::Put(PutReply::default())
                 }
                 TxnOp::Delete(delete) => {
-                    let there = self.keys.contains_key(&delete.range.start);
-                    let keys = if there { vec![delete.range.start.clone()] } else { Vec::new() };
+                    let exists = self.keys.contains_key(&delete.range.start);
+                    let keys = if exists { vec![delete.range.start.clone()] } else { Vec::new() };
                     OpReply::Delete(DeleteReply { deleted: self.delete(&keys), prev_kvs: Vec::new() })
                 }
                 TxnOp::Txn(txn) => OpReply::Txn(self.txn(txn)?),
@@ -238,11 +238,11 @@ impl WatchStream for FakeWatchStream {
                 if let Some((id, body)) = self.next_reply() {
                     return Poll::Ready(Ok(WatchReply { header: self.member.header(), id, body }));
                 }
-                let news = async move { changes.changed().await.map_err(|_| ApiError::Stopped) };
-                self.changed = Some(Box::pin(news));
+                let changed = async move { changes.changed().await.map_err(|_| ApiError::Stopped) };
+                self.changed = Some(Box::pin(changed));
             }
-            if let Some(news) = &mut self.changed {
-                ready!(news.as_mut().poll(context))?;
+            if let Some(changed) = &mut self.changed {
+                ready!(changed.as_mut().poll(context))?;
             }
             self.changed = None;
         }

@@ -1,21 +1,21 @@
-//! A bounded queue that serves everybody in turn, so that nobody can keep the others from being served.
+//! A bounded queue that serves its keys round-robin, so that no key can starve the others.
 //!
-//! INVARIANT: nobody has more places than are free. So there is always a place for somebody new.
+//! INVARIANT: a key gets another slot only while it has fewer than are free. So slots remain for new keys.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 
-/// Items by who has queued them.
+/// Items by key.
 pub(crate) struct FairQueue<K, T> {
-    /// The items of everybody who has any.
+    /// The items of each key that has any.
     queues: HashMap<K, VecDeque<T>>,
-    /// Who is served next.
+    /// The order in which the keys are served.
     order: VecDeque<K>,
     count: usize,
     count_max: usize,
 }
 
-/// Somebody has used up his places.
+/// The key has used up its share of the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct QueueFull;
 
@@ -24,28 +24,28 @@ impl<K: Clone + Eq + Hash, T> FairQueue<K, T> {
         Self { queues: HashMap::new(), order: VecDeque::new(), count: 0, count_max }
     }
 
-    pub(crate) fn push(&mut self, who: K, item: T) -> Result<(), QueueFull> {
-        let own = self.queues.get(&who).map_or(0, VecDeque::len);
+    pub(crate) fn push(&mut self, key: K, item: T) -> Result<(), QueueFull> {
+        let own = self.queues.get(&key).map_or(0, VecDeque::len);
         if own >= self.count_max.saturating_sub(self.count) {
             return Err(QueueFull);
         }
         if own == 0 {
-            self.order.push_back(who.clone());
+            self.order.push_back(key.clone());
         }
-        self.queues.entry(who).or_default().push_back(item);
+        self.queues.entry(key).or_default().push_back(item);
         self.count += 1;
         Ok(())
     }
 
     pub(crate) fn pop(&mut self) -> Option<T> {
-        let who = self.order.pop_front()?;
-        let line = self.queues.get_mut(&who)?;
-        let item = line.pop_front()?;
+        let key = self.order.pop_front()?;
+        let queue = self.queues.get_mut(&key)?;
+        let item = queue.pop_front()?;
         self.count -= 1;
-        if line.is_empty() {
-            self.queues.remove(&who);
+        if queue.is_empty() {
+            self.queues.remove(&key);
         } else {
-            self.order.push_back(who);
+            self.order.push_back(key);
         }
         Some(item)
     }
@@ -57,17 +57,17 @@ mod tests {
 
     #[test]
     fn flooding_key_gets_half_and_keys_are_served_in_turn() {
-        let mut turns = FairQueue::new(8);
-        let entered = (0..20).filter(|number| turns.push('a', *number).is_ok()).count();
+        let mut queue = FairQueue::new(8);
+        let entered = (0..20).filter(|number| queue.push('a', *number).is_ok()).count();
         assert_eq!(entered, 4);
         assert_eq!(
-            [turns.push('b', 100), turns.push('b', 101), turns.push('b', 102)],
+            [queue.push('b', 100), queue.push('b', 101), queue.push('b', 102)],
             [Ok(()), Ok(()), Err(QueueFull)]
         );
-        assert_eq!(turns.push('c', 200), Ok(()));
-        let served: Vec<i32> = std::iter::from_fn(|| turns.pop()).collect();
+        assert_eq!(queue.push('c', 200), Ok(()));
+        let served: Vec<i32> = std::iter::from_fn(|| queue.pop()).collect();
         assert_eq!(served, [0, 100, 200, 1, 101, 2, 3]);
-        assert_eq!(turns.push('a', 7), Ok(()));
-        assert_eq!((turns.pop(), turns.pop()), (Some(7), None));
+        assert_eq!(queue.push('a', 7), Ok(()));
+        assert_eq!((queue.pop(), queue.pop()), (Some(7), None));
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! INVARIANT: no password is kept after its job, nor anything that reveals it without the key, which is random at
 //! each start.
-//! INVARIANT: the queue is bounded, and serves addresses in turn. An address without a place gets an error immediately.
+//! INVARIANT: the queue is bounded, and serves addresses in turn. An address over its share gets an error immediately.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -36,7 +36,7 @@ pub const QUEUE_MAX: usize = 256;
 /// Cached successful comparisons, 32 bytes each. If there are more, the older half is dropped.
 pub const VERIFIED_MAX: usize = 8_192;
 
-/// The maximum number of requests that wait for comparisons. One address has at most half of the places.
+/// The maximum number of requests that wait for comparisons. One address has at most half of them.
 pub const WAITING_MAX: usize = 4_096;
 
 /// bcrypt ignores the rest of a password, in bytes.
@@ -81,7 +81,7 @@ struct HashQueue {
 
 enum Job {
     Hash { password: Secret, cost: u32, reply: oneshot::Sender<String> },
-    Verify { password: Secret, hash: Arc<str>, tag: CacheKey },
+    Verify { password: Secret, hash: Arc<str>, cache_key: CacheKey },
 }
 
 /// The queue, the cached comparisons, and the requests that wait for a result.
@@ -136,10 +136,10 @@ impl Passwords {
     pub async fn verify(&self, login: &Login, stored_hash: Arc<str>) -> Result<bool, BusyError> {
         let password = login.password.expose();
         let password = password.get(..PASSWORD_BYTES_MAX).unwrap_or(password);
-        let tag = self.cache_key(&login.name, password, &stored_hash);
+        let cache_key = self.cache_key(&login.name, password, &stored_hash);
         let answer = {
             let mut state = self.hash_queue.state.lock();
-            if state.verified.contains(&tag) {
+            if state.verified.contains(&cache_key) {
                 return Ok(true);
             }
             let own = state.waiting_by_address.get(&login.address).copied().unwrap_or_default();
@@ -147,11 +147,15 @@ impl Passwords {
                 return Err(BusyError);
             }
             // If the same comparison is already running, wait for its result.
-            if !state.waiting.contains_key(&tag) {
+            if !state.waiting.contains_key(&cache_key) {
                 let password = Secret::new(password);
-                self.submit(&mut state, login.address, Job::Verify { password, hash: stored_hash, tag })?;
+                self.submit(
+                    &mut state,
+                    login.address,
+                    Job::Verify { password, hash: stored_hash, cache_key },
+                )?;
             }
-            state.add_waiter(tag, login.address)
+            state.add_waiter(cache_key, login.address)
         };
         answer.await.map_err(|_| BusyError)
     }
@@ -179,9 +183,9 @@ impl Passwords {
         if self.threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
             return;
         }
-        let desk = Arc::clone(&self.hash_queue);
-        let begun = Builder::new().name("passwords".to_owned()).spawn(move || run_jobs(&desk));
-        if let Err(error) = begun {
+        let hash_queue = Arc::clone(&self.hash_queue);
+        let spawned = Builder::new().name("passwords".to_owned()).spawn(move || run_jobs(&hash_queue));
+        if let Err(error) = spawned {
             self.threads.fetch_sub(1, Ordering::Relaxed);
             tracing::warn!(%error, "cannot start a thread for passwords");
         }
@@ -207,12 +211,12 @@ impl Drop for Passwords {
     }
 }
 
-fn run_jobs(desk: &HashQueue) {
+fn run_jobs(hash_queue: &HashQueue) {
     // On Linux, this only applies to the current thread.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
         tracing::debug!(%error, "the threads for passwords run at normal priority");
     }
-    while let Some(job) = desk.next_job() {
+    while let Some(job) = hash_queue.next_job() {
         match job {
             // The client may be gone.
             Job::Hash { reply, .. } if reply.is_closed() => {}
@@ -220,10 +224,10 @@ fn run_jobs(desk: &HashQueue) {
                 Ok(parts) => drop(reply.send(parts.format_for_version(Version::TwoA))),
                 Err(error) => tracing::warn!(%error, "a password could not be hashed"),
             },
-            Job::Verify { password, hash, tag } => {
+            Job::Verify { password, hash, cache_key } => {
                 // This compares in constant time.
                 let matches = bcrypt::verify(password.expose(), &hash).unwrap_or(false);
-                desk.state.lock().notify_waiters(&tag, matches);
+                hash_queue.state.lock().notify_waiters(&cache_key, matches);
             }
         }
     }
@@ -246,19 +250,19 @@ impl HashQueue {
 }
 
 impl QueueState {
-    fn add_waiter(&mut self, tag: CacheKey, address: Option<IpAddr>) -> oneshot::Receiver<bool> {
+    fn add_waiter(&mut self, cache_key: CacheKey, address: Option<IpAddr>) -> oneshot::Receiver<bool> {
         let (reply, answer) = oneshot::channel();
-        self.waiting.entry(tag).or_default().push(Waiter { address, reply });
+        self.waiting.entry(cache_key).or_default().push(Waiter { address, reply });
         *self.waiting_by_address.entry(address).or_default() += 1;
         self.waiting_count += 1;
         answer
     }
 
-    fn notify_waiters(&mut self, tag: &CacheKey, matches: bool) {
+    fn notify_waiters(&mut self, cache_key: &CacheKey, matches: bool) {
         if matches {
-            self.verified.insert(*tag);
+            self.verified.insert(*cache_key);
         }
-        let waiting = self.waiting.remove(tag).unwrap_or_default();
+        let waiting = self.waiting.remove(cache_key).unwrap_or_default();
         self.waiting_count -= waiting.len();
         for Waiter { address, reply } in waiting {
             if let Entry::Occupied(mut count) = self.waiting_by_address.entry(address) {
@@ -273,15 +277,15 @@ impl QueueState {
 }
 
 impl VerifiedCache {
-    fn contains(&self, tag: &CacheKey) -> bool {
-        self.young.contains(tag) || self.old.contains(tag)
+    fn contains(&self, cache_key: &CacheKey) -> bool {
+        self.young.contains(cache_key) || self.old.contains(cache_key)
     }
 
-    fn insert(&mut self, tag: CacheKey) {
+    fn insert(&mut self, cache_key: CacheKey) {
         if self.young.len() >= VERIFIED_MAX / 2 {
             self.old = std::mem::take(&mut self.young);
         }
-        self.young.insert(tag);
+        self.young.insert(cache_key);
     }
 }
 
@@ -335,8 +339,8 @@ mod tests {
             let (passwords, hash) = (Arc::clone(&passwords), Arc::clone(&hash));
             tokio::spawn(async move { passwords.verify(&login("open"), hash).await })
         };
-        let asked: Vec<_> = (0..500).map(ask).collect();
-        for answer in asked {
+        let logins: Vec<_> = (0..500).map(ask).collect();
+        for answer in logins {
             assert_eq!(answer.await.expect("no panic"), Ok(true));
         }
         assert_eq!(passwords.hash_queue.state.lock().waiting_count, 0);
@@ -364,11 +368,11 @@ mod tests {
             let login = Login { address, ..login(&number.to_string()) };
             tokio::spawn(async move { passwords.verify(&login, hash).await })
         };
-        let asked: Vec<_> = (0..50).map(flood).collect();
+        let logins: Vec<_> = (0..50).map(flood).collect();
         tokio::task::yield_now().await;
         assert_eq!(passwords.verify(&login("open"), hash).await, Ok(true));
         let mut refused = 0;
-        for answer in asked {
+        for answer in logins {
             refused += usize::from(answer.await.expect("no panic") == Err(BusyError));
         }
         assert!(refused > 0);
@@ -381,9 +385,9 @@ mod tests {
             let passwords = Arc::clone(&passwords);
             tokio::spawn(async move { passwords.hash(Secret::new(number.to_string()), COST).await })
         };
-        let asked: Vec<_> = (0..50).map(hash).collect();
+        let logins: Vec<_> = (0..50).map(hash).collect();
         let mut refused = 0;
-        for answer in asked {
+        for answer in logins {
             refused += usize::from(answer.await.expect("no panic") == Err(BusyError));
         }
         // One is being hashed and one is queued; a few more get in when the first ones are done.
@@ -394,15 +398,15 @@ mod tests {
     #[test]
     fn verified_cache_evicts_oldest_entries() {
         let mut verified = VerifiedCache::default();
-        let tag = |number: usize| -> CacheKey {
-            let mut tag = CacheKey::default();
-            tag[..8].copy_from_slice(&number.to_be_bytes());
-            tag
+        let cache_key = |number: usize| -> CacheKey {
+            let mut cache_key = CacheKey::default();
+            cache_key[..8].copy_from_slice(&number.to_be_bytes());
+            cache_key
         };
         for number in 0..VERIFIED_MAX * 3 {
-            verified.insert(tag(number));
+            verified.insert(cache_key(number));
             assert!(verified.young.len() + verified.old.len() <= VERIFIED_MAX);
         }
-        assert!(verified.contains(&tag(VERIFIED_MAX * 3 - 1)) && !verified.contains(&tag(0)));
+        assert!(verified.contains(&cache_key(VERIFIED_MAX * 3 - 1)) && !verified.contains(&cache_key(0)));
     }
 }

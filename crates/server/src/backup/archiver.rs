@@ -1,7 +1,7 @@
 //! The archive: copies applied entries to files, with the time at which they were applied. If the disk is healthy,
 //! this takes at most half a second.
 //!
-//! The entries come from the log, which is not deleted until they are archived, up to a limit. Only the archive
+//! The entries come from the WAL, which is not deleted until they are archived, up to a limit. Only the archive
 //! contains the time: the state machine never sees it.
 //!
 //! INVARIANT: only applied entries are archived, so nothing in the archive is ever rolled back.
@@ -32,16 +32,16 @@ use crate::tasks::disk_monitor::backup_free_bytes;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// How much is written at once, in bytes of log.
+/// How much is written at once, in bytes of WAL.
 const CHUNK_BYTES_MAX: u64 = 4 << 20;
 /// After this size, a new file is started.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Writes the archive.
 pub(crate) struct Archiver {
-    pub(crate) core: Arc<Node>,
+    pub(crate) node: Arc<Node>,
     pub(crate) wal: WalReader,
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     pub(crate) cluster: ClusterId,
     pub(crate) member: MemberId,
     pub(crate) clock: Arc<dyn Clock>,
@@ -90,22 +90,22 @@ struct ArchiveState<'a> {
 impl Archiver {
     /// Runs until `stop` is closed. Nothing is ever sent to it.
     pub(crate) fn run(&self, stop: &Mailbox<()>) {
-        let mut work = ArchiveState { archiver: self, next: None, owner: None, writer: None, saved: 0 };
+        let mut state = ArchiveState { archiver: self, next: None, owner: None, writer: None, saved: 0 };
         let mut nothing = Vec::new();
         let mut next = Instant::now();
         while stop.take(&mut nothing, Some(next)) {
-            let pause = work.archive_and_log();
+            let pause = state.archive_and_log();
             next = Instant::now() + pause;
         }
         // Archives what was applied since the last round.
-        work.archive_and_log();
+        state.archive_and_log();
     }
 
     /// Returns the last archived entry of this member, and its term if the entry itself is readable.
     fn last_archived(&self, owner: BackupOwner) -> Result<Option<(Index, Option<Term>)>, String> {
-        let failed = |error: io::Error| format!("{}: {error}", self.folder.display());
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder).map_err(failed)?;
-        let files = log_files(&self.folder).map_err(failed)?;
+        let failed = |error: io::Error| format!("{}: {error}", self.dir.display());
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(failed)?;
+        let files = log_files(&self.dir).map_err(failed)?;
         // Entries after damage are written again.
         Ok(last_entry(files.iter().filter(|file| owner.owns(file.member, file.history()))))
     }
@@ -114,20 +114,20 @@ impl Archiver {
 impl ArchiveState<'_> {
     /// Runs a round and reports failures. Returns the pause before the next round.
     fn archive_and_log(&mut self) -> Duration {
-        let Archiver { core, metrics, folder, signals, .. } = self.archiver;
-        let applied_bytes = core.shared.applied_bytes();
-        let round = self.archive_applied();
+        let Archiver { node, metrics, dir, signals, .. } = self.archiver;
+        let applied_bytes = node.shared.applied_bytes();
+        let result = self.archive_applied();
         signals.archive_positioned.store(true, Ordering::Release);
-        match round {
+        match result {
             Ok(()) => {
-                core.shared.set_archived_bytes(applied_bytes);
+                node.shared.set_archived_bytes(applied_bytes);
                 POLL_INTERVAL
             }
             Err(reason) => {
                 metrics.failed.increment(1);
-                let behind = core.shared.unarchived_bytes();
+                let behind = node.shared.unarchived_bytes();
                 tracing::error!(
-                    folder = %folder.display(), reason, { "behind-bytes" } = behind, again_in = ?RETRY_INTERVAL,
+                    folder = %dir.display(), reason, { "behind-bytes" } = behind, again_in = ?RETRY_INTERVAL,
                     "cannot write the archive; the log is kept for it until it is 1 GiB behind"
                 );
                 RETRY_INTERVAL
@@ -136,18 +136,18 @@ impl ArchiveState<'_> {
     }
 
     fn archive_applied(&mut self) -> Result<(), String> {
-        let Archiver { core, wal, clock, metrics, member, .. } = self.archiver;
-        let store = Arc::clone(&core.state.load().store);
+        let Archiver { node, wal, clock, metrics, member, .. } = self.archiver;
+        let store = Arc::clone(&node.state.load().store);
         let position = Position::load(&store).map_err(|error| error_chain(&error))?;
         // Read afterwards, so that it knows the id of all these entries.
-        let owner = BackupOwner::load(&store, *member, core.provisional_history)
+        let owner = BackupOwner::load(&store, *member, node.provisional_history)
             .map_err(|error| error_chain(&error))?;
         drop(store);
         // Read afterwards, so that nothing is archived with a time before it was applied.
         let wall_ns = clock.wall_ns();
         let applied = position.unwrap_or_default();
         if wal.term(applied.index.0) != Some(applied.term.0) {
-            // A snapshot was installed, and the log still has the old entries, which may never have been committed.
+            // A snapshot was installed, and the WAL still has the old entries, which may never have been committed.
             return Ok(());
         }
         let mut next = match self.next {
@@ -175,7 +175,7 @@ impl ArchiveState<'_> {
             self.write_entries(wall_ns, history, next, &entries)?;
             next = Index(next.0 + entries.len() as u64);
             self.next = Some(next);
-            core.shared.set_archived(Index(next.0 - 1));
+            node.shared.set_archived(Index(next.0 - 1));
             metrics.entries.increment(entries.len() as u64);
             metrics.index.set((next.0 - 1) as f64);
         }
@@ -183,14 +183,14 @@ impl ArchiveState<'_> {
         Ok(())
     }
 
-    /// Continues after the last archived entry, if that belongs to this log.
+    /// Continues after the last archived entry, if that belongs to this WAL.
     fn resume(&mut self, owner: BackupOwner) -> Result<Index, String> {
-        let log = &self.archiver.wal;
+        let wal = &self.archiver.wal;
         let Some((last, term)) = self.archiver.last_archived(owner)? else {
             return Ok(self.next.unwrap_or_else(|| self.restart_with_snapshot("there was no archive")));
         };
-        let is_other = term.zip(log.term(last.0)).is_some_and(|(archived, known)| archived.0 != known);
-        if last.0 > log.last_index() || is_other {
+        let is_other = term.zip(wal.term(last.0)).is_some_and(|(archived, known)| archived.0 != known);
+        if last.0 > wal.last_index() || is_other {
             return Err(format!(
                 "the entries up to {last} are not from this data directory, which was restored or emptied since: \
                  use an empty directory for --archive-dir"
@@ -198,21 +198,21 @@ impl ArchiveState<'_> {
         }
         let next = Index(last.0 + 1);
         (self.next, self.writer) = (Some(next), None);
-        self.archiver.core.shared.set_archived(last);
+        self.archiver.node.shared.set_archived(last);
         Ok(next)
     }
 
     /// Continues with what is applied from now on, and requests a snapshot.
     fn restart_with_snapshot(&mut self, reason: &str) -> Index {
-        let Archiver { core, signals, metrics, .. } = self.archiver;
-        let applied = core.shared.applied();
+        let Archiver { node, signals, metrics, .. } = self.archiver;
+        let applied = node.shared.applied();
         if self.next.is_some() {
             metrics.gaps.increment(1);
         }
         tracing::warn!(behind = applied.0, reason, "the archive starts here, with a new snapshot");
         let next = Index(applied.0 + 1);
         (self.next, self.writer) = (Some(next), None);
-        core.shared.set_archived(applied);
+        node.shared.set_archived(applied);
         signals.base_wanted.store(true, Ordering::Release);
         next
     }
@@ -224,8 +224,8 @@ impl ArchiveState<'_> {
         first: Index,
         entries: &[Entry],
     ) -> Result<(), String> {
-        let Archiver { folder, cluster, member, signals, .. } = self.archiver;
-        if backup_free_bytes(folder).is_ok_and(|spare| spare == 0) {
+        let Archiver { dir, cluster, member, signals, .. } = self.archiver;
+        if backup_free_bytes(dir).is_ok_and(|spare| spare == 0) {
             return Err("no space left on device".to_owned());
         }
         let saved = signals.saved.load(Ordering::Relaxed);
@@ -238,7 +238,7 @@ impl ArchiveState<'_> {
         let mut writer = match writer {
             Some((_, writer)) => writer,
             None => Writer::create_in_history(
-                folder,
+                dir,
                 history,
                 FileHeader { cluster: *cluster, member: *member, first },
             )

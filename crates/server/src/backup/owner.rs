@@ -1,7 +1,7 @@
 //! Which backup files are this member's own: those with its id and that of its history.
 //!
 //! A cluster gives its history an id through the log, once all members support that. Until then, each member uses a
-//! provisional id, which is derived from the random salt of its log, and so changes whenever its data directory is new.
+//! provisional id, which is derived from the random salt of its WAL, and so changes whenever its data directory is new.
 //!
 //! INVARIANT: a member only continues, replaces and deletes files that it owns. Files without an id have no owner.
 
@@ -17,7 +17,7 @@ pub(crate) struct BackupOwner {
     provisional: HistoryId,
 }
 
-/// The provisional id of the member whose log has this salt. The salt itself is kept from clients.
+/// The provisional id of the member whose WAL has this salt. The salt itself is kept from clients.
 pub(crate) fn provisional_id(salt: u64) -> HistoryId {
     let digest = Sha256::digest(salt.to_be_bytes());
     HistoryId(u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")))

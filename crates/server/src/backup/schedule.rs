@@ -4,7 +4,7 @@
 //! a snapshot for an operator does. Failures are logged and counted, and it tries again.
 //!
 //! INVARIANT: a snapshot with its final name is complete and durable.
-//! INVARIANT: files of other histories are never deleted, not even to make room: see [`BackupOwner`].
+//! INVARIANT: files of other histories are never deleted, not even to free space: see [`BackupOwner`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a single member waits for its history's id, which takes moments, rather than write its first snapshot twice.
 const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Bytes between two syncs. Syncing everything at once would delay the syncs of the log.
+/// Bytes between two syncs. Syncing everything at once would delay the syncs of the WAL.
 const SYNC_BYTES: usize = 8 << 20;
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
 const KEPT_MIN: usize = 2;
@@ -54,7 +54,7 @@ pub(crate) struct BackupSignals {
 
 /// Writes automatic snapshots.
 pub(crate) struct SnapshotWriter {
-    pub(crate) core: Arc<Node>,
+    pub(crate) node: Arc<Node>,
     /// The directory to which files can be linked.
     pub(crate) snap_dir: PathBuf,
     pub(crate) backups: BackupConfig,
@@ -121,20 +121,20 @@ impl SnapshotWriter {
         let mut next = Instant::now();
         let mut last = LastSnapshot::default();
         while stop.take(&mut nothing, Some(next)) {
-            let round = self.save_if_due(&mut last);
-            if let Err(reason) = &round {
+            let result = self.save_if_due(&mut last);
+            if let Err(reason) = &result {
                 self.metrics.failed.increment(1);
                 tracing::error!(
                     folder = %self.backups.snapshots.display(), reason, again_in = ?RETRY_INTERVAL,
                     "cannot write an automatic snapshot; existing ones are kept"
                 );
             }
-            next = Instant::now() + if round.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL };
+            next = Instant::now() + if result.is_ok() { POLL_INTERVAL } else { RETRY_INTERVAL };
         }
     }
 
     fn save_if_due(&self, last: &mut LastSnapshot) -> Result<(), String> {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         // A joining member has no data yet, and the data of a corrupt one is not worth keeping.
         if shared.applied() == Index(0) || shared.is_corrupt() {
             return Ok(());
@@ -144,7 +144,7 @@ impl SnapshotWriter {
             return Ok(());
         }
         let owner = self.owner().map_err(|error| error.to_string())?;
-        let is_alone = self.core.state.load().members.list().len() == 1;
+        let is_alone = self.node.state.load().members.list().len() == 1;
         if owner.history.is_provisional() && is_alone && shared.uptime() < HISTORY_WAIT_MAX {
             return Ok(());
         }
@@ -178,11 +178,11 @@ impl SnapshotWriter {
     }
 
     fn owner(&self) -> io::Result<BackupOwner> {
-        BackupOwner::load(&self.core.state.load().store, self.member, self.core.provisional_history)
+        BackupOwner::load(&self.node.state.load().store, self.member, self.node.provisional_history)
             .map_err(io::Error::other)
     }
 
-    /// Tells the operator about snapshots with this member's id that only they can delete.
+    /// Warns about snapshots with this member's id that only the operator can delete.
     fn log_other_histories(&self, owner: BackupOwner) {
         let mut files = snapshot_files(&self.backups.snapshots).unwrap_or_default();
         files.retain(|file| file.member == self.member && !owner.owns(file.member, file.history()));
@@ -213,11 +213,11 @@ impl SnapshotWriter {
         let copy = self.snap_dir.join(CHECKPOINT_DIR);
         // Left over from a failed attempt.
         let _left = fs::remove_dir_all(&copy);
-        let replicated = self.core.state.load_full();
+        let replicated = self.node.state.load_full();
         // Also checked before the copy, which takes time.
         self.count_to_prune(replicated.store.size_bytes())?;
-        let ids = (self.cluster, self.member, self.core.provisional_history);
-        let copy = snapshot::copy_database(&replicated, &self.core.write_space, copy, ids)?;
+        let ids = (self.cluster, self.member, self.node.provisional_history);
+        let copy = snapshot::copy_database(&replicated, &self.node.write_space, copy, ids)?;
         drop(replicated);
         self.prune_for_space(copy.bytes())?;
         // Rounded up, so that the snapshot contains nothing from after this time.
@@ -253,21 +253,21 @@ impl SnapshotWriter {
     }
 
     /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
-    /// also contain the log.
+    /// also contain the WAL.
     fn count_to_prune(&self, bytes: u64) -> Result<usize, String> {
         let spare = backup_free_bytes(&self.backups.snapshots).map_err(|error| error.to_string())?;
         let own = self.own_snapshots().map_err(|error| error.to_string())?;
         let old = own.iter().take(own.len().saturating_sub(KEPT_MIN));
         let sizes = old.map(|file| fs::metadata(&file.path).map_or(0, |about| about.len()));
-        let mut room = spare;
+        let mut free = spare;
         let mut count = 0;
         for size in sizes.take_while(|_| !self.has_pruned_for_space.load(Ordering::Relaxed)) {
-            if room >= bytes {
+            if free >= bytes {
                 break;
             }
-            (room, count) = (room.saturating_add(size), count + 1);
+            (free, count) = (free.saturating_add(size), count + 1);
         }
-        if room >= bytes {
+        if free >= bytes {
             return Ok(count);
         }
         Err(format!("no space left on device: the snapshot needs {bytes} bytes, and {spare} can be used"))
@@ -294,8 +294,8 @@ impl SnapshotWriter {
             remove_old_file(&file.path)?;
         }
         let oldest = kept.iter().min_by_key(|file| file.index);
-        let (Some(folder), Some(oldest)) = (&self.backups.archive, oldest) else { return Ok(()) };
-        let (mut logs, owner) = (log_files(folder)?, self.owner()?);
+        let (Some(dir), Some(oldest)) = (&self.backups.archive, oldest) else { return Ok(()) };
+        let (mut logs, owner) = (log_files(dir)?, self.owner()?);
         logs.retain(|file| owner.owns(file.member, file.history()));
         for (file, next) in logs.iter().zip(logs.iter().skip(1)) {
             if next.first.0 <= oldest.index.0 + 1 {

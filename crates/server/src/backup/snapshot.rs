@@ -4,7 +4,7 @@
 //! neither requests nor the state machine. The rows are then read twice: first to compute the length of the file,
 //! then to send it as fast as the client reads. Nothing else is written to disk.
 //!
-//! Without room for that flush, the rows are read from a snapshot of the live database, which writes nothing at all. This
+//! Without space for that flush, the rows are read from a snapshot of the live database, which writes nothing at all. This
 //! is not the rule, because a slow client would keep compacted history from leaving the quota.
 
 use std::io;
@@ -34,26 +34,26 @@ use crate::state::replicated::ReplicatedState;
 use crate::state::space::WriteSpace;
 use crate::tasks::disk_monitor::backup_free_bytes;
 
-/// The maximum size of a piece for the client, in bytes.
+/// The maximum size of a chunk for the client, in bytes.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Pieces that wait for the client. When there are this many, reading pauses.
+/// Chunks that wait for the client. When there are this many, reading pauses.
 const CHUNKS_QUEUED_MAX: usize = 4;
 
 /// Memory for reading a copy of the database, in bytes.
 const EXPORT_CACHE_BYTES: usize = 16 << 20;
 
-/// The number of the next snapshot's directory.
+/// Starts snapshots for operators, and numbers their directories.
 #[derive(Default)]
 pub(crate) struct SnapshotExporter {
     next: AtomicU64,
 }
 
 impl SnapshotExporter {
-    /// Starts a snapshot of the current state, whose links are made in `folder`.
+    /// Starts a snapshot of the current state, whose links are made in `dir`.
     pub(crate) async fn start(
         &self,
         node: &Arc<Node>,
-        folder: Option<&Path>,
+        dir: Option<&Path>,
         header: Header,
         seconds: Histogram,
     ) -> Result<Box<dyn SnapshotStream>, ApiError> {
@@ -64,22 +64,22 @@ impl SnapshotExporter {
             }
             None => None,
         };
-        let folder = folder.ok_or_else(|| snapshot_error("the database is in memory"))?;
-        let folder = folder.join(format!("{}.operator", self.next.fetch_add(1, Ordering::Relaxed)));
+        let dir = dir.ok_or_else(|| snapshot_error("the database is in memory"))?;
+        let dir = dir.join(format!("{}.operator", self.next.fetch_add(1, Ordering::Relaxed)));
         let began = Instant::now();
         let replicated = node.state.load_full();
-        let core = Arc::clone(node);
-        let making = tokio::task::spawn_blocking(move || {
+        let source = Arc::clone(node);
+        let copying = tokio::task::spawn_blocking(move || {
             let copy = copy_database(
                 &replicated,
-                &core.write_space,
-                folder,
-                (header.cluster, header.member, core.provisional_history),
+                &source.write_space,
+                dir,
+                (header.cluster, header.member, source.provisional_history),
             );
             // The permit belongs to this work, which goes on if the client leaves.
             (copy, permit)
         });
-        let (copy, mut permit) = making.await.map_err(|_| ApiError::Stopped)?;
+        let (copy, mut permit) = copying.await.map_err(|_| ApiError::Stopped)?;
         let copy = copy.map_err(|reason| snapshot_error(&reason))?;
         if let (Some(permit), Some(request)) = (&mut permit, request) {
             // Nothing else reaches a stream that is not polled.
@@ -97,7 +97,7 @@ impl SnapshotExporter {
         // It ends when the client has received everything or is gone.
         tokio::task::spawn_blocking(move || copy.send(&sender));
         Ok(Box::new(ExportStream {
-            core: Arc::clone(node),
+            node: Arc::clone(node),
             header: Header { revision: head.revision, ..header },
             remaining: bytes,
             chunks,
@@ -110,7 +110,7 @@ impl SnapshotExporter {
 
 /// A snapshot that is being sent.
 struct ExportStream {
-    core: Arc<Node>,
+    node: Arc<Node>,
     header: Header,
     chunks: Receiver<Result<Bytes, String>>,
     /// Bytes that are still to be sent, without the checksum.
@@ -140,19 +140,19 @@ impl Drop for CheckpointDir {
     }
 }
 
-/// Fixes the current state. If the disk has room, its files are linked into `folder`, which must not exist yet.
+/// Captures the current state. If the disk has space, its files are linked into `dir`, which must not exist yet.
 pub(crate) fn copy_database(
     replicated: &ReplicatedState,
     write_space: &WriteSpace,
-    folder: PathBuf,
+    dir: PathBuf,
     (cluster, member, provisional): (ClusterId, MemberId, HistoryId),
 ) -> Result<DbCopy, String> {
     // The last check of the disk can be too old: a flush that fails stops the member.
-    let spare = folder.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
+    let spare = dir.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
     let (store, files) = if write_space.is_disk_low() || spare < replicated.store.unflushed_bytes() {
         (replicated.store.freeze(), None)
     } else {
-        let (store, files) = checkpoint(&replicated.store, folder)?;
+        let (store, files) = checkpoint(&replicated.store, dir)?;
         (store, Some(files))
     };
     let position = Position::load(&store).map_err(|error| error_chain(&error))?.unwrap_or_default();
@@ -165,9 +165,9 @@ pub(crate) fn copy_database(
     Ok(DbCopy { store, head, history, measured, _files: files })
 }
 
-/// Flushes the database, links its files into `folder`, and opens them.
-fn checkpoint(store: &Store, folder: PathBuf) -> Result<(Store, CheckpointDir), String> {
-    let files = CheckpointDir(folder);
+/// Flushes the database, links its files into `dir`, and opens them.
+fn checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), String> {
+    let files = CheckpointDir(dir);
     store.checkpoint(&files.0).map_err(|error| error_chain(&error))?;
     let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
     let store = Store::open_to_read(&files.0, &options).map_err(|error| error_chain(&error))?;
@@ -183,8 +183,8 @@ impl DbCopy {
     }
 
     fn write_chunks(&self, sender: &Sender<Result<Bytes, String>>) -> Result<(), String> {
-        let pieces = self.write_to(ChunkWriter { sender, chunk: BytesMut::new() })?;
-        debug_assert!(pieces.chunk.is_empty(), "the last piece was sent");
+        let chunks = self.write_to(ChunkWriter { sender, chunk: BytesMut::new() })?;
+        debug_assert!(chunks.chunk.is_empty(), "the last piece was sent");
         Ok(())
     }
 
@@ -195,11 +195,11 @@ impl DbCopy {
 
     /// Writes the whole file, followed by its checksum.
     pub(crate) fn write_to<W: Write>(&self, sink: W) -> Result<W, String> {
-        let summed = HashingWriter { sink, sum: Sha256::new() };
-        let file = Writer::begin(summed, self.measured).map_err(|error| error_chain(&error))?;
-        let (summed, _) = etcdfile::write_with_history(&self.store, &self.head, Some(self.history), file)
+        let hashing = HashingWriter { sink, sum: Sha256::new() };
+        let file = Writer::begin(hashing, self.measured).map_err(|error| error_chain(&error))?;
+        let (hashing, _) = etcdfile::write_with_history(&self.store, &self.head, Some(self.history), file)
             .map_err(|error| error_chain(&error))?;
-        let HashingWriter { mut sink, sum } = summed;
+        let HashingWriter { mut sink, sum } = hashing;
         let wrote = sink.write_all(&sum.finalize()).and_then(|()| sink.flush());
         wrote.map_err(|error| error.to_string())?;
         Ok(sink)
@@ -224,22 +224,22 @@ impl<W: Write> Write for HashingWriter<W> {
     }
 }
 
-/// Collects what is written into pieces, and sends them to the client.
+/// Collects what is written into chunks, and sends them to the client.
 struct ChunkWriter<'a> {
     sender: &'a Sender<Result<Bytes, String>>,
     chunk: BytesMut,
 }
 
 impl ChunkWriter<'_> {
-    fn send(&self, piece: Bytes) -> io::Result<()> {
-        self.sender.blocking_send(Ok(piece)).map_err(|_| io::Error::other("the client is gone"))
+    fn send(&self, chunk: Bytes) -> io::Result<()> {
+        self.sender.blocking_send(Ok(chunk)).map_err(|_| io::Error::other("the client is gone"))
     }
 }
 
 impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = CHUNK_BYTES_MAX - self.chunk.len();
-        let taken = bytes.get(..room.min(bytes.len())).unwrap_or_default();
+        let free = CHUNK_BYTES_MAX - self.chunk.len();
+        let taken = bytes.get(..free.min(bytes.len())).unwrap_or_default();
         self.chunk.extend_from_slice(taken);
         if self.chunk.len() == CHUNK_BYTES_MAX {
             self.flush()?;
@@ -251,8 +251,8 @@ impl Write for ChunkWriter<'_> {
         if self.chunk.is_empty() {
             return Ok(());
         }
-        let piece = self.chunk.split().freeze();
-        self.send(piece)
+        let chunk = self.chunk.split().freeze();
+        self.send(chunk)
     }
 }
 
@@ -260,14 +260,14 @@ impl Write for ChunkWriter<'_> {
 impl SnapshotStream for ExportStream {
     async fn next(&mut self) -> Result<Option<Reply<SnapshotChunk>>, ApiError> {
         self.permit.iter().for_each(Permit::record_progress);
-        if self.core.shared.has_ended() {
+        if self.node.shared.has_ended() {
             return Err(ApiError::Stopped);
         }
-        let Some(piece) = self.chunks.recv().await else {
+        let Some(chunk) = self.chunks.recv().await else {
             self.seconds.record(self.began.elapsed());
             return Ok(None);
         };
-        let bytes = piece.map_err(|reason| snapshot_error(&reason))?;
+        let bytes = chunk.map_err(|reason| snapshot_error(&reason))?;
         self.remaining = self.remaining.saturating_sub(bytes.len() as u64);
         Ok(Some(Reply { header: self.header, body: SnapshotChunk { remaining: self.remaining, bytes } }))
     }

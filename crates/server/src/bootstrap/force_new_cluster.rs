@@ -1,6 +1,6 @@
 //! `--force-new-cluster`: makes this member the only one, when most of the others are permanently lost.
 //!
-//! First it applies its whole log, including entries that may not have been committed, so that no acknowledged write
+//! First it applies its whole WAL, including entries that may not have been committed, so that no acknowledged write
 //! that it has is lost. Then it begins a new history, because others may have continued the old one, and removes them from
 //! the member list.
 //!
@@ -13,13 +13,13 @@ use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
 
 use crate::backup::owner::load_history;
 
-/// Entries are applied in runs of up to this many bytes of log.
+/// Entries are applied in batches of up to this many bytes of WAL.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 /// Why a new cluster could not be forced.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceClusterError {
-    /// The log cannot be read.
+    /// The WAL cannot be read.
     #[error("cannot read the log")]
     Read(#[from] ReadError),
     /// An entry cannot be applied.
@@ -28,12 +28,12 @@ pub enum ForceClusterError {
     /// The other members cannot be removed.
     #[error(transparent)]
     Forsake(#[from] ForceNewClusterError),
-    /// The log cannot be written.
+    /// The WAL cannot be written.
     #[error("cannot write the log")]
     Append(#[from] AppendError),
 }
 
-/// Applies the whole log and removes the other members. Returns the resulting hard state (term, vote, commit).
+/// Applies the whole WAL and removes the other members. Returns the resulting hard state (term, vote, commit).
 pub(crate) fn force_new_cluster(
     machine: &mut StateMachine,
     wal: &mut Wal,

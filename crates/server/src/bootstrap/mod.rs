@@ -1,4 +1,4 @@
-//! Starts a member: opens or creates its data, connects its parts, and starts its threads.
+//! Starts a member: opens or creates its data, connects its components, and starts its threads.
 
 pub(crate) mod force_new_cluster;
 pub(crate) mod open;
@@ -81,16 +81,16 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataFolder(#[from] DataDirError),
-    /// The directory of the log cannot be read.
+    /// The directory of the WAL cannot be read.
     #[error("cannot read the log directory, member/wal in the data directory")]
     Folder(#[source] std::io::Error),
-    /// The log could not be opened.
+    /// The WAL could not be opened.
     #[error("cannot open the log, member/wal in the data directory")]
     Log(#[from] wal::OpenError),
-    /// The log could not be created.
+    /// The WAL could not be created.
     #[error("cannot create the log")]
     Begin(#[from] wal::AppendError),
-    /// The log and the database do not match.
+    /// The WAL and the database do not match.
     #[error(transparent)]
     Mixed(#[from] LogError),
     /// A new cluster could not be forced.
@@ -101,7 +101,7 @@ pub enum StartError {
         "this member ({member}) is not in the member list of its data directory, which belongs to another member"
     )]
     NotAMember {
-        /// The member that the log belongs to.
+        /// The member that the WAL belongs to.
         member: MemberId,
     },
     /// This member was removed from the cluster.
@@ -115,7 +115,7 @@ pub enum StartError {
     Thread(#[from] std::io::Error),
 }
 
-/// The parts of a member besides its state and its log.
+/// The components of a member besides its state and its WAL.
 struct BaseComponents {
     cluster: ClusterId,
     id: MemberId,
@@ -126,46 +126,46 @@ struct BaseComponents {
     databases: Option<Arc<Databases>>,
 }
 
-/// The parts that are created together with the Raft driver.
+/// The components that are created together with the Raft driver.
 struct DriverComponents {
-    core: Arc<Node>,
+    node: Arc<Node>,
     watch_queue: Arc<WatchQueue>,
     applier: Arc<Applier>,
 }
 
 impl Member {
-    /// Starts the member with the data in `folder`. The caller must keep `folder` while the member runs. Returns as
+    /// Starts the member with the data in `data_dir`. The caller must keep `data_dir` while the member runs. Returns as
     /// soon as the threads run; [`Member::ready`] waits until the member can serve.
-    pub fn start(config: &Config, folder: &DataDir) -> Result<Arc<Self>, StartError> {
+    pub fn start(config: &Config, data_dir: &DataDir) -> Result<Arc<Self>, StartError> {
         let options =
             store::Options { memory_bytes: config.database_memory_bytes, ..store::Options::default() };
-        let generations = folder.generations();
+        let generations = data_dir.generations();
         let live = generations.clean()?;
         let store = Store::open(&live.path, &options)?;
         let databases = Databases::new(generations, options, live.path);
-        let disk = Arc::new(wal::OsDisk::new(folder.wal()));
+        let disk = Arc::new(wal::OsDisk::new(data_dir.wal()));
         let member = Self::start_with_storage(config, store, Some((databases, live.snapshot)), disk)?;
-        if let Err(error) = folder.mark_wal_created() {
+        if let Err(error) = data_dir.mark_wal_created() {
             tracing::warn!(
                 error = error_chain(&error),
                 "cannot record that the log exists; the next start tries again"
             );
         }
-        member.start_control_thread(folder)?;
+        member.start_control_thread(data_dir)?;
         Ok(member)
     }
 
-    fn start_control_thread(&self, folder: &DataDir) -> Result<(), StartError> {
-        let identity = wal::read_identity(&folder.wal()).ok_or(wal::OpenError::NoIdentity)?;
+    fn start_control_thread(&self, data_dir: &DataDir) -> Result<(), StartError> {
+        let identity = wal::read_identity(&data_dir.wal()).ok_or(wal::OpenError::NoIdentity)?;
         let work = self.metrics.work.clone();
-        let file = folder.control_file(identity, work.syncs.log_end())?;
-        let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
-        let thread = self.start_thread("control", move || control::run(&core, &work, file, &stop_signal))?;
+        let file = data_dir.control_file(identity, work.syncs.log_end())?;
+        let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
+        let thread = self.start_thread("control", move || control::run(&node, &work, file, &stop_signal))?;
         self.threads.lock().push(thread);
         Ok(())
     }
 
-    /// Like [`Self::start`], with a database and a log disk that are already open.
+    /// Like [`Self::start`], with a database and a WAL disk that are already open.
     pub(crate) fn start_with_storage(
         config: &Config,
         store: Store,
@@ -180,9 +180,9 @@ impl Member {
             Arc::new(store),
             databases.as_ref().map(|databases| databases.live()).as_deref(),
         )?;
-        let begun = open_storage(config, machine, snapshot, disk, &metrics)?;
-        metrics.set_info_gauges(begun.id);
-        let OpenedStorage { machine, wal, recovered, cluster, id } = begun;
+        let opened = open_storage(config, machine, snapshot, disk, &metrics)?;
+        metrics.set_info_gauges(opened.id);
+        let OpenedStorage { machine, wal, recovered, cluster, id } = opened;
         let applied = machine.position().index;
         let mut voters = machine.members().voters();
         if applied == Index(0) {
@@ -242,8 +242,9 @@ impl Member {
         let watch_queue =
             Arc::new(WatchQueue::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
         let leader_leases = leader_leases(config);
-        let log = wal.reader();
-        let inherited = InitialWalSize::measure(&log, machine.position().index, config.log_bytes_kept);
+        let wal_reader = wal.reader();
+        let initial_wal =
+            InitialWalSize::measure(&wal_reader, machine.position().index, config.log_bytes_kept);
         let v2_bridge =
             Arc::new(V2Bridge::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
         v2_bridge.log_enabled(&state.load());
@@ -274,7 +275,7 @@ impl Member {
                     config.heartbeat,
                     &config.registry,
                 );
-                let parts = ApplyContext {
+                let context = ApplyContext {
                     member: id,
                     shared: Arc::clone(&shared),
                     write_space,
@@ -294,68 +295,73 @@ impl Member {
                     content_hashes,
                     databases: base.databases.clone(),
                 };
-                let applier = Arc::new(Applier::new(machine, parts));
+                let applier = Arc::new(Applier::new(machine, context));
                 created = Some(Arc::clone(&applier));
                 applier
             },
             shared.applied_atomic(),
         )?;
         let applier = created.expect("the driver creates its sink before it runs");
-        let core = Self::build_node(config, &base, driver, applier.context());
-        peer_api.attach_node(&core);
+        let node = Self::build_node(config, &base, driver, applier.context());
+        peer_api.attach_node(&node);
         let member = Arc::new(Self::assemble(
             config,
             base,
-            DriverComponents { core, watch_queue, applier },
-            log.clone(),
+            DriverComponents { node, watch_queue, applier },
+            wal_reader.clone(),
         ));
-        member.start_threads(config, inherited, log)?;
+        member.start_threads(config, initial_wal, wal_reader)?;
         member.warn_if_v2_is_open();
         Ok(member)
     }
 
-    /// Combines the driver with the parts that the applier uses as well.
+    /// Combines the driver with the components that the applier uses as well.
     fn build_node(
         config: &Config,
         base: &BaseComponents,
         driver: Driver<WriteTicket, ReadTicket>,
-        parts: &ApplyContext,
+        context: &ApplyContext,
     ) -> Arc<Node> {
-        let (transport, shared) = (Arc::clone(&parts.transport), Arc::clone(&parts.shared));
+        let (transport, shared) = (Arc::clone(&context.transport), Arc::clone(&context.shared));
         let lease_forwarder =
             LeaseForwarder::new(Arc::clone(&transport), Arc::clone(&shared), config.peers.clone());
         Arc::new(Node {
             driver,
-            state: Arc::clone(&parts.state),
+            state: Arc::clone(&context.state),
             shared,
-            write_space: Arc::clone(&parts.write_space),
+            write_space: Arc::clone(&context.write_space),
             transport,
-            v2_watches: Arc::clone(&parts.v2_watches),
-            v2_bridge: Arc::clone(&parts.v2_bridge),
-            leader_leases: Arc::clone(&parts.leader_leases),
+            v2_watches: Arc::clone(&context.v2_watches),
+            v2_bridge: Arc::clone(&context.v2_bridge),
+            leader_leases: Arc::clone(&context.leader_leases),
             lease_forwarder: Arc::new(lease_forwarder),
-            authenticator: Arc::clone(&parts.authenticator),
-            content_hashes: Arc::clone(&parts.content_hashes),
+            authenticator: Arc::clone(&context.authenticator),
+            content_hashes: Arc::clone(&context.content_hashes),
             in_flight: Arc::default(),
             provisional_history: base.provisional_history,
         })
     }
 
-    fn assemble(config: &Config, base: BaseComponents, made: DriverComponents, log: WalReader) -> Self {
+    fn assemble(
+        config: &Config,
+        base: BaseComponents,
+        driver: DriverComponents,
+        wal_reader: WalReader,
+    ) -> Self {
         Self {
-            core: made.core,
-            watch_queue: made.watch_queue,
+            node: driver.node,
+            watch_queue: driver.watch_queue,
             cluster: base.cluster,
             id: base.id,
             settings: config.settings(),
             clock: Arc::clone(&config.clock),
             metrics: base.metrics,
-            applier: made.applier,
+            applier: driver.applier,
             outgoing_snapshots: base.outgoing_snapshots,
             databases: base.databases,
             exporter: SnapshotExporter::default(),
             lock_calls: LockCalls::default(),
-            defragmenter: Arc::new(Defragmenter::new(log)),
+            defragmenter: Arc::new(Defragmenter::new(wal_reader)),
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
             background_jobs: base.background_jobs,
             stop_signal: Arc::new(Mailbox::new()),
@@ -368,10 +374,10 @@ impl Member {
     fn start_threads(
         &self,
         config: &Config,
-        inherited: InitialWalSize,
-        log: WalReader,
+        initial_wal: InitialWalSize,
+        wal_reader: WalReader,
     ) -> Result<(), StartError> {
-        self.start_backups(config, log.clone())?;
+        self.start_backups(config, wal_reader.clone())?;
         let mut threads = self.threads.lock();
         let applier = Arc::clone(&self.applier);
         threads.push(self.start_thread("apply", move || applier.run())?);
@@ -379,32 +385,32 @@ impl Member {
         threads.push(self.start_thread("watch", move || watch_queue.serve())?);
         let watch_queue = Arc::clone(&self.watch_queue);
         threads.push(self.start_thread("watch-history", move || watch_queue.read_history())?);
-        let space =
+        let limits =
             WalLimits { replay_bytes_max: config.replay_bytes_max, log_bytes_kept: config.log_bytes_kept };
-        let (core, stop_signal, outgoing_snapshots) =
-            (Arc::clone(&self.core), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
-        let tools = GcComponents {
+        let (node, stop_signal, outgoing_snapshots) =
+            (Arc::clone(&self.node), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
+        let components = GcComponents {
             sweeps: SweepMetrics { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
             defragmenter: Arc::clone(&self.defragmenter),
             defrag_seconds: self.metrics.backend_defragment.clone(),
             inventory_writer: KeyIndexCacheWriter::new(
                 self.databases.clone(),
                 config.inventory_bytes_min,
-                &self.core.state.load().store,
+                &self.node.state.load().store,
             ),
             space_monitor: SpaceMonitor::new(
                 SpaceMonitorOptions { member: self.id, auto_disarm: config.auto_disarm },
-                DiskMonitor::new(self.monitored_dirs(), log),
+                DiskMonitor::new(self.monitored_dirs(), wal_reader),
                 config.quota_bytes,
             ),
         };
-        threads.push(self.start_thread("housekeeper", move || {
-            gc::run(&core, &outgoing_snapshots, space, inherited, tools, &stop_signal);
+        threads.push(self.start_thread("gc", move || {
+            gc::run(&node, &outgoing_snapshots, limits, initial_wal, components, &stop_signal);
         })?);
-        let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
-        threads.push(self.start_thread("leases", move || lease_expiry::run(&core, &stop_signal))?);
-        let (core, stop_signal) = (Arc::clone(&self.core), Arc::clone(&self.stop_signal));
-        let duties = PeriodicConfig {
+        let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
+        threads.push(self.start_thread("leases", move || lease_expiry::run(&node, &stop_signal))?);
+        let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
+        let periodic_config = PeriodicConfig {
             clock: Arc::clone(&self.clock),
             this_member: self.own_record(config),
             background_jobs: Arc::clone(&self.background_jobs),
@@ -414,16 +420,18 @@ impl Member {
             hash_every: config.corrupt_check_every.unwrap_or(CONTENT_CHECK_INTERVAL),
             retention: config.retention,
         };
-        threads.push(self.start_thread("timekeeper", move || periodic::run(&core, &duties, &stop_signal))?);
+        threads.push(
+            self.start_thread("periodic", move || periodic::run(&node, &periodic_config, &stop_signal))?,
+        );
         let me = self.id;
-        let (core, background_jobs, outgoing_snapshots, applier) = (
-            Arc::clone(&self.core),
+        let (node, background_jobs, outgoing_snapshots, applier) = (
+            Arc::clone(&self.node),
             Arc::clone(&self.background_jobs),
             Arc::clone(&self.outgoing_snapshots),
             Arc::clone(&self.applier),
         );
-        threads.push(self.start_thread("errands", move || {
-            background::run(me, &core, &outgoing_snapshots, &applier, &background_jobs);
+        threads.push(self.start_thread("background", move || {
+            background::run(me, &node, &outgoing_snapshots, &applier, &background_jobs);
         })?);
         Ok(())
     }
@@ -434,7 +442,7 @@ impl Member {
         name: &'static str,
         work: impl FnOnce() + Send + 'static,
     ) -> std::io::Result<JoinHandle<()>> {
-        let shared = Arc::clone(&self.core.shared);
+        let shared = Arc::clone(&self.node.shared);
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
                 shared.fail(format!("the thread '{name}' has panicked: {}", panic_text(&*panic)));
@@ -442,27 +450,27 @@ impl Member {
         })
     }
 
-    /// The directories of the database and of the log, which may be on different disks.
+    /// The directories of the database and of the WAL, which may be on different disks.
     fn monitored_dirs(&self) -> Vec<PathBuf> {
-        let Some(snap) = self.outgoing_snapshots.folder() else { return Vec::new() };
-        let log = snap.parent().map(|parent| parent.join("wal"));
-        [Some(snap.to_owned()), log].into_iter().flatten().collect()
+        let Some(snap) = self.outgoing_snapshots.dir() else { return Vec::new() };
+        let wal_reader = snap.parent().map(|parent| parent.join("wal"));
+        [Some(snap.to_owned()), wal_reader].into_iter().flatten().collect()
     }
 
     /// Starts the automatic snapshots and the archive, if they are enabled.
     fn start_backups(&self, config: &Config, wal: WalReader) -> Result<(), StartError> {
         let Some(backups) = &config.backups else { return Ok(()) };
-        let Some(snap) = self.outgoing_snapshots.folder() else { return Ok(()) };
+        let Some(snap) = self.outgoing_snapshots.dir() else { return Ok(()) };
         let mut threads = self.backup_threads.lock();
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         let signals = Arc::new(BackupSignals::default());
-        if let Some(folder) = &backups.archive {
+        if let Some(dir) = &backups.archive {
             // Keeps all log entries until it is known how far the archive goes.
-            self.core.shared.set_archived(Index(0));
+            self.node.shared.set_archived(Index(0));
             let archiver = Archiver {
-                core: Arc::clone(&self.core),
+                node: Arc::clone(&self.node),
                 wal,
-                folder: folder.clone(),
+                dir: dir.clone(),
                 cluster: self.cluster,
                 member: self.id,
                 clock: Arc::clone(&self.clock),
@@ -473,7 +481,7 @@ impl Member {
             threads.push(named("archive").spawn(move || archiver.run(&stop_signal))?);
         }
         let snapshot_writer = SnapshotWriter {
-            core: Arc::clone(&self.core),
+            node: Arc::clone(&self.node),
             snap_dir: snap.to_owned(),
             backups: backups.clone(),
             cluster: self.cluster,
@@ -491,7 +499,7 @@ impl Member {
     // What this member publishes about itself: its name and client URLs as configured now. Its peer URLs only change
     // by request.
     fn own_record(&self, config: &Config) -> MemberRecord {
-        let known = self.core.state.load().members.get(self.id);
+        let known = self.node.state.load().members.get(self.id);
         MemberRecord {
             id: self.id,
             name: config.name.clone(),
@@ -502,7 +510,7 @@ impl Member {
     }
 }
 
-/// What answers the requests of other members, and the content hashes that it tells them.
+/// The handler of other members' requests, and the content hashes that it serves.
 fn peer_api(
     base: &BaseComponents,
     state: &Arc<CurrentState>,

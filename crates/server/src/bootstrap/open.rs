@@ -1,6 +1,6 @@
-//! Opens the state and the log of a member, or creates them.
+//! Opens the state and the WAL of a member, or creates them.
 //!
-//! INVARIANT: the log is created last. If a first start is interrupted before that, the next one starts from scratch.
+//! INVARIANT: the WAL is created last. If a first start is interrupted before that, the next one starts from scratch.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::config::{Config, InitialClusterState};
 use crate::metrics::Metrics;
 use crate::metrics::wal_sync::{RecentSyncs, SyncRecord};
 
-/// The state and the log that belongs to it.
+/// The state and the WAL that belongs to it.
 pub(crate) struct OpenedStorage {
     pub(crate) machine: StateMachine,
     pub(crate) wal: Wal,
@@ -28,7 +28,7 @@ pub(crate) struct OpenedStorage {
     pub(crate) id: MemberId,
 }
 
-/// Opens the log, or creates it together with the initial state. `snapshot` is the position of the snapshot that the
+/// Opens the WAL, or creates it together with the initial state. `snapshot` is the position of the snapshot that the
 /// database was installed from, if any.
 pub(crate) fn open_storage(
     config: &Config,
@@ -91,8 +91,8 @@ pub(crate) fn open_storage(
     Ok(OpenedStorage { machine, wal, recovered, cluster, id })
 }
 
-/// Whether the log continues from `base` or a later entry. It does not if the process ended after a snapshot's
-/// database was installed, but before the log was reset.
+/// Whether the WAL continues from `base` or a later entry. It does not if the process ended after a snapshot's
+/// database was installed, but before the WAL was reset.
 fn wal_covers(wal: &Wal, base: Position) -> bool {
     let (first, last) = (wal.first_index(), wal.last_index());
     base.index.0 + 1 < first || base.index.0 <= last && wal.reader().term(base.index.0) == Some(base.term.0)
@@ -107,7 +107,7 @@ fn hard_state_after(hard_state: HardState, base: Position) -> HardState {
     }
 }
 
-/// Measures the log's writes and syncs, on the log's own thread.
+/// Measures the WAL's writes and syncs, on the WAL's own thread.
 struct WalSyncObserver {
     fsync: Histogram,
     bytes: Gauge,

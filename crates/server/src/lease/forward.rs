@@ -1,4 +1,4 @@
-//! Sends the questions of this member's clients about leases to the leader, many in one request.
+//! Sends the queries of this member's clients about leases to the leader, many in one request.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use types::{LeaseId, MemberId};
 use crate::lease::lessor::LeaseQuery;
 use crate::state::status::SharedStatus;
 
-/// The maximum number of leases in one question to another member.
+/// The maximum number of leases in one query to another member.
 pub(crate) const FORWARDED_IDS_MAX: usize = 16_384;
 /// Leases that wait to be sent to the leader; more are rejected as too many requests.
 const WAITING_IDS_MAX: usize = 1 << 20;
-/// Questions of one kind in flight at once. What arrives meanwhile is part of the next one.
+/// Queries of one kind in flight at once. What arrives meanwhile is part of the next one.
 const REQUESTS_MAX: usize = 2;
 
-/// Sends the questions of this member's clients to the leader.
+/// Sends the queries of this member's clients to the leader.
 pub(crate) struct LeaseForwarder {
     transport: Arc<Transport>,
     shared: Arc<SharedStatus>,
@@ -29,13 +29,13 @@ pub(crate) struct LeaseForwarder {
     waiting: [Mutex<PendingQueries>; 2],
 }
 
-/// The number of leases in a client's question, and where the answers go.
+/// The number of leases in a client's query, and where the answers go.
 type ClientQuery = (usize, oneshot::Sender<Vec<i64>>);
 
 #[derive(Default)]
 struct PendingQueries {
     ids: Vec<LeaseId>,
-    /// The questions that they belong to, in order.
+    /// The queries that they belong to, in order.
     queries: Vec<ClientQuery>,
     requests: usize,
 }
@@ -49,13 +49,13 @@ impl LeaseForwarder {
     /// not answer; it may have renewed them nevertheless.
     pub(crate) async fn query_leader(
         self: &Arc<Self>,
-        question: LeaseQuery,
+        query: LeaseQuery,
         ids: &[LeaseId],
     ) -> Result<Option<Vec<i64>>, ApiError> {
         debug_assert!(ids.len() <= FORWARDED_IDS_MAX, "the question is too long");
         let (reply, answers) = oneshot::channel();
         let starts = {
-            let mut waiting = self.waiting[question as usize].lock();
+            let mut waiting = self.waiting[query as usize].lock();
             if waiting.ids.len() + ids.len() > WAITING_IDS_MAX {
                 return Err(ApiError::TooManyRequests);
             }
@@ -66,19 +66,19 @@ impl LeaseForwarder {
             starts
         };
         if starts {
-            self.handle.spawn(Arc::clone(self).send_pending(question));
+            self.handle.spawn(Arc::clone(self).send_pending(query));
         }
         Ok(answers.await.ok())
     }
 
-    async fn send(&self, question: LeaseQuery, ids: &[LeaseId]) -> Option<Vec<i64>> {
+    async fn send(&self, query: LeaseQuery, ids: &[LeaseId]) -> Option<Vec<i64>> {
         let leader = self.shared.leader();
         if leader == MemberId(0) {
             return None;
         }
-        let asked = self.transport.inquire(leader, encode(question, ids));
+        let request = self.transport.inquire(leader, encode(query, ids));
         let answer = tokio::select! {
-            answer = asked => answer,
+            answer = request => answer,
             () = self.shared.until_leader_changes(leader) => return None,
             _ = self.shared.ended() => return None,
         };
@@ -91,22 +91,22 @@ impl LeaseForwarder {
         }
     }
 
-    /// Sends questions until none are waiting.
-    async fn send_pending(self: Arc<Self>, question: LeaseQuery) {
+    /// Sends queries until none are waiting.
+    async fn send_pending(self: Arc<Self>, query: LeaseQuery) {
         loop {
-            let (ids, questions) = {
-                let mut waiting = self.waiting[question as usize].lock();
-                let (ids, questions) = waiting.take_batch();
-                if questions.is_empty() {
+            let (ids, queries) = {
+                let mut waiting = self.waiting[query as usize].lock();
+                let (ids, queries) = waiting.take_batch();
+                if queries.is_empty() {
                     waiting.requests -= 1;
                     return;
                 }
-                (ids, questions)
+                (ids, queries)
             };
             // If this fails, the dropped channels notify the clients.
-            let Some(answers) = self.send(question, &ids).await else { continue };
+            let Some(answers) = self.send(query, &ids).await else { continue };
             let mut rest = answers.as_slice();
-            for (count, reply) in questions {
+            for (count, reply) in queries {
                 let (own, others) = rest.split_at(count.min(rest.len()));
                 // The client may be gone.
                 let _ = reply.send(own.to_vec());
@@ -117,25 +117,25 @@ impl LeaseForwarder {
 }
 
 impl PendingQueries {
-    /// Takes as many leases as fit into one question.
+    /// Takes as many leases as fit into one query.
     fn take_batch(&mut self) -> (Vec<LeaseId>, Vec<ClientQuery>) {
         let mut count = 0;
         let fits = |(own, _): &&(usize, _)| {
             count += own;
             count <= FORWARDED_IDS_MAX
         };
-        let questions = self.queries.iter().take_while(fits).count();
-        let questions: Vec<_> = self.queries.drain(..questions).collect();
-        let ids: usize = questions.iter().map(|(own, _)| own).sum();
-        (self.ids.drain(..ids).collect(), questions)
+        let queries = self.queries.iter().take_while(fits).count();
+        let queries: Vec<_> = self.queries.drain(..queries).collect();
+        let ids: usize = queries.iter().map(|(own, _)| own).sum();
+        (self.ids.drain(..ids).collect(), queries)
     }
 }
 
 // docs/FORMATS.md describes these formats.
 
-fn encode(question: LeaseQuery, ids: &[LeaseId]) -> Bytes {
+fn encode(query: LeaseQuery, ids: &[LeaseId]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 8 * ids.len());
-    bytes.put_u8(match question {
+    bytes.put_u8(match query {
         LeaseQuery::KeepAlive => 1,
         LeaseQuery::TimeLeft => 2,
     });
@@ -146,13 +146,13 @@ fn encode(question: LeaseQuery, ids: &[LeaseId]) -> Bytes {
 }
 
 pub(crate) fn decode(mut bytes: Bytes) -> Option<(LeaseQuery, Vec<LeaseId>)> {
-    let question = match bytes.try_get_u8().ok()? {
+    let query = match bytes.try_get_u8().ok()? {
         1 => LeaseQuery::KeepAlive,
         2 => LeaseQuery::TimeLeft,
         _ => return None,
     };
     let ids: Vec<LeaseId> = decode_answers(&bytes)?.into_iter().map(LeaseId).collect();
-    (ids.len() <= FORWARDED_IDS_MAX).then_some((question, ids))
+    (ids.len() <= FORWARDED_IDS_MAX).then_some((query, ids))
 }
 
 pub(crate) fn encode_answers(answers: &[i64]) -> Bytes {
@@ -175,8 +175,8 @@ mod tests {
     #[test]
     fn lease_queries_and_answers_round_trip() {
         let ids = [LeaseId(1), LeaseId(i64::MIN), LeaseId(-1)];
-        for question in [LeaseQuery::KeepAlive, LeaseQuery::TimeLeft] {
-            assert_eq!(decode(encode(question, &ids)), Some((question, ids.to_vec())));
+        for query in [LeaseQuery::KeepAlive, LeaseQuery::TimeLeft] {
+            assert_eq!(decode(encode(query, &ids)), Some((query, ids.to_vec())));
         }
         let answers = [3, -1, i64::MAX];
         assert_eq!(decode_answers(&encode_answers(&answers)), Some(answers.to_vec()));
@@ -196,10 +196,10 @@ mod tests {
             waiting.ids.extend(vec![LeaseId(count as i64); count]);
             waiting.queries.push((count, oneshot::channel().0));
         }
-        let (ids, questions) = waiting.take_batch();
-        assert_eq!((ids.len(), questions.len()), (FORWARDED_IDS_MAX, 2));
-        let (ids, questions) = waiting.take_batch();
-        assert_eq!((ids, questions.len()), (vec![LeaseId(1)], 1));
+        let (ids, queries) = waiting.take_batch();
+        assert_eq!((ids.len(), queries.len()), (FORWARDED_IDS_MAX, 2));
+        let (ids, queries) = waiting.take_batch();
+        assert_eq!((ids, queries.len()), (vec![LeaseId(1)], 1));
         assert_eq!(waiting.take_batch().1.len(), 0);
     }
 }

@@ -12,7 +12,7 @@ use types::{LeaseId, Term};
 
 use crate::metrics::LeaseMetrics;
 
-/// A question to the leader about leases. The answer is a number for each lease.
+/// A query to the leader about leases. The answer is a number for each lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseQuery {
     /// Renews the lease. The answer is its TTL in seconds.
@@ -23,13 +23,13 @@ pub(crate) enum LeaseQuery {
 
 /// The answer if the lease does not exist.
 pub(crate) const MISSING: i64 = -1;
-/// The answer if the question has to be repeated.
+/// The answer if the query has to be repeated.
 pub(crate) const RETRY: i64 = -2;
 
 /// What the leader knows about leases, shared by the threads that renew leases, apply entries and check the time.
 pub(crate) struct LeaderLeases {
     pub(crate) lessor: Mutex<Lessor>,
-    /// Shared by the questions that have arrived since the last [`KeepAliveBarrier`] and wait for a confirmation.
+    /// Shared by the queries that have arrived since the last `KeepAliveBarrier` and wait for a confirmation.
     pub(crate) arrivals: Mutex<Arc<()>>,
     pub(crate) clock: Arc<dyn Clock>,
     started: Instant,
@@ -80,8 +80,8 @@ impl LeaderLeases {
                 Effect::Bridged(bridged) => {
                     if let Some(Granted { id, ttl, born, deadline }) = bridged.granted {
                         self.metrics.record_grant(ttl);
-                        let terms = LeaseInfo { ttl, remaining: 0, born, deadline: Some(deadline) };
-                        lessor.granted(id, &terms, now_ms);
+                        let info = LeaseInfo { ttl, remaining: 0, born, deadline: Some(deadline) };
+                        lessor.granted(id, &info, now_ms);
                     }
                     self.metrics.revoked.increment(bridged.ended.len() as u64);
                     for (id, born) in &bridged.ended {
@@ -89,9 +89,9 @@ impl LeaderLeases {
                     }
                 }
                 Effect::Checkpointed(leases) => {
-                    for told in leases {
-                        let lease = LeaseRef { id: told.id, born: told.born };
-                        lessor.checkpointed(&lease::Checkpoint { lease, remaining: told.remaining });
+                    for checkpoint in leases {
+                        let lease = LeaseRef { id: checkpoint.id, born: checkpoint.born };
+                        lessor.checkpointed(&lease::Checkpoint { lease, remaining: checkpoint.remaining });
                     }
                 }
                 _ => {}
@@ -99,9 +99,9 @@ impl LeaderLeases {
         }
     }
 
-    /// Renews leases as their question arrives. No lease that expires later is ended before the result is dropped.
-    pub(crate) fn register_query(&self, question: LeaseQuery, ids: &[LeaseId]) -> Arc<()> {
-        if question == LeaseQuery::KeepAlive {
+    /// Renews leases as their query arrives. No lease that expires later is ended before the result is dropped.
+    pub(crate) fn register_query(&self, query: LeaseQuery, ids: &[LeaseId]) -> Arc<()> {
+        if query == LeaseQuery::KeepAlive {
             let now_ms = self.now_ms();
             let mut lessor = self.lessor.lock();
             for id in ids {
@@ -111,11 +111,11 @@ impl LeaderLeases {
         Arc::clone(&self.arrivals.lock())
     }
 
-    /// Answers as the leader of `term`, confirmed after the question arrived. `None` if it does not lead in that
+    /// Answers as the leader of `term`, confirmed after the query arrived. `None` if it does not lead in that
     /// term, or is not ready yet. The checkpoints of the leases in `checkpointed` must be reset in the log.
     pub(crate) fn answer_query(
         &self,
-        question: LeaseQuery,
+        query: LeaseQuery,
         term: Term,
         ids: &[LeaseId],
         checkpointed: &mut Vec<LeaseRef>,
@@ -125,7 +125,7 @@ impl LeaderLeases {
         if lessor.term() != Some(term) {
             return None;
         }
-        let mut answer = |id: &LeaseId| match question {
+        let mut answer = |id: &LeaseId| match query {
             LeaseQuery::TimeLeft => lessor.remaining_ms(*id, now_ms).map_or(MISSING, |ms| (ms / 1000) as i64),
             LeaseQuery::KeepAlive => match lessor.renew(*id, now_ms) {
                 Renewal::Renewed(seconds) => seconds,
@@ -139,7 +139,7 @@ impl LeaderLeases {
         };
         let answers: Vec<i64> = ids.iter().map(&mut answer).collect();
         drop(lessor);
-        if question == LeaseQuery::KeepAlive {
+        if query == LeaseQuery::KeepAlive {
             self.metrics.renewed.increment(answers.iter().filter(|seconds| **seconds >= 0).count() as u64);
         }
         Some(answers)

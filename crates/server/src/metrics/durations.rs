@@ -1,7 +1,7 @@
 //! etcd's histograms of the durations of requests, of range reads, and of applying commands.
 //!
 //! Every request is counted. That costs two readings of the clock, and a sample in the thread's own stripe. Commands are
-//! applied in runs, so each gets an equal share of its run's time, and costs no reading of the clock.
+//! applied in batches, so each gets an equal share of its batch's time, and costs no reading of the clock.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -89,7 +89,7 @@ impl DurationMetrics {
         self.ranges[usize::from(success)].get_or_init(new).record(took);
     }
 
-    /// Records the commands of a run, with one label for each outcome.
+    /// Records the commands of a batch, with one label for each outcome.
     pub(crate) fn record_applied(
         &self,
         labels: &[Option<&'static str>],

@@ -23,10 +23,10 @@ pub(crate) struct MaintenanceMetrics {
     /// left out, because their number would hide these in every quantile.
     pub(crate) backend_commit: Histogram,
     slow_applies: Counter,
-    /// A run of entries counts as slow if it takes longer than this.
+    /// A batch of entries counts as slow if it takes longer than this.
     slow_apply: Duration,
     applies: Arc<RecentDurations>,
-    /// Syncs of the log.
+    /// Syncs of the WAL.
     pub(crate) syncs: Arc<RecentSyncs>,
     /// Requests and applied commands, by type.
     pub(crate) durations: Arc<DurationMetrics>,
@@ -118,7 +118,7 @@ impl MaintenanceMetrics {
         }
     }
 
-    /// Records that a run of entries was applied.
+    /// Records that a batch of entries was applied.
     pub(crate) fn record_apply(&self, began: Instant, took: Duration, entries: usize) {
         self.applies.record(began, took);
         if took > self.slow_apply {

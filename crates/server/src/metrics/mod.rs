@@ -146,26 +146,26 @@ impl Metrics {
 fn set_info_gauges(registry: &Registry, member: MemberId) {
     let cluster = api::version::CLUSTER;
     let cluster = cluster.rsplit_once('.').map_or(cluster, |(minor, _)| minor);
-    let say = |name, help, label, value: &str| registry.gauge(name, help, &[(label, value)]).set(1.0);
-    say(
+    let set = |name, help, label, value: &str| registry.gauge(name, help, &[(label, value)]).set(1.0);
+    set(
         "etcd_server_version",
         "Which version is running. 1 for 'server_version' label with current version.",
         "server_version",
         api::version::SERVER,
     );
-    say(
+    set(
         "kvorum_version",
         "1 for the 'version' label with the version of Kvorum.",
         "version",
         crate::config::VERSION,
     );
-    say(
+    set(
         "etcd_cluster_version",
         "Which version is running. 1 for 'cluster_version' label with current cluster version",
         "cluster_version",
         cluster,
     );
-    say(
+    set(
         "etcd_server_id",
         "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.",
         "server_id",

@@ -34,7 +34,7 @@ pub(crate) struct OperationCounters {
     reads: [(Counter, Counter); 2],
     expires: Counter,
     count_events: Counter,
-    waits: Counter,
+    v2_watches: Counter,
 }
 
 /// A number with several names.
@@ -133,7 +133,7 @@ impl OperationCounters {
             ),
             writes: writes.into_iter().collect(),
             reads: [reads("get"), reads("getRecursive")],
-            waits: registry.counter(
+            v2_watches: registry.counter(
                 "etcd_debugging_store_watch_requests_total",
                 "Waits for v2 events that were requested.",
                 &[],
@@ -157,7 +157,7 @@ impl OperationCounters {
         self.count_ops(&RequestOps::from_txn(reply));
     }
 
-    /// Counts a run of applied entries.
+    /// Counts a batch of applied entries.
     pub(crate) fn count_applied(&self, applied: &AppliedBatch) {
         let mut removed = 0;
         for Outcome { result, .. } in applied.outcomes.iter().flatten() {
@@ -194,7 +194,7 @@ impl OperationCounters {
 
     /// Counts a request to wait for v2 events.
     pub(crate) fn count_v2_watch(&self) {
-        self.waits.increment(1);
+        self.v2_watches.increment(1);
     }
 
     /// Counts events that were sent to a watcher.

@@ -39,20 +39,20 @@ impl SnapshotSendMetrics {
 
     /// A member continues to fetch a snapshot.
     pub(crate) fn record_progress(&self, to: MemberId, id: SnapshotId) {
-        if let Some(sending) = self.transfers.lock().get_mut(&to).filter(|sending| sending.id == id) {
-            sending.used = Instant::now();
+        if let Some(transfer) = self.transfers.lock().get_mut(&to).filter(|transfer| transfer.id == id) {
+            transfer.used = Instant::now();
         }
     }
 
     /// A member has received the end of the last file.
     pub(crate) fn record_success(&self, to: MemberId, id: SnapshotId) {
-        let mut under_way = self.transfers.lock();
-        if under_way.get(&to).is_none_or(|sending| sending.id != id) {
+        let mut transfers = self.transfers.lock();
+        if transfers.get(&to).is_none_or(|transfer| transfer.id != id) {
             return;
         }
-        let Some(sending) = under_way.remove(&to) else { return };
-        drop(under_way);
-        let (to_text, took) = (to.to_string(), sending.began.elapsed());
+        let Some(transfer) = transfers.remove(&to) else { return };
+        drop(transfers);
+        let (to_text, took) = (to.to_string(), transfer.began.elapsed());
         let labels = [("To", to_text.as_str())];
         let (name, help) =
             ("etcd_network_snapshot_send_success", "Snapshots that this member has sent to another member.");
@@ -69,7 +69,7 @@ impl SnapshotSendMetrics {
 
     /// Counts transfers as failed that made no progress for this long.
     pub(crate) fn fail_idle(&self, idle_max: Duration) {
-        let is_idle = |_: &MemberId, sending: &mut Transfer| sending.used.elapsed() > idle_max;
+        let is_idle = |_: &MemberId, transfer: &mut Transfer| transfer.used.elapsed() > idle_max;
         let idle: Vec<MemberId> = self.transfers.lock().extract_if(.., is_idle).map(|(to, _)| to).collect();
         for to in idle {
             self.record_failure(to);
@@ -83,11 +83,11 @@ impl SnapshotSendMetrics {
         self.registry.counter(name, help, &[("To", &to.to_string())]).increment(1);
     }
 
-    fn set_in_flight(&self, to: MemberId, under_way: f64) {
+    fn set_in_flight(&self, to: MemberId, transfers: f64) {
         let (name, help) = (
             "etcd_network_snapshot_send_inflights_total",
             "Snapshots that are being sent to another member.",
         );
-        self.registry.gauge(name, help, &[("To", &to.to_string())]).set(under_way);
+        self.registry.gauge(name, help, &[("To", &to.to_string())]).set(transfers);
     }
 }

@@ -1,4 +1,4 @@
-//! Measures where the time of a write goes: waiting for this member's log, writing the log, waiting for a majority,
+//! Measures where the time of a write goes: waiting for this member's WAL, writing the WAL, waiting for a majority,
 //! and waiting until it is applied.
 //!
 //! Each thread measures one write in [`SAMPLE_INTERVAL`], and every write that is traced. For all others, this only costs
@@ -110,15 +110,15 @@ impl StageHistograms {
 
 /// Splits the time of a write into stages. A sync only counts as far as it lies between the request and the commit.
 fn split_into_stages(
-    asked: Instant,
+    requested: Instant,
     sync: Option<(Instant, Instant)>,
     committed: Instant,
     applied: Instant,
 ) -> StageSplit {
-    let within = |at: Instant| at.clamp(asked, committed.max(asked));
-    let (began, ended) = sync.map_or((asked, asked), |(began, ended)| (within(began), within(ended)));
+    let within = |at: Instant| at.clamp(requested, committed.max(requested));
+    let (began, ended) = sync.map_or((requested, requested), |(began, ended)| (within(began), within(ended)));
     StageSplit {
-        queue: began - asked,
+        queue: began - requested,
         log: ended - began,
         peers: committed.saturating_duration_since(ended),
         apply: applied.saturating_duration_since(committed),

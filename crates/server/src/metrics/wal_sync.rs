@@ -1,6 +1,6 @@
-//! The latest syncs of the log: when each began, how long it took, and which entries it made durable.
+//! The latest syncs of the WAL: when each began, how long it took, and which entries it made durable.
 //!
-//! They explain how much of a write's time was spent in the log.
+//! They explain how much of a write's time was spent in the WAL.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ impl RecentSyncs {
         Self { longest: RecentDurations::new(), recent: Mutex::default(), log_end: Mutex::default() }
     }
 
-    /// How far the files of the log are durable.
+    /// How far the files of the WAL are durable.
     pub(crate) fn log_end(&self) -> WalEnd {
         *self.log_end.lock()
     }

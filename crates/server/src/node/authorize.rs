@@ -45,7 +45,7 @@ impl Node {
         Ok(Authorization { author, permissions, stamp })
     }
 
-    /// Whether users and roles have not changed since the caller entered.
+    /// Whether users and roles have not changed since the caller was authorized.
     pub(crate) fn is_auth_current(&self, authorization: &Authorization) -> bool {
         self.state.load().auth.enabled_revision() == authorization.stamp
     }

@@ -1,6 +1,6 @@
-//! Answers questions about leases as the leader.
+//! Answers queries about leases as the leader.
 //!
-//! INVARIANT: an answer was true after the question arrived: the leadership was confirmed in between.
+//! INVARIANT: an answer was true after the query arrived: the leadership was confirmed in between.
 
 use std::time::Duration;
 
@@ -18,20 +18,20 @@ use crate::state::ticket::{ConfirmedLeader, WriteTicket};
 
 /// Answers as the leader `me`, once `confirmation` is ready. `None` if this member is not the leader, or not ready yet.
 pub(crate) async fn answer_as_leader<E>(
-    core: &Node,
+    node: &Node,
     me: MemberId,
-    (question, ids): (LeaseQuery, &[LeaseId]),
+    (query, ids): (LeaseQuery, &[LeaseId]),
     confirmation: impl Future<Output = Result<ConfirmedLeader, E>>,
 ) -> Result<Option<Vec<i64>>, E> {
-    let _waiting = core.leader_leases.register_query(question, ids);
+    let _waiting = node.leader_leases.register_query(query, ids);
     let (term, leader) = confirmation.await?;
     if leader != me {
         return Ok(None);
     }
     let mut checkpointed = Vec::new();
-    let answers = core.leader_leases.answer_query(question, term, ids, &mut checkpointed);
+    let answers = node.leader_leases.answer_query(query, term, ids, &mut checkpointed);
     if !checkpointed.is_empty() {
-        core.propose_background(
+        node.propose_background(
             &reset_checkpoints(&checkpointed),
             ProposalKind::Chore(term),
             WriteTicket::without_reply(),
@@ -42,19 +42,19 @@ pub(crate) async fn answer_as_leader<E>(
 
 /// Returns the command that resets checkpoints.
 fn reset_checkpoints(leases: &[LeaseRef]) -> Command {
-    let whole = |lease: &LeaseRef| Checkpoint { id: lease.id, born: lease.born, remaining: 0 };
-    Command::CheckpointLeases(leases.iter().map(whole).collect())
+    let reset = |lease: &LeaseRef| Checkpoint { id: lease.id, born: lease.born, remaining: 0 };
+    Command::CheckpointLeases(leases.iter().map(reset).collect())
 }
 
 /// A leader that is not confirmed within this time does not answer.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answers a question of another member. `None` if it is not valid, or if this member is not confirmed as the leader.
-pub(crate) async fn answer_peer(core: &Node, me: MemberId, question: Bytes) -> Option<Bytes> {
-    let (question, ids) = decode(question)?;
+/// Answers a query of another member. `None` if it is not valid, or if this member is not confirmed as the leader.
+pub(crate) async fn answer_peer(node: &Node, me: MemberId, query: Bytes) -> Option<Bytes> {
+    let (query, ids) = decode(query)?;
     let confirmation = async {
-        timeout(READ_INDEX_TIMEOUT, core.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())
+        timeout(READ_INDEX_TIMEOUT, node.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())
     };
-    let answers = answer_as_leader(core, me, (question, &ids), confirmation).await.ok()??;
+    let answers = answer_as_leader(node, me, (query, &ids), confirmation).await.ok()??;
     Some(encode_answers(&answers))
 }

@@ -1,4 +1,4 @@
-//! The parts of a member that requests and background tasks share, and their way to Raft.
+//! The components of a member that requests and background tasks share, and their access to Raft.
 
 pub(crate) mod authorize;
 pub(crate) mod lease;
@@ -26,7 +26,7 @@ use crate::state::ticket::{ConfirmedLeader, ReadTicket, WriteTicket};
 use crate::watch::v2::V2Watches;
 use crate::watch::v2_bridge::V2Bridge;
 
-/// The parts of a member that requests and background tasks share: state, Raft, connections, and more.
+/// The components of a member that requests and background tasks share: state, Raft, connections, and more.
 pub(crate) struct Node {
     pub(crate) driver: Driver<WriteTicket, ReadTicket>,
     pub(crate) state: Arc<CurrentState>,

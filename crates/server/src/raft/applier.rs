@@ -1,6 +1,6 @@
-//! Applies committed entries: everything that waits is applied as one run, and then the tickets are answered.
+//! Applies committed entries: everything that waits is applied as one batch, and then the tickets are answered.
 //!
-//! This has a thread of its own, so that the log continues while a run is applied. If the log has nothing to write,
+//! This has a thread of its own, so that WAL writes continue while a batch is applied. If the WAL has nothing to write,
 //! its thread applies what it has just made durable, because waking another thread would cost more.
 //!
 //! INVARIANT: only the holder of the state machine's lock takes entries out, so they are applied in order.
@@ -41,7 +41,7 @@ use crate::watch::dispatcher::WatchQueue;
 use crate::watch::v2::V2Watches;
 use crate::watch::v2_bridge::V2Bridge;
 
-/// The maximum size of a run, in bytes of entries: its database batch is held in memory, and its tickets wait for all
+/// The maximum size of a batch, in bytes of entries: its database batch is held in memory, and its tickets wait for all
 /// of it.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
@@ -59,7 +59,7 @@ pub(crate) struct Applier {
     context: ApplyContext,
 }
 
-/// The parts of the member that need to know what was applied.
+/// The components of the member that need to know what was applied.
 pub(crate) struct ApplyContext {
     pub(crate) member: MemberId,
     pub(crate) shared: Arc<SharedStatus>,
@@ -104,7 +104,7 @@ impl Applier {
         applier
     }
 
-    /// The parts of the member that the applier uses.
+    /// The components of the member that the applier uses.
     pub(crate) fn context(&self) -> &ApplyContext {
         &self.context
     }
@@ -138,7 +138,7 @@ impl Applier {
         }
     }
 
-    /// Copies the files of the database to `path`, between two runs.
+    /// Copies the files of the database to `path`, between two batches.
     pub(crate) fn checkpoint(&self, path: &Path) -> Result<Checkpoint, String> {
         let apply_state = self.apply_state.lock();
         let machine = &apply_state.machine;
@@ -192,8 +192,8 @@ impl Applier {
     /// Applies what is in the queue now. Returns whether to continue.
     fn apply_queued(&self, apply_state: &mut ApplyState) -> bool {
         let mut taken = Vec::new();
-        let goes_on = self.deliveries.take_now(&mut taken);
-        if goes_on {
+        let is_open = self.deliveries.take_now(&mut taken);
+        if is_open {
             let mut entries = Vec::new();
             for delivery in taken.drain(..) {
                 match delivery {
@@ -216,7 +216,7 @@ impl Applier {
                 return false;
             }
         }
-        goes_on
+        is_open
     }
 
     fn apply_in_batches(
@@ -224,19 +224,19 @@ impl Applier {
         apply_state: &mut ApplyState,
         entries: Vec<CommittedEntry<WriteTicket>>,
     ) -> Result<(), ApplyError> {
-        let mut run = Vec::new();
+        let mut batch = Vec::new();
         let mut bytes = 0;
         // Entries that a snapshot contains are not applied again.
         let before = apply_state.machine.position().index;
         for entry in entries.into_iter().filter(|entry| entry.index > before) {
             if bytes > 0 && bytes + entry.data.len() > BATCH_BYTES_MAX {
-                self.apply_batch(&mut apply_state.machine, &mut run)?;
+                self.apply_batch(&mut apply_state.machine, &mut batch)?;
                 bytes = 0;
             }
             bytes += entry.data.len();
-            run.push(entry);
+            batch.push(entry);
         }
-        self.apply_batch(&mut apply_state.machine, &mut run)?;
+        self.apply_batch(&mut apply_state.machine, &mut batch)?;
         Self::release_reads(apply_state);
         Ok(())
     }
@@ -247,7 +247,7 @@ impl Applier {
             let leader = read.leader;
             read.tickets.into_iter().for_each(|ticket| ticket.release(leader));
         }
-        // Clients give up after some time. A member that cannot apply anything must not collect their reads for ever.
+        // Clients give up after some time. A member that cannot apply anything must not collect their reads forever.
         apply_state.waiting.retain_mut(|read| {
             read.tickets.retain(ReadTicket::is_awaited);
             !read.tickets.is_empty()
@@ -257,11 +257,11 @@ impl Applier {
     fn apply_batch(
         &self,
         machine: &mut StateMachine,
-        run: &mut Vec<CommittedEntry<WriteTicket>>,
+        batch: &mut Vec<CommittedEntry<WriteTicket>>,
     ) -> Result<(), ApplyError> {
         // Several rounds are only needed if the responses are large.
-        while !run.is_empty() {
-            self.apply_prefix(machine, run)?;
+        while !batch.is_empty() {
+            self.apply_prefix(machine, batch)?;
         }
         Ok(())
     }
@@ -270,17 +270,17 @@ impl Applier {
     fn apply_prefix(
         &self,
         machine: &mut StateMachine,
-        run: &mut Vec<CommittedEntry<WriteTicket>>,
+        batch: &mut Vec<CommittedEntry<WriteTicket>>,
     ) -> Result<(), ApplyError> {
         let began = Instant::now();
-        let entries: Vec<Entry> = run.iter().map(to_apply_entry).collect();
+        let entries: Vec<Entry> = batch.iter().map(to_apply_entry).collect();
         fail::fail_point!("before-apply");
         let applied = machine.apply(&entries)?;
         fail::fail_point!("after-apply");
         let mut tickets = Vec::with_capacity(applied.outcomes.len());
         let mut bytes = 0;
         let mut changes = Vec::new();
-        for entry in run.drain(..applied.outcomes.len()) {
+        for entry in batch.drain(..applied.outcomes.len()) {
             bytes += entry.data.len() as u64;
             changes.extend(entry.change.map(|change| (tickets.len(), change)));
             tickets.push(entry.tickets);
@@ -370,7 +370,7 @@ impl Applier {
         }
     }
 
-    /// Delivers changes of v3 keys to v2 waits, if v2 shows v3 keys.
+    /// Delivers changes of v3 keys to v2 watches, if v2 shows v3 keys.
     fn notify_v2_watches(&self, changes: &Changes) {
         if changes.list.is_empty()
             || self.context.v2_bridge.layout().is_none()
@@ -378,14 +378,14 @@ impl Applier {
         {
             return;
         }
-        let waits = &self.context.v2_watches;
-        let told = self.context.v2_bridge.emit_events(
+        let watches = &self.context.v2_watches;
+        let notified = self.context.v2_bridge.emit_events(
             &self.context.state.load(),
             changes,
-            &|event| waits.is_watched(event),
-            &mut |events| waits.notify(events),
+            &|event| watches.is_watched(event),
+            &mut |events| watches.notify(events),
         );
-        if let Err(error) = told {
+        if let Err(error) = notified {
             self.context.shared.fail(format!(
                 "cannot read the history for a v2 wait: {}; check the disk, remove this member, empty its data \
                  directory and add it as a new member",
@@ -491,10 +491,10 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
         Ok(())
     }
 
-    fn raft_state_changed(&self, standing: RaftState) {
-        let before = self.context.shared.set_raft_state(standing);
-        if before != standing.leader {
-            log_leader_change(self.context.member, before, standing);
+    fn raft_state_changed(&self, raft_state: RaftState) {
+        let before = self.context.shared.set_raft_state(raft_state);
+        if before != raft_state.leader {
+            log_leader_change(self.context.member, before, raft_state);
         }
     }
 

@@ -72,9 +72,9 @@ impl ContentHashes {
         let (this, store) = (Arc::clone(self), Arc::clone(store));
         let (taken, is_taken) = std::sync::mpsc::sync_channel::<()>(0);
         let started = thread::Builder::new().name("content-hash".to_owned()).spawn(move || {
-            let moment = store.snapshot();
+            let snapshot = store.snapshot();
             drop(taken);
-            match apply::content_hash(&moment, &mut || this.throttle(index)) {
+            match apply::content_hash(&snapshot, &mut || this.throttle(index)) {
                 Ok(hash) => this.finish(index, hash),
                 Err(error) => this.shared.fail(error_chain(&error)),
             }

@@ -1,4 +1,4 @@
-//! The long work that Raft and the scheduler leave to the worker.
+//! The long work that Raft and the periodic tasks leave to the thread `background`.
 
 use types::Index;
 

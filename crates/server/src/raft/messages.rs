@@ -51,11 +51,11 @@ impl RaftSender {
             if message.is_append() {
                 self.shared.v2_stats.count_append_sent(message.bytes());
             }
-            let lane = match message.channel() {
+            let channel = match message.channel() {
                 consensus::PeerChannel::Vital => transport::Channel::Vital,
                 consensus::PeerChannel::Bulk => transport::Channel::Bulk,
             };
-            self.transport.send(message.to, lane, message.encode());
+            self.transport.send(message.to, channel, message.encode());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Fetches a snapshot that the leader offers, resumes interrupted transfers, and prepares a state machine from it.
 //!
-//! This runs on the thread `errands`, which has its own runtime, so that checking, writing and reading a million keys
+//! This runs on the thread `background`, which has its own runtime, so that checking, writing and reading a million keys
 //! does not delay heartbeats.
 //!
 //! INVARIANT: a snapshot that is reported as fetched is complete, verified and durable, and can be installed.
@@ -167,18 +167,17 @@ impl SnapshotFetcher {
         }
         let began = Instant::now();
         tracing::info!(from = %offer.from, snapshot = %id, "fetching a snapshot from the leader");
-        let folder = databases.snap_dir();
+        let dir = databases.snap_dir();
         let receiving = self.work.start_snapshot_receive(offer.from);
         let fetched = tokio::select! {
-            fetched = self.fetch_into(&folder, offer, id) => fetched,
+            fetched = self.fetch_into(&dir, offer, id) => fetched,
             () = self.until_superseded(offer) => return Err(FetchError::Superseded),
         };
         let bytes = fetched.inspect_err(|_| receiving.record_failure())?;
         receiving.record_success(began.elapsed());
         tracing::info!(from = %offer.from, snapshot = %id, bytes, took = ?began.elapsed(), "fetched a snapshot");
         let began = Instant::now();
-        let prepared =
-            databases.prepare(&folder.join(id.receive_folder()), id).map_err(FetchError::Unusable)?;
+        let prepared = databases.prepare(&dir.join(id.receive_folder()), id).map_err(FetchError::Unusable)?;
         self.prepared.lock().push(prepared);
         tracing::info!(
             snapshot = %id, took = ?began.elapsed(),
@@ -187,41 +186,36 @@ impl SnapshotFetcher {
         Ok(())
     }
 
-    async fn fetch_into(
-        &self,
-        folder: &Path,
-        offer: &SnapshotOffer,
-        id: SnapshotId,
-    ) -> Result<u64, FetchError> {
-        Self::remove_other_transfers(folder, id)?;
-        let mut breaks = 0;
-        let mut had = 0;
+    async fn fetch_into(&self, dir: &Path, offer: &SnapshotOffer, id: SnapshotId) -> Result<u64, FetchError> {
+        Self::remove_other_transfers(dir, id)?;
+        let mut failures = 0;
+        let mut received = 0;
         loop {
-            let broken = match self.fetch_once(folder, offer, id, &mut had).await {
+            let reason = match self.fetch_once(dir, offer, id, &mut received).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(FetchError::Failed(reason)) => reason,
                 Err(end) => return Err(end),
             };
-            let got = std::mem::take(&mut had);
-            breaks = if got > 0 { 0 } else { breaks + 1 };
-            if breaks >= FAILED_ATTEMPTS_MAX {
-                return Err(FetchError::Failed(broken));
+            let got = std::mem::take(&mut received);
+            failures = if got > 0 { 0 } else { failures + 1 };
+            if failures >= FAILED_ATTEMPTS_MAX {
+                return Err(FetchError::Failed(reason));
             }
-            tracing::info!(reason = broken, "the transfer of the snapshot was interrupted; resuming it");
+            tracing::info!(reason = reason, "the transfer of the snapshot was interrupted; resuming it");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Deletes incomplete transfers of other snapshots.
-    fn remove_other_transfers(folder: &Path, id: SnapshotId) -> Result<(), FetchError> {
+    fn remove_other_transfers(dir: &Path, id: SnapshotId) -> Result<(), FetchError> {
         let kept = id.receive_folder();
-        prune(folder, |name| name.strip_suffix(".send").is_some() || name == kept)
+        prune(dir, |name| name.strip_suffix(".send").is_some() || name == kept)
             .map_err(|error| FetchError::Failed(error.to_string()))
     }
 
     /// Fails if the rest of the snapshot does not fit on the disk.
-    fn check_free_space(folder: &Path, bytes: u64) -> Result<(), FetchError> {
-        let disk = rustix::fs::statvfs(folder).map_err(transfer_error)?;
+    fn check_free_space(dir: &Path, bytes: u64) -> Result<(), FetchError> {
+        let disk = rustix::fs::statvfs(dir).map_err(transfer_error)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = bytes.saturating_add(RESERVE_BYTES);
         if free >= needed {
@@ -235,10 +229,10 @@ impl SnapshotFetcher {
 
     async fn fetch_once(
         &self,
-        folder: &Path,
+        dir: &Path,
         offer: &SnapshotOffer,
         id: SnapshotId,
-        had: &mut u64,
+        received: &mut u64,
     ) -> Result<u64, FetchError> {
         let path = format!("/kvorum/snapshot/{id}");
         let answer = self.transport.get(offer.from, &path).await.map_err(transfer_error)?;
@@ -246,11 +240,11 @@ impl SnapshotFetcher {
         let manifest = Manifest::decode(&manifest, self.cluster, id).map_err(transfer_error)?;
         let bytes = manifest.bytes();
         let mut receiver =
-            Receiver::open(&folder.join(id.receive_folder()), manifest).map_err(transfer_error)?;
+            Receiver::open(&dir.join(id.receive_folder()), manifest).map_err(transfer_error)?;
         let there = receiver.received_bytes();
-        Self::check_free_space(folder, bytes.saturating_sub(there)).inspect_err(|_| {
+        Self::check_free_space(dir, bytes.saturating_sub(there)).inspect_err(|_| {
             // What was received so far only takes space that others need.
-            drop(fs::remove_dir_all(folder.join(id.receive_folder())));
+            drop(fs::remove_dir_all(dir.join(id.receive_folder())));
         })?;
         if there > 0 {
             tracing::info!(snapshot = %id, there, bytes, "resuming the transfer of a snapshot");
@@ -259,18 +253,18 @@ impl SnapshotFetcher {
             let path = format!("{path}/{}?offset={}", wanted.file, wanted.offset);
             let mut answer = self.transport.get(offer.from, &path).await.map_err(transfer_error)?;
             let mut offset = wanted.offset;
-            while let Some(piece) = answer.next_chunk().await.map_err(transfer_error)? {
-                receiver.push(&wanted.file, offset, &piece).map_err(transfer_error)?;
-                offset += piece.len() as u64;
-                *had += piece.len() as u64;
+            while let Some(chunk) = answer.next_chunk().await.map_err(transfer_error)? {
+                receiver.push(&wanted.file, offset, &chunk).map_err(transfer_error)?;
+                offset += chunk.len() as u64;
+                *received += chunk.len() as u64;
             }
             if offset == wanted.offset {
                 return Err(FetchError::Failed(format!("the file {} ends too early", wanted.file)));
             }
         }
-        let came = Instant::now();
+        let downloaded = Instant::now();
         receiver.finish().map_err(transfer_error)?;
-        self.work.snapshot_synced.record(came.elapsed());
+        self.work.snapshot_synced.record(downloaded.elapsed());
         Ok(bytes)
     }
 

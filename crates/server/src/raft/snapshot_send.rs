@@ -28,14 +28,14 @@ const IDLE_MAX: Duration = Duration::from_mins(1);
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_mins(10);
 /// The pause after a snapshot could not be created.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The time for a member to install a snapshot after it has fetched the last piece.
+/// The time for a member to install a snapshot after it has fetched the last chunk.
 const INSTALL_TIME_MAX: Duration = Duration::from_mins(30);
 
 /// The snapshots that this member offers to others.
 pub(crate) struct OutgoingSnapshots {
     cluster: ClusterId,
     // The directory for snapshots; `None` if the database is in memory.
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
     snapshots: Mutex<SnapshotList>,
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     metrics: SnapshotSendMetrics,
@@ -56,22 +56,22 @@ struct OutgoingSnapshot {
     manifest: Bytes,
     // The file that is fetched last.
     last_file: String,
-    made: Instant,
+    created: Instant,
     used: Instant,
-    // When a member last got a piece of a file.
+    // When a member last got a chunk of a file.
     sent: Option<Instant>,
 }
 
 impl OutgoingSnapshots {
     pub(crate) fn new(
         cluster: ClusterId,
-        folder: Option<PathBuf>,
+        dir: Option<PathBuf>,
         background_jobs: Arc<Mailbox<BackgroundJob>>,
         registry: &Registry,
     ) -> Self {
         Self {
             cluster,
-            folder,
+            dir,
             snapshots: Mutex::default(),
             background_jobs,
             metrics: SnapshotSendMetrics::new(registry),
@@ -79,18 +79,18 @@ impl OutgoingSnapshots {
     }
 
     /// The directory for snapshots. It is emptied at every start.
-    pub(crate) fn folder(&self) -> Option<&Path> {
-        self.folder.as_deref()
+    pub(crate) fn dir(&self) -> Option<&Path> {
+        self.dir.as_deref()
     }
 
-    /// Creates a snapshot of the current state. Runs on the thread `errands`. Returns whether it succeeded.
+    /// Creates a snapshot of the current state. Runs on the thread `background`. Returns whether it succeeded.
     pub(crate) fn create(&self, state: &CurrentState, applier: &Applier) -> bool {
-        let Some(folder) = &self.folder else { return false };
+        let Some(dir) = &self.dir else { return false };
         let began = Instant::now();
-        let made = self.create_in(folder, state, applier);
+        let created = self.create_in(dir, state, applier);
         let mut snapshots = self.snapshots.lock();
         snapshots.is_requested = false;
-        match made {
+        match created {
             Ok(item) => {
                 tracing::info!(
                     { "snapshot-index" } = item.mark.index.0, took = ?began.elapsed(),
@@ -110,7 +110,7 @@ impl OutgoingSnapshots {
 
     fn create_in(
         &self,
-        folder: &Path,
+        dir: &Path,
         state: &CurrentState,
         applier: &Applier,
     ) -> Result<OutgoingSnapshot, String> {
@@ -118,13 +118,13 @@ impl OutgoingSnapshots {
         let store = Arc::clone(&state.load_full().store);
         applier.context().write_space.check_flush(&store)?;
         store.flush().map_err(|error| stdx::error_chain(&error))?;
-        let draft = folder.join("draft");
+        let draft = dir.join("draft");
         if draft.exists() {
             fs::remove_dir_all(&draft).map_err(|error| error.to_string())?;
         }
         let taken = applier.checkpoint(&draft)?;
         let id = SnapshotId { index: taken.position.index, term: taken.position.term };
-        let path = folder.join(id.send_folder());
+        let path = dir.join(id.send_folder());
         if path.exists() {
             fs::remove_dir_all(&path).map_err(|error| error.to_string())?;
         }
@@ -142,14 +142,14 @@ impl OutgoingSnapshots {
             id: id.to_string().into(),
         };
         let last_file = manifest.files().last().map(|file| file.name().to_owned()).unwrap_or_default();
-        let made = Instant::now();
+        let created = Instant::now();
         Ok(OutgoingSnapshot {
             mark,
             id,
             manifest: manifest.encode(),
             last_file,
-            made,
-            used: made,
+            created,
+            used: created,
             sent: None,
         })
     }
@@ -167,7 +167,7 @@ impl OutgoingSnapshots {
     /// only asks again and again, because its disk is full, must not fill this one.
     pub(crate) fn remove_unused(&self, status: &ReplicaStatus) {
         self.metrics.fail_idle(IDLE_MAX);
-        let Some(folder) = &self.folder else { return };
+        let Some(dir) = &self.dir else { return };
         let mut snapshots = self.snapshots.lock();
         if status.peers.iter().any(|peer| peer.active && peer.state == PeerState::Snapshot) {
             let now = Instant::now();
@@ -178,7 +178,7 @@ impl OutgoingSnapshots {
         let before = snapshots.items.len();
         // After the installation, the member still has to read the log that was written in the meantime. It gets as much
         // time for that as the snapshot took.
-        snapshots.items.retain(|item| item.used.elapsed() < IDLE_MAX.max(item.used - item.made));
+        snapshots.items.retain(|item| item.used.elapsed() < IDLE_MAX.max(item.used - item.created));
         if snapshots.items.len() == before {
             return;
         }
@@ -186,7 +186,7 @@ impl OutgoingSnapshots {
         drop(snapshots);
         let is_kept =
             |name: &str| name.strip_suffix(".recv").is_some() || kept.iter().any(|kept| kept == name);
-        if let Err(error) = prune(folder, is_kept) {
+        if let Err(error) = prune(dir, is_kept) {
             tracing::warn!(%error, "cannot remove an old snapshot");
         }
     }
@@ -200,7 +200,7 @@ impl OutgoingSnapshots {
         Some(manifest)
     }
 
-    /// Returns a piece of a snapshot's file. `to` is the member that requests it, if it is one.
+    /// Returns a chunk of a snapshot's file. `to` is the member that requests it, if it is one.
     pub(crate) fn read_file_chunk(
         &self,
         to: Option<MemberId>,
@@ -213,22 +213,22 @@ impl OutgoingSnapshots {
             (item.used, item.sent) = (Instant::now(), Some(Instant::now()));
             (item.id, item.last_file == file)
         });
-        let (Some(snap), Some((id, is_last))) = (&self.folder, found) else { return Ok(None) };
-        let piece = read_chunk(&snap.join(id.send_folder()), file, offset, length_max)?;
+        let (Some(snap), Some((id, is_last))) = (&self.dir, found) else { return Ok(None) };
+        let chunk = read_chunk(&snap.join(id.send_folder()), file, offset, length_max)?;
         if let Some(to) = to {
             self.metrics.record_progress(to, id);
-            if is_last && piece.as_ref().is_some_and(Bytes::is_empty) {
+            if is_last && chunk.as_ref().is_some_and(Bytes::is_empty) {
                 self.metrics.record_success(to, id);
             }
         }
-        Ok(piece)
+        Ok(chunk)
     }
 
-    fn with_snapshot<T>(&self, id: &str, look: impl FnOnce(&mut OutgoingSnapshot) -> T) -> Option<T> {
+    fn with_snapshot<T>(&self, id: &str, action: impl FnOnce(&mut OutgoingSnapshot) -> T) -> Option<T> {
         let id: SnapshotId = id.parse().ok()?;
         let mut snapshots = self.snapshots.lock();
         let item = snapshots.items.iter_mut().find(|item| item.id == id)?;
-        Some(look(item))
+        Some(action(item))
     }
 }
 
@@ -236,7 +236,7 @@ impl SnapshotSource for OutgoingSnapshots {
     fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
         let mut snapshots = self.snapshots.lock();
         let is_fit = |item: &&mut OutgoingSnapshot| {
-            item.mark.index >= at_least && item.mark.has(to) && item.made.elapsed() < SNAPSHOT_AGE_MAX
+            item.mark.index >= at_least && item.mark.has(to) && item.created.elapsed() < SNAPSHOT_AGE_MAX
         };
         if let Some(item) = snapshots.items.iter_mut().rev().find(is_fit) {
             item.used = Instant::now();
@@ -245,7 +245,7 @@ impl SnapshotSource for OutgoingSnapshots {
         if snapshots.failed.is_some_and(|at| at.elapsed() < RETRY_INTERVAL) {
             return None;
         }
-        if self.folder.is_some() && !std::mem::replace(&mut snapshots.is_requested, true) {
+        if self.dir.is_some() && !std::mem::replace(&mut snapshots.is_requested, true) {
             // The queue is closed only when the member stops.
             let _ = self.background_jobs.put(BackgroundJob::CreateSnapshot);
         }

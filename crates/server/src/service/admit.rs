@@ -1,4 +1,4 @@
-//! What requests ask of the scheduler: memory before a response is built, a thread for a large read, a place for a write.
+//! What requests ask of the scheduler: memory before a response is built, a thread for a large read, capacity for a write.
 //!
 //! Work outside of an [`admission::Request`] is the member's own, and does not wait.
 
@@ -25,7 +25,7 @@ const READ_KEYS_MAX: u64 = 4096;
 const RETRY_GROWTH_FACTOR: usize = 4;
 /// A write counts for at least this many bytes, which limits their number.
 const WRITE_BYTES_MIN: usize = 1 << 10;
-/// While the backlog is below this fraction of its limit, it has room for this many bytes of responses to writes.
+/// While the backlog is below this fraction of its limit, it has capacity for this many bytes of responses to writes.
 const UNRESERVED_BYTES_MAX: usize = 160 << 20;
 const UNRESERVED_BACKLOG_FRACTION: usize = 8;
 
@@ -131,11 +131,11 @@ impl Member {
             }
             let found = if cost.keys <= INLINE_KEYS_MAX && bytes_max <= INLINE_BYTES_MAX && !cost.is_uncertain
             {
-                read(&self.core.state.load(), query, bytes_max)
+                read(&self.node.state.load(), query, bytes_max)
             } else {
                 let query = query.clone();
                 let work = move |state: &ReplicatedState| read(state, &query, bytes_max);
-                Box::pin(read_blocking(&self.core, thread_queue(cost), work)).await?
+                Box::pin(read_blocking(&self.node, thread_queue(cost), work)).await?
             };
             cost.bytes = match found {
                 Err(ReadError::TooLarge) if bytes_max < response_max => {
@@ -155,15 +155,15 @@ impl Member {
     pub(crate) async fn reserve_rows(&self, command: &Command) -> Result<(), ApiError> {
         let rows = ResponseQueries::from_command(command);
         // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
-        let has_room = |request: &Request| {
-            self.core.in_flight.writes()
+        let has_capacity = |request: &Request| {
+            self.node.in_flight.writes()
                 < UNRESERVED_BYTES_MAX / self.settings.limits.request_bytes_max.max(1)
                 && !request.scheduler().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
         };
-        if rows.is_empty() || rows.is_single() && Request::with_current(has_room) != Some(false) {
+        if rows.is_empty() || rows.is_single() && Request::with_current(has_capacity) != Some(false) {
             return Ok(());
         }
-        let bytes = ReadCost::for_queries(&self.core.state.load().mvcc, &rows).bytes;
+        let bytes = ReadCost::for_queries(&self.node.state.load().mvcc, &rows).bytes;
         Box::pin(reserve(bytes.min(apply::ROWS_BYTES_MAX))).await
     }
 
@@ -183,8 +183,8 @@ impl Member {
         loop {
             match tokio::time::timeout(self.settings.request_timeout, &mut admitted).await {
                 Ok(permit) => return permit.map(Some).map_err(queue_full_error),
-                Err(_) if self.core.shared.has_ended() => return Err(ApiError::Stopped),
-                Err(_) if self.core.shared.leader() == MemberId(0) => return Err(self.timeout_error()),
+                Err(_) if self.node.shared.has_ended() => return Err(ApiError::Stopped),
+                Err(_) if self.node.shared.leader() == MemberId(0) => return Err(self.timeout_error()),
                 Err(_) => {}
             }
         }

@@ -63,7 +63,7 @@ impl Member {
             AuthRequest::RoleAdd { name } => AuthChange::AddRole { name },
             AuthRequest::RoleDelete { role } => AuthChange::DeleteRole { name: role },
             AuthRequest::RoleGrantPermission { role, permission } => {
-                let author = self.core.require_root(caller);
+                let author = self.node.require_root(caller);
                 let permission = author.and(permission.ok_or(ApiError::PermissionNotGiven))?;
                 AuthChange::GrantPermission { role, permission }
             }
@@ -105,10 +105,10 @@ impl Member {
 
     /// Warns if v3 requires authentication, but v2, which has its own users, does not.
     pub(crate) fn warn_if_v2_is_open(&self) {
-        let replicated = self.core.state.load();
+        let replicated = self.node.state.load();
         if self.settings.v2_enabled && replicated.auth.is_enabled() && !replicated.v2_auth.is_enabled() {
             tracing::warn!(
-                { "shows-v3-keys" } = self.core.v2_bridge.layout().is_some(),
+                { "shows-v3-keys" } = self.node.v2_bridge.layout().is_some(),
                 "authentication is enabled for v3, but v2 is open to everybody: enable it for v2 too, or start \
                  with --enable-v2=false"
             );
@@ -117,7 +117,7 @@ impl Member {
 
     /// Hashes a password if the caller may set it. Other callers must not cause this work.
     async fn hash_password(&self, caller: &Caller, name: &str, password: Secret) -> Result<String, ApiError> {
-        self.core.require_root(caller)?;
+        self.node.require_root(caller)?;
         let bytes = password.expose().len();
         if bytes > PASSWORD_BYTES_MAX {
             return Err(ApiError::PasswordTooLong);
@@ -135,7 +135,7 @@ impl Member {
         let name = &login.name;
         self.linearize(Consistency::Linearizable).await?;
         for _ in 0..LOGIN_ATTEMPTS_MAX {
-            let known = self.core.state.load().auth.hash_of(name);
+            let known = self.node.state.load().auth.hash_of(name);
             if matches!(known, Err(AuthOpError::Failed)) {
                 self.passwords
                     .verify_unknown_user(&login, self.settings.bcrypt_cost)
@@ -148,10 +148,10 @@ impl Member {
                 tracing::warn!({ "user-name" } = name.as_str(), "a wrong password was given");
                 return Err(ApiError::AuthFailed);
             }
-            let given = match self.core.authenticator.tokens() {
+            let given = match self.node.authenticator.tokens() {
                 Tokens::Simple(_) => self.issue_simple_token(name, revision).await,
                 Tokens::Signed(signer) => {
-                    let token = signer.sign(name, revision, self.core.authenticator.now_s());
+                    let token = signer.sign(name, revision, self.node.authenticator.now_s());
                     Ok(token.map(AuthReply::Token).map_err(|why| match why {
                         SignError::VerifyOnly => ApiError::VerifyOnly,
                         SignError::Failed => ApiError::Broken(why.to_string()),
@@ -170,7 +170,7 @@ impl Member {
     async fn issue_simple_token(&self, name: &str, revision: u64) -> Result<AuthReply, ApiError> {
         let letter = || char::from(*TOKEN_ALPHABET.choose(&mut rand::rng()).expect("there are letters"));
         let token = (0..PREFIX_CHARS).map(|_| letter()).collect();
-        let issued_s = self.core.authenticator.now_s();
+        let issued_s = self.node.authenticator.now_s();
         let change = AuthChange::Authenticate { user: name.to_owned(), token, revision, issued_s };
         let outcome = self.write_for(&ANONYMOUS, Command::Auth(change)).await?;
         match effect_or_error(outcome.result)? {
@@ -188,8 +188,8 @@ impl Member {
         let timer = self.metrics.work.durations.start_request(label);
         self.linearize(Consistency::Linearizable).await?;
         timer.record_success(Instant::now());
-        let author = self.core.identify_caller(caller)?;
-        let replicated = self.core.state.load_full();
+        let author = self.node.identify_caller(caller)?;
+        let replicated = self.node.state.load_full();
         let auth = &replicated.auth;
         let root = auth.require_root(&author);
         let user = match &author {
@@ -242,9 +242,9 @@ impl Member {
     /// If another member has just issued the caller's token, waits until it must be known here too.
     pub(crate) async fn wait_for_token_of(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
-        let applied = self.core.shared.applied().0;
-        if self.core.state.load().auth.is_enabled()
-            && self.core.authenticator.is_from_unapplied_entry(token, applied)
+        let applied = self.node.shared.applied().0;
+        if self.node.state.load().auth.is_enabled()
+            && self.node.authenticator.is_from_unapplied_entry(token, applied)
         {
             // If this fails, the caller's request fails with the right error.
             let _ = self.catch_up(Consistency::Linearizable).await;

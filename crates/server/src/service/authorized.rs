@@ -32,7 +32,7 @@ impl AuthenticatedMember {
     }
 
     fn root(&self) -> Result<(), ApiError> {
-        self.member.core.require_root(&self.caller).map(drop)
+        self.member.node.require_root(&self.caller).map(drop)
     }
 }
 
@@ -118,13 +118,13 @@ impl api::Member for AuthenticatedMember {
 
     async fn status(&self) -> Result<Reply<Status>, ApiError> {
         self.wait_for_token().await;
-        self.member.core.require_user(&self.caller)?;
+        self.member.node.require_user(&self.caller)?;
         self.member.status().await
     }
 
     async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         self.wait_for_token().await;
-        self.member.core.require_user(&self.caller)?;
+        self.member.node.require_user(&self.caller)?;
         self.member.members(consistency).await
     }
 

@@ -56,12 +56,12 @@ impl Member {
         caller: &Caller,
         change: Change,
     ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
-        self.core.require_root(caller)?;
+        self.node.require_root(caller)?;
         // First checked on the local state, as in etcd: a cluster that waits for a member to start then reports this
         // immediately, and not a timeout.
         self.check_strict_reconfig(&change)?;
         self.catch_up(Consistency::Linearizable).await?;
-        self.core.require_root(caller)?;
+        self.node.require_root(caller)?;
         self.validate_change(&change)?;
         self.check_strict_reconfig(&change)?;
         let (command, kind) = match change {
@@ -97,7 +97,7 @@ impl Member {
     }
 
     fn validate_change(&self, change: &Change) -> Result<(), ApiError> {
-        let replicated = self.core.state.load_full();
+        let replicated = self.node.state.load_full();
         replicated.members.validate(change).map_err(membership_error)?;
         // The limit is a setting of this member, so it cannot be checked when the change is applied.
         let is_learner = matches!(change, Change::Add(member) if member.learner);
@@ -111,7 +111,7 @@ impl Member {
         if !self.settings.strict_reconfiguration {
             return Ok(());
         }
-        let members = self.core.state.load_full().members.list();
+        let members = self.node.state.load_full().members.list();
         check_strictly(&members, change, &self.peer_connectivity()).map_err(|risk| match risk {
             QuorumRisk::NotEnoughStarted => ApiError::NotEnoughStarted,
             QuorumRisk::Unhealthy => ApiError::Unhealthy,
@@ -119,7 +119,7 @@ impl Member {
     }
 
     fn peer_connectivity(&self) -> PeerConnectivity {
-        let peers = self.core.transport.peers();
+        let peers = self.node.transport.peers();
         let connected_for = |span: Duration| {
             peers.iter().filter(|peer| is_connected(peer, span)).map(|peer| peer.id).collect()
         };
@@ -132,11 +132,11 @@ impl Member {
 
     /// Transfers the leadership to another voter, and waits until that member is the leader.
     pub(crate) async fn transfer_leadership(&self, target: MemberId) -> Result<(), ApiError> {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         if !shared.is_leader() {
             return Err(ApiError::NotLeader);
         }
-        if !self.core.state.load().members.voters().contains(&target) {
+        if !self.node.state.load().members.voters().contains(&target) {
             return Err(ApiError::BadTransferee);
         }
         let deadline = Instant::now() + self.settings.request_timeout;
@@ -144,7 +144,7 @@ impl Member {
             { "local-member-id" } = %self.id, { "transferee-member-id" } = %target,
             "leadership transfer starting"
         );
-        self.core.driver.transfer_leadership(target);
+        self.node.driver.transfer_leadership(target);
         while shared.leader() != target {
             if shared.has_ended() {
                 return Err(ApiError::Stopped);

@@ -51,12 +51,12 @@ impl Member {
         self.metrics.operations.count_range();
         let began = if consistency == Consistency::Serializable { timer.began() } else { Instant::now() };
         for _ in 0..AUTH_ATTEMPTS_MAX {
-            let authorization = self.core.authorize(caller)?;
+            let authorization = self.node.authorize(caller)?;
             authorization.permissions.read(&query.range).map_err(auth_error)?;
             set_prefix(Some(&query.range.start));
             let cost = self.range_cost(&query);
             let found = self.read_admitted(&query, cost, read_range, |(_, reply)| range_bytes(reply)).await?;
-            if self.core.is_auth_current(&authorization) {
+            if self.node.is_auth_current(&authorization) {
                 let now = Instant::now();
                 durations.record_range(now - began, found.is_ok());
                 let (revision, reply) = found.map_err(|error| self.read_error(error))?;
@@ -72,7 +72,7 @@ impl Member {
             // An estimate would cost as much as the read.
             return ReadCost::default();
         }
-        let cost = ReadCost::for_range(&self.core.state.load().mvcc, query);
+        let cost = ReadCost::for_range(&self.node.state.load().mvcc, query);
         if query.limit > 0 { ReadCost { bytes: cost.bytes.min(PAGE_BYTES_MAX + 1), ..cost } } else { cost }
     }
 
@@ -111,15 +111,15 @@ impl Member {
                 if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
             self.linearize(consistency).await?;
             for _ in 0..AUTH_ATTEMPTS_MAX {
-                let authorization = self.core.authorize(caller)?;
-                authorize_txn(&authorization.permissions, &self.core.state.load().leases, &txn)
+                let authorization = self.node.authorize(caller)?;
+                authorize_txn(&authorization.permissions, &self.node.state.load().leases, &txn)
                     .map_err(auth_error)?;
                 set_prefix(first_txn_key(&txn));
-                let cost = ReadCost::for_txn(&self.core.state.load().mvcc, &txn);
+                let cost = ReadCost::for_txn(&self.node.state.load().mvcc, &txn);
                 let read =
                     |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);
                 let found = self.read_admitted(&txn, cost, read, |(_, reply)| txn_bytes(reply)).await?;
-                if self.core.is_auth_current(&authorization) {
+                if self.node.is_auth_current(&authorization) {
                     let (revision, reply) = found.map_err(|error| self.read_error(error))?;
                     self.metrics.operations.count_read_txn(&reply);
                     timer.record_success(Instant::now());
@@ -143,8 +143,8 @@ impl Member {
             && let Some(revision) = Revision::from_wire(compact.revision)
         {
             tokio::select! {
-                () = self.core.shared.swept(revision) => {}
-                _ = self.core.shared.ended() => return Err(ApiError::Stopped),
+                () = self.node.shared.swept(revision) => {}
+                _ = self.node.shared.ended() => return Err(ApiError::Stopped),
             }
         }
         Ok(self.reply(outcome.revision, ()))
@@ -153,7 +153,7 @@ impl Member {
     /// Hashes the whole keyspace.
     pub(crate) async fn hash_keyspace(&self) -> Result<Reply<u32>, ApiError> {
         let began = Instant::now();
-        let hash = read_blocking(&self.core, Queue::Scans, |replicated| replicated.mvcc.hash())
+        let hash = read_blocking(&self.node, Queue::Scans, |replicated| replicated.mvcc.hash())
             .await?
             .map_err(|error| self.read_error(error))?;
         self.metrics.work.hash.record(began.elapsed());
@@ -164,7 +164,7 @@ impl Member {
     pub(crate) async fn hash_history(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
         let began = Instant::now();
         let hash =
-            read_blocking(&self.core, Queue::Scans, move |replicated| replicated.mvcc.hash_kv(revision))
+            read_blocking(&self.node, Queue::Scans, move |replicated| replicated.mvcc.hash_kv(revision))
                 .await?
                 .map_err(|error| self.read_error(error))?;
         self.metrics.work.hash_kv.record(began.elapsed());
@@ -180,11 +180,11 @@ impl Member {
     ) -> Result<Reply<Vec<Alarm>>, ApiError> {
         let (raise, alarm) = match action {
             AlarmAction::Get(kind) => {
-                self.core.require_user(caller)?;
+                self.node.require_user(caller)?;
                 let timer = self.metrics.work.durations.start_request("Alarm");
                 self.catch_up(Consistency::Linearizable).await?;
                 timer.record_success(Instant::now());
-                let mut alarms = self.core.state.load().alarms.list();
+                let mut alarms = self.node.state.load().alarms.list();
                 alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
                 return Ok(self.reply(self.revision(), alarms));
             }
@@ -192,7 +192,7 @@ impl Member {
             AlarmAction::Lower(alarm) => (false, alarm),
         };
         let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
-        self.core.require_root(caller)?;
+        self.node.require_root(caller)?;
         let outcome = self.propose_for(caller, command, ProposalKind::Normal, false).await?;
         match effect_or_error(outcome.result)? {
             Effect::Alarms(alarms) => Ok(self.reply(outcome.revision, alarms)),

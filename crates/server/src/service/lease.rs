@@ -48,17 +48,17 @@ impl Member {
 
     /// Lists all leases.
     pub(crate) async fn list_leases(&self, caller: &Caller) -> Result<Reply<Vec<LeaseId>>, ApiError> {
-        self.core.require_user(caller)?;
+        self.node.require_user(caller)?;
         self.linearize(Consistency::Linearizable).await?;
         // The id, and its encoding.
-        let bytes = self.core.state.load().leases.len() * 3 * size_of::<LeaseId>();
+        let bytes = self.node.state.load().leases.len() * 3 * size_of::<LeaseId>();
         reserve(bytes).await?;
         // The caller must be allowed to read every key that is attached to any lease.
         self.authorize_lease_keys(caller, |permissions, leases| {
             leases.all_attached(|key| permissions.reads(key))
         })?;
-        let mut ids = self.core.state.load().leases.ids();
-        self.core.leader_leases.sort_by_time_left(&mut ids);
+        let mut ids = self.node.state.load().leases.ids();
+        self.node.leader_leases.sort_by_time_left(&mut ids);
         Ok(self.reply(self.revision(), ids))
     }
 
@@ -68,7 +68,7 @@ impl Member {
         caller: &Caller,
         ids: &[LeaseId],
     ) -> Result<Reply<Vec<i64>>, ApiError> {
-        self.core.require_user(caller)?;
+        self.node.require_user(caller)?;
         self.authorize_lease_keys(caller, |permissions, leases| {
             ids.iter().all(|id| leases.all_keys(*id, |key| permissions.writes(key)))
         })?;
@@ -85,21 +85,21 @@ impl Member {
         id: LeaseId,
         keys: bool,
     ) -> Result<Reply<LeaseStatus>, ApiError> {
-        self.core.require_user(caller)?;
-        let leaderless = |fault| {
+        self.node.require_user(caller)?;
+        let leaderless = |error| {
             // Distinguishes the same cases as etcd.
-            let nobody = self.core.shared.leader() == MemberId(0);
-            if nobody && fault == ApiError::TimedOut { ApiError::NoLeader } else { fault }
+            let has_no_leader = self.node.shared.leader() == MemberId(0);
+            if has_no_leader && error == ApiError::TimedOut { ApiError::NoLeader } else { error }
         };
         self.linearize(Consistency::Linearizable).await.map_err(leaderless)?;
         let mut status = LeaseStatus { id, ttl: -1, granted_ttl: 0, keys: Vec::new() };
-        let terms = self.core.state.load().leases.get(id);
-        let left = match terms {
+        let info = self.node.state.load().leases.get(id);
+        let left = match info {
             Some(_) => self.query_leases(LeaseQuery::TimeLeft, &[id]).await?.first().copied(),
             None => None,
         };
-        if let (Some(terms), Some(left)) = (terms, left.filter(|left| *left != MISSING)) {
-            (status.ttl, status.granted_ttl) = (left, terms.ttl);
+        if let (Some(info), Some(left)) = (info, left.filter(|left| *left != MISSING)) {
+            (status.ttl, status.granted_ttl) = (left, info.ttl);
             if keys {
                 status.keys = self.attached_keys(id).await?;
             }
@@ -116,14 +116,14 @@ impl Member {
 
     /// The keys of a lease, as soon as there is memory for them.
     async fn attached_keys(&self, id: LeaseId) -> Result<Vec<bytes::Bytes>, ApiError> {
-        let keys = self.core.state.load().leases.keys(id);
+        let keys = self.node.state.load().leases.keys(id);
         let bytes = keys.iter().map(|key| size_of_val(key) + key.len()).sum();
         if try_reserve(bytes) {
             return Ok(keys);
         }
         drop(keys);
         reserve(bytes).await?;
-        Ok(self.core.state.load().leases.keys(id))
+        Ok(self.node.state.load().leases.keys(id))
     }
 
     /// Checks the caller's permissions for keys of leases. Root has all permissions, so no key is checked.
@@ -132,11 +132,11 @@ impl Member {
         caller: &Caller,
         may: impl FnOnce(&Permissions, &Leases) -> bool,
     ) -> Result<(), ApiError> {
-        let replicated = self.core.state.load();
-        if !replicated.auth.is_enabled() || self.core.require_root(caller).is_ok() {
+        let replicated = self.node.state.load();
+        if !replicated.auth.is_enabled() || self.node.require_root(caller).is_ok() {
             return Ok(());
         }
-        let authorization = self.core.authorize(caller)?;
+        let authorization = self.node.authorize(caller)?;
         if may(&authorization.permissions, &replicated.leases) {
             Ok(())
         } else {
@@ -145,23 +145,23 @@ impl Member {
     }
 
     /// Asks the leader about leases. The answer is a number for each lease.
-    async fn query_leases(&self, question: LeaseQuery, ids: &[LeaseId]) -> Result<Vec<i64>, ApiError> {
-        if self.core.shared.is_corrupt() {
+    async fn query_leases(&self, query: LeaseQuery, ids: &[LeaseId]) -> Result<Vec<i64>, ApiError> {
+        if self.node.shared.is_corrupt() {
             return Err(ApiError::Corrupt);
         }
         let deadline = Instant::now() + self.settings.request_timeout;
         let mut answers = Vec::with_capacity(ids.len());
         for ids in ids.chunks(FORWARDED_IDS_MAX) {
-            let mut some = self.query_with_retry(question, ids, deadline).await?;
-            while some.contains(&RETRY) {
+            let mut batch = self.query_with_retry(query, ids, deadline).await?;
+            while batch.contains(&RETRY) {
                 // Rare: the lease is about to end, or its checkpoint is being reset. The others are already answered.
                 tokio::time::sleep(RETRY_PAUSE).await;
-                let open: Vec<usize> = (0..ids.len()).filter(|at| some[*at] == RETRY).collect();
+                let open: Vec<usize> = (0..ids.len()).filter(|at| batch[*at] == RETRY).collect();
                 let again: Vec<LeaseId> = open.iter().map(|at| ids[*at]).collect();
-                let news = self.query_with_retry(question, &again, deadline).await?;
-                open.into_iter().zip(news).for_each(|(at, answer)| some[at] = answer);
+                let retried = self.query_with_retry(query, &again, deadline).await?;
+                open.into_iter().zip(retried).for_each(|(at, answer)| batch[at] = answer);
             }
-            answers.append(&mut some);
+            answers.append(&mut batch);
         }
         Ok(answers)
     }
@@ -169,25 +169,25 @@ impl Member {
     /// Asks the current leader until there is an answer.
     async fn query_with_retry(
         &self,
-        question: LeaseQuery,
+        query: LeaseQuery,
         ids: &[LeaseId],
         deadline: Instant,
     ) -> Result<Vec<i64>, ApiError> {
         loop {
-            if self.core.shared.has_ended() {
+            if self.node.shared.has_ended() {
                 return Err(ApiError::Stopped);
             }
             // Distinguishes the same cases as etcd.
-            let leader = self.core.shared.leader();
+            let leader = self.node.shared.leader();
             if Instant::now() > deadline {
                 return Err(if leader == MemberId(0) { ApiError::NoLeader } else { ApiError::TimedOut });
             }
             let answers = match leader {
                 MemberId(0) => None,
                 _ if leader == self.id => {
-                    answer_as_leader(&self.core, self.id, (question, ids), self.read_index()).await?
+                    answer_as_leader(&self.node, self.id, (query, ids), self.read_index()).await?
                 }
-                _ => self.core.lease_forwarder.query_leader(question, ids).await?,
+                _ => self.node.lease_forwarder.query_leader(query, ids).await?,
             };
             if let Some(answers) = answers {
                 return Ok(answers);

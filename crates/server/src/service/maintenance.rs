@@ -8,14 +8,14 @@ use crate::member::Member;
 impl Member {
     /// Defragments the database, and waits until that is done. It continues if the caller stops waiting.
     pub(crate) async fn run_defragment(&self) -> Result<(), ApiError> {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         if shared.has_ended() {
             return Err(ApiError::Stopped);
         }
         // A run that is under way may have begun before the caller's last compaction.
         drop(self.defragmenter.wait().await);
-        let begun = self.defragmenter.start(&self.core, self.metrics.backend_defragment.clone());
-        begun.map_err(|error| ApiError::Broken(format!("kvorum: cannot start a thread: {error}")))?;
+        let started = self.defragmenter.start(&self.node, self.metrics.backend_defragment.clone());
+        started.map_err(|error| ApiError::Broken(format!("kvorum: cannot start a thread: {error}")))?;
         tokio::select! {
             result = self.defragmenter.wait() => {
                 result.map_err(|reason| ApiError::Broken(format!("kvorum: cannot defragment: {reason}")))
@@ -27,13 +27,13 @@ impl Member {
 
     /// Starts a snapshot of the current state.
     pub(crate) async fn export_snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
-        if self.core.shared.has_ended() {
+        if self.node.shared.has_ended() {
             return Err(ApiError::Stopped);
         }
         // With a full disk, this member may have stopped accepting entries long ago. Without a leader, there may be no
         // better copy than its own.
-        let has_leader = || self.core.shared.leader() != MemberId(0);
-        if self.core.write_space.is_disk_low()
+        let has_leader = || self.node.shared.leader() != MemberId(0);
+        if self.node.write_space.is_disk_low()
             && has_leader()
             && self.read_index().await.is_err()
             && has_leader()
@@ -41,7 +41,7 @@ impl Member {
             let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
             return Err(ApiError::Broken(reason.to_owned()));
         }
-        let (folder, header) = (self.outgoing_snapshots.folder(), self.header_at(self.revision()));
-        self.exporter.start(&self.core, folder, header, self.metrics.backend_snapshot.clone()).await
+        let (dir, header) = (self.outgoing_snapshots.dir(), self.header_at(self.revision()));
+        self.exporter.start(&self.node, dir, header, self.metrics.backend_snapshot.clone()).await
     }
 }

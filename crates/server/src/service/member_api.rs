@@ -27,7 +27,7 @@ use crate::service::error::{effect_or_error, unexpected_outcome};
 #[async_trait]
 impl api::Member for Member {
     fn auth_enabled(&self) -> bool {
-        self.core.state.load().auth.is_enabled()
+        self.node.state.load().auth.is_enabled()
     }
 
     fn for_caller(self: Arc<Self>, caller: Caller) -> Arc<dyn api::Member> {
@@ -36,7 +36,7 @@ impl api::Member for Member {
 
     fn identify_caller(&self, caller: &Caller) {
         // Invalid credentials are reported when the request is executed.
-        let _ = self.core.identify_caller(caller);
+        let _ = self.node.identify_caller(caller);
     }
 
     async fn auth(&self, request: AuthRequest) -> Result<Reply<AuthReply>, ApiError> {
@@ -60,11 +60,11 @@ impl api::Member for Member {
     }
 
     fn has_leader(&self) -> bool {
-        self.core.shared.leader() != MemberId(0)
+        self.node.shared.leader() != MemberId(0)
     }
 
     fn is_learner(&self) -> bool {
-        self.core.state.load().members.is_learner(self.id)
+        self.node.state.load().members.is_learner(self.id)
     }
 
     async fn range(
@@ -92,23 +92,23 @@ impl api::Member for Member {
     }
 
     async fn hash(&self) -> Result<Reply<u32>, ApiError> {
-        self.core.require_root(&ANONYMOUS)?;
+        self.node.require_root(&ANONYMOUS)?;
         self.hash_keyspace().await
     }
 
     async fn hash_kv(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
-        self.core.require_root(&ANONYMOUS)?;
+        self.node.require_root(&ANONYMOUS)?;
         self.hash_history(revision).await
     }
 
     async fn status(&self) -> Result<Reply<Status>, ApiError> {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         let leader = shared.leader();
         let mut errors = Vec::new();
         if leader == MemberId(0) {
             errors.push(ApiError::NoLeader.text().to_owned());
         }
-        let replicated = self.core.state.load_full();
+        let replicated = self.node.state.load_full();
         errors.extend(replicated.alarms.list().iter().map(ToString::to_string));
         let body = Status {
             db_bytes_in_use: replicated.store.counted_bytes_in_use(),
@@ -119,7 +119,7 @@ impl api::Member for Member {
             raft_applied_index: shared.applied(),
             errors,
             learner: replicated.members.is_learner(self.id),
-            db_bytes_quota: self.core.write_space.quota_bytes().unwrap_or(0),
+            db_bytes_quota: self.node.write_space.quota_bytes().unwrap_or(0),
         };
         Ok(self.reply(self.revision(), body))
     }
@@ -127,7 +127,7 @@ impl api::Member for Member {
     async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         self.catch_up(consistency).await?;
         // The header of the Cluster service carries no revision.
-        Ok(self.reply(Revision::default(), self.core.state.load().members.list()))
+        Ok(self.reply(Revision::default(), self.node.state.load().members.list()))
     }
 
     async fn member_add(
@@ -156,7 +156,7 @@ impl api::Member for Member {
     }
 
     async fn move_leader(&self, target: MemberId) -> Result<(), ApiError> {
-        self.core.require_root(&ANONYMOUS)?;
+        self.node.require_root(&ANONYMOUS)?;
         self.transfer_leadership(target).await
     }
 
@@ -173,17 +173,17 @@ impl api::Member for Member {
     }
 
     async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
-        self.core.require_root(&ANONYMOUS)?;
+        self.node.require_root(&ANONYMOUS)?;
         self.export_snapshot().await
     }
 
     async fn defragment(&self) -> Result<(), ApiError> {
-        self.core.require_root(&ANONYMOUS)?;
+        self.node.require_root(&ANONYMOUS)?;
         self.run_defragment().await
     }
 
     async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, ApiError> {
-        self.core.require_root(&ANONYMOUS)?;
+        self.node.require_root(&ANONYMOUS)?;
         self.handle_downgrade(&action)
     }
 
@@ -220,7 +220,7 @@ impl api::Member for Member {
     }
 
     fn append_rates(&self) -> (api::AppendRates, api::AppendRates) {
-        self.core.shared.v2_stats.append_rates()
+        self.node.shared.v2_stats.append_rates()
     }
 
     fn stats(&self) -> Option<Stats> {
@@ -228,7 +228,7 @@ impl api::Member for Member {
     }
 
     async fn reports(&self) -> Vec<api::MemberReport> {
-        super::reports::gather(&self.core, self.id).await
+        super::reports::gather(&self.node, self.id).await
     }
 
     fn raft_stats(&self) -> Option<RaftStats> {
@@ -236,12 +236,12 @@ impl api::Member for Member {
     }
 
     async fn v2_get(&self, get: v2::Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
-        if self.core.v2_bridge.layout().is_some() {
+        if self.node.v2_bridge.layout().is_some() {
             return self.bridged_get(get, consistency).await;
         }
         self.linearize(consistency).await?;
         let result = self.v2_read(&get).await?.map(Arc::new);
-        self.core.shared.v2_stats.count_read(result.is_ok());
+        self.node.shared.v2_stats.count_read(result.is_ok());
         self.metrics.operations.count_v2_read(get.recursive, result.is_ok());
         Ok(self.v2_reply(result))
     }
@@ -259,10 +259,10 @@ impl api::Member for Member {
             | Write::CompareAndSwap { expiry, .. } => *expiry = expires,
             Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => {}
         }
-        if self.core.v2_bridge.layout().is_some() {
+        if self.node.v2_bridge.layout().is_some() {
             return self.bridged_write(write, now).await;
         }
-        if self.core.write_space.refuses_v2(&write) {
+        if self.node.write_space.refuses_v2(&write) {
             return Err(ApiError::NoSpace);
         }
         let action = operations::action_of(&write);
@@ -271,10 +271,10 @@ impl api::Member for Member {
             Effect::V2(Ok(events)) => {
                 Ok(self.v2_reply(Ok(events.into_iter().next().ok_or_else(unexpected_outcome)?)))
             }
-            Effect::V2(Err(refusal)) => {
+            Effect::V2(Err(error)) => {
                 self.metrics.operations.count_v2_rejected(action);
-                self.core.shared.v2_stats.count_rejected(action);
-                Ok(self.v2_reply(Err(refusal)))
+                self.node.shared.v2_stats.count_rejected(action);
+                Ok(self.v2_reply(Err(error)))
             }
             _ => Err(unexpected_outcome()),
         }
@@ -290,13 +290,13 @@ impl api::Member for Member {
 
     async fn v2_watch(&self, watch: v2::Watch) -> Result<Result<V2Watcher, v2::V2Error>, ApiError> {
         self.metrics.operations.count_v2_watch();
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         if shared.is_corrupt() {
             return Err(ApiError::Corrupt);
         }
-        let begun =
-            self.core.v2_watches.start(watch, &self.core.state).map_err(|error| self.read_error(error))?;
-        Ok(begun.map(|(index, events)| V2Watcher {
+        let started =
+            self.node.v2_watches.start(watch, &self.node.state).map_err(|error| self.read_error(error))?;
+        Ok(started.map(|(index, events)| V2Watcher {
             index,
             raft_index: shared.commit(),
             raft_term: shared.term(),
@@ -305,7 +305,7 @@ impl api::Member for Member {
     }
 
     async fn health(&self, consistency: Consistency) -> Result<(), String> {
-        if consistency == Consistency::Linearizable && self.core.shared.leader() == MemberId(0) {
+        if consistency == Consistency::Linearizable && self.node.shared.leader() == MemberId(0) {
             return Err("RAFT NO LEADER".to_owned());
         }
         // A restart, which follows a failed liveness probe, does not help a member with the CORRUPT alarm.
@@ -313,7 +313,7 @@ impl api::Member for Member {
             Consistency::Serializable => self.catch_up(consistency).await,
             Consistency::Linearizable => self.linearize(consistency).await,
         };
-        ready.map_err(|fault| format!("RANGE ERROR:{fault}"))?;
+        ready.map_err(|error| format!("RANGE ERROR:{error}"))?;
         if consistency == Consistency::Linearizable && !self.has_joined() {
             return Err("kvorum: this member does not serve clients yet".to_owned());
         }

@@ -8,7 +8,7 @@ use crate::metrics::Metrics;
 
 /// Reads all values, when the metrics are requested.
 pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
-    let replicated = member.core.state.load_full();
+    let replicated = member.node.state.load_full();
     let memory = replicated.store.memory();
     let parts = [
         ("block_cache", memory.block_cache),
@@ -18,8 +18,8 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
         ("key_index", replicated.mvcc.index_bytes() as u64),
         ("v2_tree", replicated.v2.memory_bytes() as u64),
         ("watches", member.watch_queue.memory_bytes() as u64),
-        ("log", member.core.driver.status().log_bytes as u64),
-        ("requests", member.core.in_flight.write_bytes() as u64),
+        ("log", member.node.driver.status().log_bytes as u64),
+        ("requests", member.node.in_flight.write_bytes() as u64),
     ];
     for (part, bytes) in parts {
         let (name, help) = (
@@ -30,7 +30,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
     }
     let usage = replicated.store.usage();
     let gauge = |name, help, value: f64| registry.gauge(name, help, &[]).set(value);
-    if let Some(quota) = member.core.write_space.quota_bytes() {
+    if let Some(quota) = member.node.write_space.quota_bytes() {
         gauge(
             "kvorum_database_quota_used_ratio",
             "The fraction of --quota-backend-bytes that the database uses.",
@@ -64,7 +64,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
             left as f64,
         );
     }
-    if let Some(free) = member.core.write_space.disk_free() {
+    if let Some(free) = member.node.write_space.disk_free() {
         gauge(
             "kvorum_disk_free_bytes",
             "Free space on the disk of the database or of the log, whichever has less, in bytes.",
@@ -81,72 +81,72 @@ type PolledGauge = (&'static str, &'static str, fn(&Member) -> f64);
 
 const POLLED_GAUGES: &[PolledGauge] = &[
     ("etcd_debugging_auth_revision", "The current revision of auth store.", |member| {
-        member.core.state.load().auth.revision() as f64
+        member.node.state.load().auth.revision() as f64
     }),
     ("etcd_mvcc_db_open_read_transactions", "Large reads that are running.", |member| {
-        member.core.in_flight.reads() as f64
+        member.node.in_flight.reads() as f64
     }),
     (
         "etcd_debugging_mvcc_db_total_size_in_bytes",
         "The name of etcd 3.4 for etcd_mvcc_db_total_size_in_bytes.",
-        |member| member.core.state.load().store.counted_bytes() as f64,
+        |member| member.node.state.load().store.counted_bytes() as f64,
     ),
     ("kvorum_cluster_level", "The level that all members support, as recorded in the log.", |member| {
-        member.core.state.load().level().into()
+        member.node.state.load().level().into()
     }),
     ("kvorum_supported_level", "The highest level that this member supports.", |_| types::LEVEL.into()),
     (
         "kvorum_api_without_auth",
         "1 if v2 and v3 are served, and only one of them requires authentication.",
         |member| {
-            let replicated = member.core.state.load();
+            let replicated = member.node.state.load();
             bool_to_gauge(
                 member.settings.v2_enabled && replicated.auth.is_enabled() != replicated.v2_auth.is_enabled(),
             )
         },
     ),
     ("etcd_debugging_store_watchers", "Open waits for v2 events.", |member| {
-        member.core.v2_watches.count() as f64
+        member.node.v2_watches.count() as f64
     }),
     ("etcd_disk_defrag_inflight", "1 while the database is being defragmented, else 0.", |member| {
         bool_to_gauge(member.defragmenter.is_running())
     }),
     ("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.", |member| {
-        bool_to_gauge(member.core.shared.leader() != MemberId(0))
+        bool_to_gauge(member.node.shared.leader() != MemberId(0))
     }),
     ("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.", |member| {
-        bool_to_gauge(member.core.shared.is_leader())
+        bool_to_gauge(member.node.shared.is_leader())
     }),
     ("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.", |member| {
-        bool_to_gauge(member.core.state.load().members.is_learner(member.id))
+        bool_to_gauge(member.node.state.load().members.is_learner(member.id))
     }),
     (
         "etcd_server_proposals_committed_total",
         "The total number of consensus proposals committed.",
-        |member| member.core.shared.commit().0 as f64,
+        |member| member.node.shared.commit().0 as f64,
     ),
     ("etcd_server_proposals_applied_total", "The total number of consensus proposals applied.", |member| {
-        member.core.shared.applied().0 as f64
+        member.node.shared.applied().0 as f64
     }),
     ("etcd_server_proposals_pending", "The current number of pending proposals to commit.", |member| {
-        member.core.in_flight.writes() as f64
+        member.node.in_flight.writes() as f64
     }),
     ("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", |member| {
         // As in etcd, -1 means that there is none.
-        member.core.write_space.quota_bytes().map_or(-1.0, |bytes| bytes as f64)
+        member.node.write_space.quota_bytes().map_or(-1.0, |bytes| bytes as f64)
     }),
     (
         "etcd_mvcc_db_total_size_in_bytes",
         "Size of the v3 keyspace that counts towards the quota, in bytes.",
-        |member| member.core.state.load().store.counted_bytes() as f64,
+        |member| member.node.state.load().store.counted_bytes() as f64,
     ),
     (
         "etcd_mvcc_db_total_size_in_use_in_bytes",
         "Total size of the underlying database logically in use in bytes.",
-        |member| member.core.state.load().store.counted_bytes_in_use() as f64,
+        |member| member.node.state.load().store.counted_bytes_in_use() as f64,
     ),
     ("etcd_debugging_mvcc_keys_total", "Total number of keys.", |member| {
-        member.core.state.load().mvcc.key_count() as f64
+        member.node.state.load().mvcc.key_count() as f64
     }),
     ("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.", |member| {
         member.watch_queue.stats().counts.streams as f64
@@ -161,17 +161,17 @@ const POLLED_GAUGES: &[PolledGauge] = &[
         member.watch_queue.stats().counts.lagging as f64
     }),
     ("etcd_debugging_mvcc_current_revision", "The current revision of store.", |member| {
-        member.core.state.load().mvcc.revision().0 as f64
+        member.node.state.load().mvcc.revision().0 as f64
     }),
     ("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction in store.", |member| {
-        member.core.state.load().mvcc.compacted().0 as f64
+        member.node.state.load().mvcc.compacted().0 as f64
     }),
 ];
 
 impl Metrics {
     /// All metrics of this member in the Prometheus text format.
     pub(crate) fn render(&self, member: &Member) -> String {
-        self.leader_changes.absolute(member.core.shared.leader_changes());
+        self.leader_changes.absolute(member.node.shared.leader_changes());
         for (name, help, look_up) in POLLED_GAUGES {
             self.registry.gauge(name, help, &[]).set(look_up(member));
         }
@@ -188,7 +188,7 @@ impl Metrics {
     }
 
     fn update_alarm_gauges(&self, member: &Member) {
-        let raised = member.core.state.load().alarms.list();
+        let raised = member.node.state.load().alarms.list();
         let mut alarms = self.alarms.lock();
         for alarm in &raised {
             if !alarms.contains(alarm) && alarms.len() < ALARMS_SHOWN_MAX {
@@ -205,7 +205,7 @@ impl Metrics {
 
     fn update_peer_counters(&self, member: &Member) {
         let local = member.id.to_string();
-        for peer in member.core.transport.peers() {
+        for peer in member.node.transport.peers() {
             let remote = peer.id.to_string();
             let registry = &self.registry;
             let count = |name, help, label, number| {
@@ -241,7 +241,7 @@ impl Metrics {
 
     /// Shows the current members, and zeros for those that were removed.
     fn update_member_gauges(&self, member: &Member) {
-        let (replicated, transport) = (member.core.state.load(), &member.core.transport);
+        let (replicated, transport) = (member.node.state.load(), &member.node.transport);
         let (local, peers) = (member.id.to_string(), transport.peers());
         let mut shown = self.members.lock();
         shown.extend(replicated.members.list().iter().map(|known| known.id));

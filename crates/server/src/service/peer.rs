@@ -19,7 +19,7 @@ pub(crate) struct PeerApiHandler {
     outgoing_snapshots: Arc<OutgoingSnapshots>,
     me: MemberId,
     /// Set when the member is complete. A stopped member is not kept alive by this.
-    core: OnceLock<Weak<Node>>,
+    node: OnceLock<Weak<Node>>,
     content_hashes: Arc<ContentHashes>,
 }
 
@@ -30,24 +30,24 @@ impl PeerApiHandler {
         me: MemberId,
         content_hashes: Arc<ContentHashes>,
     ) -> Self {
-        Self { state, outgoing_snapshots, me, core: OnceLock::new(), content_hashes }
+        Self { state, outgoing_snapshots, me, node: OnceLock::new(), content_hashes }
     }
 
-    /// From now on, questions about leases are answered.
-    pub(crate) fn attach_node(&self, core: &Arc<Node>) {
-        self.core.get_or_init(|| Arc::downgrade(core));
+    /// From now on, queries about leases are answered.
+    pub(crate) fn attach_node(&self, node: &Arc<Node>) {
+        self.node.get_or_init(|| Arc::downgrade(node));
     }
 
-    /// Returns `visitor` if it is a known member: only fetches by members are counted.
-    fn known_member(&self, visitor: MemberId) -> Option<MemberId> {
-        self.state.load().members.contains(visitor).then_some(visitor)
+    /// Returns `peer` if it is a known member: only fetches by members are counted.
+    fn known_member(&self, peer: MemberId) -> Option<MemberId> {
+        self.state.load().members.contains(peer).then_some(peer)
     }
 }
 
 impl PeerApi for PeerApiHandler {
     fn version(&self) -> String {
         crate::tasks::upgrade::version_json(
-            self.core.get().and_then(Weak::upgrade).map(|core| core.shared.applied()),
+            self.node.get().and_then(Weak::upgrade).map(|node| node.shared.applied()),
             self.restore_hash(),
         )
     }
@@ -85,23 +85,23 @@ impl PeerApi for PeerApiHandler {
         self.state.load().restore_hash()
     }
 
-    fn inquire(&self, question: Bytes) -> InquiryFuture {
-        let (core, me) = (self.core.get().and_then(Weak::upgrade), self.me);
-        Box::pin(async move { lease::answer_peer(&*core?, me, question).await })
+    fn inquire(&self, query: Bytes) -> InquiryFuture {
+        let (node, me) = (self.node.get().and_then(Weak::upgrade), self.me);
+        Box::pin(async move { lease::answer_peer(&*node?, me, query).await })
     }
 
-    fn snapshot(&self, visitor: MemberId, id: &str) -> io::Result<Option<Bytes>> {
-        Ok(self.outgoing_snapshots.manifest(self.known_member(visitor), id))
+    fn snapshot(&self, peer: MemberId, id: &str) -> io::Result<Option<Bytes>> {
+        Ok(self.outgoing_snapshots.manifest(self.known_member(peer), id))
     }
 
     fn snapshot_piece(
         &self,
-        visitor: MemberId,
+        peer: MemberId,
         id: &str,
         file: &str,
         offset: u64,
         length_max: usize,
     ) -> io::Result<Option<Bytes>> {
-        self.outgoing_snapshots.read_file_chunk(self.known_member(visitor), id, file, offset, length_max)
+        self.outgoing_snapshots.read_file_chunk(self.known_member(peer), id, file, offset, length_max)
     }
 }

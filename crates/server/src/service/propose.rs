@@ -52,23 +52,23 @@ impl Member {
         kind: ProposalKind,
         served: bool,
     ) -> Result<Outcome, ApiError> {
-        // A corrupt member refuses strangers too, and a stranger raises no NOSPACE alarm.
+        // A corrupt member refuses invalid credentials too, and a caller with those raises no NOSPACE alarm.
         self.check_corrupt(served)?;
-        let author = self.core.identify_caller(caller)?;
+        let author = self.node.identify_caller(caller)?;
         let timer = command.label().map(|label| self.metrics.work.durations.start_request(label));
         self.check_space(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
         set_prefix(first_key(&command));
         self.reserve_rows(&command).await?;
-        let mut rounds = 1..AUTH_ATTEMPTS_MAX;
+        let mut attempts = 1..AUTH_ATTEMPTS_MAX;
         let outcome = loop {
             let outcome = self.propose(command.encode_by(&author), kind).await?;
             if !matches!(outcome.result, Err(CommandError::Auth(AuthOpError::OldRevision)))
-                || rounds.next().is_none()
+                || attempts.next().is_none()
             {
                 break outcome;
             }
-            let again = self.core.identify_caller(caller)?;
+            let again = self.node.identify_caller(caller)?;
             if again == author {
                 break outcome;
             }
@@ -81,34 +81,34 @@ impl Member {
     }
 
     fn check_corrupt(&self, served: bool) -> Result<(), ApiError> {
-        if served && self.core.shared.is_corrupt() { Err(ApiError::Corrupt) } else { Ok(()) }
+        if served && self.node.shared.is_corrupt() { Err(ApiError::Corrupt) } else { Ok(()) }
     }
 
     async fn check_space(&self, command: &Command) -> Result<(), ApiError> {
-        if self.core.write_space.is_full() && needs_space(command) {
+        if self.node.write_space.is_full() && needs_space(command) {
             Err(self.refuse_for_space().await)
         } else {
             Ok(())
         }
     }
 
-    /// Refuses what applying would refuse, so that strangers cannot fill the log. Returns the author for the command.
+    /// Refuses what applying would refuse, so that unauthorized clients cannot fill the log. Returns the author for the command.
     async fn authorize_write(
         &self,
         caller: &Caller,
         author: Author,
         command: &Command,
     ) -> Result<Author, ApiError> {
-        if self.core.authorize_command(&author, command).is_ok() {
+        if self.node.authorize_command(&author, command).is_ok() {
             return Ok(author);
         }
         // The local state may be old.
         self.catch_up(Consistency::Linearizable).await?;
-        let author = self.core.identify_caller(caller)?;
-        match self.core.authorize_command(&author, command) {
+        let author = self.node.identify_caller(caller)?;
+        match self.node.authorize_command(&author, command) {
             Ok(()) => Ok(author),
             // Users or roles have just changed. A signed token keeps its revision, and stays refused.
-            Err(AuthOpError::OldRevision) if self.core.identify_caller(caller)? != author => Ok(author),
+            Err(AuthOpError::OldRevision) if self.node.identify_caller(caller)? != author => Ok(author),
             Err(why) => Err(authenticator::auth_error(why)),
         }
     }
@@ -118,15 +118,15 @@ impl Member {
         if data.len() > self.settings.limits.request_bytes_max {
             return Err(ApiError::RequestTooLarge);
         }
-        if self.core.shared.has_ended() {
+        if self.node.shared.has_ended() {
             return Err(ApiError::Stopped);
         }
-        let mut pending = self.core.in_flight.start_write(data.len());
+        let mut pending = self.node.in_flight.start_write(data.len());
         pending.permit = self.admit_write(&data).await?;
         let (reply, outcome) = oneshot::channel();
         let ticket = WriteTicket::for_client(reply, pending);
-        if self.core.driver.queue_proposal(data, kind, ticket).map_err(queue_error)? {
-            self.core.step_soon();
+        if self.node.driver.queue_proposal(data, kind, ticket).map_err(queue_error)? {
+            self.node.step_soon();
         }
         let mut unanswered = FailedProposalGuard(Some(&self.metrics.proposals_failed));
         let outcome = timeout(self.settings.request_timeout, outcome).await;
@@ -140,7 +140,7 @@ impl Member {
             }
             // The ticket was dropped without an outcome: the member is stopping, or a snapshot replaced its state.
             Ok(Err(_)) => {
-                Err(if self.core.shared.has_ended() { ApiError::Stopped } else { ApiError::TimedOut })
+                Err(if self.node.shared.has_ended() { ApiError::Stopped } else { ApiError::TimedOut })
             }
             Err(_) => {
                 self.metrics.proposals_failed.increment(1);
@@ -154,7 +154,7 @@ impl Member {
             ProposeError::Overtaken | ProposeError::NotLeader => ApiError::LeaderChanged,
             ProposeError::ChangePending => ApiError::ChangePending,
             ProposeError::NotCaughtUp => ApiError::LearnerNotReady,
-            ProposeError::NoRoom if self.core.shared.leader() == MemberId(0) => self.timeout_error(),
+            ProposeError::NoRoom if self.node.shared.leader() == MemberId(0) => self.timeout_error(),
             ProposeError::NoRoom => ApiError::TooManyRequests,
         }
     }
@@ -165,11 +165,11 @@ impl Member {
     #[cold]
     pub(crate) async fn refuse_for_space(&self) -> ApiError {
         let alarm = Alarm { member: self.id, kind: AlarmKind::NoSpace };
-        let write_space = &self.core.write_space;
+        let write_space = &self.node.write_space;
         if !write_space.needs_alarm() {
             return ApiError::NoSpace;
         }
-        let is_raised = self.core.state.load().alarms.contains(alarm);
+        let is_raised = self.node.state.load().alarms.contains(alarm);
         if !is_raised && let Some(_raising) = write_space.try_begin_alarm() {
             // The client gets the same error if this fails, and the next write tries again.
             let _raised = self

@@ -1,7 +1,7 @@
-//! Answers a range in parts. All parts show the same revision.
+//! Answers a range in chunks. All chunks show the same revision.
 //!
-//! Between two parts, only the position is kept. If the revision is compacted meanwhile, the stream ends with an
-//! error. The parts are in key order. As in etcd, a sort target without a direction sorts within each part.
+//! Between two chunks, only the position is kept. If the revision is compacted meanwhile, the stream ends with an
+//! error. The chunks are in key order. As in etcd, a sort target without a direction sorts within each chunk.
 
 use std::sync::Arc;
 
@@ -17,15 +17,15 @@ use crate::node::Node;
 use crate::service::admit::{queue_full_error, read_blocking, set_prefix, thread_queue};
 use crate::service::read_cost::ReadCost;
 
-/// A part ends with the pair that reaches this size, in bytes.
+/// A chunk ends with the pair that reaches this size, in bytes.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 
-/// The maximum number of pairs in a part.
+/// The maximum number of pairs in a chunk.
 const CHUNK_KEYS_MAX: usize = 16 << 10;
 
-/// A range that is being answered in parts.
+/// A range that is being answered in chunks.
 struct RangeChunks {
-    core: Arc<Node>,
+    node: Arc<Node>,
     caller: Caller,
     /// The requested range. The caller must be allowed to read it as long as the stream lasts.
     range: KeyRange,
@@ -33,7 +33,7 @@ struct RangeChunks {
     at: Revision,
     keys_only: bool,
     target: SortTarget,
-    /// `None` after the last part.
+    /// `None` after the last chunk.
     rest: Option<KeyRange>,
     /// Pairs that may still be sent; `None` means no limit.
     left: Option<u64>,
@@ -43,7 +43,7 @@ struct RangeChunks {
 }
 
 impl Member {
-    /// Starts to answer a range in parts.
+    /// Starts to answer a range in chunks.
     pub(crate) async fn range_stream_for(
         &self,
         caller: &Caller,
@@ -57,14 +57,14 @@ impl Member {
         if query.mod_bounds.is_bounded() || query.create_bounds.is_bounded() {
             return Err(ApiError::StreamFiltered);
         }
-        let may_read = || self.core.authorize(caller)?.permissions.read(&query.range).map_err(auth_error);
+        let may_read = || self.node.authorize(caller)?.permissions.read(&query.range).map_err(auth_error);
         if may_read().is_err() {
             // The local state may be old.
             self.linearize(consistency).await?;
             may_read()?;
         }
         set_prefix(Some(&query.range.start));
-        let cost = ReadCost::for_range(&self.core.state.load().mvcc, &query);
+        let cost = ReadCost::for_range(&self.node.state.load().mvcc, &query);
         // Before the read index, which may release streams in another order than that in which their client reads them.
         reserve_chunk(cost).await?;
         self.linearize(consistency).await?;
@@ -84,10 +84,10 @@ impl Member {
             Ok((at, current, count, query.keys_only, query.count_only))
         };
         let (at, current, count, keys_only, count_only) =
-            read_blocking(&self.core, queue, begin).await?.map_err(|error| self.read_error(error))?;
+            read_blocking(&self.node, queue, begin).await?.map_err(|error| self.read_error(error))?;
         let left = if count_only { Some(0) } else { (limit > 0).then_some(limit) };
         Ok(Box::new(RangeChunks {
-            core: Arc::clone(&self.core),
+            node: Arc::clone(&self.node),
             caller: caller.clone(),
             range: range.clone(),
             header: self.header_at(current),
@@ -102,7 +102,7 @@ impl Member {
     }
 }
 
-/// Waits for the memory of one part, which the stream keeps until it ends. If it had to wait again for each part, a client
+/// Waits for the memory of one chunk, which the stream keeps until it ends. If it had to wait again for each chunk, a client
 /// that reads its streams one after the other could wait for memory that its later streams hold.
 async fn reserve_chunk(cost: ReadCost) -> Result<(), ApiError> {
     let Some(request) = Request::current() else { return Ok(()) };
@@ -119,10 +119,10 @@ async fn reserve_chunk(cost: ReadCost) -> Result<(), ApiError> {
 impl RangeStream for RangeChunks {
     async fn next(&mut self) -> Result<Option<Reply<RangeReply>>, ApiError> {
         let Some(range) = self.rest.clone() else { return Ok(None) };
-        if self.core.shared.has_ended() {
+        if self.node.shared.has_ended() {
             return Err(ApiError::Stopped);
         }
-        let authorization = self.core.authorize(&self.caller)?;
+        let authorization = self.node.authorize(&self.caller)?;
         authorization.permissions.read(&self.range).map_err(auth_error)?;
         let keys_max = self.left.map_or(CHUNK_KEYS_MAX, |left| CHUNK_KEYS_MAX.min(left as usize));
         let (kvs, rest) = if keys_max == 0 {
@@ -134,17 +134,17 @@ impl RangeStream for RangeChunks {
                 bytes_max: CHUNK_BYTES_MAX,
                 keys_only: keys_only && target != SortTarget::Value,
             };
-            read_blocking(&self.core, Queue::Reads, move |replicated| {
+            read_blocking(&self.node, Queue::Reads, move |replicated| {
                 replicated
                     .mvcc
                     .page(&range, at, limits)
                     .map(|page| (sort_chunk(page.kvs, target, keys_only), page.rest))
             })
             .await?
-            .map_err(|error| self.core.read_error(error))?
+            .map_err(|error| self.node.read_error(error))?
         };
-        if !self.core.is_auth_current(&authorization) {
-            self.core.authorize(&self.caller)?.permissions.read(&self.range).map_err(auth_error)?;
+        if !self.node.is_auth_current(&authorization) {
+            self.node.authorize(&self.caller)?.permissions.read(&self.range).map_err(auth_error)?;
         }
         self.sent += kvs.len() as u64;
         self.left = self.left.map(|left| left.saturating_sub(kvs.len() as u64));

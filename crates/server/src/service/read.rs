@@ -30,7 +30,7 @@ impl Drop for FailedReadGuard<'_> {
 impl Member {
     /// Waits until this member may answer a client's read.
     pub(crate) async fn linearize(&self, consistency: Consistency) -> Result<(), ApiError> {
-        if self.core.shared.is_corrupt() {
+        if self.node.shared.is_corrupt() {
             return Err(ApiError::Corrupt);
         }
         self.catch_up(consistency).await
@@ -38,7 +38,7 @@ impl Member {
 
     /// Waits until this member has applied everything that was committed when the read began.
     pub(crate) async fn catch_up(&self, consistency: Consistency) -> Result<(), ApiError> {
-        if self.core.shared.has_ended() {
+        if self.node.shared.has_ended() {
             return Err(ApiError::Stopped);
         }
         if consistency == Consistency::Serializable {
@@ -50,26 +50,26 @@ impl Member {
     /// Like a linearizable [`Self::catch_up`], and returns the leader that was confirmed meanwhile.
     pub(crate) async fn read_index(&self) -> Result<ConfirmedLeader, ApiError> {
         let mut unconfirmed = FailedReadGuard(Some((self, Instant::now())));
-        match timeout(self.settings.request_timeout, self.core.read_index()).await {
+        match timeout(self.settings.request_timeout, self.node.read_index()).await {
             Ok(Ok(Some(leader))) => {
                 unconfirmed.0 = None;
                 Ok(leader)
             }
             Ok(Err(why)) => Err(queue_error(why)),
-            Ok(Ok(None)) if self.core.shared.has_ended() => Err(ApiError::Stopped),
+            Ok(Ok(None)) if self.node.shared.has_ended() => Err(ApiError::Stopped),
             // There was no leader for too long.
             Ok(Ok(None)) | Err(_) => Err(self.timeout_error()),
         }
     }
 
-    /// Converts the error of a failed read; see [`Node::read_error`].
+    /// Converts the error of a failed read; see [`crate::node::Node::read_error`].
     pub(crate) fn read_error(&self, error: ReadError) -> ApiError {
-        self.core.read_error(error)
+        self.node.read_error(error)
     }
 
     // Distinguishes the same cases as etcd.
     pub(crate) fn timeout_error(&self) -> ApiError {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         let leader = shared.leader();
         if leader == MemberId(0) {
             return ApiError::TimedOut;
@@ -82,26 +82,26 @@ impl Member {
         let is_reached = if leader == self.id {
             self.reaches_quorum(waited)
         } else {
-            self.core.transport.peers().iter().any(|peer| peer.id == leader && is_connected(peer, waited))
+            self.node.transport.peers().iter().any(|peer| peer.id == leader && is_connected(peer, waited))
         };
         if is_reached { ApiError::TimedOut } else { ApiError::TimedOutConnectionLost }
     }
 
     // Whether a majority of the voters has been connected for this long.
     fn reaches_quorum(&self, span: Duration) -> bool {
-        let voters = self.core.state.load().members.voters();
-        let peers = self.core.transport.peers();
+        let voters = self.node.state.load().members.voters();
+        let peers = self.node.transport.peers();
         let reached = peers.iter().filter(|peer| voters.contains(&peer.id) && is_connected(peer, span));
         reached.count() + usize::from(voters.contains(&self.id)) > voters.len() / 2
     }
 
     /// The current revision of the keyspace.
     pub(crate) fn revision(&self) -> Revision {
-        self.core.state.load().mvcc.revision()
+        self.node.state.load().mvcc.revision()
     }
 
     pub(crate) fn header_at(&self, revision: Revision) -> Header {
-        Header { cluster: self.cluster, member: self.id, revision, term: self.core.shared.term() }
+        Header { cluster: self.cluster, member: self.id, revision, term: self.node.shared.term() }
     }
 
     pub(crate) fn reply<T>(&self, revision: Revision, body: T) -> Reply<T> {
@@ -109,7 +109,7 @@ impl Member {
     }
 
     pub(crate) fn v2_reply(&self, result: Result<Arc<v2::Event>, v2::V2Error>) -> V2Reply {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         V2Reply { result, raft_index: shared.commit(), raft_term: shared.term() }
     }
 

@@ -12,16 +12,16 @@ use crate::member::Member;
 impl Member {
     /// See [`api::Member::stats`].
     pub(crate) fn v2_stats(&self) -> Stats {
-        let (shared, counts) = (&self.core.shared, &self.core.shared.v2_stats);
+        let (shared, counts) = (&self.node.shared, &self.node.shared.v2_stats);
         let (leader, now) = (shared.leader(), Timestamp(self.clock.wall_ns()));
         let age = i64::try_from(shared.uptime().as_nanos()).unwrap_or(i64::MAX);
         let (appends_sent, appends_received) = counts.append_counts();
-        let peers = self.core.transport.peers().into_iter();
+        let peers = self.node.transport.peers().into_iter();
         let mut peers: Vec<_> = peers
             .map(|peer| PeerStats { id: peer.id, latency: counts.latency(peer.id), failures: peer.losses })
             .collect();
         peers.sort_unstable_by_key(|peer| peer.id);
-        let me = self.core.state.load().members.get(self.id);
+        let me = self.node.state.load().members.get(self.id);
         Stats {
             name: me.map(|me| me.name).unwrap_or_default(),
             id: self.id,
@@ -37,13 +37,13 @@ impl Member {
             appends_received,
             appends_sent,
             peers,
-            keyspace: KeyspaceStats { watchers: self.core.v2_watches.count() as u64, ..counts.keyspace() },
+            keyspace: KeyspaceStats { watchers: self.node.v2_watches.count() as u64, ..counts.keyspace() },
         }
     }
 
     /// See [`api::Member::raft_stats`].
     pub(crate) fn collect_raft_stats(&self) -> RaftStats {
-        let status = self.core.driver.status();
+        let status = self.node.driver.status();
         let mut progress: Vec<Progress> = status
             .peers
             .iter()
@@ -74,7 +74,7 @@ impl Member {
                 Role::Candidate => RaftRole::Candidate,
                 Role::Leader => RaftRole::Leader,
             },
-            applied: self.core.shared.applied(),
+            applied: self.node.shared.applied(),
             progress,
             transferee: status.transferee,
         }

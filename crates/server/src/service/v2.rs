@@ -13,7 +13,7 @@ use crate::state::replicated::ReplicatedState;
 impl Member {
     /// Reads a file or lists a directory.
     pub(crate) async fn v2_read(&self, get: &Get) -> Result<Result<Event, V2Error>, ApiError> {
-        let small = self.core.state.load().v2.get_within(get, self.now(), INLINE_BYTES_MAX);
+        let small = self.node.state.load().v2.get_within(get, self.now(), INLINE_BYTES_MAX);
         match small.filter(|found| try_reserve(result_bytes(found))) {
             Some(found) => Ok(found),
             // Boxed, so that small reads need no memory for it.
@@ -22,13 +22,13 @@ impl Member {
     }
 
     async fn v2_read_large(&self, get: Get) -> Result<Result<Event, V2Error>, ApiError> {
-        let mut bytes = self.core.state.load().v2.response_bytes(&get, INLINE_BYTES_MAX);
+        let mut bytes = self.node.state.load().v2.response_bytes(&get, INLINE_BYTES_MAX);
         // Each step costs less than the read that it admits.
         for bytes_max in [Queue::MEDIUM_RESPONSE_BYTES_MAX, usize::MAX] {
             if bytes.is_none() {
                 let get = get.clone();
                 let measure = move |state: &ReplicatedState| state.v2.response_bytes(&get, bytes_max);
-                bytes = read_blocking(&self.core, Queue::for_work(bytes_max), measure).await?;
+                bytes = read_blocking(&self.node, Queue::for_work(bytes_max), measure).await?;
             }
         }
         let bytes = bytes.unwrap_or(usize::MAX);

@@ -20,11 +20,11 @@ fn set_user(name: &str) {
 #[async_trait]
 impl V2Auth for Member {
     fn is_enabled(&self) -> bool {
-        self.core.state.load().v2_auth.is_enabled()
+        self.node.state.load().v2_auth.is_enabled()
     }
 
     async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, ApiError> {
-        let users = || self.core.state.load();
+        let users = || self.node.state.load();
         if !users().v2_auth.is_enabled() {
             return Ok(true);
         }
@@ -51,19 +51,19 @@ impl V2Auth for Member {
     }
 
     fn users(&self) -> Vec<User> {
-        self.core.state.load().v2_auth.users()
+        self.node.state.load().v2_auth.users()
     }
 
     fn user(&self, name: &str) -> Option<User> {
-        self.core.state.load().v2_auth.user(name)
+        self.node.state.load().v2_auth.user(name)
     }
 
     fn roles(&self) -> Vec<Role> {
-        self.core.state.load().v2_auth.roles()
+        self.node.state.load().v2_auth.roles()
     }
 
     fn role(&self, name: &str) -> Option<Role> {
-        self.core.state.load().v2_auth.role(name)
+        self.node.state.load().v2_auth.role(name)
     }
 
     async fn change(

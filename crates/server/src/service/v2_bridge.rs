@@ -22,10 +22,10 @@ impl Member {
     pub(crate) async fn bridged_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
         self.linearize(consistency).await?;
         let now = self.now();
-        let bridging = Arc::clone(&self.core.v2_bridge);
-        let layout = bridging.layout().ok_or_else(unexpected_outcome)?;
+        let v2_bridge = Arc::clone(&self.node.v2_bridge);
+        let layout = v2_bridge.layout().ok_or_else(unexpected_outcome)?;
         let file = {
-            let replicated = self.core.state.load();
+            let replicated = self.node.state.load();
             get_file(layout, &replicated.mvcc, &replicated.leases, &get.path, now)
         };
         let recursive = get.recursive;
@@ -36,22 +36,22 @@ impl Member {
             // A directory has any size.
             let cost = ReadCost { is_uncertain: true, ..ReadCost::default() };
             let read = |state: &ReplicatedState,
-                        (bridging, get, now): &(Arc<V2Bridge>, Get, Timestamp),
+                        (v2_bridge, get, now): &(Arc<V2Bridge>, Get, Timestamp),
                         bytes_max| {
-                let layout = bridging.layout().expect("the layout does not change");
+                let layout = v2_bridge.layout().expect("the layout does not change");
                 self::get(layout, &state.mvcc, &state.leases, get, *now, bytes_max)
             };
-            let found = self.read_admitted(&(bridging, get, now), cost, read, result_bytes).await?;
+            let found = self.read_admitted(&(v2_bridge, get, now), cost, read, result_bytes).await?;
             found.map_err(|error| self.read_error(error))?
         };
-        self.core.shared.v2_stats.count_read(result.is_ok());
+        self.node.shared.v2_stats.count_read(result.is_ok());
         self.metrics.operations.count_v2_read(recursive, result.is_ok());
         Ok(self.v2_reply(result.map(Arc::new)))
     }
 
     /// Executes a v2 write on v3 keys; its expiry is absolute.
     pub(crate) async fn bridged_write(&self, write: Write, now: Timestamp) -> Result<V2Reply, ApiError> {
-        let layout = self.core.v2_bridge.layout().ok_or_else(unexpected_outcome)?;
+        let layout = self.node.v2_bridge.layout().ok_or_else(unexpected_outcome)?;
         let action = operations::action_of(&write);
         let command =
             Command::BridgedV2 { prefix: layout.prefix().clone(), write, now, lease: random_lease_id() };
@@ -61,7 +61,7 @@ impl Member {
         };
         if result.is_err() {
             self.metrics.operations.count_v2_rejected(action);
-            self.core.shared.v2_stats.count_rejected(action);
+            self.node.shared.v2_stats.count_rejected(action);
         }
         Ok(self.v2_reply(result))
     }

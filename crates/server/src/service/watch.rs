@@ -22,7 +22,7 @@ pub(crate) struct MemberWatchStream {
     // Taken from the outbox, but not returned yet.
     replies: VecDeque<Reply>,
     guard: WatchAuthorizer,
-    core: Arc<Node>,
+    node: Arc<Node>,
     operations: Arc<OperationCounters>,
     cluster: ClusterId,
     member: MemberId,
@@ -35,7 +35,7 @@ impl Member {
         caller: Caller,
         requires_leader: bool,
     ) -> Result<MemberWatchStream, ApiError> {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         if shared.has_ended() {
             return Err(ApiError::Stopped);
         }
@@ -49,8 +49,8 @@ impl Member {
             client: self.watch_queue.open(requires_leader)?,
             watch_queue: Arc::clone(&self.watch_queue),
             replies: VecDeque::new(),
-            guard: WatchAuthorizer::new(caller, &self.core),
-            core: Arc::clone(&self.core),
+            guard: WatchAuthorizer::new(caller, &self.node),
+            node: Arc::clone(&self.node),
             operations: Arc::clone(&self.metrics.operations),
             cluster: self.cluster,
             member: self.id,
@@ -67,7 +67,7 @@ impl MemberWatchStream {
     }
 
     fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, ApiError>> {
-        for id in self.guard.recheck_permissions(&self.core)? {
+        for id in self.guard.recheck_permissions(&self.node)? {
             self.send(|client| HubMessage::Cancel(client, id));
         }
         loop {
@@ -91,7 +91,7 @@ impl MemberWatchStream {
     /// The next refusal, or the next reply that was taken from the outbox and that the client may see.
     fn pop_reply(&mut self) -> Option<Reply> {
         if let Some(refused) = self.guard.take_refused() {
-            let revision = self.core.state.load().mvcc.revision();
+            let revision = self.node.state.load().mvcc.revision();
             return Some(Reply { id: WatchId::NONE, revision, body: Body::Refused(refused) });
         }
         let Self { replies, guard, .. } = self;
@@ -101,7 +101,7 @@ impl MemberWatchStream {
     fn finish_reply(&mut self, reply: Reply) -> WatchReply {
         let Reply { id, revision, body } = reply;
         let header =
-            Header { cluster: self.cluster, member: self.member, revision, term: self.core.shared.term() };
+            Header { cluster: self.cluster, member: self.member, revision, term: self.node.shared.term() };
         let denied = matches!(body, Body::Canceled { .. }) && self.guard.remove_watch(id);
         WatchReply { header, id, body: to_watch_body(body, denied) }
     }
@@ -109,7 +109,7 @@ impl MemberWatchStream {
 
 impl WatchStream for MemberWatchStream {
     fn create(&mut self, spec: WatchSpec) {
-        if !self.guard.authorize_create(&self.core, &spec.range) {
+        if !self.guard.authorize_create(&self.node, &spec.range) {
             return;
         }
         self.send(|client| HubMessage::Create(client, Box::new(spec)));

@@ -44,14 +44,14 @@ enum PendingCreate {
 }
 
 impl WatchAuthorizer {
-    pub(crate) fn new(caller: Caller, core: &Node) -> Self {
-        let stamp = core.state.load().auth.enabled_revision();
+    pub(crate) fn new(caller: Caller, node: &Node) -> Self {
+        let stamp = node.state.load().auth.enabled_revision();
         Self { caller, stamp, untracked: false, untracked_pending: 0, tracked: None }
     }
 
     /// Whether a watch may be created. A refusal is kept for [`WatchAuthorizer::take_refused`].
-    pub(crate) fn authorize_create(&mut self, core: &Node, range: &KeyRange) -> bool {
-        if !core.state.load().auth.is_enabled() {
+    pub(crate) fn authorize_create(&mut self, node: &Node, range: &KeyRange) -> bool {
+        if !node.state.load().auth.is_enabled() {
             self.untracked = true;
             match &mut self.tracked {
                 Some(tracked) if !tracked.pending.is_empty() => {
@@ -61,12 +61,12 @@ impl WatchAuthorizer {
             }
             return true;
         }
-        let authorization = core.authorize(&self.caller);
-        let entered = authorization.and_then(|authorization| {
+        let authorization = node.authorize(&self.caller);
+        let authorized = authorization.and_then(|authorization| {
             authorization.permissions.read(range).map_err(auth_error).map(|()| authorization)
         });
         let tracked = self.tracked.get_or_insert_default();
-        match entered {
+        match authorized {
             Ok(authorization) => {
                 if let Author::User(identity) = authorization.author {
                     tracked.user = Some(identity);
@@ -74,8 +74,8 @@ impl WatchAuthorizer {
                 tracked.pending.push_back(PendingCreate::Permitted(range.clone()));
                 true
             }
-            Err(fault) => {
-                tracked.pending.push_back(PendingCreate::Refused(cancel_reason(&fault)));
+            Err(error) => {
+                tracked.pending.push_back(PendingCreate::Refused(cancel_reason(&error)));
                 false
             }
         }
@@ -90,8 +90,8 @@ impl WatchAuthorizer {
     }
 
     /// Checks for changes, and returns the watches that are no longer permitted. An error ends the stream.
-    pub(crate) fn recheck_permissions(&mut self, core: &Node) -> Result<Vec<WatchId>, ApiError> {
-        let replicated = core.state.load();
+    pub(crate) fn recheck_permissions(&mut self, node: &Node) -> Result<Vec<WatchId>, ApiError> {
+        let replicated = node.state.load();
         let stamp = replicated.auth.enabled_revision();
         if stamp == self.stamp {
             return Ok(Vec::new());
@@ -105,8 +105,9 @@ impl WatchAuthorizer {
         }
         let Some(tracked) = &mut self.tracked else { return Ok(Vec::new()) };
         // A token becomes invalid with the user's password; a certificate stands for a name in any case.
-        let is_known = |who: &&Identity| self.caller.token.is_none() || replicated.auth.is_still_valid(who);
-        let rights = tracked.user.as_ref().filter(is_known).and_then(|who| replicated.auth.rights(&who.user));
+        let is_known = |user: &&Identity| self.caller.token.is_none() || replicated.auth.is_still_valid(user);
+        let rights =
+            tracked.user.as_ref().filter(is_known).and_then(|user| replicated.auth.rights(&user.user));
         let may = |range: &KeyRange| {
             rights.as_ref().is_some_and(|rights| rights.is_root || rights.read.cover(range))
         };
@@ -156,8 +157,8 @@ impl WatchAuthorizer {
 }
 
 /// Why a watch was refused: the text of a gRPC error, as in etcd.
-pub(crate) fn cancel_reason(fault: &ApiError) -> &'static str {
-    match fault {
+pub(crate) fn cancel_reason(error: &ApiError) -> &'static str {
+    match error {
         ApiError::UserEmpty => "rpc error: code = InvalidArgument desc = etcdserver: user name is empty",
         ApiError::InvalidAuthToken => {
             "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"

@@ -15,7 +15,7 @@ pub(crate) struct InFlightRequests {
 pub(crate) struct PendingWrite {
     in_flight: Arc<InFlightRequests>,
     bytes: usize,
-    /// Its place on the way through Raft, once it is admitted.
+    /// Its share of the scheduler's write queue, once it is admitted.
     pub(crate) permit: Option<admission::Permit>,
 }
 

@@ -31,7 +31,7 @@ const FILLING_BYTES_MIN: u64 = 1 << 20;
 /// The space that is left for writes.
 pub(crate) struct WriteSpace {
     quota_bytes: Option<u64>,
-    // Logical bytes put into the v3 keyspace since the database was opened, as of the last applied run.
+    // Logical bytes put into the v3 keyspace since the database was opened, as of the last applied batch.
     written: AtomicU64,
     // The value of `written` at which the quota is reached.
     written_max: AtomicU64,
@@ -86,7 +86,7 @@ impl WriteSpace {
     }
 
     /// Whether the disk is almost full, and its free space can be relied on for reclaiming. While another program is still
-    /// filling it, the flush of a defragmentation may find no room, which stops the member.
+    /// filling it, the flush of a defragmentation may find no space, which stops the member.
     pub(crate) fn may_reclaim(&self) -> bool {
         self.is_disk_low() && !self.disk_filling.load(Ordering::Relaxed)
     }
@@ -133,11 +133,11 @@ impl WriteSpace {
     }
 
     /// Records the free space of the disk, and whether it is too little.
-    pub(crate) fn record_disk_space(&self, free: u64, room: u64, short: bool) {
-        self.maintenance_budget.store(room, Ordering::Relaxed);
+    pub(crate) fn record_disk_space(&self, free: u64, budget: u64, is_low: bool) {
+        self.maintenance_budget.store(budget, Ordering::Relaxed);
         let lost = self.disk_free.swap(free, Ordering::Relaxed).saturating_sub(free);
         self.disk_filling.store(lost >= FILLING_BYTES_MIN, Ordering::Relaxed);
-        self.disk_low.store(short, Ordering::Relaxed);
+        self.disk_low.store(is_low, Ordering::Relaxed);
     }
 
     /// Whether writes that need space must be rejected.
@@ -173,8 +173,8 @@ impl WriteSpace {
     /// Measures the size of the v2 keyspace.
     pub(crate) fn measure_v2(&self, replicated: &ReplicatedState) {
         let size = v2_bytes(replicated);
-        let inherited = replicated.imported_v2_bytes.min(IMPORTED_V2_BYTES_MAX);
-        let is_full = self.quota_bytes.is_some_and(|quota| size >= quota.saturating_add(inherited));
+        let imported = replicated.imported_v2_bytes.min(IMPORTED_V2_BYTES_MAX);
+        let is_full = self.quota_bytes.is_some_and(|quota| size >= quota.saturating_add(imported));
         if !self.v2_full.swap(is_full, Ordering::Relaxed) && is_full {
             tracing::error!(
                 { "v2-size-bytes" } = size,
@@ -189,16 +189,16 @@ impl WriteSpace {
         // Read before the size, so that concurrent writes are counted twice rather than not at all.
         let written = store.logical_put_bytes();
         let size = store.counted_bytes();
-        let brim =
+        let written_max =
             self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
-        self.written_max.store(brim, Ordering::Relaxed);
-        self.over_quota.store(store.logical_put_bytes() >= brim, Ordering::Relaxed);
+        self.written_max.store(written_max, Ordering::Relaxed);
+        self.over_quota.store(store.logical_put_bytes() >= written_max, Ordering::Relaxed);
         size
     }
 }
 
-fn check_fits(bytes: u64, room: u64) -> Result<(), String> {
-    if bytes < room { Ok(()) } else { Err("the disk is almost full: free some space first".to_owned()) }
+fn check_fits(bytes: u64, budget: u64) -> Result<(), String> {
+    if bytes < budget { Ok(()) } else { Err("the disk is almost full: free some space first".to_owned()) }
 }
 
 /// The size that counts towards the budget of v2. Its files can be smaller than its nodes, by compression, and larger,

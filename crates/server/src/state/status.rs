@@ -10,7 +10,7 @@ use types::{Index, MemberId, Revision, Term};
 
 use crate::metrics::v2_stats::V2StatsCounters;
 
-/// The log is kept for the archive up to this many bytes. Then the archive gets a gap, and the member continues.
+/// The WAL is kept for the archive up to this many bytes. Then the archive gets a gap, and the member continues.
 const UNARCHIVED_BYTES_MAX: u64 = 1 << 30;
 
 /// Why a member no longer takes part in the cluster.
@@ -53,7 +53,7 @@ pub(crate) struct SharedStatus {
     released: AtomicU64,
     // All ones if there is no archive.
     archived: AtomicU64,
-    /// Bytes of log applied since the start that are certainly in the archive.
+    /// Bytes of WAL applied since the start that are certainly in the archive.
     archived_bytes: AtomicU64,
     end: watch::Sender<Option<StopReason>>,
     stopping: watch::Sender<bool>,
@@ -105,7 +105,7 @@ impl SharedStatus {
         self.applied.store(index.0, Ordering::Release);
     }
 
-    /// Bytes of log applied since the start.
+    /// Bytes of WAL applied since the start.
     pub(crate) fn applied_bytes(&self) -> u64 {
         self.applied_bytes.load(Ordering::Relaxed)
     }
@@ -116,7 +116,7 @@ impl SharedStatus {
         Index(self.released.load(Ordering::Relaxed))
     }
 
-    /// The log after this entry is still needed for the archive, unless that is too far behind. The archive itself may be
+    /// The WAL after this entry is still needed for the archive, unless that is too far behind. The archive itself may be
     /// unable to say so, because its directory hangs.
     pub(crate) fn archived(&self) -> Index {
         let is_lost = self.unarchived_bytes() > UNARCHIVED_BYTES_MAX;
@@ -128,7 +128,7 @@ impl SharedStatus {
         self.archived.store(index.0, Ordering::Release);
     }
 
-    /// Bytes of log that were applied and may not be in the archive.
+    /// Bytes of WAL that were applied and may not be in the archive.
     pub(crate) fn unarchived_bytes(&self) -> u64 {
         self.applied_bytes().saturating_sub(self.archived_bytes.load(Ordering::Relaxed))
     }
@@ -143,19 +143,19 @@ impl SharedStatus {
     }
 
     /// Returns the previous leader, as far as this member knows.
-    pub(crate) fn set_raft_state(&self, standing: RaftState) -> MemberId {
-        let before = self.leader.swap(standing.leader.0, Ordering::Relaxed);
-        if before != standing.leader.0 {
-            self.leader_watch.send_replace(standing.leader);
+    pub(crate) fn set_raft_state(&self, raft_state: RaftState) -> MemberId {
+        let before = self.leader.swap(raft_state.leader.0, Ordering::Relaxed);
+        if before != raft_state.leader.0 {
+            self.leader_watch.send_replace(raft_state.leader);
         }
-        if before != standing.leader.0 && standing.leader.0 != 0 {
+        if before != raft_state.leader.0 && raft_state.leader.0 != 0 {
             self.leader_changes.fetch_add(1, Ordering::Relaxed);
             self.elected_ms.store(self.started.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
-        self.term.store(standing.term.0, Ordering::Relaxed);
-        self.commit.store(standing.commit.0, Ordering::Relaxed);
-        self.is_leader.store(standing.role == Role::Leader, Ordering::Relaxed);
-        self.is_confirmed_leader.store(standing.confirmed, Ordering::Release);
+        self.term.store(raft_state.term.0, Ordering::Relaxed);
+        self.commit.store(raft_state.commit.0, Ordering::Relaxed);
+        self.is_leader.store(raft_state.role == Role::Leader, Ordering::Relaxed);
+        self.is_confirmed_leader.store(raft_state.confirmed, Ordering::Release);
         MemberId(before)
     }
 

@@ -8,7 +8,7 @@ use types::{MemberId, Term};
 use crate::metrics::stages::RequestTimings;
 use crate::state::in_flight::PendingWrite;
 
-/// The ticket of a write. It keeps its place in the scheduler until there is an outcome, even if the client is gone.
+/// The ticket of a write. It keeps its permit from the scheduler until there is an outcome, even if the client is gone.
 pub(crate) struct WriteTicket {
     reply: Option<oneshot::Sender<Result<Outcome, ProposeError>>>,
     pending: Option<PendingWrite>,

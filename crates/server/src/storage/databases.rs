@@ -1,7 +1,7 @@
 //! The databases of a member, and how a snapshot replaces the live one.
 //!
 //! First, a snapshot is opened, and everything that the state machine keeps in memory is read, while nothing waits
-//! for it ([`Databases::prepare`]). Then the log's thread only has to make it the live one ([`Databases::activate`]).
+//! for it ([`Databases::prepare`]). Then the WAL's thread only has to make it the live one ([`Databases::activate`]).
 //!
 //! INVARIANT: the new database is complete, durable and readable before it becomes the live one. Until then, a start
 //! uses the old one.
@@ -80,8 +80,8 @@ impl Databases {
         fail::fail_point!("before-snapshot-install");
         self.generations.activate(position).map_err(|error| error_chain(&error))?;
         fail::fail_point!("after-snapshot-install");
-        let folder = std::mem::replace(&mut *self.live.lock(), path);
-        self.retire(old, folder);
+        let dir = std::mem::replace(&mut *self.live.lock(), path);
+        self.retire(old, dir);
         Ok(machine)
     }
 
@@ -95,8 +95,8 @@ impl Databases {
         self.generations.path_of(id.index).exists()
     }
 
-    fn retire(&self, store: &Arc<Store>, folder: PathBuf) {
-        self.retired.lock().push((Arc::downgrade(store), folder));
+    fn retire(&self, store: &Arc<Store>, dir: PathBuf) {
+        self.retired.lock().push((Arc::downgrade(store), dir));
     }
 
     /// Deletes databases that have no readers any more.

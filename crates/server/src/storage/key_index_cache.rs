@@ -1,4 +1,4 @@
-//! A file with the live keys next to a large database, which speeds up the next start. It is written in pieces in the
+//! A file with the live keys next to a large database, which speeds up the next start. It is written in chunks in the
 //! background, and once more when the member stops. docs/FORMATS.md describes it.
 //!
 //! This is only an optimization: a missing, damaged or outdated file is ignored, and the start reads the whole
@@ -30,7 +30,7 @@ const FORMAT: u32 = 1;
 const HEADER_BYTES: usize = 48;
 /// Keys that are listed at once, while writers wait.
 const KEYS_PER_BATCH: usize = 1024;
-/// The minimum size of a piece. Each one is synced, so that the disk never has much to write at once.
+/// The minimum size of a chunk. Each one is synced, so that the disk never has much to write at once.
 const CHUNK_BYTES_MIN: usize = 256 << 10;
 /// After this many changes, the file is written again, because a start has to look up each change.
 const CHANGES_MAX: u64 = 50_000;
@@ -75,10 +75,10 @@ fn damaged_error() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "the file is damaged")
 }
 
-/// Loads the inventory next to the database in `folder`, if it is usable. Otherwise it is deleted, so that it cannot
+/// Loads the key index cache next to the database in `dir`, if it is usable. Otherwise it is deleted, so that it cannot
 /// outlive a database that is replaced by an older one.
-pub(crate) fn read(folder: &Path, store: &Store) -> Result<Option<KeyInventory>, OpenError> {
-    let path = folder.join(FILE_NAME);
+pub(crate) fn read(dir: &Path, store: &Store) -> Result<Option<KeyInventory>, OpenError> {
+    let path = dir.join(FILE_NAME);
     let opened = File::open(&path).and_then(|mut file| Ok((Header::read(&mut file)?, file)));
     let found = match opened {
         Ok((header, file)) => match KeyInventory::begin(store, header.after, header.until)? {
@@ -105,15 +105,15 @@ pub(crate) fn read(folder: &Path, store: &Store) -> Result<Option<KeyInventory>,
     Ok(None)
 }
 
-fn read_chunks(file: &File, pieces: u64, inventory: &mut KeyInventory) -> io::Result<()> {
-    let mut piece = Vec::new();
-    for _ in 0..pieces {
+fn read_chunks(file: &File, chunks: u64, inventory: &mut KeyInventory) -> io::Result<()> {
+    let mut chunk = Vec::new();
+    for _ in 0..chunks {
         let [length, checksum] = [read_u32(file)?, read_u32(file)?];
-        piece.clear();
-        file.take(u64::from(length)).read_to_end(&mut piece)?;
-        if piece.len() as u64 != u64::from(length)
-            || crc32c::crc32c(&piece) != checksum
-            || !inventory.add_keys(&piece)
+        chunk.clear();
+        file.take(u64::from(length)).read_to_end(&mut chunk)?;
+        if chunk.len() as u64 != u64::from(length)
+            || crc32c::crc32c(&chunk) != checksum
+            || !inventory.add_keys(&chunk)
         {
             return Err(damaged_error());
         }
@@ -130,7 +130,7 @@ fn read_u32(mut file: &File) -> io::Result<u32> {
 /// A file that is being written.
 struct PartialFile {
     file: File,
-    folder: PathBuf,
+    dir: PathBuf,
     after: Revision,
     chunks: u64,
     // The key to continue from; `None` after the last one.
@@ -139,14 +139,14 @@ struct PartialFile {
 }
 
 impl PartialFile {
-    fn create(folder: PathBuf, mvcc: &Mvcc) -> io::Result<Self> {
+    fn create(dir: PathBuf, mvcc: &Mvcc) -> io::Result<Self> {
         let after = mvcc.revision();
-        let mut file = File::create(folder.join(TEMP_FILE_NAME))?;
+        let mut file = File::create(dir.join(TEMP_FILE_NAME))?;
         file.write_all(&[0; HEADER_BYTES])?;
-        Ok(Self { file, folder, after, chunks: 0, next: Some(Vec::new()), chunk: Vec::new() })
+        Ok(Self { file, dir, after, chunks: 0, next: Some(Vec::new()), chunk: Vec::new() })
     }
 
-    /// Writes one piece. Returns whether there are more.
+    /// Writes one chunk. Returns whether there are more.
     fn write_chunk(&mut self, mvcc: &Mvcc) -> io::Result<bool> {
         self.chunk.clear();
         while let Some(from) = self.next.take() {
@@ -171,26 +171,26 @@ impl PartialFile {
         replicated.store.flush().map_err(io::Error::other)?;
         self.file.write_all_at(&header.encode(), 0)?;
         self.file.sync_all()?;
-        fs::rename(self.folder.join(TEMP_FILE_NAME), self.folder.join(FILE_NAME))?;
-        File::open(&self.folder)?.sync_all()
+        fs::rename(self.dir.join(TEMP_FILE_NAME), self.dir.join(FILE_NAME))?;
+        File::open(&self.dir)?.sync_all()
     }
 }
 
-/// The revision up to which the inventory in a directory is complete.
-fn cached_revision(folder: &Path) -> Option<Revision> {
-    let header = File::open(folder.join(FILE_NAME)).and_then(|mut file| Header::read(&mut file));
+/// The revision up to which the key index cache in a directory is complete.
+fn cached_revision(dir: &Path) -> Option<Revision> {
+    let header = File::open(dir.join(FILE_NAME)).and_then(|mut file| Header::read(&mut file));
     header.ok().map(|header| header.after)
 }
 
 /// Writes the whole file, unless nothing has changed since the last time. For a member that stops.
-pub(crate) fn write_all(folder: PathBuf, replicated: &ReplicatedState) {
-    if cached_revision(&folder) == Some(replicated.mvcc.revision()) {
+pub(crate) fn write_all(dir: PathBuf, replicated: &ReplicatedState) {
+    if cached_revision(&dir) == Some(replicated.mvcc.revision()) {
         return;
     }
     let write = || {
-        let mut listing = PartialFile::create(folder, &replicated.mvcc)?;
-        while listing.write_chunk(&replicated.mvcc)? {}
-        listing.finish(replicated)
+        let mut partial = PartialFile::create(dir, &replicated.mvcc)?;
+        while partial.write_chunk(&replicated.mvcc)? {}
+        partial.finish(replicated)
     };
     write().unwrap_or_else(|error| warn_not_written(&error));
 }
@@ -202,12 +202,12 @@ fn warn_not_written(error: &io::Error) {
     );
 }
 
-/// Keeps the inventory up to date.
+/// Keeps the key index cache up to date.
 pub(crate) struct KeyIndexCacheWriter {
     databases: Option<Arc<Databases>>,
     // Smaller databases are read quickly enough without one.
     database_bytes_min: u64,
-    // The database that the existing inventory belongs to, and the revision up to which it is complete.
+    // The database that the existing key index cache belongs to, and the revision up to which it is complete.
     known: Option<(Weak<Store>, Revision)>,
     partial: Option<(Weak<Store>, PartialFile)>,
     began: Instant,
@@ -227,7 +227,7 @@ impl KeyIndexCacheWriter {
         Self { databases, database_bytes_min, known, partial: None, began: now, not_before: now }
     }
 
-    /// Writes a piece if one is due. Returns whether there are more.
+    /// Writes a chunk if one is due. Returns whether there are more.
     pub(crate) fn write_if_due(&mut self, replicated: &ReplicatedState, write_space: &WriteSpace) -> bool {
         // Installing a snapshot replaces the database.
         let is_other = |store: &Weak<Store>| !std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store));
@@ -250,7 +250,7 @@ impl KeyIndexCacheWriter {
 
     fn is_due(&self, replicated: &ReplicatedState, write_space: &WriteSpace) -> bool {
         let known = self.known.as_ref().map_or(Revision::default(), |(_, after)| *after);
-        // Removing compacted history makes older inventories unusable.
+        // Removing compacted history makes older caches unusable.
         let is_old = replicated.mvcc.revision().0.saturating_sub(known.0) > CHANGES_MAX
             || replicated.mvcc.compacted() > known;
         is_old
@@ -261,21 +261,21 @@ impl KeyIndexCacheWriter {
     }
 
     fn write_next_chunk(&mut self, replicated: &ReplicatedState) -> io::Result<bool> {
-        let (store, mut listing) = match (self.partial.take(), &self.databases) {
-            (Some(listing), _) => listing,
+        let (store, mut partial) = match (self.partial.take(), &self.databases) {
+            (Some(partial), _) => partial,
             (None, None) => return Ok(false),
             (None, Some(databases)) => {
                 self.began = Instant::now();
                 (Arc::downgrade(&replicated.store), PartialFile::create(databases.live(), &replicated.mvcc)?)
             }
         };
-        if listing.write_chunk(&replicated.mvcc)? {
-            listing.file.sync_data()?;
-            self.partial = Some((store, listing));
+        if partial.write_chunk(&replicated.mvcc)? {
+            partial.file.sync_data()?;
+            self.partial = Some((store, partial));
             return Ok(true);
         }
-        let after = listing.after;
-        listing.finish(replicated)?;
+        let after = partial.after;
+        partial.finish(replicated)?;
         self.known = Some((store, after));
         Ok(false)
     }

@@ -13,13 +13,9 @@ use crate::storage::key_index_cache;
 /// The maximum number of threads that read the database.
 const READERS_MAX: usize = 4;
 
-/// Opens the state machine of a database. If the database has a directory, there may be an inventory in it.
-pub(crate) fn open_state_machine(
-    store: Arc<Store>,
-    folder: Option<&Path>,
-) -> Result<StateMachine, OpenError> {
-    let inventory =
-        folder.map(|folder| key_index_cache::read(folder, &store)).transpose().map_err(OpenError::Mvcc)?;
+/// Opens the state machine of a database. If the database has a directory, there may be a key index cache in it.
+pub(crate) fn open_state_machine(store: Arc<Store>, dir: Option<&Path>) -> Result<StateMachine, OpenError> {
+    let inventory = dir.map(|dir| key_index_cache::read(dir, &store)).transpose().map_err(OpenError::Mvcc)?;
     let parts_max = thread::available_parallelism().map_or(1, usize::from).min(READERS_MAX);
     StateMachine::open_with(store, inventory.flatten(), parts_max, |parts| {
         thread::scope(|scope| {

@@ -18,46 +18,46 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Runs until the queue is closed.
 pub(crate) fn run(
     me: MemberId,
-    core: &Node,
+    node: &Node,
     outgoing_snapshots: &OutgoingSnapshots,
     applier: &Applier,
     background_jobs: &Mailbox<BackgroundJob>,
 ) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return core.shared.fail(format!("cannot start the thread for snapshots: {error}")),
+        Err(error) => return node.shared.fail(format!("cannot start the thread for snapshots: {error}")),
     };
     let mut taken = Vec::new();
     while background_jobs.take(&mut taken, Some(Instant::now() + CLEANUP_INTERVAL)) {
         for job in taken.drain(..) {
             match job {
                 BackgroundJob::CreateSnapshot => {
-                    if outgoing_snapshots.create(&core.state, applier) {
+                    if outgoing_snapshots.create(&node.state, applier) {
                         // Raft asks for the snapshot again when it hears from the member that needs it.
-                        core.driver.replica_handle().broadcast_heartbeat();
+                        node.driver.replica_handle().broadcast_heartbeat();
                     }
                 }
                 other => runtime.block_on(async {
                     tokio::select! {
-                        () = run_job(&other, me, core, applier) => {}
+                        () = run_job(&other, me, node, applier) => {}
                         // A member that stops does not wait for another one's answer.
-                        () = core.shared.stopping() => {}
+                        () = node.shared.stopping() => {}
                     }
                 }),
             }
         }
-        outgoing_snapshots.remove_unused(&core.driver.status());
+        outgoing_snapshots.remove_unused(&node.driver.status());
         applier.remove_unused_files();
     }
 }
 
-async fn run_job(job: &BackgroundJob, me: MemberId, core: &Node, applier: &Applier) {
+async fn run_job(job: &BackgroundJob, me: MemberId, node: &Node, applier: &Applier) {
     match job {
         BackgroundJob::CreateSnapshot => {}
         BackgroundJob::FetchSnapshot => applier.fetch_snapshot().await,
-        BackgroundJob::CompareAll => corrupt_check::compare_fingerprints(core, me, None).await,
-        BackgroundJob::CompareSelf => corrupt_check::compare_fingerprints(core, me, Some(me)).await,
-        BackgroundJob::CompareContent(index) => corrupt_check::compare_content(core, me, *index).await,
-        BackgroundJob::NegotiateLevel => upgrade::negotiate_level(core, me).await,
+        BackgroundJob::CompareAll => corrupt_check::compare_fingerprints(node, me, None).await,
+        BackgroundJob::CompareSelf => corrupt_check::compare_fingerprints(node, me, Some(me)).await,
+        BackgroundJob::CompareContent(index) => corrupt_check::compare_content(node, me, *index).await,
+        BackgroundJob::NegotiateLevel => upgrade::negotiate_level(node, me).await,
     }
 }

@@ -9,23 +9,23 @@ use stdx::error_chain;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 
-/// If the end of the log is damaged after a crash, the writes of about this much time can be lost without notice.
+/// If the end of the WAL is damaged after a crash, the writes of about this much time can be lost without notice.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs until `stop` is closed. Nothing is ever sent to it.
-pub(crate) fn run(core: &Node, work: &MaintenanceMetrics, mut control: ControlFile, stop: &Mailbox<()>) {
+pub(crate) fn run(node: &Node, work: &MaintenanceMetrics, mut control: ControlFile, stop: &Mailbox<()>) {
     let mut is_running = true;
     let mut recorded = work.syncs.log_end();
     while is_running {
         is_running = stop.take(&mut Vec::new(), Some(Instant::now() + UPDATE_INTERVAL));
         let (end, began) = (work.syncs.log_end(), Instant::now());
         if let Err(error) = control.advance(end) {
-            return core.shared.fail(error_chain(&error));
+            return node.shared.fail(error_chain(&error));
         }
         if std::mem::replace(&mut recorded, end) != end {
             work.backend_commit.record(began.elapsed());
         }
-        // This needs a new file. On a full disk it fails, and is tried again; the log keeps older versions out meanwhile.
-        drop(control.raise_format(core.state.load().level()));
+        // This needs a new file. On a full disk it fails, and is tried again; the WAL keeps older versions out meanwhile.
+        drop(control.raise_format(node.state.load().level()));
     }
 }

@@ -58,52 +58,52 @@ pub(crate) fn majority_verdict(answers: &[(MemberId, u64)], count: usize) -> Has
 }
 
 /// The initial check: returns when this member's content was compared, and a resulting alarm is in force.
-pub(crate) async fn initial_check(core: &Node, me: MemberId) {
-    let (before, hashes) = (core.shared.applied(), &core.content_hashes);
+pub(crate) async fn initial_check(node: &Node, me: MemberId) {
+    let (before, hashes) = (node.shared.applied(), &node.content_hashes);
     let mut proposed: Option<Instant> = None;
     // On an almost full disk, no hash is finished.
-    while core.state.load().level() >= HASH_LEVEL && !core.write_space.is_disk_low() {
+    while node.state.load().level() >= HASH_LEVEL && !node.write_space.is_disk_low() {
         if let Some(index) = hashes.newest_index().filter(|index| *index > before) {
-            compare_content(core, me, index).await;
+            compare_content(node, me, index).await;
             break;
         }
         if proposed.is_none_or(|at| at.elapsed() > PEER_TIMEOUT) && hashes.is_due(Duration::ZERO, Revision(0))
         {
-            core.propose_encoded(command::encode_hash_check());
+            node.propose_encoded(command::encode_hash_check());
             proposed = Some(Instant::now());
         }
         tokio::time::sleep(RETRY_PAUSE / 10).await;
     }
-    compare_fingerprints(core, me, Some(me)).await;
+    compare_fingerprints(node, me, Some(me)).await;
 }
 
 /// Compares the fingerprints at this member's newest index, and raises alarms for those that differ. With `only`, an
 /// alarm is raised for that member alone.
-pub(crate) async fn compare_fingerprints(core: &Node, me: MemberId, only: Option<MemberId>) {
-    let Some((index, own)) = core.state.load().fingerprints.newest() else { return };
+pub(crate) async fn compare_fingerprints(node: &Node, me: MemberId, only: Option<MemberId>) {
+    let Some((index, own)) = node.state.load().fingerprints.newest() else { return };
     let verdict =
-        compare_with_peers(core, (me, own.0), &format!("/kvorum/fingerprint?index={}", index.0)).await;
-    raise_corrupt_alarms(core, index, verdict, only).await;
+        compare_with_peers(node, (me, own.0), &format!("/kvorum/fingerprint?index={}", index.0)).await;
+    raise_corrupt_alarms(node, index, verdict, only).await;
 }
 
 /// Compares the content hashes after entry `index`, and raises alarms for the members that differ.
-pub(crate) async fn compare_content(core: &Node, me: MemberId, index: Index) {
-    let Some(own) = core.content_hashes.hash_at(index) else { return };
+pub(crate) async fn compare_content(node: &Node, me: MemberId, index: Index) {
+    let Some(own) = node.content_hashes.hash_at(index) else { return };
     let verdict =
-        compare_with_peers(core, (me, own.into()), &format!("/kvorum/hash?index={}", index.0)).await;
-    raise_corrupt_alarms(core, index, verdict, None).await;
+        compare_with_peers(node, (me, own.into()), &format!("/kvorum/hash?index={}", index.0)).await;
+    raise_corrupt_alarms(node, index, verdict, None).await;
 }
 
-async fn raise_corrupt_alarms(core: &Node, index: Index, verdict: HashVerdict, only: Option<MemberId>) {
-    let accused = match verdict {
+async fn raise_corrupt_alarms(node: &Node, index: Index, verdict: HashVerdict, only: Option<MemberId>) {
+    let diverged = match verdict {
         HashVerdict::Agreed => return,
         HashVerdict::Diverged(members) => members,
         // No member has this id: the alarm informs operators, and takes no member out of service.
         HashVerdict::Split => vec![MemberId(0)],
     };
-    for member in accused.into_iter().filter(|member| only.is_none_or(|only| only == *member)) {
+    for member in diverged.into_iter().filter(|member| only.is_none_or(|only| only == *member)) {
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
-        if core.state.load().alarms.contains(alarm) {
+        if node.state.load().alarms.contains(alarm) {
             continue;
         }
         tracing::error!(
@@ -112,32 +112,32 @@ async fn raise_corrupt_alarms(core: &Node, index: Index, verdict: HashVerdict, o
         );
         let command = Command::Alarm { raise: true, member, kind: AlarmKind::Corrupt };
         let (reply, outcome) = oneshot::channel();
-        core.propose_background(&command, ProposalKind::Normal, WriteTicket::with_reply(reply));
+        node.propose_background(&command, ProposalKind::Normal, WriteTicket::with_reply(reply));
         // If it is not raised, the next comparison tries again.
         drop(tokio::time::timeout(PEER_TIMEOUT, outcome).await);
     }
 }
 
-async fn compare_with_peers(core: &Node, own: (MemberId, u64), path: &str) -> HashVerdict {
+async fn compare_with_peers(node: &Node, own: (MemberId, u64), path: &str) -> HashVerdict {
     let members: Vec<MemberId> =
-        core.state.load().members.list().into_iter().map(|member| member.id).collect();
+        node.state.load().members.list().into_iter().map(|member| member.id).collect();
     let mut answers = vec![own];
     for peer in members.iter().copied().filter(|peer| *peer != own.0) {
-        let asked = tokio::time::timeout(PEER_TIMEOUT, query_hash(core, peer, path)).await;
-        answers.extend(asked.ok().flatten().map(|hash| (peer, hash)));
+        let answer = tokio::time::timeout(PEER_TIMEOUT, query_hash(node, peer, path)).await;
+        answers.extend(answer.ok().flatten().map(|hash| (peer, hash)));
     }
     majority_verdict(&answers, members.len())
 }
 
 /// Returns the hash of a peer, if it answers.
-async fn query_hash(core: &Node, peer: MemberId, path: &str) -> Option<u64> {
+async fn query_hash(node: &Node, peer: MemberId, path: &str) -> Option<u64> {
     for _ in 0..TRIES_MAX {
-        match core.transport.get(peer, path).await {
+        match node.transport.get(peer, path).await {
             Ok(answer) => {
                 let text = answer.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
                 return std::str::from_utf8(&text).ok()?.trim().parse().ok();
             }
-            // It has not applied the index yet, or has already forgotten its fingerprint.
+            // It has not applied the index yet, or has already evicted its fingerprint.
             Err(transport::FetchError::Refused { status: 404, .. }) => tokio::time::sleep(RETRY_PAUSE).await,
             Err(_) => return None,
         }

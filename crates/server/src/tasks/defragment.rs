@@ -1,4 +1,4 @@
-//! Defragmentation: gives unused space back to the disk, on request or after a large compaction. It runs in the
+//! Defragmentation: returns unused space to the file system, on request or after a large compaction. It runs in the
 //! background, at most once at a time.
 //!
 //! INVARIANT: a step runs only if what it writes fits on the disk.
@@ -42,25 +42,25 @@ impl Defragmenter {
     }
 
     /// Starts a defragmentation. If one is already running, it serves both callers.
-    pub(crate) fn start(self: &Arc<Self>, core: &Arc<Node>, seconds: Histogram) -> std::io::Result<()> {
+    pub(crate) fn start(self: &Arc<Self>, node: &Arc<Node>, seconds: Histogram) -> std::io::Result<()> {
         let mut thread = self.thread.lock();
-        if core.shared.is_stopping() || self.result.send_replace(None).is_none() {
+        if node.shared.is_stopping() || self.result.send_replace(None).is_none() {
             return Ok(());
         }
-        let (core, this) = (Arc::clone(core), Arc::clone(self));
-        let begun = Builder::new().name("defragment".to_owned()).spawn(move || {
+        let (node, this) = (Arc::clone(node), Arc::clone(self));
+        let spawned = Builder::new().name("defragment".to_owned()).spawn(move || {
             let began = Instant::now();
-            let result = run(&core, &this.wal);
+            let result = run(&node, &this.wal);
             if let Err(reason) = &result {
                 tracing::warn!(reason, "the defragmentation did not finish");
             }
             seconds.record(began.elapsed());
             this.result.send_replace(Some(result));
         });
-        if let Err(error) = &begun {
+        if let Err(error) = &spawned {
             self.result.send_replace(Some(Err(error.to_string())));
         }
-        *thread = Some(begun?);
+        *thread = Some(spawned?);
         Ok(())
     }
 
@@ -80,38 +80,38 @@ impl Defragmenter {
     }
 }
 
-fn run(core: &Node, log: &WalReader) -> Result<(), String> {
-    let is_over = || core.shared.is_stopping() || core.shared.has_ended();
-    let store = Arc::clone(&core.state.load().store);
+fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
+    let is_over = || node.shared.is_stopping() || node.shared.has_ended();
+    let store = Arc::clone(&node.state.load().store);
     let (began, before) = (Instant::now(), store.counted_bytes());
     tracing::info!({ "current-db-size-bytes" } = before, "defragmenting");
     // As in etcd, history that was compacted earlier must be gone afterwards.
-    let compacted = core.state.load().mvcc.compacted();
-    while core.shared.swept_up_to() < compacted && !is_over() {
-        // Reason to sleep: the pause between two looks at another thread's progress.
+    let compacted = node.state.load().mvcc.compacted();
+    while node.shared.swept_up_to() < compacted && !is_over() {
+        // Reason to sleep: the pause between two checks of another thread's progress.
         thread::sleep(POLL_INTERVAL);
     }
-    if core.write_space.is_disk_low() && store.usage().dead() >= DEAD_BYTES_MIN {
-        log.release_unused();
+    if node.write_space.is_disk_low() && store.usage().dead() >= DEAD_BYTES_MIN {
+        wal.release_unused();
         // Reason to sleep: the next check of the disk finds the space. Without it, less is done.
         thread::sleep(2 * quota::POLL_INTERVAL);
     }
-    core.write_space.reserve_flush(&store)?;
+    node.write_space.reserve_flush(&store)?;
     let errors = store.background_errors();
     if let Err(error) = store.flush() {
         // A stopping member flushes by itself, and then cancels this.
         if !is_over() {
-            core.shared.fail(error_chain(&error));
+            node.shared.fail(error_chain(&error));
         }
         return Err(error_chain(&error));
     }
-    if core.write_space.is_disk_low() {
+    if node.write_space.is_disk_low() {
         // Reason to sleep: the next check of the disk finds what the flush really took, which is less than reserved.
         thread::sleep(2 * quota::POLL_INTERVAL);
     }
-    let mut is_whole = true;
+    let mut is_complete = true;
     for family in Family::ALL {
-        is_whole &= compact_family(core, &store, family, is_over).map_err(|error| error_chain(&error))?;
+        is_complete &= compact_family(node, &store, family, is_over).map_err(|error| error_chain(&error))?;
     }
     if is_over() {
         return Err("the member is stopping".to_owned());
@@ -119,11 +119,11 @@ fn run(core: &Node, log: &WalReader) -> Result<(), String> {
     if store.background_errors() > errors {
         return Err("the database could not rewrite its files: check the disk".to_owned());
     }
-    if !is_whole {
+    if !is_complete {
         return Err("the disk has no room for a copy of the remaining keys: free some space, or delete and compact more"
             .to_owned());
     }
-    let after = core.write_space.measure_v3(&store);
+    let after = node.write_space.measure_v3(&store);
     tracing::info!(
         { "current-db-size-bytes-before" } = before, { "current-db-size-bytes" } = after,
         took = ?began.elapsed(), "finished defragmenting"
@@ -131,27 +131,27 @@ fn run(core: &Node, log: &WalReader) -> Result<(), String> {
     Ok(())
 }
 
-/// Compacts a family step by step. Returns `false` if there was no room for some step.
+/// Compacts a family step by step. Returns `false` if there was no space for some step.
 fn compact_family(
-    core: &Node,
+    node: &Node,
     store: &Store,
     family: Family,
     is_over: impl Fn() -> bool,
 ) -> Result<bool, StoreError> {
-    let has_room = || store.has_space_to_compact(family, core.write_space.maintenance_budget());
-    let is_roomy = has_room();
+    let has_space = || store.has_space_to_compact(family, node.write_space.maintenance_budget());
+    let had_space = has_space();
     let steps =
-        if is_roomy { store.compaction_steps(family) } else { store.smallest_compaction_steps(family)? };
-    let mut is_whole = true;
+        if had_space { store.compaction_steps(family) } else { store.smallest_compaction_steps(family)? };
+    let mut is_complete = true;
     for step in steps.iter().take_while(|_| !is_over()) {
-        if has_room()
-            || !is_roomy && store.live_rows_fit(family, step, core.write_space.maintenance_budget())?
+        if has_space()
+            || !had_space && store.live_rows_fit(family, step, node.write_space.maintenance_budget())?
         {
             store.compact(family, step);
             fail::fail_point!("amid-defragmentation");
         } else {
-            is_whole = false;
+            is_complete = false;
         }
     }
-    Ok(is_whole)
+    Ok(is_complete)
 }

@@ -2,7 +2,7 @@
 //!
 //! A nearly full disk affects the cluster as little as possible. First, this member rejects its clients' writes, and
 //! omits what can wait. When almost nothing is left, it transfers the leadership if it has it, and accepts only
-//! the entries that fit into the preallocated log and into memory. So deletes and compactions are still committed if all
+//! the entries that fit into the preallocated WAL and into memory. So deletes and compactions are still committed if all
 //! disks are full. Otherwise the others continue, and it catches up when there is space again. It only stops if a write
 //! fails.
 
@@ -26,7 +26,7 @@ const FULL_DIVISOR: u64 = 4;
 const UNFLUSHED_BYTES_MAX: u64 = 128 << 20;
 /// The entries that a full disk accepts between two checks, in bytes.
 const ALLOWANCE_BYTES_MAX: u64 = 4 << 20;
-/// Preallocated log that is kept for votes and for the entries of a leader, in bytes.
+/// Preallocated WAL that is kept for votes and for the entries of a leader, in bytes.
 const WAL_RESERVE_BYTES: u64 = 1 << 20;
 /// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -34,9 +34,9 @@ const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Backups leave this much free for the member, in bytes: more than the reserve, with which it starts to refuse writes.
 const BACKUP_RESERVE_BYTES_MAX: u64 = 2 * RESERVE_BYTES_MAX;
 
-/// The space that backups may use on the disk of `folder`, in bytes.
-pub(crate) fn backup_free_bytes(folder: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(folder)?;
+/// The space that backups may use on the disk of `dir`, in bytes.
+pub(crate) fn backup_free_bytes(dir: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     let (free, size) = (bytes(disk.f_bavail), bytes(disk.f_blocks));
     if size == 0 {
@@ -77,12 +77,12 @@ impl SpaceLevel {
 struct DiskSpace<'a> {
     free: u64,
     reserve: u64,
-    folder: &'a PathBuf,
+    dir: &'a PathBuf,
 }
 
 /// The free space on the disks of a member.
 pub(crate) struct DiskMonitor {
-    folders: Vec<PathBuf>,
+    dirs: Vec<PathBuf>,
     wal: WalReader,
     level: SpaceLevel,
     last_transfer: Option<Instant>,
@@ -90,79 +90,79 @@ pub(crate) struct DiskMonitor {
 
 impl DiskMonitor {
     /// Watches the disks that contain these directories.
-    pub(crate) fn new(folders: Vec<PathBuf>, wal: WalReader) -> Self {
-        Self { folders, wal, level: SpaceLevel::Fine, last_transfer: None }
+    pub(crate) fn new(dirs: Vec<PathBuf>, wal: WalReader) -> Self {
+        Self { dirs, wal, level: SpaceLevel::Fine, last_transfer: None }
     }
 
     /// Checks the disks, and reacts if necessary.
-    pub(crate) fn check(&mut self, core: &Node, store: &Store, member: MemberId) {
-        let Some(least) = self.fullest_disk() else { return };
+    pub(crate) fn check(&mut self, node: &Node, store: &Store, member: MemberId) {
+        let Some(disk) = self.fullest_disk() else { return };
         let is_memory_full = store.are_flushes_paused() && store.unflushed_bytes() >= UNFLUSHED_BYTES_MAX;
         let level = if is_memory_full {
             SpaceLevel::Full
         } else {
-            SpaceLevel::classify(least.free, least.reserve, self.level)
+            SpaceLevel::classify(disk.free, disk.reserve, self.level)
         };
-        let room = match level {
-            SpaceLevel::Fine => least.free.saturating_sub(least.reserve),
-            SpaceLevel::Low => least.free.saturating_sub(least.reserve / FULL_DIVISOR).max(least.free / 2),
-            SpaceLevel::Full => least.free / 2,
+        let budget = match level {
+            SpaceLevel::Fine => disk.free.saturating_sub(disk.reserve),
+            SpaceLevel::Low => disk.free.saturating_sub(disk.reserve / FULL_DIVISOR).max(disk.free / 2),
+            SpaceLevel::Full => disk.free / 2,
         };
-        core.write_space.record_disk_space(least.free, room, level > SpaceLevel::Fine);
-        store.limit_flushes(core.write_space.flush_budget());
+        node.write_space.record_disk_space(disk.free, budget, level > SpaceLevel::Fine);
+        store.limit_flushes(node.write_space.flush_budget());
         // Even a tiny compaction that fails makes the next flush fail.
-        store.limit_compactions(if core.write_space.is_disk_filling() { 0 } else { room });
-        log_level_change(&least, self.level, level);
+        store.limit_compactions(if node.write_space.is_disk_filling() { 0 } else { budget });
+        log_level_change(&disk, self.level, level);
         if (level == SpaceLevel::Full) != (self.level == SpaceLevel::Full) {
-            core.driver.set_disk_full(level == SpaceLevel::Full);
+            node.driver.set_disk_full(level == SpaceLevel::Full);
         }
         if level == SpaceLevel::Full {
             // Half, because a write that does not fit into the rest of a segment leaves that unused.
             let fits = self.wal.preallocated_bytes().saturating_sub(WAL_RESERVE_BYTES) / 2;
             let allowance = if is_memory_full { 0 } else { fits.min(ALLOWANCE_BYTES_MAX) };
-            core.driver.set_full_disk_allowance(allowance as usize);
+            node.driver.set_full_disk_allowance(allowance as usize);
         }
         self.level = level;
         let may_offer = self.last_transfer.is_none_or(|since| since.elapsed() > TRANSFER_RETRY_INTERVAL);
         if level == SpaceLevel::Full
             && may_offer
-            && core.shared.is_leader()
-            && core.transfer_leadership(member)
+            && node.shared.is_leader()
+            && node.transfer_leadership(member)
         {
             self.last_transfer = Some(Instant::now());
         }
     }
 
     fn fullest_disk(&self) -> Option<DiskSpace<'_>> {
-        let look = |folder| {
+        let measure = |dir| {
             // If a disk cannot be checked, the next write to it reports the error.
-            let disk = rustix::fs::statvfs(folder).ok()?;
-            let whole = disk.f_blocks.saturating_mul(disk.f_frsize);
+            let disk = rustix::fs::statvfs(dir).ok()?;
+            let size = disk.f_blocks.saturating_mul(disk.f_frsize);
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-            Some(DiskSpace { free, reserve: RESERVE_BYTES_MAX.min(whole / RESERVE_DIVISOR), folder })
+            Some(DiskSpace { free, reserve: RESERVE_BYTES_MAX.min(size / RESERVE_DIVISOR), dir })
         };
-        self.folders.iter().filter_map(look).min_by_key(|disk| disk.free)
+        self.dirs.iter().filter_map(measure).min_by_key(|disk| disk.free)
     }
 }
 
-fn log_level_change(least: &DiskSpace, before: SpaceLevel, now: SpaceLevel) {
-    let folder = least.folder.display();
+fn log_level_change(disk: &DiskSpace, before: SpaceLevel, now: SpaceLevel) {
+    let dir = disk.dir.display();
     if before == SpaceLevel::Fine && now > SpaceLevel::Fine {
         tracing::error!(
-            %folder, { "free-bytes" } = least.free, { "reserve-bytes" } = least.reserve,
+            folder = %dir, { "free-bytes" } = disk.free, { "reserve-bytes" } = disk.reserve,
             "the disk is almost full: this member rejects writes that need space, and still answers \
              reads; free some space, and it accepts writes again"
         );
     }
     if before < SpaceLevel::Full && now == SpaceLevel::Full {
         tracing::error!(
-            %folder, { "free-bytes" } = least.free,
+            folder = %dir, { "free-bytes" } = disk.free,
             "the disk is full: this member accepts only the entries that its log has room for, and then the others \
              continue without it; free some space, and it catches up"
         );
     }
     if before > SpaceLevel::Fine && now == SpaceLevel::Fine {
-        tracing::info!(%folder, { "free-bytes" } = least.free, "the disk has free space again: accepting writes");
+        tracing::info!(folder = %dir, { "free-bytes" } = disk.free, "the disk has free space again: accepting writes");
     }
 }
 
@@ -174,11 +174,11 @@ mod tests {
     fn space_levels_have_hysteresis() {
         let levels = |steps: &[u64]| {
             let mut level = SpaceLevel::Fine;
-            let mut look = |free: &u64| {
+            let mut measure = |free: &u64| {
                 level = SpaceLevel::classify(*free, 64, level);
                 level
             };
-            steps.iter().map(&mut look).collect::<Vec<_>>()
+            steps.iter().map(&mut measure).collect::<Vec<_>>()
         };
         assert_eq!(levels(&[64, 63, 64, 79, 80]), [Fine, Low, Low, Low, Fine]);
         assert_eq!(levels(&[16, 15, 19, 20, 16, 0, 80]), [Low, Full, Full, Low, Low, Full, Fine]);

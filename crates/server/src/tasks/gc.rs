@@ -1,4 +1,4 @@
-//! Frees disk space in the background: flushes the database so that the log can be deleted, deletes the log that no
+//! Frees disk space in the background: flushes the database so that the WAL can be deleted, deletes the WAL that no
 //! member is likely to need, and removes compacted history in small steps.
 
 use std::collections::VecDeque;
@@ -37,13 +37,13 @@ const DEAD_DIVISOR: u64 = 4;
 const DEAD_DIVISOR_NEAR_QUOTA: u64 = 20;
 /// which means from this percentage on.
 const NEAR_QUOTA_PERCENT: u128 = 80;
-/// The amount of kept log is known with an accuracy of one part in this many.
+/// The amount of kept WAL is known with an accuracy of one part in this many.
 pub(crate) const WAL_MILESTONES: u64 = 16;
 
-/// While the disk is almost full, only one part in this many of the log is kept for members that lag.
+/// While the disk is almost full, only one part in this many of the WAL is kept for members that lag.
 const WAL_KEPT_DIVISOR_LOW_DISK: u64 = 4;
 
-/// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no room for that,
+/// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no space for that,
 /// and nothing can be freed without a flush.
 const IDLE_FLUSH_BYTES: u64 = 4 << 20;
 /// A member is idle after this time without a write.
@@ -51,29 +51,29 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
 const DEFRAG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause between two pieces of an inventory.
+/// The pause between two chunks of a key index cache.
 const INVENTORY_PAUSE: Duration = Duration::from_millis(5);
 
-/// The limits for disk space.
+/// The limits for the size of the WAL.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WalLimits {
-    /// The database is flushed when this many bytes of log would have to be replayed.
+    /// The database is flushed when this many bytes of WAL would have to be replayed.
     pub(crate) replay_bytes_max: u64,
-    /// Bytes of log that are kept for members that lag.
+    /// Bytes of WAL that are kept for members that lag.
     pub(crate) log_bytes_kept: u64,
 }
 
-/// The applied log that existed at the start.
+/// The applied WAL that existed at the start.
 pub(crate) struct InitialWalSize {
-    // How many bytes of log there are before an index, oldest first.
+    // How many bytes of WAL there are before an index, oldest first.
     milestones: VecDeque<(Index, u64)>,
     bytes: u64,
 }
 
 impl InitialWalSize {
-    /// Measures a log that was applied up to `applied`.
-    pub(crate) fn measure(log: &wal::WalReader, applied: Index, log_bytes_kept: u64) -> Self {
-        let known = log.size_samples((log_bytes_kept / WAL_MILESTONES).max(1));
+    /// Measures a WAL that was applied up to `applied`.
+    pub(crate) fn measure(wal: &wal::WalReader, applied: Index, log_bytes_kept: u64) -> Self {
+        let known = wal.size_samples((log_bytes_kept / WAL_MILESTONES).max(1));
         let is_applied = |&(index, _): &(u64, u64)| index <= applied.0;
         let mut milestones: VecDeque<_> =
             known.into_iter().take_while(is_applied).map(|(index, bytes)| (Index(index), bytes)).collect();
@@ -91,7 +91,7 @@ pub(crate) struct SweepMetrics {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// The helpers of the housekeeper.
+/// The components that the thread `gc` drives.
 pub(crate) struct GcComponents {
     pub(crate) sweeps: SweepMetrics,
     pub(crate) defragmenter: Arc<Defragmenter>,
@@ -102,16 +102,16 @@ pub(crate) struct GcComponents {
 
 /// Runs until `stop` is closed. Nothing is ever sent to it.
 pub(crate) fn run(
-    core: &Arc<Node>,
+    node: &Arc<Node>,
     outgoing_snapshots: &OutgoingSnapshots,
     limits: WalLimits,
-    inherited: InitialWalSize,
+    initial_wal: InitialWalSize,
     components: GcComponents,
     stop: &Mailbox<()>,
 ) {
-    let InitialWalSize { milestones, bytes: initial_bytes } = inherited;
-    let mut keeper = Gc {
-        core,
+    let InitialWalSize { milestones, bytes: initial_bytes } = initial_wal;
+    let mut gc = Gc {
+        node,
         outgoing_snapshots,
         limits,
         milestones,
@@ -127,23 +127,23 @@ pub(crate) fn run(
     let mut nothing = Vec::new();
     let mut next = Instant::now();
     while stop.take(&mut nothing, Some(next)) {
-        match keeper.run_once() {
+        match gc.run_once() {
             Ok(pause) => next = Instant::now() + pause,
-            Err(reason) => return core.shared.fail(reason),
+            Err(reason) => return node.shared.fail(reason),
         }
     }
 }
 
 struct Gc<'a> {
-    core: &'a Arc<Node>,
+    node: &'a Arc<Node>,
     outgoing_snapshots: &'a OutgoingSnapshots,
     limits: WalLimits,
-    // Bytes of log applied at an index, oldest first, counted from the log's beginning at the start.
+    // Bytes of WAL applied at an index, oldest first, counted from the WAL's beginning at the start.
     milestones: VecDeque<(Index, u64)>,
     // How many of them had been applied before the start.
     initial_bytes: u64,
     released: Index,
-    // Bytes of log that had been applied at the last flush of the database.
+    // Bytes of WAL that had been applied at the last flush of the database.
     flushed_bytes: u64,
     // The last compaction whose history was removed, and its database: installing a snapshot brings another one.
     swept: Option<(Revision, Weak<Store>)>,
@@ -158,20 +158,20 @@ struct Gc<'a> {
 
 impl Gc<'_> {
     fn run_once(&mut self) -> Result<Duration, String> {
-        let replicated = self.core.state.load_full();
-        let (applied, applied_bytes) = (self.core.shared.applied(), self.core.shared.applied_bytes());
+        let replicated = self.node.state.load_full();
+        let (applied, applied_bytes) = (self.node.shared.applied(), self.node.shared.applied_bytes());
         if self.active.0 != applied {
             self.active = (applied, Instant::now());
         }
         // First, because whether a flush fits depends on it.
-        self.components.space_monitor.check_if_due(self.core, &replicated);
+        self.components.space_monitor.check_if_due(self.node, &replicated);
         let is_idle = self.active.1.elapsed() > IDLE_AFTER;
-        // RocksDB's own flushes wait for room for full memtables. Smaller ones may still fit.
+        // RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.
         let is_early = is_idle || replicated.store.are_flushes_paused();
         let is_due = applied_bytes - self.flushed_bytes > self.limits.replay_bytes_max
             || is_early && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
-        // A flush that fails for lack of space would stop the member. Meanwhile, the log contains everything.
-        if is_due && self.core.write_space.check_flush(&replicated.store).is_ok() {
+        // A flush that fails for lack of space would stop the member. Meanwhile, the WAL contains everything.
+        if is_due && self.node.write_space.check_flush(&replicated.store).is_ok() {
             fail::fail_point!("before-flush");
             let began = Instant::now();
             replicated.store.flush().map_err(|error| error_chain(&error))?;
@@ -186,28 +186,28 @@ impl Gc<'_> {
             let is_alone = replicated.members.list().len() == 1;
             let end = if is_alone { position.index } else { self.releasable_index(position.index) };
             // A backup must not fill the disk. The archive then gets a gap, and a new snapshot.
-            let is_short = self.core.write_space.is_disk_low();
-            let end = if is_short { end } else { end.min(self.core.shared.archived()) };
+            let is_disk_low = self.node.write_space.is_disk_low();
+            let end = if is_disk_low { end } else { end.min(self.node.shared.archived()) };
             if end > self.released {
                 self.released = end;
-                self.core.driver.release(end);
-                self.core.shared.set_released(end);
+                self.node.driver.release(end);
+                self.node.shared.set_released(end);
             }
         }
         let is_tried =
             |(index, at): (Index, Instant)| index == applied || at.elapsed() < DEFRAG_RETRY_INTERVAL;
-        if self.core.write_space.may_reclaim()
+        if self.node.write_space.may_reclaim()
             && replicated.store.size_bytes() + (applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
             && !self.reclaimed.is_some_and(is_tried)
             // The last free space is only spent on a flush that frees more.
-            && (self.core.write_space.check_flush(&replicated.store).is_ok()
+            && (self.node.write_space.check_flush(&replicated.store).is_ok()
                 || replicated.store.usage().dead() >= DEAD_BYTES_MIN)
         {
             self.reclaimed = Some((applied, Instant::now()));
             self.defragment();
         }
-        if self.components.inventory_writer.write_if_due(&replicated, &self.core.write_space) {
-            // Removing history has to wait, because a start needs it to update the inventory.
+        if self.components.inventory_writer.write_if_due(&replicated, &self.node.write_space) {
+            // Removing history has to wait, because a start needs it to update the key index cache.
             return Ok(INVENTORY_PAUSE);
         }
         drop(replicated);
@@ -219,7 +219,7 @@ impl Gc<'_> {
         if self.milestones.back().is_none_or(|(_, bytes)| applied_bytes > bytes + step) {
             self.milestones.push_back((applied, applied_bytes));
         }
-        // The first milestone is the last one before which no log is needed.
+        // The first milestone is the last one before which no WAL is needed.
         let kept = self.log_bytes_kept();
         let is_spent = |next: &(Index, u64)| applied_bytes - next.1 >= kept;
         while self.milestones.get(1).is_some_and(is_spent) {
@@ -228,14 +228,14 @@ impl Gc<'_> {
     }
 
     fn log_bytes_kept(&self) -> u64 {
-        let part = if self.core.write_space.is_disk_low() { WAL_KEPT_DIVISOR_LOW_DISK } else { 1 };
-        self.limits.log_bytes_kept / part
+        let divisor = if self.node.write_space.is_disk_low() { WAL_KEPT_DIVISOR_LOW_DISK } else { 1 };
+        self.limits.log_bytes_kept / divisor
     }
 
-    /// The last log entry that other members do not need: those that lag continue from the log unless they are too
+    /// The last log entry that other members do not need: those that lag continue from the WAL unless they are too
     /// far behind, and those that fetch a snapshot continue after that.
     fn releasable_index(&self, flushed: Index) -> Index {
-        let applied_bytes = self.initial_bytes + self.core.shared.applied_bytes();
+        let applied_bytes = self.initial_bytes + self.node.shared.applied_bytes();
         let kept = match self.milestones.front() {
             Some((index, bytes)) if applied_bytes - bytes >= self.log_bytes_kept() => *index,
             _ => Index(0),
@@ -245,7 +245,7 @@ impl Gc<'_> {
     }
 
     fn sweep_compacted(&mut self) -> Result<Duration, String> {
-        let replicated = self.core.state.load_full();
+        let replicated = self.node.state.load_full();
         let compacted = replicated.mvcc.compacted();
         let is_swept = self.swept.as_ref().is_some_and(|(revision, store)| {
             *revision == compacted && std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store))
@@ -260,16 +260,16 @@ impl Gc<'_> {
             self.components.sweeps.work.record_sweep(began.elapsed(), self.components.sweeps.clock.wall_ns());
         }
         self.swept = Some((compacted, Arc::downgrade(&replicated.store)));
-        self.core.shared.set_swept(compacted);
+        self.node.shared.set_swept(compacted);
         self.defragment_if_worthwhile(&replicated.store);
         Ok(POLL_INTERVAL)
     }
 
     /// Returns whether the sweep is done.
     fn sweep_steps(&mut self, mvcc: &Mvcc) -> Result<bool, String> {
-        let applied = self.core.shared.applied();
+        let applied = self.node.shared.applied();
         for number in 0..SWEEP_STEPS_MAX {
-            let is_idle = number > SWEEP_STEPS_MAX / 8 && self.core.shared.applied() == applied;
+            let is_idle = number > SWEEP_STEPS_MAX / 8 && self.node.shared.applied() == applied;
             let began = Instant::now();
             let keys_max = if is_idle { SWEEP_KEYS_MAX_IDLE } else { SWEEP_KEYS_MAX };
             let step = mvcc.sweep(keys_max).map_err(|error| error_chain(&error))?;
@@ -290,18 +290,18 @@ impl Gc<'_> {
     /// Removed history takes up space until files are merged, which is not worthwhile for small amounts.
     fn defragment_if_worthwhile(&self, store: &Store) {
         let usage = store.usage();
-        let is_scarce = self.core.write_space.quota_bytes().is_some_and(|quota| {
+        let is_near_quota = self.node.write_space.quota_bytes().is_some_and(|quota| {
             u128::from(store.counted_bytes()) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT
         });
-        let part = if is_scarce { DEAD_DIVISOR_NEAR_QUOTA } else { DEAD_DIVISOR };
-        if usage.dead() >= DEAD_BYTES_MIN && usage.dead() >= usage.total / part {
+        let divisor = if is_near_quota { DEAD_DIVISOR_NEAR_QUOTA } else { DEAD_DIVISOR };
+        if usage.dead() >= DEAD_BYTES_MIN && usage.dead() >= usage.total / divisor {
             self.defragment();
         }
     }
 
     fn defragment(&self) {
-        let begun = self.components.defragmenter.start(self.core, self.components.defrag_seconds.clone());
-        if let Err(error) = begun {
+        let started = self.components.defragmenter.start(self.node, self.components.defrag_seconds.clone());
+        if let Err(error) = started {
             tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");
         }
     }

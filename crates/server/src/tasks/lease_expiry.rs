@@ -5,7 +5,7 @@
 //!
 //! INVARIANT: a lease is ended only after the keep-alives that had arrived when it expired were read ([`KeepAliveBarrier`]).
 //! INVARIANT: leases are ended by one command at a time, which is limited in size and followed by a pause. A client's
-//! write waits for the command that is being applied, so the commands are small if the log is fast ([`ExpiryRate`]).
+//! write waits for the command that is being applied, so the commands are small if the WAL is fast ([`ExpiryRate`]).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ struct ExpiryRate {
     pause: Duration,
 }
 
-/// Leases that may end per millisecond. If the log is fast, 50,000 leases that expire together are gone within two
+/// Leases that may end per millisecond. If the WAL is fast, 50,000 leases that expire together are gone within two
 /// seconds, and applying this takes a third of the time.
 const LEASES_PER_MS: usize = 32;
 
@@ -49,9 +49,9 @@ const KEYS_PER_LEASE: usize = 8;
 const COMPENSATION_MS_MAX: u64 = 16;
 
 impl ExpiryRate {
-    /// The pace after a command that took this long from its proposal until it was applied. If that is 1 ms, a
+    /// The rate after a command that took this long from its proposal until it was applied. If that is 1 ms, a
     /// client's write waits for a third of it; it only waits longer if every write is slow. A lease with more keys
-    /// than the portion allows is ended alone, because it ends at a single revision.
+    /// than the limit allows is ended alone, because it ends at a single revision.
     fn from_latency(took: Duration) -> Self {
         let ms = (took.as_millis() as u64).clamp(1, COMPENSATION_MS_MAX);
         let leases_max = LEASES_PER_MS * ms as usize;
@@ -61,9 +61,9 @@ impl ExpiryRate {
 }
 
 /// Runs until `stop` is closed. Nothing is ever sent to it.
-pub(crate) fn run(core: &Node, stop: &Mailbox<()>) {
-    let mut rounds = LeaseExpirer {
-        core,
+pub(crate) fn run(node: &Node, stop: &Mailbox<()>) {
+    let mut expirer = LeaseExpirer {
+        node,
         candidate: None,
         barrier: None,
         passed: None,
@@ -75,13 +75,13 @@ pub(crate) fn run(core: &Node, stop: &Mailbox<()>) {
     let mut nothing = Vec::new();
     let mut next = Instant::now();
     while stop.take(&mut nothing, Some(next)) {
-        let is_busy = rounds.run_once();
+        let is_busy = expirer.run_once();
         next = Instant::now() + if is_busy { POLL_INTERVAL } else { IDLE_INTERVAL };
     }
 }
 
 struct LeaseExpirer<'a> {
-    core: &'a Node,
+    node: &'a Node,
     /// The term in which this member was confirmed, and the commit index at that time.
     candidate: Option<(Term, Index)>,
     barrier: Option<KeepAliveBarrier>,
@@ -126,22 +126,22 @@ enum CommandState {
 impl LeaseExpirer<'_> {
     /// Checks the time, and proposes what is due. Returns whether a command is in flight.
     fn run_once(&mut self) -> bool {
-        let leader_leases = &self.core.leader_leases;
+        let leader_leases = &self.node.leader_leases;
         let now_ms = leader_leases.now_ms();
         let leads = self.confirmed_term();
         let behind = self.advance_horizon(leads.is_some(), now_ms);
         let mut lessor = leader_leases.lessor.lock();
         lessor.set_wall(now_ms, Timestamp(leader_leases.clock.wall_ns()));
-        lessor.tick(now_ms, leads, behind, || self.core.state.load().leases.list());
+        lessor.tick(now_ms, leads, behind, || self.node.state.load().leases.list());
         let Some(term) = leads else {
             self.in_flight = None;
             return false;
         };
-        if let Some(under_way) = self.in_flight.take().filter(|under_way| under_way.term == term) {
-            match self.poll_outcome(under_way, &mut lessor) {
+        if let Some(pending) = self.in_flight.take().filter(|pending| pending.term == term) {
+            match self.poll_outcome(pending, &mut lessor) {
                 CommandState::Done => {}
-                CommandState::Pending(under_way) => {
-                    self.in_flight = Some(under_way);
+                CommandState::Pending(pending) => {
+                    self.in_flight = Some(pending);
                     return true;
                 }
                 // The command may be in the log. Proposing it again is harmless, and renewals keep waiting.
@@ -155,7 +155,7 @@ impl LeaseExpirer<'_> {
         if Instant::now() < self.not_before {
             return true;
         }
-        let replicated = self.core.state.load_full();
+        let replicated = self.node.state.load_full();
         let endings =
             lessor.take_expired(self.horizon_ms, self.rate.limit, |id| replicated.leases.key_count(id));
         let checkpoints =
@@ -169,7 +169,7 @@ impl LeaseExpirer<'_> {
             (command, checkpoints.iter().map(|checkpoint| checkpoint.lease).collect())
         } else {
             let leases = endings.iter().map(to_revocation).collect();
-            let command = match self.core.v2_bridge.layout() {
+            let command = match self.node.v2_bridge.layout() {
                 Some(layout) => Command::ExpireBridged { prefix: layout.prefix().clone(), leases },
                 None => Command::RevokeLeases(leases),
             };
@@ -182,25 +182,25 @@ impl LeaseExpirer<'_> {
     /// Proposes a command. This thread may apply it at once, so it must not hold the lock of the lessor.
     fn propose(&self, term: Term, command: Command, leases: Vec<LeaseRef>) -> PendingCommand {
         let (reply, outcome) = oneshot::channel();
-        self.core.propose_background(&command, ProposalKind::Chore(term), WriteTicket::with_reply(reply));
+        self.node.propose_background(&command, ProposalKind::Chore(term), WriteTicket::with_reply(reply));
         PendingCommand { term, command, leases, outcome, since: Instant::now() }
     }
 
     /// Handles the outcome of a command.
-    fn poll_outcome(&mut self, mut under_way: PendingCommand, lessor: &mut Lessor) -> CommandState {
-        match under_way.outcome.try_recv() {
-            Err(TryRecvError::Empty) => CommandState::Pending(under_way),
-            Err(TryRecvError::Closed) => CommandState::Unknown(under_way),
+    fn poll_outcome(&mut self, mut pending: PendingCommand, lessor: &mut Lessor) -> CommandState {
+        match pending.outcome.try_recv() {
+            Err(TryRecvError::Empty) => CommandState::Pending(pending),
+            Err(TryRecvError::Closed) => CommandState::Unknown(pending),
             Ok(Ok(outcome)) => {
                 if let Ok(Effect::Revoked(leases)) = outcome.result {
-                    self.core.leader_leases.metrics.expired.increment(leases.len() as u64);
+                    self.node.leader_leases.metrics.expired.increment(leases.len() as u64);
                 }
-                self.rate = ExpiryRate::from_latency(under_way.since.elapsed());
-                self.not_before = under_way.since + self.rate.pause;
+                self.rate = ExpiryRate::from_latency(pending.since.elapsed());
+                self.not_before = pending.since + self.rate.pause;
                 CommandState::Done
             }
             Ok(Err(_)) => {
-                lessor.requeue(&under_way.leases);
+                lessor.requeue(&pending.leases);
                 CommandState::Done
             }
         }
@@ -208,7 +208,7 @@ impl LeaseExpirer<'_> {
 
     /// The term in which this member is the confirmed leader and has applied everything that was committed before.
     fn confirmed_term(&mut self) -> Option<Term> {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         let term = shared.term();
         if !shared.is_confirmed_leader() || shared.term() != term {
             self.candidate = None;
@@ -236,13 +236,13 @@ impl LeaseExpirer<'_> {
         if self.passed.is_some() {
             return false;
         }
-        let core = self.core;
+        let node = self.node;
         let barrier = self.barrier.get_or_insert_with(|| KeepAliveBarrier {
             at_ms: now_ms,
-            last_index: core.driver.status().last,
-            queries: std::mem::take(&mut core.leader_leases.arrivals.lock()),
+            last_index: node.driver.status().last,
+            queries: std::mem::take(&mut node.leader_leases.arrivals.lock()),
         });
-        if core.shared.applied() < barrier.last_index || Arc::strong_count(&barrier.queries) > 1 {
+        if node.shared.applied() < barrier.last_index || Arc::strong_count(&barrier.queries) > 1 {
             return now_ms - barrier.at_ms > STALL_MS;
         }
         self.passed = Some((barrier.at_ms, now_ms));

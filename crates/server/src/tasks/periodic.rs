@@ -35,7 +35,7 @@ const PROPOSE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a removed member keeps running, as in etcd: the others learn from it that its removal is committed.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 
-/// The configuration of the timekeeper.
+/// The configuration of the periodic tasks.
 pub(crate) struct PeriodicConfig {
     pub(crate) clock: Arc<dyn Clock>,
     /// What is published about this member.
@@ -50,12 +50,12 @@ pub(crate) struct PeriodicConfig {
 }
 
 /// Runs until `stop` is closed. Nothing is ever sent to it.
-pub(crate) fn run(core: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
+pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
     let started = config.clock.now();
-    let mut keeper = PeriodicTasks {
-        core,
+    let mut tasks = PeriodicTasks {
+        node,
         started,
-        compactor: Compactor::new(config.retention, Duration::ZERO, core.state.load().mvcc.revision()),
+        compactor: Compactor::new(config.retention, Duration::ZERO, node.state.load().mvcc.revision()),
         compacting: None,
         config,
         this_member: &config.this_member,
@@ -68,12 +68,12 @@ pub(crate) fn run(core: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
     let mut nothing = Vec::new();
     let mut next = Instant::now();
     while stop.take(&mut nothing, Some(next)) {
-        let is_known = keeper.publish_member();
-        let due_in = keeper.expire_v2_nodes().min(keeper.auto_compact());
-        keeper.stop_if_removed();
+        let is_known = tasks.publish_member();
+        let due_in = tasks.expire_v2_nodes().min(tasks.auto_compact());
+        tasks.stop_if_removed();
         if is_known {
-            keeper.upgrade_or_hash();
-            keeper.schedule_corrupt_check();
+            tasks.upgrade_or_hash();
+            tasks.schedule_corrupt_check();
         }
         next = Instant::now() + due_in.min(if is_known { POLL_INTERVAL } else { FAST_POLL_INTERVAL });
     }
@@ -83,7 +83,7 @@ pub(crate) fn run(core: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
 type PendingProposal = (Instant, oneshot::Receiver<Result<Outcome, ProposeError>>);
 
 struct PeriodicTasks<'a> {
-    core: &'a Node,
+    node: &'a Node,
     started: Instant,
     compactor: Compactor,
     // The revision of the current compaction, and its proposal.
@@ -101,65 +101,65 @@ struct PeriodicTasks<'a> {
 impl PeriodicTasks<'_> {
     /// Publishes this member's name and client URLs through the leader. Returns whether the cluster knows them.
     fn publish_member(&mut self) -> bool {
-        let is_told = |known: &MemberRecord| {
+        let is_published = |known: &MemberRecord| {
             known.name == self.this_member.name
                 && known.client_urls == self.this_member.client_urls
-                && !apply::ConversionMark::is_awaited(&self.core.state.load().store, known.id)
+                && !apply::ConversionMark::is_awaited(&self.node.state.load().store, known.id)
         };
         // A member that was removed, or is not added yet, publishes nothing.
-        let known = self.core.state.load().members.get(self.this_member.id);
-        if known.as_ref().is_none_or(is_told) {
+        let known = self.node.state.load().members.get(self.this_member.id);
+        if known.as_ref().is_none_or(is_published) {
             self.publishing = None;
             return known.is_some();
         }
         // A joining member only knows itself from its flags until it has heard from the cluster.
-        if self.core.shared.leader() == MemberId(0) || has_pending(&mut self.publishing) {
+        if self.node.shared.leader() == MemberId(0) || has_pending(&mut self.publishing) {
             return false;
         }
         let (reply, outcome) = oneshot::channel();
         let command = Command::SetMember(self.this_member.clone());
-        self.core.propose_background(&command, ProposalKind::Normal, WriteTicket::with_reply(reply));
+        self.node.propose_background(&command, ProposalKind::Normal, WriteTicket::with_reply(reply));
         self.publishing = Some((Instant::now(), outcome));
         false
     }
 
     /// On the leader, tries to raise the cluster's level, and asks for a hash check when one is due.
     fn upgrade_or_hash(&mut self) {
-        let (core, duties) = (self.core, self.config);
-        if !core.shared.is_confirmed_leader()
-            || self.stepped.is_some_and(|at| at.elapsed() < PROPOSE_RETRY_INTERVAL.min(duties.hash_every))
+        let (node, config) = (self.node, self.config);
+        if !node.shared.is_confirmed_leader()
+            || self.stepped.is_some_and(|at| at.elapsed() < PROPOSE_RETRY_INTERVAL.min(config.hash_every))
         {
             return;
         }
-        let replicated = core.state.load();
+        let replicated = node.state.load();
         let level = replicated.level();
         if level < LEVEL
-            && duties.background_jobs.is_empty()
-            && core.transport.peers().iter().all(|peer| peer.connected_since.is_some())
+            && config.background_jobs.is_empty()
+            && node.transport.peers().iter().all(|peer| peer.connected_since.is_some())
         {
             // The queue is closed only when the member stops.
-            let _ = duties.background_jobs.put(BackgroundJob::NegotiateLevel);
+            let _ = config.background_jobs.put(BackgroundJob::NegotiateLevel);
             self.stepped = Some(Instant::now());
         }
         if level >= HASH_LEVEL
             && replicated.members.list().len() > 1
-            && duties.background_jobs.is_empty()
-            && core.content_hashes.is_due(duties.hash_every, replicated.mvcc.compacted())
+            && config.background_jobs.is_empty()
+            && node.content_hashes.is_due(config.hash_every, replicated.mvcc.compacted())
         {
-            core.propose_encoded(command::encode_hash_check());
+            node.propose_encoded(command::encode_hash_check());
             self.stepped = Some(Instant::now());
         }
     }
 
     /// Starts comparisons: of this member once there is a leader, and regularly of all while it is the leader.
     fn schedule_corrupt_check(&mut self) {
-        if self.core.shared.leader() == MemberId(0) {
+        if self.node.shared.leader() == MemberId(0) {
             return;
         }
         let job = match self.compared {
             None => BackgroundJob::CompareSelf,
             Some(last)
-                if self.core.shared.is_confirmed_leader() && last.elapsed() > self.config.compare_every =>
+                if self.node.shared.is_confirmed_leader() && last.elapsed() > self.config.compare_every =>
             {
                 BackgroundJob::CompareAll
             }
@@ -177,14 +177,14 @@ impl PeriodicTasks<'_> {
 
     /// On the leader, removes expired nodes step by step. Returns when to check again.
     fn expire_v2_nodes(&mut self) -> Duration {
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         if !shared.is_confirmed_leader() {
             self.expiring.clear();
             return Duration::MAX;
         }
         self.expiring.retain_mut(is_pending);
         let now = Timestamp(self.config.clock.wall_ns());
-        let replicated = self.core.state.load();
+        let replicated = self.node.state.load();
         // The entries in flight remove the first of the nodes that are counted here.
         let due = replicated.v2.count_due(now, EXPIRED_NODES_MAX * EXPIRY_ENTRIES_MAX);
         let wanted = due.div_ceil(EXPIRED_NODES_MAX);
@@ -194,7 +194,7 @@ impl PeriodicTasks<'_> {
             let (reply, outcome) = oneshot::channel();
             let write = Write::Expire { now, nodes_max: EXPIRED_NODES_MAX as u64 };
             let command = Command::V2 { write, now };
-            self.core.propose_background(&command, ProposalKind::Chore(term), WriteTicket::with_reply(reply));
+            self.node.propose_background(&command, ProposalKind::Chore(term), WriteTicket::with_reply(reply));
             self.expiring.push((Instant::now(), outcome));
         }
         if !self.expiring.is_empty() {
@@ -208,15 +208,15 @@ impl PeriodicTasks<'_> {
     /// On the leader, compacts history that is old enough. Returns when to check again.
     fn auto_compact(&mut self) -> Duration {
         let now = self.config.clock.now().saturating_duration_since(self.started);
-        let shared = &self.core.shared;
+        let shared = &self.node.shared;
         if let Some((target, (since, outcome))) = &mut self.compacting {
-            let told = match outcome.try_recv() {
+            let received = match outcome.try_recv() {
                 Err(TryRecvError::Empty) if since.elapsed() < PROPOSE_RETRY_INTERVAL => {
                     return FAST_POLL_INTERVAL;
                 }
-                told => told,
+                received => received,
             };
-            let result = told.ok().and_then(Result::ok).map(|outcome| outcome.result);
+            let result = received.ok().and_then(Result::ok).map(|outcome| outcome.result);
             if let Some(Ok(_) | Err(CommandError::Compacted)) = result {
                 tracing::info!(revision = target.0, took = ?since.elapsed(), "completed auto compaction");
                 self.compactor.record_compaction(now, *target);
@@ -225,13 +225,13 @@ impl PeriodicTasks<'_> {
             }
             self.compacting = None;
         }
-        let revision = self.core.state.load().mvcc.revision();
+        let revision = self.node.state.load().mvcc.revision();
         if let Some(target) = self.compactor.check(now, revision, shared.is_confirmed_leader()) {
             tracing::info!(revision = target.0, "starting auto compaction");
             let (reply, outcome) = oneshot::channel();
             // Dropped if this member is no longer the leader when it reaches the log: the next leader does the same.
             let kind = ProposalKind::Chore(shared.term());
-            self.core.propose_background(
+            self.node.propose_background(
                 &Command::Compact(target.to_wire()),
                 kind,
                 WriteTicket::with_reply(reply),
@@ -243,10 +243,10 @@ impl PeriodicTasks<'_> {
     }
 
     fn stop_if_removed(&mut self) {
-        if self.core.shared.is_removed()
+        if self.node.shared.is_removed()
             && self.removed_at.get_or_insert_with(Instant::now).elapsed() > REMOVAL_GRACE
         {
-            self.core.shared.end(StopReason::Removed);
+            self.node.shared.end(StopReason::Removed);
         }
     }
 }

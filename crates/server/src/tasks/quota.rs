@@ -1,7 +1,7 @@
 //! Monitors the size of the database. Warns before the quota is reached, and says what uses the space and what to do.
 //! Raises this member's alarm when the quota is reached, and disarms it again if that is enabled.
 //!
-//! This runs on the housekeeper's thread.
+//! This runs on the thread `gc`.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -70,45 +70,45 @@ impl SpaceMonitor {
     }
 
     /// Checks everything, if it is time to.
-    pub(crate) fn check_if_due(&mut self, core: &Node, replicated: &Arc<ReplicatedState>) {
+    pub(crate) fn check_if_due(&mut self, node: &Node, replicated: &Arc<ReplicatedState>) {
         let now = Instant::now();
         if now < self.next {
             return;
         }
         self.next = now + POLL_INTERVAL;
-        self.disks.check(core, &replicated.store, self.options.member);
-        core.write_space.measure_v2(replicated);
-        let size = core.write_space.measure_v3(&replicated.store);
+        self.disks.check(node, &replicated.store, self.options.member);
+        node.write_space.measure_v2(replicated);
+        let size = node.write_space.measure_v3(&replicated.store);
         let Some(level) = &mut self.level else { return };
-        let quota = core.write_space.quota_bytes().unwrap_or_default();
+        let quota = node.write_space.quota_bytes().unwrap_or_default();
         let alarm = Alarm { member: self.options.member, kind: AlarmKind::NoSpace };
         let is_raised = replicated.alarms.contains(alarm);
         // A write raises the alarm by an estimate, which can be a little above the measured size.
         let was_refused = is_raised && !self.was_raised && size >= quota - quota / 10;
         self.was_raised = is_raised;
-        let look = level.check(if was_refused { size.max(quota) } else { size });
-        if let Some(mark) = look.reached {
+        let verdict = level.check(if was_refused { size.max(quota) } else { size });
+        if let Some(mark) = verdict.reached {
             self.alarm_wanted |= mark == Threshold::Full;
             log_quota_mark(mark, size, quota, replicated);
         }
-        if is_raised || look.has_room {
+        if is_raised || verdict.has_room {
             self.alarm_wanted = false;
         }
         let is_free = self.proposed.is_none_or(|since| since.elapsed() > PROPOSE_RETRY_INTERVAL);
         if self.alarm_wanted && is_free {
-            self.propose(core, &raise_alarm_command(alarm));
-        } else if is_raised && look.has_room && self.options.auto_disarm && is_free {
+            self.propose(node, &raise_alarm_command(alarm));
+        } else if is_raised && verdict.has_room && self.options.auto_disarm && is_free {
             tracing::info!(
                 { "current-db-size-bytes" } = size,
                 "there is enough space again: disarming this member's NOSPACE alarm (--auto-disarm)"
             );
-            self.propose(core, &Command::Alarm { raise: false, member: alarm.member, kind: alarm.kind });
+            self.propose(node, &Command::Alarm { raise: false, member: alarm.member, kind: alarm.kind });
         }
     }
 
-    fn propose(&mut self, core: &Node, command: &Command) {
+    fn propose(&mut self, node: &Node, command: &Command) {
         self.proposed = Some(Instant::now());
-        core.propose_background(command, ProposalKind::Normal, WriteTicket::without_reply());
+        node.propose_background(command, ProposalKind::Normal, WriteTicket::without_reply());
     }
 }
 
@@ -118,11 +118,11 @@ fn log_quota_mark(mark: Threshold, size: u64, quota: u64, replicated: &Replicate
         tracing::warn!(error = error_chain(&error), "cannot find out what uses the space");
         PrefixSample::default()
     });
-    let comes_back = size.saturating_sub(replicated.store.counted_bytes_in_use());
+    let reclaimable = size.saturating_sub(replicated.store.counted_bytes_in_use());
     let history = survey.history_percent();
     let (most, next) = (
         largest_prefixes(&survey),
-        operator_advice(mark, history, comes_back > size / DEAD_DIVISOR, replicated),
+        operator_advice(mark, history, reclaimable > size / DEAD_DIVISOR, replicated),
     );
     macro_rules! say {
         ($say:ident, $text:literal) => {
@@ -131,7 +131,7 @@ fn log_quota_mark(mark: Threshold, size: u64, quota: u64, replicated: &Replicate
                 { "quota-size-bytes" } = quota,
                 { "history-percent" } = history,
                 { "live-percent" } = 100_u64.saturating_sub(history),
-                { "removed-bytes" } = comes_back,
+                { "removed-bytes" } = reclaimable,
                 largest = most,
                 next,
                 $text
@@ -173,13 +173,13 @@ fn largest_prefixes(survey: &PrefixSample) -> String {
     text
 }
 
-fn operator_advice(mark: Threshold, history: u64, comes_back: bool, replicated: &ReplicatedState) -> String {
+fn operator_advice(mark: Threshold, history: u64, reclaimable: bool, replicated: &ReplicatedState) -> String {
     let revision = replicated.mvcc.revision().0;
     let mut steps = Vec::new();
     if history > HISTORY_PERCENT && replicated.mvcc.compacted().0 < revision {
         steps.push(format!("`etcdctl compact {revision}`"));
     }
-    if comes_back || !steps.is_empty() {
+    if reclaimable || !steps.is_empty() {
         steps.push("`etcdctl defrag` (or wait: the space is freed automatically)".to_owned());
     } else {
         steps.push(

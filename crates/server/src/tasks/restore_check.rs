@@ -1,6 +1,6 @@
 //! Stops a starting member that was not restored from the same data as most of its cluster.
 //!
-//! Members with different [`apply::restore_hash`]es refuse each other's streams, so such a member would wait for ever.
+//! Members with different [`apply::restore_hash`]es refuse each other's streams, so such a member would wait forever.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Never returns. Stops the member if the voters that may have its data are no majority.
-pub(crate) async fn run(core: &Node, me: MemberId) {
+pub(crate) async fn run(node: &Node, me: MemberId) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(own) = core.state.load().restore_hash() else { continue };
-        let voters = core.state.load().members.voters();
+        let Some(own) = node.state.load().restore_hash() else { continue };
+        let voters = node.state.load().members.voters();
         let mut different = Vec::new();
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
-            let told = tokio::time::timeout(PEER_TIMEOUT, query_version(core, peer)).await.ok().flatten();
-            if told.and_then(|told| told["restoreHash"].as_u64()).is_some_and(|hash| hash != own) {
-                different.extend(core.state.load().members.get(peer).map(|member| member.name));
+            let version = tokio::time::timeout(PEER_TIMEOUT, query_version(node, peer)).await.ok().flatten();
+            if version.and_then(|version| version["restoreHash"].as_u64()).is_some_and(|hash| hash != own) {
+                different.extend(node.state.load().members.get(peer).map(|member| member.name));
             }
         }
         if !different.is_empty() && different.len() * 2 >= voters.len() {
-            core.shared.fail(format!(
+            node.shared.fail(format!(
                 "this member was not restored from the same data as {}: restore the same snapshot, with the same \
                  flags, on all members",
                 different.join(", ")

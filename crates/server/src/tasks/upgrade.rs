@@ -25,21 +25,21 @@ pub(crate) fn version_json(applied: Option<Index>, restore_hash: Option<u64>) ->
 }
 
 /// Asks all other members, and proposes the lowest level that they support if it is higher than the cluster's.
-pub(crate) async fn negotiate_level(core: &Node, me: MemberId) {
-    let members = core.state.load().members.list();
+pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
+    let members = node.state.load().members.list();
     let mut level = LEVEL;
     for peer in members.iter().filter(|member| member.id != me) {
-        let asked = tokio::time::timeout(PEER_TIMEOUT, query_level(core, peer.id)).await;
-        level = level.min(asked.ok().flatten().unwrap_or(FIRST_LEVEL));
+        let answer = tokio::time::timeout(PEER_TIMEOUT, query_level(node, peer.id)).await;
+        level = level.min(answer.ok().flatten().unwrap_or(FIRST_LEVEL));
     }
-    let replicated = core.state.load();
+    let replicated = node.state.load();
     let is_asked = |id| members.iter().any(|member| member.id == id);
     if level > replicated.level() && replicated.members.list().iter().all(|member| is_asked(member.id)) {
         tracing::info!(
             { "cluster-level" } = level,
             "all members support a higher level; raising the cluster's"
         );
-        core.propose_encoded(if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
+        node.propose_encoded(if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
             command::encode_history(HistoryId(rand::random()))
         } else {
             command::encode_level(level)
@@ -47,12 +47,12 @@ pub(crate) async fn negotiate_level(core: &Node, me: MemberId) {
     }
 }
 
-async fn query_level(core: &Node, peer: MemberId) -> Option<u32> {
-    query_version(core, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
+async fn query_level(node: &Node, peer: MemberId) -> Option<u32> {
+    query_version(node, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
 }
 
 /// The [`version_json`] of another member.
-pub(crate) async fn query_version(core: &Node, peer: MemberId) -> Option<serde_json::Value> {
-    let answer = core.transport.get(peer, "/version").await.ok()?.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
+pub(crate) async fn query_version(node: &Node, peer: MemberId) -> Option<serde_json::Value> {
+    let answer = node.transport.get(peer, "/version").await.ok()?.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
     serde_json::from_slice(&answer).ok()
 }

@@ -11,8 +11,8 @@ async fn auth_request(
     caller: &Caller,
     request: AuthRequest,
 ) -> Result<AuthReply, ApiError> {
-    let guest = Arc::clone(member).for_caller(caller.clone());
-    guest.auth(request).await.map(|reply| reply.body)
+    let as_caller = Arc::clone(member).for_caller(caller.clone());
+    as_caller.auth(request).await.map(|reply| reply.body)
 }
 
 async fn sign_in(member: &Arc<Member>, name: &str) -> Caller {
@@ -38,7 +38,7 @@ async fn member_with_auth() -> (TestDisks, Arc<Member>, Caller) {
 async fn member_with_tokens(tokens: Tokens) -> (TestDisks, Arc<Member>, Caller) {
     let disks = TestDisks::new();
     let member = disks.start(&Config { tokens: Arc::new(tokens), ..config() }).await;
-    let nobody = Caller::default();
+    let anonymous = Caller::default();
     let add = |name: &str| AuthRequest::UserAdd {
         name: name.into(),
         password: Some(Secret::new(format!("{name}-password"))),
@@ -53,7 +53,7 @@ async fn member_with_tokens(tokens: Tokens) -> (TestDisks, Arc<Member>, Caller) 
         AuthRequest::UserGrantRole { user: "alice".into(), role: "r".into() },
         AuthRequest::Enable,
     ] {
-        auth_request(&member, &nobody, request).await.expect("legal");
+        auth_request(&member, &anonymous, request).await.expect("legal");
     }
     let root = sign_in(&member, "root").await;
     (disks, member, root)
@@ -79,8 +79,8 @@ async fn requests_are_authorized_by_the_callers_roles() {
     let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
     let put = |caller: &Caller, key| {
-        let guest = Arc::clone(&member).for_caller(caller.clone());
-        async move { guest.put(put_request(key, LeaseId::NONE)).await.map(|reply| reply.body) }
+        let as_caller = Arc::clone(&member).for_caller(caller.clone());
+        async move { as_caller.put(put_request(key, LeaseId::NONE)).await.map(|reply| reply.body) }
     };
     assert_eq!(put(&alice, "a1").await, Ok(PutReply::default()));
     assert_eq!(put(&alice, "x").await, Err(ApiError::PermissionDenied));
@@ -100,10 +100,13 @@ async fn requests_are_authorized_by_the_callers_roles() {
     let query = || RangeQuery::new(KeyRange::single(to_key("x")));
     let read = member.range(query(), Consistency::Linearizable).await.map(drop);
     assert_eq!(read, Err(ApiError::UserEmpty));
-    let guest = Arc::clone(&member).for_caller(alice.clone());
-    assert!(guest.range(query(), Consistency::Serializable).await.is_ok());
+    let as_caller = Arc::clone(&member).for_caller(alice.clone());
+    assert!(as_caller.range(query(), Consistency::Serializable).await.is_ok());
     let all = RangeQuery::new(KeyRange::all());
-    assert_eq!(guest.range(all, Consistency::Serializable).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(
+        as_caller.range(all, Consistency::Serializable).await.map(drop),
+        Err(ApiError::PermissionDenied)
+    );
     let wrong = AuthRequest::Authenticate { name: "alice".into(), password: Secret::new("x") };
     assert_eq!(auth_request(&member, &Caller::default(), wrong).await, Err(ApiError::AuthFailed));
     // Changed permissions apply to the next request, with the same token.
@@ -122,9 +125,9 @@ async fn requests_are_authorized_by_the_callers_roles() {
 async fn cve_2023_32082_lease_keys_need_read_permission() {
     let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
-    let guest = |caller: &Caller| Arc::clone(&member).for_caller(caller.clone());
-    let (root, alice) = (guest(&root), guest(&alice));
-    let nobody = guest(&Caller::default());
+    let as_caller = |caller: &Caller| Arc::clone(&member).for_caller(caller.clone());
+    let (root, alice) = (as_caller(&root), as_caller(&alice));
+    let anonymous = as_caller(&Caller::default());
     let secret = root.lease_grant(LeaseId::NONE, 100).await.expect("granted").body.id;
     root.put(put_request("secret", secret)).await.expect("written");
     let own = alice.lease_grant(LeaseId::NONE, 100).await.expect("granted").body.id;
@@ -138,11 +141,11 @@ async fn cve_2023_32082_lease_keys_need_read_permission() {
     assert_eq!(alice.leases().await.map(drop), Err(ApiError::PermissionDenied));
     assert_eq!(root.leases().await.expect("root").body.len(), 2);
     assert_eq!(alice.put(put_request("a2", secret)).await.map(drop), Err(ApiError::PermissionDenied));
-    assert_eq!(nobody.lease_grant(LeaseId::NONE, 100).await.map(drop), Err(ApiError::UserEmpty));
-    assert_eq!(nobody.lease_revoke(own).await.map(drop), Err(ApiError::UserEmpty));
-    assert_eq!(nobody.lease_time_to_live(own, false).await.map(drop), Err(ApiError::UserEmpty));
-    assert_eq!(nobody.members(Consistency::Serializable).await.map(drop), Err(ApiError::UserEmpty));
-    assert_eq!(nobody.status().await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(anonymous.lease_grant(LeaseId::NONE, 100).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(anonymous.lease_revoke(own).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(anonymous.lease_time_to_live(own, false).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(anonymous.members(Consistency::Serializable).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(anonymous.status().await.map(drop), Err(ApiError::UserEmpty));
     assert_eq!(
         alice.compact(Compact { revision: 2, physical: false }).await.map(drop),
         Err(ApiError::PermissionDenied)
@@ -175,9 +178,9 @@ async fn ghsa_xg4h_6gfc_h4m8_watch_needs_lasting_read_permission() {
     let alice = Arc::clone(&member).for_caller(alice);
     let mut stream = alice.watch(false).expect("opened");
     stream.create(watch_spec(KeyRange { start: "x".into(), end: types::RangeEnd::Unbounded }));
-    let told = stream.next().await.expect("an answer");
+    let reply = stream.next().await.expect("an answer");
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-    assert!(matches!(&told.body, WatchBody::Refused { reason } if reason == denied), "{told:?}");
+    assert!(matches!(&reply.body, WatchBody::Refused { reason } if reason == denied), "{reply:?}");
     stream.create(watch_spec(KeyRange::from_wire(to_key("a"), "b".into())));
     stream.create(watch_spec(KeyRange::single(to_key("x"))));
     for _ in 0..2 {
@@ -190,13 +193,13 @@ async fn ghsa_xg4h_6gfc_h4m8_watch_needs_lasting_read_permission() {
         AuthRequest::RoleRevokePermission { role: "r".into(), key: "a".into(), range_end: "b".into() };
     auth_request(&member, &root, revoke).await.expect("it was granted");
     as_root.put(put_request("a1", LeaseId::NONE)).await.expect("written");
-    let told = stream.next().await.expect("an answer");
-    assert!(matches!(&told.body, WatchBody::Canceled { reason, .. } if reason == denied), "{told:?}");
+    let reply = stream.next().await.expect("an answer");
+    assert!(matches!(&reply.body, WatchBody::Canceled { reason, .. } if reason == denied), "{reply:?}");
     as_root.put(put_request("x", LeaseId::NONE)).await.expect("written");
-    let told = stream.next().await.expect("the other watch continues");
+    let reply = stream.next().await.expect("the other watch continues");
     assert!(
-        matches!(&told.body, WatchBody::Events { events, .. } if events[0].event.kv.key == "x"),
-        "{told:?}"
+        matches!(&reply.body, WatchBody::Events { events, .. } if events[0].event.kv.key == "x"),
+        "{reply:?}"
     );
 }
 
@@ -226,8 +229,8 @@ async fn password_change_ends_tokens_and_watches() {
         assert_eq!(thief.lease_grant(LeaseId::NONE, 100).await.map(drop), Err(gone.clone()));
         assert_eq!(thief.members(Consistency::Serializable).await.map(drop), Err(gone.clone()));
         assert_eq!(thief.snapshot().await.map(drop), Err(gone));
-        let told = stream.next().await.expect("an answer");
-        assert!(matches!(&told.body, WatchBody::Canceled { .. }), "the watch continues: {told:?}");
+        let reply = stream.next().await.expect("an answer");
+        assert!(matches!(&reply.body, WatchBody::Canceled { .. }), "the watch continues: {reply:?}");
     }
 }
 
@@ -235,12 +238,12 @@ async fn password_change_ends_tokens_and_watches() {
 async fn unauthorized_writes_do_not_enter_the_log() {
     let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
-    let committed = || member.core.shared.commit();
+    let committed = || member.node.shared.commit();
     let before = committed();
     for caller in [&Caller::default(), &alice] {
-        let guest = Arc::clone(&member).for_caller(caller.clone());
+        let as_caller = Arc::clone(&member).for_caller(caller.clone());
         for _ in 0..10 {
-            guest.put(put_request("x", LeaseId::NONE)).await.expect_err("not permitted");
+            as_caller.put(put_request("x", LeaseId::NONE)).await.expect_err("not permitted");
         }
         auth_request(&member, caller, AuthRequest::Disable).await.expect_err("not permitted");
     }
@@ -272,9 +275,9 @@ async fn login_timing_does_not_reveal_user_existence() {
         }
         quickest
     };
-    let (root, nobody) = (quickest("root").await, quickest("nobody").await);
+    let (root, anonymous) = (quickest("root").await, quickest("nobody").await);
     // Without a comparison, it would take a hundredth of the time.
-    assert!(nobody > root / 5, "{nobody:?} and {root:?}");
+    assert!(anonymous > root / 5, "{anonymous:?} and {root:?}");
 }
 
 #[tokio::test]

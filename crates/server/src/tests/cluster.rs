@@ -32,7 +32,7 @@ struct MemberSlot {
 /// A running member.
 struct RunningMember {
     member: Arc<Member>,
-    _folder: DataDir,
+    _data_dir: DataDir,
 }
 
 impl MemberSlot {
@@ -73,10 +73,10 @@ impl MemberSlot {
     }
 
     fn start(&self, config: &Config, listener: TcpListener) -> RunningMember {
-        let folder = folder::open(self.parent.path()).expect("free");
-        let member = Member::start(config, &folder).expect("starts");
+        let data_dir = folder::open(self.parent.path()).expect("free");
+        let member = Member::start(config, &data_dir).expect("starts");
         member.serve_peers(listener, None).expect("serves");
-        RunningMember { member, _folder: folder }
+        RunningMember { member, _data_dir: data_dir }
     }
 
     fn rebind(&self) -> TcpListener {
@@ -117,9 +117,9 @@ impl Cluster {
 
     async fn start_with(size: u64, settings: fn(Config) -> Config) -> Self {
         let (slots, listeners): (Vec<_>, Vec<_>) = (1..=size).map(MemberSlot::new).unzip();
-        let initial_members: Vec<MemberRecord> = slots.iter().map(|seat| seat.record.clone()).collect();
-        let start = |(seat, listener): (&MemberSlot, TcpListener)| {
-            Some(seat.start(&settings(seat.config(InitialClusterState::Found, &initial_members)), listener))
+        let initial_members: Vec<MemberRecord> = slots.iter().map(|slot| slot.record.clone()).collect();
+        let start = |(slot, listener): (&MemberSlot, TcpListener)| {
+            Some(slot.start(&settings(slot.config(InitialClusterState::Found, &initial_members)), listener))
         };
         let members = slots.iter().zip(listeners).map(start).collect();
         let cluster = Self { slots, initial_members, members, settings };
@@ -138,7 +138,7 @@ impl Cluster {
         assert!(
             ready.is_ok(),
             "member {number} is not ready: {:?}",
-            self.member(number).core.driver.status()
+            self.member(number).node.driver.status()
         );
     }
 
@@ -148,7 +148,7 @@ impl Cluster {
             found = (0..self.members.len()).find(|number| {
                 self.members[*number]
                     .as_ref()
-                    .is_some_and(|running| running.member.core.shared.is_confirmed_leader())
+                    .is_some_and(|running| running.member.node.shared.is_confirmed_leader())
             });
             found.is_some()
         })
@@ -167,7 +167,7 @@ impl Cluster {
         let running = self.members[number].take().expect("it runs");
         running.member.stop();
         // A process would end here. In this test, the last connections still have to release the database.
-        let store = Arc::downgrade(&running.member.core.state.load_full().store);
+        let store = Arc::downgrade(&running.member.node.state.load_full().store);
         drop(running);
         let began = Instant::now();
         while store.strong_count() > 0 {
@@ -178,22 +178,22 @@ impl Cluster {
     }
 
     fn restart(&mut self, number: usize) {
-        let seat = &self.slots[number];
-        let config = (self.settings)(seat.config(InitialClusterState::Found, &self.initial_members));
-        self.members[number] = Some(seat.start(&config, seat.rebind()));
+        let slot = &self.slots[number];
+        let config = (self.settings)(slot.config(InitialClusterState::Found, &self.initial_members));
+        self.members[number] = Some(slot.start(&config, slot.rebind()));
     }
 
-    /// Starts a member that was added with the URLs of `seat`.
+    /// Starts a member that was added with the URLs of `slot`.
     fn join(
         &mut self,
-        mut seat: MemberSlot,
+        mut slot: MemberSlot,
         listener: TcpListener,
         id: MemberId,
         members: &[MemberRecord],
     ) -> usize {
-        seat.record.id = id;
-        let running = seat.start(&(self.settings)(seat.config(InitialClusterState::Join, members)), listener);
-        self.slots.push(seat);
+        slot.record.id = id;
+        let running = slot.start(&(self.settings)(slot.config(InitialClusterState::Join, members)), listener);
+        self.slots.push(slot);
         self.members.push(Some(running));
         self.members.len() - 1
     }
@@ -202,7 +202,7 @@ impl Cluster {
     async fn wait_converged(&self) {
         let newest = || -> Vec<_> {
             let running = self.members.iter().flatten();
-            running.map(|running| running.member.core.state.load().fingerprints.newest()).collect()
+            running.map(|running| running.member.node.state.load().fingerprints.newest()).collect()
         };
         until("the members agree", || newest().windows(2).all(|pair| pair[0] == pair[1])).await;
     }
@@ -217,6 +217,6 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-fn peer_urls(seat: &MemberSlot) -> Vec<MemberUrl> {
-    parse_urls(seat.record.peer_urls.iter().map(String::as_str)).expect("well-formed")
+fn peer_urls(slot: &MemberSlot) -> Vec<MemberUrl> {
+    parse_urls(slot.record.peer_urls.iter().map(String::as_str)).expect("well-formed")
 }

@@ -132,7 +132,7 @@ async fn restart_keeps_leases_and_checkpointed_ttl() {
     let member = disks.start(&checkpoints).await;
     member.lease_grant(LeaseId(7), 100).await.expect("granted");
     member.put(leased_put("a", 7)).await.expect("written");
-    let left = || member.core.state.load().leases.get(LeaseId(7)).map(|terms| terms.remaining);
+    let left = || member.node.state.load().leases.get(LeaseId(7)).map(|info| info.remaining);
     let mut passed = 0;
     while left() == Some(0) {
         clock.advance(Duration::from_millis(500));
@@ -150,6 +150,6 @@ async fn restart_keeps_leases_and_checkpointed_ttl() {
     assert_eq!(status.keys, ["a"]);
     // A renewal first resets the checkpoint.
     assert_eq!(keep_alive(&member, &[7]).await, [100]);
-    let terms = member.core.state.load().leases.get(LeaseId(7));
-    assert_eq!(terms.map(|terms| terms.remaining), Some(0));
+    let info = member.node.state.load().leases.get(LeaseId(7));
+    assert_eq!(info.map(|info| info.remaining), Some(0));
 }

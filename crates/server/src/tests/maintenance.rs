@@ -1,4 +1,4 @@
-//! Tests maintenance: snapshots, the inventory, defragmentation, compaction, and downgrades.
+//! Tests maintenance: snapshots, the key index cache, defragmentation, compaction, and downgrades.
 
 use std::fs;
 use std::sync::Arc;
@@ -15,21 +15,21 @@ use super::{all_keys, config, key, put, wait_ready};
 use crate::storage::key_index_cache;
 use crate::{Config, Member, Retention};
 
-async fn start_member_in(folder: &TempDir) -> (Arc<Member>, folder::DataDir) {
-    let folder = folder::open(folder.path()).expect("free");
-    let member = Member::start(&config(), &folder).expect("starts");
+async fn start_member_in(data_dir: &TempDir) -> (Arc<Member>, folder::DataDir) {
+    let data_dir = folder::open(data_dir.path()).expect("free");
+    let member = Member::start(&config(), &data_dir).expect("starts");
     wait_ready(&member).await;
-    (member, folder)
+    (member, data_dir)
 }
 
 /// Returns a complete snapshot, after checking the length that was announced.
 async fn download_snapshot(member: &Member) -> Vec<u8> {
     let mut stream = member.snapshot().await.expect("begins");
     let (mut bytes, mut end) = (Vec::new(), None);
-    while let Some(piece) = stream.next().await.expect("readable") {
-        bytes.extend_from_slice(&piece.body.bytes);
-        let whole = bytes.len() as u64 + piece.body.remaining;
-        assert!(*end.get_or_insert(whole) == whole || piece.body.remaining == 0);
+    while let Some(chunk) = stream.next().await.expect("readable") {
+        bytes.extend_from_slice(&chunk.body.bytes);
+        let total = bytes.len() as u64 + chunk.body.remaining;
+        assert!(*end.get_or_insert(total) == total || chunk.body.remaining == 0);
     }
     assert_eq!(end, Some(bytes.len() as u64 - 32), "the checksum is not counted, as in etcd");
     bytes
@@ -38,7 +38,7 @@ async fn download_snapshot(member: &Member) -> Vec<u8> {
 #[tokio::test]
 async fn snapshot_holds_complete_state_at_one_revision() {
     let parent = tempfile::tempdir().expect("a folder for the test");
-    let (member, _folder) = start_member_in(&parent).await;
+    let (member, _data_dir) = start_member_in(&parent).await;
     for value in 0..100 {
         member.put(put("a", format!("{value}"))).await.expect("written");
     }
@@ -50,8 +50,8 @@ async fn snapshot_holds_complete_state_at_one_revision() {
     assert_eq!(first.header.revision, revision);
     member.put(put("later", "1")).await.expect("written");
     let mut bytes = first.body.bytes.to_vec();
-    while let Some(piece) = stream.next().await.expect("readable") {
-        bytes.extend_from_slice(&piece.body.bytes);
+    while let Some(chunk) = stream.next().await.expect("readable") {
+        bytes.extend_from_slice(&chunk.body.bytes);
     }
     assert_eq!(bytes.len() % 512, 32);
 
@@ -76,12 +76,12 @@ async fn snapshot_holds_complete_state_at_one_revision() {
 #[tokio::test]
 async fn start_recovers_from_stale_or_damaged_key_index_cache() {
     let parent = tempfile::tempdir().expect("a folder for the test");
-    let folder = folder::open(parent.path()).expect("free");
+    let data_dir = folder::open(parent.path()).expect("free");
     let config = Config { inventory_bytes_min: 0, ..config() };
     let database = parent.path().join("member/db");
     let file = database.join("inventory");
     let start = async || {
-        let member = Member::start(&config, &folder).expect("starts");
+        let member = Member::start(&config, &data_dir).expect("starts");
         wait_ready(&member).await;
         member
     };
@@ -103,7 +103,7 @@ async fn start_recovers_from_stale_or_damaged_key_index_cache() {
     let expect = all_keys(&member, Consistency::Serializable).await;
     assert_eq!(expect, ["a=2@5", "c=1@4", "d=1@7"]);
     drop(member);
-    // The situation after a crash: an inventory that does not contain the latest changes.
+    // The situation after a crash: a key index cache that does not contain the latest changes.
     fs::write(&file, &older).expect("writable");
     assert!(is_taken_up());
     assert_eq!(all_keys(&*start().await, Consistency::Serializable).await, expect);
@@ -120,7 +120,7 @@ async fn start_recovers_from_stale_or_damaged_key_index_cache() {
 #[tokio::test]
 async fn snapshot_over_connection_share_waits() {
     let parent = tempfile::tempdir().expect("a folder for the test");
-    let (member, _folder) = start_member_in(&parent).await;
+    let (member, _data_dir) = start_member_in(&parent).await;
     let registry = telemetry::Registry::new();
     let scheduler = admission::Scheduler::new(admission::Config::default(), &registry);
     let connection = scheduler.open_account(None);
@@ -142,7 +142,7 @@ async fn snapshot_over_connection_share_waits() {
 #[tokio::test]
 async fn defragment_frees_space_while_serving() {
     let parent = tempfile::tempdir().expect("a folder for the test");
-    let (member, _folder) = start_member_in(&parent).await;
+    let (member, _data_dir) = start_member_in(&parent).await;
     for value in 0..50_u8 {
         member.put(put("a", vec![value; 100 << 10])).await.expect("written");
     }
@@ -159,7 +159,7 @@ async fn defragment_frees_space_while_serving() {
 #[tokio::test]
 async fn auto_compaction_follows_revision_and_time_retention() {
     use std::time::Duration;
-    let compacted = |member: &Member| member.core.state.load().mvcc.compacted();
+    let compacted = |member: &Member| member.node.state.load().mvcc.compacted();
     for retention in [Retention::Revisions(2), Retention::Time(Duration::from_hours(2))] {
         let clock = Arc::new(ManualClock::new(0));
         let config = Config { retention, clock: Arc::clone(&clock) as _, ..config() };
@@ -180,7 +180,7 @@ async fn auto_compaction_follows_revision_and_time_retention() {
 #[tokio::test]
 async fn downgrade_is_always_refused() {
     let parent = tempfile::tempdir().expect("a folder for the test");
-    let (member, _folder) = start_member_in(&parent).await;
+    let (member, _data_dir) = start_member_in(&parent).await;
     let ask = async |action| member.downgrade(action).await.map(|reply| reply.body);
     assert_eq!(ask(Downgrade::Validate("x".to_owned())).await, Err(ApiError::BadVersion));
     assert_eq!(ask(Downgrade::Validate("3.6.0".to_owned())).await, Err(ApiError::BadDowngrade));

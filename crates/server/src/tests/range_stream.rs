@@ -1,4 +1,4 @@
-//! Tests ranges that are answered in parts.
+//! Tests ranges that are answered in chunks.
 
 use api::{ApiError, Consistency, Member as _, RangeStream};
 use types::{KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget};
@@ -6,7 +6,7 @@ use types::{KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder,
 use super::{Compact, TestDisks, config, key, put};
 use crate::Member;
 
-/// With values of this size, a part contains two pairs.
+/// With values of this size, a chunk contains two pairs.
 const VALUE_BYTES: usize = 300 << 10;
 
 async fn member_with_keys() -> (TestDisks, std::sync::Arc<Member>) {
@@ -22,7 +22,7 @@ async fn open_stream(member: &Member, query: RangeQuery) -> Result<Box<dyn Range
     member.range_stream(query, Consistency::Linearizable).await
 }
 
-/// The keys of each part, and the last part's `count` and `more`.
+/// The keys of each chunk, and the last chunk's `count` and `more`.
 async fn read_chunks(member: &Member, query: RangeQuery) -> (Vec<String>, u64, bool) {
     let mut stream = open_stream(member, query).await.expect("begins");
     let (mut keys, mut last) = (Vec::new(), (0, false));

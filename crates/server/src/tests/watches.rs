@@ -71,8 +71,8 @@ async fn invalid_watches_are_refused_as_in_etcd() {
     }
     member.compact(Compact { revision: 3, physical: true }).await.expect("compacted");
     let mut stream = api::Member::watch(&*member, false).expect("opened");
-    for forgotten in [0, 1, 2] {
-        stream.create(watch_spec(KeyRange::single(key("a")), Some(forgotten)));
+    for compacted_start in [0, 1, 2] {
+        stream.create(watch_spec(KeyRange::single(key("a")), Some(compacted_start)));
         assert!(matches!(next_reply(&mut *stream).await.body, WatchBody::Created));
         let canceled = next_reply(&mut *stream).await;
         let WatchBody::Canceled { compacted, reason } = canceled.body else { panic!("{canceled:?}") };
@@ -152,18 +152,18 @@ async fn watches_created_during_writes_miss_no_event() {
     });
     let mut stream = api::Member::watch(&*member, false).expect("opened");
     let mut expect = std::collections::BTreeMap::new();
-    let mut asked = std::collections::VecDeque::new();
+    let mut requested = std::collections::VecDeque::new();
     while expect.len() < WATCHES || expect.values().any(|next| *next < 2_002) {
-        if expect.len() + asked.len() < WATCHES {
+        if expect.len() + requested.len() < WATCHES {
             let revision = api::Member::header(&*member).revision;
             let start = (expect.len() % 3 > 0).then_some(1 + revision.0 / (1 + expect.len() as u64 % 2));
             stream.create(watch_spec(KeyRange::single(key("a")), start));
-            asked.push_back(start);
+            requested.push_back(start);
         }
         let reply = next_reply(&mut *stream).await;
         match &reply.body {
             WatchBody::Created => {
-                let start = asked.pop_front().expect("asked").unwrap_or(reply.header.revision.0 + 1);
+                let start = requested.pop_front().expect("asked").unwrap_or(reply.header.revision.0 + 1);
                 expect.insert(reply.id, start.max(2));
             }
             WatchBody::Events { events, .. } => {

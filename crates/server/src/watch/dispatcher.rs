@@ -1,4 +1,4 @@
-//! The way to the watch hub: its queue and its two threads.
+//! The queue of the watch hub, and its two threads.
 //!
 //! The applier queues changes, clients queue requests, and the reader of the history queues what it has read. The
 //! thread `watch` takes everything to the hub, and `watch-history` reads for it. A few changes are taken to the hub
@@ -34,7 +34,7 @@ const MESSAGES_KEPT_MAX: usize = 1024;
 /// A stream that requires a leader ends after this many election timeouts without one, as in etcd.
 const ELECTIONS_WITHOUT_LEADER: u32 = 3;
 
-/// The applying thread delivers at most this many runs itself, and only runs with at most this many changes.
+/// The applying thread delivers at most this many batches itself, and only batches with at most this many changes.
 const INLINE_DELIVERY_MAX: usize = 8;
 /// And only if the last batch took no longer than this.
 const INLINE_TIME_MAX: Duration = Duration::from_micros(40);
@@ -64,7 +64,7 @@ pub(crate) enum HubMessage {
 
 /// The hub with its queue.
 pub(crate) struct WatchQueue {
-    // Bounded by the counters here: bytes of changes, streams, requests per stream; and one piece of history.
+    // Bounded by the counters here: bytes of changes, streams, requests per stream; and one chunk of history.
     messages: Mailbox<HubMessage>,
     fetches: Mailbox<HistoryFetch>,
     streams: AtomicUsize,
@@ -228,12 +228,12 @@ impl WatchQueue {
 
     /// Serves the hub until the queue is closed. Runs on the thread `watch`.
     pub(crate) fn serve(&self) {
-        let mut look = None;
-        while self.messages.wait(look) {
+        let mut deadline = None;
+        while self.messages.wait(deadline) {
             let mut hub_state = self.hub_state.lock();
             self.messages.take_now(&mut hub_state.messages);
             self.process_batch(&mut hub_state);
-            look = hub_state.next_check(self.election);
+            deadline = hub_state.next_check(self.election);
         }
         self.hub_state.lock().hub.end_streams(CloseReason::Stopped, true);
     }
@@ -344,7 +344,7 @@ impl HubState {
 
     fn next_check(&self, election: Duration) -> Option<Instant> {
         let streams = self.hub.counts().streams;
-        let look = (streams > 0).then(|| Instant::now() + election / 4);
-        look.into_iter().chain(self.hub.next_tick()).min()
+        let deadline = (streams > 0).then(|| Instant::now() + election / 4);
+        deadline.into_iter().chain(self.hub.next_tick()).min()
     }
 }

@@ -1,4 +1,4 @@
-//! Passes applied changes to watches of v3 and waits of v2.
+//! Passes applied changes to the watches of v3 and v2.
 
 pub(crate) mod dispatcher;
 pub(crate) mod v2;

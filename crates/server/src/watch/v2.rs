@@ -1,10 +1,10 @@
-//! v2 waits: delivers the events of the v2 keyspace to the clients that wait for them.
+//! v2 watches: delivers the events of the v2 keyspace to the clients that wait for them.
 //!
-//! The applying thread delivers events in order, and each wait has a short queue. If a client is too slow, it gets
+//! The applying thread delivers events in order, and each watch has a short queue. If a client is too slow, it gets
 //! the rest from the history of the keyspace, as long as that is kept. So slow clients do not affect others, and miss
 //! nothing that is still known.
 //!
-//! INVARIANT: a wait gets each event that concerns it from its first index on, once and in order, or it ends.
+//! INVARIANT: a watch gets each event that concerns it from its first index on, once and in order, or it ends.
 //! INVARIANT: nothing here waits for a client.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,17 +25,17 @@ use v2store::{ancestor_paths, matches_watch, removes_directory};
 use crate::state::replicated::{CurrentState, ReplicatedState};
 use crate::watch::v2_bridge::V2Bridge;
 
-/// Events that are queued for one wait. After that, it continues from the history; etcd cancels it instead.
+/// Events that are queued for one watch. After that, it continues from the history; etcd cancels it instead.
 const EVENTS_WAITING_MAX: usize = 100;
 /// The same for events from the history.
 const EVENTS_READ_MAX: usize = 1024;
 /// The same limits in bytes of values. A single event may be larger.
 const BYTES_WAITING_MAX: usize = 4 << 20;
 
-/// All v2 waits of a member.
+/// All v2 watches of a member.
 pub(crate) struct V2Watches {
     bridge: Arc<V2Bridge>,
-    // The number of waits, which the applying thread reads without the lock.
+    // The number of watches, which the applying thread reads without the lock.
     count: AtomicUsize,
     registry: Mutex<WatchIndex>,
 }
@@ -47,7 +47,7 @@ struct WatchIndex {
     last: u64,
 }
 
-/// A single wait.
+/// A single watch.
 struct V2Watch {
     watch: Watch,
     number: u64,
@@ -59,13 +59,13 @@ struct V2Watch {
 #[derive(Default)]
 struct WatchState {
     queue: VecDeque<Arc<V2SharedEvent>>,
-    /// The bytes of values in the queue, which are shared with other waits, but not with the database.
+    /// The bytes of values in the queue, which are shared with other watches, but not with the database.
     bytes: usize,
     /// Events before this index are not delivered any more.
     next: u64,
     /// Nor are this many events at exactly this index: all changes of one v3 revision have the same index.
     delivered: usize,
-    /// The number of the change from which `told` counts.
+    /// The number of the change from which `delivered` counts.
     first: u32,
     /// The queue was full at `next`: the rest is in the history.
     behind: bool,
@@ -75,14 +75,14 @@ struct WatchState {
     waker: Option<Waker>,
 }
 
-/// The next thing that a wait delivers.
+/// The next thing that a watch delivers.
 enum PollResult {
     Event(Arc<V2SharedEvent>),
     Behind,
     End,
 }
 
-/// The index of the keyspace at the start of a wait, and the events.
+/// The index of the keyspace at the start of a watch, and the events.
 type StartedWatch = (u64, Box<dyn V2Events>);
 
 impl V2Watches {
@@ -91,25 +91,25 @@ impl V2Watches {
         Self { bridge, count: AtomicUsize::new(0), registry: Mutex::default() }
     }
 
-    /// Starts a wait on the current keyspace, and returns the index of the keyspace.
+    /// Starts a watch on the current keyspace, and returns the index of the keyspace.
     pub(crate) fn start(
         self: &Arc<Self>,
         watch: Watch,
         current_state: &Arc<CurrentState>,
     ) -> Result<Result<StartedWatch, V2Error>, ReadError> {
-        // Counted before the keyspace is read, so that the thread that applies the next event sees this wait.
+        // Counted before the keyspace is read, so that the thread that applies the next event sees this watch.
         let guard = CountGuard::new(self);
         // A long history is read from the disk, and the applying thread must not wait for that.
         let reads_disk = self.bridge.layout().is_some() && watch.since.is_some();
         let early = if reads_disk { Some(self.initial_state(&watch, &current_state.load())?) } else { None };
         let mut registry = self.registry.lock();
-        let looked = match early {
-            Some(Ok(begun)) if begun.1.behind => Ok(begun),
+        let initial = match early {
+            Some(Ok(started)) if started.1.behind => Ok(started),
             _ => self.initial_state(&watch, &current_state.load())?,
         };
-        let (index, state) = match looked {
-            Ok(looked) => looked,
-            Err(refusal) => return Ok(Err(refusal)),
+        let (index, state) = match initial {
+            Ok(initial) => initial,
+            Err(error) => return Ok(Err(error)),
         };
         registry.last += 1;
         let number = registry.last;
@@ -121,7 +121,7 @@ impl V2Watches {
         Ok(Ok((index, Box::new(V2WatchStream { guard, current_state: Arc::clone(current_state), watcher }))))
     }
 
-    /// The number of waits.
+    /// The number of watches.
     pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::SeqCst)
     }
@@ -131,21 +131,21 @@ impl V2Watches {
         if self.count() == 0 {
             return;
         }
-        let mut ringing = WakeBatch::default();
+        let mut wake_batch = WakeBatch::default();
         let registry = self.registry.lock();
         for event in events.iter().filter(|event| !event.refresh) {
-            registry.notify(event, &mut ringing);
+            registry.notify(event, &mut wake_batch);
         }
         drop(registry);
-        ringing.flush();
+        wake_batch.flush();
     }
 
-    /// Whether an event concerns any wait, except those that will find it in the history.
+    /// Whether an event concerns any watch, except those that will find it in the history.
     pub(crate) fn is_watched(&self, event: &Event) -> bool {
         self.registry
             .lock()
             .candidates(event)
-            .any(|wait| matches_watch(&wait.watch, event) && !wait.state.lock().behind)
+            .any(|watcher| matches_watch(&watcher.watch, event) && !watcher.state.lock().behind)
     }
 
     /// After another keyspace was installed, delivers what happened in between.
@@ -155,22 +155,22 @@ impl V2Watches {
         }
         let index = self.index(old);
         let registry = self.registry.lock();
-        for wait in registry.by_path.values().flat_map(BTreeMap::values) {
-            let mut state = wait.state.lock();
+        for watcher in registry.by_path.values().flat_map(BTreeMap::values) {
+            let mut state = watcher.state.lock();
             if !state.behind && state.next <= index {
                 (state.next, state.first, state.delivered) = (index + 1, 0, 0);
             }
-            self.catch_up(wait, &mut state, new);
+            self.catch_up(watcher, &mut state, new);
             let waker = state.waker.take();
             drop(state);
             waker.into_iter().for_each(Waker::wake);
         }
     }
 
-    /// Ends all waits, because this member must not serve clients.
+    /// Ends all watches, because this member must not serve clients.
     pub(crate) fn end_all(&self) {
-        for wait in self.registry.lock().by_path.values().flat_map(BTreeMap::values) {
-            let mut state = wait.state.lock();
+        for watcher in self.registry.lock().by_path.values().flat_map(BTreeMap::values) {
+            let mut state = watcher.state.lock();
             state.queue.clear();
             (state.bytes, state.ended) = (0, true);
             let waker = state.waker.take();
@@ -186,7 +186,7 @@ impl V2Watches {
         }
     }
 
-    /// Returns the index of the keyspace, and the initial state of a wait that starts now.
+    /// Returns the index of the keyspace, and the initial state of a watch that starts now.
     fn initial_state(
         &self,
         watch: &Watch,
@@ -205,12 +205,12 @@ impl V2Watches {
     }
 
     /// Continues from the history, as far as there is space in the queue.
-    fn catch_up(&self, wait: &V2Watch, state: &mut WatchState, replicated: &ReplicatedState) {
+    fn catch_up(&self, watcher: &V2Watch, state: &mut WatchState, replicated: &ReplicatedState) {
         if state.ended {
             return;
         }
-        match self.read_history(&wait.watch, state, replicated) {
-            Ok(Ok(missed)) => state.enqueue_history(missed, wait.watch.stream),
+        match self.read_history(&watcher.watch, state, replicated) {
+            Ok(Ok(missed)) => state.enqueue_history(missed, watcher.watch.stream),
             // The next event was deleted from the history. The response has already begun, so it can only end.
             Ok(Err(_)) => state.ended = true,
             Err(error) => {
@@ -226,25 +226,25 @@ impl V2Watches {
         state: &WatchState,
         replicated: &ReplicatedState,
     ) -> Result<Result<(PastEvents, u32), V2Error>, ReadError> {
-        let room = state.free_slots(watch);
-        if let Some(news) = self.bridge.event_builder(replicated) {
-            return news.seek_from(state.next, state.first, state.delivered, room, &|event| {
+        let free_slots = state.free_slots(watch);
+        if let Some(shared) = self.bridge.event_builder(replicated) {
+            return shared.seek_from(state.next, state.first, state.delivered, free_slots, &|event| {
                 matches_watch(watch, event)
             });
         }
         // In v2's own keyspace, each event has its own index.
         let since = if state.delivered > 0 { state.next + 1 } else { state.next };
-        Ok(replicated.v2.seek(watch, since, room).map(|missed| {
+        Ok(replicated.v2.seek(watch, since, free_slots).map(|missed| {
             let v2store::PastEvents { events, next, index } = missed;
             (PastEvents { events, next, told: 0, index }, 0)
         }))
     }
 
-    fn remove(&self, wait: &V2Watch) {
+    fn remove(&self, watcher: &V2Watch) {
         let mut registry = self.registry.lock();
-        let path = wait.watch.path.as_str();
+        let path = watcher.watch.path.as_str();
         if let Some(here) = registry.by_path.get_mut(path) {
-            here.remove(&wait.number);
+            here.remove(&watcher.number);
             if here.is_empty() {
                 registry.by_path.remove(path);
             }
@@ -253,7 +253,7 @@ impl V2Watches {
 }
 
 impl WatchIndex {
-    /// The waits on all paths that an event can concern.
+    /// The watches on all paths that an event can concern.
     fn candidates<'a>(&'a self, event: &'a Event) -> impl Iterator<Item = &'a Arc<V2Watch>> {
         let key = event.node.key.as_str();
         let above = ancestor_paths(key).filter_map(|path| self.by_path.get(path));
@@ -264,16 +264,16 @@ impl WatchIndex {
         above.chain(below).flat_map(BTreeMap::values)
     }
 
-    fn notify(&self, event: &Arc<Event>, ringing: &mut WakeBatch) {
-        let mut news = None;
-        for wait in self.candidates(event).filter(|wait| matches_watch(&wait.watch, event)) {
-            let news = news.get_or_insert_with(|| shared_event(Arc::clone(event)));
-            let mut state = wait.state.lock();
-            let is_new = state.enqueue(news, wait.watch.stream, EVENTS_WAITING_MAX);
+    fn notify(&self, event: &Arc<Event>, wake_batch: &mut WakeBatch) {
+        let mut shared = None;
+        for watcher in self.candidates(event).filter(|watcher| matches_watch(&watcher.watch, event)) {
+            let shared = shared.get_or_insert_with(|| shared_event(Arc::clone(event)));
+            let mut state = watcher.state.lock();
+            let is_new = state.enqueue(shared, watcher.watch.stream, EVENTS_WAITING_MAX);
             let waker = if is_new { state.waker.take() } else { None };
             drop(state);
             if let Some(waker) = waker {
-                ringing.wake(waker, wait.local_waker.as_ref());
+                wake_batch.wake(waker, watcher.local_waker.as_ref());
             }
         }
     }
@@ -287,9 +287,9 @@ impl V2Watch {
     fn poll_event(&self, context: &mut Context<'_>) -> Poll<PollResult> {
         let mut state = self.state.lock();
         Poll::Ready(match state.queue.pop_front() {
-            Some(news) => {
-                state.bytes -= news.event.value_bytes();
-                PollResult::Event(news)
+            Some(shared) => {
+                state.bytes -= shared.event.value_bytes();
+                PollResult::Event(shared)
             }
             None if state.ended => PollResult::End,
             None if state.behind => PollResult::Behind,
@@ -308,14 +308,14 @@ impl WatchState {
     }
 
     /// Queues an event if it is still wanted. Returns whether there is something new.
-    fn enqueue(&mut self, news: &Arc<V2SharedEvent>, stream: bool, events_max: usize) -> bool {
-        if self.ended || self.behind || news.event.index < self.next {
+    fn enqueue(&mut self, shared: &Arc<V2SharedEvent>, stream: bool, events_max: usize) -> bool {
+        if self.ended || self.behind || shared.event.index < self.next {
             return false;
         }
-        if news.event.index > self.next {
-            (self.next, self.first, self.delivered) = (news.event.index, 0, 0);
+        if shared.event.index > self.next {
+            (self.next, self.first, self.delivered) = (shared.event.index, 0, 0);
         }
-        let bytes = self.bytes + news.event.value_bytes();
+        let bytes = self.bytes + shared.event.value_bytes();
         let is_full = self.queue.len() >= events_max || bytes > BYTES_WAITING_MAX;
         if is_full && !self.queue.is_empty() {
             self.behind = true;
@@ -323,7 +323,7 @@ impl WatchState {
         }
         self.bytes = bytes;
         self.delivered += 1;
-        self.queue.push_back(Arc::clone(news));
+        self.queue.push_back(Arc::clone(shared));
         self.ended = !stream;
         true
     }
@@ -341,13 +341,13 @@ impl WatchState {
     }
 }
 
-/// Counts a wait for as long as it exists.
+/// Counts a watch for as long as it exists.
 struct CountGuard(Arc<V2Watches>);
 
 impl CountGuard {
-    fn new(waits: &Arc<V2Watches>) -> Self {
-        waits.count.fetch_add(1, Ordering::SeqCst);
-        Self(Arc::clone(waits))
+    fn new(watches: &Arc<V2Watches>) -> Self {
+        watches.count.fetch_add(1, Ordering::SeqCst);
+        Self(Arc::clone(watches))
     }
 }
 
@@ -357,7 +357,7 @@ impl Drop for CountGuard {
     }
 }
 
-/// The client's side of a wait.
+/// The client's side of a watch.
 struct V2WatchStream {
     guard: CountGuard,
     current_state: Arc<CurrentState>,
@@ -367,17 +367,17 @@ struct V2WatchStream {
 impl V2WatchStream {
     /// Continues from the history. Returns whether there is more of it, but nothing to deliver yet.
     fn catch_up(&self) -> bool {
-        let waits = &self.guard.0;
-        if waits.bridge.layout().is_some()
-            && let Some(goes_on) = self.catch_up_unlocked()
+        let watches = &self.guard.0;
+        if watches.bridge.layout().is_some()
+            && let Some(has_more) = self.catch_up_unlocked()
         {
-            return goes_on;
+            return has_more;
         }
         // While this is locked, no events are delivered, so none is missed or delivered twice.
-        let _registry = waits.registry.lock();
+        let _registry = watches.registry.lock();
         let mut state = self.watcher.state.lock();
         if state.behind && state.queue.is_empty() {
-            waits.catch_up(&self.watcher, &mut state, &self.current_state.load());
+            watches.catch_up(&self.watcher, &mut state, &self.current_state.load());
         }
         state.behind && state.queue.is_empty() && !state.ended
     }
@@ -406,7 +406,7 @@ impl V2Events for V2WatchStream {
     async fn next(&mut self) -> Option<Arc<V2SharedEvent>> {
         loop {
             match poll_fn(|context| self.watcher.poll_event(context)).await {
-                PollResult::Event(news) => return Some(news),
+                PollResult::Event(shared) => return Some(shared),
                 PollResult::End => return None,
                 PollResult::Behind => {
                     if self.catch_up() {

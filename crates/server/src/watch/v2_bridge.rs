@@ -49,16 +49,16 @@ impl V2Bridge {
         }
     }
 
-    /// Passes the v2 events of changes that were just published to `tell`, if `wanted` is true for them.
+    /// Passes the v2 events of changes that were just published to `notify`, if `wanted` is true for them.
     pub(crate) fn emit_events(
         &self,
         replicated: &ReplicatedState,
         changes: &Changes,
         wanted: &dyn Fn(&Event) -> bool,
-        tell: &mut dyn FnMut(&[Arc<Event>]),
+        notify: &mut dyn FnMut(&[Arc<Event>]),
     ) -> Result<(), ReadError> {
-        let Some(news) = self.event_builder(replicated) else { return Ok(()) };
-        news.events(changes, wanted, tell)
+        let Some(builder) = self.event_builder(replicated) else { return Ok(()) };
+        builder.events(changes, wanted, notify)
     }
 
     pub(crate) fn event_builder<'a>(&'a self, replicated: &'a ReplicatedState) -> Option<EventBuilder<'a>> {

@@ -1,4 +1,4 @@
-//! Tests v2 waits on a real keyspace, without a member.
+//! Tests v2 watches on a real keyspace, without a member.
 
 use std::future::Future;
 use std::pin::pin;
@@ -13,7 +13,7 @@ use types::{Index, Term};
 use super::*;
 use crate::state::replicated::ReplicatedState;
 
-/// A keyspace and the waits on it.
+/// A keyspace and the watches on it.
 struct V2Fixture {
     machine: StateMachine,
     state: Arc<CurrentState>,
@@ -65,13 +65,13 @@ fn set(path: &str, refresh: bool) -> Write {
     Write::Set { path: Path::clean(path), value, dir, expiry, refresh }
 }
 
-/// Returns the indexes of the events that a wait delivers now, and whether it has ended.
+/// Returns the indexes of the events that a watch delivers now, and whether it has ended.
 fn drain_events(events: &mut dyn V2Events) -> (Vec<u64>, bool) {
     let mut indexes = Vec::new();
     loop {
         let next = pin!(events.next());
         match next.poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Some(news)) => indexes.push(news.event.index),
+            Poll::Ready(Some(shared)) => indexes.push(shared.event.index),
             Poll::Ready(None) => return (indexes, true),
             Poll::Pending => return (indexes, false),
         }
@@ -91,9 +91,9 @@ impl std::task::Wake for WakeCounter {
 /// A new keyspace already has an index, but no events.
 #[test]
 fn watch_on_unused_keyspace_does_not_spin() {
-    let bench = V2Fixture::new();
+    let fixture = V2Fixture::new();
     for since in 1..5 {
-        let (_, mut wait) = bench.watch("/a", false, Some(since));
+        let (_, mut wait) = fixture.watch("/a", false, Some(since));
         let woken = Arc::new(WakeCounter::default());
         let next = pin!(wait.next());
         let is_pending = next.poll(&mut Context::from_waker(&Waker::from(Arc::clone(&woken)))).is_pending();
@@ -103,36 +103,36 @@ fn watch_on_unused_keyspace_does_not_spin() {
 
 #[test]
 fn first_event_ends_single_watch_but_not_stream() {
-    let mut bench = V2Fixture::new();
-    bench.set("/a");
-    let (index, mut once) = bench.watch("/a", false, None);
-    let (_, mut stream) = bench.watch("/a", true, None);
+    let mut fixture = V2Fixture::new();
+    fixture.set("/a");
+    let (index, mut once) = fixture.watch("/a", false, None);
+    let (_, mut stream) = fixture.watch("/a", true, None);
     assert_eq!((index, drain_events(&mut *once)), (4, (vec![], false)));
-    bench.set("/b");
-    bench.set("/a");
-    bench.set("/a/../a");
+    fixture.set("/b");
+    fixture.set("/a");
+    fixture.set("/a/../a");
     assert_eq!(drain_events(&mut *once), (vec![6], true));
     assert_eq!(drain_events(&mut *stream), (vec![6, 7], false));
-    assert_eq!(bench.watches.count(), 2);
+    assert_eq!(fixture.watches.count(), 2);
     drop((once, stream));
-    assert_eq!((bench.watches.count(), bench.watches.registry.lock().by_path.len()), (0, 0));
+    assert_eq!((fixture.watches.count(), fixture.watches.registry.lock().by_path.len()), (0, 0));
 }
 
 #[test]
 fn history_is_delivered_first_without_duplicates() {
-    let mut bench = V2Fixture::new();
+    let mut fixture = V2Fixture::new();
     for _ in 0..5 {
-        bench.set("/a");
+        fixture.set("/a");
     }
-    let (index, mut once) = bench.watch("/", false, Some(6));
-    let (_, mut stream) = bench.watch("/", true, Some(6));
-    let (_, mut later) = bench.watch("/", true, Some(10));
+    let (index, mut once) = fixture.watch("/", false, Some(6));
+    let (_, mut stream) = fixture.watch("/", true, Some(6));
+    let (_, mut later) = fixture.watch("/", true, Some(10));
     assert_eq!(index, 8);
-    // Applied before the wait starts, delivered after that.
-    let events = V2Fixture::apply(&mut bench.machine, set("/a", false));
-    let (_, mut between) = bench.watch("/", true, Some(8));
-    bench.watches.notify(&events);
-    bench.set("/a");
+    // Applied before the watch starts, delivered after that.
+    let events = V2Fixture::apply(&mut fixture.machine, set("/a", false));
+    let (_, mut between) = fixture.watch("/", true, Some(8));
+    fixture.watches.notify(&events);
+    fixture.set("/a");
     assert_eq!(drain_events(&mut *once), (vec![6], true));
     assert_eq!(drain_events(&mut *stream), (vec![6, 7, 8, 9, 10], false));
     assert_eq!(drain_events(&mut *between), (vec![8, 9, 10], false));
@@ -141,83 +141,83 @@ fn history_is_delivered_first_without_duplicates() {
 
 #[test]
 fn queue_is_limited_in_bytes_and_end_all_ends_watch() {
-    let mut bench = V2Fixture::new();
-    let (_, mut slow) = bench.watch("/", true, None);
+    let mut fixture = V2Fixture::new();
+    let (_, mut slow) = fixture.watch("/", true, None);
     for _ in 0..9 {
         let (path, value) = (Path::clean("/a"), vec![0; BYTES_WAITING_MAX / 4].into());
         let write = Write::Set { path, value, dir: false, expiry: Expiry::Never, refresh: false };
-        let events = V2Fixture::apply(&mut bench.machine, write);
-        bench.watches.notify(&events);
+        let events = V2Fixture::apply(&mut fixture.machine, write);
+        fixture.watches.notify(&events);
     }
-    assert!(longest_queue(&bench) <= 4);
+    assert!(longest_queue(&fixture) <= 4);
     assert_eq!(drain_events(&mut *slow), ((4..13).collect(), false));
-    bench.set("/a");
-    bench.watches.end_all();
+    fixture.set("/a");
+    fixture.watches.end_all();
     assert_eq!(drain_events(&mut *slow), (vec![], true));
 }
 
 #[test]
 fn slow_stream_catches_up_until_history_is_cleared() {
-    let mut bench = V2Fixture::new();
-    let (_, mut slow) = bench.watch("/", true, None);
-    let (_, mut too_slow) = bench.watch("/", true, None);
+    let mut fixture = V2Fixture::new();
+    let (_, mut slow) = fixture.watch("/", true, None);
+    let (_, mut too_slow) = fixture.watch("/", true, None);
     for _ in 0..900 {
-        bench.set("/a");
+        fixture.set("/a");
     }
-    assert!(longest_queue(&bench) <= EVENTS_WAITING_MAX);
+    assert!(longest_queue(&fixture) <= EVENTS_WAITING_MAX);
     assert_eq!(drain_events(&mut *slow), ((4..904).collect(), false));
     for _ in 0..300 {
-        bench.set("/a");
+        fixture.set("/a");
     }
     assert_eq!(drain_events(&mut *slow), ((904..1204).collect(), false));
     let (indexes, over) = drain_events(&mut *too_slow);
     assert_eq!((indexes, over), ((4..104).collect(), true));
     let watch = Watch { path: Path::clean("/"), recursive: true, stream: false, since: Some(203) };
-    let refusal = bench.watches.start(watch, &bench.state).expect("readable").err().expect("forgotten");
-    assert_eq!((refusal.code, refusal.index), (401, 1203));
-    assert_eq!(refusal.cause, "the requested history has been cleared [204/203]");
-    assert_eq!(bench.watches.count(), 2);
+    let error = fixture.watches.start(watch, &fixture.state).expect("readable").err().expect("forgotten");
+    assert_eq!((error.code, error.index), (401, 1203));
+    assert_eq!(error.cause, "the requested history has been cleared [204/203]");
+    assert_eq!(fixture.watches.count(), 2);
 }
 
-fn longest_queue(bench: &V2Fixture) -> usize {
-    let registry = bench.watches.registry.lock();
+fn longest_queue(fixture: &V2Fixture) -> usize {
+    let registry = fixture.watches.registry.lock();
     let waits = registry.by_path.values().flat_map(BTreeMap::values);
     waits.map(|wait| wait.state.lock().queue.len()).max().unwrap_or(0)
 }
 
 #[test]
 fn ttl_refresh_notifies_no_watcher() {
-    let mut bench = V2Fixture::new();
-    bench.set("/a");
-    let (_, mut stream) = bench.watch("/a", true, Some(4));
-    let events = V2Fixture::apply(&mut bench.machine, set("/a", true));
-    bench.watches.notify(&events);
-    bench.set("/a");
+    let mut fixture = V2Fixture::new();
+    fixture.set("/a");
+    let (_, mut stream) = fixture.watch("/a", true, Some(4));
+    let events = V2Fixture::apply(&mut fixture.machine, set("/a", true));
+    fixture.watches.notify(&events);
+    fixture.set("/a");
     assert_eq!(drain_events(&mut *stream), (vec![4, 6], false));
 }
 
 #[test]
 fn watch_misses_no_event_across_snapshot_install() {
-    let mut bench = V2Fixture::new();
-    bench.set("/a");
-    let (_, mut once) = bench.watch("/a", false, None);
-    let (_, mut stream) = bench.watch("/", true, None);
-    let (_, mut future) = bench.watch("/", true, Some(7));
+    let mut fixture = V2Fixture::new();
+    fixture.set("/a");
+    let (_, mut once) = fixture.watch("/a", false, None);
+    let (_, mut stream) = fixture.watch("/", true, None);
+    let (_, mut future) = fixture.watch("/", true, Some(7));
     let mut other = machine();
     for path in ["/a", "/b", "/a", "/a", "/c"] {
         V2Fixture::apply(&mut other, set(path, false));
     }
     let replicated = ReplicatedState::new(&other);
-    let old = bench.state.replace(Arc::clone(&replicated));
-    bench.watches.resume(&old, &replicated);
-    bench.machine = other;
-    bench.set("/d");
+    let old = fixture.state.replace(Arc::clone(&replicated));
+    fixture.watches.resume(&old, &replicated);
+    fixture.machine = other;
+    fixture.set("/d");
     assert_eq!(drain_events(&mut *once), (vec![6], true));
     assert_eq!(drain_events(&mut *stream), (vec![5, 6, 7, 8, 9], false));
     assert_eq!(drain_events(&mut *future), (vec![7, 8, 9], false));
 }
 
-/// A v3 keyspace that v2 shows, and the waits on it.
+/// A v3 keyspace that v2 shows, and the watches on it.
 struct BridgeFixture {
     machine: StateMachine,
     state: Arc<CurrentState>,
@@ -239,9 +239,9 @@ impl BridgeFixture {
 
     fn notify(&self, changes: &mvcc::Changes) {
         let waits = &self.watches;
-        let (wanted, mut tell) =
+        let (wanted, mut notify) =
             (|event: &Event| waits.is_watched(event), |events: &[_]| waits.notify(events));
-        waits.bridge.emit_events(&self.state.load(), changes, &wanted, &mut tell).expect("readable");
+        waits.bridge.emit_events(&self.state.load(), changes, &wanted, &mut notify).expect("readable");
     }
 
     fn apply_and_notify(&mut self, command: &Command) {
@@ -285,7 +285,7 @@ fn slow_bridged_stream_gets_each_event_once() {
     let expect: Vec<u64> = (3..7).flat_map(|index| std::iter::repeat_n(index, 70)).collect();
     assert_eq!(drain_events(&mut *live), (expect.clone(), false));
     let (_, mut past) = bridge.watch(true, Some(3)).expect("remembered");
-    // Applied before the wait reads the history again, delivered after that.
+    // Applied before the watch reads the history again, delivered after that.
     let changes = bridge.apply(&txn_of_puts(2));
     let (_, mut between) = bridge.watch(true, Some(6)).expect("remembered");
     bridge.notify(&changes);
@@ -312,7 +312,7 @@ fn bridged_watch_survives_snapshot_and_compaction_gives_401() {
     bridge.apply_and_notify(&txn_of_puts(1));
     assert_eq!(drain_events(&mut *live), (vec![2, 3, 3, 4, 4, 5], false));
     bridge.apply_and_notify(&Command::Compact(4));
-    let refusal = bridge.watch(false, Some(3)).err().expect("forgotten");
-    assert_eq!((refusal.code, refusal.index), (401, 5));
-    assert_eq!(refusal.cause, "the requested history has been cleared [4/3]");
+    let error = bridge.watch(false, Some(3)).err().expect("forgotten");
+    assert_eq!((error.code, error.index), (401, 5));
+    assert_eq!(error.cause, "the requested history has been cleared [4/3]");
 }

@@ -24,7 +24,7 @@ async fn diverged_member_gets_corrupt_alarm_and_stops_serving() {
     cluster.member(leader).put(put("a", "2")).await.expect("written");
 
     let member = cluster.member(wrong);
-    until("it knows that it is corrupt", || member.core.shared.is_corrupt()).await;
+    until("it knows that it is corrupt", || member.node.shared.is_corrupt()).await;
     assert_eq!(member.put(put("b", "1")).await.err(), Some(ApiError::Corrupt));
     let all = types::RangeQuery::new(types::KeyRange::all());
     assert_eq!(member.range(all, Consistency::Serializable).await.err(), Some(ApiError::Corrupt));

@@ -76,9 +76,9 @@ async fn keep_alive_fails_without_leader() {
     for other in (0..3).filter(|number| *number != follower) {
         cluster.stop(other);
     }
-    // Until it notices, its questions fail. It may also have received the leadership, which it then gives up.
+    // Until it notices, its queries fail. It may also have received the leadership, which it then gives up.
     let member = cluster.member(follower);
-    until("it knows of no leader", || member.core.shared.leader() == types::MemberId(0)).await;
+    until("it knows of no leader", || member.node.shared.leader() == types::MemberId(0)).await;
     let refused = cluster.member(follower).lease_keep_alive(vec![LeaseId(7)]).await;
     assert_eq!(refused.err(), Some(api::ApiError::NoLeader));
 }
@@ -99,7 +99,7 @@ async fn mass_lease_expiry_does_not_block_writes() {
         });
     }
     grants.join_all().await;
-    let count = || member.core.state.load().leases.len();
+    let count = || member.node.state.load().leases.len();
     assert_eq!(count(), LEASES as usize);
     // The benchmark `expiry` measures how much the writes are delayed.
     let began = Instant::now();

@@ -12,10 +12,10 @@ async fn cluster_grows_to_three_and_shrinks_to_one() {
     let mut cluster = Cluster::start(1).await;
     cluster.member(0).put(put("a", "1")).await.expect("written");
     for number in [1, 2] {
-        let (seat, listener) = MemberSlot::new(number + 1);
-        let added = cluster.member(0).member_add(peer_urls(&seat), false).await.expect("added").body;
+        let (slot, listener) = MemberSlot::new(number + 1);
+        let added = cluster.member(0).member_add(peer_urls(&slot), false).await.expect("added").body;
         assert!(!added.member.is_started() && added.members.len() as u64 == number + 1);
-        let joined = cluster.join(seat, listener, added.member.id, &added.members);
+        let joined = cluster.join(slot, listener, added.member.id, &added.members);
         cluster.wait_ready(joined).await;
         cluster.member(joined).put(put("a", "2")).await.expect("written by the new member");
         assert_eq!(all_keys(cluster.member(joined), Consistency::Linearizable).await.len(), 1);
@@ -24,9 +24,9 @@ async fn cluster_grows_to_three_and_shrinks_to_one() {
 
     // The leader can be removed too, here by a request to another member.
     let leader = cluster.leader().await;
-    let asked = cluster.follower().await;
+    let follower = cluster.follower().await;
     let id = cluster.member(leader).id();
-    let left = cluster.member(asked).member_remove(id).await.expect("removed").body;
+    let left = cluster.member(follower).member_remove(id).await.expect("removed").body;
     assert!(left.iter().all(|member| member.id != id) && left.len() == 2);
     assert_eq!(cluster.member(leader).ended().await, StopReason::Removed);
     cluster.stop(leader);
@@ -50,28 +50,31 @@ async fn learner_is_promoted_only_after_catching_up() {
     for number in 0..50 {
         cluster.member(0).put(put("a", number.to_string())).await.expect("written");
     }
-    let (seat, listener) = MemberSlot::new(4);
-    let asked = cluster.follower().await;
-    let added = cluster.member(asked).member_add(peer_urls(&seat), true).await.expect("added").body;
+    let (slot, listener) = MemberSlot::new(4);
+    let follower = cluster.follower().await;
+    let added = cluster.member(follower).member_add(peer_urls(&slot), true).await.expect("added").body;
     let id = added.member.id;
-    assert_eq!(cluster.member(asked).member_promote(id).await.err(), Some(ApiError::LearnerNotReady));
+    assert_eq!(cluster.member(follower).member_promote(id).await.err(), Some(ApiError::LearnerNotReady));
     let (another, _) = MemberSlot::new(5);
-    let refused = cluster.member(asked).member_add(peer_urls(&another), true).await.err();
+    let refused = cluster.member(follower).member_add(peer_urls(&another), true).await.err();
     assert_eq!(refused, Some(ApiError::TooManyLearners));
-    assert_eq!(cluster.member(asked).member_promote(MemberId(9)).await.err(), Some(ApiError::MemberNotFound));
-    let joined = cluster.join(seat, listener, id, &added.members);
+    assert_eq!(
+        cluster.member(follower).member_promote(MemberId(9)).await.err(),
+        Some(ApiError::MemberNotFound)
+    );
+    let joined = cluster.join(slot, listener, id, &added.members);
     cluster.wait_ready(joined).await;
     assert!(cluster.member(joined).is_learner());
     cluster.wait_converged().await;
     // It has caught up, but the leader may learn that a moment later.
     let members = loop {
-        match cluster.member(asked).member_promote(id).await {
+        match cluster.member(follower).member_promote(id).await {
             Err(ApiError::LearnerNotReady) => tokio::task::yield_now().await,
             promoted => break promoted.expect("it has caught up").body,
         }
     };
     assert!(members.iter().all(|member| !member.learner));
-    assert_eq!(cluster.member(asked).member_promote(id).await.err(), Some(ApiError::MemberNotLearner));
+    assert_eq!(cluster.member(follower).member_promote(id).await.err(), Some(ApiError::MemberNotLearner));
     let learner = cluster.member(joined);
     until("it knows that it is a voter", || !learner.is_learner()).await;
     cluster.wait_converged().await;
@@ -84,12 +87,12 @@ async fn duplicate_peer_url_is_refused() {
     let member = cluster.member(0);
     assert_eq!(member.member_add(taken.clone(), false).await.err(), Some(ApiError::PeerUrlExists));
     assert_eq!(member.member_update(MemberId(1), taken).await.err(), Some(ApiError::PeerUrlExists));
-    let (seat, _) = MemberSlot::new(7);
-    let members = member.member_update(MemberId(1), peer_urls(&seat)).await.expect("changed").body;
-    assert_eq!(members[0].peer_urls, seat.record.peer_urls);
+    let (slot, _) = MemberSlot::new(7);
+    let members = member.member_update(MemberId(1), peer_urls(&slot)).await.expect("changed").body;
+    assert_eq!(members[0].peer_urls, slot.record.peer_urls);
 }
 
-/// A wrong `--data-dir` with `--force-new-cluster` must not found an empty cluster that expels those who have the data.
+/// A wrong `--data-dir` with `--force-new-cluster` must not bootstrap an empty cluster that removes the members with the data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_new_cluster_has_no_effect_without_data() {
     let cluster = Cluster::start_with(3, |config| crate::Config { force_alone: true, ..config }).await;
@@ -120,9 +123,9 @@ async fn force_new_cluster_keeps_data_and_removes_others() {
     cluster.restart(other);
     assert_eq!(cluster.member(other).ended().await, StopReason::Removed);
     cluster.stop(other);
-    let (seat, listener) = MemberSlot::new(9);
-    let added = cluster.member(survivor).member_add(peer_urls(&seat), false).await.expect("added").body;
-    let joined = cluster.join(seat, listener, added.member.id, &added.members);
+    let (slot, listener) = MemberSlot::new(9);
+    let added = cluster.member(survivor).member_add(peer_urls(&slot), false).await.expect("added").body;
+    let joined = cluster.join(slot, listener, added.member.id, &added.members);
     cluster.wait_ready(joined).await;
     assert_eq!(all_keys(cluster.member(joined), Consistency::Linearizable).await, ["a=2@3"]);
 }

@@ -26,34 +26,34 @@ async fn every_member_serves_reads_and_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_member_catches_up() {
     let mut cluster = Cluster::start(3).await;
-    let away = cluster.leader().await;
-    cluster.member(away).put(put("a", "1")).await.expect("written");
-    cluster.stop(away);
+    let stopped = cluster.leader().await;
+    cluster.member(stopped).put(put("a", "1")).await.expect("written");
+    cluster.stop(stopped);
     let writer = cluster.follower().await;
     cluster.member(writer).put(put("a", "2")).await.expect("written without it");
-    cluster.restart(away);
-    cluster.wait_ready(away).await;
-    assert_eq!(all_keys(cluster.member(away), Consistency::Linearizable).await, ["a=2@3"]);
+    cluster.restart(stopped);
+    cluster.wait_ready(stopped).await;
+    assert_eq!(all_keys(cluster.member(stopped), Consistency::Linearizable).await, ["a=2@3"]);
     cluster.wait_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfer_fails_no_request() {
     let cluster = Cluster::start(3).await;
-    let (old, heir) = (cluster.leader().await, cluster.follower().await);
-    let heir_id = cluster.member(heir).id();
-    assert_eq!(cluster.member(heir).move_leader(heir_id).await, Err(ApiError::NotLeader));
+    let (old, successor) = (cluster.leader().await, cluster.follower().await);
+    let heir_id = cluster.member(successor).id();
+    assert_eq!(cluster.member(successor).move_leader(heir_id).await, Err(ApiError::NotLeader));
     assert_eq!(cluster.member(old).move_leader(MemberId(99)).await, Err(ApiError::BadTransferee));
     cluster.member(old).move_leader(heir_id).await.expect("moved");
-    assert_eq!(cluster.leader().await, heir);
+    assert_eq!(cluster.leader().await, successor);
 
-    let writer = Arc::clone(cluster.member(heir));
+    let writer = Arc::clone(cluster.member(successor));
     let writing = tokio::spawn(async move {
         for number in 0..300 {
             writer.put(put("a", number.to_string())).await.expect("no write fails");
         }
     });
-    cluster.member(heir).step_down().await;
-    assert!(!cluster.member(heir).core.shared.is_leader(), "another member is the leader");
+    cluster.member(successor).step_down().await;
+    assert!(!cluster.member(successor).node.shared.is_leader(), "another member is the leader");
     writing.await.expect("no write failed");
 }

@@ -1,4 +1,4 @@
-//! Tests that a member gets a snapshot if it lags too far behind for the log, while clients read from it.
+//! Tests that a member gets a snapshot if it lags too far behind for the WAL, while clients read from it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use super::{Cluster, TIMEOUT, until};
 use crate::Config;
 use crate::tests::{all_keys, put};
 
-/// Keeps almost nothing of the log.
+/// Keeps almost nothing of the WAL.
 fn short_wal_config(config: Config) -> Config {
     Config { replay_bytes_max: 64 << 10, log_bytes_kept: 1 << 10, segment_bytes: 64 << 10, ..config }
 }
@@ -18,25 +18,25 @@ fn short_wal_config(config: Config) -> Config {
 /// Three members, one of which has only the first key, is stopped, and needs a snapshot when it is restarted.
 pub(super) async fn cluster_with_lagging_member() -> (Cluster, usize) {
     let mut cluster = Cluster::start_with(3, short_wal_config).await;
-    let away = cluster.follower().await;
-    cluster.member(away).put(put("a", "1")).await.expect("written");
+    let lagging = cluster.follower().await;
+    cluster.member(lagging).put(put("a", "1")).await.expect("written");
     cluster.wait_converged().await;
-    cluster.stop(away);
+    cluster.stop(lagging);
     write_until_wal_released(&cluster).await;
-    (cluster, away)
+    (cluster, lagging)
 }
 
-/// Writes until the leader has deleted the beginning of its log.
+/// Writes until the leader has deleted the beginning of its WAL.
 async fn write_until_wal_released(cluster: &Cluster) {
     let writer = cluster.leader().await;
-    let core = &cluster.member(writer).core;
+    let node = &cluster.member(writer).node;
     for _ in 0..600 {
         cluster.member(writer).put(put("a", vec![b'x'; 2_000])).await.expect("written");
     }
     cluster.member(writer).put(put("b", "last")).await.expect("written");
     let began = Instant::now();
-    // The log is deleted up to where it was at an earlier check. On a busy machine, all writes can be between two checks.
-    while core.shared.released().0 <= 100 {
+    // The WAL is deleted up to where it was at an earlier check. On a busy machine, all writes can be between two checks.
+    while node.shared.released().0 <= 100 {
         assert!(began.elapsed() < TIMEOUT, "timed out waiting until the log was deleted");
         cluster.member(writer).put(put("b", "last")).await.expect("written");
         // Reason to sleep: the polling interval.
@@ -46,20 +46,20 @@ async fn write_until_wal_released(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_member_catches_up_by_snapshot() {
-    let (mut cluster, away) = cluster_with_lagging_member().await;
-    cluster.restart(away);
-    cluster.wait_ready(away).await;
-    let seen = all_keys(cluster.member(away), Consistency::Linearizable).await;
+    let (mut cluster, lagging) = cluster_with_lagging_member().await;
+    cluster.restart(lagging);
+    cluster.wait_ready(lagging).await;
+    let seen = all_keys(cluster.member(lagging), Consistency::Linearizable).await;
     assert_eq!(seen.len(), 2);
     cluster.wait_converged().await;
-    let live = cluster.slots[away].parent.path().join("member/current");
+    let live = cluster.slots[lagging].parent.path().join("member/current");
     assert!(live.exists(), "it received a snapshot");
 
     // From now on, it uses the new files.
-    cluster.stop(away);
-    cluster.restart(away);
-    cluster.wait_ready(away).await;
-    assert_eq!(all_keys(cluster.member(away), Consistency::Linearizable).await, seen);
+    cluster.stop(lagging);
+    cluster.restart(lagging);
+    cluster.wait_ready(lagging).await;
+    assert_eq!(all_keys(cluster.member(lagging), Consistency::Linearizable).await, seen);
     cluster.wait_converged().await;
 }
 

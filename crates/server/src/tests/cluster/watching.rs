@@ -12,25 +12,25 @@ use crate::tests::watches::{next_reply, watch_spec};
 async fn require_leader_stream_ends_without_leader() {
     let mut cluster = Cluster::start(3).await;
     let (leader, stays) = (cluster.leader().await, cluster.follower().await);
-    let mut wants = cluster.member(stays).watch(true).expect("there is a leader");
-    let mut patient = cluster.member(stays).watch(false).expect("opened");
-    wants.create(watch_spec(KeyRange::all(), None));
-    assert!(matches!(next_reply(&mut *wants).await.body, WatchBody::Created));
+    let mut required = cluster.member(stays).watch(true).expect("there is a leader");
+    let mut optional = cluster.member(stays).watch(false).expect("opened");
+    required.create(watch_spec(KeyRange::all(), None));
+    assert!(matches!(next_reply(&mut *required).await.body, WatchBody::Created));
     cluster.stop(leader);
     // There soon is another leader, so the stream does not end.
-    let heir = cluster.leader().await;
-    cluster.member(heir).put(put("a", "1")).await.expect("written");
-    assert!(matches!(next_reply(&mut *wants).await.body, WatchBody::Events { .. }));
+    let successor = cluster.leader().await;
+    cluster.member(successor).put(put("a", "1")).await.expect("written");
+    assert!(matches!(next_reply(&mut *required).await.body, WatchBody::Events { .. }));
     for other in (0..3).filter(|other| *other != stays && *other != leader) {
         cluster.stop(other);
     }
-    let ended = tokio::time::timeout(TIMEOUT, wants.next()).await.expect("it ends");
+    let ended = tokio::time::timeout(TIMEOUT, required.next()).await.expect("it ends");
     assert_eq!(ended.err(), Some(ApiError::NoLeader));
-    until("it knows of no leader", || cluster.member(stays).core.shared.leader() == MemberId(0)).await;
+    until("it knows of no leader", || cluster.member(stays).node.shared.leader() == MemberId(0)).await;
     assert_eq!(cluster.member(stays).watch(true).err(), Some(ApiError::NoLeader));
-    patient.create(watch_spec(KeyRange::all(), Some(2)));
-    assert!(matches!(next_reply(&mut *patient).await.body, WatchBody::Created));
-    assert!(matches!(next_reply(&mut *patient).await.body, WatchBody::Events { .. }));
+    optional.create(watch_spec(KeyRange::all(), Some(2)));
+    assert!(matches!(next_reply(&mut *optional).await.body, WatchBody::Created));
+    assert!(matches!(next_reply(&mut *optional).await.body, WatchBody::Events { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,10 +41,10 @@ async fn watch_misses_no_event_during_snapshot_install() {
     cluster.restart(slow);
     let member = cluster.member(slow);
     let mut stream = member.watch(false).expect("opened");
-    let begun = member.header().revision.0;
-    stream.create(watch_spec(KeyRange::all(), Some(begun + 1)));
+    let start = member.header().revision.0;
+    stream.create(watch_spec(KeyRange::all(), Some(start + 1)));
     stream.create(watch_spec(KeyRange::all(), Some(2)));
-    let mut expect = [begun + 1, 2];
+    let mut expect = [start + 1, 2];
     while expect.iter().any(|expect| *expect <= newest) {
         let reply = next_reply(&mut *stream).await;
         let WatchBody::Events { events, .. } = &reply.body else { continue };
