@@ -53,24 +53,24 @@ struct TlsServer {
 /// certificate with a length of two bytes; or as the content of a certificate (`TBSCertificate`), which the CA signs.
 pub(crate) fn handshake(input: &[u8]) {
     let Some((form, rest)) = input.split_first() else { return };
-    let said = match form % 3 {
+    let sent = match form % 3 {
         0 => rest.to_vec(),
         1 => certificate_flight(&parse_chain(rest)),
         _ => certificate_flight(&[SERVER.sign(rest)]),
     };
-    assert!(!SERVER.accepts(&said), "a client without a key is accepted");
+    assert!(!SERVER.accepts(&sent), "a client without a key is accepted");
 }
 
 /// A file from the configuration. The first byte determines the kind of file, and whether the rest is the PEM file or
 /// its content.
 pub(crate) fn pem(input: &[u8]) {
     let Some((form, rest)) = input.split_first() else { return };
-    let paper = |label: &str| {
+    let wrap = |label: &str| {
         let text = format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(rest));
         MemFile::new(text.as_bytes())
     };
-    let as_it_is = MemFile::new(rest);
-    let (mut settings, file) = (SERVER.settings(), as_it_is.path());
+    let raw = MemFile::new(rest);
+    let (mut settings, file) = (SERVER.settings(), raw.path());
     let wrapped;
     match form % 8 {
         0 => settings.rules = Some(client_rules(file, None)),
@@ -78,28 +78,28 @@ pub(crate) fn pem(input: &[u8]) {
         2 => settings.pair.cert = file,
         3 => settings.pair.key = file,
         4 => {
-            wrapped = paper("CERTIFICATE");
+            wrapped = wrap("CERTIFICATE");
             settings.rules = Some(client_rules(wrapped.path(), None));
         }
         5 => {
-            wrapped = paper("CERTIFICATE");
+            wrapped = wrap("CERTIFICATE");
             settings.pair.cert = wrapped.path();
         }
         6 => {
-            wrapped = paper("PRIVATE KEY");
+            wrapped = wrap("PRIVATE KEY");
             settings.pair.key = wrapped.path();
         }
         _ => {
-            wrapped = paper("EC PRIVATE KEY");
+            wrapped = wrap("EC PRIVATE KEY");
             settings.pair.key = wrapped.path();
         }
     }
     let _ = Server::new(settings, &Registry::new());
 }
 
-fn client_rules(authority: PathBuf, crl: Option<PathBuf>) -> ClientCertPolicy {
+fn client_rules(ca: PathBuf, crl: Option<PathBuf>) -> ClientCertPolicy {
     ClientCertPolicy {
-        trust: Trust::File(authority),
+        trust: Trust::File(ca),
         crl,
         allowed: AllowedNames::Hosts(vec![HOST.to_owned(), "127.0.0.1".to_owned()]),
         from_own_address: true,
@@ -131,9 +131,9 @@ impl TlsServer {
             params.distinguished_name.push(DnType::CommonName, name);
             params
         };
-        let mut of_authority = params("fuzz");
-        of_authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca = of_authority.self_signed(&key).expect("it signs");
+        let mut ca_params = params("fuzz");
+        ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let ca = ca_params.self_signed(&key).expect("it signs");
         let certificate = params("server").self_signed(&own).expect("it signs");
         let ca = MemFile::new(ca.pem().as_bytes());
         let pair = (MemFile::new(certificate.pem().as_bytes()), MemFile::new(own.serialize_pem().as_bytes()));
@@ -155,19 +155,19 @@ impl TlsServer {
         der(0x30, &[content, ALGORITHM, &der(3, &bits)].concat())
     }
 
-    fn accepts(&self, said: &[u8]) -> bool {
-        let (mut near, far) = duplex(BUFFER_BYTES);
+    fn accepts(&self, sent: &[u8]) -> bool {
+        let (mut ours, theirs) = duplex(BUFFER_BYTES);
         let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let speaking = async {
+        let sending = async {
             // The server may have closed the connection already.
-            drop(near.write_all(said).await);
-            drop(near.shutdown().await);
-            drop(near.read_to_end(&mut Vec::new()).await);
+            drop(ours.write_all(sent).await);
+            drop(ours.shutdown().await);
+            drop(ours.read_to_end(&mut Vec::new()).await);
         };
-        let shaking = async { self.server.accept_stream(far, remote).await.is_some() };
+        let accepting = async { self.server.accept_stream(theirs, remote).await.is_some() };
         self.runtime.block_on(async {
-            let talk = async { tokio::join!(shaking, speaking).0 };
-            tokio::time::timeout(TIME_MAX, talk).await.expect("a handshake comes to its end")
+            let session = async { tokio::join!(accepting, sending).0 };
+            tokio::time::timeout(TIME_MAX, session).await.expect("a handshake comes to its end")
         })
     }
 }
@@ -232,10 +232,10 @@ fn client_hello() -> Vec<u8> {
 fn records(kind: u8, content: &[u8]) -> Vec<u8> {
     let message = [&[kind][..], &u24_length(content), content].concat();
     let mut out = Vec::new();
-    for piece in message.chunks(RECORD_BYTES_MAX) {
+    for chunk in message.chunks(RECORD_BYTES_MAX) {
         out.extend([0x16, 3, 3]);
-        out.extend((piece.len() as u16).to_be_bytes());
-        out.extend(piece);
+        out.extend((chunk.len() as u16).to_be_bytes());
+        out.extend(chunk);
     }
     out
 }

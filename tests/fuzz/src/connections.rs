@@ -44,7 +44,7 @@ struct TestGateway {
 
 /// A raw connection, HTTP/1 or HTTP/2.
 pub(crate) fn http(input: &[u8]) {
-    GATEWAY.with(|door| door.exchange(input));
+    GATEWAY.with(|gateway| gateway.exchange(input));
 }
 
 /// An HTTP/1 request: the first line is the method and the path with its query, the rest is a form or JSON.
@@ -59,7 +59,7 @@ pub(crate) fn v2(input: &[u8]) {
     );
     request.extend_from_slice(head.as_bytes());
     request.extend_from_slice(body);
-    GATEWAY.with(|door| door.request(&request));
+    GATEWAY.with(|gateway| gateway.request(&request));
 }
 
 /// The `Authorization` header of a v2 request. If the first byte is odd, the rest is the decoded content of `Basic`,
@@ -70,17 +70,17 @@ pub(crate) fn basic_auth(input: &[u8]) {
     let header = if is_plain { header.as_bytes() } else { rest };
     let request = [b"GET /v2/keys/a HTTP/1.1\r\nHost: a\r\nAuthorization: ", header, b"\r\n\r\n"].concat();
     LAST_V2_CALLER.take();
-    GATEWAY.with(|door| door.request(&request));
-    let asked = LAST_V2_CALLER.take();
+    GATEWAY.with(|gateway| gateway.request(&request));
+    let caller = LAST_V2_CALLER.take();
     if is_plain && header.len() <= AUTHORIZATION_BYTES_MAX {
-        let said = str::from_utf8(rest.split(|byte| *byte == b':').next().unwrap_or_default());
-        match (asked, said) {
-            (Some(V2Caller::Password { name, password, .. }), Ok(said)) => {
+        let sent = str::from_utf8(rest.split(|byte| *byte == b':').next().unwrap_or_default());
+        match (caller, sent) {
+            (Some(V2Caller::Password { name, password, .. }), Ok(sent)) => {
                 assert_eq!([name.as_bytes(), b":", password.expose()].concat(), rest, "the input changed");
-                assert_eq!(name, said, "the name does not end at the first colon");
+                assert_eq!(name, sent, "the name does not end at the first colon");
             }
-            (Some(V2Caller::Unreadable), said) => {
-                assert!(said.is_err() || !rest.contains(&b':'), "valid credentials are rejected");
+            (Some(V2Caller::Unreadable), sent) => {
+                assert!(sent.is_err() || !rest.contains(&b':'), "valid credentials are rejected");
             }
             (other, _) => panic!("an unexpected caller: {other:?}"),
         }
@@ -101,7 +101,8 @@ pub(crate) fn json(input: &[u8]) {
     // Streams and waiting calls may send nothing while the client is connected.
     let may_wait =
         [&b"lock/"[..], b"election/", b"watch", b"lease/keepalive"].iter().any(|path| line.starts_with(path));
-    GATEWAY.with(|door| if may_wait { drop(door.exchange(&request)) } else { door.request(&request) });
+    GATEWAY
+        .with(|gateway| if may_wait { drop(gateway.exchange(&request)) } else { gateway.request(&request) });
 }
 
 /// A gRPC call: the first line is the path, the rest is the frames. If the path starts with `=`, the rest is a single
@@ -126,7 +127,7 @@ pub(crate) fn grpc(input: &[u8]) {
         bytes.extend_from_slice(&(body.len() as u32).to_be_bytes());
     }
     bytes.extend_from_slice(body);
-    GATEWAY.with(|door| door.grpc_call(request, bytes.into()));
+    GATEWAY.with(|gateway| gateway.grpc_call(request, bytes.into()));
 }
 
 fn split_first_line(input: &[u8]) -> (&[u8], &[u8]) {
@@ -146,15 +147,15 @@ impl TestGateway {
 
     /// Sends `bytes`, waits until the response is complete, closes the connection, and returns the response.
     fn exchange(&self, bytes: &[u8]) -> Vec<u8> {
-        self.serve(async |mut near| {
+        self.serve(async |mut ours| {
             let mut answer = Vec::new();
             // The server may have closed the connection already.
-            drop(near.write_all(bytes).await);
+            drop(ours.write_all(bytes).await);
             let mut silent = 0;
             while silent < SILENT_TURNS {
                 let before = answer.len();
                 let ended = poll_fn(|context| {
-                    let reading = std::pin::pin!(near.read_buf(&mut answer));
+                    let reading = std::pin::pin!(ours.read_buf(&mut answer));
                     Poll::Ready(matches!(reading.poll(context), Poll::Ready(Ok(0) | Err(_))))
                 });
                 if ended.await {
@@ -163,8 +164,8 @@ impl TestGateway {
                 silent = if answer.len() > before { 0 } else { silent + 1 };
                 yield_now().await;
             }
-            drop(near.shutdown().await);
-            drop(near.read_to_end(&mut answer).await);
+            drop(ours.shutdown().await);
+            drop(ours.read_to_end(&mut answer).await);
             answer
         })
     }
@@ -179,8 +180,8 @@ impl TestGateway {
     }
 
     fn grpc_call(&self, request: Request<()>, body: Bytes) {
-        self.serve(async |near| {
-            let (sender, connection) = h2::client::handshake(near).await.expect("the gateway speaks HTTP/2");
+        self.serve(async |ours| {
+            let (sender, connection) = h2::client::handshake(ours).await.expect("the gateway speaks HTTP/2");
             let calling = async {
                 let mut sender = sender.ready().await.ok()?;
                 let (answer, mut stream) = sender.send_request(request, false).ok()?;
@@ -206,15 +207,15 @@ impl TestGateway {
         });
     }
 
-    fn serve<T>(&self, speak: impl AsyncFnOnce(DuplexStream) -> T) -> T {
-        let (near, far) = duplex(BUFFER_BYTES);
-        let talk = async {
-            let serving = self.gateway.serve_stream(far, Connection::default());
-            let ((), said) = tokio::join!(serving, speak(near));
-            said
+    fn serve<T>(&self, client: impl AsyncFnOnce(DuplexStream) -> T) -> T {
+        let (ours, theirs) = duplex(BUFFER_BYTES);
+        let session = async {
+            let serving = self.gateway.serve_stream(theirs, Connection::default());
+            let ((), sent) = tokio::join!(serving, client(ours));
+            sent
         };
         self.runtime.block_on(async {
-            tokio::time::timeout(TIME_MAX, talk).await.expect("a connection comes to its end")
+            tokio::time::timeout(TIME_MAX, session).await.expect("a connection comes to its end")
         })
     }
 }

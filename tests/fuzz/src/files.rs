@@ -1,4 +1,4 @@
-//! Files from other sources: snapshots of Kvorum and etcd, their manifests, and logs. The rows in etcd's snapshots
+//! External files: snapshots of Kvorum and etcd, their manifests, and WAL segments. The rows in etcd's snapshots
 //! are in [`crate::rows`].
 //!
 //! All of these have checksums, which random input cannot match. So an input is used either unchanged, or without
@@ -15,6 +15,7 @@ use wal::sim::SimDisk;
 use wal::{Batch, Config, Disk, Durability, Identity, Wal};
 
 /// A snapshot file; if the first byte is odd, without its checksums.
+#[expect(deprecated, reason = "the old archive format is still read")]
 pub(crate) fn archive(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };
     if form % 2 == 0 {
@@ -60,13 +61,13 @@ fn checksummed_archive(bytes: &[u8]) -> Vec<u8> {
 
 /// The manifest of a snapshot without its checksum, decoded with the numbers that it contains.
 pub(crate) fn manifest(input: &[u8]) {
-    let sealed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
+    let checksummed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
     let mut numbers = input.get(16..).unwrap_or_default();
     let mut number = || numbers.try_get_u64_le().unwrap_or(0);
     let (cluster, index, term) = (ClusterId(number()), Index(number()), Term(number()));
     let _ = Manifest::decode(input, cluster, SnapshotId { index, term });
-    let Ok(manifest) = Manifest::decode(&sealed, cluster, SnapshotId { index, term }) else { return };
-    assert!(manifest.encode() == sealed, "encoding a decoded manifest changes it");
+    let Ok(manifest) = Manifest::decode(&checksummed, cluster, SnapshotId { index, term }) else { return };
+    assert!(manifest.encode() == checksummed, "encoding a decoded manifest changes it");
     for file in manifest.files() {
         assert!(!file.name().contains(['/', '\0']) && !matches!(file.name(), "" | "." | ".."));
     }
@@ -131,7 +132,7 @@ const IDENTITY: Identity = Identity { cluster: 1, member: 2, salt: 3 };
 const SEGMENT: &str = "00000001.seg";
 const HEAD_BYTES: usize = 24;
 
-/// A segment of a log. If the first byte is odd, only its records are given, without checksums: kind, length in two
+/// A WAL segment. If the first byte is odd, only its records are given, without checksums: kind, length in two
 /// bytes, payload.
 pub(crate) fn wal_segment(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };

@@ -10,8 +10,8 @@ use types::MemberId;
 /// consists of payloads with a length byte each, which are packed and must be unpacked unchanged. Otherwise it is the
 /// stream.
 pub(crate) fn frames(input: &[u8]) {
-    let [piece, form, rest @ ..] = input else { return };
-    let size = usize::from(*piece).max(1);
+    let [chunk, form, rest @ ..] = input else { return };
+    let size = usize::from(*chunk).max(1);
     if form % 2 == 0 {
         let _ = unpack(rest, size);
         return;
@@ -25,14 +25,14 @@ pub(crate) fn frames(input: &[u8]) {
     }
     let mut packer = FrameEncoder::default();
     payloads.iter().cloned().for_each(|payload| packer.push(payload));
-    let stream: Vec<u8> = packer.chunks().flat_map(|piece| piece.to_vec()).collect();
+    let stream: Vec<u8> = packer.chunks().flat_map(|chunk| chunk.to_vec()).collect();
     assert_eq!(unpack(&stream, size).as_ref(), Some(&payloads), "unpacking changes the payloads");
 }
 
 fn unpack(stream: &[u8], size: usize) -> Option<Vec<Bytes>> {
     let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
-    for piece in stream.chunks(size) {
-        unpacker.push(Bytes::copy_from_slice(piece), &mut ready).ok()?;
+    for chunk in stream.chunks(size) {
+        unpacker.push(Bytes::copy_from_slice(chunk), &mut ready).ok()?;
     }
     (!unpacker.has_partial_frame()).then_some(ready)
 }
@@ -41,11 +41,11 @@ fn unpack(stream: &[u8], size: usize) -> Option<Vec<Bytes>> {
 pub(crate) fn envelope(input: &[u8]) {
     let (from, to) = (MemberId(1), MemberId(2));
     let Ok(envelope) = Envelope::decode(from, to, Bytes::copy_from_slice(input)) else { return };
-    let (told, encoded) = (envelope.describe(), envelope.encode());
+    let (described, encoded) = (envelope.describe(), envelope.encode());
     let again = Envelope::decode(from, to, encoded.clone()).expect("what was encoded is decoded");
     assert_eq!(
         (again.describe(), again.channel(), again.bytes()),
-        (told, envelope.channel(), envelope.bytes())
+        (described, envelope.channel(), envelope.bytes())
     );
     // The order of unknown fields can change.
     assert_eq!(again.encode().len(), encoded.len(), "encoding a decoded message changes its length");

@@ -23,7 +23,7 @@ const HANDSHAKE_BYTES_MAX: usize = 128 << 10;
 const BOLT_BYTES_MAX: usize = 1 << 20;
 /// Size of a chunk of a snapshot, which is held in memory.
 const CHUNK_BYTES_MAX: usize = snap::CHUNK_BYTES;
-/// A log is read with a copy of each segment in memory.
+/// The WAL is read with a copy of each segment in memory.
 const SEGMENT_BYTES_MAX: usize = 1 << 20;
 /// Memory that the transport allocates for a frame before it has arrived.
 const FRAME_PREALLOC_BYTES: usize = 4 << 20;
@@ -31,7 +31,7 @@ const FRAME_PREALLOC_BYTES: usize = 4 << 20;
 /// A decoder for untrusted data.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// Its name for `make fuzz`, and the folder of its corpus.
+    /// Its name for `make fuzz`, and the directory of its corpus.
     pub name: &'static str,
     /// The decoder's limit for its input in bytes. An input may use twice as much memory.
     pub limit_bytes: usize,
@@ -84,12 +84,12 @@ impl Target {
     /// If the decoder does not handle the input correctly.
     pub fn run(&self, input: &[u8]) {
         // An earlier panic is expected here, and leaves no state behind.
-        let turn = RUN_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let guard = RUN_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         MEMORY.reset_peak_usage();
         let (before, began) = (MEMORY.current_usage(), Instant::now());
         (self.decode)(input);
         let (taken, time) = (MEMORY.peak_usage().saturating_sub(before), began.elapsed());
-        drop(turn);
+        drop(guard);
         assert!(time < TIME_MAX, "{}: {} bytes took {time:?}", self.name, input.len());
         let bytes_max = 2 * self.limit_bytes.max(input.len());
         assert!(taken <= bytes_max, "{}: {} bytes took {taken} bytes of memory", self.name, input.len());
