@@ -5,6 +5,7 @@ use apply::{AppliedBatch, Entry, StateMachine};
 use command::{Command, Outcome, decode_commands};
 use consensus::{Change, CommittedEntry, Proposal, ProposalKind, ReadyReads};
 use rand::RngExt as _;
+use stdx::error_chain;
 use types::v2::{Expiry, Timestamp, Write};
 use types::{DeleteRange, KeyRange, LeaseId, RangeEnd, RangeQuery};
 
@@ -13,7 +14,6 @@ use crate::history::{Request, Response};
 use crate::invariants::state::{self, HASH_EVERY, StateChecker};
 use crate::invariants::{CheckResult, Violation};
 use crate::leasing::LEASE_TICKETS;
-use crate::member::error_chain;
 use crate::planted::PlantedBug;
 use crate::world::World;
 

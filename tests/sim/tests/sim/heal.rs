@@ -8,9 +8,10 @@ use crate::disk::read_rows;
 use crate::history::{Request, Response};
 use crate::invariants::linearizable::{self, WriteOrder};
 use crate::invariants::{CheckResult, Violation, attachments, events, reads, require, state, watches};
-use crate::member::{MemberState, error_chain};
+use crate::member::MemberState;
 use crate::plan::{ELECTION_TICKS, NetworkQuality, TICK};
 use crate::world::{Event, World};
+use stdx::error_chain;
 use types::KeyRange;
 
 const NAME: &str = "heal";

@@ -14,6 +14,7 @@ use consensus::{
     ReplicaConfig, SnapshotMeta, SnapshotSource,
 };
 use parking_lot::Mutex;
+use stdx::error_chain;
 use store::Family;
 use types::{Index, LeaseId, MemberId, MemberRecord, Term};
 use wal::sim::{Loss, SimDisk};
@@ -393,15 +394,4 @@ fn detach_one_key(machine: &StateMachine) {
 fn without_tombstones(rows: &Rows) -> Rows {
     let is_tombstone = |row: &&Row| row.0 == Family::Members && row.2.len() < TOMBSTONE_BYTES_MAX;
     Rc::new(rows.iter().filter(|row| !is_tombstone(row)).cloned().collect())
-}
-
-/// Formats an error with its causes.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text = format!("{text}: {inner}");
-        cause = inner.source();
-    }
-    text
 }

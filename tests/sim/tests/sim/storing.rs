@@ -10,6 +10,7 @@ use bytes::Bytes;
 use consensus::{Append, CommittedEntry, DriverError, SnapshotMeta, SnapshotOffer, persist};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use stdx::error_chain;
 use store::Family;
 use wal::sim::Loss;
 use wal::{AppendError, Batch};
@@ -307,5 +308,5 @@ fn with_old_position(rows: &[Row], old: &[Row]) -> crate::disk::Rows {
 }
 
 fn store_violation(error: &dyn std::error::Error) -> Violation {
-    Violation::new("store", crate::member::error_chain(error))
+    Violation::new("store", error_chain(error))
 }

@@ -9,12 +9,13 @@ use std::time::Instant;
 use mvcc::{Changes, Mvcc};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use stdx::error_chain;
 use types::{KeyRange, RangeEnd, Revision, WatchId, WatchSpec};
 use watch::{Body, FetchedHistory, HistoryFetch, Hub, Limits, Outbox, Reply, StreamId, TakeResult};
 
 use crate::invariants::watches::WatchMessage;
 use crate::invariants::{CheckResult, Violation};
-use crate::member::{MemberState, error_chain};
+use crate::member::MemberState;
 use crate::plan::TICK;
 use crate::planted::PlantedBug;
 use crate::random::pick;

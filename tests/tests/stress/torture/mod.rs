@@ -33,6 +33,16 @@ const COMPACTED_EVERY: usize = 5;
 const ACKNOWLEDGED_MIN: u64 = 50;
 const ACKNOWLEDGED_MAX: u64 = 600;
 
+fn env_number(name: &str) -> Option<u64> {
+    env::var(name).ok()?.parse().ok()
+}
+
+/// Runs `test` with `TORTURE_SEED` or a random seed, and adds the seed to its error.
+fn with_seed(test: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
+    test(seed).with_context(|| format!("TORTURE_SEED={seed}"))
+}
+
 #[test]
 fn acknowledged_writes_survive_ten_kills() {
     survives_kills(10);
@@ -44,7 +54,7 @@ fn acknowledged_writes_survive_a_hundred_kills() {
 }
 
 fn survives_kills(rounds: usize) {
-    let seed = env::var("TORTURE_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random);
+    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
     let mut report = String::new();
     if let Err(error) = torture(seed, rounds, &mut report) {
         panic!("TORTURE_SEED={seed}: {error:#}\nthe last rounds:\n{}", last_lines(&report));

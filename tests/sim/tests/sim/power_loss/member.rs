@@ -109,7 +109,7 @@ impl Process {
     pub(crate) fn propose(&mut self, many: usize) -> Result<(), RunError> {
         let mut proposals = (self.applied..self.applied + many)
             .map(|position| {
-                let value = format!("life {} place {position}", self.number);
+                let value = format!("process {} position {position}", self.number);
                 Proposal {
                     data: command(position, &value).encode(),
                     ticket: value,
@@ -144,7 +144,7 @@ impl Process {
             // The key's revision shows which command wrote it, because commands alternate between v3 and v2.
             let position = usize::try_from(pair.mod_revision.0 - 2).expect("small") * 2;
             let value = String::from_utf8(pair.value.to_vec()).expect("text");
-            assert_eq!(pair.key, key(position).into_bytes(), "{note}: place {position}");
+            assert_eq!(pair.key, key(position).into_bytes(), "{note}: position {position}");
             assert_eq!(
                 position,
                 last_write_to_key(position, self.applied),
@@ -294,12 +294,12 @@ fn path(position: usize) -> Path {
 
 fn check_value(value: &str, position: usize, acknowledged: &[String], note: &str) {
     assert!(
-        value.ends_with(&format!(" place {position}")),
+        value.ends_with(&format!(" position {position}")),
         "{note}: {value:?} was never proposed at {position}"
     );
     // Nothing is known about a command that survived without an acknowledgement and was overwritten before the check.
     if let Some(expected) = acknowledged.get(position).filter(|expected| !expected.is_empty()) {
-        assert_eq!(value, expected, "{note}: place {position}");
+        assert_eq!(value, expected, "{note}: position {position}");
     }
 }
 

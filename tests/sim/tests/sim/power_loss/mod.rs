@@ -76,12 +76,12 @@ fn small_histories_survive_losing_any_unsynced_writes() {
 
 #[test]
 fn long_histories_survive_random_power_losses() {
-    let first: u64 = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
+    let first = crate::env_number("SEED").unwrap_or(1);
     for seed in first..first + 150 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut disks = Disks::new();
         for number in 0..rng.random_range(2..6) {
-            let note = format!("SEED={seed}, life {number}");
+            let note = format!("SEED={seed}, process {number}");
             if rng.random_bool(0.8) {
                 disks.wal.cut_power_at(disks.wal.changes() + rng.random_range(0..60));
             }

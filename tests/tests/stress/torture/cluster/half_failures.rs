@@ -20,7 +20,7 @@ use super::lease_holders::{self, RENEW_MARGIN};
 use super::lock_holders::LockContention;
 use super::noisy_clients::NoiseConfig;
 use super::route::Route;
-use super::{ROUND_TIMEOUT, Torture, env_number};
+use super::{ROUND_TIMEOUT, Torture, env_number, with_seed};
 
 /// Default number of checked operations.
 const OPERATIONS: u64 = 10_000;
@@ -87,9 +87,7 @@ impl RunState {
 
 #[test]
 fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
-    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
-    torture(seed, env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None)
-        .with_context(|| format!("TORTURE_SEED={seed}"))
+    with_seed(|seed| torture(seed, env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None))
 }
 
 pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> anyhow::Result<()> {

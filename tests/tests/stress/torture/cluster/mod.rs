@@ -27,7 +27,6 @@ mod v2_waiter;
 mod watchers;
 
 use std::collections::BTreeMap;
-use std::env;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -46,6 +45,7 @@ use self::history::History;
 use self::noisy_clients::{NoiseConfig, NoiseStats, NoisyClients};
 use self::route::Route;
 use self::watchers::Watchers;
+use super::{env_number, with_seed};
 
 /// Default number of rounds, and of successful operations in all rounds.
 const ROUNDS: u64 = 6;
@@ -82,10 +82,6 @@ struct Torture {
     noisy_lists: usize,
     noisy_writes: usize,
     report: String,
-}
-
-fn env_number(name: &str) -> Option<u64> {
-    env::var(name).ok()?.parse().ok()
 }
 
 #[test]

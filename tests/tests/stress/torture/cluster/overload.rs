@@ -14,7 +14,7 @@ use super::clients::Clients;
 use super::half_failures::{ELECTION_MS, RunState};
 use super::lease_holders::{self, TTL};
 use super::noisy_clients::{NoiseConfig, NoisyClients};
-use super::{ROUND_TIMEOUT, Torture, env_number};
+use super::{ROUND_TIMEOUT, Torture, env_number, with_seed};
 
 /// A burst has 40 MiB, which is more than one connection may upload at once.
 const LOAD: NoiseConfig = NoiseConfig {
@@ -37,8 +37,7 @@ fn noisy_clients_cause_no_harm_at_length() -> anyhow::Result<()> {
 }
 
 fn run(rounds: u64) -> anyhow::Result<()> {
-    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
-    torture(seed, rounds).with_context(|| format!("TORTURE_SEED={seed}"))
+    with_seed(|seed| torture(seed, rounds))
 }
 
 fn torture(seed: u64, rounds: u64) -> anyhow::Result<()> {

@@ -19,7 +19,7 @@ use super::lease_holders::TTL;
 use super::lock_holders::LockContention;
 use super::outages::{self, Outage};
 use super::v2_waiter::Waiter;
-use super::{ROUND_TIMEOUT, Torture, env_number, watchers};
+use super::{ROUND_TIMEOUT, Torture, env_number, watchers, with_seed};
 
 /// The least number of checked operations of a short run, and the default for a long one.
 const OPERATIONS_SHORT: u64 = 1_000;
@@ -61,11 +61,6 @@ enum Step {
     /// With its least length.
     Outage(Outage, Duration),
     Compaction,
-}
-
-fn with_seed(test: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
-    test(seed).with_context(|| format!("TORTURE_SEED={seed}"))
 }
 
 fn torture(seed: u64, kind: ProxyKind, operations: u64, is_long: bool) -> anyhow::Result<()> {

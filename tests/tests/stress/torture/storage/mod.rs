@@ -7,10 +7,10 @@ pub(crate) mod load;
 mod owner;
 mod session;
 
-use std::env;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::json::base64;
 use ::tests::{Cluster, Program, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -19,8 +19,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
 use self::load::Load;
-use self::session::{Session, b64};
+use self::session::Session;
 use super::cluster::faults::Fault;
+use super::{env_number, with_seed};
 
 const TIMEOUT: Duration = Duration::from_mins(3);
 /// The default number of checked operations.
@@ -60,10 +61,7 @@ const FAILPOINTS: [(&str, FailpointTrigger); 12] = [
 
 #[test]
 fn stored_data_survives_every_failpoint() -> anyhow::Result<()> {
-    let asked = |name: &str| env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let seed = asked("TORTURE_SEED").unwrap_or_else(rand::random);
-    torture(seed, asked("TORTURE_STORAGE_OPERATIONS").unwrap_or(OPERATIONS))
-        .with_context(|| format!("TORTURE_SEED={seed}"))
+    with_seed(|seed| torture(seed, env_number("TORTURE_STORAGE_OPERATIONS").unwrap_or(OPERATIONS)))
 }
 
 fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
@@ -114,8 +112,7 @@ fn crash_at_failpoint(
     let others = cluster.others(number).into_iter().map(|other| cluster.member(other).address());
     let mut session = Session::new(others.collect(), 0);
     // It enters the log, and stores nothing.
-    let filler =
-        json!({"failure": [{"request_put": {"key": b64("filler"), "value": b64(&"x".repeat(1 << 20))}}]});
+    let filler = json!({"failure": [{"request_put": {"key": base64("filler"), "value": base64(&"x".repeat(1 << 20))}}]});
     let filler = filler.to_string();
     let mut fill_log = |mib| (0..mib).try_for_each(|_| session.v3_with_retry("kv/txn", &filler).map(drop));
     let count = if let FailpointTrigger::Load(most) = cause { rng.random_range(1..=most) } else { 1 };

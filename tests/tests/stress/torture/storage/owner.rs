@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use ::tests::json::base64;
 use anyhow::ensure;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use super::session::{Session, b64, text};
+use super::session::{Session, text};
 
 const KEYS: u32 = 8;
 
@@ -48,15 +49,15 @@ impl KeyOwner {
     }
 
     fn write(&mut self) -> anyhow::Result<()> {
-        let counter = b64(&format!("count/{}", self.number));
+        let counter = base64(&format!("count/{}", self.number));
         let key = format!("keys/{}/{}", self.number, self.rng.random_range(0..KEYS));
         let value = self.count.to_string();
         let lease = self.lease.filter(|_| self.rng.random_bool(0.3));
         let is_put = self.rng.random_bool(0.8);
         let change = if is_put {
-            json!({"request_put": {"key": b64(&key), "value": b64(&value), "lease": lease.unwrap_or(0).to_string()}})
+            json!({"request_put": {"key": base64(&key), "value": base64(&value), "lease": lease.unwrap_or(0).to_string()}})
         } else {
-            json!({"request_delete_range": {"key": b64(&key)}})
+            json!({"request_delete_range": {"key": base64(&key)}})
         };
         let txn = json!({
             "compare": [{"key": counter, "target": "VERSION", "version": value}],
@@ -77,7 +78,7 @@ impl KeyOwner {
     }
 
     pub(super) fn range(&mut self) -> anyhow::Result<()> {
-        let [key, end] = ['/', '0'].map(|last| b64(&format!("keys/{}{last}", self.number)));
+        let [key, end] = ['/', '0'].map(|last| base64(&format!("keys/{}{last}", self.number)));
         let reply =
             self.session.v3_with_retry("kv/range", &json!({"key": key, "range_end": end}).to_string())?;
         let pair = |pair: &Value| (text(&pair["key"]), (text(&pair["value"]), !pair["lease"].is_null()));

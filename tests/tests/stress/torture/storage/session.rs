@@ -19,10 +19,6 @@ pub(super) const V2_ROOT: &str = "Basic cm9vdDpzZWNyZXQ=";
 /// Errors that are answers, and not failures to answer.
 const FINAL_ERRORS: [&str; 3] = ["lease already exists", "requested lease not found", "has been compacted"];
 
-pub(super) fn b64(text: &str) -> String {
-    STANDARD.encode(text)
-}
-
 /// The text of a base64 field.
 pub(super) fn text(field: &Value) -> String {
     String::from_utf8_lossy(&STANDARD.decode(field.as_str().unwrap_or_default()).unwrap_or_default())
