@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use telemetry::{Buckets, Registry};
+use telemetry::{Buckets, Counter, Registry};
 
 use crate::backlog::{Backlog, MemoryAccount};
 use crate::client::Client;
@@ -123,6 +123,12 @@ impl Default for Config {
     }
 }
 
+/// The counter of the requests and connections that `limit` has refused, here or in the gateway.
+pub fn limit_counter(registry: &Registry, limit: &str) -> Counter {
+    let help = "Requests rejected and connections closed because of a limit of the gateway, by limit.";
+    registry.counter("kvorum_gateway_limits_total", help, &[("limit", limit)])
+}
+
 /// All queues of a member; see the crate's documentation.
 pub struct Scheduler {
     pools: [Arc<PermitPool>; Queue::ALL.len()],
@@ -135,11 +141,6 @@ impl Scheduler {
     /// Creates a scheduler with its metrics in `registry`.
     pub fn new(config: Config, registry: &Registry) -> Arc<Self> {
         let threads = std::thread::available_parallelism().map_or(0, usize::from).max(THREADS_MIN);
-        let refusals = |limit| {
-            let help =
-                "Requests rejected and connections closed because of a limit of the gateway, by limit.";
-            registry.counter("kvorum_gateway_limits_total", help, &[("limit", limit)])
-        };
         let pools = Queue::ALL.map(|(queue, name)| {
             let (capacity, limit) = match queue {
                 Queue::Uploads => (config.upload_bytes, "arriving-bytes"),
@@ -162,10 +163,10 @@ impl Scheduler {
                 FairQueue::new(capacity, queued_max),
                 config.stall_timeout,
                 waits,
-                refusals(limit),
+                limit_counter(registry, limit),
             )
         });
-        let backlog = Backlog::new(config.backlog_bytes, refusals("backlog-bytes"));
+        let backlog = Backlog::new(config.backlog_bytes, limit_counter(registry, "backlog-bytes"));
         Arc::new(Self { pools, backlog, usage: UsageTable::new(), registry: registry.clone() })
     }
 

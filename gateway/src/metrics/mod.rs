@@ -82,8 +82,7 @@ pub(crate) struct LimitMetrics {
 
 impl LimitMetrics {
     fn register(registry: &Registry) -> Self {
-        let help = "Requests rejected and connections closed because of a limit of the gateway, by limit.";
-        let counter = |limit| registry.counter("kvorum_gateway_limits_total", help, &[("limit", limit)]);
+        let counter = |limit| admission::limit_counter(registry, limit);
         Self {
             connections: counter("connections"),
             slow_head: counter("slow-head"),
