@@ -2,14 +2,12 @@
 
 #![allow(deprecated, reason = "they refer to each other")]
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use types::MemberId;
 use wal::{Batch, Wal};
 
-use crate::driver::stepper::DynStepper;
 use crate::driver::{Driver, DriverError, QueueError, ReplicaHandle};
 use crate::mailbox::{Closed, Mailbox};
 use crate::message::{Envelope, PeerChannel};
@@ -52,11 +50,17 @@ pub type Fetched = crate::storage::fetch::FetchedEntries;
 /// Steps the replica when it is dropped.
 #[deprecated(note = "use `Driver::step`")]
 #[must_use = "the replica is stepped when the nudge is dropped"]
-pub struct Nudge(Arc<dyn DynStepper>);
+pub struct Nudge(Box<dyn Fn() + Send + Sync>);
+
+impl Nudge {
+    fn new<W: Send + 'static, R: Send + 'static>(replica: ReplicaHandle<W, R>) -> Self {
+        Self(Box::new(move || replica.step()))
+    }
+}
 
 impl Drop for Nudge {
     fn drop(&mut self) {
-        self.0.step_and_write();
+        (self.0)();
     }
 }
 
@@ -138,12 +142,12 @@ impl<W, R> Replica<W, R> {
 impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
     #[deprecated(note = "use `Driver::queue_proposal` and `Driver::step`")]
     pub fn propose(&self, data: Bytes, kind: ProposalKind, ticket: W) -> Result<Option<Nudge>, QueueError> {
-        Ok(self.queue_proposal(data, kind, ticket)?.then(|| Nudge(self.stepper())))
+        Ok(self.queue_proposal(data, kind, ticket)?.then(|| Nudge::new(self.replica_handle())))
     }
 
     #[deprecated(note = "use `Driver::queue_read` and `Driver::step`")]
     pub fn read(&self, ticket: R) -> Result<Option<Nudge>, QueueError> {
-        Ok(self.queue_read(ticket)?.then(|| Nudge(self.stepper())))
+        Ok(self.queue_read(ticket)?.then(|| Nudge::new(self.replica_handle())))
     }
 
     #[deprecated(note = "use `transfer_leadership`")]

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use types::{Index, MemberId};
 use wal::{AppendError, Wal};
 
-use crate::driver::stepper::{DynStepper, Input, Stepper};
-use crate::driver::wal_writer::{WalJob, WalWriter};
+use crate::driver::stepper::{Input, Stepper};
+use crate::driver::wal_writer::WalJob;
 use crate::mailbox::Mailbox;
 use crate::message::Envelope;
 use crate::proposal::{CommittedEntry, MemberChange, Proposal, ProposalKind, ProposeError, ReadyReads};
@@ -161,7 +161,7 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
     /// See [`Driver::step`].
     pub fn step(&self) {
         if let Some(stepper) = self.0.upgrade() {
-            stepper.step_and_write();
+            stepper.step_and_wake();
         }
     }
 
@@ -200,7 +200,6 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
             let sink = sink(ReplicaHandle(Weak::clone(stepper)));
             Stepper::new(
                 replica,
-                WalWriter::new(wal),
                 sink,
                 Arc::clone(&jobs),
                 Arc::clone(&fetches),
@@ -210,7 +209,7 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
             )
         });
         let driver = Self { stepper, jobs, fetches, tick_wakeups, threads: Mutex::new(Vec::new()) };
-        driver.spawn("wal", &driver.jobs, wal_writer::run)?;
+        driver.spawn("wal", &driver.jobs, move |jobs, stepper| wal_writer::run(wal, jobs, stepper))?;
         driver.spawn("wal-reader", &driver.fetches, run_wal_reader)?;
         driver.spawn("raft-tick", &driver.tick_wakeups, move |wakeups, stepper| {
             run_ticker(wakeups, stepper, config.tick);
@@ -247,14 +246,9 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
         self.stepper.queue_request(Input::Read(ticket))
     }
 
-    /// Steps the replica for the queued requests. On a single voter with a fast disk, this also writes and applies them.
+    /// Steps the replica for the queued requests.
     pub fn step(&self) {
-        self.stepper.step_and_write();
-    }
-
-    /// What a `Nudge` steps.
-    pub(crate) fn stepper(&self) -> Arc<dyn DynStepper> {
-        self.stepper.clone()
+        self.stepper.step_and_wake();
     }
 
     /// Transfers the leadership to another voter, if this member is the leader. [`ReplicaStatus::transferee`] and

@@ -7,22 +7,16 @@
 //! INVARIANT: no thread waits for a step. Queued events are processed by the thread that is stepping, or by the caller
 //! that was told to step.
 //! INVARIANT: a step does no disk or network I/O, so that raft's clock continues while a disk stalls.
-//!
-//! A single voter on a fast disk needs no other thread for a few small writes: the caller that steps writes the WAL
-//! after the step, reports this to the replica, and lets the state machine apply the entries
-//! (docs/decisions/0014-apply-without-hand-off.md). While it writes, other threads queue their proposals, which it
-//! processes in its next step.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use stdx::panic_text;
 use types::{Index, MemberId};
 
-use crate::driver::wal_writer::{SyncLatency, WalJob, WalWriter};
+use crate::driver::wal_writer::WalJob;
 use crate::driver::{DriverError, QueueError, Sink};
 use crate::mailbox::{Closed, Mailbox};
 use crate::message::Envelope;
@@ -51,14 +45,12 @@ pub(crate) enum Input<W, R> {
     Failed(DriverError),
 }
 
-/// The replica, the queue of events, and the WAL. `W` and `R` are the tickets of writes and reads.
+/// The replica and the queue of its events. `W` and `R` are the tickets of writes and reads.
 pub(crate) struct Stepper<W, R> {
     input_queue: Mutex<InputQueue<W, R>>,
     step_state: Mutex<StepState<W, R>>,
-    wal_writer: Mutex<WalWriter>,
-    sync_latency: SyncLatency,
     jobs: Arc<Mailbox<WalJob>>,
-    sink: Arc<dyn Sink<W, R>>,
+    pub(crate) sink: Arc<dyn Sink<W, R>>,
     // Wakes the tick thread, which continues when a client's thread has done enough work for others.
     tick_wakeups: Arc<Mailbox<()>>,
     waiting_max: usize,
@@ -70,46 +62,14 @@ pub(crate) struct Stepper<W, R> {
 const RECEIVED_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of steps that one thread does when other threads keep adding events.
 const STEPS_MAX: usize = 8;
-/// The maximum number of WAL writes that one thread does when other threads keep adding proposals.
-const INLINE_WRITES_MAX: usize = 2;
-/// Writes with more proposals are left to the WAL thread, which can continue to write while they are applied.
-const INLINE_PROPOSALS_MAX: usize = 8;
-/// The same for writes with more bytes.
-const INLINE_WRITE_BYTES_MAX: usize = 32 << 10;
-
-/// The result of writing all queued appends.
-pub(crate) enum WriteOutcome {
-    Empty,
-    Persisted,
-    /// The WAL has failed, and everyone has been notified.
-    Failed,
-}
 
 /// The remaining work after some steps.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct StepResult {
     // There are entries to apply.
     committed: bool,
     // There are WAL writes for which no thread was woken.
     has_appends: bool,
-    // The number of proposals in these steps.
-    proposals: usize,
-    bytes: usize,
-}
-
-impl StepResult {
-    fn merge(self, more: Self) -> Self {
-        Self {
-            committed: self.committed || more.committed,
-            has_appends: self.has_appends || more.has_appends,
-            proposals: self.proposals + more.proposals,
-            bytes: self.bytes + more.bytes,
-        }
-    }
-
-    fn is_small(self) -> bool {
-        self.proposals <= INLINE_PROPOSALS_MAX && self.bytes <= INLINE_WRITE_BYTES_MAX
-    }
 }
 
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
@@ -143,16 +103,9 @@ impl<W, R> InputQueue<W, R> {
     }
 }
 
-/// A step for clients' requests, whatever their tickets are.
-pub(crate) trait DynStepper: Send + Sync {
-    fn step_and_write(&self);
-}
-
 impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
-    #[allow(clippy::too_many_arguments, reason = "they are separate components")]
     pub(crate) fn new(
         replica: Replica<W, R>,
-        wal_writer: WalWriter,
         sink: Arc<dyn Sink<W, R>>,
         jobs: Arc<Mailbox<WalJob>>,
         fetches: Arc<Mailbox<EntryFetch>>,
@@ -186,8 +139,6 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         Self {
             input_queue: Mutex::new(input_queue),
             step_state: Mutex::new(step_state),
-            wal_writer: Mutex::new(wal_writer),
-            sync_latency: SyncLatency::default(),
             jobs,
             sink,
             tick_wakeups,
@@ -247,42 +198,6 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         }
     }
 
-    /// Acquires the right to write the WAL.
-    pub(crate) fn wal_writer(&self) -> MutexGuard<'_, WalWriter> {
-        self.wal_writer.lock()
-    }
-
-    /// Writes everything that is queued for the WAL. The caller has to step the replica afterwards.
-    pub(crate) fn write(&self, mut wal_writer: MutexGuard<'_, WalWriter>) -> WriteOutcome {
-        let began = Instant::now();
-        // A bug while writing must stop the member too: a leader without a WAL would keep its followers, but commit
-        // nothing.
-        let write = || wal_writer.write(&self.jobs, |mark| self.sink.install(mark));
-        let written = catch_unwind(AssertUnwindSafe(write))
-            .unwrap_or_else(|panic| Err(DriverError::Writing(panic_text(&*panic))));
-        let (input, wrote) = match written {
-            Ok(Some(durable)) => (Input::Persisted(durable), WriteOutcome::Persisted),
-            Ok(None) => return WriteOutcome::Empty,
-            Err(error) => (Input::Failed(error), WriteOutcome::Failed),
-        };
-        self.sync_latency.record(began.elapsed());
-        // Before another thread can write, so that the events are in order.
-        self.push_no_wake(input);
-        drop(wal_writer);
-        if matches!(wrote, WriteOutcome::Failed) {
-            // First report the failure, then close the mailbox: a step that finds it closed does not ask for the
-            // reason.
-            self.step_all();
-            self.jobs.close();
-        }
-        wrote
-    }
-
-    /// Whether the next write is expected to be fast.
-    pub(crate) fn is_sync_fast(&self) -> bool {
-        self.sync_latency.is_fast()
-    }
-
     /// Whether this is the only voter.
     pub(crate) fn is_single_voter(&self) -> bool {
         self.input_queue.lock().is_single_voter
@@ -298,8 +213,18 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         status
     }
 
-    /// Steps the replica after a WAL write, on the WAL thread.
-    pub(crate) fn step_after_write(&self) {
+    /// Reports that the WAL has failed, and accepts no more jobs for it.
+    pub(crate) fn step_after_failure(&self, error: DriverError) {
+        // First report the failure, then close the mailbox: a step that finds it closed does not ask for the reason.
+        self.push_no_wake(Input::Failed(error));
+        self.step_all();
+        self.jobs.close();
+    }
+
+    /// Steps the replica on the WAL thread, which has made the appends up to `number` durable. If it has nothing more to
+    /// write, it also applies the committed entries (docs/decisions/0014-apply-without-hand-off.md).
+    pub(crate) fn step_after_write(&self, number: u64) {
+        self.push_no_wake(Input::Persisted(number));
         if self.step_all().committed {
             if self.jobs.is_empty() {
                 self.wal_thread_applies.store(true, Ordering::Relaxed);
@@ -335,16 +260,10 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         }
         self.step_state.lock().replica.drop_tickets();
     }
-}
 
-impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     /// Steps the replica, and wakes the threads that have to continue.
     pub(crate) fn step_and_wake(&self) {
         let result = self.step_all();
-        self.wake(result);
-    }
-
-    fn wake(&self, result: StepResult) {
         if result.has_appends {
             self.jobs.wake();
         }
@@ -376,7 +295,9 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
                 step_state.replica.reset_disk_stall();
             }
             let is_running = step_state.step(is_tick_due, applied);
-            result = result.merge(std::mem::take(&mut step_state.result));
+            let StepResult { committed, has_appends } = std::mem::take(&mut step_state.result);
+            result.committed |= committed;
+            result.has_appends |= has_appends;
             let (threshold, is_single_voter) =
                 (step_state.replica.batch_threshold_bytes(), step_state.replica.is_single_voter());
             {
@@ -399,33 +320,6 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         // It is closed only when the member stops.
         let _ = self.tick_wakeups.put(());
         result
-    }
-}
-
-impl<W: Send + 'static, R: Send + 'static> DynStepper for Stepper<W, R> {
-    /// Steps the replica, and does the resulting work as far as it is fast.
-    fn step_and_write(&self) {
-        let mut result = self.step_all();
-        let mut wrote = false;
-        for _ in 0..INLINE_WRITES_MAX {
-            if !(result.has_appends && result.is_small() && self.is_sync_fast()) {
-                break;
-            }
-            // The thread that is writing may not have seen the newest appends.
-            let Some(wal_writer) = self.wal_writer.try_lock() else { break };
-            match self.write(wal_writer) {
-                WriteOutcome::Persisted => wrote = true,
-                WriteOutcome::Empty => {}
-                WriteOutcome::Failed => return,
-            }
-            let committed = result.committed;
-            result = self.step_all();
-            result.committed |= committed;
-        }
-        if wrote && !result.has_appends && result.committed {
-            return self.sink.apply_here();
-        }
-        self.wake(result);
     }
 }
 
@@ -494,7 +388,6 @@ impl<W: 'static, R: 'static> StepState<W, R> {
         }
         self.replica.applied(applied);
         if !self.proposals.is_empty() {
-            self.result.proposals += self.proposals.len();
             self.replica.propose(&mut self.proposals);
         }
         if !self.reads.is_empty() {
@@ -546,9 +439,8 @@ impl<W: 'static, R: 'static> StepState<W, R> {
         if !self.replica.is_single_voter() {
             return self.jobs.put(WalJob::Append(append));
         }
-        // No other member has to confirm it, so the thread that steps the replica may also write it.
+        // The WAL thread is woken after the step, so that it finds the replica free, and can commit and apply by itself.
         self.result.has_appends = true;
-        self.result.bytes += append.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         self.jobs.push_no_wake(WalJob::Append(append))
     }
 

@@ -1,18 +1,14 @@
 //! Writes the WAL: everything that was queued during the last sync is written together, with one sync.
-//!
-//! There is a thread for this. If the disk is fast and there is little to write, the thread that proposed it writes
-//! instead ([`crate::driver::stepper`]), because waking another one would take longer.
-//!
-//! INVARIANT: only the holder of the [`WalWriter`] takes jobs from the queue, so they are written in order.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use stdx::panic_text;
 use types::Index;
 use wal::{AppendError, Batch, Durability, HardState, Wal};
 
 use crate::driver::DriverError;
-use crate::driver::stepper::{Stepper, WriteOutcome};
+use crate::driver::stepper::Stepper;
 use crate::mailbox::Mailbox;
 use crate::replica::Append;
 use crate::snapshot::SnapshotMeta;
@@ -35,83 +31,38 @@ const POLL_HIT_CREDIT: Duration = Duration::from_micros(150);
 const POLL_CREDIT_MAX: Duration = Duration::from_millis(1);
 /// If polling does not pay off, it is tried again after this many writes.
 const POLL_RETRY_WRITES: u32 = 64;
-/// A write with sync that takes no longer is done by the calling thread: waking another one would take as long.
-const FAST_SYNC: Duration = Duration::from_micros(40);
-/// The maximum number of fast writes that are counted. Each slow write halves the count.
-const FAST_SYNCS_MAX: u32 = 64;
-/// With this count, the next write is expected to be fast.
-const FAST_SYNCS_MIN: u32 = 16;
 
-/// The WAL files. Whoever holds its lock may write.
-pub(crate) struct WalWriter {
-    wal: Wal,
-    batch: Batch,
-    taken: Vec<WalJob>,
-}
-
-impl WalWriter {
-    pub(crate) fn new(wal: Wal) -> Self {
-        Self { wal, batch: Batch::new(), taken: Vec::new() }
-    }
-
-    /// Writes everything that is queued. Returns the number of the last append that is durable. An error is final: the
-    /// content of the disk is unknown then, so nothing more may be acknowledged.
-    pub(crate) fn write(
-        &mut self,
-        jobs: &Mailbox<WalJob>,
-        install: impl FnMut(&SnapshotMeta) -> Result<(), String>,
-    ) -> Result<Option<u64>, DriverError> {
-        jobs.take_now(&mut self.taken);
-        run_jobs(&mut self.wal, &mut self.batch, self.taken.drain(..), install)
-    }
-
-    /// Ends the WAL with an extra record, so that the next start can distinguish damage in the last acknowledged record
-    /// from a torn write.
-    fn seal(&mut self) {
-        self.batch.clear();
-        self.batch.hard_state(self.wal.hard_state());
-        if let Err(error) = self.wal.append(&mut self.batch, Durability::Synced) {
-            tracing::warn!(%error, "cannot write the last record of the log; no acknowledged write is lost");
-        }
-    }
-}
-
-/// Estimates the speed of the disk from the last writes.
-#[derive(Default)]
-pub(crate) struct SyncLatency(AtomicU32);
-
-impl SyncLatency {
-    /// Records the duration of a write, including the sync. Called by the holder of the WAL writer.
-    pub(crate) fn record(&self, took: Duration) {
-        let fast = self.0.load(Ordering::Relaxed);
-        let fast = if took <= FAST_SYNC { (fast + 1).min(FAST_SYNCS_MAX) } else { fast / 2 };
-        self.0.store(fast, Ordering::Relaxed);
-    }
-
-    /// Whether the next write is expected to be fast.
-    pub(crate) fn is_fast(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= FAST_SYNCS_MIN
-    }
-}
-
-/// Runs until the mailbox is closed or the WAL has failed.
-pub(crate) fn run<W: Send + 'static, R: Send + 'static>(jobs: &Mailbox<WalJob>, stepper: &Stepper<W, R>) {
-    let mut spinner = AdaptiveSpinner::default();
-    while jobs.wait(None) {
-        match stepper.write(stepper.wal_writer()) {
+/// Runs until the mailbox is closed or the WAL has failed. A failure is final: the content of the disk is unknown then,
+/// so nothing more may be acknowledged.
+pub(crate) fn run<W: Send + 'static, R: Send + 'static>(
+    mut wal: Wal,
+    jobs: &Mailbox<WalJob>,
+    stepper: &Stepper<W, R>,
+) {
+    let (mut batch, mut taken, mut spinner) = (Batch::new(), Vec::new(), AdaptiveSpinner::default());
+    while jobs.take(&mut taken, None) {
+        // A bug while writing must stop the member too: a leader without a WAL would keep its followers, but commit
+        // nothing.
+        let write = || run_jobs(&mut wal, &mut batch, taken.drain(..), |meta| stepper.sink.install(meta));
+        let written = catch_unwind(AssertUnwindSafe(write));
+        match written.unwrap_or_else(|panic| Err(DriverError::Writing(panic_text(&*panic)))) {
             // This thread steps the replica with the result, so that waiting proposals become the next job.
-            WriteOutcome::Persisted => {
-                stepper.step_after_write();
-                // If writes are fast, they are not left to this thread, so polling is useless.
-                if stepper.is_single_voter() && !stepper.is_sync_fast() {
+            Ok(Some(durable)) => {
+                stepper.step_after_write(durable);
+                if stepper.is_single_voter() {
                     spinner.spin_wait(jobs);
                 }
             }
-            WriteOutcome::Empty => {}
-            WriteOutcome::Failed => return,
+            Ok(None) => {}
+            Err(error) => return stepper.step_after_failure(error),
         }
     }
-    stepper.wal_writer().seal();
+    // With an extra record, the next start can distinguish damage in the last acknowledged record from a torn write.
+    batch.clear();
+    batch.hard_state(wal.hard_state());
+    if let Err(error) = wal.append(&mut batch, Durability::Synced) {
+        tracing::warn!(%error, "cannot write the last record of the log; no acknowledged write is lost");
+    }
 }
 
 /// Polls for work as long as that pays off.
