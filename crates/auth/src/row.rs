@@ -1,6 +1,7 @@
 //! The format of users and roles in the database. docs/FORMATS.md describes it.
 
 use bytes::{Buf, BufMut, Bytes};
+use store::{append_checksum, strip_checksum};
 use types::{Access, Permission};
 
 use crate::accounts::{Role, User};
@@ -25,11 +26,11 @@ pub(crate) fn decode_name(prefix: &[u8], key: &[u8]) -> Option<String> {
 pub(crate) fn encode_state(enabled: bool, revision: u64) -> Vec<u8> {
     let mut row = vec![u8::from(enabled)];
     row.put_u64(revision);
-    seal(STATE, row)
+    append_checksum(STATE, row)
 }
 
 pub(crate) fn decode_state(row: &[u8]) -> Option<(bool, u64)> {
-    let mut body = open(STATE, row)?;
+    let mut body = strip_checksum(STATE, row)?;
     let enabled = take_flag(&mut body)?;
     let revision = body.try_get_u64().ok()?;
     body.is_empty().then_some((enabled, revision))
@@ -43,11 +44,11 @@ pub(crate) fn encode_user(key: &[u8], user: &User) -> Vec<u8> {
         put_bytes(&mut row, role.as_bytes());
     }
     row.put_u64(user.since);
-    seal(key, row)
+    append_checksum(key, row)
 }
 
 pub(crate) fn decode_user(key: &[u8], row: &[u8]) -> Option<User> {
-    let mut body = open(key, row)?;
+    let mut body = strip_checksum(key, row)?;
     let has_password = take_flag(&mut body)?;
     let hash = take_text(&mut body)?;
     let count = body.try_get_u32().ok()?;
@@ -69,11 +70,11 @@ pub(crate) fn encode_role(key: &[u8], role: &Role) -> Vec<u8> {
         put_bytes(&mut row, key);
         put_bytes(&mut row, range_end);
     }
-    seal(key, row)
+    append_checksum(key, row)
 }
 
 pub(crate) fn decode_role(key: &[u8], row: &[u8]) -> Option<Role> {
-    let mut body = open(key, row)?;
+    let mut body = strip_checksum(key, row)?;
     let count = body.try_get_u32().ok()?;
     let permission = |body: &mut &[u8]| {
         let access = match body.try_get_u8().ok()? {
@@ -110,18 +111,4 @@ fn take_flag(body: &mut &[u8]) -> Option<bool> {
         1 => Some(true),
         _ => None,
     }
-}
-
-fn seal(key: &[u8], mut row: Vec<u8>) -> Vec<u8> {
-    row.put_u32(checksum(key, &row));
-    row
-}
-
-fn open<'a>(key: &[u8], row: &'a [u8]) -> Option<&'a [u8]> {
-    let (body, sum) = row.split_last_chunk::<4>()?;
-    (u32::from_be_bytes(*sum) == checksum(key, body)).then_some(body)
-}
-
-fn checksum(key: &[u8], body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(key), body)
 }

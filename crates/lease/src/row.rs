@@ -1,5 +1,6 @@
 //! The format of a lease in the database, which docs/FORMATS.md describes.
 
+use store::{CHECKSUM_BYTES, append_checksum, strip_checksum};
 use types::v2::Timestamp;
 use types::{Index, LeaseId};
 
@@ -11,7 +12,7 @@ pub(crate) const PREFIX: &[u8] = b"lease/grant/";
 pub(crate) const END: &[u8] = b"lease/grant0";
 
 /// The size of a row with a deadline.
-const BYTES_MAX: usize = 32 + 4;
+const BYTES_MAX: usize = 32 + CHECKSUM_BYTES;
 /// Flipping the sign bit makes the bytes sort like the signed numbers.
 const SIGN: u64 = 1 << 63;
 
@@ -27,18 +28,13 @@ pub(crate) fn encode(key: &[u8], terms: &LeaseInfo) -> Vec<u8> {
     if let Some(deadline) = terms.deadline {
         into.extend_from_slice(&deadline.0.to_be_bytes());
     }
-    let sum = checksum(key, &into);
-    into.extend_from_slice(&sum.to_be_bytes());
-    into
+    append_checksum(key, into)
 }
 
 /// Returns `None` if the row is damaged.
 pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<(LeaseId, LeaseInfo)> {
     let id = key.strip_prefix(PREFIX)?.try_into().ok()?;
-    let (body, sum) = row.split_last_chunk::<4>()?;
-    if u32::from_be_bytes(*sum) != checksum(key, body) {
-        return None;
-    }
+    let body = strip_checksum(key, row)?;
     let (ttl, remaining, born, deadline) = match body.as_chunks::<8>() {
         ([ttl, remaining, born], []) => (ttl, remaining, born, None),
         ([ttl, remaining, born, deadline], []) => (ttl, remaining, born, Some(deadline)),
@@ -51,8 +47,4 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<(LeaseId, LeaseInfo)> {
         deadline: deadline.map(|at| Timestamp(i64::from_be_bytes(*at))),
     };
     Some((LeaseId((u64::from_be_bytes(id) ^ SIGN) as i64), terms))
-}
-
-fn checksum(key: &[u8], body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(key), body)
 }

@@ -1,5 +1,6 @@
 //! The rows of members in the database. docs/FORMATS.md describes them byte by byte.
 
+use store::{CHECKSUM_BYTES, append_checksum, strip_checksum};
 use types::{MemberId, MemberRecord};
 
 const LEARNER: u8 = 0b1;
@@ -45,26 +46,18 @@ pub(crate) fn encode(record: &MemberRecord) -> Vec<u8> {
     put_text(&mut row, &record.name);
     put_texts(&mut row, &record.peer_urls);
     put_texts(&mut row, &record.client_urls);
-    sealed(record.id, row)
+    append_checksum(&key(record.id), row)
 }
 
 /// Encodes the row that permanently replaces that of a removed member.
 pub(crate) fn encode_removed(id: MemberId) -> Vec<u8> {
-    sealed(id, vec![REMOVED])
-}
-
-fn sealed(id: MemberId, mut row: Vec<u8>) -> Vec<u8> {
-    let sum = checksum(&key(id), &row);
-    row.extend_from_slice(&sum.to_be_bytes());
-    row
+    append_checksum(&key(id), vec![REMOVED])
 }
 
 /// Decodes a row.
 pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Row, Damage> {
-    let (body, sum) = row.split_last_chunk::<4>().ok_or(Damage::Length)?;
-    if checksum(key, body) != u32::from_be_bytes(*sum) {
-        return Err(Damage::Checksum);
-    }
+    let damage = if row.len() < CHECKSUM_BYTES { Damage::Length } else { Damage::Checksum };
+    let body = strip_checksum(key, row).ok_or(damage)?;
     let id = MemberId(u64::from_be_bytes(key.try_into().map_err(|_| Damage::Key)?));
     let (flags, mut rest) = body.split_first().ok_or(Damage::Length)?;
     if *flags == REMOVED {
@@ -81,11 +74,6 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Row, Damage> {
     }
     let learner = flags & LEARNER != 0;
     Ok(Row::Member(MemberRecord { id, name, peer_urls, client_urls, learner }))
-}
-
-/// Covers the key too, so that a row under a wrong key is detected.
-fn checksum(key: &[u8], body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(key), body)
 }
 
 fn put_text(row: &mut Vec<u8>, text: &str) {

@@ -3,7 +3,7 @@
 //! Row keys sort like user keys, and newest first within a user key. A record starts with a checksum over its row key
 //! and the rest of the record, so both a flipped bit and a record under the wrong key are detected.
 
-use store::Family;
+use store::{CHECKSUM_BYTES, Family, row_checksum};
 use types::Revision;
 
 use crate::Damage;
@@ -16,7 +16,6 @@ const HISTORY_END: [u8; 2] = [0, 1];
 const ESCAPED_ZERO: [u8; 2] = [0, 0xff];
 /// `!main` and `!sub`.
 const POSITION_BYTES: usize = 12;
-const CHECKSUM_BYTES: usize = 4;
 /// Checksum, kind, create revision, version, lease; then the value.
 const RECORD_HEADER_BYTES: usize = CHECKSUM_BYTES + 1 + 8 + 8 + 8;
 
@@ -140,11 +139,11 @@ impl<'a> Record<'a> {
         into.extend_from_slice(&self.version.to_be_bytes());
         into.extend_from_slice(&self.lease.to_be_bytes());
         into.extend_from_slice(self.value);
-        seal(row_key, into);
+        fill_checksum(row_key, into);
     }
 
     pub(crate) fn decode(row_key: &[u8], record: &'a [u8]) -> Result<Self, Damage> {
-        let body = unseal(Family::Keys, row_key, record)?;
+        let body = verified_body(Family::Keys, row_key, record)?;
         let read = || {
             let (kind, body) = body.split_first()?;
             let (create, body) = body.split_first_chunk()?;
@@ -187,12 +186,12 @@ impl<'a> Event<'a> {
             into.extend_from_slice(&self.replaced.to_row_key());
         }
         into.extend_from_slice(self.key);
-        seal(row_key, into);
+        fill_checksum(row_key, into);
     }
 
     /// Returns the change and its position.
     pub(crate) fn decode(row_key: &[u8], record: &'a [u8]) -> Result<(Position, Self), Damage> {
-        let body = unseal(Family::Revisions, row_key, record)?;
+        let body = verified_body(Family::Revisions, row_key, record)?;
         let read = || {
             let (kind, body) = body.split_first()?;
             let (note, body) = if kind & HAS_NOTE == 0 {
@@ -221,13 +220,13 @@ pub(crate) fn encode_numbers(row_key: &[u8], numbers: &[u64]) -> Vec<u8> {
     for number in numbers {
         record.extend_from_slice(&number.to_be_bytes());
     }
-    seal(row_key, &mut record);
+    fill_checksum(row_key, &mut record);
     record
 }
 
 /// Decodes the numbers of a row in the `Meta` family.
 pub(crate) fn decode_numbers<const N: usize>(row_key: &[u8], record: &[u8]) -> Result<[u64; N], Damage> {
-    let body = unseal(Family::Meta, row_key, record)?;
+    let body = verified_body(Family::Meta, row_key, record)?;
     let mut numbers = [0; N];
     let (chunks, rest) = body.as_chunks::<8>();
     if chunks.len() != N || !rest.is_empty() {
@@ -239,22 +238,14 @@ pub(crate) fn decode_numbers<const N: usize>(row_key: &[u8], record: &[u8]) -> R
     Ok(numbers)
 }
 
-fn checksum(row_key: &[u8], body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(row_key), body)
-}
-
-fn seal(row_key: &[u8], record: &mut [u8]) {
+fn fill_checksum(row_key: &[u8], record: &mut [u8]) {
     let (head, body) = record.split_at_mut(CHECKSUM_BYTES);
-    head.copy_from_slice(&checksum(row_key, body).to_be_bytes());
+    head.copy_from_slice(&row_checksum(row_key, body));
 }
 
-fn unseal<'a>(family: Family, row_key: &[u8], record: &'a [u8]) -> Result<&'a [u8], Damage> {
+fn verified_body<'a>(family: Family, row_key: &[u8], record: &'a [u8]) -> Result<&'a [u8], Damage> {
     let (head, body) = record.split_first_chunk().ok_or_else(|| Damage::malformed(family, row_key))?;
-    if u32::from_be_bytes(*head) == checksum(row_key, body) {
-        Ok(body)
-    } else {
-        Err(Damage::checksum(family, row_key))
-    }
+    if *head == row_checksum(row_key, body) { Ok(body) } else { Err(Damage::checksum(family, row_key)) }
 }
 
 /// The lower bound of the rows of `key` and of all greater keys. Replaces the content of `into`.

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use parking_lot::RwLock;
-use store::{Batch, Direction, Family, Span, Store, StoreError};
+use store::{Batch, Direction, Family, Span, Store, StoreError, row_checksum};
 use types::{Alarm, AlarmKind, MemberId};
 
 /// The prefix of a row's key, before the member id and the kind.
@@ -70,7 +70,7 @@ impl Alarms {
         if raise {
             if raised.insert(alarm) {
                 let key = key(alarm);
-                batch.put(Family::Meta, &key, &crc32c::crc32c(&key).to_be_bytes());
+                batch.put(Family::Meta, &key, &row_checksum(&key, &[]));
             }
             return Some(alarm);
         }
@@ -104,7 +104,7 @@ fn decode(key: &[u8], row: &[u8]) -> Option<Alarm> {
         [2] => AlarmKind::Corrupt,
         _ => return None,
     };
-    let is_whole = row == crc32c::crc32c(key).to_be_bytes();
+    let is_whole = row == row_checksum(key, &[]);
     is_whole.then_some(Alarm { member: MemberId(u64::from_be_bytes(*member)), kind })
 }
 
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn open_fails_and_names_damaged_row() {
         let good = key(alarm(1, AlarmKind::NoSpace));
-        let sum = crc32c::crc32c(&good).to_be_bytes();
+        let sum = row_checksum(&good, &[]);
         assert_eq!(decode(&good, &sum), Some(alarm(1, AlarmKind::NoSpace)));
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();

@@ -7,6 +7,7 @@
 //! INVARIANT: a batch is visible either completely or not at all, in memory and on disk.
 
 mod batch;
+mod checksum;
 mod compaction;
 mod cursor;
 mod family;
@@ -26,6 +27,7 @@ use std::sync::{Arc, Mutex};
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, ReadTier, WriteOptions};
 
 pub use batch::Batch;
+pub use checksum::{CHECKSUM_BYTES, append_checksum, row_checksum, strip_checksum};
 pub use cursor::{Cursor, Direction, Span};
 pub use family::Family;
 pub use ingest::SortedRows;

@@ -1,6 +1,6 @@
 //! The format of users and roles on disk. docs/FORMATS.md describes it byte by byte.
 
-use store::{Batch, Direction, Family, Span, Store};
+use store::{Batch, CHECKSUM_BYTES, Direction, Family, Span, Store, append_checksum, strip_checksum};
 use types::v2auth::Rights;
 
 use crate::OpenError;
@@ -78,10 +78,8 @@ impl<'a, 's> RowWriter<'a, 's> {
         self.batch.delete(Family::Meta, key(ROLE, name).as_bytes());
     }
 
-    fn put(&mut self, key: &[u8], mut row: Vec<u8>) {
-        let sum = checksum(key, &row);
-        row.extend_from_slice(&sum.to_be_bytes());
-        self.batch.put(Family::Meta, key, &row);
+    fn put(&mut self, key: &[u8], row: Vec<u8>) {
+        self.batch.put(Family::Meta, key, &append_checksum(key, row));
     }
 }
 
@@ -100,10 +98,8 @@ pub(crate) fn load(store: &Store) -> Result<Accounts, OpenError> {
 }
 
 fn load_row(accounts: &mut Accounts, key: &[u8], row: &[u8]) -> Result<(), Damage> {
-    let (body, sum) = row.split_last_chunk::<4>().ok_or(Damage::Length)?;
-    if u32::from_be_bytes(*sum) != checksum(key, body) {
-        return Err(Damage::Checksum);
-    }
+    let damage = if row.len() < CHECKSUM_BYTES { Damage::Length } else { Damage::Checksum };
+    let body = strip_checksum(key, row).ok_or(damage)?;
     let (flags, body) = body.split_first().ok_or(Damage::Length)?;
     let (flags, mut rest) = (*flags, Reader(body));
     let text = std::str::from_utf8(key).map_err(|_| Damage::Text)?;
@@ -134,10 +130,6 @@ fn check_flags(flags: u8, known: u8) -> Result<(), Damage> {
 
 fn key(prefix: &str, name: &str) -> String {
     format!("{prefix}{name}")
-}
-
-fn checksum(key: &[u8], body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(key), body)
 }
 
 fn put_text(row: &mut Vec<u8>, text: &str) {

@@ -5,7 +5,7 @@
 //! contents.
 
 use bytes::Bytes;
-use store::{Batch, Family};
+use store::{Batch, CHECKSUM_BYTES, Family, append_checksum, strip_checksum};
 use types::v2::{Event, Timestamp};
 
 use crate::legacy_events;
@@ -50,9 +50,8 @@ impl<'a, 's> RowWriter<'a, 's> {
     }
 
     /// Stores a row of events.
-    pub(crate) fn put_events(&mut self, key: &[u8], mut row: Vec<u8>) {
-        seal(key, &mut row);
-        self.batch.put(Family::V2, key, &row);
+    pub(crate) fn put_events(&mut self, key: &[u8], row: Vec<u8>) {
+        self.batch.put(Family::V2, key, &append_checksum(key, row));
     }
 
     /// Removes a row of events.
@@ -61,8 +60,7 @@ impl<'a, 's> RowWriter<'a, 's> {
     }
 
     pub(crate) fn put_index(&mut self, index: u64) {
-        let mut row = index.to_be_bytes().to_vec();
-        seal(INDEX_KEY, &mut row);
+        let row = append_checksum(INDEX_KEY, index.to_be_bytes().to_vec());
         self.batch.put(Family::Meta, INDEX_KEY, &row);
     }
 }
@@ -101,7 +99,7 @@ pub(crate) fn decode_key(key: &[u8]) -> Result<&str, Damage> {
 
 /// Decodes a node. A directory has no children yet.
 pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Node, Damage> {
-    let rest = unseal(key, row)?;
+    let rest = verified_body(key, row)?;
     let (flags, rest) = rest.split_first().ok_or(Damage::Short)?;
     if flags & !(DIRECTORY | EXPIRES) != 0 {
         return Err(Damage::Flags);
@@ -124,17 +122,17 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Node, Damage> {
 
 /// Decodes a row of events.
 pub(crate) fn decode_events(key: &[u8], row: &[u8]) -> Result<Record, Damage> {
-    record::decode(record::decode_key(key)?, unseal(key, row)?)
+    record::decode(record::decode_key(key)?, verified_body(key, row)?)
 }
 
 /// Decodes a row of the old format.
 pub(crate) fn decode_legacy_event(key: &[u8], row: &[u8]) -> Result<Event, Damage> {
-    legacy_events::decode(unseal(key, row)?)
+    legacy_events::decode(verified_body(key, row)?)
 }
 
 /// Decodes the row of the index.
 pub(crate) fn decode_index(row: &[u8]) -> Result<u64, Damage> {
-    match take_u64(unseal(INDEX_KEY, row)?)? {
+    match take_u64(verified_body(INDEX_KEY, row)?)? {
         (index, []) => Ok(index),
         _ => Err(Damage::Short),
     }
@@ -161,23 +159,12 @@ fn encode(key: &[u8], node: &Node) -> Vec<u8> {
         row.extend_from_slice(&at.0.to_be_bytes());
     }
     row.extend_from_slice(value);
-    seal(key, &mut row);
-    row
+    append_checksum(key, row)
 }
 
-/// Appends the checksum, which includes the key, so that a row stored under a wrong key is detected.
-fn seal(key: &[u8], row: &mut Vec<u8>) {
-    let sum = crc32c::crc32c_append(crc32c::crc32c(key), row);
-    row.extend_from_slice(&sum.to_be_bytes());
-}
-
-fn unseal<'a>(key: &[u8], row: &'a [u8]) -> Result<&'a [u8], Damage> {
-    let (body, sum) = row.split_last_chunk::<4>().ok_or(Damage::Short)?;
-    if crc32c::crc32c_append(crc32c::crc32c(key), body) == u32::from_be_bytes(*sum) {
-        Ok(body)
-    } else {
-        Err(Damage::Checksum)
-    }
+fn verified_body<'a>(key: &[u8], row: &'a [u8]) -> Result<&'a [u8], Damage> {
+    let damage = if row.len() < CHECKSUM_BYTES { Damage::Short } else { Damage::Checksum };
+    strip_checksum(key, row).ok_or(damage)
 }
 
 fn take_u64(bytes: &[u8]) -> Result<(u64, &[u8]), Damage> {
