@@ -433,7 +433,7 @@ impl<'w> CommandExecutor<'_, 'w> {
             Command::Compact(revision) => {
                 split_fatal(self.writer.compact(revision))?.map(|()| Effect::Compact)
             }
-            Command::V2 { write, now } => Ok(Effect::V2(self.write_v2(&write, now, batch))),
+            Command::V2 { write, now } => Ok(Effect::V2(self.v2.apply(&write, now, batch))),
             Command::V2Auth(change) => {
                 let verdict = self.v2_auth.apply(&change, batch);
                 self.v2.skip_indexes(verdict.indexes);
@@ -539,15 +539,6 @@ impl<'w> CommandExecutor<'_, 'w> {
         batch: &'b mut Batch<'s>,
     ) -> WriteContext<'r, 'w, 'b, 's> {
         WriteContext { layout, writer: self.writer, leases: self.leases, batch, born: self.index }
-    }
-
-    fn write_v2(
-        &self,
-        write: &v2::Write,
-        now: v2::Timestamp,
-        batch: &mut Batch<'_>,
-    ) -> Result<Vec<Arc<v2::Event>>, v2::V2Error> {
-        self.v2.apply(write, now, batch)
     }
 
     fn change_members(&self, change: &Change, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {

@@ -45,9 +45,7 @@ impl Ranges {
             RangeEnd::Before(wanted) => start < end.as_ref() && wanted <= end,
         }
     }
-}
 
-impl Ranges {
     /// Whether it contains a key.
     pub fn contains(&self, key: &[u8]) -> bool {
         let after = self.0.partition_point(|span| span.start.as_ref() <= key);

@@ -380,8 +380,5 @@ fn components_below<'a>(path: &'a Path, above: &Path) -> Vec<&'a str> {
 
 /// The first possible key after `key`.
 fn next_key(key: &[u8]) -> Bytes {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next.into()
+    [key, &[0]].concat().into()
 }

@@ -185,6 +185,17 @@ pub fn read_revision_state(store: &Store) -> Result<RevisionState, OpenError> {
     Ok(RevisionState { revision, compacted, is_swept })
 }
 
+/// The revision of the keyspace in a store that is not being written.
+pub fn revision_in(store: &Store) -> Result<Revision, OpenError> {
+    revision_at(&store.snapshot())
+}
+
+pub(crate) fn revision_at(moment: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
+    let Some(record) = moment.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
+    let [revision] = row::decode_numbers(row::META_REVISION, &record)?;
+    Ok(Revision(revision))
+}
+
 /// Visits every version in a store that is not being written, in the order of the changes, until `visit` breaks.
 pub fn each_version<B>(
     store: &Store,

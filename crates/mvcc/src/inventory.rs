@@ -13,8 +13,8 @@ use std::ops::ControlFlow;
 use store::{Direction, Family, ReadSnapshot, Span, Store};
 use types::{LeaseId, Revision};
 
+use crate::export_import::revision_at;
 use crate::index::{self, Index};
-use crate::keyspace::revision_at;
 use crate::row::{self, ChangeKind, Event, Position, Record};
 use crate::{Mvcc, OpenError, sweep};
 

@@ -10,9 +10,10 @@ use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, 
 use crate::budget::ResponseBudget;
 use crate::cache::ValueCache;
 use crate::count_cache::CountCache;
+use crate::export_import::revision_at;
 use crate::index::Index;
 use crate::row::{self, ChangeKind, Record};
-use crate::view::{View, resolve_revision};
+use crate::view::{PublishedState, View, resolve_revision};
 use crate::{Damage, KeyInventory, OpenError, ReadError, Writer, history, inventory, select, txn};
 
 /// How often a single read is repeated after a concurrent sweep removed its row, before it takes the lock.
@@ -52,14 +53,6 @@ impl IndexPart<'_> {
     pub fn read(self) -> Result<LoadedIndexPart, OpenError> {
         load_index(&self.store.snapshot(), &self.span, self.revision)
     }
-}
-
-/// The published state.
-pub(crate) struct PublishedState {
-    pub(crate) index: Index,
-    pub(crate) revision: Revision,
-    /// `None` before the first compaction, which can be at revision 0.
-    pub(crate) compacted: Option<Revision>,
 }
 
 impl Mvcc {
@@ -226,17 +219,6 @@ impl Mvcc {
         let reply = reply.ok_or_else(|| Damage::missing(Family::Keys, key))?;
         Ok((state.revision, reply))
     }
-}
-
-/// The revision of the keyspace in a store that is not being written.
-pub fn revision_in(store: &Store) -> Result<Revision, OpenError> {
-    revision_at(&store.snapshot())
-}
-
-pub(crate) fn revision_at(moment: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
-    let Some(record) = moment.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
-    let [revision] = row::decode_numbers(row::META_REVISION, &record)?;
-    Ok(Revision(revision))
 }
 
 fn load_state(

@@ -46,11 +46,13 @@ pub use check::{CheckReport, check};
 pub use error::{Damage, OpenError, ReadError, RequestError, SweepError, WriteError};
 pub use estimate::Estimate;
 pub use events::{Change, Changes, HistoryChunk};
-pub use export_import::{Importer, RevisionState, Version, VersionData, each_version, read_revision_state};
+pub use export_import::{
+    Importer, RevisionState, Version, VersionData, each_version, read_revision_state, revision_in,
+};
 pub use hash::{HashKv, hash_readable, hash_stored};
 pub use import::BulkImporter;
 pub use inventory::KeyInventory;
-pub use keyspace::{IndexPart, LoadedIndexPart, Mvcc, revision_in};
+pub use keyspace::{IndexPart, LoadedIndexPart, Mvcc};
 pub use page::{Page, PageLimits};
 pub use prefix_sample::{PrefixSample, SpaceUsage};
 pub use row::Note;

@@ -385,8 +385,5 @@ fn fetch_missing(
 
 /// The smallest key greater than `key`.
 fn next_key(key: &[u8]) -> Bytes {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next.into()
+    [key, &[0]].concat().into()
 }

@@ -12,7 +12,7 @@ use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
 use crate::budget::ResponseBudget;
 use crate::delta::RangeDelta;
-use crate::keyspace::PublishedState;
+use crate::index::Index;
 use crate::row::KeyMeta;
 use crate::select::{self, Arena, Entry, KeySource, KeyVisitor};
 use crate::{Damage, Mvcc, ReadError, history};
@@ -25,6 +25,14 @@ const CHUNK_KEYS_MIN: usize = 32;
 const CHANGES_MIN: u64 = 1024;
 /// Visiting a key in the rows costs about as much as reading this many changes.
 const CHANGES_PER_KEY: u64 = 4;
+
+/// The published state.
+pub(crate) struct PublishedState {
+    pub(crate) index: Index,
+    pub(crate) revision: Revision,
+    /// `None` before the first compaction, which can be at revision 0.
+    pub(crate) compacted: Option<Revision>,
+}
 
 /// A consistent view of the keyspace.
 pub(crate) struct View<'a> {
