@@ -1,7 +1,7 @@
 //! A hash of the stored content: v3 keys with their history, v2 nodes, leases, users, roles and alarms.
 //!
 //! INVARIANT: members that applied the same entries have the same hash. So it leaves out what differs between them: how
-//! far compacted history was removed, how v2 events are grouped into rows, the member list, which founders take from
+//! far compacted history was removed, how v2 events are grouped into rows, the member list, which initial members take from
 //! their flags, and the remaining time of leases, which restored members may have from different checkpoints.
 
 use mvcc::ReadError;
@@ -23,27 +23,27 @@ pub(crate) enum LeaseTtlHashing {
     Ignored,
 }
 
-/// Hashes the content of `moment`, which must be between two runs of entries. `None` if `pause` returns `false`.
+/// Hashes the content of `snapshot`, which must be between two runs of entries. `None` if `pause` returns `false`.
 pub fn content_hash(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     pause: &mut dyn FnMut() -> bool,
 ) -> Result<Option<u32>, ReadError> {
-    let level = crate::level::decode(moment.get(Family::Meta, types::LEVEL_ROW)?.as_deref());
+    let level = crate::level::decode(snapshot.get(Family::Meta, types::LEVEL_ROW)?.as_deref());
     let lease_time =
         if level < IGNORES_LEASE_TIME_LEVEL { LeaseTtlHashing::Hashed } else { LeaseTtlHashing::Ignored };
-    hash_rows(moment, lease_time, pause)
+    hash_rows(snapshot, lease_time, pause)
 }
 
 pub(crate) fn hash_rows(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     lease_time: LeaseTtlHashing,
     pause: &mut dyn FnMut() -> bool,
 ) -> Result<Option<u32>, ReadError> {
-    let Some(mut hash) = mvcc::hash_stored(moment, HASH_STEP_BYTES, pause)? else { return Ok(None) };
+    let Some(mut hash) = mvcc::hash_stored(snapshot, HASH_STEP_BYTES, pause)? else { return Ok(None) };
     let nodes = Span { lower: Some(b"/".to_vec()), upper: None };
     let mut unpaused = 0;
     for (family, span) in [(Family::V2, nodes), (Family::Meta, Span::default())] {
-        let mut cursor = moment.scan_once(family, &span);
+        let mut cursor = snapshot.scan_once(family, &span);
         while let Some((key, value)) = cursor.row() {
             if !key.starts_with(b"mvcc/") && !key.starts_with(b"apply/") {
                 // These rows end with their own CRC-32C, which would cancel half of the bits of this one.

@@ -30,9 +30,9 @@ pub const FINGERPRINTS_MAX: usize = 65_536;
 pub struct Fingerprint(pub u64);
 
 impl Fingerprint {
-    /// The initial value of a new cluster, from the ids of its founders.
-    pub(crate) fn from_members(founders: &[MemberRecord]) -> Self {
-        let mut ids: Vec<MemberId> = founders.iter().map(|founder| founder.id).collect();
+    /// The initial value of a new cluster, from the ids of its initial members.
+    pub(crate) fn from_members(members: &[MemberRecord]) -> Self {
+        let mut ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
         ids.sort_unstable();
         let mut digest = Digest(0);
         for id in ids {
@@ -41,11 +41,11 @@ impl Fingerprint {
         Self(digest.0)
     }
 
-    /// The value after the data was given to a new cluster with these founders, skipping `leap` revisions.
+    /// The value after the data was given to a new cluster with these members, skipping `leap` revisions.
     #[must_use]
-    pub(crate) fn after_restore(self, founders: &[MemberRecord], leap: Option<u64>) -> Self {
+    pub(crate) fn after_restore(self, members: &[MemberRecord], leap: Option<u64>) -> Self {
         let mut digest = Digest(self.0);
-        digest.number(Self::from_members(founders).0);
+        digest.number(Self::from_members(members).0);
         digest.number(leap.unwrap_or(0));
         Self(digest.0)
     }
@@ -286,7 +286,7 @@ impl Digest {
         self.number(node.created_index);
     }
 
-    // Names are omitted: founders found by DNS know each other by other names until the real ones are published.
+    // Names are omitted: initial members found by DNS know each other by other names until the real ones are published.
     fn member(&mut self, member: &MemberRecord) {
         self.number(member.id.0);
         self.number(u64::from(member.learner));
@@ -388,15 +388,15 @@ mod tests {
     /// It is stored in files, and compared between versions.
     #[test]
     fn fingerprints_match_golden_values() {
-        let founder = |id| MemberRecord {
+        let member = |id| MemberRecord {
             id: MemberId(id),
             name: String::new(),
             peer_urls: vec![],
             client_urls: vec![],
             learner: false,
         };
-        let start = Fingerprint::from_members(&[founder(3), founder(1)]);
-        assert_eq!(start, Fingerprint::from_members(&[founder(1), founder(3)]));
+        let start = Fingerprint::from_members(&[member(3), member(1)]);
+        assert_eq!(start, Fingerprint::from_members(&[member(1), member(3)]));
         let next = start.after_entry(&entry(2, 2, b"abc"), &[put(2)], &[]);
         assert_eq!((start.0, next.0), (GOLDEN_START, GOLDEN_NEXT));
     }

@@ -10,7 +10,7 @@ pub fn history(store: &Store) -> Result<Option<History>, StoreError> {
     Ok(store.get(Family::Meta, HISTORY_ROW)?.and_then(|row| History::decode(&row)))
 }
 
-/// Raises the level, and records the id. The first one counts: a leader may propose one while another is on its way.
+/// Raises the level, and records the id. The first one counts: a leader may propose one while another is uncommitted.
 pub(crate) fn set_id(
     store: &Store,
     id: HistoryId,

@@ -1,6 +1,6 @@
 //! The state machine: one deterministic function from (state, entry) to (state, outcome).
 //!
-//! A run of committed entries becomes one database batch, which includes the applied index. There is no clock,
+//! A run of consecutive committed entries becomes one database batch, which includes the applied index. There is no clock,
 //! randomness, thread or configuration: members that applied the same entries have the same state.
 //!
 //! INVARIANT: the effects of an entry and its index are written to the database together.
@@ -9,6 +9,8 @@
 mod authorize;
 mod content_hash;
 mod conversion;
+#[doc(hidden)]
+mod deprecated;
 mod error;
 mod fingerprint;
 mod history;
@@ -38,6 +40,8 @@ use v2store::V2Store;
 pub use authorize::{authorize, authorize_txn};
 pub use content_hash::{HASH_STEP_BYTES, content_hash};
 pub use conversion::ConversionMark;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::{ApplyError, ForceNewClusterError, OpenError, RestoreClusterError};
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
 pub use history::history;
@@ -134,12 +138,12 @@ impl StateMachine {
     }
 
     /// Initializes the state of a new cluster with its members and `position`. Repeating this is harmless.
-    pub fn bootstrap(&mut self, position: Position, founders: &[MemberRecord]) -> Result<(), StoreError> {
+    pub fn bootstrap(&mut self, position: Position, members: &[MemberRecord]) -> Result<(), StoreError> {
         let mut batch = self.store.batch();
-        for member in founders {
+        for member in members {
             self.members.add_initial(member.clone(), &mut batch);
         }
-        let fingerprint = Fingerprint::from_members(founders);
+        let fingerprint = Fingerprint::from_members(members);
         position.stage(fingerprint, &mut batch);
         self.store.write(batch)?;
         self.position = position;
@@ -159,12 +163,12 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Durably gives the state to a new cluster, which has the founders as members, and no removed members. The v3
+    /// Durably gives the state to a new cluster, which has these members, and no removed members. The v3
     /// keyspace can skip `leap` revisions, see [`Writer::bump_revision`]. It starts at the first level. Everything else stays the
     /// same, including alarms and the position, after which the log continues.
     pub fn restore_cluster(
         &mut self,
-        founders: &[MemberRecord],
+        members: &[MemberRecord],
         leap: Option<u64>,
     ) -> Result<(), RestoreClusterError> {
         if self.position == Position::default() {
@@ -177,9 +181,9 @@ impl StateMachine {
         }
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
-        self.members.replace_all(founders, &mut batch);
+        self.members.replace_all(members, &mut batch);
         batch.delete(store::Family::Meta, types::LEVEL_ROW);
-        self.fingerprint = self.fingerprint.after_restore(founders, leap);
+        self.fingerprint = self.fingerprint.after_restore(members, leap);
         self.position.stage(self.fingerprint, &mut batch);
         self.store.write(batch)?;
         writer.publish();
@@ -313,18 +317,18 @@ impl StateMachine {
                 if end.is_some_and(|end| executor.writer.revision() >= end) {
                     break;
                 }
-                let EntryItem::Command(signed) = step else {
+                let EntryItem::Command(authored) = step else {
                     is_hash_due = true;
                     self.labels.push(None);
                     done.push(executor.apply_control(&step, &self.store, &mut batch)?);
                     continue;
                 };
-                self.labels.push(signed.command.label());
+                self.labels.push(authored.command.label());
                 let is_awaited = entry.awaited.binary_search(&number).is_ok();
-                let room = if is_awaited { rows_left.clamp(ROWS_BYTES_MIN, ROWS_BYTES_MAX) } else { 0 };
-                executor.writer.limit_rows(room);
-                let outcome = executor.apply(signed, &mut batch);
-                rows_left = rows_left.saturating_sub(room - executor.writer.rows_left());
+                let rows_max = if is_awaited { rows_left.clamp(ROWS_BYTES_MIN, ROWS_BYTES_MAX) } else { 0 };
+                executor.writer.limit_rows(rows_max);
+                let outcome = executor.apply(authored, &mut batch);
+                rows_left = rows_left.saturating_sub(rows_max - executor.writer.rows_left());
                 done.push(outcome.map_err(|source| ApplyError::Mvcc { index: entry.index, source })?);
             }
             rows_bytes += ENTRY_ROWS_BYTES_MAX - rows_left;
@@ -354,13 +358,13 @@ fn open_keyspace(
     read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, mvcc::OpenError>>,
 ) -> Result<(Mvcc, Leases), OpenError> {
     let leases = Leases::open(store).map_err(OpenError::Leases)?;
-    let mut adopted = Ok(());
+    let mut attached = Ok(());
     let mvcc = Mvcc::open_with(Arc::clone(store), inventory, parts_max, read, &mut |lease, key| {
-        if adopted.is_ok() {
-            adopted = leases.attach_on_open(lease, key);
+        if attached.is_ok() {
+            attached = leases.attach_on_open(lease, key);
         }
     });
-    adopted.map_err(OpenError::Leases)?;
+    attached.map_err(OpenError::Leases)?;
     Ok((mvcc.map_err(OpenError::Mvcc)?, leases))
 }
 
@@ -376,8 +380,12 @@ struct CommandExecutor<'a, 'w> {
 }
 
 impl<'w> CommandExecutor<'_, 'w> {
-    fn apply(&mut self, signed: AuthoredCommand, batch: &mut Batch<'_>) -> Result<Outcome, mvcc::WriteError> {
-        let AuthoredCommand { author, command } = signed;
+    fn apply(
+        &mut self,
+        authored: AuthoredCommand,
+        batch: &mut Batch<'_>,
+    ) -> Result<Outcome, mvcc::WriteError> {
+        let AuthoredCommand { author, command } = authored;
         let result = match authorize::authorize(self.auth, self.leases, &author, &command) {
             _ if needs_space(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => {
                 Err(CommandError::NoSpace)
@@ -391,7 +399,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_lacks_rows() })
     }
 
-    /// Executes a step that is no command.
+    /// Executes an item that is not a command.
     fn apply_control(
         &self,
         step: &EntryItem,
@@ -563,7 +571,7 @@ pub fn needs_space(command: &Command) -> bool {
     }
 }
 
-// Checks both branches, because a refusal must not depend on what is stored. The depth of transactions is limited.
+// Checks both branches, because a rejection must not depend on what is stored. The depth of transactions is limited.
 fn contains_put(txn: &Txn) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         TxnOp::Put(_) => true,
@@ -581,7 +589,7 @@ fn lease_error(why: lease::LeaseError) -> CommandError {
     }
 }
 
-// A refusal is an outcome. Any other error stops the member.
+// A rejected request is an outcome. Any other error stops the member.
 fn split_fatal<T>(result: Result<T, mvcc::WriteError>) -> Result<Result<T, CommandError>, mvcc::WriteError> {
     match result {
         Ok(done) => Ok(Ok(done)),

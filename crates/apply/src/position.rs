@@ -35,7 +35,7 @@ impl Position {
         store.get(Family::Meta, ROW)?.map(|row| Ok(decode(&row)?.0)).transpose()
     }
 
-    /// The position according to the files alone. The log can be deleted up to there.
+    /// The position according to the files alone. The WAL can be deleted up to there.
     pub fn load_flushed(store: &Store) -> Result<Option<Self>, PositionError> {
         store.get_flushed(Family::Meta, ROW)?.map(|row| Ok(decode(&row)?.0)).transpose()
     }

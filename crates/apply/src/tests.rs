@@ -151,15 +151,15 @@ fn only_awaited_commands_read_rows_and_fingerprints_agree() {
     for entry in &mut entries {
         entry.awaited.clear();
     }
-    let nobodys = follower.apply(&entries).expect("well-formed").outcomes;
+    let unawaited = follower.apply(&entries).expect("well-formed").outcomes;
     let lacks = |outcomes: &[Vec<Outcome>]| -> Vec<bool> {
         outcomes.iter().flatten().map(|outcome| outcome.lacks_rows).collect()
     };
     assert_eq!(lacks(&answers), [false; 6]);
-    assert_eq!(lacks(&nobodys), [false, true, true, true, false, true]);
+    assert_eq!(lacks(&unawaited), [false, true, true, true, false, true]);
     let Ok(Effect::DeleteRange(reply)) = &answers[5][0].result else { panic!("{answers:?}") };
     assert_eq!((reply.deleted, reply.prev_kvs.len()), (1, 1));
-    let Ok(Effect::DeleteRange(reply)) = &nobodys[5][0].result else { panic!("{nobodys:?}") };
+    let Ok(Effect::DeleteRange(reply)) = &unawaited[5][0].result else { panic!("{unawaited:?}") };
     assert_eq!((reply.deleted, reply.prev_kvs.len()), (1, 0));
     assert_eq!(asked.fingerprints().newest(), follower.fingerprints().newest());
     assert_eq!(asked.mvcc().hash().expect("hash"), follower.mvcc().hash().expect("hash"));
@@ -223,16 +223,16 @@ fn removed_member_cannot_publish_or_rejoin() {
     let options = Options::in_memory();
     let mut machine = bootstrapped("/removed", &options);
     let removed = Err(CommandError::Member(MembershipError::Removed));
-    let said = MemberRecord { client_urls: vec!["http://b:2379".into()], ..member(2, "b") };
+    let published = MemberRecord { client_urls: vec!["http://b:2379".into()], ..member(2, "b") };
     let done = apply(
         &mut machine,
         &[
-            Command::SetMember(said.clone()),
+            Command::SetMember(published.clone()),
             alarm(true, 2, AlarmKind::Corrupt),
             alarm(true, 1, AlarmKind::Corrupt),
             Command::RemoveMember(MemberId(2)),
-            Command::SetMember(said.clone()),
-            Command::AddMember(said),
+            Command::SetMember(published.clone()),
+            Command::AddMember(published),
             Command::UpdateMember { id: MemberId(1), peer_urls: vec!["http://new:2380".into()] },
             Command::RemoveMember(MemberId(1)),
         ],

@@ -7,6 +7,8 @@
 //! INVARIANT: the rows on disk and the data in memory are equal.
 //! INVARIANT: every change of permissions increases the revision, and invalidates earlier decisions.
 
+#[doc(hidden)]
+mod deprecated;
 mod state;
 
 mod accounts;

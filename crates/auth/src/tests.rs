@@ -87,10 +87,10 @@ fn jwt_of_every_method_verifies_and_forgeries_fail() {
             |part: &str| String::from_utf8(URL_SAFE_NO_PAD.decode(part).expect("base64")).expect("text");
         assert!(text(head).contains(&format!("\"alg\":\"{name}\"")), "{}", text(head));
         assert_eq!(text(claims), format!(r#"{{"username":"alice","revision":7,"exp":{}}}"#, NOW + 600));
-        let proved =
+        let verified =
             |signer: &Signer, token: &str, now| signer.verify(token, now).map(|who| (who.user, who.revision));
-        assert_eq!(proved(&signer, &token, NOW + 599), Some(("alice".to_owned(), 7)), "{name}");
-        assert_eq!(proved(&signer, &token, NOW + 600), None, "{name}: expired");
+        assert_eq!(verified(&signer, &token, NOW + 599), Some(("alice".to_owned(), 7)), "{name}");
+        assert_eq!(verified(&signer, &token, NOW + 600), None, "{name}: expired");
 
         let (message, signature) = token.rsplit_once('.').expect("three parts");
         let other = URL_SAFE_NO_PAD.encode(r#"{"username":"root","revision":7,"exp":9999999999}"#);
@@ -107,16 +107,16 @@ fn jwt_of_every_method_verifies_and_forgeries_fail() {
             String::new(),
         ];
         for forged in forged {
-            assert_eq!(proved(&signer, &forged, NOW), None, "{name}: {forged}");
+            assert_eq!(verified(&signer, &forged, NOW), None, "{name}: {forged}");
         }
-        let stranger = key_pair(method);
-        let stranger = Signer::new(method, TTL, stranger.1.as_deref(), Some(&stranger.0)).expect(name);
-        assert_eq!(proved(&stranger, &token, NOW), None, "{name}: another key");
+        let other_key = key_pair(method);
+        let other_key = Signer::new(method, TTL, other_key.1.as_deref(), Some(&other_key.0)).expect(name);
+        assert_eq!(verified(&other_key, &token, NOW), None, "{name}: another key");
 
         let Some(public) = public else { continue };
         let reader = Signer::new(method, TTL, Some(&public), None).expect(name);
         assert_eq!(
-            proved(&reader, &token, NOW),
+            verified(&reader, &token, NOW),
             Some(("alice".to_owned(), 7)),
             "{name}: with the public key"
         );
@@ -124,7 +124,7 @@ fn jwt_of_every_method_verifies_and_forgeries_fail() {
         // A token signed by HMAC with the public key as its secret must not be accepted.
         let secret = Signer::new(Method::Hs256, TTL, None, Some(&public)).expect("any secret is valid");
         let confused = secret.sign("root", 7, NOW).expect("signed");
-        assert_eq!(proved(&reader, &confused, NOW), None, "{name}: a public key is not a secret");
+        assert_eq!(verified(&reader, &confused, NOW), None, "{name}: a public key is not a secret");
         let mismatch = Signer::new(method, TTL, Some(&public), Some(&key_pair(method).0)).map(drop);
         assert_eq!(mismatch, Err(SetUpError::Mismatch), "{name}");
     }

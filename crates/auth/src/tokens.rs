@@ -6,6 +6,8 @@ mod options;
 mod signed;
 mod simple;
 
+#[doc(hidden)]
+pub use crate::deprecated::*;
 pub use options::{Method, Options, OptionsError, SignedOptions};
 pub use signed::{SetUpError, SignError, Signer};
 pub use simple::{PREFIX_CHARS, SimpleTokens, TOKENS_MAX};

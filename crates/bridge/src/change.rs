@@ -5,7 +5,7 @@ use lease::{LeaseInfo, Leases, TTL_MAX_SECONDS};
 use mvcc::{Edit, LeaseMove, Note, WriteError, Writer};
 use store::Batch;
 use types::v2::{
-    Action, Condition, Event, Expiry, Node as Told, PATH_DEPTH_MAX, Path, Timestamp, V2Error, Write, code,
+    Action, Condition, Event, Expiry, Node as V2Node, PATH_DEPTH_MAX, Path, Timestamp, V2Error, Write, code,
 };
 use types::{Index, KeyRange, KeyValue, LeaseId, Revision};
 
@@ -52,8 +52,8 @@ pub struct WriteContext<'a, 'w, 'b, 's> {
 struct WritePlan {
     action: Action,
     /// The node after the write, without its expiration.
-    node: Told,
-    prev_node: Option<Told>,
+    node: V2Node,
+    prev_node: Option<V2Node>,
     /// Keys to remove, and leases whose keys are replaced or removed.
     removed: Vec<Edit>,
     leases: Vec<LeaseId>,
@@ -130,8 +130,8 @@ impl WriteContext<'_, '_, '_, '_> {
         while self.leases.contains(id) {
             id = LeaseId(id.0.checked_add(1).unwrap_or(1));
         }
-        let terms = LeaseInfo { ttl, remaining: 0, born: self.born, deadline: Some(deadline) };
-        self.leases.apply_grant(id, terms, self.batch)?;
+        let info = LeaseInfo { ttl, remaining: 0, born: self.born, deadline: Some(deadline) };
+        self.leases.apply_grant(id, info, self.batch)?;
         Ok(Some(GrantedLease { id, ttl, deadline }))
     }
 
@@ -143,7 +143,7 @@ impl WriteContext<'_, '_, '_, '_> {
         }
         let mut ended = Vec::new();
         for id in leases {
-            let is_spent = self.leases.get(*id).is_some_and(|terms| terms.deadline.is_some())
+            let is_spent = self.leases.get(*id).is_some_and(|info| info.deadline.is_some())
                 && self.leases.key_count(*id) == 0;
             if is_spent && let Ok((born, _)) = self.leases.apply_revoke(*id, None, self.batch) {
                 ended.push((*id, born));
@@ -188,14 +188,14 @@ impl<S: KeySource> WritePlanner<'_, S> {
                 if matches!(node, Node::Directory(_)) && !value.is_empty() {
                     return Err(self.0.refuse(code::NOT_A_FILE, path.as_str()));
                 }
-                let changing = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
-                Ok(self.replace(Action::Update, &changing, &node))
+                let update = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
+                Ok(self.replace(Action::Update, &update, &node))
             }
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
                 self.refuse_root(path)?;
                 let node = Node::File(self.check_condition(path, condition)?);
-                let changing = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
-                Ok(self.replace(Action::CompareAndSwap, &changing, &node))
+                let update = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
+                Ok(self.replace(Action::CompareAndSwap, &update, &node))
             }
             Write::Delete { path, dir, recursive } => self.delete(path, *dir, *recursive),
             Write::CompareAndDelete { path, condition } => {
@@ -207,8 +207,8 @@ impl<S: KeySource> WritePlanner<'_, S> {
         }
     }
 
-    fn set(&self, making: &NewNode<'_>, refresh: bool) -> Result<WritePlan, TreeError<S::Error>> {
-        let path = making.path;
+    fn set(&self, new: &NewNode<'_>, refresh: bool) -> Result<WritePlan, TreeError<S::Error>> {
+        let path = new.path;
         self.refuse_root(path)?;
         let before = match self.0.find(path).map_err(TreeError::Failed)? {
             Lookup::Node(Node::Directory(_)) => return Err(self.0.refuse(code::NOT_A_FILE, path.as_str())),
@@ -217,18 +217,18 @@ impl<S: KeySource> WritePlanner<'_, S> {
             Lookup::Absent(absent) => return Err(self.0.refuse(code::KEY_NOT_FOUND, absent.as_str())),
             Lookup::NotDirectory(file) => return Err(self.0.refuse(code::NOT_A_DIRECTORY, file.as_str())),
         };
-        let value = before.as_ref().filter(|_| refresh).map_or(making.value, |file| &file.value).clone();
+        let value = before.as_ref().filter(|_| refresh).map_or(new.value, |file| &file.value).clone();
         let mut plan =
-            self.create_node(Action::Set, &NewNode { value: &value, ..*making }, before.as_ref(), refresh)?;
+            self.create_node(Action::Set, &NewNode { value: &value, ..*new }, before.as_ref(), refresh)?;
         plan.prev_node = before.map(|file| self.0.response_node(path, &Node::File(file)));
         Ok(plan)
     }
 
-    fn create(&self, making: &NewNode<'_>) -> Result<WritePlan, TreeError<S::Error>> {
-        self.refuse_root(making.path)?;
-        match self.0.find(making.path).map_err(TreeError::Failed)? {
-            Lookup::Node(_) => Err(self.0.refuse(code::KEY_EXISTS, making.path.as_str())),
-            Lookup::Absent(_) => self.create_node(Action::Create, making, None, false),
+    fn create(&self, new: &NewNode<'_>) -> Result<WritePlan, TreeError<S::Error>> {
+        self.refuse_root(new.path)?;
+        match self.0.find(new.path).map_err(TreeError::Failed)? {
+            Lookup::Node(_) => Err(self.0.refuse(code::KEY_EXISTS, new.path.as_str())),
+            Lookup::Absent(_) => self.create_node(Action::Create, new, None, false),
             Lookup::NotDirectory(file) => Err(self.0.refuse(code::NOT_A_DIRECTORY, file.as_str())),
         }
     }
@@ -251,31 +251,30 @@ impl<S: KeySource> WritePlanner<'_, S> {
     fn create_node(
         &self,
         action: Action,
-        making: &NewNode<'_>,
+        new: &NewNode<'_>,
         before: Option<&KeyValue>,
         refresh: bool,
     ) -> Result<WritePlan, TreeError<S::Error>> {
-        let path = making.path;
+        let path = new.path;
         if depth(path) > PATH_DEPTH_MAX {
             let cause = format!("the path has more than {PATH_DEPTH_MAX} levels");
             return Err(self.0.refuse(code::INVALID_FIELD, cause));
         }
         let layout = self.0.layout;
-        let key = if making.dir { layout.marker(path) } else { layout.file(path) };
-        let value = if making.dir { Bytes::new() } else { making.value.clone() };
+        let key = if new.dir { layout.marker(path) } else { layout.file(path) };
+        let value = if new.dir { Bytes::new() } else { new.value.clone() };
         // A replaced file keeps its key, and so its create revision.
-        let created =
-            before.filter(|_| !making.dir).map_or(self.next_revision(), |file| file.create_revision);
-        let node = Told {
+        let created = before.filter(|_| !new.dir).map_or(self.next_revision(), |file| file.create_revision);
+        let node = V2Node {
             key: path.as_str().to_owned(),
-            value: (!making.dir).then(|| value.clone()),
-            dir: making.dir,
+            value: (!new.dir).then(|| value.clone()),
+            dir: new.dir,
             modified_index: self.next_revision().0,
             created_index: created.0,
-            ..Told::default()
+            ..V2Node::default()
         };
-        let telling = if refresh { EventHint::Silent } else { EventHint::Node(action) };
-        let file = before.filter(|_| making.dir).map(|file| Edit {
+        let hint = if refresh { EventHint::Silent } else { EventHint::Node(action) };
+        let file = before.filter(|_| new.dir).map(|file| Edit {
             key: file.key.clone(),
             content: None,
             note: EventHint::Silent.note(),
@@ -286,18 +285,18 @@ impl<S: KeySource> WritePlanner<'_, S> {
             prev_node: None,
             removed: file.into_iter().collect(),
             leases: before.map(|file| file.lease).into_iter().collect(),
-            put: Some((key, value, telling.note())),
+            put: Some((key, value, hint.note())),
             marker_if_emptied: None,
-            expiry: making.expiry.or_never(),
+            expiry: new.expiry.or_never(),
             refresh,
         })
     }
 
     /// Changes the expiration of an existing node, and its value unless `refresh` is set.
-    fn replace(&self, action: Action, changing: &NodeUpdate<'_>, node: &Node) -> WritePlan {
-        let NodeUpdate { path, value, expiry, refresh } = *changing;
+    fn replace(&self, action: Action, update: &NodeUpdate<'_>, node: &Node) -> WritePlan {
+        let NodeUpdate { path, value, expiry, refresh } = *update;
         let before = self.0.response_node(path, node);
-        let telling = if refresh { EventHint::Silent } else { EventHint::Node(action) };
+        let hint = if refresh { EventHint::Silent } else { EventHint::Node(action) };
         let (key, value, lease) = match node {
             Node::File(file) => {
                 let value = if refresh { &file.value } else { value };
@@ -310,7 +309,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
                 (self.0.layout.marker(path), value, marker.map(|marker| marker.lease))
             }
         };
-        let after = Told {
+        let after = V2Node {
             value: (!before.dir).then(|| value.clone()),
             modified_index: self.next_revision().0,
             ..before.clone()
@@ -321,7 +320,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
             prev_node: Some(before),
             removed: Vec::new(),
             leases: lease.into_iter().collect(),
-            put: Some((key, value, telling.note())),
+            put: Some((key, value, hint.note())),
             marker_if_emptied: None,
             expiry,
             refresh,
@@ -332,16 +331,16 @@ impl<S: KeySource> WritePlanner<'_, S> {
     fn remove(&self, action: Action, path: &Path, node: &Node) -> Result<WritePlan, TreeError<S::Error>> {
         let prev_node = self.0.response_node(path, node);
         let removal = plan_removal(&self.0, action, path, node).map_err(TreeError::Failed)?;
-        let told = Told {
+        let response = V2Node {
             key: path.as_str().to_owned(),
             dir: prev_node.dir,
             modified_index: self.next_revision().0,
             created_index: prev_node.created_index,
-            ..Told::default()
+            ..V2Node::default()
         };
         Ok(WritePlan {
             action,
-            node: told,
+            node: response,
             prev_node: Some(prev_node),
             removed: removal.edits,
             leases: removal.leases,
@@ -394,12 +393,12 @@ pub(crate) fn plan_removal<S: KeySource>(
     path: &Path,
     node: &Node,
 ) -> Result<Removal, S::Error> {
-    let (doomed, telling) = match node {
+    let (removed, hint) = match node {
         Node::File(file) => (vec![file.clone()], EventHint::Node(action)),
         Node::Directory(_) => (tree.contents(path)?, EventHint::Directory(action, depth(path))),
     };
-    let leases = doomed.iter().map(|kv| kv.lease).filter(|lease| lease.is_some()).collect();
-    let edits = doomed.into_iter().map(|kv| Edit { key: kv.key, content: None, note: telling.note() });
+    let leases = removed.iter().map(|kv| kv.lease).filter(|lease| lease.is_some()).collect();
+    let edits = removed.into_iter().map(|kv| Edit { key: kv.key, content: None, note: hint.note() });
     Ok(Removal { edits: edits.collect(), leases })
 }
 

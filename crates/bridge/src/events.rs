@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lease::Leases;
 use mvcc::{Change, Changes, Mvcc, Note, ReadError};
-use types::v2::{Action, Event, Node as Told, Path, Timestamp, V2Error, code};
+use types::v2::{Action, Event, Node as V2Node, Path, Timestamp, V2Error, code};
 use types::{EventKind, KeyValue, Revision};
 
 use crate::layout::{Layout, NodePath, is_below, truncate_path};
@@ -59,13 +59,13 @@ struct PartialEvent<'c> {
 }
 
 impl EventBuilder<'_> {
-    /// Passes the events of newly published changes for which `wanted` is true to `tell`, in order and in small portions:
+    /// Passes the events of newly published changes for which `wanted` is true to `deliver`, in order and in small batches:
     /// each one has the previous value of its key.
     pub fn events(
         &self,
         changes: &Changes,
         wanted: &dyn Fn(&Event) -> bool,
-        tell: &mut dyn FnMut(&[Arc<Event>]),
+        deliver: &mut dyn FnMut(&[Arc<Event>]),
     ) -> Result<(), ReadError> {
         const BATCH_EVENTS: usize = 64;
         let mut events = Vec::new();
@@ -75,13 +75,13 @@ impl EventBuilder<'_> {
             {
                 events.push(Arc::new(self.finish(draft)?));
                 if events.len() >= BATCH_EVENTS {
-                    tell(&events);
+                    deliver(&events);
                     events.clear();
                 }
             }
         }
         if !events.is_empty() {
-            tell(&events);
+            deliver(&events);
         }
         Ok(())
     }
@@ -95,7 +95,7 @@ impl EventBuilder<'_> {
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
     ) -> Result<Result<PastEvents, V2Error>, ReadError> {
-        Ok(self.read(since, 0, told, events_max, wanted, |_| false)?.map(|(missed, _)| missed))
+        Ok(self.read(since, 0, told, events_max, wanted, |_| false)?.map(|(past, _)| past))
     }
 
     /// Like [`Self::seek`], at a cost that does not depend on the size of a revision. `told` counts from the change
@@ -125,13 +125,13 @@ impl EventBuilder<'_> {
     ) -> Result<Result<(PastEvents, u32), V2Error>, ReadError> {
         let index = self.mvcc.revision().0;
         let read = || {
-            let (piece, next_first) =
+            let (chunk, next_first) =
                 self.mvcc.change_keys(Revision(since), first, SEEK_CHANGES_MAX, SEEK_BYTES_MAX, may_stop)?;
             let (mut events, mut bytes, mut skipped) = (Vec::new(), 0, told);
-            for changes in piece.list.chunk_by(same_revision) {
+            for changes in chunk.list.chunk_by(same_revision) {
                 let at = changes.first().map_or(since, |change| change.revision().0);
                 let first = if at == since { first } else { 0 };
-                let is_part = first > 0 || at > piece.until.0;
+                let is_part = first > 0 || at > chunk.until.0;
                 let whole = if is_part { self.revision_changes(changes)? } else { None };
                 let drafts = self.partial_events(changes, whole.as_deref().unwrap_or(changes));
                 for (number, draft) in drafts.into_iter().filter(|draft| wanted(&draft.event)).enumerate() {
@@ -146,7 +146,7 @@ impl EventBuilder<'_> {
                     }
                 }
             }
-            let next = piece.until.0 + 1;
+            let next = chunk.until.0 + 1;
             Ok((
                 PastEvents { events, next, told: if next == since { skipped } else { 0 }, index },
                 next_first,
@@ -229,10 +229,10 @@ impl EventBuilder<'_> {
         let replaces = action != Action::Create && !change.is_creation();
         let index = change.revision().0;
         // A directory without a marker existed before.
-        let prev_node = (action == Action::Update && !replaces).then(|| Told {
+        let prev_node = (action == Action::Update && !replaces).then(|| V2Node {
             key: path.as_str().to_owned(),
             dir: true,
-            ..Told::default()
+            ..V2Node::default()
         });
         let event = Event { action, node, prev_node, index, refresh: false };
         PartialEvent { event, change, path, marker, replaces }
@@ -258,7 +258,7 @@ impl EventBuilder<'_> {
         Ok(event)
     }
 
-    fn response_node(&self, path: &Path, marker: bool, kv: KeyValue) -> Told {
+    fn response_node(&self, path: &Path, marker: bool, kv: KeyValue) -> V2Node {
         if !marker {
             return file_node(path, &kv, self.leases, self.now);
         }
@@ -270,9 +270,9 @@ impl EventBuilder<'_> {
 fn delete_event(action: Action, change: &Change, path: Path, marker: bool) -> PartialEvent<'_> {
     let index = change.revision().0;
     let key = path.as_str().to_owned();
-    let node = Told { key: key.clone(), dir: marker, modified_index: index, ..Told::default() };
+    let node = V2Node { key: key.clone(), dir: marker, modified_index: index, ..V2Node::default() };
     // Watchers need to know whether a directory was removed.
-    let prev_node = Some(Told { key, dir: marker, ..Told::default() });
+    let prev_node = Some(V2Node { key, dir: marker, ..V2Node::default() });
     let event = Event { action, node, prev_node, index, refresh: false };
     PartialEvent { event, change, path, marker, replaces: true }
 }

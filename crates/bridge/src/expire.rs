@@ -24,17 +24,17 @@ pub fn expire(
     id: LeaseId,
     born: Option<Index>,
 ) -> Result<Vec<RevokedLease>, WriteError> {
-    let Some(terms) = context.leases.get(id) else { return Ok(Vec::new()) };
+    let Some(info) = context.leases.get(id) else { return Ok(Vec::new()) };
     let Ok((born, keys)) = context.leases.apply_revoke(id, born, context.batch) else {
         return Ok(Vec::new());
     };
     let source = WriterSource(&*context.writer);
-    let mut doomed = ExpiryPlan { seen: BTreeSet::new(), edits: Vec::new(), leases: Vec::new() };
+    let mut removed = ExpiryPlan { seen: BTreeSet::new(), edits: Vec::new(), leases: Vec::new() };
     for key in &keys {
-        let is_of_v2 = terms.deadline.is_some();
-        doomed.add(context.layout, context.leases, &source, key, is_of_v2)?;
+        let is_of_v2 = info.deadline.is_some();
+        removed.add(context.layout, context.leases, &source, key, is_of_v2)?;
     }
-    let mut ended = context.edit(doomed.edits, &doomed.leases);
+    let mut ended = context.edit(removed.edits, &removed.leases);
     ended.insert(0, (id, born));
     Ok(ended)
 }

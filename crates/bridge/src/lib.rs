@@ -8,6 +8,8 @@
 //! INVARIANT: a successful write creates exactly one revision; a refused write changes nothing.
 
 mod change;
+#[doc(hidden)]
+mod deprecated;
 mod events;
 mod expire;
 mod layout;
@@ -19,6 +21,8 @@ use types::v2::Timestamp;
 use types::{Index, LeaseId};
 
 pub use change::{ApplyError, WriteContext, WriteOutcome, apply};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use events::{EventBuilder, PastEvents, SEEK_CHANGES_MAX};
 pub use expire::expire;
 pub use layout::Layout;

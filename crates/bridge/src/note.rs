@@ -69,14 +69,14 @@ mod tests {
     #[test]
     fn event_hint_round_trips_through_note() {
         for (_, action) in ACTIONS {
-            for telling in [
+            for hint in [
                 EventHint::Plain,
                 EventHint::Silent,
                 EventHint::Node(action),
                 EventHint::Directory(action, 1),
                 EventHint::Directory(action, PATH_DEPTH_MAX),
             ] {
-                assert_eq!(EventHint::from_note(telling.note()), telling);
+                assert_eq!(EventHint::from_note(hint.note()), hint);
             }
         }
         assert_eq!((EventHint::Directory(Action::Delete, 2).note().0, EventHint::Silent.note().0), (36, 15));

@@ -61,7 +61,7 @@ pub fn get_file(
     let count = RangeQuery { count_only: true, ..RangeQuery::new(layout.below(path)) };
     let (after, below) = mvcc.range(&count)?;
     let node = file_node(path, file, leases, now);
-    // Checked afterwards, since the lease may be forgotten at any time.
+    // Checked afterwards, since the lease may be dropped at any time.
     let is_outdated = file.lease.is_some() && leases.get_published(file.lease).is_none();
     if below.count > 0 || after != index || is_outdated {
         return Ok(None);
@@ -95,11 +95,11 @@ pub fn get(
 
 fn get_from<S: KeySource>(tree: &Tree<'_, S>, get: &Get) -> Result<Event, TreeError<S::Error>> {
     let node = tree.require(&get.path)?;
-    let mut told = tree.response_node(&get.path, &node);
+    let mut response = tree.response_node(&get.path, &node);
     if matches!(node, Node::Directory(_)) {
-        told.nodes = tree.list(&get.path, get.recursive).map_err(TreeError::Failed)?;
+        response.nodes = tree.list(&get.path, get.recursive).map_err(TreeError::Failed)?;
     }
-    Ok(get_event(told, tree.source.revision()))
+    Ok(get_event(response, tree.source.revision()))
 }
 
 fn get_event(node: types::v2::Node, index: Revision) -> Event {

@@ -32,10 +32,10 @@ impl Fixture {
         let store = Arc::new(Store::open(File::new("/bridge"), &Options::in_memory()).expect("open"));
         let mvcc = Mvcc::open(Arc::clone(&store)).expect("open");
         let leases = Leases::open(&store).expect("open");
-        let mut bench = Self { store, mvcc, leases, layout: Layout::new(PREFIX.into()), index: Index(1) };
-        bench.put("elsewhere", "1");
-        bench.put("elsewhere", "2");
-        bench
+        let mut fixture = Self { store, mvcc, leases, layout: Layout::new(PREFIX.into()), index: Index(1) };
+        fixture.put("elsewhere", "1");
+        fixture.put("elsewhere", "2");
+        fixture
     }
 
     fn in_context<T>(&mut self, work: impl FnOnce(&mut WriteContext<'_, '_, '_, '_>) -> T) -> T {
@@ -64,8 +64,8 @@ impl Fixture {
     /// Ends the v2 leases that have expired, in order of expiration.
     fn expire(&mut self, now: Timestamp) {
         loop {
-            let due = self.leases.list().into_iter().filter_map(|(id, terms)| {
-                let at = terms.deadline.filter(|at| *at <= now)?;
+            let due = self.leases.list().into_iter().filter_map(|(id, info)| {
+                let at = info.deadline.filter(|at| *at <= now)?;
                 Some((at, self.leases.keys(id), id))
             });
             let Some((_, _, id)) = due.min() else { return };
@@ -145,35 +145,36 @@ fn old_ttl_stays_visible_until_the_write_is_published() {
         expiry: Expiry::after(NOW, seconds),
         refresh: false,
     };
-    let mut bench = Fixture::new();
-    bench.write(&until(10), NOW).expect("written");
-    let ttl = |bench: &Fixture| bench.get("/file", false, NOW).expect("found").node.ttl;
-    let mut batch = bench.store.batch();
-    let mut writer = bench.mvcc.begin();
+    let mut fixture = Fixture::new();
+    fixture.write(&until(10), NOW).expect("written");
+    let ttl = |fixture: &Fixture| fixture.get("/file", false, NOW).expect("found").node.ttl;
+    let mut batch = fixture.store.batch();
+    let mut writer = fixture.mvcc.begin();
     let mut context = WriteContext {
-        layout: &bench.layout,
+        layout: &fixture.layout,
         writer: &mut writer,
-        leases: &bench.leases,
+        leases: &fixture.leases,
         batch: &mut batch,
         born: Index(99),
     };
     apply(&mut context, &until(20), NOW, LeaseId(1000)).expect("applied");
-    assert_eq!(ttl(&bench), 10);
+    assert_eq!(ttl(&fixture), 10);
     writer.stage(&mut batch);
-    bench.store.write(batch).expect("written");
+    fixture.store.write(batch).expect("written");
     writer.publish();
-    bench.leases.clear_ended();
-    assert_eq!(ttl(&bench), 20);
+    fixture.leases.clear_ended();
+    assert_eq!(ttl(&fixture), 20);
 }
 
 #[test]
 fn listing_pages_share_one_size_limit() {
-    let mut bench = Fixture::new();
+    let mut fixture = Fixture::new();
     for number in 0..8 {
-        bench.put(&format!("/reg/dir/{number}"), &"v".repeat(10_000));
+        fixture.put(&format!("/reg/dir/{number}"), &"v".repeat(10_000));
     }
     let all = Get { path: Path::clean("/dir"), recursive: true, sorted: true };
-    let list = |bytes_max| get(&bench.layout, &bench.mvcc, &bench.leases, &all, Timestamp(0), bytes_max);
+    let list =
+        |bytes_max| get(&fixture.layout, &fixture.mvcc, &fixture.leases, &all, Timestamp(0), bytes_max);
     assert!(matches!(list(60_000), Err(mvcc::ReadError::TooLarge)));
     assert_eq!(list(100_000).expect("it fits").expect("found").node.nodes.len(), 8);
 }

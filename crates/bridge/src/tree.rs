@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use lease::Leases;
-use types::v2::{Node as Told, Path, Timestamp, V2Error, code};
+use types::v2::{Node as V2Node, Path, Timestamp, V2Error, code};
 use types::{KeyRange, KeyValue, LeaseId, RangeEnd, Revision};
 
 use crate::layout::{Layout, NodePath, ancestors, parent};
@@ -93,7 +93,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
         Ok(Lookup::Absent(path.clone()))
     }
 
-    /// Like [`Tree::find`], but converts a miss into the error for the client.
+    /// Like [`Tree::find`], but converts a failed lookup into the error for the client.
     pub(crate) fn require(&self, path: &Path) -> Result<Node, TreeError<S::Error>> {
         match self.find(path).map_err(TreeError::Failed)? {
             Lookup::Node(node) => Ok(node),
@@ -107,26 +107,26 @@ impl<'a, S: KeySource> Tree<'a, S> {
     }
 
     /// A node without its children.
-    pub(crate) fn response_node(&self, path: &Path, node: &Node) -> Told {
+    pub(crate) fn response_node(&self, path: &Path, node: &Node) -> V2Node {
         match node {
             Node::File(file) => self.file_node(path, file),
             Node::Directory(directory) => self.directory_node(path, directory),
         }
     }
 
-    fn file_node(&self, path: &Path, file: &KeyValue) -> Told {
-        let told = file_node(path, file, self.leases, self.now);
+    fn file_node(&self, path: &Path, file: &KeyValue) -> V2Node {
+        let response = file_node(path, file, self.leases, self.now);
         self.check_lease(file.lease);
-        told
+        response
     }
 
-    fn directory_node(&self, path: &Path, directory: &Directory) -> Told {
-        let told = directory_node(path, directory, self.leases, self.now);
+    fn directory_node(&self, path: &Path, directory: &Directory) -> V2Node {
+        let response = directory_node(path, directory, self.leases, self.now);
         directory.marker.iter().for_each(|marker| self.check_lease(marker.lease));
-        told
+        response
     }
 
-    /// Checks a lease after it was used: it may be forgotten at any time.
+    /// Checks a lease after it was used: it may be dropped at any time.
     fn check_lease(&self, lease: LeaseId) {
         if lease.is_some() && self.leases.get_published(lease).is_none() {
             self.is_outdated.set(true);
@@ -134,7 +134,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
     }
 
     /// The visible children of a directory; with `recursive`, the whole visible subtree.
-    pub(crate) fn list(&self, path: &Path, recursive: bool) -> Result<Vec<Told>, S::Error> {
+    pub(crate) fn list(&self, path: &Path, recursive: bool) -> Result<Vec<V2Node>, S::Error> {
         let mut root = ListingNode::default();
         let mut range = self.layout.below(path);
         loop {
@@ -274,7 +274,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
         }
     }
 
-    fn child_nodes(&self, prefix: &str, branch: ListingNode) -> Vec<Told> {
+    fn child_nodes(&self, prefix: &str, branch: ListingNode) -> Vec<V2Node> {
         let seen = branch.children.into_iter().filter(|(name, _)| !name.starts_with('_'));
         seen.map(|(name, child)| {
             let path = Path::clean(&format!("{prefix}/{name}"));
@@ -283,9 +283,9 @@ impl<'a, S: KeySource> Tree<'a, S> {
                 _ => {
                     let directory =
                         Directory { marker: child.marker.clone(), since: child.since, has_children: true };
-                    let mut told = self.directory_node(&path, &directory);
-                    told.nodes = self.child_nodes(path.as_str(), child);
-                    told
+                    let mut response = self.directory_node(&path, &directory);
+                    response.nodes = self.child_nodes(path.as_str(), child);
+                    response
                 }
             }
         })
@@ -322,31 +322,31 @@ impl ListingNode {
 }
 
 /// Converts a file into a v2 node.
-pub(crate) fn file_node(path: &Path, file: &KeyValue, leases: &Leases, now: Timestamp) -> Told {
+pub(crate) fn file_node(path: &Path, file: &KeyValue, leases: &Leases, now: Timestamp) -> V2Node {
     let (expiration, ttl) = expiration_and_ttl(file.lease, leases, now);
-    Told {
+    V2Node {
         key: path.as_str().to_owned(),
         value: Some(file.value.clone()),
         expiration,
         ttl,
         modified_index: file.mod_revision.0,
         created_index: file.create_revision.0,
-        ..Told::default()
+        ..V2Node::default()
     }
 }
 
-pub(crate) fn directory_node(path: &Path, directory: &Directory, leases: &Leases, now: Timestamp) -> Told {
+pub(crate) fn directory_node(path: &Path, directory: &Directory, leases: &Leases, now: Timestamp) -> V2Node {
     let marker = directory.marker.as_ref();
     let (expiration, ttl) =
         expiration_and_ttl(marker.map_or(LeaseId::NONE, |marker| marker.lease), leases, now);
-    Told {
+    V2Node {
         key: if path.is_root() { String::new() } else { path.as_str().to_owned() },
         dir: true,
         expiration,
         ttl,
         modified_index: marker.map_or(directory.since, |marker| marker.mod_revision).0,
         created_index: marker.map_or(directory.since, |marker| marker.create_revision).0,
-        ..Told::default()
+        ..V2Node::default()
     }
 }
 
@@ -358,18 +358,18 @@ pub(crate) fn expiration_and_ttl(
     now: Timestamp,
 ) -> (Option<Timestamp>, i64) {
     const SECOND_NS: i64 = 1_000_000_000;
-    let Some(terms) =
+    let Some(info) =
         Some(lease).filter(|lease| lease.is_some()).and_then(|lease| leases.get_published(lease))
     else {
         return (None, 0);
     };
-    if let Some(at) = terms.deadline {
+    if let Some(at) = info.deadline {
         let left_ns = at.0.saturating_sub(now.0);
         // Integer division truncates towards zero, which already rounds negative values up.
         (Some(at), left_ns / SECOND_NS + i64::from(left_ns % SECOND_NS > 0))
     } else {
-        let at = now.0.saturating_add(terms.ttl.saturating_mul(SECOND_NS));
-        (Some(Timestamp(at)), terms.ttl)
+        let at = now.0.saturating_add(info.ttl.saturating_mul(SECOND_NS));
+        (Some(Timestamp(at)), info.ttl)
     }
 }
 

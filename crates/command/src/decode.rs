@@ -32,18 +32,18 @@ pub enum DecodeError {
 
 /// Decodes all commands of a log entry, in order, without their authors. Values share the entry's memory.
 pub fn decode_commands(data: Bytes) -> Result<Vec<Command>, DecodeError> {
-    Ok(decode_authored(data)?.into_iter().map(|signed| signed.command).collect())
+    Ok(decode_authored(data)?.into_iter().map(|authored| authored.command).collect())
 }
 
 /// Decodes all commands of a log entry, in order, with their authors. Fails if the entry has other [`EntryItem`]s.
 pub fn decode_authored(data: Bytes) -> Result<Vec<AuthoredCommand>, DecodeError> {
-    let signed = |step| match step {
-        EntryItem::Command(signed) => Ok(signed),
+    let authored = |step| match step {
+        EntryItem::Command(authored) => Ok(authored),
         EntryItem::RaiseLevel(_) | EntryItem::CheckHash | EntryItem::NameHistory(_) => {
             Err(DecodeError::Unknown("operation"))
         }
     };
-    decode_items(data)?.into_iter().map(signed).collect()
+    decode_items(data)?.into_iter().map(authored).collect()
 }
 
 /// Decodes everything in a log entry, in order.

@@ -9,6 +9,8 @@
 
 mod auth;
 mod decode;
+#[doc(hidden)]
+mod deprecated;
 mod encode;
 mod label;
 mod outcome;
@@ -21,6 +23,8 @@ use types::v2::{self, Timestamp};
 use types::{AlarmKind, AuthChange, Author, DeleteRange, Index, LeaseId, MemberId, MemberRecord, Put, Txn};
 
 pub use decode::{DecodeError, decode_authored, decode_commands, decode_items};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use encode::{encode_hash_check, encode_history, encode_level};
 pub use outcome::{Bridged, CommandError, Effect, Granted, Outcome};
 

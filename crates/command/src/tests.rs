@@ -186,8 +186,8 @@ fn author_round_trips_with_its_command() {
         Author::User(types::Identity { user: "alice".into(), revision: u64::MAX }),
     ];
     for (command, author) in samples().into_iter().zip(authors.into_iter().cycle()) {
-        let signed = AuthoredCommand { author: author.clone(), command };
-        assert_eq!(decode_authored(signed.command.encode_by(&author)).expect("decodes"), [signed]);
+        let authored = AuthoredCommand { author: author.clone(), command };
+        assert_eq!(decode_authored(authored.command.encode_by(&author)).expect("decodes"), [authored]);
     }
 }
 

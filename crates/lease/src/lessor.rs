@@ -1,13 +1,13 @@
-//! Tells the leader which leases have expired. This is not part of the replicated state.
+//! Tracks for the leader which leases have expired. This is not part of the replicated state.
 //!
-//! A new leader gives every lease its whole time again, or what its last checkpoint left. A renewal only changes the
+//! A new leader gives every lease its full TTL again, or what its last checkpoint left. A renewal only changes the
 //! end of a lease in memory. The time is an argument, in milliseconds of a monotonic clock: this file does not read a
 //! clock.
 //!
-//! INVARIANT: a lease is reported as expired only by the leader of the current term, and only if its whole time has
+//! INVARIANT: a lease is reported as expired only by the leader of the current term, and only if its full TTL has
 //! passed since it was granted, was last renewed, or this leader started. Stalls do not count as time.
-//! INVARIANT: a lease that was reported as expired cannot be renewed until it is taken back.
-//! INVARIANT: a lease is not renewed while a checkpoint of it is on its way into the log, which would undo the renewal.
+//! INVARIANT: a lease that was reported as expired cannot be renewed until it is requeued.
+//! INVARIANT: a lease is not renewed while a checkpoint of it is proposed and not yet applied, which would undo the renewal.
 //!
 //! A lease with a deadline (the TTL of a v2 node) ends by the wall clock instead, until a client renews it: before
 //! the renewal takes effect, the log turns it into an ordinary lease.
@@ -20,13 +20,13 @@ use types::{Index, LeaseId, Term};
 
 use crate::table::LeaseInfo;
 
-/// More time than this between two rounds is a stall, in ms: renewals may have waited in vain meanwhile.
+/// More time than this between two ticks is a stall, in ms: renewals may have waited in vain meanwhile.
 pub const STALL_MS: u64 = 1000;
 const NS_PER_MS: i64 = 1_000_000;
 /// Smaller differences between the clocks do not move deadlines.
 const CLOCK_STEP_MS: u64 = 100;
 
-/// A lease that has to be ended or checkpointed.
+/// Identifies one grant of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRef {
     /// The id of the lease.
@@ -57,19 +57,19 @@ pub enum Renewal {
     Checkpointed(LeaseRef),
 }
 
-/// The maximum amount of work to hand out at once.
+/// The limits of one batch of expired leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchLimit {
     /// The maximum number of leases.
     pub leases_max: usize,
-    /// The maximum number of keys that end with them. A lease with more keys is handed out alone.
+    /// The maximum number of keys that end with them. A lease with more keys gets a batch of its own.
     pub keys_max: usize,
 }
 
 /// The leases as the leader sees them.
 #[derive(Debug, Default)]
 pub struct Lessor {
-    /// The term in which this member is the leader, as far as it was told.
+    /// The term in which this member is the leader, as of the last tick.
     term: Option<Term>,
     leases: HashMap<LeaseId, TrackedLease>,
     /// When each lease has to be checked, which is never after its end.
@@ -78,7 +78,7 @@ pub struct Lessor {
     checkpoints: ExpiryQueue,
     checkpoint_every_ms: Option<u64>,
     last_tick_ms: u64,
-    is_apply_lagging: bool,
+    is_lagging: bool,
     /// The length of the current stall so far.
     stalled_ms: u64,
     /// The wall clock when the monotonic clock was zero.
@@ -96,24 +96,24 @@ struct TrackedLease {
     ends_ms: u64,
     /// When its time was last full or saved by a checkpoint.
     refreshed_ms: u64,
-    /// What was handed out, and is not applied yet.
-    pending: Option<Pending>,
+    /// What was proposed, and is not applied yet.
+    pending: Option<PendingProposal>,
     /// It has a checkpoint, or may have one.
     checkpointed: bool,
     /// When it ends by the wall clock, whoever is the leader.
     deadline: Option<Timestamp>,
 }
 
-/// What can be on its way into the log for a lease.
+/// What can be proposed for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pending {
+enum PendingProposal {
     End,
     Checkpoint,
 }
 
 impl TrackedLease {
     fn is_ending(&self) -> bool {
-        self.pending == Some(Pending::End)
+        self.pending == Some(PendingProposal::End)
     }
 }
 
@@ -123,30 +123,30 @@ impl Lessor {
         Self { checkpoint_every_ms, ..Self::default() }
     }
 
-    /// Starts a round. Must be called a few times per second, with the term in which this member is the confirmed
-    /// leader and has applied everything from before it. `behind` means that entries are applied late, so that
+    /// Advances the time. Must be called a few times per second, with the term in which this member is the confirmed
+    /// leader and has applied everything from before it. `is_lagging` means that entries are applied late, so that
     /// renewals are waiting. `list` returns the current leases, and is called when the leadership starts.
     pub fn tick(
         &mut self,
         now_ms: u64,
-        leads: Option<Term>,
-        behind: bool,
+        leader_term: Option<Term>,
+        is_lagging: bool,
         list: impl FnOnce() -> Vec<(LeaseId, LeaseInfo)>,
     ) {
         let elapsed_ms = now_ms.saturating_sub(self.last_tick_ms);
-        if elapsed_ms > STALL_MS || self.is_apply_lagging {
+        if elapsed_ms > STALL_MS || self.is_lagging {
             self.stalled_ms += elapsed_ms;
         }
-        (self.last_tick_ms, self.is_apply_lagging) = (now_ms, behind);
-        if leads != self.term {
-            (self.term, self.stalled_ms) = (leads, 0);
+        (self.last_tick_ms, self.is_lagging) = (now_ms, is_lagging);
+        if leader_term != self.term {
+            (self.term, self.stalled_ms) = (leader_term, 0);
             self.clear();
-            if leads.is_some() {
-                for (id, terms) in list() {
-                    self.track(id, &terms, now_ms, terms.remaining_ttl());
+            if leader_term.is_some() {
+                for (id, info) in list() {
+                    self.track(id, &info, now_ms, info.remaining_ttl());
                 }
             }
-        } else if self.stalled_ms > 0 && !behind {
+        } else if self.stalled_ms > 0 && !is_lagging {
             self.extend_by_stall(now_ms);
         }
     }
@@ -178,9 +178,9 @@ impl Lessor {
     }
 
     /// Adds a lease that was granted.
-    pub fn granted(&mut self, id: LeaseId, terms: &LeaseInfo, now_ms: u64) {
-        if self.term.is_some() && self.leases.get(&id).is_none_or(|entry| entry.born < terms.born) {
-            self.track(id, terms, now_ms, terms.ttl);
+    pub fn granted(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64) {
+        if self.term.is_some() && self.leases.get(&id).is_none_or(|entry| entry.born < info.born) {
+            self.track(id, info, now_ms, info.ttl);
         }
     }
 
@@ -195,7 +195,7 @@ impl Lessor {
     pub fn checkpointed(&mut self, checkpoint: &Checkpoint) {
         if let Some(entry) = self.entry(checkpoint.lease) {
             entry.checkpointed = checkpoint.remaining > 0;
-            if entry.checkpointed && entry.pending == Some(Pending::Checkpoint) {
+            if entry.checkpointed && entry.pending == Some(PendingProposal::Checkpoint) {
                 entry.pending = None;
             }
             entry.deadline = entry.deadline.filter(|_| entry.checkpointed);
@@ -228,17 +228,17 @@ impl Lessor {
         self.leases.get(&id).map(|entry| entry.ends_ms.saturating_sub(now_ms))
     }
 
-    /// Hands out expired leases. `keys` returns the number of keys that are attached to a lease.
+    /// Takes a batch of expired leases. `keys` returns the number of keys that are attached to a lease.
     pub fn take_expired(
         &mut self,
         now_ms: u64,
-        portion: BatchLimit,
+        limit: BatchLimit,
         mut keys: impl FnMut(LeaseId) -> usize,
     ) -> Vec<LeaseRef> {
         let mut due = Vec::new();
-        let mut keys_left = portion.keys_max;
-        while !self.is_apply_lagging
-            && due.len() < portion.leases_max
+        let mut keys_left = limit.keys_max;
+        while !self.is_lagging
+            && due.len() < limit.leases_max
             && let Some(Reverse((at, id, born))) = self.expiries.peek().copied()
             && at <= now_ms
         {
@@ -258,25 +258,25 @@ impl Lessor {
                 break;
             }
             keys_left = keys_left.saturating_sub(keys);
-            entry.pending = Some(Pending::End);
+            entry.pending = Some(PendingProposal::End);
             self.expiries.pop();
             due.push(lease);
         }
         due
     }
 
-    /// Takes back leases that were handed out, and certainly not ended or checkpointed.
+    /// Requeues leases that were taken, and certainly not ended or checkpointed.
     pub fn requeue(&mut self, leases: &[LeaseRef]) {
         for lease in leases {
             let Some(entry) = self.entry(*lease) else { continue };
-            if entry.pending.take() == Some(Pending::End) {
+            if entry.pending.take() == Some(PendingProposal::End) {
                 let at = entry.ends_ms;
                 self.expiries.push(Reverse((at, lease.id, lease.born)));
             }
         }
     }
 
-    /// Hands out leases that need a checkpoint.
+    /// Takes the leases that need a checkpoint.
     pub fn checkpoints(&mut self, now_ms: u64, count_max: usize) -> Vec<Checkpoint> {
         let Some(every_ms) = self.checkpoint_every_ms else { return Vec::new() };
         let mut checkpoints = Vec::new();
@@ -291,7 +291,7 @@ impl Lessor {
                 let remaining = i64::try_from((entry.ends_ms - now_ms).div_ceil(1000)).unwrap_or(i64::MAX);
                 // From now on, a renewal has to reset the checkpoint, whether or not it reaches the log.
                 (entry.refreshed_ms, entry.checkpointed) = (now_ms, true);
-                entry.pending = Some(Pending::Checkpoint);
+                entry.pending = Some(PendingProposal::Checkpoint);
                 checkpoints.push(Checkpoint { lease, remaining });
             }
             let again = entry.refreshed_ms + every_ms;
@@ -300,11 +300,11 @@ impl Lessor {
         checkpoints
     }
 
-    fn track(&mut self, id: LeaseId, terms: &LeaseInfo, now_ms: u64, to_live: i64) {
-        let LeaseInfo { ttl, remaining, born, deadline } = *terms;
+    fn track(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64, remaining_ttl: i64) {
+        let LeaseInfo { ttl, remaining, born, deadline } = *info;
         let ends_ms = match deadline {
             Some(deadline) => deadline_ms(deadline, self.wall_at_zero_ms, now_ms),
-            None => expiry_ms(now_ms, to_live),
+            None => expiry_ms(now_ms, remaining_ttl),
         };
         let checkpointed = remaining > 0;
         let entry =
@@ -321,7 +321,7 @@ impl Lessor {
         }
     }
 
-    /// Extends every lease without a deadline by the length of the stall, up to its whole time.
+    /// Extends every lease without a deadline by the length of the stall, up to its full TTL.
     fn extend_by_stall(&mut self, now_ms: u64) {
         let stalled_ms = std::mem::take(&mut self.stalled_ms);
         for entry in self.leases.values_mut().filter(|entry| entry.deadline.is_none()) {

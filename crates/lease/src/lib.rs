@@ -7,6 +7,8 @@
 //! INVARIANT: the rows and the table in memory always agree.
 //! INVARIANT: a key is attached to a lease if and only if the live version of the key names the lease.
 
+#[doc(hidden)]
+mod deprecated;
 mod lessor;
 mod row;
 mod table;
@@ -14,5 +16,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use lessor::{BatchLimit, Checkpoint, LeaseRef, Lessor, Renewal, STALL_MS};
 pub use table::{LEASES_MAX, LeaseError, LeaseInfo, Leases, OpenError, TTL_MAX_SECONDS};

@@ -20,12 +20,12 @@ pub(crate) fn key(id: LeaseId) -> Vec<u8> {
     [PREFIX, &(id.0 as u64 ^ SIGN).to_be_bytes()].concat()
 }
 
-pub(crate) fn encode(key: &[u8], terms: &LeaseInfo) -> Vec<u8> {
+pub(crate) fn encode(key: &[u8], info: &LeaseInfo) -> Vec<u8> {
     let mut into = Vec::with_capacity(BYTES_MAX);
-    into.extend_from_slice(&terms.ttl.to_be_bytes());
-    into.extend_from_slice(&terms.remaining.to_be_bytes());
-    into.extend_from_slice(&terms.born.0.to_be_bytes());
-    if let Some(deadline) = terms.deadline {
+    into.extend_from_slice(&info.ttl.to_be_bytes());
+    into.extend_from_slice(&info.remaining.to_be_bytes());
+    into.extend_from_slice(&info.born.0.to_be_bytes());
+    if let Some(deadline) = info.deadline {
         into.extend_from_slice(&deadline.0.to_be_bytes());
     }
     append_checksum(key, into)
@@ -40,11 +40,11 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<(LeaseId, LeaseInfo)> {
         ([ttl, remaining, born, deadline], []) => (ttl, remaining, born, Some(deadline)),
         _ => return None,
     };
-    let terms = LeaseInfo {
+    let info = LeaseInfo {
         ttl: i64::from_be_bytes(*ttl),
         remaining: i64::from_be_bytes(*remaining),
         born: Index(u64::from_be_bytes(*born)),
         deadline: deadline.map(|at| Timestamp(i64::from_be_bytes(*at))),
     };
-    Some((LeaseId((u64::from_be_bytes(id) ^ SIGN) as i64), terms))
+    Some((LeaseId((u64::from_be_bytes(id) ^ SIGN) as i64), info))
 }

@@ -134,7 +134,7 @@ impl Leases {
         self.get(id).or_else(|| self.ended.read().get(&id).copied())
     }
 
-    /// Forgets leases that have ended. Called when no published key refers to them any more.
+    /// Drops the leases that have ended. Called when no published key refers to them any more.
     pub fn clear_ended(&self) {
         // Only the caller's thread adds leases, so the check needs no lock for writing.
         if !self.ended.read().is_empty() {
@@ -154,14 +154,14 @@ impl Leases {
         keys.map(|key| Bytes::copy_from_slice(key)).collect()
     }
 
-    /// Whether `is_so` holds for every key attached to a lease. Also true if there is no such lease.
-    pub fn all_keys(&self, id: LeaseId, mut is_so: impl FnMut(&[u8]) -> bool) -> bool {
-        self.table.read().get(&id).is_none_or(|lease| lease.keys.iter().all(|key| is_so(key)))
+    /// Whether `predicate` holds for every key attached to a lease. Also true if there is no such lease.
+    pub fn all_keys(&self, id: LeaseId, mut predicate: impl FnMut(&[u8]) -> bool) -> bool {
+        self.table.read().get(&id).is_none_or(|lease| lease.keys.iter().all(|key| predicate(key)))
     }
 
-    /// Whether `is_so` holds for every key attached to any lease.
-    pub fn all_attached(&self, mut is_so: impl FnMut(&[u8]) -> bool) -> bool {
-        self.table.read().values().flat_map(|lease| &lease.keys).all(|key| is_so(key))
+    /// Whether `predicate` holds for every key attached to any lease.
+    pub fn all_attached(&self, mut predicate: impl FnMut(&[u8]) -> bool) -> bool {
+        self.table.read().values().flat_map(|lease| &lease.keys).all(|key| predicate(key))
     }
 
     /// The number of leases.
@@ -269,7 +269,7 @@ impl Leases {
     }
 }
 
-fn stage(id: LeaseId, terms: &LeaseInfo, batch: &mut Batch<'_>) {
+fn stage(id: LeaseId, info: &LeaseInfo, batch: &mut Batch<'_>) {
     let key = row::key(id);
-    batch.put(Family::Meta, &key, &row::encode(&key, terms));
+    batch.put(Family::Meta, &key, &row::encode(&key, info));
 }

@@ -1,4 +1,4 @@
-//! Tests the table (restarts, damage, the order of refusals) and the lessor, which must not end a lease too early.
+//! Tests the table (restarts, damage, the order of errors) and the lessor, which must not end a lease too early.
 
 use std::path::Path;
 
@@ -84,10 +84,10 @@ fn row_checksum_detects_any_flipped_bit() {
     assert!(row::key(LeaseId(-1)) < row::key(LeaseId(0)) && row::key(LeaseId(0)) < row::key(LeaseId(1)));
 }
 
-/// The lessor of a leader in term 1 since 0 ms. The leases 1, 2, … have these terms and were granted at their id.
+/// The lessor of a leader in term 1 since 0 ms. The leases 1, 2, … have these properties and were granted at their id.
 fn lessor(every_ms: Option<u64>, leases: &[LeaseInfo]) -> Lessor {
     let mut lessor = Lessor::new(every_ms);
-    let list = (1..).zip(leases).map(|(id, terms)| (LeaseId(id), *terms));
+    let list = (1..).zip(leases).map(|(id, info)| (LeaseId(id), *info));
     lessor.tick(0, Some(Term(1)), false, || list.collect());
     lessor
 }
@@ -162,10 +162,10 @@ fn expired_leases_are_returned_in_limited_batches() {
     let mut lessor =
         self::lessor(None, &[lease_info(2, 1), lease_info(2, 2), lease_info(2, 3), lease_info(2, 4)]);
     tick_between(&mut lessor, 0, 2000);
-    let portion = BatchLimit { leases_max: 3, keys_max: 10 };
+    let limit = BatchLimit { leases_max: 3, keys_max: 10 };
     let mut take = || {
         let keys = |id: LeaseId| if id.0 == 2 { 11 } else { 1 };
-        lessor.take_expired(2000, portion, keys).iter().map(|lease| lease.id.0).collect::<Vec<_>>()
+        lessor.take_expired(2000, limit, keys).iter().map(|lease| lease.id.0).collect::<Vec<_>>()
     };
     assert_eq!([take(), take(), take(), take()], [vec![1], vec![2], vec![3, 4], vec![]]);
 }
@@ -199,16 +199,16 @@ fn deadline_survives_restart_and_renewal_clears_it() {
     let store = self::store("/deadlines", &options);
     let leases = Leases::open(&store).expect("open");
     let mut batch = store.batch();
-    let terms = LeaseInfo { deadline: Some(Timestamp(-5)), ..lease_info(20, 3) };
+    let info = LeaseInfo { deadline: Some(Timestamp(-5)), ..lease_info(20, 3) };
     for id in [1, 2] {
-        leases.apply_grant(LeaseId(id), terms, &mut batch).expect("granted");
+        leases.apply_grant(LeaseId(id), info, &mut batch).expect("granted");
     }
     leases.apply_checkpoint(LeaseId(2), Index(3), 0, &mut batch).expect("there");
     store.write(batch).expect("write");
     store.flush().expect("flush");
     store.close();
     let leases = Leases::open(&self::store("/deadlines", &options)).expect("open");
-    assert_eq!(leases.get(LeaseId(1)), Some(terms));
+    assert_eq!(leases.get(LeaseId(1)), Some(info));
     assert_eq!(leases.get(LeaseId(2)), Some(self::lease_info(20, 3)));
 }
 
@@ -246,7 +246,7 @@ fn deadline_ignores_leader_changes_and_stalls_until_renewed() {
     lessor.tick(77_000, Some(Term(1)), false, all);
     assert_eq!(lessor.remaining_ms(LeaseId(1), 77_000), Some(6_001));
     assert_eq!(lessor.remaining_ms(LeaseId(2), 77_000), Some(10_000));
-    // A stall gives the other leases their whole time again.
+    // A stall gives the other leases their full TTL again.
     lessor.tick(82_000, Some(Term(1)), false, Vec::new);
     let due = lessor.take_expired(83_001, LIMIT, |_| 1);
     assert_eq!(due, [LeaseRef { id: LeaseId(1), born: Index(1) }]);

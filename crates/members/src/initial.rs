@@ -88,7 +88,7 @@ impl InitialCluster {
         if !missing.is_empty() {
             let advertised: Vec<&str> = advertised.iter().map(|url| url.as_str()).collect();
             let own: Vec<&str> = own.iter().map(|url| url.as_str()).collect();
-            let difference = difference(&advertised, &own);
+            let difference = describe_difference(&advertised, &own);
             let (missing, advertised) = (missing.join(","), advertised.join(","));
             return Err(InitialClusterError::NotAdvertised { missing, advertised, difference });
         }
@@ -151,7 +151,7 @@ impl fmt::Display for InitialCluster {
 }
 
 /// The difference between two sorted lists of URLs, in etcd's format, which includes the name that was resolved.
-fn difference(advertised: &[&str], own: &[&str]) -> String {
+fn describe_difference(advertised: &[&str], own: &[&str]) -> String {
     let first = advertised.iter().zip(own).find(|(one, other)| one != other);
     match first {
         Some((one, other)) if advertised.len() == own.len() => {
@@ -172,11 +172,11 @@ mod tests {
     /// Checks the result for a member `default` that advertises `advertised`.
     fn check(cluster: &str, advertised: &str, expect: &str) {
         let advertised = parse_urls(advertised.split(',')).expect("well-formed");
-        let founded = InitialCluster::parse(cluster).and_then(|parsed| {
+        let checked = InitialCluster::parse(cluster).and_then(|parsed| {
             parsed.check_bootstrap("default", &advertised)?;
             Ok(parsed.to_string())
         });
-        assert_eq!(founded.unwrap_or_else(|error| error.to_string()), expect, "{cluster}");
+        assert_eq!(checked.unwrap_or_else(|error| error.to_string()), expect, "{cluster}");
     }
 
     const SCHEME: &str = "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ";

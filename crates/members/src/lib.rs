@@ -6,6 +6,8 @@
 //! INVARIANT: the id of a removed member is never used again.
 //! INVARIANT: the rows on disk and the list in memory contain the same members.
 
+#[doc(hidden)]
+mod deprecated;
 mod id;
 mod initial;
 mod member_list;
@@ -13,6 +15,8 @@ mod row;
 mod rules;
 mod strict;
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use id::{cluster_id, joining_id, member_id};
 pub use initial::{InitialCluster, InitialClusterError};
 pub use member_list::{Members, OpenError};

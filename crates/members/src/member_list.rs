@@ -123,17 +123,17 @@ impl Members {
     }
 
     /// Updates the name and the client URLs of a member, and adds its row to the batch. The peer URLs and the learner
-    /// flag in `said` are ignored, because they may be older than the last membership change.
+    /// flag in `published` are ignored, because they may be older than the last membership change.
     pub fn apply_attributes(
         &self,
-        said: &MemberRecord,
+        published: &MemberRecord,
         batch: &mut Batch<'_>,
     ) -> Result<(), MembershipError> {
         let mut member_list = self.member_list.write();
-        member_list.require(said.id)?;
-        change_record(&mut member_list, said.id, batch, |record| {
-            record.name.clone_from(&said.name);
-            record.client_urls.clone_from(&said.client_urls);
+        member_list.require(published.id)?;
+        change_record(&mut member_list, published.id, batch, |record| {
+            record.name.clone_from(&published.name);
+            record.client_urls.clone_from(&published.client_urls);
         });
         Ok(())
     }
@@ -152,20 +152,20 @@ impl Members {
         Ok(())
     }
 
-    /// Deletes all members, including the removed ones, and starts with `founders`: the data continues in another
+    /// Deletes all members, including the removed ones, and starts with `members`: the data continues in another
     /// cluster.
-    pub fn replace_all(&self, founders: &[MemberRecord], batch: &mut Batch<'_>) {
+    pub fn replace_all(&self, members: &[MemberRecord], batch: &mut Batch<'_>) {
         let mut member_list = self.member_list.write();
         let old = std::mem::take(&mut *member_list);
         for id in old.records.into_keys().chain(old.removed) {
             batch.delete(Family::Members, &row::key(id));
         }
-        for founder in founders {
-            put(&mut member_list, founder.clone(), batch);
+        for member in members {
+            put(&mut member_list, member.clone(), batch);
         }
     }
 
-    /// Notes a member that was removed before the data was converted, and adds its row to the batch.
+    /// Records a member that was removed before the data was converted, and adds its row to the batch.
     pub fn apply_removed(&self, id: MemberId, batch: &mut Batch<'_>) {
         remove(&mut self.member_list.write(), id, batch);
     }
@@ -267,9 +267,9 @@ mod tests {
         assert_eq!(apply(Change::Remove(MemberId(2))), Err(MembershipError::Removed));
         assert_eq!((members.voters(), members.learners()), (vec![MemberId(1)], vec![MemberId(3)]));
         assert_eq!(members.apply_change(&Change::Promote(MemberId(3)), &mut batch), Ok(()));
-        // Its own description is older than its promotion.
-        let said = MemberRecord { learner: true, ..record(3, "c") };
-        assert_eq!(members.apply_attributes(&said, &mut batch), Ok(()));
+        // Its published attributes are older than its promotion.
+        let published = MemberRecord { learner: true, ..record(3, "c") };
+        assert_eq!(members.apply_attributes(&published, &mut batch), Ok(()));
         assert_eq!(members.apply_attributes(&record(2, "b"), &mut batch), Err(MembershipError::Removed));
         store.write(batch).expect("write");
         let before = members.list();

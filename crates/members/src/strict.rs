@@ -34,11 +34,11 @@ pub enum QuorumRisk {
     Unhealthy,
 }
 
-/// Checks whether `members` can take the change.
+/// Checks whether `members` keep a quorum after the change.
 pub fn check_strictly(
     members: &[MemberRecord],
     change: &Change,
-    reach: &PeerConnectivity,
+    peers: &PeerConnectivity,
 ) -> Result<(), QuorumRisk> {
     let voters: Vec<&MemberRecord> = members.iter().filter(|member| !member.learner).collect();
     match change {
@@ -49,7 +49,8 @@ pub fn check_strictly(
                 return Err(QuorumRisk::NotEnoughStarted);
             }
             // A learner is counted too, because it is added to be promoted.
-            let keeps_quorum = voters.len() == 1 || has_quorum(healthy(&voters, reach), voters.len() + 1);
+            let keeps_quorum =
+                voters.len() == 1 || has_quorum(count_healthy(&voters, peers), voters.len() + 1);
             if keeps_quorum { Ok(()) } else { Err(QuorumRisk::Unhealthy) }
         }
         Change::Promote(_) => {
@@ -60,7 +61,7 @@ pub fn check_strictly(
                 Err(QuorumRisk::NotEnoughStarted)
             }
         }
-        Change::Remove(id) => check_remove(members, &voters, *id, reach),
+        Change::Remove(id) => check_remove(members, &voters, *id, peers),
         Change::Update { .. } => Ok(()),
     }
 }
@@ -69,7 +70,7 @@ fn check_remove(
     members: &[MemberRecord],
     voters: &[&MemberRecord],
     id: MemberId,
-    reach: &PeerConnectivity,
+    peers: &PeerConnectivity,
 ) -> Result<(), QuorumRisk> {
     if members.iter().any(|member| member.id == id && member.learner) {
         return Ok(());
@@ -79,10 +80,10 @@ fn check_remove(
         return Err(QuorumRisk::NotEnoughStarted);
     }
     // A member that is down is not part of the working quorum.
-    if id != reach.local && !reach.connected.contains(&id) {
+    if id != peers.local && !peers.connected.contains(&id) {
         return Ok(());
     }
-    let left = healthy(voters, reach).saturating_sub(1);
+    let left = count_healthy(voters, peers).saturating_sub(1);
     if left < 1 + (voters.len() - 1) / 2 { Err(QuorumRisk::Unhealthy) } else { Ok(()) }
 }
 
@@ -90,8 +91,8 @@ fn count_started(members: &[&MemberRecord]) -> usize {
     members.iter().filter(|member| member.is_started()).count()
 }
 
-fn healthy(members: &[&MemberRecord], reach: &PeerConnectivity) -> usize {
-    members.iter().filter(|member| member.id == reach.local || reach.healthy.contains(&member.id)).count()
+fn count_healthy(members: &[&MemberRecord], peers: &PeerConnectivity) -> usize {
+    members.iter().filter(|member| member.id == peers.local || peers.healthy.contains(&member.id)).count()
 }
 
 fn has_quorum(count: usize, of: usize) -> bool {
@@ -105,25 +106,25 @@ mod tests {
     /// One voter per letter: `s` started and healthy, `c` started and just connected, `d` started and down, `n` never
     /// started. The first one is this member. Ids count from 1.
     fn cluster(text: &str) -> (Vec<MemberRecord>, PeerConnectivity) {
-        let mut reach = PeerConnectivity { local: MemberId(1), ..PeerConnectivity::default() };
+        let mut peers = PeerConnectivity { local: MemberId(1), ..PeerConnectivity::default() };
         let mut members = Vec::new();
         for (id, kind) in (1..).zip(text.chars()) {
             let id = MemberId(id);
             let name = if kind == 'n' { String::new() } else { format!("m{id}") };
             if "sc".contains(kind) {
-                reach.connected.insert(id);
+                peers.connected.insert(id);
             }
             if kind == 's' {
-                reach.healthy.insert(id);
+                peers.healthy.insert(id);
             }
             members.push(MemberRecord { id, name, peer_urls: vec![], client_urls: vec![], learner: false });
         }
-        (members, reach)
+        (members, peers)
     }
 
     fn check(text: &str, change: &Change, expect: Result<(), QuorumRisk>) {
-        let (members, reach) = cluster(text);
-        assert_eq!(check_strictly(&members, change, &reach), expect, "{text} {change:?}");
+        let (members, peers) = cluster(text);
+        assert_eq!(check_strictly(&members, change, &peers), expect, "{text} {change:?}");
     }
 
     fn add(learner: bool) -> Change {
@@ -186,11 +187,11 @@ mod tests {
 
     #[test]
     fn learner_is_always_removable_and_promotion_needs_started_quorum() {
-        let (mut members, reach) = cluster("sd");
+        let (mut members, peers) = cluster("sd");
         members.push(MemberRecord { id: MemberId(3), learner: true, ..members[1].clone() });
-        assert_eq!(check_strictly(&members, &Change::Remove(MemberId(3)), &reach), Ok(()));
+        assert_eq!(check_strictly(&members, &Change::Remove(MemberId(3)), &peers), Ok(()));
         let promote = Change::Promote(MemberId(3));
-        assert_eq!(check_strictly(&members, &promote, &reach), Ok(()));
+        assert_eq!(check_strictly(&members, &promote, &peers), Ok(()));
         check("s", &promote, Ok(()));
         check("sn", &promote, Ok(()));
         check("snn", &promote, Err(QuorumRisk::NotEnoughStarted));

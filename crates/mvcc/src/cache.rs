@@ -1,7 +1,7 @@
 //! Recently read versions in memory, by their position. A hit costs neither a search in RocksDB nor a copy.
 //!
 //! INVARIANT: a position names one version forever, so an entry is never stale. Versions that are replaced or compacted
-//! are no longer asked for, and are evicted. A snapshot brings a new keyspace, with a cache of its own.
+//! are no longer asked for, and are evicted. A Raft snapshot brings a new keyspace, with a cache of its own.
 
 use std::cmp::Reverse;
 use std::hash::BuildHasherDefault;
@@ -69,7 +69,7 @@ impl ValueCache {
         self.0.get(&position)
     }
 
-    /// Keeps a version that was read from its row, and returns its value.
+    /// Caches a version that was read from its row, and returns its value.
     pub(crate) fn insert(&self, stored: StoredVersion) -> Bytes {
         let value = stored.value.clone();
         self.0.insert(stored.meta.modified, stored);
@@ -83,15 +83,15 @@ impl Mvcc {
         self.cache.0.weight()
     }
 
-    /// A version from the cache or from its row, in `moment` if there is one. `None` if the row does not exist.
+    /// A version from the cache or from its row, in `snapshot` if there is one. `None` if the row does not exist.
     pub(crate) fn read_version(
         &self,
-        moment: Option<&ReadSnapshot<'_>>,
+        snapshot: Option<&ReadSnapshot<'_>>,
         key: &[u8],
         position: Position,
     ) -> Result<Option<StoredVersion>, ReadError> {
         match self.cache.get(position) {
-            None => self.read_version_row(moment, key, position),
+            None => self.read_version_row(snapshot, key, position),
             cached => Ok(cached),
         }
     }
@@ -132,14 +132,14 @@ impl Mvcc {
 
     fn read_version_row(
         &self,
-        moment: Option<&ReadSnapshot<'_>>,
+        snapshot: Option<&ReadSnapshot<'_>>,
         key: &[u8],
         at: Position,
     ) -> Result<Option<StoredVersion>, ReadError> {
         let mut row_key = Vec::with_capacity(key.len() + 16);
         row::row_key(key, at, &mut row_key);
-        let record: Result<_, StoreError> = match moment {
-            Some(moment) => moment.get(Family::Keys, &row_key),
+        let record: Result<_, StoreError> = match snapshot {
+            Some(snapshot) => snapshot.get(Family::Keys, &row_key),
             None => self.store.get(Family::Keys, &row_key),
         };
         let Some(record) = record? else { return Ok(None) };

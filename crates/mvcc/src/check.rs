@@ -31,16 +31,16 @@ pub fn check(
 ) -> Result<CheckReport, StoreError> {
     let mut check = Checker { checked: CheckReport::default(), damages_max, revision: Revision(u64::MAX) };
     match read_revision_state(store) {
-        Ok(standing) => check.revision = standing.revision,
+        Ok(state) => check.revision = state.revision,
         Err(OpenError::Store(error)) => return Err(error),
         Err(OpenError::Damage(damage)) => check.add_damage(damage),
     }
-    let moment = store.snapshot();
-    let of_keys = check.read_keys(&moment, leased)?;
-    let of_revisions = check.read_revisions(&moment)?;
+    let snapshot = store.snapshot();
+    let of_keys = check.read_keys(&snapshot, leased)?;
+    let of_revisions = check.read_revisions(&snapshot)?;
     if of_keys != of_revisions && check.checked.damages.is_empty() {
-        check.find_orphan_versions(&moment)?;
-        check.find_orphan_changes(&moment)?;
+        check.find_orphan_versions(&snapshot)?;
+        check.find_orphan_changes(&snapshot)?;
     }
     Ok(check.checked)
 }
@@ -78,12 +78,12 @@ impl Checker {
 
     fn read_keys(
         &mut self,
-        moment: &ReadSnapshot<'_>,
+        snapshot: &ReadSnapshot<'_>,
         leased: &mut dyn FnMut(LeaseId, &[u8]),
     ) -> Result<FamilyDigest, StoreError> {
         let mut sum = FamilyDigest::default();
         let (mut prefix, mut key) = (Vec::new(), Vec::new());
-        let mut cursor = moment.scan_bulk(Family::Keys, &Span::default());
+        let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
             self.checked.versions += 1;
             match self.decode_version(row_key, record, &mut key) {
@@ -122,9 +122,9 @@ impl Checker {
         Ok((at, Record::decode(row_key, record)?))
     }
 
-    fn read_revisions(&mut self, moment: &ReadSnapshot<'_>) -> Result<FamilyDigest, StoreError> {
+    fn read_revisions(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<FamilyDigest, StoreError> {
         let mut sum = FamilyDigest::default();
-        let mut cursor = moment.scan_bulk(Family::Revisions, &Span::default());
+        let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
             match Event::decode(row_key, record) {
                 Ok((at, event)) => sum.add(event.key, at, event.kind),
@@ -137,11 +137,11 @@ impl Checker {
     }
 
     /// Reports versions without a change row.
-    fn find_orphan_versions(&mut self, moment: &ReadSnapshot<'_>) -> Result<(), StoreError> {
-        let mut cursor = moment.scan_bulk(Family::Keys, &Span::default());
+    fn find_orphan_versions(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<(), StoreError> {
+        let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
         while let Some((row_key, _)) = cursor.row() {
             let change = row::position_of(row_key).map(Position::to_row_key).unwrap_or_default();
-            if moment.get(Family::Revisions, &change)?.is_none() {
+            if snapshot.get(Family::Revisions, &change)?.is_none() {
                 self.add_damage(Damage::new("a version whose change is missing", Family::Keys, row_key));
             }
             cursor.step();
@@ -150,13 +150,13 @@ impl Checker {
     }
 
     /// Reports changes whose version is missing or of a different kind.
-    fn find_orphan_changes(&mut self, moment: &ReadSnapshot<'_>) -> Result<(), StoreError> {
+    fn find_orphan_changes(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<(), StoreError> {
         let mut version = Vec::new();
-        let mut cursor = moment.scan_bulk(Family::Revisions, &Span::default());
+        let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
             if let Ok((at, event)) = Event::decode(row_key, record) {
                 row::row_key(event.key, at, &mut version);
-                let found = moment.get(Family::Keys, &version)?;
+                let found = snapshot.get(Family::Keys, &version)?;
                 let kind = found.as_ref().and_then(|found| Record::decode(&version, found).ok());
                 match kind.map(|record| record.kind) {
                     Some(kind) if kind == event.kind => {}

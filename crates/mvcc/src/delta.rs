@@ -1,5 +1,5 @@
 //! What has changed in a range since an old revision. With it, the index answers reads at that revision: the keys that
-//! existed then are those that were not modified since, and those whose version of then was replaced since.
+//! existed then are those that were not modified since, and those whose version at that revision was replaced since.
 
 use std::collections::BTreeMap;
 
@@ -40,10 +40,10 @@ impl RangeDelta {
         self.range.end == range.end && self.range.start <= range.start
     }
 
-    /// Reads the changes up to `until`, all of which `moment` has. `None` if they are too many.
+    /// Reads the changes up to `until`, all of which `snapshot` has. `None` if they are too many.
     pub(crate) fn advance(
         mut self,
-        moment: &ReadSnapshot<'_>,
+        snapshot: &ReadSnapshot<'_>,
         until: Revision,
     ) -> Result<Option<Self>, ReadError> {
         if until == self.until {
@@ -51,7 +51,7 @@ impl RangeDelta {
         }
         let after = |revision: Revision| Some(Position::new(revision.next().0, 0).to_row_key().to_vec());
         let span = Span { lower: after(self.until), upper: after(until) };
-        let mut cursor = moment.scan(Family::Revisions, &span, Direction::Forward);
+        let mut cursor = snapshot.scan(Family::Revisions, &span, Direction::Forward);
         while let Some((row_key, record)) = cursor.row() {
             if self.changes_left == 0 || self.bytes > BYTES_MAX {
                 return Ok(None);

@@ -84,7 +84,7 @@ pub enum RequestError {
     FutureRevision,
 }
 
-/// Why a write failed. Everything except a refusal is fatal: the writer must be dropped without publishing.
+/// Why a write failed. Everything except a rejected request is fatal: the writer must be dropped without publishing.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// The request was rejected, and nothing has changed.

@@ -95,7 +95,7 @@ pub struct Changes {
     pub list: Vec<Change>,
 }
 
-/// A part of the history.
+/// Consecutive changes from the history.
 pub struct HistoryChunk {
     /// The first revision in it.
     pub from: Revision,
@@ -118,22 +118,22 @@ impl Mvcc {
         bytes_max: usize,
         previous: bool,
     ) -> Result<HistoryChunk, ReadError> {
-        let (mut piece, _) = self.change_keys(from, 0, changes_max, bytes_max, |_| false)?;
+        let (mut chunk, _) = self.change_keys(from, 0, changes_max, bytes_max, |_| false)?;
         let mut bytes = 0;
-        for change in std::mem::take(&mut piece.list) {
-            if bytes >= bytes_max && piece.list.last().is_some_and(|last| last.revision() < change.revision())
+        for change in std::mem::take(&mut chunk.list) {
+            if bytes >= bytes_max && chunk.list.last().is_some_and(|last| last.revision() < change.revision())
             {
-                piece.until = Revision(change.revision().0 - 1);
+                chunk.until = Revision(change.revision().0 - 1);
                 break;
             }
             let change = self.load(&change)?;
             bytes += change.key.len() + change.value.len();
             if previous {
-                piece.previous.push(self.previous(&change)?);
+                chunk.previous.push(self.previous(&change)?);
             }
-            piece.list.push(change);
+            chunk.list.push(change);
         }
-        Ok(piece)
+        Ok(chunk)
     }
 
     /// Like [`Self::changes`], without reading any value: [`Self::load`] does that for the changes that are wanted.
@@ -154,35 +154,35 @@ impl Mvcc {
             return Err(ReadError::Compacted);
         }
         let until = view.revision.max(Revision(from.0.saturating_sub(1)));
-        let mut piece = HistoryChunk { from, until, list: Vec::new(), previous: Vec::new() };
+        let mut chunk = HistoryChunk { from, until, list: Vec::new(), previous: Vec::new() };
         if from > until {
-            return Ok((piece, 0));
+            return Ok((chunk, 0));
         }
         let span = Span {
             lower: Some(Position::new(from.0, first).to_row_key().to_vec()),
             upper: Some(Position::new(until.next().0, 0).to_row_key().to_vec()),
         };
-        let mut cursor = view.moment.scan(Family::Revisions, &span, Direction::Forward);
+        let mut cursor = view.snapshot.scan(Family::Revisions, &span, Direction::Forward);
         let (mut arena, mut bytes) = (Arena::new(), 0);
         while let Some((row_key, record)) = cursor.row() {
             let (modified, Event { kind, replaced, note, key }) = Event::decode(row_key, record)?;
             let (key, meta) = (arena.store(key), KeyMeta { modified, ..KeyMeta::default() });
             let change = Change { key, kind, meta, value: Bytes::new(), replaced, note, previous: None };
-            if (piece.list.len() >= changes_max || bytes >= bytes_max)
-                && let Some(last) = piece.list.last()
+            if (chunk.list.len() >= changes_max || bytes >= bytes_max)
+                && let Some(last) = chunk.list.last()
             {
                 let is_next = last.revision() < change.revision();
                 if is_next || may_stop(&change) {
-                    piece.until = Revision(modified.main - 1);
-                    return Ok((piece, if is_next { 0 } else { modified.sub }));
+                    chunk.until = Revision(modified.main - 1);
+                    return Ok((chunk, if is_next { 0 } else { modified.sub }));
                 }
             }
             bytes += change.key.len();
-            piece.list.push(change);
+            chunk.list.push(change);
             cursor.step();
         }
         cursor.finish()?;
-        Ok((piece, 0))
+        Ok((chunk, 0))
     }
 
     /// The same change with its value and version. Fails if it was compacted meanwhile.

@@ -94,8 +94,8 @@ impl<'s> Importer<'s> {
         leased: &mut dyn FnMut(LeaseId),
     ) -> Result<(), OpenError> {
         self.write_if_full(0)?;
-        let moment = self.store.snapshot();
-        let mut cursor = moment.scan_bulk(Family::Keys, &Span::default());
+        let snapshot = self.store.snapshot();
+        let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
         let (mut prefix, mut key) = (Vec::new(), Vec::new());
         // The previous row, whose predecessor comes next, if it has one.
         let mut newer: Option<(Position, ChangeKind)> = None;
@@ -190,8 +190,8 @@ pub fn revision_in(store: &Store) -> Result<Revision, OpenError> {
     revision_at(&store.snapshot())
 }
 
-pub(crate) fn revision_at(moment: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
-    let Some(record) = moment.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
+pub(crate) fn revision_at(snapshot: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
+    let Some(record) = snapshot.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
     let [revision] = row::decode_numbers(row::META_REVISION, &record)?;
     Ok(Revision(revision))
 }
@@ -201,8 +201,8 @@ pub fn each_version<B>(
     store: &Store,
     visit: &mut dyn FnMut(&Version<'_>) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, OpenError> {
-    let moment = store.snapshot();
-    let mut cursor = moment.scan_bulk(Family::Revisions, &Span::default());
+    let snapshot = store.snapshot();
+    let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
     let mut changes: Vec<(Position, ChangeKind, Vec<u8>)> = Vec::new();
     loop {
         changes.clear();
@@ -217,7 +217,7 @@ pub fn each_version<B>(
             cursor.finish()?;
             return Ok(ControlFlow::Continue(()));
         }
-        if let ControlFlow::Break(found) = visit_all(&moment, &changes, visit)? {
+        if let ControlFlow::Break(found) = visit_all(&snapshot, &changes, visit)? {
             return Ok(ControlFlow::Break(found));
         }
     }
@@ -225,7 +225,7 @@ pub fn each_version<B>(
 
 /// Reads the rows of these changes together.
 fn visit_all<B>(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     changes: &[(Position, ChangeKind, Vec<u8>)],
     visit: &mut dyn FnMut(&Version<'_>) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, OpenError> {
@@ -242,7 +242,7 @@ fn visit_all<B>(
     let mut found: Vec<Option<(&Vec<u8>, store::Pinned<'_>)>> = Vec::new();
     found.resize_with(changes.len(), || None);
     for ((record, row_key), at) in
-        moment.get_many(Family::Keys, &row_keys)?.into_iter().zip(&row_keys).zip(places)
+        snapshot.get_many(Family::Keys, &row_keys)?.into_iter().zip(&row_keys).zip(places)
     {
         let record = record.ok_or_else(|| Damage::missing(Family::Keys, row_key))?;
         if let Some(place) = found.get_mut(at) {

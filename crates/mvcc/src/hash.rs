@@ -38,7 +38,7 @@ impl Mvcc {
         let compacted = view.compacted.unwrap_or_default();
         let mut history = HistoryHash::new(revision, compacted);
         if revision == compacted {
-            match read_meta_numbers::<3, ReadError>(&view.moment, row::META_HASHED)? {
+            match read_meta_numbers::<3, ReadError>(&view.snapshot, row::META_HASHED)? {
                 Some([at, previous, hash]) if at == revision.0 => {
                     return Ok(HashKv {
                         hash: reported_hash(hash as u32),
@@ -46,16 +46,16 @@ impl Mvcc {
                         revision,
                     });
                 }
-                _ if read_meta_numbers::<3, ReadError>(&view.moment, row::META_SWEPT)?
+                _ if read_meta_numbers::<3, ReadError>(&view.snapshot, row::META_SWEPT)?
                     .is_some_and(|[at, ..]| at == revision.0) => {}
                 _ => {
                     history =
-                        HistoryHash::before_compaction::<ReadError>(&self.store, &view.moment, revision)?
+                        HistoryHash::before_compaction::<ReadError>(&self.store, &view.snapshot, revision)?
                             .unwrap_or(history);
                 }
             }
         }
-        history.advance::<ReadError>(&view.moment, usize::MAX)?;
+        history.advance::<ReadError>(&view.snapshot, usize::MAX)?;
         Ok(HashKv { hash: reported_hash(history.hash), compacted: history.compacted, revision })
     }
 
@@ -68,7 +68,7 @@ impl Mvcc {
             (Family::Revisions, Span::default()),
             (Family::Meta, Span { lower: Some(b"mvcc/".to_vec()), upper: Some(b"mvcc0".to_vec()) }),
         ] {
-            let mut cursor = view.moment.scan(family, &span, Direction::Forward);
+            let mut cursor = view.snapshot.scan(family, &span, Direction::Forward);
             while let Some((row_key, record)) = cursor.row() {
                 hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, row_key), record);
                 cursor.step();
@@ -79,25 +79,25 @@ impl Mvcc {
     }
 }
 
-/// Hashes the v3 keyspace of `moment` with its history, in both column families. Calls `pause` after about `step_bytes`,
+/// Hashes the v3 keyspace of `snapshot` with its history, in both column families. Calls `pause` after about `step_bytes`,
 /// and returns `None` if that returns `false`.
 pub fn hash_stored(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     step_bytes: usize,
     pause: &mut dyn FnMut() -> bool,
 ) -> Result<Option<u32>, ReadError> {
     let [revision] =
-        read_meta_numbers::<1, ReadError>(moment, row::META_REVISION)?.unwrap_or([Revision::FIRST.0]);
-    let [compacted] = read_meta_numbers::<1, ReadError>(moment, row::META_COMPACTED)?.unwrap_or_default();
+        read_meta_numbers::<1, ReadError>(snapshot, row::META_REVISION)?.unwrap_or([Revision::FIRST.0]);
+    let [compacted] = read_meta_numbers::<1, ReadError>(snapshot, row::META_COMPACTED)?.unwrap_or_default();
     let mut history = HistoryHash::new(Revision(revision), Revision(compacted));
-    while !history.advance::<ReadError>(moment, step_bytes)? {
+    while !history.advance::<ReadError>(snapshot, step_bytes)? {
         if !pause() {
             return Ok(None);
         }
     }
     let mut hash = crc32c::crc32c_append(history.hash, &[revision, compacted].map(u64::to_be_bytes).concat());
     let changes = Span { lower: Some(Position::new(compacted + 1, 0).to_row_key().to_vec()), upper: None };
-    let (mut cursor, mut unpaused) = (moment.scan_once(Family::Revisions, &changes), 0);
+    let (mut cursor, mut unpaused) = (snapshot.scan_once(Family::Revisions, &changes), 0);
     while let Some((row_key, record)) = cursor.row() {
         hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, row_key), record);
         unpaused += row_key.len() + record.len();
@@ -113,13 +113,13 @@ pub fn hash_stored(
     Ok(Some(hash))
 }
 
-/// Hashes the versions in `moment` that a range can read at some revision, in one pass. Unlike [`hash_stored`], it leaves
+/// Hashes the versions in `snapshot` that a range can read at some revision, in one pass. Unlike [`hash_stored`], it leaves
 /// out deletions at the compacted revision, which only some releases of etcd keep.
-pub fn hash_readable(moment: &ReadSnapshot<'_>) -> Result<u32, ReadError> {
-    let [compacted] = read_meta_numbers::<1, ReadError>(moment, row::META_COMPACTED)?.unwrap_or_default();
+pub fn hash_readable(snapshot: &ReadSnapshot<'_>) -> Result<u32, ReadError> {
+    let [compacted] = read_meta_numbers::<1, ReadError>(snapshot, row::META_COMPACTED)?.unwrap_or_default();
     let mut history = HistoryHash::new(Revision(u64::MAX), Revision(compacted));
     history.deletions_from = Revision(compacted).next();
-    history.advance::<ReadError>(moment, usize::MAX)?;
+    history.advance::<ReadError>(snapshot, usize::MAX)?;
     Ok(history.hash)
 }
 
@@ -143,13 +143,13 @@ impl HistoryHash {
     /// knows that no sweep for `target` has begun.
     pub(crate) fn before_compaction<E: HashError>(
         store: &Store,
-        moment: &ReadSnapshot<'_>,
+        snapshot: &ReadSnapshot<'_>,
         target: Revision,
     ) -> Result<Option<Self>, E> {
         let is_recorded =
-            read_meta_numbers::<3, E>(moment, row::META_HASHED)?.is_some_and(|[at, ..]| at == target.0);
+            read_meta_numbers::<3, E>(snapshot, row::META_HASHED)?.is_some_and(|[at, ..]| at == target.0);
         let is_wanted = !is_recorded && store.family_bytes(Family::Keys) <= RECORDED_BYTES_MAX;
-        let previous = read_meta_numbers::<2, E>(moment, row::META_PREVIOUS)?
+        let previous = read_meta_numbers::<2, E>(snapshot, row::META_PREVIOUS)?
             .filter(|[at, _]| is_wanted && *at == target.0);
         Ok(previous.map(|[_, previous]| Self::new(target, Revision(previous))))
     }
@@ -169,14 +169,14 @@ impl HistoryHash {
     /// Reads whole keys, until at least `bytes_min` were read. Returns whether the hash is complete.
     pub(crate) fn advance<E: HashError>(
         &mut self,
-        moment: &ReadSnapshot<'_>,
+        snapshot: &ReadSnapshot<'_>,
         bytes_min: usize,
     ) -> Result<bool, E> {
         let (mut prefix, mut bytes) = (Vec::new(), 0);
         // Whether the version that was current at the compacted revision has been seen, for the key of `prefix`.
         let mut met = false;
         let last = Position::end_of(self.until);
-        let mut cursor = moment.scan_once(Family::Keys, &Span { lower: self.next.take(), upper: None });
+        let mut cursor = snapshot.scan_once(Family::Keys, &Span { lower: self.next.take(), upper: None });
         while let Some((row_key, record)) = cursor.row() {
             if row::prefix_of(row_key)? != prefix {
                 if bytes >= bytes_min {
@@ -209,8 +209,11 @@ pub(crate) trait HashError: From<Damage> + From<StoreError> {}
 impl<E: From<Damage> + From<StoreError>> HashError for E {}
 
 fn read_meta_numbers<const N: usize, E: HashError>(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     row_key: &[u8],
 ) -> Result<Option<[u64; N]>, E> {
-    Ok(moment.get(Family::Meta, row_key)?.map(|record| row::decode_numbers(row_key, &record)).transpose()?)
+    Ok(snapshot
+        .get(Family::Meta, row_key)?
+        .map(|record| row::decode_numbers(row_key, &record))
+        .transpose()?)
 }

@@ -41,81 +41,85 @@ pub(crate) fn read_single_key(
     Ok(Some(reply))
 }
 
-/// Fetches the values of entries, which must be in key order and have rows, until the room is used up.
+/// Fetches the values of entries, which must be in key order and have rows, until the budget is used up.
 pub(crate) fn fetch_values(
     cache: &ValueCache,
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     entries: &mut [&mut Entry],
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
     let mut missed = 0;
     for at in 0..entries.len() {
         let Some(cached) = cache.get(entries[at].meta.modified) else { continue };
         if missed < at {
-            fetch_rows(cache, moment, &mut entries[missed..at], room)?;
-            if room.is_used_up() {
+            fetch_rows(cache, snapshot, &mut entries[missed..at], budget)?;
+            if budget.is_used_up() {
                 return Ok(());
             }
         }
-        room.take(cached.value.len());
+        budget.take(cached.value.len());
         entries[at].value = Some(cached.value);
-        if room.is_used_up() {
+        if budget.is_used_up() {
             return Ok(());
         }
         missed = at + 1;
     }
-    fetch_rows(cache, moment, &mut entries[missed..], room)
+    fetch_rows(cache, snapshot, &mut entries[missed..], budget)
 }
 
 /// Like [`fetch_values`], for values that are not in the cache.
 fn fetch_rows(
     cache: &ValueCache,
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     entries: &mut [&mut Entry],
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
-    versions::read(moment, entries, |entry| (&entry.key, entry.meta.modified), &mut |entry, record| {
+    versions::read(snapshot, entries, |entry| (&entry.key, entry.meta.modified), &mut |entry, record| {
         let record = record.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?;
         entry.value = Some(cache.insert(StoredVersion::new(record, entry.meta.modified)));
-        room.take(record.value.len());
-        Ok(if room.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        budget.take(record.value.len());
+        Ok(if budget.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })
 }
 
 /// Visits the state of the keys in a range at the revision `at`.
 pub(crate) fn scan_at_revision(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
     direction: Direction,
     visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
     match direction {
-        Direction::Forward => scan_bounded(moment, range, at, u64::MAX, visit).map(drop),
-        Direction::Backward => scan_backward(moment, range, at, visit),
+        Direction::Forward => scan_bounded(snapshot, range, at, u64::MAX, visit).map(drop),
+        Direction::Backward => scan_backward(snapshot, range, at, visit),
     }
 }
 
 /// Like [`scan_at_revision`] forward, for rows that are unlikely to be read again soon.
 pub(crate) fn scan_uncached(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
     visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
-    scan_forward(moment.scan_once(Family::Keys, &span_of(range)), at, u64::MAX, visit).map(drop)
+    scan_forward(snapshot.scan_once(Family::Keys, &span_of(range)), at, u64::MAX, visit).map(drop)
 }
 
 /// Like [`scan_at_revision`] forward. After `absent_max` keys that do not exist at `at`, it returns the rest of the range instead.
 pub(crate) fn scan_bounded(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
     absent_max: u64,
     visit: &mut KeyVisitor<'_>,
 ) -> Result<Option<KeyRange>, ReadError> {
-    let next =
-        scan_forward(moment.scan(Family::Keys, &span_of(range), Direction::Forward), at, absent_max, visit)?;
+    let next = scan_forward(
+        snapshot.scan(Family::Keys, &span_of(range), Direction::Forward),
+        at,
+        absent_max,
+        visit,
+    )?;
     Ok(next.map(|start| KeyRange { start, end: range.end.clone() }))
 }
 
@@ -182,14 +186,14 @@ fn scan_forward(
 
 /// Uses two cursors, since the newest row of a key comes first: one finds the keys, the other the versions.
 fn scan_backward(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
     visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
     let span = span_of(range);
-    let mut keys = moment.scan(Family::Keys, &span, Direction::Backward);
-    let mut versions = moment.scan(Family::Keys, &span, Direction::Forward);
+    let mut keys = snapshot.scan(Family::Keys, &span, Direction::Backward);
+    let mut versions = snapshot.scan(Family::Keys, &span, Direction::Forward);
     let (mut prefix, mut key, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(row_key) = keys.key() {
         prefix.clear();

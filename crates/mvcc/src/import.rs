@@ -1,6 +1,6 @@
 //! Imports a history from a file that has it in the order of the changes, while the store needs it in the order of keys.
 //!
-//! Only keys and the places of values are collected and sorted. Each value is then read from its place, and written once,
+//! Only keys and the offsets of values are collected and sorted. Each value is then read from its offset, and written once,
 //! into its final file. A history whose keys exceed the memory limit is imported in several runs, which RocksDB merges.
 //!
 //! INVARIANT: the rows are the same as those that [`crate::Importer`] writes.
@@ -74,7 +74,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
         self.write_run()
     }
 
-    /// Adds a version, which must be later than the previous one. `value_offset` is the place of its value in the file,
+    /// Adds a version, which must be later than the previous one. `value_offset` is the offset of its value in the file,
     /// if it can be read from there.
     pub fn add(&mut self, version: &Version<'_>, value_offset: Option<u64>) -> Result<(), E> {
         if self.bytes.len() + self.pending.len() * size_of::<PendingVersion>() >= self.run_bytes_max {
@@ -198,8 +198,8 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
 
 /// Reads the lease of the newest version of every key.
 fn attached_leases(store: &Store) -> Result<BTreeSet<LeaseId>, OpenError> {
-    let moment = store.snapshot();
-    let mut cursor = moment.scan_bulk(Family::Keys, &Span::default());
+    let snapshot = store.snapshot();
+    let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
     let (mut leases, mut prefix) = (BTreeSet::new(), Vec::new());
     while let Some((row_key, record)) = cursor.row() {
         let lease = Record::decode(row_key, record)?.lease;
@@ -261,9 +261,11 @@ mod tests {
         let (revision, compacted) = (Revision(300), Some(Revision(2)));
 
         let expected = Store::open(Path::new("/intake"), &Options::in_memory()).expect("opens");
-        let (mut intake, mut leases) = (Importer::new(&expected), BTreeSet::new());
-        versions.iter().try_for_each(|(version, _)| intake.add(version)).expect("taken");
-        intake.finish_with_changes(revision, compacted, &mut |lease| leases.extend([lease])).expect("linked");
+        let (mut importer, mut leases) = (Importer::new(&expected), BTreeSet::new());
+        versions.iter().try_for_each(|(version, _)| importer.add(version)).expect("taken");
+        importer
+            .finish_with_changes(revision, compacted, &mut |lease| leases.extend([lease]))
+            .expect("linked");
 
         let read_at = |offset: u64, into: &mut [u8]| -> Result<(), OpenError> {
             into.copy_from_slice(&file[offset as usize..][..into.len()]);

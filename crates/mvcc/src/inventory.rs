@@ -1,8 +1,8 @@
 //! The inventory: a periodically saved list of all live keys with their metadata, so that a member with a large
 //! database can start without reading the whole history.
 //!
-//! It is written in pieces while the writer continues, so it is not a snapshot: each key is listed as of some revision
-//! between `after`, the revision before the first piece, and `until`, the revision after the last one. When the
+//! It is written in chunks while the writer continues, so it is not a snapshot: each key is listed as of some revision
+//! between `after`, the revision before the first chunk, and `until`, the revision after the last one. When the
 //! inventory is loaded, all keys that were changed after `after` are looked up in the rows.
 //!
 //! INVARIANT: an inventory is used only if the rows of all changes after `after` still exist, and `until` is not
@@ -50,12 +50,12 @@ impl KeyInventory {
     /// Starts to load an inventory that was taken from revision `after` to `until`. Returns `None` if it cannot be
     /// used.
     pub fn begin(store: &Store, after: Revision, until: Revision) -> Result<Option<Self>, OpenError> {
-        let moment = store.snapshot();
-        if until > revision_at(&moment)? || sweep::swept_revision(store)? > after {
+        let snapshot = store.snapshot();
+        if until > revision_at(&snapshot)? || sweep::swept_revision(store)? > after {
             return Ok(None);
         }
         let span = Span { lower: Some(Position::new(after.next().0, 0).to_row_key().to_vec()), upper: None };
-        let mut cursor = moment.scan_once(Family::Revisions, &span);
+        let mut cursor = snapshot.scan_once(Family::Revisions, &span);
         let mut changed = Vec::new();
         while let Some((row_key, record)) = cursor.row() {
             if changed.len() == CHANGES_MAX {
@@ -80,8 +80,8 @@ impl KeyInventory {
     }
 
     /// Returns the index for the current revision.
-    pub(crate) fn into_index(mut self, moment: &ReadSnapshot<'_>) -> Result<Index, OpenError> {
-        let mut cursor = moment.scan(Family::Keys, &Span::default(), Direction::Forward);
+    pub(crate) fn into_index(mut self, snapshot: &ReadSnapshot<'_>) -> Result<Index, OpenError> {
+        let mut cursor = snapshot.scan(Family::Keys, &Span::default(), Direction::Forward);
         let mut newest = Vec::new();
         for key in &self.changed {
             row::row_key(key, Position::end_of(Revision(u64::MAX)), &mut newest);

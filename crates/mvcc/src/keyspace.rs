@@ -42,7 +42,7 @@ pub struct IndexPart<'a> {
     revision: Revision,
 }
 
-/// A part of the index.
+/// A part of the index that was read.
 pub struct LoadedIndexPart {
     index: Index,
     leased_keys: Vec<(LeaseId, Box<[u8]>)>,
@@ -145,7 +145,7 @@ impl Mvcc {
     fn range_in(
         &self,
         query: &RangeQuery,
-        room: &ResponseBudget,
+        budget: &ResponseBudget,
     ) -> Result<(Revision, RangeReply), ReadError> {
         if query.at.is_none()
             && let Some(key) = query.range.as_single()
@@ -153,7 +153,7 @@ impl Mvcc {
             return self.read_single_key(key, query);
         }
         let view = self.view();
-        let reply = view.range(query, room)?;
+        let reply = view.range(query, budget)?;
         Ok((view.revision, reply))
     }
 
@@ -190,8 +190,8 @@ impl Mvcc {
         let state = self.state.read();
         // Taken under the lock, before any sweep for a later compaction can start. So the snapshot contains every row
         // that can be read at this revision, however long the read takes.
-        let moment = self.store.snapshot();
-        View::new(self, moment, &state)
+        let snapshot = self.store.snapshot();
+        View::new(self, snapshot, &state)
     }
 
     /// Updates the copies of the state's values. The caller holds the lock of the state.
@@ -228,9 +228,9 @@ fn load_state(
     read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
     leased: &mut dyn FnMut(LeaseId, &[u8]),
 ) -> Result<PublishedState, OpenError> {
-    let moment = store.snapshot();
-    let revision = revision_at(&moment)?;
-    let compacted = match moment.get(Family::Meta, row::META_COMPACTED)? {
+    let snapshot = store.snapshot();
+    let revision = revision_at(&snapshot)?;
+    let compacted = match snapshot.get(Family::Meta, row::META_COMPACTED)? {
         Some(record) => {
             let [compacted] = row::decode_numbers(row::META_COMPACTED, &record)?;
             Some(Revision(compacted))
@@ -241,7 +241,7 @@ fn load_state(
         return Err(Damage::new("compacted beyond the revision", Family::Meta, row::META_COMPACTED).into());
     }
     if let Some(inventory) = inventory {
-        let index = inventory.into_index(&moment)?;
+        let index = inventory.into_index(&snapshot)?;
         inventory::each_leased_key(&index, leased);
         return Ok(PublishedState { index, revision, compacted });
     }
@@ -274,13 +274,13 @@ fn split_key_spans(store: &Store, parts_max: usize) -> Result<Vec<Span>, OpenErr
 
 /// Reads the newest row of every key, skipping the older ones.
 fn load_index(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     span: &Span,
     revision: Revision,
 ) -> Result<LoadedIndexPart, OpenError> {
     let mut leased_keys = Vec::new();
     let mut index = Index::new();
-    let mut cursor = moment.scan_bulk(Family::Keys, span);
+    let mut cursor = snapshot.scan_bulk(Family::Keys, span);
     let (mut prefix, mut key) = (Vec::new(), Vec::new());
     while let Some((row_key, record)) = cursor.row() {
         prefix.clear();

@@ -22,6 +22,8 @@ mod cache;
 mod check;
 mod count_cache;
 mod delta;
+#[doc(hidden)]
+mod deprecated;
 mod error;
 mod estimate;
 mod events;
@@ -43,6 +45,8 @@ mod view;
 mod writer;
 
 pub use check::{CheckReport, check};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::{Damage, OpenError, ReadError, RequestError, SweepError, WriteError};
 pub use estimate::Estimate;
 pub use events::{Change, Changes, HistoryChunk};

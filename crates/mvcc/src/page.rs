@@ -66,7 +66,7 @@ impl Mvcc {
         if limits.keys_only {
             view.at(at).visit(range, Direction::Forward, &mut visit)?;
         } else {
-            history::scan_uncached(&view.moment, range, at, &mut visit)?;
+            history::scan_uncached(&view.snapshot, range, at, &mut visit)?;
         }
         Ok(page)
     }

@@ -43,18 +43,18 @@ impl PrefixSample {
     /// The same prefixes, grouped by the first part (`/a/`).
     pub fn by_first_part(&self) -> Vec<(Bytes, SpaceUsage)> {
         let mut merged: BTreeMap<Bytes, SpaceUsage> = BTreeMap::new();
-        for (prefix, shares) in &self.prefixes {
+        for (prefix, usage) in &self.prefixes {
             let slash = prefix.iter().skip(1).position(|byte| *byte == b'/');
             let whole = merged.entry(prefix.slice(..slash.map_or(0, |at| at + 2))).or_default();
-            whole.live += shares.live;
-            whole.history += shares.history;
+            whole.live += usage.live;
+            whole.history += usage.history;
         }
         sort_by_size(merged)
     }
 
     /// The percentage that a prefix uses.
-    pub fn share_percent(&self, shares: &SpaceUsage) -> u64 {
-        percent(shares.live + shares.history, self.whole.live + self.whole.history)
+    pub fn share_percent(&self, usage: &SpaceUsage) -> u64 {
+        percent(usage.live + usage.history, self.whole.live + self.whole.history)
     }
 }
 
@@ -65,19 +65,19 @@ fn percent(part: u64, whole: u64) -> u64 {
 impl Mvcc {
     /// Samples about `rows_max` rows, spread over all keys.
     pub fn sample_prefixes(&self, rows_max: usize) -> Result<PrefixSample, ReadError> {
-        let places = self.store.split_points(Family::Keys, SAMPLE_POINTS_MAX)?;
-        let rows_each = rows_max / (places.len() + 1);
+        let points = self.store.split_points(Family::Keys, SAMPLE_POINTS_MAX)?;
+        let rows_each = rows_max / (points.len() + 1);
         let mut by_prefix: BTreeMap<Bytes, SpaceUsage> = BTreeMap::new();
         let mut whole = SpaceUsage::default();
         let bounds = |at: usize| Span {
-            lower: at.checked_sub(1).and_then(|before| places.get(before).cloned()),
-            upper: places.get(at).cloned(),
+            lower: at.checked_sub(1).and_then(|before| points.get(before).cloned()),
+            upper: points.get(at).cloned(),
         };
-        let moment = self.store.snapshot();
+        let snapshot = self.store.snapshot();
         let mut key = Vec::new();
-        for at in 0..=places.len() {
+        for at in 0..=points.len() {
             let span = bounds(at);
-            let mut cursor = moment.scan_once(Family::Keys, &span);
+            let mut cursor = snapshot.scan_once(Family::Keys, &span);
             for _ in 0..rows_each {
                 let Some((row_key, record)) = cursor.row() else { break };
                 row::unescape(row::prefix_of(row_key)?, &mut key)?;
@@ -92,8 +92,8 @@ impl Mvcc {
                     _ => prefix,
                 };
                 let bytes = (row_key.len() + record.len()) as u64;
-                for shares in [&mut whole, by_prefix.entry(prefix).or_default()] {
-                    *(if is_live { &mut shares.live } else { &mut shares.history }) += bytes;
+                for usage in [&mut whole, by_prefix.entry(prefix).or_default()] {
+                    *(if is_live { &mut usage.live } else { &mut usage.history }) += bytes;
                 }
                 cursor.step();
             }
@@ -106,7 +106,7 @@ impl Mvcc {
 /// Sorts by size, largest first.
 fn sort_by_size(prefixes: BTreeMap<Bytes, SpaceUsage>) -> Vec<(Bytes, SpaceUsage)> {
     let mut prefixes: Vec<_> = prefixes.into_iter().collect();
-    prefixes.sort_by_key(|(_, shares)| Reverse(shares.live + shares.history));
+    prefixes.sort_by_key(|(_, usage)| Reverse(usage.live + usage.history));
     prefixes
 }
 
@@ -169,13 +169,13 @@ mod tests {
         writer.stage(&mut batch);
         store.write(batch).expect("written");
         writer.publish();
-        let survey = mvcc.sample_prefixes(1_000).expect("readable");
-        let names: Vec<_> = survey.prefixes.iter().map(|(prefix, _)| prefix.as_ref()).collect();
+        let sample = mvcc.sample_prefixes(1_000).expect("readable");
+        let names: Vec<_> = sample.prefixes.iter().map(|(prefix, _)| prefix.as_ref()).collect();
         assert_eq!(names, [&b"/often/1/"[..], b"/seldom/1/", b"/gone/1/"]);
-        let (live, history) = (survey.whole.live / 1000, survey.whole.history / 1000);
-        assert_eq!((live, history), (3, 9), "{survey:?}");
-        assert_eq!(survey.history_percent(), 75);
-        assert_eq!(survey.prefixes[2].1.live, 0, "a deleted key is history");
-        assert_eq!(survey.by_first_part()[0].0.as_ref(), b"/often/");
+        let (live, history) = (sample.whole.live / 1000, sample.whole.history / 1000);
+        assert_eq!((live, history), (3, 9), "{sample:?}");
+        assert_eq!(sample.history_percent(), 75);
+        assert_eq!(sample.prefixes[2].1.live, 0, "a deleted key is history");
+        assert_eq!(sample.by_first_part()[0].0.as_ref(), b"/often/");
     }
 }

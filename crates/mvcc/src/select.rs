@@ -23,7 +23,7 @@ const PAIR_BYTES: usize = 16;
 /// The minimum and maximum size of an allocation for many small values.
 const ARENA_BYTES: (usize, usize) = (1 << 10, 64 << 10);
 
-/// Receives each visited key: its name, its metadata, and its value if the source has it at hand.
+/// Receives each visited key: its name, its metadata, and its value if the source has already read it.
 pub(crate) type KeyVisitor<'a> = dyn FnMut(&[u8], KeyMeta, Option<&[u8]>) -> ControlFlow<()> + 'a;
 
 /// A set of keys, each in one version.
@@ -37,8 +37,8 @@ pub(crate) trait KeySource {
         direction: Direction,
         visit: &mut KeyVisitor<'_>,
     ) -> Result<(), ReadError>;
-    /// Fetches the missing values of entries, which are in key order, until the room is used up: at least one.
-    fn fetch_missing(&self, entries: &mut [&mut Entry], room: &ResponseBudget) -> Result<(), ReadError>;
+    /// Fetches the missing values of entries, which are in key order, until the budget is used up: at least one.
+    fn fetch_missing(&self, entries: &mut [&mut Entry], budget: &ResponseBudget) -> Result<(), ReadError>;
 }
 
 /// A key of the result.
@@ -78,19 +78,19 @@ impl Arena {
         Self { buffer: BytesMut::new(), next_bytes: ARENA_BYTES.0 }
     }
 
-    pub(crate) fn store(&mut self, piece: &[u8]) -> Bytes {
-        if piece.is_empty() {
+    pub(crate) fn store(&mut self, chunk: &[u8]) -> Bytes {
+        if chunk.is_empty() {
             return Bytes::new();
         }
-        if piece.len() > self.buffer.capacity() {
-            if piece.len() * 4 > self.next_bytes {
+        if chunk.len() > self.buffer.capacity() {
+            if chunk.len() * 4 > self.next_bytes {
                 self.next_bytes = (self.next_bytes * 2).min(ARENA_BYTES.1);
-                return Bytes::copy_from_slice(piece);
+                return Bytes::copy_from_slice(chunk);
             }
             self.buffer = BytesMut::with_capacity(self.next_bytes);
             self.next_bytes = (self.next_bytes * 2).min(ARENA_BYTES.1);
         }
-        self.buffer.extend_from_slice(piece);
+        self.buffer.extend_from_slice(chunk);
         self.buffer.split().freeze()
     }
 }
@@ -99,7 +99,7 @@ impl Arena {
 pub(crate) fn range(
     source: &dyn KeySource,
     query: &RangeQuery,
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<RangeReply, ReadError> {
     if query.range.is_empty() {
         return Ok(RangeReply::default());
@@ -108,14 +108,14 @@ pub(crate) fn range(
         return Ok(RangeReply { kvs: Vec::new(), more: false, count: source.count(&query.range)? });
     }
     if !is_in_key_order(query) {
-        return sorted_range(source, query, room);
+        return sorted_range(source, query, budget);
     }
     if query.limit == 0 {
-        let kvs = first_pairs(source, &query.range, usize::MAX, query.keys_only, room)?;
+        let kvs = first_pairs(source, &query.range, usize::MAX, query.keys_only, budget)?;
         return Ok(RangeReply { more: false, count: kvs.len() as u64, kvs });
     }
     let count = source.count(&query.range)?;
-    let kvs = first_pairs(source, &query.range, limit_of(query), query.keys_only, room)?;
+    let kvs = first_pairs(source, &query.range, limit_of(query), query.keys_only, budget)?;
     Ok(RangeReply { more: count > kvs.len() as u64, kvs, count })
 }
 
@@ -130,19 +130,20 @@ pub(crate) fn first_pairs(
     range: &KeyRange,
     limit: usize,
     keys_only: bool,
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<Vec<KeyValue>, ReadError> {
     let mut kvs: Vec<KeyValue> = Vec::new();
     let mut rest = range.clone();
     loop {
         let page_max = PAGE_KEYS_MAX.min(limit - kvs.len());
-        let Listing { mut entries, bytes, .. } = list_page(source, &rest, page_max, !keys_only, room.left())?;
-        room.take(bytes);
+        let Listing { mut entries, bytes, .. } =
+            list_page(source, &rest, page_max, !keys_only, budget.left())?;
+        budget.take(bytes);
         let is_last = entries.len() < page_max || entries.len() == limit - kvs.len();
-        if !keys_only && !room.is_used_up() {
-            fetch_missing(source, &mut entries, room)?;
+        if !keys_only && !budget.is_used_up() {
+            fetch_missing(source, &mut entries, budget)?;
         }
-        if room.should_truncate() && limit != usize::MAX {
+        if budget.should_truncate() && limit != usize::MAX {
             if kvs.is_empty() {
                 // Values are fetched in the order of the keys.
                 let whole = entries.iter().take_while(|entry| keys_only || entry.value.is_some()).count();
@@ -152,7 +153,7 @@ pub(crate) fn first_pairs(
                 return Ok(kvs);
             }
         }
-        room.check()?;
+        budget.check()?;
         kvs.extend(entries.into_iter().map(Entry::into_kv));
         match kvs.last() {
             Some(last) if !is_last && range.as_single().is_none() => rest.start = next_key(&last.key),
@@ -161,13 +162,13 @@ pub(crate) fn first_pairs(
     }
 }
 
-/// Passes the pairs of a range to `look` in key order, until it breaks. Keeps few of them in memory at the same time, and
-/// holds no lock while it calls `look`.
+/// Passes the pairs of a range to `visit` in key order, until it breaks. Keeps few of them in memory at the same time, and
+/// holds no lock while it calls `visit`.
 pub(crate) fn for_each_pair(
     source: &dyn KeySource,
     range: &KeyRange,
     values: bool,
-    look: &mut dyn FnMut(&Entry) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(&Entry) -> ControlFlow<()>,
 ) -> Result<(), ReadError> {
     let mut rest = range.clone();
     loop {
@@ -184,7 +185,7 @@ pub(crate) fn for_each_pair(
                 ready = entries.iter().take_while(|entry| entry.value.is_some()).count();
             }
             for entry in entries.drain(..ready) {
-                if look(&entry).is_break() {
+                if visit(&entry).is_break() {
                     return Ok(());
                 }
             }
@@ -204,12 +205,12 @@ pub(crate) fn keys(source: &dyn KeySource, range: &KeyRange) -> Result<Vec<Entry
 pub(crate) fn fill_values(
     source: &dyn KeySource,
     entries: &mut [Entry],
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
-    room.take(entries.iter().map(Entry::bytes).sum());
-    room.check()?;
-    fetch_missing(source, entries, room)?;
-    room.check()
+    budget.take(entries.iter().map(Entry::bytes).sum());
+    budget.check()?;
+    fetch_missing(source, entries, budget)?;
+    budget.check()
 }
 
 /// Whether a version is within the revision bounds of the query.
@@ -226,7 +227,7 @@ fn limit_of(query: &RangeQuery) -> usize {
     if query.limit == 0 { usize::MAX } else { usize::try_from(query.limit).unwrap_or(usize::MAX) }
 }
 
-/// Copies of keys, and of values if they are wanted and at hand.
+/// Copies of keys, and of values if they are wanted and already read.
 struct Listing {
     entries: Vec<Entry>,
     arena: Arena,
@@ -261,8 +262,8 @@ impl Listing {
     }
 }
 
-/// Up to `keys_max` keys of a range in order, or fewer if they reach `bytes_max`. Values are only included if they are at
-/// hand.
+/// Up to `keys_max` keys of a range in order, or fewer if they reach `bytes_max`. Values are only included if they are
+/// already read.
 fn list_page(
     source: &dyn KeySource,
     range: &KeyRange,
@@ -273,8 +274,8 @@ fn list_page(
     let mut listing = Listing::new(values);
     source.visit(range, Direction::Forward, &mut |key, meta, value| {
         listing.push(key, meta, value);
-        let goes_on = listing.entries.len() < keys_max && listing.bytes < bytes_max;
-        if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        let has_more = listing.entries.len() < keys_max && listing.bytes < bytes_max;
+        if has_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     Ok(listing)
 }
@@ -283,15 +284,15 @@ fn list_page(
 fn sorted_range(
     source: &dyn KeySource,
     query: &RangeQuery,
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<RangeReply, ReadError> {
     let limit = limit_of(query);
     // One entry more than the limit shows whether there is more.
     let enough = limit.saturating_add(1);
     let mut entries = if query.target == SortTarget::Key {
-        top_by_key(source, query, enough, room)?
+        top_by_key(source, query, enough, budget)?
     } else {
-        top_by_sort_target(source, query, enough, room)?
+        top_by_sort_target(source, query, enough, budget)?
     };
     let more = entries.len() > limit;
     entries.truncate(limit);
@@ -300,17 +301,17 @@ fn sorted_range(
             entry.value = Some(Bytes::new());
         }
     }
-    fill_values(source, &mut entries, room)?;
+    fill_values(source, &mut entries, budget)?;
     let kvs = entries.into_iter().map(Entry::into_kv).collect();
     Ok(RangeReply { kvs, more, count: source.count(&query.range)? })
 }
 
-/// The first `enough` entries in the order of their keys, ascending or descending, that the filters admit.
+/// The first `enough` entries in the order of their keys, ascending or descending, that pass the filters.
 fn top_by_key(
     source: &dyn KeySource,
     query: &RangeQuery,
     enough: usize,
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<Vec<Entry>, ReadError> {
     let is_down = query.order == SortOrder::Descend;
     let direction = if is_down { Direction::Backward } else { Direction::Forward };
@@ -319,10 +320,10 @@ fn top_by_key(
         if passes_filters(query, &meta) {
             listing.push(key, meta, value);
         }
-        let goes_on = listing.entries.len() < enough && listing.bytes < room.left();
-        if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        let has_more = listing.entries.len() < enough && listing.bytes < budget.left();
+        if has_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    if listing.bytes >= room.left() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
+    if listing.bytes >= budget.left() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
 }
 
 /// The first `enough` entries in another order. Every key must be visited, but not kept. Without a direction and without
@@ -331,14 +332,14 @@ fn top_by_sort_target(
     source: &dyn KeySource,
     query: &RangeQuery,
     enough: usize,
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<Vec<Entry>, ReadError> {
     let by_value = query.target == SortTarget::Value;
     let order = |left: &Entry, right: &Entry| compare(query, left, right);
     let many = enough.max(PAGE_KEYS_MAX).saturating_mul(2);
     let mut listing = Listing::new(by_value);
     // Sorting costs no more than visiting if much was added since the last time.
-    let mut heavy = room.left();
+    let mut sort_at_bytes = budget.left();
     let mut keys_left =
         if query.order == SortOrder::None && !is_filtered(query) { enough } else { usize::MAX };
     for_each_pair(source, &query.range, by_value, &mut |entry| {
@@ -347,15 +348,15 @@ fn top_by_sort_target(
         if passes_filters(query, &entry.meta) {
             listing.push(&entry.key, entry.meta, entry.value.as_deref());
         }
-        if listing.entries.len() < many && listing.bytes < heavy {
+        if listing.entries.len() < many && listing.bytes < sort_at_bytes {
             return ControlFlow::Continue(());
         }
         listing.keep_first(enough, order);
-        heavy = room.left().saturating_add(listing.bytes);
-        if listing.bytes < room.left() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        sort_at_bytes = budget.left().saturating_add(listing.bytes);
+        if listing.bytes < budget.left() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     listing.keep_first(enough, order);
-    if listing.bytes >= room.left() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
+    if listing.bytes >= budget.left() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
 }
 
 /// The sort is stable, so equal entries stay in key order.
@@ -370,17 +371,17 @@ fn compare(query: &RangeQuery, left: &Entry, right: &Entry) -> Ordering {
     if query.order == SortOrder::Descend { ascending.reverse() } else { ascending }
 }
 
-/// Fetches the missing values in key order, whatever the order of the entries is, until the room is used up.
+/// Fetches the missing values in key order, whatever the order of the entries is, until the budget is used up.
 fn fetch_missing(
     source: &dyn KeySource,
     entries: &mut [Entry],
-    room: &ResponseBudget,
+    budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
     let mut missing: Vec<&mut Entry> = entries.iter_mut().filter(|entry| entry.value.is_none()).collect();
     if !missing.is_sorted_by(|left, right| left.key < right.key) {
         missing.sort_by(|left, right| left.key.cmp(&right.key));
     }
-    if missing.is_empty() { Ok(()) } else { source.fetch_missing(&mut missing, room) }
+    if missing.is_empty() { Ok(()) } else { source.fetch_missing(&mut missing, budget) }
 }
 
 /// The smallest key greater than `key`.

@@ -19,7 +19,7 @@ use crate::{Damage, Mvcc, OpenError, SweepError};
 /// After this many deleted versions, a sweep starts a flush instead of waiting for RocksDB to do it.
 const FLUSH_VERSIONS_MIN: usize = 50_000;
 
-/// The progress of a sweep.
+/// The result of one step of a sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SweepResult {
     /// Whether nothing is left to delete for the current compaction.
@@ -112,14 +112,14 @@ impl Mvcc {
     /// Takes one step to record the hash at `target`, for which the rows are needed that the sweep will delete. Returns
     /// whether the sweep may begin.
     fn record_hash(&self, under_way: &mut Option<HistoryHash>, target: Revision) -> Result<bool, SweepError> {
-        let moment = self.store.snapshot();
+        let snapshot = self.store.snapshot();
         let hash = match under_way.take() {
             // Compactions that follow each other this quickly must not keep the sweep from ever beginning.
             Some(hash) => Some(hash).filter(|hash| hash.until() == target),
-            None => HistoryHash::before_compaction::<SweepError>(&self.store, &moment, target)?,
+            None => HistoryHash::before_compaction::<SweepError>(&self.store, &snapshot, target)?,
         };
         let Some(mut hash) = hash else { return Ok(true) };
-        if !hash.advance::<SweepError>(&moment, HASH_STEP_BYTES)? {
+        if !hash.advance::<SweepError>(&snapshot, HASH_STEP_BYTES)? {
             *under_way = Some(hash);
             return Ok(false);
         }

@@ -32,7 +32,7 @@ impl TxnPlan {
 }
 
 /// Answers a read-only transaction at the revision of the view.
-pub(crate) fn read(view: &View<'_>, txn: &Txn, room: &ResponseBudget) -> Result<TxnReply, ReadError> {
+pub(crate) fn read(view: &View<'_>, txn: &Txn, budget: &ResponseBudget) -> Result<TxnReply, ReadError> {
     let succeeded = all_compares_hold(&view.at(view.revision), &txn.compare)?;
     let plan = TxnPlan { succeeded, nested: Vec::new() };
     let queries = plan.branch(txn).iter().filter_map(|op| match op {
@@ -44,7 +44,7 @@ pub(crate) fn read(view: &View<'_>, txn: &Txn, room: &ResponseBudget) -> Result<
         resolve_revision(query.at, view.revision, view.compacted)?;
     }
     let answer = |query: &&RangeQuery| {
-        Ok(TxnResponse { revision: view.revision, reply: OpReply::Range(view.range(query, room)?) })
+        Ok(TxnResponse { revision: view.revision, reply: OpReply::Range(view.range(query, budget)?) })
     };
     let responses = queries.iter().map(answer).collect::<Result<_, ReadError>>()?;
     Ok(TxnReply { succeeded, responses })
@@ -97,7 +97,7 @@ pub(crate) fn run(
     for op in branch {
         let reply = match op {
             TxnOp::Range(query) => {
-                let reply = writer.read_for_response(|writer, room| writer.read(query, room))?;
+                let reply = writer.read_for_response(|writer, budget| writer.read(query, budget))?;
                 OpReply::Range(reply.unwrap_or_default())
             }
             TxnOp::Put(put) => OpReply::Put(writer.put_in(request, put)?),
@@ -114,20 +114,20 @@ pub(crate) fn run(
     Ok(TxnReply { succeeded: plan.succeeded, responses })
 }
 
-/// Calls `look` for every operation of the selected branches, in order.
+/// Calls `visit` for every operation of the selected branches, in order.
 fn for_each_op(
     txn: &Txn,
     plan: &TxnPlan,
-    look: &mut dyn FnMut(&TxnOp) -> Result<(), WriteError>,
+    visit: &mut dyn FnMut(&TxnOp) -> Result<(), WriteError>,
 ) -> Result<(), WriteError> {
     let mut nested = plan.nested.iter();
     for op in plan.branch(txn) {
         match op {
             TxnOp::Txn(inner) => {
                 let plan = nested.next().expect("a plan has one entry per nested transaction");
-                for_each_op(inner, plan, look)?;
+                for_each_op(inner, plan, visit)?;
             }
-            op => look(op)?,
+            op => visit(op)?,
         }
     }
     Ok(())
@@ -145,17 +145,17 @@ fn all_compares_hold(source: &dyn KeySource, compares: &[Compare]) -> Result<boo
 fn compare_holds(source: &dyn KeySource, compare: &Compare) -> Result<bool, ReadError> {
     let by_value = matches!(compare.target, CompareTarget::Value(_));
     let mut verdict = None;
-    let mut look = |meta: &KeyMeta, value: &[u8]| {
-        let is_so = compare_version(compare, meta, value);
-        verdict = Some(is_so);
-        if is_so { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    let mut visit = |meta: &KeyMeta, value: &[u8]| {
+        let holds = compare_version(compare, meta, value);
+        verdict = Some(holds);
+        if holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     if by_value {
         select::for_each_pair(source, &compare.range, true, &mut |entry| {
-            look(&entry.meta, entry.value.as_deref().unwrap_or_default())
+            visit(&entry.meta, entry.value.as_deref().unwrap_or_default())
         })?;
     } else {
-        source.visit(&compare.range, Direction::Forward, &mut |_, meta, _| look(&meta, b""))?;
+        source.visit(&compare.range, Direction::Forward, &mut |_, meta, _| visit(&meta, b""))?;
     }
     Ok(verdict.unwrap_or_else(|| !by_value && compare_version(compare, &KeyMeta::default(), b"")))
 }

@@ -37,20 +37,20 @@ pub(crate) struct PublishedState {
 /// A consistent view of the keyspace.
 pub(crate) struct View<'a> {
     mvcc: &'a Mvcc,
-    pub(crate) moment: ReadSnapshot<'a>,
+    pub(crate) snapshot: ReadSnapshot<'a>,
     /// The revision that was current when the view was created.
     pub(crate) revision: Revision,
     pub(crate) compacted: Option<Revision>,
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn new(mvcc: &'a Mvcc, moment: ReadSnapshot<'a>, state: &PublishedState) -> Self {
-        Self { mvcc, moment, revision: state.revision, compacted: state.compacted }
+    pub(crate) fn new(mvcc: &'a Mvcc, snapshot: ReadSnapshot<'a>, state: &PublishedState) -> Self {
+        Self { mvcc, snapshot, revision: state.revision, compacted: state.compacted }
     }
 
-    pub(crate) fn range(&self, query: &RangeQuery, room: &ResponseBudget) -> Result<RangeReply, ReadError> {
+    pub(crate) fn range(&self, query: &RangeQuery, budget: &ResponseBudget) -> Result<RangeReply, ReadError> {
         let at = resolve_revision(query.at, self.revision, self.compacted)?;
-        let reply = select::range(&self.at(at), query, room)?;
+        let reply = select::range(&self.at(at), query, budget)?;
         if reply.more && query.at.is_some() && select::is_in_key_order(query) {
             self.mvcc.page_counts.insert(at, &query.range.end, &reply);
         }
@@ -87,12 +87,12 @@ pub(crate) struct ViewAt<'a> {
 
 impl ViewAt<'_> {
     /// Reads from the index, if it is at the same revision.
-    fn with_index<T>(&self, ask: impl FnOnce(&PublishedState) -> T) -> Option<T> {
+    fn with_index<T>(&self, read: impl FnOnce(&PublishedState) -> T) -> Option<T> {
         if self.at != self.view.revision {
             return None;
         }
         let state = self.view.mvcc.state.read();
-        (state.revision == self.at).then(|| ask(&state))
+        (state.revision == self.at).then(|| read(&state))
     }
 
     /// The number of revisions since `at`.
@@ -107,7 +107,7 @@ impl ViewAt<'_> {
         let count_rows = |absent_max| {
             let mut count = 0;
             let rest =
-                history::scan_bounded(&self.view.moment, range, self.at, absent_max, &mut |_, _, _| {
+                history::scan_bounded(&self.view.snapshot, range, self.at, absent_max, &mut |_, _, _| {
                     count += 1;
                     ControlFlow::Continue(())
                 })?;
@@ -119,21 +119,21 @@ impl ViewAt<'_> {
             {
                 return Ok(count);
             }
-            let past = RangeDelta::new(range, self.at, changes_max.max(age.saturating_mul(2)));
-            if let Some((count, past)) = self.with_delta(past, |state| state.index.count(range))? {
-                let count = count.saturating_add_signed(past.growth.saturating_neg());
-                self.delta.set(Some(past));
+            let delta = RangeDelta::new(range, self.at, changes_max.max(age.saturating_mul(2)));
+            if let Some((count, delta)) = self.with_delta(delta, |state| state.index.count(range))? {
+                let count = count.saturating_add_signed(delta.growth.saturating_neg());
+                self.delta.set(Some(delta));
                 return Ok(count);
             }
         }
         Ok(count_rows(u64::MAX)?.unwrap_or_default())
     }
 
-    /// Reads from the index, and brings `past` to the same revision. `None` if that is too much work, or impossible.
+    /// Reads from the index, and brings `delta` to the same revision. `None` if that is too much work, or impossible.
     fn with_delta<T>(
         &self,
-        past: RangeDelta,
-        ask: impl FnOnce(&PublishedState) -> T,
+        delta: RangeDelta,
+        read: impl FnOnce(&PublishedState) -> T,
     ) -> Result<Option<(T, RangeDelta)>, ReadError> {
         let mvcc = self.view.mvcc;
         let state = mvcc.state.read();
@@ -141,9 +141,9 @@ impl ViewAt<'_> {
         if state.compacted.unwrap_or_default() > self.at {
             return Ok(None);
         }
-        let (answer, today, moment) = (ask(&state), state.revision, mvcc.store.snapshot());
+        let (answer, current, snapshot) = (read(&state), state.revision, mvcc.store.snapshot());
         drop(state);
-        Ok(past.advance(&moment, today)?.map(|past| (answer, past)))
+        Ok(delta.advance(&snapshot, current)?.map(|delta| (answer, delta)))
     }
 
     /// Visits a range in ascending order, when the index is at a later revision. Returns what is left for the rows.
@@ -152,14 +152,14 @@ impl ViewAt<'_> {
         mut rest: KeyRange,
         visit: &mut KeyVisitor<'_>,
     ) -> Result<Option<KeyRange>, ReadError> {
-        let (age, known) = (self.revisions_behind(), self.delta.take().filter(|past| past.covers(&rest)));
+        let (age, known) = (self.revisions_behind(), self.delta.take().filter(|delta| delta.covers(&rest)));
         if known.is_none() && age > CHANGES_MIN {
             let walked =
-                history::scan_bounded(&self.view.moment, &rest, self.at, age / CHANGES_PER_KEY, visit)?;
+                history::scan_bounded(&self.view.snapshot, &rest, self.at, age / CHANGES_PER_KEY, visit)?;
             let Some(left) = walked else { return Ok(None) };
             rest = left;
         }
-        let mut past = known.unwrap_or_else(|| RangeDelta::new(&rest, self.at, 2 * age.max(CHANGES_MIN)));
+        let mut delta = known.unwrap_or_else(|| RangeDelta::new(&rest, self.at, 2 * age.max(CHANGES_MIN)));
         let mut keys_max = CHUNK_KEYS_MIN;
         loop {
             let (mut arena, mut unchanged) = (Arena::new(), Vec::new());
@@ -170,15 +170,15 @@ impl ViewAt<'_> {
                 ControlFlow::Continue(())
             };
             let Some((next, advanced)) =
-                self.with_delta(past, |state| chunk_forward(state, &rest, keys_max, &mut list))?
+                self.with_delta(delta, |state| chunk_forward(state, &rest, keys_max, &mut list))?
             else {
                 return Ok(Some(rest));
             };
-            past = advanced;
+            delta = advanced;
             let end = next.as_ref().map_or(Bound::Unbounded, |next| Bound::Excluded(&next.start));
-            let flow = self.merge(&unchanged, &past, (Bound::Included(&rest.start), end), visit)?;
+            let flow = self.merge(&unchanged, &delta, (Bound::Included(&rest.start), end), visit)?;
             let Some(next) = next.filter(|_| flow.is_continue()) else {
-                self.delta.set(Some(past));
+                self.delta.set(Some(delta));
                 return Ok(None);
             };
             (rest, keys_max) = (next, CHUNK_KEYS_MAX.min(2 * keys_max));
@@ -189,16 +189,16 @@ impl ViewAt<'_> {
     fn merge(
         &self,
         unchanged: &[Entry],
-        past: &RangeDelta,
+        delta: &RangeDelta,
         bounds: (Bound<&Bytes>, Bound<&Bytes>),
         visit: &mut KeyVisitor<'_>,
     ) -> Result<ControlFlow<()>, ReadError> {
-        let mut replaced = past.replaced.range::<Bytes, _>(bounds).peekable();
+        let mut replaced = delta.replaced.range::<Bytes, _>(bounds).peekable();
         for entry in unchanged.iter().map(Some).chain([None]) {
             while let Some((key, at)) =
                 replaced.next_if(|(key, _)| entry.is_none_or(|entry| **key < entry.key))
             {
-                let old = self.view.mvcc.read_version(Some(&self.view.moment), key, *at)?;
+                let old = self.view.mvcc.read_version(Some(&self.view.snapshot), key, *at)?;
                 let old = old.ok_or_else(|| Damage::missing(Family::Keys, key))?;
                 if visit(key, old.meta, Some(&old.value)).is_break() {
                     return Ok(ControlFlow::Break(()));
@@ -262,13 +262,13 @@ impl KeySource for ViewAt<'_> {
         }
         if let Some(key) = range.as_single() {
             let state = self.view.mvcc.state.read();
-            let (today, meta) = (state.revision, state.index.get(key));
+            let (current, meta) = (state.revision, state.index.get(key));
             drop(state);
             if let Some(meta) = meta.filter(|meta| meta.modified.revision() <= self.at) {
                 // There is only one key, so it does not matter whether the visitor wants to continue.
                 let _ = visit(key, meta, None);
-            } else if today != self.at {
-                history::scan_at_revision(&self.view.moment, range, self.at, direction, visit)?;
+            } else if current != self.at {
+                history::scan_at_revision(&self.view.snapshot, range, self.at, direction, visit)?;
             }
             return Ok(());
         }
@@ -284,11 +284,11 @@ impl KeySource for ViewAt<'_> {
             let Some(left) = self.visit_with_delta(rest, visit)? else { return Ok(()) };
             rest = left;
         }
-        history::scan_at_revision(&self.view.moment, &rest, self.at, direction, visit)
+        history::scan_at_revision(&self.view.snapshot, &rest, self.at, direction, visit)
     }
 
-    fn fetch_missing(&self, entries: &mut [&mut Entry], room: &ResponseBudget) -> Result<(), ReadError> {
-        history::fetch_values(&self.view.mvcc.cache, &self.view.moment, entries, room)
+    fn fetch_missing(&self, entries: &mut [&mut Entry], budget: &ResponseBudget) -> Result<(), ReadError> {
+        history::fetch_values(&self.view.mvcc.cache, &self.view.snapshot, entries, budget)
     }
 }
 

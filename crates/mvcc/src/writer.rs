@@ -23,7 +23,7 @@ use crate::{Damage, Mvcc, ReadError, RequestError, WriteError, history, txn};
 
 /// What the two rows of a change take in a batch besides its key and value, at most.
 const ROWS_OVERHEAD_BYTES: usize = 96;
-/// Room in a batch for the rows that follow those of the changes, such as the applied index.
+/// Space in a batch for the rows that follow those of the changes, such as the applied index.
 const OTHER_ROWS_BYTES: usize = 512;
 
 /// Writes to a keyspace. If it is dropped without [`Writer::publish`], nothing has changed.
@@ -89,13 +89,13 @@ impl Request {
 
 impl<'a> Writer<'a> {
     pub(crate) fn new(mvcc: &'a Mvcc) -> Self {
-        let alone = mvcc.writer_lock.lock();
+        let lock = mvcc.writer_lock.lock();
         let state = mvcc.state.read();
         let (revision, compacted) = (state.revision, state.compacted);
         drop(state);
         Self {
             mvcc,
-            _lock: alone,
+            _lock: lock,
             overlay: Overlay::default(),
             base: revision,
             revision,
@@ -306,16 +306,18 @@ impl<'a> Writer<'a> {
     }
 
     /// Like [`Writer::range`], within a limit.
-    pub(crate) fn read(&self, query: &RangeQuery, room: &ResponseBudget) -> Result<RangeReply, ReadError> {
+    pub(crate) fn read(&self, query: &RangeQuery, budget: &ResponseBudget) -> Result<RangeReply, ReadError> {
         match self.resolve_revision(query.at)? {
-            None => select::range(&self.latest(), query, room),
+            None => select::range(&self.latest(), query, budget),
             // Up to the base revision, the published state is complete.
-            Some(at) if at <= self.base => select::range(&self.mvcc.view().at(at), query, room),
-            Some(at) => select::range(&OverlayAt { writer: self, until: Position::end_of(at) }, query, room),
+            Some(at) if at <= self.base => select::range(&self.mvcc.view().at(at), query, budget),
+            Some(at) => {
+                select::range(&OverlayAt { writer: self, until: Position::end_of(at) }, query, budget)
+            }
         }
     }
 
-    /// Reads rows that are only needed for a response. `None` if there is no room for them.
+    /// Reads rows that are only needed for a response. `None` if they exceed the budget.
     pub(crate) fn read_for_response<T>(
         &mut self,
         read: impl FnOnce(&Self, &ResponseBudget) -> Result<T, ReadError>,
@@ -361,8 +363,8 @@ impl<'a> Writer<'a> {
         };
         let prev_kv = match replaced.filter(|_| put.prev_kv) {
             Some(mut entry) => {
-                let complete = |writer: &Self, room: &ResponseBudget| {
-                    select::fill_values(&writer.latest(), std::slice::from_mut(&mut entry), room)
+                let complete = |writer: &Self, budget: &ResponseBudget| {
+                    select::fill_values(&writer.latest(), std::slice::from_mut(&mut entry), budget)
                 };
                 self.read_for_response(complete)?.map(|()| entry.into_kv())
             }
@@ -378,15 +380,16 @@ impl<'a> Writer<'a> {
         request: &mut Request,
         delete: &DeleteRange,
     ) -> Result<DeleteReply, WriteError> {
-        let mut doomed = select::keys(&self.latest(), &delete.range)?;
-        let complete =
-            |writer: &Self, room: &ResponseBudget| select::fill_values(&writer.latest(), &mut doomed, room);
+        let mut removed = select::keys(&self.latest(), &delete.range)?;
+        let complete = |writer: &Self, budget: &ResponseBudget| {
+            select::fill_values(&writer.latest(), &mut removed, budget)
+        };
         let is_shown = delete.prev_kv && self.read_for_response(complete)?.is_some();
-        for entry in &doomed {
+        for entry in &removed {
             self.remove(request, entry.key.clone(), &entry.meta, Note::default());
         }
-        let deleted = doomed.len() as u64;
-        let prev_kvs = if is_shown { doomed.into_iter().map(Entry::into_kv).collect() } else { Vec::new() };
+        let deleted = removed.len() as u64;
+        let prev_kvs = if is_shown { removed.into_iter().map(Entry::into_kv).collect() } else { Vec::new() };
         Ok(DeleteReply { deleted, prev_kvs })
     }
 
@@ -510,7 +513,7 @@ impl KeySource for OverlayAt<'_> {
         Ok(())
     }
 
-    fn fetch_missing(&self, entries: &mut [&mut Entry], room: &ResponseBudget) -> Result<(), ReadError> {
+    fn fetch_missing(&self, entries: &mut [&mut Entry], budget: &ResponseBudget) -> Result<(), ReadError> {
         let Writer { mvcc, overlay, base, .. } = self.writer;
         let is_published = |entry: &Entry| entry.meta.modified.revision() <= *base;
         for run in entries.chunk_by_mut(|one, next| is_published(one) && is_published(next)) {
@@ -522,12 +525,12 @@ impl KeySource for OverlayAt<'_> {
                     let stored = mvcc.read_version(None, &entry.key, modified)?;
                     stored.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?.value
                 };
-                room.take(value.len());
+                budget.take(value.len());
                 entry.value = Some(value);
             } else {
-                history::fetch_values(&mvcc.cache, &mvcc.store.snapshot(), run, room)?;
+                history::fetch_values(&mvcc.cache, &mvcc.store.snapshot(), run, budget)?;
             }
-            if room.is_used_up() {
+            if budget.is_used_up() {
                 break;
             }
         }

@@ -104,8 +104,8 @@ fn decode(key: &[u8], row: &[u8]) -> Option<Alarm> {
         [2] => AlarmKind::Corrupt,
         _ => return None,
     };
-    let is_whole = row == row_checksum(key, &[]);
-    is_whole.then_some(Alarm { member: MemberId(u64::from_be_bytes(*member)), kind })
+    let is_intact = row == row_checksum(key, &[]);
+    is_intact.then_some(Alarm { member: MemberId(u64::from_be_bytes(*member)), kind })
 }
 
 #[cfg(test)]

@@ -46,11 +46,11 @@ pub struct Compactor {
 impl Compactor {
     /// Starts at `now`, with the current revision.
     pub fn new(retention: Retention, now: Duration, revision: Revision) -> Self {
-        let mut forgetting =
+        let mut compactor =
             Self { retention, samples: VecDeque::new(), next_check: now, compacted_at: now, compacted: None };
-        forgetting.record_revision(revision);
-        forgetting.next_check = now.saturating_add(forgetting.check_interval());
-        forgetting
+        compactor.record_revision(revision);
+        compactor.next_check = now.saturating_add(compactor.check_interval());
+        compactor
     }
 
     /// The time until the next check.
@@ -62,7 +62,7 @@ impl Compactor {
     }
 
     /// Returns the revision to compact, if a compaction is due and this member is the leader.
-    pub fn check(&mut self, now: Duration, revision: Revision, leads: bool) -> Option<Revision> {
+    pub fn check(&mut self, now: Duration, revision: Revision, is_leader: bool) -> Option<Revision> {
         if !self.due_in(now).is_zero() {
             return None;
         }
@@ -73,7 +73,7 @@ impl Compactor {
             Retention::Revisions(kept) => revision.0.checked_sub(kept).filter(|at| *at > 0).map(Revision),
         };
         self.record_revision(revision);
-        target.filter(|target| leads && self.compacted != Some(*target))
+        target.filter(|target| is_leader && self.compacted != Some(*target))
     }
 
     /// Records a successful compaction.
@@ -112,13 +112,17 @@ mod tests {
     use super::*;
 
     /// Creates one revision per minute, and returns which revisions are compacted in which minutes.
-    fn simulate_minutes(retention: Retention, minutes: u64, leads: impl Fn(u64) -> bool) -> Vec<(u64, u64)> {
-        let mut forgetting = Compactor::new(retention, Duration::ZERO, Revision(1));
+    fn simulate_minutes(
+        retention: Retention,
+        minutes: u64,
+        is_leader: impl Fn(u64) -> bool,
+    ) -> Vec<(u64, u64)> {
+        let mut compactor = Compactor::new(retention, Duration::ZERO, Revision(1));
         let mut done = Vec::new();
         for minute in 1..=minutes {
             let now = Duration::from_mins(minute);
-            if let Some(target) = forgetting.check(now, Revision(1 + minute), leads(minute)) {
-                forgetting.record_compaction(now, target);
+            if let Some(target) = compactor.check(now, Revision(1 + minute), is_leader(minute)) {
+                compactor.record_compaction(now, target);
                 done.push((minute, target.0));
             }
         }
@@ -149,12 +153,12 @@ mod tests {
 
     #[test]
     fn only_unconfirmed_compaction_is_retried() {
-        let mut forgetting =
+        let mut compactor =
             Compactor::new(Retention::Time(Duration::from_mins(10)), Duration::ZERO, Revision(1));
-        let mut look = |minute, revision| forgetting.check(Duration::from_mins(minute), revision, true);
-        assert_eq!(look(10, Revision(9)), Some(Revision(1)));
-        assert_eq!(look(11, Revision(9)), Some(Revision(1)), "the compaction was not confirmed");
-        forgetting.record_compaction(Duration::from_mins(11), Revision(1));
+        let mut check = |minute, revision| compactor.check(Duration::from_mins(minute), revision, true);
+        assert_eq!(check(10, Revision(9)), Some(Revision(1)));
+        assert_eq!(check(11, Revision(9)), Some(Revision(1)), "the compaction was not confirmed");
+        compactor.record_compaction(Duration::from_mins(11), Revision(1));
         let mut quiet = Compactor::new(Retention::Revisions(5), Duration::ZERO, Revision(9));
         assert_eq!(quiet.check(Duration::from_mins(5), Revision(9), true), Some(Revision(4)));
         quiet.record_compaction(Duration::from_mins(5), Revision(4));

@@ -1,12 +1,12 @@
-//! How close a database is to its quota. Each mark is reported once, until the size has dropped well below it.
+//! How close a database is to its quota. Each threshold is reported once, until the size has dropped well below it.
 
-/// How far the size has to drop below a mark before the mark is reported again, in percent of the quota. Otherwise, a
-/// size close to a mark would be reported again and again.
+/// How far the size has to drop below a threshold before that is reported again, in percent of the quota. Otherwise, a
+/// size close to a threshold would be reported again and again.
 const HYSTERESIS_PERCENT: u64 = 5;
 /// Below this percentage of the quota, there is enough space again.
 const ENOUGH_SPACE_PERCENT: u64 = 90;
 
-/// The marks that a size can reach.
+/// The thresholds that a size can reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Threshold {
     /// None.
@@ -20,7 +20,7 @@ pub enum Threshold {
 }
 
 impl Threshold {
-    /// The mark in percent of the quota.
+    /// The threshold in percent of the quota.
     fn percent(self) -> u64 {
         match self {
             Self::Low => 0,
@@ -34,7 +34,7 @@ impl Threshold {
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuotaStatus {
-    /// A mark that was reached and has not been reported yet.
+    /// A threshold that was reached and has not been reported yet.
     pub reached: Option<Threshold>,
     /// Whether there is enough space, and not only for a moment.
     pub has_room: bool,
@@ -57,12 +57,14 @@ impl QuotaMonitor {
     pub fn check(&mut self, bytes: u64) -> QuotaStatus {
         let quota = self.quota_bytes;
         let reaches = |percent: u64| u128::from(bytes) * 100 >= u128::from(quota) * u128::from(percent);
-        let marks = [Threshold::Full, Threshold::Urgent, Threshold::Warning];
-        let now = marks.into_iter().find(|mark| reaches(mark.percent())).unwrap_or(Threshold::Low);
+        let thresholds = [Threshold::Full, Threshold::Urgent, Threshold::Warning];
+        let now =
+            thresholds.into_iter().find(|threshold| reaches(threshold.percent())).unwrap_or(Threshold::Low);
         let before = self.threshold;
-        let keeps =
-            |mark: &Threshold| *mark > now && *mark <= before && reaches(mark.percent() - HYSTERESIS_PERCENT);
-        self.threshold = marks.into_iter().find(keeps).unwrap_or(now);
+        let keeps = |threshold: &Threshold| {
+            *threshold > now && *threshold <= before && reaches(threshold.percent() - HYSTERESIS_PERCENT)
+        };
+        self.threshold = thresholds.into_iter().find(keeps).unwrap_or(now);
         QuotaStatus { reached: (now > before).then_some(now), has_room: !reaches(ENOUGH_SPACE_PERCENT) }
     }
 }
@@ -73,7 +75,7 @@ mod tests {
 
     #[test]
     fn threshold_is_reported_once_until_size_drops_well_below() {
-        let mut level = QuotaMonitor::new(1000);
+        let mut monitor = QuotaMonitor::new(1000);
         for (bytes, reached, has_room) in [
             (0, None, true),
             (799, None, true),
@@ -95,7 +97,7 @@ mod tests {
             (100, None, true),
             (800, Some(Threshold::Warning), true),
         ] {
-            assert_eq!(level.check(bytes), QuotaStatus { reached, has_room }, "{bytes}");
+            assert_eq!(monitor.check(bytes), QuotaStatus { reached, has_room }, "{bytes}");
         }
     }
 }

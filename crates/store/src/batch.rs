@@ -29,7 +29,7 @@ impl<'a> Batch<'a> {
         self.inner.size_in_bytes()
     }
 
-    /// Allocates room for this many bytes, if the batch is empty. A batch that grows by itself is copied again and again.
+    /// Reserves capacity for this many bytes, if the batch is empty. A batch that grows by itself is copied again and again.
     pub fn reserve(&mut self, bytes: usize) {
         if self.is_empty() {
             self.inner = WriteBatch::with_capacity_bytes(bytes);

@@ -1,7 +1,7 @@
 //! Manual compaction: removed and replaced rows occupy disk space until RocksDB merges the files that hold them.
 //!
 //! A compaction writes its new files before it deletes the old ones. If the disk fills up meanwhile, the next write of
-//! the log or of a memtable fails. So the caller says how much room there is.
+//! the WAL or of a memtable fails. So the caller says how much space is free.
 
 use std::sync::atomic::Ordering;
 
@@ -16,18 +16,18 @@ const STEP_BYTES: usize = 1 << 30;
 const OUTPUT_BYTES_MAX: u64 = STEP_BYTES as u64 * 3 / 2;
 
 impl Store {
-    /// Whether every compaction of a family fits into `room_bytes`.
-    pub fn has_space_to_compact(&self, family: Family, room_bytes: u64) -> bool {
-        self.family_bytes(family).min(OUTPUT_BYTES_MAX) <= room_bytes
+    /// Whether every compaction of a family fits into `free_bytes`.
+    pub fn has_space_to_compact(&self, family: Family, free_bytes: u64) -> bool {
+        self.family_bytes(family).min(OUTPUT_BYTES_MAX) <= free_bytes
     }
 
-    /// Pauses RocksDB's own compactions of the families for which `room_bytes` may be too little, and resumes the others.
-    pub fn limit_compactions(&self, room_bytes: u64) {
+    /// Pauses RocksDB's own compactions of the families for which `free_bytes` may be too little, and resumes the others.
+    pub fn limit_compactions(&self, free_bytes: u64) {
         for (family, paused) in Family::ALL.into_iter().zip(&self.compactions_paused) {
             let was_paused = paused.load(Ordering::Relaxed);
-            // Resuming needs some more room, so that this does not change constantly.
+            // Resuming needs some more space, so that this does not change constantly.
             let is_paused =
-                !self.has_space_to_compact(family, room_bytes - u64::from(was_paused) * (room_bytes / 8));
+                !self.has_space_to_compact(family, free_bytes - u64::from(was_paused) * (free_bytes / 8));
             let option = [("disable_auto_compactions", if is_paused { "true" } else { "false" })];
             // RocksDB applies the option, and then writes it to a file, which fails on a full disk. So a pause counts
             // in any case, or it would never be ended.
@@ -61,15 +61,15 @@ impl Store {
         Ok(steps.into_iter().filter_map(|(span, gains)| gains.then_some(span)).collect())
     }
 
-    /// Whether the live rows of a span, which a compaction writes again, fit into `room_bytes` without compression.
+    /// Whether the live rows of a span, which a compaction writes again, fit into `free_bytes` without compression.
     /// Reads at most that much of them.
-    pub fn live_rows_fit(&self, family: Family, span: &Span, room_bytes: u64) -> Result<bool, StoreError> {
+    pub fn live_rows_fit(&self, family: Family, span: &Span, free_bytes: u64) -> Result<bool, StoreError> {
         const ROW_OVERHEAD_BYTES: usize = 16;
-        let moment = self.snapshot();
-        let (mut cursor, mut bytes) = (moment.scan_bulk(family, span), 0);
+        let snapshot = self.snapshot();
+        let (mut cursor, mut bytes) = (snapshot.scan_bulk(family, span), 0);
         while let Some((key, value)) = cursor.row() {
             bytes += (key.len() + value.len() + ROW_OVERHEAD_BYTES) as u64;
-            if bytes > room_bytes {
+            if bytes > free_bytes {
                 return Ok(false);
             }
             cursor.step();

@@ -24,7 +24,7 @@ pub enum Direction {
 
 /// An iterator over the rows of a span. It is positioned on a row until it has moved past the last one.
 ///
-/// A cursor that met an error or gave up looks as if it had reached the end: call [`Cursor::finish`] to find out.
+/// A cursor that met an error or its skip limit looks as if it had reached the end: call [`Cursor::finish`] to find out.
 pub struct Cursor<'a> {
     inner: DBRawIterator<'a>,
     direction: Direction,
@@ -85,7 +85,7 @@ impl<'a> Cursor<'a> {
         self.inner.status().is_err_and(|error| error.kind() == ErrorKind::Incomplete)
     }
 
-    /// Returns the error that stopped the cursor, if any. Giving up counts as an error.
+    /// Returns the error that stopped the cursor, if any. Hitting the skip limit counts as an error.
     pub fn finish(&self) -> Result<(), StoreError> {
         self.inner.status().map_err(StoreError::Read)
     }

@@ -1,5 +1,5 @@
 //! Flushes on a disk that is almost full. After a flush has failed, RocksDB refuses all writes, so none may start that
-//! does not fit. The rows stay in memory meanwhile, and the caller's log has them.
+//! does not fit. The rows stay in memory meanwhile, and the caller's WAL has them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -32,11 +32,11 @@ impl DeletedKeyLengths {
 }
 
 impl Store {
-    /// Pauses RocksDB's own flushes and [`Self::flush_soon`] while full memtables may not fit into `room_bytes`, and
+    /// Pauses RocksDB's own flushes and [`Self::flush_soon`] while full memtables may not fit into `free_bytes`, and
     /// resumes them otherwise. During a pause the memtables outgrow their limit, so the caller must limit its writes.
-    pub fn limit_flushes(&self, room_bytes: u64) {
+    pub fn limit_flushes(&self, free_bytes: u64) {
         let limit = self.options.memtables_bytes();
-        let fits = self.unflushed_bytes().max(limit as u64) <= room_bytes;
+        let fits = self.unflushed_bytes().max(limit as u64) <= free_bytes;
         self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_MEMTABLES_BYTES });
     }
 

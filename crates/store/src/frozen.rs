@@ -1,4 +1,4 @@
-//! A store that stays at one state of another, for readers that take a whole [`Store`].
+//! A store that stays at one state of another, for readers that need a [`Store`].
 
 use std::sync::Arc;
 

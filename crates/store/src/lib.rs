@@ -1,8 +1,8 @@
 //! The database: a small interface to RocksDB. This is the only crate that links C++ code.
 //!
-//! RocksDB runs without its own write-ahead log and flushes all families atomically, so the files on disk always hold
+//! RocksDB runs without its own WAL and flushes all families atomically, so the files on disk always hold
 //! the state after some complete [`Batch`], never a part of one. Changes that were not flushed are lost when the
-//! process ends: the caller keeps its own log, and stores its position in that log in every batch.
+//! process ends: the caller keeps its own WAL, and stores its position in that WAL in every batch.
 //!
 //! INVARIANT: a batch is visible either completely or not at all, in memory and on disk.
 
@@ -10,6 +10,8 @@ mod batch;
 mod checksum;
 mod compaction;
 mod cursor;
+#[doc(hidden)]
+mod deprecated;
 mod family;
 mod flush;
 mod frozen;
@@ -29,6 +31,8 @@ use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, ReadOption
 pub use batch::Batch;
 pub use checksum::{CHECKSUM_BYTES, append_checksum, row_checksum, strip_checksum};
 pub use cursor::{Cursor, Direction, Span};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use family::Family;
 pub use ingest::SortedRows;
 pub use options::Options;
@@ -52,7 +56,7 @@ pub enum StoreError {
     /// A read failed because of damaged files or a faulty disk.
     #[error("cannot read from the database")]
     Read(#[source] rocksdb::Error),
-    /// A write failed. The process must exit: acknowledged writes are in the log, and the next start replays them.
+    /// A write failed. The process must exit: acknowledged writes are in the WAL, and the next start replays them.
     #[error("cannot write to the database")]
     Write(#[source] rocksdb::Error),
     /// A column family is missing that `open` should have created.

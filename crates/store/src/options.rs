@@ -13,11 +13,11 @@ const DELETION_WINDOW_ROWS: usize = 512;
 const DELETION_RATIO: f64 = 0.5;
 
 /// Memtables may use at most 1/`MEMTABLES_DIVISOR` of the memory, and at most `MEMTABLES_BYTES_MAX`. More would not reduce
-/// writes: rows that are overwritten frequently are few anyway, and the log has to keep everything that is only in a
+/// writes: rows that are overwritten frequently are few anyway, and the WAL has to keep everything that is only in a
 /// memtable.
 const MEMTABLES_DIVISOR: usize = 4;
 const MEMTABLES_BYTES_MAX: usize = 64 << 20;
-/// The limit of the memtables while the disk has no room for them.
+/// The limit of the memtables while the disk has no space for them.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 1 << 30;
 /// Memtables grow in steps of an eighth of their limit, but of at most this many bytes.
 const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
@@ -90,7 +90,7 @@ impl Options {
             RocksOptions::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
-        // A batch can span families, and there is no RocksDB log that would keep them consistent after a crash.
+        // A batch can span families, and there is no RocksDB WAL that would keep them consistent after a crash.
         options.set_atomic_flush(true);
         options.set_write_buffer_manager(&budget.buffers);
         options.set_max_background_jobs(2);

@@ -59,7 +59,7 @@ impl PutTotals {
     }
 }
 
-/// What the last count found.
+/// The sizes that were last measured for the quota.
 #[derive(Debug, Default)]
 pub(crate) struct QuotaState {
     physical: LastSize,

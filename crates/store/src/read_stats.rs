@@ -23,7 +23,7 @@ impl ReadStats {
         set_perf_stats(PerfStatsLevel::EnableCount);
         context.reset();
         let value = work();
-        let effort = Self {
+        let stats = Self {
             gets: context.metric(PerfMetric::GetFromMemtableCount),
             seeks: context.metric(PerfMetric::SeekOnMemtableCount),
             steps: context.metric(PerfMetric::NextOnMemtableCount)
@@ -32,7 +32,7 @@ impl ReadStats {
                 + context.metric(PerfMetric::BlockCacheHitCount),
         };
         set_perf_stats(PerfStatsLevel::Disable);
-        (value, effort)
+        (value, stats)
     }
 
     /// The sum of all counters.

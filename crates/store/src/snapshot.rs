@@ -57,17 +57,18 @@ impl<'a> ReadSnapshot<'a> {
         Cursor::new(self.store.database(), self.store.cf_handle(family), span, Direction::Forward, read)
     }
 
-    /// Like [`ReadSnapshot::scan`], but the cursor gives up when it would have to skip more than `dead_max` consecutive rows
-    /// that were removed but not yet dropped by RocksDB; see [`Cursor::hit_skip_limit`]. After a seek it can be used again.
+    /// Like [`ReadSnapshot::scan`], but the cursor stops when it would have to skip more than `tombstones_max`
+    /// consecutive rows that were removed but not yet dropped by RocksDB; see [`Cursor::hit_skip_limit`]. After a seek it
+    /// can be used again.
     pub fn scan_within(
         &self,
         family: Family,
         span: &Span,
         direction: Direction,
-        dead_max: u64,
+        tombstones_max: u64,
     ) -> Cursor<'_> {
         let mut read = self.read_options();
-        read.set_max_skippable_internal_keys(dead_max);
+        read.set_max_skippable_internal_keys(tombstones_max);
         Cursor::new(self.store.database(), self.store.cf_handle(family), span, direction, read)
     }
 

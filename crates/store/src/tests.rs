@@ -8,9 +8,9 @@ fn open(options: &Options, path: &Path) -> Store {
 
 #[test]
 fn crash_loses_unflushed_batches_and_keeps_flushed_ones() {
-    let folder = tempfile::tempdir().expect("folder");
+    let dir = tempfile::tempdir().expect("folder");
     let options = Options::default();
-    let store = open(&options, folder.path());
+    let store = open(&options, dir.path());
     let mut batch = store.batch();
     batch.put(Family::Keys, b"a", b"1");
     batch.put(Family::Meta, b"applied", b"1");
@@ -25,7 +25,7 @@ fn crash_loses_unflushed_batches_and_keeps_flushed_ones() {
 
     // A copy of the files is what a crash would leave behind.
     let crashed = tempfile::tempdir().expect("folder");
-    for entry in std::fs::read_dir(folder.path()).expect("list") {
+    for entry in std::fs::read_dir(dir.path()).expect("list") {
         let entry = entry.expect("entry");
         std::fs::copy(entry.path(), crashed.path().join(entry.file_name())).expect("copy");
     }
@@ -36,8 +36,8 @@ fn crash_loses_unflushed_batches_and_keeps_flushed_ones() {
 
 #[test]
 fn cursor_stays_in_its_span_and_ignores_later_writes() {
-    let folder = tempfile::tempdir().expect("folder");
-    let store = open(&Options::default(), folder.path());
+    let dir = tempfile::tempdir().expect("folder");
+    let store = open(&Options::default(), dir.path());
     let mut batch = store.batch();
     for key in [b"a", b"b", b"c", b"d"] {
         batch.put(Family::Revisions, key, key);
@@ -102,10 +102,10 @@ fn snapshot_sees_no_later_write() {
         store.write(batch).expect("write");
     };
     write(b"1");
-    let moment = store.snapshot();
+    let snapshot = store.snapshot();
     write(b"2");
-    assert_eq!(moment.get(Family::Keys, b"k").expect("get").as_deref(), Some(&b"1"[..]));
-    let cursor = moment.scan(Family::Keys, &Span::default(), Direction::Forward);
+    assert_eq!(snapshot.get(Family::Keys, b"k").expect("get").as_deref(), Some(&b"1"[..]));
+    let cursor = snapshot.scan(Family::Keys, &Span::default(), Direction::Forward);
     assert_eq!(cursor.row(), Some((&b"k"[..], &b"1"[..])));
 }
 
@@ -117,15 +117,15 @@ fn read_stats_count_lookups_and_steps() {
         batch.put(Family::Keys, &[key], b"v");
     }
     store.write(batch).expect("write");
-    let (found, effort) = ReadStats::measure(|| store.get(Family::Keys, &[7]).expect("get").is_some());
-    assert!(found && effort.gets == 1 && effort.total() == 1, "{effort:?}");
-    let ((), effort) = ReadStats::measure(|| {
+    let (found, stats) = ReadStats::measure(|| store.get(Family::Keys, &[7]).expect("get").is_some());
+    assert!(found && stats.gets == 1 && stats.total() == 1, "{stats:?}");
+    let ((), stats) = ReadStats::measure(|| {
         let mut cursor = store.scan(Family::Keys, &Span::default(), Direction::Forward);
         for _ in 0..50 {
             cursor.step();
         }
     });
-    assert!((50..60).contains(&effort.total()), "{effort:?}");
+    assert!((50..60).contains(&stats.total()), "{stats:?}");
 }
 
 #[test]
@@ -193,8 +193,8 @@ fn rows_deleted_before_flush_do_not_lower_size_in_use() {
 
 #[test]
 fn canceled_compaction_ends_and_loses_no_data() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
-    let store = Store::open(folder.path(), &Options::default()).expect("opens");
+    let dir = tempfile::tempdir().expect("a folder for the test");
+    let store = Store::open(dir.path(), &Options::default()).expect("opens");
     for round in 0..3_u8 {
         let mut batch = store.batch();
         for row in 0..10_000_u32 {
@@ -209,7 +209,7 @@ fn canceled_compaction_ends_and_loses_no_data() {
         compaction.join().expect("it ended");
     });
     drop(store);
-    let store = Store::open(folder.path(), &Options::default()).expect("opens again");
+    let store = Store::open(dir.path(), &Options::default()).expect("opens again");
     for row in 0..10_000_u32 {
         let value = store.get(Family::Keys, &row.to_be_bytes()).expect("readable");
         assert_eq!(value.as_deref(), Some(&[2; 1000][..]), "row {row}");
@@ -218,8 +218,8 @@ fn canceled_compaction_ends_and_loses_no_data() {
 
 #[test]
 fn stepwise_compaction_keeps_live_rows() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
-    let store = Store::open(folder.path(), &Options::default()).expect("opens");
+    let dir = tempfile::tempdir().expect("a folder for the test");
+    let store = Store::open(dir.path(), &Options::default()).expect("opens");
     for round in 0..3_u8 {
         let mut batch = store.batch();
         for row in 0..1000_u32 {
@@ -253,7 +253,7 @@ fn stepwise_compaction_keeps_live_rows() {
     };
     assert_eq!(rows(&store), 500);
 
-    let copy = folder.path().join("copy");
+    let copy = dir.path().join("copy");
     store.checkpoint(&copy).expect("copied");
     let names = || std::fs::read_dir(&copy).expect("there").count();
     let files = names();

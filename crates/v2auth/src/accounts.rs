@@ -25,7 +25,7 @@ pub(crate) struct UserEntry {
     pub(crate) roles: Option<Vec<String>>,
 }
 
-/// The place for users takes four writes in etcd: its directory, those of users and of roles, and the enabled flag.
+/// etcd creates the auth directories in four writes: the top one, those of users and of roles, and the enabled flag.
 const AUTH_DIRS_INDEXES: u64 = 4;
 
 impl Accounts {
@@ -76,12 +76,12 @@ impl Accounts {
     pub(crate) fn apply(&mut self, change: &Change, rows: &mut RowWriter<'_, '_>) -> ApplyResult {
         let before = self.has_dirs;
         let done = self.apply_change(change, rows);
-        let place = if self.has_dirs && !before { AUTH_DIRS_INDEXES } else { 0 };
+        let dirs = if self.has_dirs && !before { AUTH_DIRS_INDEXES } else { 0 };
         let (result, own) = match done {
             Ok((changed, indexes)) => (Ok(changed), indexes),
             Err(refusal) => (Err(refusal), 0),
         };
-        ApplyResult { result, indexes: place + own }
+        ApplyResult { result, indexes: dirs + own }
     }
 
     /// Makes a change. Returns the result, and the number of writes that the change takes in etcd.

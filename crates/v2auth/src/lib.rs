@@ -4,9 +4,11 @@
 //! API has separate users and roles.
 //!
 //! INVARIANT: the rows on disk and the data in memory are equal.
-//! INVARIANT: a rejected change modifies nothing, except that it may create the place for users (see `Accounts::has_dirs`).
+//! INVARIANT: a rejected change modifies nothing, except that it may set `Accounts::has_dirs`.
 
 mod accounts;
+#[doc(hidden)]
+mod deprecated;
 mod rights;
 mod row;
 
@@ -18,6 +20,8 @@ use store::{Batch, Store, StoreError};
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
 use accounts::Accounts;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use row::Damage;
 use row::RowWriter;
 
@@ -116,9 +120,9 @@ impl V2Auth {
     /// Makes a change and stages its rows.
     pub fn apply(&self, change: &Change, batch: &mut Batch<'_>) -> ApplyResult {
         let mut accounts = self.accounts.write();
-        let verdict = accounts.apply(change, &mut RowWriter::new(batch));
+        let outcome = accounts.apply(change, &mut RowWriter::new(batch));
         self.enabled.store(accounts.enabled, Ordering::Release);
-        verdict
+        outcome
     }
 }
 

@@ -50,8 +50,8 @@ impl<'a, 's> RowWriter<'a, 's> {
         Self { batch }
     }
 
-    pub(crate) fn put_state(&mut self, made: bool, enabled: bool) {
-        let flags = if made { HAS_DIRS } else { 0 } | if enabled { ENABLED } else { 0 };
+    pub(crate) fn put_state(&mut self, has_dirs: bool, enabled: bool) {
+        let flags = if has_dirs { HAS_DIRS } else { 0 } | if enabled { ENABLED } else { 0 };
         self.put(STATE, vec![flags]);
     }
 

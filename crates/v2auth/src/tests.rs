@@ -34,9 +34,9 @@ fn key(path: &str, write: bool, recursive: bool) -> Access {
 /// Applies one change as one batch.
 fn apply(auth: &V2Auth, store: &Store, change: &Change) -> ApplyResult {
     let mut batch = store.batch();
-    let verdict = auth.apply(change, &mut batch);
+    let outcome = auth.apply(change, &mut batch);
     store.write(batch).expect("write");
-    verdict
+    outcome
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn users_and_roles_survive_restart() {
     let auth = V2Auth::open(&store).expect("open");
     let indexes = |change: &Change| apply(&auth, &store, change).indexes;
     assert_eq!(indexes(&Change::Enable), 0, "the user root does not exist");
-    assert_eq!(indexes(&put_user(ROOT)), 5, "plus four for the place for users");
+    assert_eq!(indexes(&put_user(ROOT)), 5, "plus four for the auth directories");
     assert_eq!(indexes(&put_user("ann")), 1);
     assert_eq!(indexes(&Change::CreateRole(Role { name: "bare".to_owned(), ..Role::default() })), 1);
     assert_eq!(indexes(&create_role("r", rights(&["/a*"], &[]))), 1);

@@ -86,39 +86,39 @@ impl Keyspace {
 
     fn set(
         &mut self,
-        making: &NewNode<'_>,
+        new: &NewNode<'_>,
         refresh: bool,
         now: Timestamp,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<Event, V2Error> {
-        self.refuse_root(making.path)?;
+        self.refuse_root(new.path)?;
         let kept;
-        let (prev_node, value) = match self.find(making.path) {
+        let (prev_node, value) = match self.find(new.path) {
             Ok(node) => {
                 let Content::File(value) = &node.content else {
-                    return Err(self.refuse(code::NOT_A_FILE, making.path.as_str()));
+                    return Err(self.refuse(code::NOT_A_FILE, new.path.as_str()));
                 };
                 kept = value.clone();
-                (Some(response_node(making.path, node, now)), if refresh { &kept } else { making.value })
+                (Some(response_node(new.path, node, now)), if refresh { &kept } else { new.value })
             }
-            Err(LookupError::Absent(_)) if !refresh => (None, making.value),
-            Err(miss) => return Err(self.refuse_lookup(miss)),
+            Err(LookupError::Absent(_)) if !refresh => (None, new.value),
+            Err(error) => return Err(self.refuse_lookup(error)),
         };
-        let event = self.create_node(Action::Set, &NewNode { value, ..*making }, now, rows)?;
+        let event = self.create_node(Action::Set, &NewNode { value, ..*new }, now, rows)?;
         Ok(Event { prev_node, refresh, ..event })
     }
 
     fn create(
         &mut self,
-        making: &NewNode<'_>,
+        new: &NewNode<'_>,
         now: Timestamp,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<Event, V2Error> {
-        self.refuse_root(making.path)?;
-        match self.find(making.path) {
-            Ok(_) => Err(self.refuse(code::KEY_EXISTS, making.path.as_str())),
-            Err(LookupError::Absent(_)) => self.create_node(Action::Create, making, now, rows),
-            Err(miss) => Err(self.refuse_lookup(miss)),
+        self.refuse_root(new.path)?;
+        match self.find(new.path) {
+            Ok(_) => Err(self.refuse(code::KEY_EXISTS, new.path.as_str())),
+            Err(LookupError::Absent(_)) => self.create_node(Action::Create, new, now, rows),
+            Err(error) => Err(self.refuse_lookup(error)),
         }
     }
 
@@ -152,17 +152,17 @@ impl Keyspace {
     fn create_node(
         &mut self,
         action: Action,
-        making: &NewNode<'_>,
+        new: &NewNode<'_>,
         now: Timestamp,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<Event, V2Error> {
-        self.check_depth(making.path)?;
-        let content = if making.dir { Content::empty_directory() } else { Content::file(making.value) };
-        let node = Node::new(self.next_index(), making.expiry.or_never(), content);
-        let told = response_node(making.path, &node, now);
-        self.insert(making.path, node, rows);
+        self.check_depth(new.path)?;
+        let content = if new.dir { Content::empty_directory() } else { Content::file(new.value) };
+        let node = Node::new(self.next_index(), new.expiry.or_never(), content);
+        let response = response_node(new.path, &node, now);
+        self.insert(new.path, node, rows);
         let index = self.advance_index();
-        Ok(Event { action, node: told, prev_node: None, index, refresh: false })
+        Ok(Event { action, node: response, prev_node: None, index, refresh: false })
     }
 
     /// Changes the expiration of an existing node, and its value unless `refresh` is set.

@@ -26,8 +26,8 @@ pub fn each_node(
     store: &Store,
     visit: &mut impl FnMut(&str, Option<Timestamp>, Option<&[u8]>),
 ) -> Result<(), OpenError> {
-    let moment = store.snapshot();
-    let mut cursor = moment.scan_once(Family::V2, &Span { lower: Some(record::END.to_vec()), upper: None });
+    let snapshot = store.snapshot();
+    let mut cursor = snapshot.scan_once(Family::V2, &Span { lower: Some(record::END.to_vec()), upper: None });
     while let Some((key, bytes)) = cursor.row() {
         let path = row::decode_key(key).map_err(|damage| damaged(key, damage))?;
         let node = row::decode(key, bytes).map_err(|damage| damaged(key, damage))?;

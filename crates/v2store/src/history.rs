@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use types::v2::{Action, Event, Node as Told, Watch};
+use types::v2::{Action, Event, Node as V2Node, Watch};
 
 use crate::legacy_events;
 use crate::node::{Content, Node};
@@ -120,7 +120,7 @@ impl History {
         self.drop_before_oldest();
     }
 
-    /// Returns up to `events_max` events from `since` on that concern a watch, and the index at which to continue.
+    /// Returns up to `events_max` events from `since` on that match a watch, and the index at which to continue.
     pub(crate) fn seek(&self, watch: &Watch, since: u64, events_max: usize) -> (Vec<Arc<Event>>, u64) {
         let mut found = Vec::new();
         let mut next = since;
@@ -229,7 +229,7 @@ fn is_hidden_below(rest: &str) -> bool {
 
 /// The approximate memory use of an event, in bytes.
 fn event_bytes(event: &Event) -> usize {
-    let node = |node: &Told| node.key.len() + node.value.as_ref().map_or(0, bytes::Bytes::len);
+    let node = |node: &V2Node| node.key.len() + node.value.as_ref().map_or(0, bytes::Bytes::len);
     node(&event.node) + event.prev_node.as_ref().map_or(0, node)
 }
 
@@ -240,8 +240,8 @@ mod tests {
     use super::*;
 
     fn event(action: Action, key: &str, was_directory: bool, index: u64) -> Event {
-        let node = Told { key: key.to_owned(), modified_index: index, ..Told::default() };
-        let prev_node = Some(Told { dir: was_directory, ..node.clone() });
+        let node = V2Node { key: key.to_owned(), modified_index: index, ..V2Node::default() };
+        let prev_node = Some(V2Node { dir: was_directory, ..node.clone() });
         Event { action, node, prev_node, index, refresh: false }
     }
 

@@ -1,5 +1,5 @@
 //! The tree, its expirations and its index: finding, adding and removing nodes. `change` implements the kinds of
-//! writes, `answer` converts nodes into responses.
+//! writes, `response` converts nodes into responses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -103,24 +103,25 @@ impl Keyspace {
 
     pub(crate) fn find(&self, path: &Path) -> Result<&Node, LookupError> {
         let mut node = &self.root;
-        for (name, way) in path_prefixes(path) {
-            let children = node.children().ok_or_else(|| LookupError::NotDirectory(way.parent.to_owned()))?;
-            node = children.get(name).ok_or_else(|| LookupError::Absent(way.here.to_owned()))?;
+        for (name, prefix) in path_prefixes(path) {
+            let children =
+                node.children().ok_or_else(|| LookupError::NotDirectory(prefix.parent.to_owned()))?;
+            node = children.get(name).ok_or_else(|| LookupError::Absent(prefix.here.to_owned()))?;
         }
         Ok(node)
     }
 
-    /// Like [`Keyspace::find`], but converts a miss into the error for the client.
+    /// Like [`Keyspace::find`], but converts a failed lookup into the error for the client.
     pub(crate) fn require(&self, path: &Path) -> Result<&Node, V2Error> {
-        self.find(path).map_err(|miss| self.refuse_lookup(miss))
+        self.find(path).map_err(|error| self.refuse_lookup(error))
     }
 
     pub(crate) fn refuse(&self, code: u16, cause: impl Into<String>) -> V2Error {
         V2Error { code, cause: cause.into(), index: self.index }
     }
 
-    pub(crate) fn refuse_lookup(&self, miss: LookupError) -> V2Error {
-        match miss {
+    pub(crate) fn refuse_lookup(&self, error: LookupError) -> V2Error {
+        match error {
             LookupError::Absent(cause) => self.refuse(code::KEY_NOT_FOUND, cause),
             LookupError::NotDirectory(cause) => self.refuse(code::NOT_A_DIRECTORY, cause),
         }
@@ -136,7 +137,7 @@ impl Keyspace {
         let due = node.expiration.map(|at| (at, path.clone()));
         let mut at = &mut self.root;
         let mut steps = path_prefixes(path).peekable();
-        while let Some((name, way)) = steps.next() {
+        while let Some((name, prefix)) = steps.next() {
             let children = at.children_mut().expect("the caller checked that no parent is a file");
             if steps.peek().is_none() {
                 self.bytes += node.own_bytes(name);
@@ -150,7 +151,7 @@ impl Keyspace {
             }
             at = children.entry(name.into()).or_insert_with(|| {
                 let directory = Node::new(index, types::v2::Expiry::Never, Content::empty_directory());
-                rows.put(way.here, &directory);
+                rows.put(prefix.here, &directory);
                 self.bytes += directory.own_bytes(name);
                 directory
             });

@@ -1,5 +1,5 @@
-//! The format of events on disk before 2026-11-22: one complete row per event. Such rows are still read, and deleted
-//! when their events leave the history, but no longer written. See docs/FORMATS.md.
+//! The legacy format of events on disk, with one complete row per event. No release writes it, but all of them open
+//! such data. The rows are read, and deleted when their events leave the history.
 
 use bytes::Bytes;
 use types::v2::{Event, Node, Timestamp};

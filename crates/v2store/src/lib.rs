@@ -15,6 +15,8 @@
 //! INVARIANT: no node is deeper than `types::v2::PATH_DEPTH_MAX`; this bounds all recursion over the tree.
 
 mod change;
+#[doc(hidden)]
+mod deprecated;
 mod export_import;
 mod history;
 mod keyspace;
@@ -32,6 +34,8 @@ use parking_lot::RwLock;
 use store::{Batch, Store};
 use types::v2::{Event, Get, Timestamp, V2Error, Watch, Write, code};
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use export_import::{each_node, stage_index, stage_node};
 pub use history::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX, ancestor_paths, matches_watch, removes_directory};
 use keyspace::Keyspace;

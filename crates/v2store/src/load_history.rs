@@ -28,37 +28,37 @@ struct StoredEvents {
 /// Loads the history, which must end at the keyspace's index. If the database was written by a version without history,
 /// the history starts after the current index.
 pub(crate) fn history(store: &Store, keyspace: &Keyspace) -> Result<History, OpenError> {
-    let mut past = read(store)?;
+    let mut stored = read(store)?;
     // Rows of the old format are sorted by slot, not by index.
-    past.rows.sort_by_key(|(_, events)| events.first().map(|event| event.index));
+    stored.rows.sort_by_key(|(_, events)| events.first().map(|event| event.index));
     let index = keyspace.index();
-    let mut history = match past.rows.first().and_then(|(_, events)| events.first()) {
+    let mut history = match stored.rows.first().and_then(|(_, events)| events.first()) {
         Some(first) if first.index > INDEX_FIRST + 1 => History::cleared(first.index - 1),
         None if index > INDEX_FIRST => History::cleared(index),
         _ => History::new(index),
     };
-    let events = || past.rows.iter().flat_map(|(_, events)| events);
+    let events = || stored.rows.iter().flat_map(|(_, events)| events);
     let is_torn = events().zip(events().skip(1)).any(|(one, next)| one.index + 1 != next.index);
     if is_torn || events().last().is_some_and(|last| last.index != index) {
         return Err(damaged(row::INDEX_KEY, Damage::Index));
     }
-    past.find_values(keyspace)?;
-    for (place, events) in past.rows {
-        history.restore(place, events);
+    stored.find_values(keyspace)?;
+    for (row, events) in stored.rows {
+        history.restore(row, events);
     }
     Ok(history)
 }
 
 fn read(store: &Store) -> Result<StoredEvents, OpenError> {
-    let mut past = StoredEvents::default();
+    let mut stored = StoredEvents::default();
     let rows = Span { lower: None, upper: Some(END.to_vec()) };
     let mut cursor = store.scan(Family::V2, &rows, Direction::Forward);
     while let Some((key, bytes)) = cursor.row() {
-        past.add_row(key, bytes).map_err(|damage| damaged(key, damage))?;
+        stored.add_row(key, bytes).map_err(|damage| damaged(key, damage))?;
         cursor.step();
     }
     cursor.finish()?;
-    Ok(past)
+    Ok(stored)
 }
 
 impl StoredEvents {

@@ -1,6 +1,6 @@
 //! Conversion of nodes into responses: reads, and the nodes in events.
 
-use types::v2::{Action, Event, Get, Node as Told, Path, Timestamp, V2Error};
+use types::v2::{Action, Event, Get, Node as V2Node, Path, Timestamp, V2Error};
 
 use crate::keyspace::Keyspace;
 use crate::node::{Content, Node, is_hidden};
@@ -33,9 +33,9 @@ impl Keyspace {
     }
 
     fn get_event(&self, get: &Get, node: &Node, now: Timestamp) -> Event {
-        let mut told = response_node(&get.path, node, now);
-        told.nodes = list(&told.key, node, get.recursive, now);
-        Event { action: Action::Get, node: told, prev_node: None, index: self.index(), refresh: false }
+        let mut response = response_node(&get.path, node, now);
+        response.nodes = list(&response.key, node, get.recursive, now);
+        Event { action: Action::Get, node: response, prev_node: None, index: self.index(), refresh: false }
     }
 }
 
@@ -54,24 +54,24 @@ fn listing_bytes(key_bytes: usize, node: &Node, recursive: bool, bytes_max: usiz
 
 fn node_bytes(key_bytes: usize, node: &Node) -> usize {
     let value_bytes = if let Content::File(value) = &node.content { value.len() } else { 0 };
-    size_of::<Told>() + key_bytes + value_bytes
+    size_of::<V2Node>() + key_bytes + value_bytes
 }
 
 /// A node without its children.
-pub(crate) fn response_node(path: &Path, node: &Node, now: Timestamp) -> Told {
+pub(crate) fn response_node(path: &Path, node: &Node, now: Timestamp) -> V2Node {
     let key = if path.is_root() { String::new() } else { path.as_str().to_owned() };
     response_node_for_key(key, node, now)
 }
 
 /// The two nodes of an event that removed a node at `index`: the node after the event, and the node before it.
-pub(crate) fn removal_nodes(path: Path, node: Node, index: u64, now: Timestamp) -> (Told, Told) {
+pub(crate) fn removal_nodes(path: Path, node: Node, index: u64, now: Timestamp) -> (V2Node, V2Node) {
     let key = String::from(path);
-    let told = Told {
+    let response = V2Node {
         key: key.clone(),
         dir: node.is_directory(),
         modified_index: index,
         created_index: node.created_index,
-        ..Told::default()
+        ..V2Node::default()
     };
     let dir = node.is_directory();
     let value = match node.content {
@@ -80,26 +80,27 @@ pub(crate) fn removal_nodes(path: Path, node: Node, index: u64, now: Timestamp) 
     };
     let (expiration, ttl) = (node.expiration, node.expiration.map_or(0, |at| seconds_left(at, now)));
     let (modified_index, created_index) = (node.modified_index, node.created_index);
-    let before = Told { key, value, dir, expiration, ttl, nodes: Vec::new(), modified_index, created_index };
-    (told, before)
+    let before =
+        V2Node { key, value, dir, expiration, ttl, nodes: Vec::new(), modified_index, created_index };
+    (response, before)
 }
 
 /// The visible children; with `recursive`, the whole visible subtree.
-fn list(key: &str, node: &Node, recursive: bool, now: Timestamp) -> Vec<Told> {
+fn list(key: &str, node: &Node, recursive: bool, now: Timestamp) -> Vec<V2Node> {
     let children = node.children().into_iter().flatten();
     let seen = children.filter(|(name, _)| !is_hidden(name));
     seen.map(|(name, child)| {
-        let mut told = response_node_for_key(format!("{key}/{name}"), child, now);
+        let mut response = response_node_for_key(format!("{key}/{name}"), child, now);
         if recursive {
-            told.nodes = list(&told.key, child, recursive, now);
+            response.nodes = list(&response.key, child, recursive, now);
         }
-        told
+        response
     })
     .collect()
 }
 
-fn response_node_for_key(key: String, node: &Node, now: Timestamp) -> Told {
-    Told {
+fn response_node_for_key(key: String, node: &Node, now: Timestamp) -> V2Node {
+    V2Node {
         key,
         value: match &node.content {
             Content::File(value) => Some(value.clone()),

@@ -13,7 +13,7 @@ use types::v2::{Event, Expiry, Path, Timestamp, V2Error, Write};
 
 use crate::V2Store;
 
-/// The start time of all tests: midnight of the day on which they were written.
+/// The start time of all tests.
 const EPOCH: Timestamp = Timestamp(1_795_132_800_000_000_000);
 
 fn after_ms(ms: i64) -> Timestamp {

@@ -1,4 +1,4 @@
-//! Tests the id of a history, and what a restore makes of the old log's traces.
+//! Tests the id of a history, and that a restore removes what refers to the old log.
 
 use command::Checkpoint;
 use types::{History, HistoryId};

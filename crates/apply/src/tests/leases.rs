@@ -69,7 +69,7 @@ fn arb_ops() -> impl Strategy<Value = Vec<LeaseOp>> {
 #[derive(Default)]
 struct Model {
     revision: u64,
-    /// The leases with their terms.
+    /// The granted leases.
     leases: BTreeMap<i64, LeaseInfo>,
     keys: BTreeMap<u8, i64>,
 }
@@ -89,8 +89,8 @@ impl Model {
                     if *current == Some(false) {
                         continue;
                     }
-                    let Some(terms) = self.leases.remove(id) else { continue };
-                    revoked.push((LeaseId(*id), terms.born));
+                    let Some(info) = self.leases.remove(id) else { continue };
+                    revoked.push((LeaseId(*id), info.born));
                     let before = self.keys.len();
                     self.keys.retain(|_, lease| lease != id);
                     self.revision += u64::from(self.keys.len() < before);
@@ -102,12 +102,12 @@ impl Model {
                 }
             }
             LeaseOp::Checkpoint { id, current, remaining } => {
-                let mut told = Vec::new();
-                if let Some(terms) = self.leases.get_mut(id).filter(|_| *current) {
-                    terms.remaining = *remaining;
-                    told.push(Checkpoint { id: LeaseId(*id), born: terms.born, remaining: *remaining });
+                let mut applied = Vec::new();
+                if let Some(info) = self.leases.get_mut(id).filter(|_| *current) {
+                    info.remaining = *remaining;
+                    applied.push(Checkpoint { id: LeaseId(*id), born: info.born, remaining: *remaining });
                 }
-                Ok(Effect::Checkpointed(told))
+                Ok(Effect::Checkpointed(applied))
             }
             LeaseOp::Put { key, lease, ignore_lease } => {
                 self.put(*key, *lease, *ignore_lease)?;
@@ -150,7 +150,7 @@ impl Model {
 
     fn command(&self, step: &LeaseOp) -> Command {
         let born = |id: &i64, current: bool| {
-            let born = self.leases.get(id).map_or(Index(1), |terms| terms.born);
+            let born = self.leases.get(id).map_or(Index(1), |info| info.born);
             if current { born } else { Index(born.0 + 1) }
         };
         match step {
@@ -189,12 +189,12 @@ fn delete(from: u8, to: u8) -> DeleteRange {
     DeleteRange { range: KeyRange::from_wire(key(from), key(to).into_bytes()), prev_kv: false }
 }
 
-fn txn(number: u8, lease: i64, doomed: u8, there: bool) -> Txn {
+fn txn(number: u8, lease: i64, deleted: u8, there: bool) -> Txn {
     let target = CompareTarget::Version(0);
     let result = if there { CompareResult::Greater } else { CompareResult::Equal };
     let mut success = vec![TxnOp::Put(put(number, lease, false))];
-    if doomed != number {
-        success.push(TxnOp::Delete(delete(doomed, doomed + 1)));
+    if deleted != number {
+        success.push(TxnOp::Delete(delete(deleted, deleted + 1)));
     }
     let range = KeyRange::single(key(number));
     Txn { compare: vec![Compare { range, result, target }], success, failure: vec![] }
@@ -211,7 +211,7 @@ fn check(machine: &StateMachine, outcome: &Outcome, model: &Model, expect: &Resu
 }
 
 fn check_state(machine: &StateMachine, model: &Model) {
-    let leases: Vec<_> = model.leases.iter().map(|(id, terms)| (LeaseId(*id), *terms)).collect();
+    let leases: Vec<_> = model.leases.iter().map(|(id, info)| (LeaseId(*id), *info)).collect();
     assert_eq!(machine.leases().list(), leases);
     for id in 0..5 {
         let keys = model.keys.iter().filter(|(_, lease)| **lease == id && id != 0);

@@ -40,20 +40,20 @@ impl SimpleTokens {
 
     /// Adds a token that was issued to `owner`.
     pub fn insert(&self, token: String, owner: Identity, now: Instant) {
-        let mut known = self.tokens.lock();
-        if known.len() >= TOKENS_MAX {
-            evict(&mut known, now);
+        let mut tokens = self.tokens.lock();
+        if tokens.len() >= TOKENS_MAX {
+            evict(&mut tokens, now);
         }
         let Identity { user, revision } = owner;
-        known.insert(token.into(), Token { user: user.into(), revision, expires: now + self.ttl });
+        tokens.insert(token.into(), Token { user: user.into(), revision, expires: now + self.ttl });
     }
 
     /// The user and revision of a token. Extends the token's validity.
     pub fn owner_of(&self, token: &str, now: Instant) -> Option<Identity> {
-        let mut known = self.tokens.lock();
-        let found = known.get_mut(token)?;
+        let mut tokens = self.tokens.lock();
+        let found = tokens.get_mut(token)?;
         if found.expires <= now {
-            known.remove(token);
+            tokens.remove(token);
             return None;
         }
         found.expires = now + self.ttl;
@@ -71,16 +71,16 @@ impl SimpleTokens {
     }
 }
 
-fn evict(known: &mut HashMap<Box<str>, Token>, now: Instant) {
-    known.retain(|_, token| token.expires > now);
-    if known.len() < TOKENS_MAX {
+fn evict(tokens: &mut HashMap<Box<str>, Token>, now: Instant) {
+    tokens.retain(|_, token| token.expires > now);
+    if tokens.len() < TOKENS_MAX {
         return;
     }
-    let mut ends: Vec<Instant> = known.values().map(|token| token.expires).collect();
+    let mut ends: Vec<Instant> = tokens.values().map(|token| token.expires).collect();
     let half = ends.len() / 2;
     let (_, median, _) = ends.select_nth_unstable(half);
     let median = *median;
-    known.retain(|_, token| token.expires > median);
+    tokens.retain(|_, token| token.expires > median);
 }
 
 #[cfg(test)]

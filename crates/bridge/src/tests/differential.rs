@@ -40,12 +40,12 @@ fn arb_requests() -> impl Strategy<Value = Vec<RandomRequest>> {
     prop::collection::vec(step, 1..60)
 }
 
-fn write_of(step: &RandomRequest, bench: &Fixture, now: Timestamp) -> Write {
+fn write_of(step: &RandomRequest, fixture: &Fixture, now: Timestamp) -> Write {
     let path = Path::clean(step.path);
     let value = Bytes::from_static(step.value.as_bytes());
     let expiry = if step.ttl < 5 { Expiry::after(now, u64::from(step.ttl) + 1) } else { Expiry::Never };
     let (dir, refresh) = (step.flags & 1 > 0, step.flags & 6 == 6);
-    let here = bench.get(step.path, false, now).map(|event| event.node);
+    let here = fixture.get(step.path, false, now).map(|event| event.node);
     let condition = Condition {
         prev_value: (step.flags & 8 > 0).then(|| value.clone()),
         prev_index: Some(if step.right { here.map_or(9, |node| node.modified_index) } else { 7 }),
@@ -93,7 +93,7 @@ proptest! {
 
     #[test]
     fn bridge_agrees_with_native_v2_store(steps in arb_requests()) {
-        let mut bench = Fixture::new();
+        let mut fixture = Fixture::new();
         let store = Store::open(File::new("/v2"), &Options::in_memory()).expect("open");
         let v2 = V2Store::open(&store).expect("open");
         let mut now = Timestamp(1_700_000_000 * SECOND_NS);
@@ -104,22 +104,22 @@ proptest! {
         for step in &steps {
             now.0 += i64::from(step.wait_s) * SECOND_NS + 1;
             own(&Write::Expire { now, nodes_max: u64::MAX }, now).expect("expired");
-            bench.expire(now);
-            let write = write_of(step, &bench, now);
-            let revision = bench.mvcc.revision();
-            let (ours, theirs) = (bench.write(&write, now), own(&write, now));
+            fixture.expire(now);
+            let write = write_of(step, &fixture, now);
+            let revision = fixture.mvcc.revision();
+            let (ours, theirs) = (fixture.write(&write, now), own(&write, now));
             let theirs = theirs.map(|events| normalize_event(&events[0]));
             prop_assert_eq!(ours.as_ref().map(normalize_event).map_err(Clone::clone), theirs, "{:?}", write);
             let made = u64::from(ours.is_ok());
-            prop_assert_eq!(bench.mvcc.revision().0, revision.0 + made, "one revision per successful write");
+            prop_assert_eq!(fixture.mvcc.revision().0, revision.0 + made, "one revision per successful write");
             for (path, recursive) in [("/", false), ("/", true), ("/a", false), ("/a/b", true), (step.path, true)] {
                 let get = Get { path: Path::clean(path), recursive, sorted: true };
-                let (ours, theirs) = (bench.get(path, recursive, now), v2.get(&get, now));
+                let (ours, theirs) = (fixture.get(path, recursive, now), v2.get(&get, now));
                 let ours = ours.as_ref().map(normalize_event).map_err(Clone::clone);
                 prop_assert_eq!(ours, theirs.as_ref().map(normalize_event).map_err(Clone::clone), "{} after {:?}", path, write);
             }
-            for (id, terms) in bench.leases.list() {
-                prop_assert!(terms.deadline.is_some() && bench.leases.key_count(id) > 0, "a lease without a key");
+            for (id, info) in fixture.leases.list() {
+                prop_assert!(info.deadline.is_some() && fixture.leases.key_count(id) > 0, "a lease without a key");
             }
         }
         let everything = Watch { path: Path::clean("/"), recursive: true, stream: true, since: Some(4) };
@@ -127,7 +127,7 @@ proptest! {
         let is_hidden = |event: &Event| event.node.key.contains("/_");
         let theirs: Vec<Event> = theirs.iter().filter(|event| !is_hidden(event)).map(|event| as_watched(event)).collect();
         for events_max in [1, 3, 1000] {
-            let ours = bench.events_since(4, events_max);
+            let ours = fixture.events_since(4, events_max);
             let ours: Vec<Event> = ours.iter().filter(|event| !is_hidden(event)).map(|event| as_watched(event)).collect();
             prop_assert_eq!(&ours, &theirs, "by {}", events_max);
         }

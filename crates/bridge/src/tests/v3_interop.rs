@@ -6,14 +6,14 @@ use super::*;
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
 
-fn listing(bench: &Fixture, path: &str) -> Vec<(String, Option<String>)> {
+fn listing(fixture: &Fixture, path: &str) -> Vec<(String, Option<String>)> {
     fn flat(node: &types::v2::Node, into: &mut Vec<(String, Option<String>)>) {
         let value = node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned());
         into.push((node.key.clone(), value));
         node.nodes.iter().for_each(|node| flat(node, into));
     }
     let mut all = Vec::new();
-    flat(&bench.get(path, true, NOW).expect("there").node, &mut all);
+    flat(&fixture.get(path, true, NOW).expect("there").node, &mut all);
     all
 }
 
@@ -28,53 +28,53 @@ fn refused(result: Result<Event, V2Error>) -> (u16, String) {
 
 #[test]
 fn directory_hides_v3_value_at_its_path_and_delete_keeps_it() {
-    let mut bench = Fixture::new();
-    bench.put("/reg/a", "value");
-    assert_eq!(listing(&bench, "/a"), [("/a".to_owned(), Some("value".to_owned()))]);
+    let mut fixture = Fixture::new();
+    fixture.put("/reg/a", "value");
+    assert_eq!(listing(&fixture, "/a"), [("/a".to_owned(), Some("value".to_owned()))]);
     // v2 writes cannot create a node below a file.
-    assert_eq!(refused(bench.write(&set("/a/b", "x"), NOW)), (code::NOT_A_DIRECTORY, "/a".to_owned()));
-    bench.put("/reg/a/b", "below");
-    bench.put("/reg/a/b/c", "deep");
-    bench.put("/reg/a-b", "beside");
-    assert_eq!(names(&listing(&bench, "/")), ["", "/a", "/a/b", "/a/b/c", "/a-b"]);
-    assert_eq!(refused(bench.write(&set("/a", "x"), NOW)), (code::NOT_A_FILE, "/a".to_owned()));
+    assert_eq!(refused(fixture.write(&set("/a/b", "x"), NOW)), (code::NOT_A_DIRECTORY, "/a".to_owned()));
+    fixture.put("/reg/a/b", "below");
+    fixture.put("/reg/a/b/c", "deep");
+    fixture.put("/reg/a-b", "beside");
+    assert_eq!(names(&listing(&fixture, "/")), ["", "/a", "/a/b", "/a/b/c", "/a-b"]);
+    assert_eq!(refused(fixture.write(&set("/a", "x"), NOW)), (code::NOT_A_FILE, "/a".to_owned()));
     assert_eq!(
-        refused(bench.write(&delete("/a", true, false), NOW)),
+        refused(fixture.write(&delete("/a", true, false), NOW)),
         (code::DIRECTORY_NOT_EMPTY, "/a".to_owned())
     );
-    let event = bench.write(&delete("/a", true, true), NOW).expect("removed");
+    let event = fixture.write(&delete("/a", true, true), NOW).expect("removed");
     assert_eq!((event.node.key.as_str(), event.node.dir, event.index), ("/a", true, 8));
     let left = [("a", "value"), ("a-b", "beside"), ("a/b", "below")];
-    assert_eq!(bench.keys(), left.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    assert_eq!(names(&listing(&bench, "/")), ["", "/a", "/a/b", "/a-b"]);
-    bench.write(&delete("/a/b", false, false), NOW).expect("it is a file");
-    assert_eq!(names(&listing(&bench, "/")), ["", "/a", "/a-b"]);
+    assert_eq!(fixture.keys(), left.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    assert_eq!(names(&listing(&fixture, "/")), ["", "/a", "/a/b", "/a-b"]);
+    fixture.write(&delete("/a/b", false, false), NOW).expect("it is a file");
+    assert_eq!(names(&listing(&fixture, "/")), ["", "/a", "/a-b"]);
 }
 
 #[test]
 fn keys_without_valid_v2_path_are_hidden_and_untouched() {
-    let mut bench = Fixture::new();
-    let odd: [&[u8]; 7] =
+    let mut fixture = Fixture::new();
+    let invalid: [&[u8]; 7] =
         [b"/reg/", b"/reg//x", b"/reg/d//x", b"/reg/d/../x", b"/reg/d/.", b"/reg/d/\xff", b"/reg/d/x//"];
-    for key in odd {
-        bench.edit(key, Some("odd"));
+    for key in invalid {
+        fixture.edit(key, Some("odd"));
     }
-    assert_eq!(names(&listing(&bench, "/")), [""]);
-    assert!(is_empty(&bench.layout, &bench.mvcc, &bench.leases).expect("readable"));
-    assert_eq!(refused(bench.get("/d", false, NOW)), (code::KEY_NOT_FOUND, "/d".to_owned()));
-    bench.write(&set("/d/x", "even"), NOW).expect("set");
-    assert_eq!(names(&listing(&bench, "/")), ["", "/d", "/d/x"]);
-    bench.write(&delete("/d", true, true), NOW).expect("removed");
-    assert_eq!(names(&listing(&bench, "/")), [""]);
-    assert_eq!(bench.keys().len(), odd.len());
-    assert_eq!(bench.events_since(4, 10).len(), 2, "only v2 changes have events");
+    assert_eq!(names(&listing(&fixture, "/")), [""]);
+    assert!(is_empty(&fixture.layout, &fixture.mvcc, &fixture.leases).expect("readable"));
+    assert_eq!(refused(fixture.get("/d", false, NOW)), (code::KEY_NOT_FOUND, "/d".to_owned()));
+    fixture.write(&set("/d/x", "even"), NOW).expect("set");
+    assert_eq!(names(&listing(&fixture, "/")), ["", "/d", "/d/x"]);
+    fixture.write(&delete("/d", true, true), NOW).expect("removed");
+    assert_eq!(names(&listing(&fixture, "/")), [""]);
+    assert_eq!(fixture.keys().len(), invalid.len());
+    assert_eq!(fixture.events_since(4, 10).len(), 2, "only v2 changes have events");
 }
 
 #[test]
 fn v3_writes_appear_as_ordered_v2_events_and_indexes() {
-    let mut bench = Fixture::new();
-    bench.put("/reg/a", "1");
-    bench.put("/reg/a", "2");
+    let mut fixture = Fixture::new();
+    fixture.put("/reg/a", "1");
+    fixture.put("/reg/a", "2");
     let swap = |index| Write::CompareAndSwap {
         path: Path::clean("/a"),
         condition: Condition { prev_value: Some("2".into()), prev_index: Some(index) },
@@ -82,11 +82,11 @@ fn v3_writes_appear_as_ordered_v2_events_and_indexes() {
         expiry: Expiry::Never,
         refresh: false,
     };
-    assert_eq!(refused(bench.write(&swap(4), NOW)), (code::COMPARE_FAILED, "[4 != 5]".to_owned()));
-    let event = bench.write(&swap(5), NOW).expect("swapped");
+    assert_eq!(refused(fixture.write(&swap(4), NOW)), (code::COMPARE_FAILED, "[4 != 5]".to_owned()));
+    let event = fixture.write(&swap(5), NOW).expect("swapped");
     assert_eq!((event.node.created_index, event.node.modified_index, event.index), (4, 6, 6));
-    bench.edit(b"/reg/a", None);
-    bench.in_context(|context| {
+    fixture.edit(b"/reg/a", None);
+    fixture.in_context(|context| {
         let edit = |key: &'static [u8], value: &'static str| Edit {
             key: key.into(),
             content: Some((value.into(), LeaseId::NONE)),
@@ -94,16 +94,16 @@ fn v3_writes_appear_as_ordered_v2_events_and_indexes() {
         };
         context.edit(vec![edit(b"/reg/d/", ""), edit(b"/reg/d/x", "1"), edit(b"/reg/d/y", "2")], &[])
     });
-    let heard = |events_max| {
-        let told = bench.events_since(4, events_max);
-        let tell = |event: &Arc<Event>| {
+    let watched = |events_max| {
+        let events = fixture.events_since(4, events_max);
+        let summarize = |event: &Arc<Event>| {
             let value = |node: &types::v2::Node| {
                 node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned())
             };
             let before = event.prev_node.as_ref().and_then(value);
             (event.index, event.action, event.node.key.clone(), value(&event.node), before)
         };
-        told.iter().map(tell).collect::<Vec<_>>()
+        events.iter().map(summarize).collect::<Vec<_>>()
     };
     let value = |value: &str| Some(value.to_owned());
     let expect = vec![
@@ -114,39 +114,39 @@ fn v3_writes_appear_as_ordered_v2_events_and_indexes() {
         (8, Action::Set, "/d/x".to_owned(), value("1"), None),
         (8, Action::Set, "/d/y".to_owned(), value("2"), None),
     ];
-    assert_eq!((heard(1), heard(2), heard(100)), (expect.clone(), expect.clone(), expect));
+    assert_eq!((watched(1), watched(2), watched(100)), (expect.clone(), expect.clone(), expect));
 }
 
 #[test]
 fn v3_lease_shows_as_ttl_and_survives_v2_overwrite() {
-    let mut bench = Fixture::new();
-    let terms = lease::LeaseInfo { ttl: 30, ..lease::LeaseInfo::default() };
-    bench.in_context(|context| {
-        context.leases.apply_grant(LeaseId(7), terms, context.batch).expect("granted");
+    let mut fixture = Fixture::new();
+    let info = lease::LeaseInfo { ttl: 30, ..lease::LeaseInfo::default() };
+    fixture.in_context(|context| {
+        context.leases.apply_grant(LeaseId(7), info, context.batch).expect("granted");
         let content = Some(("v".into(), LeaseId(7)));
         context.edit(vec![Edit { key: "/reg/a".into(), content, note: Note::default() }], &[])
     });
-    let node = bench.get("/a", false, NOW).expect("there").node;
+    let node = fixture.get("/a", false, NOW).expect("there").node;
     assert_eq!((node.ttl, node.expiration), (30, Some(Timestamp(NOW.0 + 30_000_000_000))));
-    let event = bench.write(&set("/a", "w"), NOW).expect("set");
+    let event = fixture.write(&set("/a", "w"), NOW).expect("set");
     assert_eq!((event.node.ttl, event.node.expiration), (0, None));
-    assert!(bench.leases.contains(LeaseId(7)) && bench.leases.key_count(LeaseId(7)) == 0);
+    assert!(fixture.leases.contains(LeaseId(7)) && fixture.leases.key_count(LeaseId(7)) == 0);
 }
 
 #[test]
 fn compacted_index_is_refused_and_taken_lease_id_is_skipped() {
-    let mut bench = Fixture::new();
-    let terms = lease::LeaseInfo { ttl: 30, ..lease::LeaseInfo::default() };
-    bench.in_context(|context| {
-        context.leases.apply_grant(LeaseId(1000), terms, context.batch).expect("granted");
+    let mut fixture = Fixture::new();
+    let info = lease::LeaseInfo { ttl: 30, ..lease::LeaseInfo::default() };
+    fixture.in_context(|context| {
+        context.leases.apply_grant(LeaseId(1000), info, context.batch).expect("granted");
     });
     let expiry = Expiry::after(NOW, 5);
     let write = Write::Set { path: Path::clean("/a"), value: "v".into(), dir: false, expiry, refresh: false };
-    bench.write(&write, NOW).expect("set");
-    assert_eq!(bench.leases.keys(LeaseId(1001)), [Bytes::from_static(b"/reg/a")]);
-    bench.in_context(|context| context.writer.compact(4).expect("compacted"));
+    fixture.write(&write, NOW).expect("set");
+    assert_eq!(fixture.leases.keys(LeaseId(1001)), [Bytes::from_static(b"/reg/a")]);
+    fixture.in_context(|context| context.writer.compact(4).expect("compacted"));
     let refusal =
-        bench.event_builder(NOW).seek(3, 0, 10, &|_| true).expect("readable").expect_err("compacted");
+        fixture.event_builder(NOW).seek(3, 0, 10, &|_| true).expect("readable").expect_err("compacted");
     let expect =
         V2Error { code: 401, cause: "the requested history has been cleared [4/3]".to_owned(), index: 4 };
     assert_eq!(refusal, expect);
@@ -155,25 +155,25 @@ fn compacted_index_is_refused_and_taken_lease_id_is_skipped() {
 #[test]
 fn large_revision_is_read_in_parts_at_linear_cost() {
     let cost = |keys: usize| {
-        let mut bench = Fixture::new();
+        let mut fixture = Fixture::new();
         let edit = |key: String, value: Option<&'static str>| Edit {
             key: key.into(),
             content: value.map(|value| (value.into(), LeaseId::NONE)),
             note: Note::default(),
         };
         let edits = |value| (0..keys).map(move |number| edit(format!("/reg/d/{number:05}"), value));
-        bench.in_context(|context| context.writer.edit(edits(Some("v")).collect()));
+        fixture.in_context(|context| context.writer.edit(edits(Some("v")).collect()));
         // The marker has no event, because the other end of the revision writes into its directory.
-        let marker = String::from_utf8(bench.layout.marker(&Path::clean("/e")).to_vec()).expect("text");
+        let marker = String::from_utf8(fixture.layout.marker(&Path::clean("/e")).to_vec()).expect("text");
         let mixed = [edit(marker, Some(""))]
             .into_iter()
             .chain(edits(None))
             .chain([edit("/reg/e/a".into(), Some("w"))]);
-        bench.in_context(|context| context.writer.edit(mixed.collect()));
-        let since = bench.mvcc.revision().0;
-        let (events, effort) = store::ReadStats::measure(|| bench.events_since(since, 100));
+        fixture.in_context(|context| context.writer.edit(mixed.collect()));
+        let since = fixture.mvcc.revision().0;
+        let (events, effort) = store::ReadStats::measure(|| fixture.events_since(since, 100));
         let whole =
-            bench.event_builder(Timestamp(0)).seek(since, 0, usize::MAX, &|_| true).expect("readable");
+            fixture.event_builder(Timestamp(0)).seek(since, 0, usize::MAX, &|_| true).expect("readable");
         assert_eq!(events, whole.expect("remembered").events);
         assert_eq!((events.len(), events[keys].node.value.as_deref()), (keys + 1, Some(&b"w"[..])));
         effort.total()

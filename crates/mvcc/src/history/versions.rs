@@ -12,7 +12,7 @@ use crate::row::{self, Position, Record};
 
 /// The number of rows that a cursor steps over before it seeks. A step costs a tenth of a seek.
 pub(super) const STEPS_MAX: usize = 4;
-/// The number of consecutive removed rows, not yet dropped by RocksDB, that a cursor steps over before it gives up. All
+/// The number of consecutive removed rows, not yet dropped by RocksDB, that a cursor steps over before it stops. All
 /// removed rows of a key are older than its live ones, so seeking to the next key never skips a live row.
 const TOMBSTONES_MAX: u64 = 16;
 /// The minimum and maximum number of rows that are looked up one by one before a cursor is tried again.
@@ -27,7 +27,7 @@ type RecordVisitor<'a, T> = dyn FnMut(&mut T, Option<&Record<'_>>) -> Result<Con
 
 /// Passes each item to `take`, until that breaks. Items must be in the order of their rows: by key, and newest first.
 pub(crate) fn read<T>(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     mut rest: &mut [T],
     locate: LocateFn<T>,
     take: &mut RecordVisitor<'_, T>,
@@ -39,7 +39,7 @@ pub(crate) fn read<T>(
             lower: Some(row_key(locate(first))),
             upper: Some(row_key((locate(last).0, Position::default()))),
         };
-        cursor = Some(moment.scan_within(Family::Keys, &span, Direction::Forward, TOMBSTONES_MAX));
+        cursor = Some(snapshot.scan_within(Family::Keys, &span, Direction::Forward, TOMBSTONES_MAX));
     }
     while !rest.is_empty() {
         if let Some(cursor) = &mut cursor {
@@ -49,7 +49,7 @@ pub(crate) fn read<T>(
         }
         let (now, later) = rest.split_at_mut(lookups.min(rest.len()));
         for batch in now.chunks_mut(BATCH_MAX) {
-            if read_by_lookups(moment, batch, locate, take)?.is_break() {
+            if read_by_lookups(snapshot, batch, locate, take)?.is_break() {
                 return Ok(());
             }
         }
@@ -99,13 +99,13 @@ fn step_to(cursor: &mut Cursor<'_>, wanted: &[u8]) -> bool {
 
 /// Reads items by single lookups.
 fn read_by_lookups<T>(
-    moment: &ReadSnapshot<'_>,
+    snapshot: &ReadSnapshot<'_>,
     items: &mut [T],
     locate: LocateFn<T>,
     take: &mut RecordVisitor<'_, T>,
 ) -> Result<ControlFlow<()>, ReadError> {
     let wanted: Vec<Vec<u8>> = items.iter().map(|item| row_key(locate(item))).collect();
-    let records = moment.get_many(Family::Keys, &wanted)?;
+    let records = snapshot.get_many(Family::Keys, &wanted)?;
     for ((item, wanted), record) in items.iter_mut().zip(&wanted).zip(records) {
         let record = record.as_ref().map(|record| Record::decode(wanted, record)).transpose()?;
         if take(item, record.as_ref())?.is_break() {

@@ -182,12 +182,12 @@ pub(crate) fn take_entry<'r>(run: &mut &'r [u8]) -> Option<(&'r [u8], KeyMeta)> 
     Some((key, take_meta(run)))
 }
 
-fn put_length<'r>(key: &[u8], room: &'r mut [u8; VARINT_BYTES_MAX]) -> &'r [u8] {
-    let used = put_varint(room, 0, key.len() as u64).unwrap_or(0);
-    &room[..used]
+fn put_length<'r>(key: &[u8], buffer: &'r mut [u8; VARINT_BYTES_MAX]) -> &'r [u8] {
+    let used = put_varint(buffer, 0, key.len() as u64).unwrap_or(0);
+    &buffer[..used]
 }
 
-fn put_meta<'r>(meta: &KeyMeta, room: &'r mut [u8; META_BYTES_MAX]) -> &'r [u8] {
+fn put_meta<'r>(meta: &KeyMeta, buffer: &'r mut [u8; META_BYTES_MAX]) -> &'r [u8] {
     let fields = [
         meta.modified.main,
         u64::from(meta.modified.sub),
@@ -195,8 +195,8 @@ fn put_meta<'r>(meta: &KeyMeta, room: &'r mut [u8; META_BYTES_MAX]) -> &'r [u8] 
         meta.version,
         meta.lease as u64,
     ];
-    let used = fields.into_iter().try_fold(0, |used, field| put_varint(room, used, field)).unwrap_or(0);
-    &room[..used]
+    let used = fields.into_iter().try_fold(0, |used, field| put_varint(buffer, used, field)).unwrap_or(0);
+    &buffer[..used]
 }
 
 fn take_meta(from: &mut &[u8]) -> KeyMeta {

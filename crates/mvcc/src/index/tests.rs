@@ -91,8 +91,8 @@ proptest! {
                 }
                 IndexOp::Remove(key) => prop_assert_eq!(index.remove(key), model.remove(key).is_some()),
                 IndexOp::Clear(from, count) => {
-                    let doomed: Vec<_> = model.range(from.clone()..).take(*count).map(|(key, _)| key.clone()).collect();
-                    for key in doomed {
+                    let removed: Vec<_> = model.range(from.clone()..).take(*count).map(|(key, _)| key.clone()).collect();
+                    for key in removed {
                         model.remove(&key);
                         prop_assert!(index.remove(&key));
                     }

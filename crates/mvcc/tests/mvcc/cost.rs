@@ -55,8 +55,8 @@ impl Keyspace {
     }
 
     fn range(&self, query: &RangeQuery) -> (types::RangeReply, u64) {
-        let (reply, effort) = ReadStats::measure(|| self.mvcc.range(query).expect("range").1);
-        (reply, effort.total())
+        let (reply, cost) = ReadStats::measure(|| self.mvcc.range(query).expect("range").1);
+        (reply, cost.total())
     }
 }
 
@@ -72,10 +72,10 @@ fn page_cost_range(keyspace: &Keyspace, at: Option<Revision>, keys: u64) -> (u64
     query.limit = PAGE_KEYS;
     let mut seen = 0;
     loop {
-        let (reply, effort) = keyspace.range(&query);
+        let (reply, cost) = keyspace.range(&query);
         assert_eq!(reply.count, keys - seen, "every page reports how many keys are left");
         seen += reply.kvs.len() as u64;
-        (least, most) = (least.min(effort), most.max(effort));
+        (least, most) = (least.min(cost), most.max(cost));
         let Some(last) = reply.kvs.last() else { break };
         query.range.start = [last.key.as_ref(), b"\0"].concat().into();
         if !reply.more {
@@ -107,8 +107,8 @@ fn count_only_range_reads_no_rows() {
     keyspace.put((0..10_000).map(key_name));
     let mut query = RangeQuery::new(KeyRange::all());
     query.count_only = true;
-    let (reply, effort) = keyspace.range(&query);
-    assert_eq!((reply.count, effort), (10_000, 0));
+    let (reply, cost) = keyspace.range(&query);
+    assert_eq!((reply.count, cost), (10_000, 0));
 }
 
 #[test]
@@ -117,9 +117,9 @@ fn read_cost_is_independent_of_history_length() {
     keyspace.put(["a", "b", "c"].map(String::from).into_iter());
     let early = keyspace.mvcc.revision();
     keyspace.put((0..20_000).map(|_| String::from("b")));
-    let (reply, effort) =
+    let (reply, cost) =
         keyspace.range(&RangeQuery::new(KeyRange::single(Key::new("b".into()).expect("key"))));
-    assert_eq!((reply.kvs[0].version, effort), (20_001, 1));
+    assert_eq!((reply.kvs[0].version, cost), (20_001, 1));
     for at in [None, Some(early), Some(Revision(10_000))] {
         for order in [SortOrder::None, SortOrder::Descend] {
             let mut query = RangeQuery::new(KeyRange::all());
@@ -127,14 +127,14 @@ fn read_cost_is_independent_of_history_length() {
             query.order = order;
             query.keys_only = false;
             // The count at an old revision is found by visiting the keys, not the 20,000 changes.
-            let (reply, effort) = keyspace.range(&query);
+            let (reply, cost) = keyspace.range(&query);
             assert_eq!(reply.count, 3);
-            assert!(effort <= 60, "at {at:?}, {order:?}: {effort}");
+            assert!(cost <= 60, "at {at:?}, {order:?}: {cost}");
         }
     }
-    let (reopened, effort) = ReadStats::measure(|| Mvcc::open(Arc::clone(&keyspace.store)).expect("open"));
+    let (reopened, cost) = ReadStats::measure(|| Mvcc::open(Arc::clone(&keyspace.store)).expect("open"));
     assert_eq!(reopened.key_count(), 3);
-    assert!(effort.total() <= 40, "opening: {effort:?}");
+    assert!(cost.total() <= 40, "opening: {cost:?}");
 }
 
 #[test]
@@ -145,9 +145,9 @@ fn sort_by_metadata_reads_only_returned_values() {
     query.limit = 1;
     query.target = types::SortTarget::Create;
     query.order = SortOrder::Descend;
-    let (reply, effort) = keyspace.range(&query);
+    let (reply, cost) = keyspace.range(&query);
     assert_eq!(reply.kvs[0].key, key_name(4_999));
-    assert!(effort <= 3, "{effort}");
+    assert!(cost <= 3, "{cost}");
 }
 
 #[test]
@@ -170,9 +170,9 @@ fn compacted_rows_barely_raise_read_cost() {
         }
     }
     assert_eq!(removed, KEYS * 199);
-    let (reply, effort) = keyspace.range(&RangeQuery::new(KeyRange::all()));
+    let (reply, cost) = keyspace.range(&RangeQuery::new(KeyRange::all()));
     assert_eq!(reply.count, KEYS);
-    assert!(effort <= KEYS * 3, "19,900 dead rows, {effort} steps");
+    assert!(cost <= KEYS * 3, "19,900 dead rows, {cost} steps");
 }
 
 #[test]
@@ -243,8 +243,8 @@ fn values_are_read_once_within_the_limit_of_the_cache() {
     let (first, _) = keyspace.range(&query);
     assert_eq!(keyspace.range(&query), (first, 0));
     keyspace.put_all([key_name(7)].into_iter(), &Bytes::from_static(b"new"));
-    let (second, effort) = keyspace.range(&query);
-    assert_eq!((&second.kvs[7].value[..], &second.kvs[8].value[..], effort), (&b"new"[..], &b"value"[..], 1));
+    let (second, cost) = keyspace.range(&query);
+    assert_eq!((&second.kvs[7].value[..], &second.kvs[8].value[..], cost), (&b"new"[..], &b"value"[..], 1));
     keyspace.put_all((0..2_000).map(key_name), &vec![b'v'; 4_000].into());
     assert!(keyspace.range(&query).0.kvs.iter().all(|kv| kv.value.len() == 4_000));
     assert!(
@@ -259,11 +259,11 @@ fn head_of_a_queue_at_an_old_revision_does_not_visit_the_deleted_keys() {
     keyspace.delete((0..28_000).map(key_name));
     let pinned = keyspace.mvcc.revision();
     let query = RangeQuery { at: Some(pinned), limit: 1, ..RangeQuery::new(KeyRange::all()) };
-    for (deleted, effort_max) in [(28_000..28_010, 50), (28_010..30_000, 5_000)] {
+    for (deleted, cost_max) in [(28_000..28_010, 50), (28_010..30_000, 5_000)] {
         keyspace.delete(deleted.map(key_name));
-        let (reply, effort) = keyspace.range(&query);
+        let (reply, cost) = keyspace.range(&query);
         assert_eq!((&reply.kvs[0].key[..], reply.count), (key_name(28_000).as_bytes(), 2_000));
-        assert!(effort <= effort_max, "{effort}");
+        assert!(cost <= cost_max, "{cost}");
     }
 }
 
@@ -300,10 +300,10 @@ fn list_at_an_old_revision_is_linear_when_all_keys_have_changed() {
     keyspace.put((0..KEYS + 100).map(key_name));
     let mut total = 0;
     for left in (500..=KEYS).rev().step_by(500) {
-        let (page, effort) = keyspace.range(&query);
+        let (page, cost) = keyspace.range(&query);
         assert_eq!((page.count, &page.kvs[0].key[..]), (left, key_name(KEYS - left).as_bytes()));
         query.range.start = [&page.kvs[499].key[..], b"\0"].concat().into();
-        total += effort;
+        total += cost;
     }
     assert!(total < 8 * KEYS, "{total}");
 }
@@ -321,7 +321,7 @@ fn delete_reads_prev_kvs_in_one_pass() {
         Put { key, value, lease: LeaseId::NONE, prev_kv: false, ignore_value: false, ignore_lease: false };
     writer.put(&put).expect("put");
     let range = KeyRange { start: key_name(0).into(), end: RangeEnd::Unbounded };
-    let (reply, effort) = ReadStats::measure(|| writer.delete_range(&DeleteRange { range, prev_kv: true }));
+    let (reply, cost) = ReadStats::measure(|| writer.delete_range(&DeleteRange { range, prev_kv: true }));
     let previous = reply.expect("deleted").prev_kvs;
     let expected =
         (0..KEYS).map(|number| (key_name(number), if number == 5_000 { "unpublished" } else { "value" }));
@@ -331,7 +331,7 @@ fn delete_reads_prev_kvs_in_one_pass() {
             .map(|kv| (kv.key.clone(), kv.value.clone()))
             .eq(expected.map(|(key, value)| (key.into(), value.into())))
     );
-    assert!(effort.blocks < KEYS / 10, "{effort:?}");
+    assert!(cost.blocks < KEYS / 10, "{cost:?}");
 }
 
 #[test]
@@ -345,11 +345,11 @@ fn batched_change_reads_equal_single_reads() {
     keyspace.delete((100..200).rev().map(key_name));
     keyspace.put((150..250).map(key_name));
     let whole = keyspace.mvcc.changes(from, usize::MAX, usize::MAX, true).expect("read");
-    let (mut piece, _) = keyspace.mvcc.change_keys(from, 0, usize::MAX, usize::MAX, |_| false).expect("read");
-    keyspace.mvcc.load_each(piece.list.iter_mut()).expect("loaded");
+    let (mut chunk, _) = keyspace.mvcc.change_keys(from, 0, usize::MAX, usize::MAX, |_| false).expect("read");
+    keyspace.mvcc.load_each(chunk.list.iter_mut()).expect("loaded");
     let pair = |change: &Change| change.to_kv(Bytes::copy_from_slice(change.key()), change.value().clone());
-    assert_eq!(piece.list.len(), 1_100);
-    assert!(piece.list.iter().map(pair).eq(whole.list.iter().map(pair)));
-    let changes: Vec<&Change> = piece.list.iter().collect();
+    assert_eq!(chunk.list.len(), 1_100);
+    assert!(chunk.list.iter().map(pair).eq(whole.list.iter().map(pair)));
+    let changes: Vec<&Change> = chunk.list.iter().collect();
     assert_eq!(keyspace.mvcc.before_revision_of_each(&changes).expect("read"), whole.previous);
 }

@@ -248,29 +248,29 @@ fn run_step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
 }
 
 /// Runs the steps of a file, and returns it with the actual answers.
-fn run_script(story: &str) -> String {
+fn run_script(script: &str) -> String {
     let store = Arc::new(Store::open(Path::new("/golden"), &Options::in_memory()).expect("open"));
     let mvcc = Mvcc::open(Arc::clone(&store)).expect("open");
-    let mut told = String::new();
+    let mut actual = String::new();
     let mut in_answer = false;
-    for line in story.lines() {
+    for line in script.lines() {
         match line {
             "----" => in_answer = true,
             "" => {
                 in_answer = false;
-                told.push('\n');
+                actual.push('\n');
             }
             _ if in_answer => {}
-            comment if comment.starts_with('#') => drop(writeln!(told, "{comment}")),
-            text => drop(write!(told, "{text}\n----\n{}", run_step(&mvcc, &store, text))),
+            comment if comment.starts_with('#') => drop(writeln!(actual, "{comment}")),
+            text => drop(write!(actual, "{text}\n----\n{}", run_step(&mvcc, &store, text))),
         }
     }
-    told
+    actual
 }
 
-fn check(story: &str) {
-    let told = run_script(story);
-    assert!(told.trim_end() == story.trim_end(), "the answers differ:\n{told}");
+fn check(script: &str) {
+    let actual = run_script(script);
+    assert!(actual.trim_end() == script.trim_end(), "the answers differ:\n{actual}");
 }
 
 #[test]

@@ -204,8 +204,8 @@ proptest! {
                         change => change,
                     };
                     let expect = model.change(&change);
-                    let verdict = auth.apply(&change, &mut store.batch());
-                    prop_assert_eq!(verdict.result.is_ok(), expect, "{:?}: {:?}", change, verdict);
+                    let outcome = auth.apply(&change, &mut store.batch());
+                    prop_assert_eq!(outcome.result.is_ok(), expect, "{:?}: {:?}", change, outcome);
                     prop_assert_eq!(auth.is_enabled(), model.enabled);
                 }
                 Step::Check { user, access } => {

@@ -22,12 +22,12 @@ fn random_histories_agree_with_the_model_at_length() {
 }
 
 fn run_histories(seeds: std::ops::Range<u64>) {
-    let mut bench = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut counts = [0_usize; 2];
     for seed in seeds {
-        bench.clear();
+        fixture.clear();
         let outcome =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_history(seed, &mut bench)));
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_history(seed, &mut fixture)));
         match outcome {
             Ok([done, refused]) => counts = [counts[0] + done, counts[1] + refused],
             Err(cause) => {
@@ -42,7 +42,7 @@ fn run_histories(seeds: std::ops::Range<u64>) {
 }
 
 /// Runs one history. Returns how many writes succeeded and how many were refused.
-fn run_history(seed: u64, bench: &mut Fixture) -> [usize; 2] {
+fn run_history(seed: u64, fixture: &mut Fixture) -> [usize; 2] {
     let rng = &mut StdRng::seed_from_u64(seed);
     let mut model = Model::new();
     let (mut now_ms, mut counts) = (0, [0; 2]);
@@ -54,7 +54,7 @@ fn run_history(seed: u64, bench: &mut Fixture) -> [usize; 2] {
         let now = after_ms(now_ms);
         let size = pick(rng, &[1, 1, 2, 5]);
         let writes: Vec<Write> = (0..size).map(|_| random_write(rng, now, model.index)).collect();
-        let outcomes = bench.apply_all(&writes, now);
+        let outcomes = fixture.apply_all(&writes, now);
         for (write, outcome) in writes.iter().zip(outcomes) {
             let expect = model.apply(write, now);
             assert_eq!(outcome, expect, "step {step}: {write:?}");
@@ -62,33 +62,33 @@ fn run_history(seed: u64, bench: &mut Fixture) -> [usize; 2] {
             past.extend(expect.unwrap_or_default());
         }
         if step == restart_at && seed.is_multiple_of(RESTARTS_EVERY) {
-            bench.restart();
-            assert_matches_model(bench, &model, now);
+            fixture.restart();
+            assert_matches_model(fixture, &model, now);
         } else if rng.random_ratio(1, 12) {
-            bench.reload();
-            assert_matches_model(bench, &model, now);
-            assert_eq!(bench.history(), (1, past.clone()), "step {step}");
+            fixture.reload();
+            assert_matches_model(fixture, &model, now);
+            assert_eq!(fixture.history(), (1, past.clone()), "step {step}");
         }
         let get = Get { path: random_path(rng), recursive: rng.random(), sorted: rng.random() };
-        assert_eq!(bench.v2.get(&get, now), model.get(&get, now), "step {step}: {get:?}");
-        assert_eq!((bench.v2.index(), bench.v2.next_expiry()), (model.index, model.next_expiry()));
+        assert_eq!(fixture.v2.get(&get, now), model.get(&get, now), "step {step}: {get:?}");
+        assert_eq!((fixture.v2.index(), fixture.v2.next_expiry()), (model.index, model.next_expiry()));
     }
-    assert_matches_model(bench, &model, after_ms(now_ms));
-    bench.reload();
-    assert_matches_model(bench, &model, after_ms(now_ms));
-    assert_eq!(bench.history(), (1, past));
+    assert_matches_model(fixture, &model, after_ms(now_ms));
+    fixture.reload();
+    assert_matches_model(fixture, &model, after_ms(now_ms));
+    assert_eq!(fixture.history(), (1, past));
     counts
 }
 
 /// Compares everything that can be read; hidden nodes are read by their own paths.
-fn assert_matches_model(bench: &Fixture, model: &Model, now: Timestamp) {
+fn assert_matches_model(fixture: &Fixture, model: &Model, now: Timestamp) {
     let root = Get { path: Path::clean("/"), recursive: true, sorted: true };
-    assert_eq!(bench.v2.get(&root, now), model.get(&root, now));
+    assert_eq!(fixture.v2.get(&root, now), model.get(&root, now));
     for path in model.paths() {
         let get = Get { path: Path::clean(path), recursive: false, sorted: true };
-        assert_eq!(bench.v2.get(&get, now), model.get(&get, now));
+        assert_eq!(fixture.v2.get(&get, now), model.get(&get, now));
     }
-    assert_eq!((bench.v2.index(), bench.v2.next_expiry()), (model.index, model.next_expiry()));
+    assert_eq!((fixture.v2.index(), fixture.v2.next_expiry()), (model.index, model.next_expiry()));
 }
 
 fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {

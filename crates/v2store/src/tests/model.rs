@@ -109,7 +109,7 @@ impl Model {
                 loop {
                     let due =
                         self.entries.iter().filter_map(|(path, entry)| Some((entry.expires?, path.clone())));
-                    let Some((_, path)) = due.filter(|(goes, _)| goes <= now).min() else {
+                    let Some((_, path)) = due.filter(|(expires, _)| expires <= now).min() else {
                         return Ok(events);
                     };
                     events.push(self.remove(Action::Expire, &path, *now));
@@ -244,7 +244,7 @@ fn is_below(path: &str, directory: &str) -> bool {
 }
 
 fn response_node(path: &str, entry: &Entry, now: Timestamp) -> Node {
-    let seconds = entry.expires.map(|goes| (i128::from(goes.0) - i128::from(now.0)) as f64 / 1e9);
+    let seconds = entry.expires.map(|expires| (i128::from(expires.0) - i128::from(now.0)) as f64 / 1e9);
     Node {
         key: path.to_owned(),
         value: entry.value.clone(),

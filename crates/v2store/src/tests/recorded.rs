@@ -1,4 +1,4 @@
-//! Replays recorded sessions ("stories"): requests as sent by curl, with the responses of etcd 3.4.23
+//! Replays recorded sessions (`*.story`): requests as sent by curl, with the responses of etcd 3.4.23
 //! (`tests/golden/record.py`), and some of our own that do not apply to etcd. Each story has its own clock: `sleep`
 //! advances it, and nodes expire twice per second, as in etcd.
 
@@ -30,17 +30,17 @@ enum Request {
 
 /// The state while a story is replayed.
 struct Replayer {
-    bench: Fixture,
+    fixture: Fixture,
     events: Vec<Event>,
     clock_ms: i64,
 }
 
 #[test]
 fn responses_match_those_recorded_from_etcd() {
-    let mut asked = 0;
+    let mut requests = 0;
     for (name, text) in RECORDINGS {
-        let mut teller = Replayer { bench: Fixture::new(), events: Vec::new(), clock_ms: 0 };
-        let mut told = Vec::new();
+        let mut replayer = Replayer { fixture: Fixture::new(), events: Vec::new(), clock_ms: 0 };
+        let mut actual = Vec::new();
         let mut expected = Vec::new();
         let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
         while let Some(line) = lines.next() {
@@ -50,15 +50,15 @@ fn responses_match_those_recorded_from_etcd() {
             while lines.peek().is_some_and(|next| !is_request(next)) {
                 answer.extend(lines.next().filter(|line| *line != "----").map(str::to_owned));
             }
-            asked += usize::from(!answer.is_empty());
-            told.push((line, teller.replay_line(line)));
+            requests += usize::from(!answer.is_empty());
+            actual.push((line, replayer.replay_line(line)));
             expected.push((line, answer));
         }
-        for (told, expected) in told.iter().zip(&expected) {
-            assert_eq!(told, expected, "story {name}");
+        for (actual, expected) in actual.iter().zip(&expected) {
+            assert_eq!(actual, expected, "story {name}");
         }
     }
-    assert!(asked >= 150, "the stories have only {asked} requests");
+    assert!(requests >= 150, "the stories have only {requests} requests");
 }
 
 impl Replayer {
@@ -70,27 +70,27 @@ impl Replayer {
                     self.clock_ms += 500;
                     let write = Write::Expire { now: self.now(), nodes_max: u64::MAX };
                     self.events
-                        .extend(self.bench.apply(&write, self.now()).expect("expiry is never refused"));
+                        .extend(self.fixture.apply(&write, self.now()).expect("expiry is never refused"));
                 }
                 Vec::new()
             }
             ("restart", _) => {
-                self.bench.restart();
+                self.fixture.restart();
                 Vec::new()
             }
             (_, words) => self.answer(parse(words, self.now())),
         }
     }
 
-    fn answer(&mut self, ask: Request) -> Vec<String> {
-        let writes = matches!(ask, Request::Write(_));
-        let outcome = match ask {
-            Request::Get(get) => self.bench.v2.get(&get, self.now()),
+    fn answer(&mut self, request: Request) -> Vec<String> {
+        let writes = matches!(request, Request::Write(_));
+        let outcome = match request {
+            Request::Get(get) => self.fixture.v2.get(&get, self.now()),
             Request::Wait(index) => {
-                let heard = self.events.iter().find(|event| event.index >= index && !event.refresh);
-                Ok(heard.expect("stories only wait for past events").clone())
+                let event = self.events.iter().find(|event| event.index >= index && !event.refresh);
+                Ok(event.expect("stories only wait for past events").clone())
             }
-            Request::Write(write) => self.bench.apply(&write, self.now()).map(|mut events| {
+            Request::Write(write) => self.fixture.apply(&write, self.now()).map(|mut events| {
                 assert_eq!(events.len(), 1, "one event");
                 self.events.extend(events.first().cloned());
                 events.remove(0)
@@ -100,7 +100,7 @@ impl Replayer {
             Ok(event) => (if writes { status(event) } else { 200 }, event_json(event)),
             Err(refusal) => refusal_json(refusal),
         };
-        vec![format!("{status} index={}", self.bench.v2.index()), body.to_string()]
+        vec![format!("{status} index={}", self.fixture.v2.index()), body.to_string()]
     }
 
     fn now(&self) -> Timestamp {

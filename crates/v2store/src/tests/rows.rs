@@ -9,8 +9,8 @@ use crate::row::{Damage, decode, decode_index, decode_key};
 use crate::{OpenError, V2Store};
 
 /// The rows of a family, with non-printable bytes escaped.
-fn rows(bench: &Fixture, family: Family) -> Vec<String> {
-    let mut cursor = bench.store().scan(family, &Span::default(), Direction::Forward);
+fn rows(fixture: &Fixture, family: Family) -> Vec<String> {
+    let mut cursor = fixture.store().scan(family, &Span::default(), Direction::Forward);
     let mut rows = Vec::new();
     while let Some((key, value)) = cursor.row() {
         rows.push(format!("{} = {}", key.escape_ascii(), value.escape_ascii()));
@@ -22,27 +22,27 @@ fn rows(bench: &Fixture, family: Family) -> Vec<String> {
 
 #[test]
 fn stored_rows_match_golden_file() {
-    let bench = Fixture::new();
-    bench.apply(&set("/dir/file", "value", Expiry::Never), after_ms(0)).expect("set");
-    bench.apply(&set("/dir-1", "", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
+    let fixture = Fixture::new();
+    fixture.apply(&set("/dir/file", "value", Expiry::Never), after_ms(0)).expect("set");
+    fixture.apply(&set("/dir-1", "", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
     let golden = include_str!("../../tests/golden/rows.txt");
     let expect: Vec<&str> = golden.lines().filter(|line| !line.starts_with('#')).collect();
-    assert_eq!([rows(&bench, Family::V2), rows(&bench, Family::Meta)].concat(), expect);
+    assert_eq!([rows(&fixture, Family::V2), rows(&fixture, Family::Meta)].concat(), expect);
 }
 
 #[test]
 fn subtree_delete_keeps_neighbouring_keys() {
-    let mut bench = Fixture::new();
+    let mut fixture = Fixture::new();
     let kept = ["/a!/x", "/a.", "/a0/x", "/aa/x", "/a\u{0}/x", "/b"];
     let gone = ["/a/x", "/a/\u{0}", "/a/0/y", "/a/~/z", "/a/\u{10ffff}"];
     for path in kept.iter().chain(&gone) {
-        bench.apply(&set(path, "v", Expiry::At(after_ms(9000))), after_ms(0)).expect("set");
+        fixture.apply(&set(path, "v", Expiry::At(after_ms(9000))), after_ms(0)).expect("set");
     }
     let delete = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
-    bench.apply(&delete, after_ms(0)).expect("delete");
-    bench.restart();
+    fixture.apply(&delete, after_ms(0)).expect("delete");
+    fixture.restart();
     let get = |path: &str| {
-        bench.v2.get(&Get { path: Path::clean(path), recursive: false, sorted: true }, after_ms(0))
+        fixture.v2.get(&Get { path: Path::clean(path), recursive: false, sorted: true }, after_ms(0))
     };
     for path in gone {
         assert_eq!(get(path).map_err(|refusal| refusal.cause), Err("/a".to_owned()), "{path:?}");
@@ -50,49 +50,49 @@ fn subtree_delete_keeps_neighbouring_keys() {
     for path in kept {
         assert!(get(path).is_ok(), "{path:?}");
     }
-    let events = bench
+    let events = fixture
         .apply(&Write::Expire { now: after_ms(9000), nodes_max: u64::MAX }, after_ms(9000))
         .expect("never refused");
     assert_eq!(events.len(), kept.len(), "deleted nodes do not expire");
-    assert_eq!(bench.v2.next_expiry(), None);
+    assert_eq!(fixture.v2.next_expiry(), None);
 }
 
 #[test]
 fn nodes_expire_in_order_of_time_then_path() {
-    let bench = Fixture::new();
+    let fixture = Fixture::new();
     for (path, at_ms) in [("/b", 2), ("/d", 1), ("/a", 2), ("/c", 3), ("/e", 4)] {
-        bench.apply(&set(path, "v", Expiry::At(after_ms(at_ms))), after_ms(0)).expect("set");
+        fixture.apply(&set(path, "v", Expiry::At(after_ms(at_ms))), after_ms(0)).expect("set");
     }
-    assert_eq!(bench.v2.next_expiry(), Some(after_ms(1)));
-    let events = bench
+    assert_eq!(fixture.v2.next_expiry(), Some(after_ms(1)));
+    let events = fixture
         .apply(&Write::Expire { now: after_ms(3), nodes_max: u64::MAX }, after_ms(99))
         .expect("never refused");
     let gone: Vec<_> = events.iter().map(|event| (event.node.key.as_str(), event.index)).collect();
     assert_eq!(gone, [("/d", 9), ("/a", 10), ("/b", 11), ("/c", 12)]);
-    assert_eq!(bench.v2.next_expiry(), Some(after_ms(4)));
+    assert_eq!(fixture.v2.next_expiry(), Some(after_ms(4)));
     assert_eq!(
-        bench.apply(&Write::Expire { now: after_ms(3), nodes_max: u64::MAX }, after_ms(3)),
+        fixture.apply(&Write::Expire { now: after_ms(3), nodes_max: u64::MAX }, after_ms(3)),
         Ok(Vec::new())
     );
-    assert_eq!(bench.v2.index(), 12, "an expiry that removes nothing does not use an index");
+    assert_eq!(fixture.v2.index(), 12, "an expiry that removes nothing does not use an index");
 }
 
 #[test]
 fn overdue_node_stays_readable_with_negative_ttl() {
-    let bench = Fixture::new();
-    bench.apply(&set("/a", "v", Expiry::At(after_ms(1000))), after_ms(0)).expect("set");
+    let fixture = Fixture::new();
+    fixture.apply(&set("/a", "v", Expiry::At(after_ms(1000))), after_ms(0)).expect("set");
     let left = |ms: i64| {
         let get = Get { path: Path::clean("/a"), recursive: false, sorted: false };
-        bench.v2.get(&get, after_ms(ms)).expect("the node exists").node.ttl
+        fixture.v2.get(&get, after_ms(ms)).expect("the node exists").node.ttl
     };
     assert_eq!([0, 1, 999, 1000, 1999, 2000, 3500].map(left), [1, 1, 1, 0, 0, -1, -2]);
 }
 
 #[test]
 fn path_deeper_than_the_limit_is_refused() {
-    let mut bench = Fixture::new();
+    let mut fixture = Fixture::new();
     let deepest = "/a".repeat(PATH_DEPTH_MAX);
-    bench.apply(&set(&deepest, "v", Expiry::At(after_ms(1))), after_ms(0)).expect("at the limit");
+    fixture.apply(&set(&deepest, "v", Expiry::At(after_ms(1))), after_ms(0)).expect("at the limit");
     let below = Path::clean(&format!("/b{deepest}"));
     let writes = [
         Write::Create {
@@ -112,12 +112,12 @@ fn path_deeper_than_the_limit_is_refused() {
         set(below.as_str(), "v", Expiry::Never),
     ];
     for write in writes {
-        let refusal = bench.apply(&write, after_ms(0)).expect_err("beyond the limit");
+        let refusal = fixture.apply(&write, after_ms(0)).expect_err("beyond the limit");
         assert_eq!((refusal.code, refusal.index), (code::INVALID_FIELD, 4));
     }
-    bench.restart();
+    fixture.restart();
     let root = Get { path: Path::clean("/"), recursive: true, sorted: true };
-    let mut node = bench.v2.get(&root, after_ms(0)).expect("the root").node;
+    let mut node = fixture.v2.get(&root, after_ms(0)).expect("the root").node;
     let mut depth = 0;
     while let Some(child) = node.nodes.pop() {
         node = child;
@@ -125,16 +125,16 @@ fn path_deeper_than_the_limit_is_refused() {
     }
     assert_eq!((depth, node.key), (PATH_DEPTH_MAX, deepest));
     let top = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
-    bench.apply(&top, after_ms(0)).expect("delete");
-    let nodes = rows(&bench, Family::V2).into_iter().filter(|row| row.starts_with('/'));
+    fixture.apply(&top, after_ms(0)).expect("delete");
+    let nodes = rows(&fixture, Family::V2).into_iter().filter(|row| row.starts_with('/'));
     assert_eq!(nodes.count(), 0);
 }
 
 #[test]
 fn row_checksum_detects_any_flipped_bit() {
-    let bench = Fixture::new();
-    bench.apply(&set("/a", "value", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
-    let good = bench.store().get(Family::V2, b"/a/").expect("read").expect("there").to_vec();
+    let fixture = Fixture::new();
+    fixture.apply(&set("/a", "value", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
+    let good = fixture.store().get(Family::V2, b"/a/").expect("read").expect("there").to_vec();
     let node = Node::new(4, Expiry::At(after_ms(1)), Content::file(&"value".into()));
     assert_eq!(decode(b"/a/", &good), Ok(node));
     for bit in 0..good.len() * 8 {
@@ -154,8 +154,8 @@ fn row_checksum_detects_any_flipped_bit() {
 
 /// Writes the row of a file into an empty database, with the given faults, and checks the error on opening.
 fn check_refused(key: &[u8], index: Option<u64>, created_index: u64, expect: Damage) {
-    let bench = Fixture::new();
-    let mut batch = bench.store().batch();
+    let fixture = Fixture::new();
+    let mut batch = fixture.store().batch();
     let mut node = Node::new(4, Expiry::Never, Content::file(&"v".into()));
     node.created_index = created_index;
     let path = std::str::from_utf8(key).expect("text").strip_suffix('/').expect("a trailing slash");
@@ -164,8 +164,8 @@ fn check_refused(key: &[u8], index: Option<u64>, created_index: u64, expect: Dam
     if let Some(index) = index {
         rows.put_index(index);
     }
-    bench.store().write(batch).expect("write");
-    match V2Store::open(bench.store()).err() {
+    fixture.store().write(batch).expect("write");
+    match V2Store::open(fixture.store()).err() {
         Some(OpenError::Damaged { damage, .. }) => assert_eq!(damage, expect),
         other => panic!("expected {expect:?}, not {other:?}"),
     }

@@ -10,9 +10,9 @@ use crate::row::Damage;
 use crate::{OpenError, V2Store, record, row};
 
 /// The number of event rows.
-fn count_event_rows(bench: &Fixture) -> usize {
+fn count_event_rows(fixture: &Fixture) -> usize {
     let span = Span { lower: None, upper: Some(record::END.to_vec()) };
-    let mut cursor = bench.store().scan(Family::V2, &span, Direction::Forward);
+    let mut cursor = fixture.store().scan(Family::V2, &span, Direction::Forward);
     let mut count = 0;
     while cursor.row().is_some() {
         count += 1;
@@ -23,74 +23,74 @@ fn count_event_rows(bench: &Fixture) -> usize {
 }
 
 /// Checks that the history is the same after a restart.
-fn check_reload(bench: &mut Fixture) {
-    let before = bench.history();
-    bench.reload();
-    assert_eq!(bench.history(), before);
+fn check_reload(fixture: &mut Fixture) {
+    let before = fixture.history();
+    fixture.reload();
+    assert_eq!(fixture.history(), before);
 }
 
 #[test]
 fn event_row_is_deleted_with_its_last_event() {
-    let mut bench = Fixture::new();
+    let mut fixture = Fixture::new();
     let put = |number: usize| {
         set(["/a", "/b", "/c"][number % 3], ["v", "", "value"][number % 5 % 3], Expiry::Never)
     };
     for batch in 0..400 {
         let writes: Vec<Write> = (0..=batch % 13).map(put).collect();
-        bench.apply_all(&writes, after_ms(0));
+        fixture.apply_all(&writes, after_ms(0));
         if batch % 50 == 0 {
-            check_reload(&mut bench);
+            check_reload(&mut fixture);
         }
     }
-    check_reload(&mut bench);
-    let (oldest, events) = bench.history();
-    assert_eq!((oldest + HISTORY_EVENTS_MAX - 1, events.len()), (bench.v2.index(), 1000));
+    check_reload(&mut fixture);
+    let (oldest, events) = fixture.history();
+    assert_eq!((oldest + HISTORY_EVENTS_MAX - 1, events.len()), (fixture.v2.index(), 1000));
     // A batch has seven writes on average.
-    assert!((140..150).contains(&count_event_rows(&bench)), "{} rows", count_event_rows(&bench));
-    (0..1000).for_each(|number| drop(bench.apply(&put(number), after_ms(0))));
-    assert_eq!(count_event_rows(&bench), 1000, "a single write has its own row");
-    check_reload(&mut bench);
+    assert!((140..150).contains(&count_event_rows(&fixture)), "{} rows", count_event_rows(&fixture));
+    (0..1000).for_each(|number| drop(fixture.apply(&put(number), after_ms(0))));
+    assert_eq!(count_event_rows(&fixture), 1000, "a single write has its own row");
+    check_reload(&mut fixture);
 }
 
 #[test]
 fn mass_expiry_leaves_one_event_row() {
-    let mut bench = Fixture::new();
+    let mut fixture = Fixture::new();
     for batch in 0..30 {
         let path = |number| format!("/d{batch}/{number}");
         let writes: Vec<Write> =
             (0..100).map(|number| set(&path(number), "v", Expiry::At(after_ms(number)))).collect();
-        bench.apply_all(&writes, after_ms(0));
+        fixture.apply_all(&writes, after_ms(0));
     }
     let expire = Write::Expire { now: after_ms(60), nodes_max: u64::MAX };
-    assert_eq!(bench.apply(&expire, after_ms(60)).expect("never refused").len(), 61 * 30);
-    assert_eq!(count_event_rows(&bench), 1);
-    check_reload(&mut bench);
-    bench.apply(&set("/a", "v", Expiry::Never), after_ms(60)).expect("set");
-    check_reload(&mut bench);
+    assert_eq!(fixture.apply(&expire, after_ms(60)).expect("never refused").len(), 61 * 30);
+    assert_eq!(count_event_rows(&fixture), 1);
+    check_reload(&mut fixture);
+    fixture.apply(&set("/a", "v", Expiry::Never), after_ms(60)).expect("set");
+    check_reload(&mut fixture);
 }
 
 #[test]
 fn history_keeps_values_of_files_deleted_with_their_directory() {
-    let mut bench = Fixture::new();
+    let mut fixture = Fixture::new();
     let below = |value| set("/a/b/c", value, Expiry::Never);
     let delete = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
-    bench.apply_all(&[below("first")], after_ms(0));
-    bench.apply_all(&[below("second"), delete.clone(), below("third"), delete], after_ms(0));
-    bench.apply_all(&[below("fourth")], after_ms(0));
-    bench.restart();
-    let (_, events) = bench.history();
+    fixture.apply_all(&[below("first")], after_ms(0));
+    fixture.apply_all(&[below("second"), delete.clone(), below("third"), delete], after_ms(0));
+    fixture.apply_all(&[below("fourth")], after_ms(0));
+    fixture.restart();
+    let (_, events) = fixture.history();
     let values: Vec<_> = events.iter().filter_map(|event| event.node.value.as_deref()).collect();
     assert_eq!(values, [&b"first"[..], b"second", b"third", b"fourth"]);
-    check_reload(&mut bench);
+    check_reload(&mut fixture);
 }
 
 #[test]
 fn legacy_event_rows_are_read_and_evicted() {
-    let mut bench = Fixture::new();
-    bench.apply(&set("/dir/file", "value", Expiry::Never), after_ms(0)).expect("set");
-    bench.apply(&set("/dir-1", "", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
-    let (_, events) = bench.history();
-    let mut batch = bench.store().batch();
+    let mut fixture = Fixture::new();
+    fixture.apply(&set("/dir/file", "value", Expiry::Never), after_ms(0)).expect("set");
+    fixture.apply(&set("/dir-1", "", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
+    let (_, events) = fixture.history();
+    let mut batch = fixture.store().batch();
     batch.delete_range(Family::V2, &record::key(0), &record::END);
     // Rows as written by the old version, without their checksums.
     let one =
@@ -100,32 +100,32 @@ fn legacy_event_rows_are_read_and_evicted() {
     for (key, row) in [([0, 0, 4], &one[..]), ([0, 0, 5], &two[..])] {
         row::RowWriter::new(&mut batch).put_events(&key, row.to_vec());
     }
-    bench.store().write(batch).expect("write");
-    bench.reload();
-    assert_eq!(bench.history(), (1, events));
-    bench.apply(&set("/dir/file", "after", Expiry::Never), after_ms(0)).expect("set");
-    assert_eq!(count_event_rows(&bench), 3);
-    check_reload(&mut bench);
+    fixture.store().write(batch).expect("write");
+    fixture.reload();
+    assert_eq!(fixture.history(), (1, events));
+    fixture.apply(&set("/dir/file", "after", Expiry::Never), after_ms(0)).expect("set");
+    assert_eq!(count_event_rows(&fixture), 3);
+    check_reload(&mut fixture);
     for _ in 0..999 {
-        bench.apply(&set("/b", "v", Expiry::Never), after_ms(0)).expect("set");
+        fixture.apply(&set("/b", "v", Expiry::Never), after_ms(0)).expect("set");
     }
-    assert_eq!(count_event_rows(&bench), 1000);
-    check_reload(&mut bench);
+    assert_eq!(count_event_rows(&fixture), 1000);
+    check_reload(&mut fixture);
 }
 
 /// Replaces or removes one row after two events, and checks the error on opening.
 fn check_refused(key: &[u8], row: Option<Vec<u8>>, expect: Damage) {
-    let bench = Fixture::new();
-    bench.apply(&set("/a", "v", Expiry::Never), after_ms(0)).expect("set");
-    bench.apply(&set("/b", "v", Expiry::Never), after_ms(0)).expect("set");
-    let mut batch = bench.store().batch();
+    let fixture = Fixture::new();
+    fixture.apply(&set("/a", "v", Expiry::Never), after_ms(0)).expect("set");
+    fixture.apply(&set("/b", "v", Expiry::Never), after_ms(0)).expect("set");
+    let mut batch = fixture.store().batch();
     let mut rows = row::RowWriter::new(&mut batch);
     match row {
         Some(row) => rows.put_events(key, row),
         None => rows.remove_events(key),
     }
-    bench.store().write(batch).expect("write");
-    match V2Store::open(bench.store()).err() {
+    fixture.store().write(batch).expect("write");
+    match V2Store::open(fixture.store()).err() {
         Some(OpenError::Damaged { damage, .. }) => assert_eq!(damage, expect),
         other => panic!("expected {expect:?}, not {other:?}"),
     }
@@ -134,9 +134,9 @@ fn check_refused(key: &[u8], row: Option<Vec<u8>>, expect: Damage) {
 #[test]
 fn open_rejects_inconsistent_history() {
     let (_, events) = {
-        let bench = Fixture::new();
-        bench.apply(&set("/c", "v", Expiry::Never), after_ms(0)).expect("set");
-        bench.history()
+        let fixture = Fixture::new();
+        fixture.apply(&set("/c", "v", Expiry::Never), after_ms(0)).expect("set");
+        fixture.history()
     };
     let row = || record::encode(events.iter(), &[]);
     check_refused(&record::key(5), None, Damage::Index);

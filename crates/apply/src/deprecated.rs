@@ -1,0 +1,67 @@
+//! Names of earlier releases.
+
+use std::sync::Arc;
+
+use auth::{Auth, Permissions};
+use command::Command;
+use lease::Leases;
+use mvcc::{IndexPart, KeyInventory, LoadedIndexPart};
+use store::Store;
+use types::{AuthOpError, Author, MemberId, MemberRecord, Txn};
+
+use crate::{ForceNewClusterError, OpenError, RestoreClusterError, StateMachine};
+
+#[deprecated(note = "use `KeyInventory`")]
+pub type Inventory = KeyInventory;
+#[deprecated(note = "use `LoadedIndexPart`")]
+pub type ReadPart = LoadedIndexPart;
+#[deprecated(note = "use `ForceNewClusterError`")]
+pub use crate::ForceNewClusterError as ForsakeError;
+#[deprecated(note = "use `RestoreClusterError`")]
+pub use crate::RestoreClusterError as RefoundError;
+
+#[deprecated(note = "use `authorize`")]
+pub fn may(auth: &Auth, leases: &Leases, author: &Author, command: &Command) -> Result<(), AuthOpError> {
+    crate::authorize(auth, leases, author, command)
+}
+
+#[deprecated(note = "use `authorize_txn`")]
+pub fn may_txn(permissions: &Permissions, leases: &Leases, txn: &Txn) -> Result<(), AuthOpError> {
+    crate::authorize_txn(permissions, leases, txn)
+}
+
+#[deprecated(note = "use `AppliedBatch`")]
+pub type Applied = crate::AppliedBatch;
+#[deprecated(note = "use `StateMachine`")]
+pub type Machine = StateMachine;
+#[deprecated(note = "use `needs_space`")]
+pub fn grows(command: &Command) -> bool {
+    crate::needs_space(command)
+}
+
+#[doc(hidden)]
+impl StateMachine {
+    #[deprecated(note = "use `open_with`")]
+    pub fn open_by(
+        store: Arc<Store>,
+        inventory: Option<KeyInventory>,
+        parts_max: usize,
+        read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, mvcc::OpenError>>,
+    ) -> Result<Self, OpenError> {
+        Self::open_with(store, inventory, parts_max, read)
+    }
+
+    #[deprecated(note = "use `force_new_cluster`")]
+    pub fn forsake_others(&mut self, member: MemberId) -> Result<(), ForceNewClusterError> {
+        self.force_new_cluster(member)
+    }
+
+    #[deprecated(note = "use `restore_cluster`")]
+    pub fn refound(
+        &mut self,
+        members: &[MemberRecord],
+        leap: Option<u64>,
+    ) -> Result<(), RestoreClusterError> {
+        self.restore_cluster(members, leap)
+    }
+}

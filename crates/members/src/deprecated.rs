@@ -1,0 +1,51 @@
+//! Names of earlier releases.
+
+use store::Batch;
+use types::{MemberId, MemberRecord, MemberUrl, MembershipError};
+
+use crate::{Change, InitialCluster, InitialClusterError, Members};
+
+#[deprecated(note = "use `PeerConnectivity`")]
+pub type Reach = crate::PeerConnectivity;
+#[deprecated(note = "use `QuorumRisk`")]
+pub use crate::QuorumRisk as Risk;
+
+#[doc(hidden)]
+impl InitialCluster {
+    #[deprecated(note = "use `check_bootstrap`")]
+    pub fn check_founder(&self, name: &str, advertised: &[MemberUrl]) -> Result<(), InitialClusterError> {
+        self.check_bootstrap(name, advertised)
+    }
+}
+
+#[doc(hidden)]
+impl Members {
+    #[deprecated(note = "use `validate`")]
+    pub fn judge(&self, change: &Change) -> Result<(), MembershipError> {
+        self.validate(change)
+    }
+
+    #[deprecated(note = "use `apply_attributes`")]
+    pub fn apply_self_description(
+        &self,
+        member: &MemberRecord,
+        batch: &mut Batch<'_>,
+    ) -> Result<(), MembershipError> {
+        self.apply_attributes(member, batch)
+    }
+
+    #[deprecated(note = "use `remove_all_except`")]
+    pub fn apply_solitude(&self, id: MemberId, batch: &mut Batch<'_>) -> Result<(), MembershipError> {
+        self.remove_all_except(id, batch)
+    }
+
+    #[deprecated(note = "use `replace_all`")]
+    pub fn apply_refounding(&self, members: &[MemberRecord], batch: &mut Batch<'_>) {
+        self.replace_all(members, batch);
+    }
+
+    #[deprecated(note = "use `add_initial`")]
+    pub fn apply_founder(&self, record: MemberRecord, batch: &mut Batch<'_>) {
+        self.add_initial(record, batch);
+    }
+}
