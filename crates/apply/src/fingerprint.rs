@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use command::{Bridged, CommandError, Effect, Outcome};
+use command::{BridgedWrite, CommandError, Effect, Outcome};
 use mvcc::Change;
 use parking_lot::Mutex;
 use types::v2auth::{ChangeResult, V2AuthError};
@@ -147,7 +147,7 @@ impl Digest {
                 self.number(5);
                 self.v2(result);
             }
-            Effect::Bridged(Bridged { prefix, result, granted, ended }) => {
+            Effect::Bridged(BridgedWrite { prefix, result, granted, ended }) => {
                 self.number(12);
                 self.bytes(prefix);
                 match result {

@@ -24,8 +24,8 @@ use auth::Auth;
 use bridge::{Layout, WriteContext, WriteOutcome};
 use bytes::Bytes;
 use command::{
-    AuthoredCommand, Bridged, Command, CommandError, Effect, EntryItem, Granted, Outcome, Revocation,
-    decode_items,
+    AuthoredCommand, BridgedWrite, Command, CommandError, Effect, EntryItem, GrantedLease, Outcome,
+    Revocation, decode_items,
 };
 use lease::{LeaseInfo, Leases};
 use members::{Change, Members};
@@ -520,10 +520,14 @@ impl<'w> CommandExecutor<'_, 'w> {
             Err(bridge::ApplyError::Keyspace(error)) => return Err(error),
         };
         let born = self.index;
-        let granted =
-            granted.map(|bridge::GrantedLease { id, ttl, deadline }| Granted { id, ttl, born, deadline });
+        let granted = granted.map(|bridge::GrantedLease { id, ttl, deadline }| GrantedLease {
+            id,
+            ttl,
+            born,
+            deadline,
+        });
         let (prefix, result) = (layout.prefix().clone(), result.map(Arc::new));
-        Ok(Ok(Effect::Bridged(Bridged { prefix, result, granted, ended })))
+        Ok(Ok(Effect::Bridged(BridgedWrite { prefix, result, granted, ended })))
     }
 
     fn expire_bridged(

@@ -6,6 +6,10 @@ use crate::{AuthoredCommand, Command, DecodeError, EntryItem};
 
 #[deprecated(note = "use `AuthoredCommand`")]
 pub type Signed = AuthoredCommand;
+#[deprecated(note = "use `BridgedWrite`")]
+pub type Bridged = crate::BridgedWrite;
+#[deprecated(note = "use `GrantedLease`")]
+pub type Granted = crate::GrantedLease;
 #[deprecated(note = "use `EntryItem`")]
 pub use crate::EntryItem as Step;
 

@@ -26,7 +26,7 @@ pub use decode::{DecodeError, decode_authored, decode_commands, decode_items};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use encode::{encode_hash_check, encode_history, encode_level};
-pub use outcome::{Bridged, CommandError, Effect, Granted, Outcome};
+pub use outcome::{BridgedWrite, CommandError, Effect, GrantedLease, Outcome};
 
 /// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]

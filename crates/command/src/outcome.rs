@@ -37,7 +37,7 @@ pub enum Effect {
     /// A v2 write. v2 errors are a valid result too. An expiry has one event per node.
     V2(Result<Vec<Arc<v2::Event>>, v2::V2Error>),
     /// A v2 write to the v3 keys below a prefix.
-    Bridged(Bridged),
+    Bridged(BridgedWrite),
     /// A member updated its name and client URLs.
     SetMember,
     /// Members were added, promoted, removed or got new URLs. Contains all current members.
@@ -65,20 +65,20 @@ pub enum Effect {
 
 /// The result of a v2 write to v3 keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bridged {
+pub struct BridgedWrite {
     /// The prefix of the tree.
     pub prefix: Bytes,
     /// The event, or a v2 error.
     pub result: Result<Arc<v2::Event>, v2::V2Error>,
     /// The lease that was granted for a node that expires.
-    pub granted: Option<Granted>,
+    pub granted: Option<GrantedLease>,
     /// The leases of replaced nodes that were revoked, with the index of their grant.
     pub ended: Vec<(LeaseId, Index)>,
 }
 
 /// A lease with a wall-clock deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Granted {
+pub struct GrantedLease {
     /// The lease id.
     pub id: LeaseId,
     /// The TTL in seconds.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use command::{Effect, Granted, Outcome};
+use command::{Effect, GrantedLease, Outcome};
 use lease::{LeaseInfo, LeaseRef, Lessor, Renewal};
 use parking_lot::Mutex;
 use stdx::Clock;
@@ -78,7 +78,7 @@ impl LeaderLeases {
                     }
                 }
                 Effect::Bridged(bridged) => {
-                    if let Some(Granted { id, ttl, born, deadline }) = bridged.granted {
+                    if let Some(GrantedLease { id, ttl, born, deadline }) = bridged.granted {
                         self.metrics.record_grant(ttl);
                         let info = LeaseInfo { ttl, remaining: 0, born, deadline: Some(deadline) };
                         lessor.granted(id, &info, now_ms);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use apply::AppliedBatch;
-use command::{Bridged, Effect, Outcome};
+use command::{BridgedWrite, Effect, Outcome};
 use telemetry::{Counter, Gauge, Registry};
 use types::v2::{self, Action};
 use types::{EventKind, OpReply, TxnReply};
@@ -171,7 +171,7 @@ impl OperationCounters {
                     self.count_v2_writes(events);
                     continue;
                 }
-                Ok(Effect::Bridged(Bridged { result: Ok(event), .. })) => {
+                Ok(Effect::Bridged(BridgedWrite { result: Ok(event), .. })) => {
                     self.count_v2_writes(std::slice::from_ref(event));
                     continue;
                 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use apply::{AppliedBatch, ApplyError, Entry, Position, StateMachine};
-use command::{Bridged, Effect, Outcome};
+use command::{BridgedWrite, Effect, Outcome};
 use consensus::{
     Change, CommittedEntry, DriverError, Envelope, Mailbox, ProposeError, RaftState, ReadyReads,
     ReplicaHandle, Sink, SnapshotMeta, SnapshotOffer,
@@ -344,7 +344,7 @@ impl Applier {
                 Ok(Effect::V2(Ok(events))) if self.context.v2_bridge.layout().is_none() => {
                     self.context.v2_watches.notify(events);
                 }
-                Ok(Effect::Bridged(Bridged { result: Ok(event), .. })) => {
+                Ok(Effect::Bridged(BridgedWrite { result: Ok(event), .. })) => {
                     self.context.shared.v2_stats.count_applied(std::slice::from_ref(event));
                 }
                 _ => {}

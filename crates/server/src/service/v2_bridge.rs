@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::{ApiError, Consistency, V2Reply};
 use bridge::{get, get_file};
-use command::{Bridged, Command, Effect};
+use command::{BridgedWrite, Command, Effect};
 use types::v2::{Get, Timestamp, Write};
 
 use crate::member::Member;
@@ -56,7 +56,7 @@ impl Member {
         let command =
             Command::BridgedV2 { prefix: layout.prefix().clone(), write, now, lease: random_lease_id() };
         let outcome = self.write_v2(command).await?;
-        let Effect::Bridged(Bridged { result, .. }) = effect_or_error(outcome.result)? else {
+        let Effect::Bridged(BridgedWrite { result, .. }) = effect_or_error(outcome.result)? else {
             return Err(unexpected_outcome());
         };
         if result.is_err() {

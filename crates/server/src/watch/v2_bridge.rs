@@ -6,7 +6,7 @@
 use std::sync::{Arc, Once};
 
 use bridge::{EventBuilder, Layout};
-use command::{Bridged, Effect, Outcome};
+use command::{BridgedWrite, Effect, Outcome};
 use mvcc::{Changes, ReadError};
 use stdx::Clock;
 use types::v2::{Action, Event, Get, Timestamp};
@@ -70,7 +70,7 @@ impl V2Bridge {
     pub(crate) fn warn_on_prefix_mismatch(&self, outcome: &Outcome) {
         let here = self.layout.as_ref().map(Layout::prefix);
         let there = match &outcome.result {
-            Ok(Effect::Bridged(Bridged { prefix, .. })) => Some(prefix),
+            Ok(Effect::Bridged(BridgedWrite { prefix, .. })) => Some(prefix),
             Ok(Effect::V2(Ok(events))) if events.iter().any(|event| event.action != Action::Expire) => None,
             _ => return,
         };
