@@ -80,7 +80,7 @@ impl CorsConfig {
         is_other_page && !self.lists_origin(headers)
     }
 
-    /// For a proxy: removes what tells the page of a request, if its origin is listed by name. A member then does not
+    /// For a proxy: removes the headers that name the page of a request, if its origin is listed. A member then does not
     /// refuse it for the proxy's certificate.
     pub fn remove_named_origin(&self, headers: &mut HeaderMap) {
         if self.lists_origin(headers) {
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn only_own_pages_and_named_origins_may_use_a_certificate() {
-        let browsers = CorsConfig::new(Vec::new(), vec!["*".to_owned(), "https://app".to_owned()]);
+        let cors = CorsConfig::new(Vec::new(), vec!["*".to_owned(), "https://app".to_owned()]);
         for (site, origin, is_refused) in [
             (None, None, false),
             (None, Some(""), false),
@@ -221,7 +221,7 @@ mod tests {
                 }
             }
             let request = request.body(()).expect("a request");
-            assert_eq!(browsers.misuses_certificate(&request), is_refused, "{site:?} {origin:?}");
+            assert_eq!(cors.misuses_certificate(&request), is_refused, "{site:?} {origin:?}");
         }
     }
 

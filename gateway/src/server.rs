@@ -82,17 +82,17 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Creates a gateway for `member`, with its metrics in `registry`. Connections are distributed over `lanes`, which
-    /// are runtimes with one thread each. Without lanes, connections are served where they are accepted.
+    /// Creates a gateway for `member`, with its metrics in `registry`. Connections are distributed over `workers`, which
+    /// are runtimes with one thread each. Without workers, connections are served where they are accepted.
     pub fn new(
         member: Arc<dyn Member>,
         registry: &Registry,
         limits: Limits,
-        browsers: CorsConfig,
-        lanes: &[Handle],
+        cors: CorsConfig,
+        workers: &[Handle],
     ) -> Self {
         let gateway =
-            Self::without_member(member.limits().request_bytes_max, registry, limits, browsers, lanes);
+            Self::without_member(member.limits().request_bytes_max, registry, limits, cors, workers);
         gateway.attach(member);
         gateway
     }
@@ -103,7 +103,7 @@ impl Gateway {
         registry: &Registry,
         limits: Limits,
         cors: CorsConfig,
-        lanes: &[Handle],
+        workers: &[Handle],
     ) -> Self {
         const OVERHEAD_BYTES: usize = 512 * 1024;
         let message_bytes_max = request_bytes_max.saturating_add(OVERHEAD_BYTES);
@@ -124,7 +124,7 @@ impl Gateway {
             shared: Arc::new(shared),
             connection_limit: Arc::default(),
             server: server(&limits),
-            workers: lanes.into(),
+            workers: workers.into(),
             is_monitor: false,
             is_json_disabled: false,
             has_console: false,
@@ -193,15 +193,15 @@ impl Gateway {
     ) {
         let listener = listener.into();
         let mut shutdown = pin!(shutdown);
-        let (leave, cut) = (Shutdown::default(), Shutdown::default());
+        let (drain, cut) = (Shutdown::default(), Shutdown::default());
         let tasks = TaskTracker::new();
-        let mut lanes = self.workers.iter().cycle();
+        let mut workers = self.workers.iter().cycle();
         loop {
             let (stream, slot) = tokio::select! {
                 () = &mut shutdown => break,
                 accepted = self.accept(&listener) => accepted,
             };
-            let connection = self.clone().serve_socket(stream, tls.clone(), slot, leave.clone());
+            let connection = self.clone().serve_socket(stream, tls.clone(), slot, drain.clone());
             let mut cut = cut.signal();
             let task = async move {
                 tokio::select! {
@@ -210,13 +210,13 @@ impl Gateway {
                     () = cut.begun() => {}
                 }
             };
-            match lanes.next() {
-                Some(lane) => tasks.spawn_on(task, lane),
+            match workers.next() {
+                Some(worker) => tasks.spawn_on(task, worker),
                 None => tasks.spawn(task),
             };
         }
         drop(listener);
-        leave.begin();
+        drain.begin();
         tasks.close();
         if tokio::time::timeout(self.shared.limits.drain_time_max, tasks.wait()).await.is_err() {
             warn!(connections = tasks.len(), "closing connections whose requests did not finish in time");
@@ -263,7 +263,7 @@ impl Gateway {
         stream: AcceptedSocket,
         tls: Option<Arc<Server>>,
         slot: ConnectionSlot,
-        leave: Shutdown,
+        shutdown: Shutdown,
     ) {
         let (is_monitor, is_json_shut) = (self.is_monitor, self.is_json_disabled);
         let mut plain =
@@ -280,7 +280,7 @@ impl Gateway {
             AcceptedSocket::Unix(stream) => {
                 match UnixStream::from_std(stream) {
                     // Boxed, so that TCP connections do not need memory for it.
-                    Ok(stream) => Box::pin(self.serve_unix(stream, tls, plain, leave)).await,
+                    Ok(stream) => Box::pin(self.serve_unix(stream, tls, plain, shutdown)).await,
                     Err(error) => debug!(%error, "the connection was closed immediately"),
                 }
                 return drop(slot);
@@ -290,11 +290,11 @@ impl Gateway {
             Ok(stream) => stream,
             Err(error) => return debug!(%error, "the connection was closed immediately"),
         };
-        let is_plain = self.accepts_plaintext && Box::pin(starts_without_tls(&stream, &leave)).await;
+        let is_plain = self.accepts_plaintext && Box::pin(starts_without_tls(&stream, &shutdown)).await;
         match tls.filter(|_| !is_plain) {
-            None => self.serve_connection(stream, plain, leave).await,
+            None => self.serve_connection(stream, plain, shutdown).await,
             // Boxed, so that connections without TLS do not need memory for it.
-            Some(tls) => Box::pin(self.serve_tls(&tls, tls.accept(stream), plain, leave)).await,
+            Some(tls) => Box::pin(self.serve_tls(&tls, tls.accept(stream), plain, shutdown)).await,
         }
         drop(slot);
     }
@@ -304,13 +304,13 @@ impl Gateway {
         stream: UnixStream,
         tls: Option<Arc<Server>>,
         plain: Connection,
-        leave: Shutdown,
+        shutdown: Shutdown,
     ) {
         match tls {
-            None => self.serve_connection(stream, plain, leave).await,
+            None => self.serve_connection(stream, plain, shutdown).await,
             Some(tls) => {
                 let handshake = tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into());
-                self.serve_tls(&tls, handshake, plain, leave).await;
+                self.serve_tls(&tls, handshake, plain, shutdown).await;
             }
         }
     }
@@ -320,18 +320,18 @@ impl Gateway {
         tls: &Server,
         handshake: impl Future<Output = Option<Session<S>>>,
         plain: Connection,
-        leave: Shutdown,
+        shutdown: Shutdown,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let session = leave.token().run_until_cancelled(handshake).await.flatten();
+        let session = shutdown.token().run_until_cancelled(handshake).await.flatten();
         let Some(Session { stream, peer_name }) = session else { return };
         let revoked = tls.revoked(&stream);
         let has_certificate = stream.get_ref().1.peer_certificates().is_some();
         let connection = Connection { peer_name, has_certificate, is_encrypted: true, ..plain };
         tokio::select! {
             biased;
-            () = Box::pin(self.serve_connection(stream, connection, leave)) => {}
+            () = Box::pin(self.serve_connection(stream, connection, shutdown)) => {}
             () = revoked => {}
         }
     }
@@ -340,29 +340,29 @@ impl Gateway {
     async fn wait_until_ready(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
-        leave: &Shutdown,
+        shutdown: &Shutdown,
     ) -> Option<BytesMut> {
         let Some(is_ready) = self.is_ready.take().filter(|is_ready| !*is_ready.borrow()) else {
             return Some(BytesMut::new());
         };
         // Boxed, so that later connections do not need memory for it.
         let admitted =
-            Box::pin(leave.token().run_until_cancelled(startup::admit(stream, is_ready))).await??;
+            Box::pin(shutdown.token().run_until_cancelled(startup::admit(stream, is_ready))).await??;
         self.server.http1().keep_alive(!admitted.is_probe);
         Some(admitted.received)
     }
 
     /// Serves a connection until it ends.
-    async fn serve_connection<S>(mut self, mut stream: S, mut connection: Connection, leave: Shutdown)
+    async fn serve_connection<S>(mut self, mut stream: S, mut connection: Connection, shutdown: Shutdown)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let Some(received) = self.wait_until_ready(&mut stream, &leave).await else { return };
+        let Some(received) = self.wait_until_ready(&mut stream, &shutdown).await else { return };
         let limits = self.shared.limits;
         let account = self.shared.scheduler.open_account(connection.address);
         let activity = Arc::new(Activity::new(Arc::clone(&self.shared.call_limit), account));
         connection.activity = Some(Arc::clone(&activity));
-        let requests_leave = leave.clone();
+        let requests_shutdown = shutdown.clone();
         let io = TokioIo::new(AuthorityFixer::new(MonitoredSocket::new(
             stream,
             received,
@@ -370,7 +370,7 @@ impl Gateway {
             &limits,
         )));
         let service = service_fn(|request: Request<Incoming>| {
-            let (shared, leave) = (Arc::clone(&self.shared), requests_leave.clone());
+            let (shared, shutdown) = (Arc::clone(&self.shared), requests_shutdown.clone());
             let call = activity.begin_call(head_bytes(&request));
             let connection = connection.clone();
             let tracer = if connection.is_monitor { None } else { self.tracer.clone() };
@@ -380,9 +380,9 @@ impl Gateway {
                     shared.metrics.limits.calls.increment(1);
                     router::too_many_requests(&request)
                 } else if let Some(tracer) = &tracer {
-                    Box::pin(traced(tracer, &shared, request, &connection, &leave)).await
+                    Box::pin(traced(tracer, &shared, request, &connection, &shutdown)).await
                 } else {
-                    dispatch(&shared, request, &connection, &leave).await
+                    dispatch(&shared, request, &connection, &shutdown).await
                 };
                 response.body_mut().count_sent(&shared, &scheduled);
                 response.body_mut().hold_call(call);
@@ -390,7 +390,7 @@ impl Gateway {
             })
         });
         let mut serving = pin!(self.server.serve_connection_with_upgrades(io, service));
-        let (mut leave, mut leaving) = (leave.signal(), false);
+        let (mut shutdown, mut is_draining) = (shutdown.signal(), false);
         loop {
             tokio::select! {
                 biased;
@@ -405,7 +405,7 @@ impl Gateway {
                     }
                     break;
                 }
-                verdict = activity.wait_for_timeout(&limits) => match verdict {
+                result = activity.wait_for_timeout(&limits) => match result {
                     CloseReason::SlowHead => {
                         self.shared.metrics.limits.slow_head.increment(1);
                         debug!("closing a connection whose request head did not arrive in time");
@@ -419,8 +419,8 @@ impl Gateway {
                     self.shared.metrics.limits.evicted.increment(1);
                     debug!("closing a connection that does not receive its responses, because others need the memory");
                 }
-                () = leave.begun(), if !leaving => {
-                    leaving = true;
+                () = shutdown.begun(), if !is_draining => {
+                    is_draining = true;
                     serving.as_mut().graceful_shutdown();
                     continue;
                 }
@@ -428,7 +428,7 @@ impl Gateway {
             return;
         }
         if let Some(session) = activity.take_upgrade() {
-            let session = session.run(&self.shared, &connection, &requests_leave);
+            let session = session.run(&self.shared, &connection, &requests_shutdown);
             let session = Box::pin(admission::Request::new(Arc::clone(&activity.account)).scope(session));
             tokio::select! {
                 () = session => {}
@@ -439,12 +439,17 @@ impl Gateway {
 }
 
 /// Whether a client does not begin with a TLS handshake. A silent one counts as plain, and is closed for that.
-async fn starts_without_tls(stream: &TcpStream, leave: &Shutdown) -> bool {
+async fn starts_without_tls(stream: &TcpStream, shutdown: &Shutdown) -> bool {
     const HANDSHAKE_RECORD: u8 = 0x16;
     const SILENCE_MAX: Duration = Duration::from_secs(10);
     let mut first = [0];
     // After any failure, the byte is still zero.
-    drop(leave.token().run_until_cancelled(tokio::time::timeout(SILENCE_MAX, stream.peek(&mut first))).await);
+    drop(
+        shutdown
+            .token()
+            .run_until_cancelled(tokio::time::timeout(SILENCE_MAX, stream.peek(&mut first)))
+            .await,
+    );
     first != [HANDSHAKE_RECORD]
 }
 
@@ -479,7 +484,7 @@ fn server(limits: &Limits) -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         // `Activity` has separate timeouts for request heads and idle connections; hyper has only one for both.
         .header_read_timeout(None)
-        // `MonitoredSocket` notices clients that have left.
+        // `MonitoredSocket` notices clients that have disconnected.
         .half_close(true)
         .max_buf_size(BUFFER_BYTES_MIN.max(limits.header_bytes_max as usize))
         .title_case_headers(true);
@@ -503,13 +508,13 @@ async fn traced(
     shared: &Arc<GatewayState>,
     request: Request<Incoming>,
     connection: &Connection,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     let parent = request.headers().get("traceparent").and_then(|parent| parent.to_str().ok());
     let Some(mut trace) = tracer.request(&span_name(&request), parent) else {
-        return dispatch(shared, request, connection, leave).await;
+        return dispatch(shared, request, connection, shutdown).await;
     };
-    let response = trace.run(dispatch(shared, request, connection, leave)).await;
+    let response = trace.run(dispatch(shared, request, connection, shutdown)).await;
     trace.status(response.status().as_u16());
     response
 }
@@ -546,7 +551,7 @@ fn dispatch<'a>(
     shared: &'a Arc<GatewayState>,
     request: Request<Incoming>,
     connection: &'a Connection,
-    leave: &'a Shutdown,
+    shutdown: &'a Shutdown,
 ) -> BoxFuture<'a, Response<Body>> {
     if shared.member.0.get().is_none() {
         let response = router::probes::handle_while_starting(shared, &request);
@@ -566,14 +571,14 @@ fn dispatch<'a>(
     }
     if is_grpc {
         if connection.has_certificate && shared.cors.misuses_certificate(&request) {
-            let refusal = RpcError::new(Code::PermissionDenied, CorsConfig::CERTIFICATE_MISUSED);
-            return respond_after_body(shared, request, grpc::error_response(&refusal));
+            let error = RpcError::new(Code::PermissionDenied, CorsConfig::CERTIFICATE_MISUSED);
+            return respond_after_body(shared, request, grpc::error_response(&error));
         }
-        grpc::handle(shared, request, connection, leave)
+        grpc::handle(shared, request, connection, shutdown)
     } else {
         Box::pin(async move {
             let (request, mut upload) = RequestBody::split(request);
-            let response = router::handle(shared, request, &mut upload, connection, leave).await;
+            let response = router::handle(shared, request, &mut upload, connection, shutdown).await;
             upload.discard(&shared.limits).await;
             response
         })

@@ -48,9 +48,9 @@ impl RpcError {
 }
 
 impl From<ApiError> for RpcError {
-    fn from(fault: ApiError) -> Self {
-        let code = fault.code();
-        let text = fault.text().to_owned();
+    fn from(error: ApiError) -> Self {
+        let code = error.code();
+        let text = error.text().to_owned();
         Self::new(code, text)
     }
 }

@@ -39,13 +39,13 @@ use crate::status::RpcError;
 /// Up to this many bytes of responses are collected before they are sent, if there are more of them.
 pub(crate) const BATCH_BYTES_MAX: usize = 16 * 1024;
 
-/// Pieces of at least this many bytes are sent without copying them. Smaller ones are copied together.
+/// Chunks of at least this many bytes are sent without copying them. Smaller ones are copied together.
 const ZERO_COPY_BYTES_MIN: usize = 4 * 1024;
 
 /// A running call. It reads requests and writes responses until it is done or fails.
 pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), RpcError>> + Send>>;
 
-/// The parts of a streaming call.
+/// The context, requests and responses of a streaming call.
 pub(crate) struct StreamCall {
     pub(crate) shared: Arc<GatewayState>,
     /// The member with the permissions of the caller.
@@ -106,7 +106,7 @@ pub(crate) struct ResponseWriter {
     request: Option<Arc<Request>>,
     buffer: BytesMut,
     chunks: VecDeque<Bytes>,
-    /// Bytes in `pieces`.
+    /// Bytes in `chunks`.
     chunks_bytes: usize,
     /// The number and size of responses that are not counted yet, because all connections share the counters.
     uncounted: (u64, u64),
@@ -165,31 +165,31 @@ impl ResponseWriter {
         Ok(())
     }
 
-    /// Whether responses can be written in pieces that are already encoded.
+    /// Whether responses can be written in chunks that are already encoded.
     pub(crate) fn accepts_chunks(&self) -> bool {
         matches!(self.format, ResponseFormat::Grpc { gzip: false })
     }
 
-    /// Starts a response of `length` encoded bytes, whose pieces are written with [`ResponseWriter::write_chunk`].
+    /// Starts a response of `length` encoded bytes, whose chunks are written with [`ResponseWriter::write_chunk`].
     pub(crate) fn begin_message(&mut self, length: usize) {
         debug_assert!(self.accepts_chunks());
         grpc_frame::put_prefix(&mut self.buffer, length);
         self.count_response(length);
     }
 
-    /// The buffer for small pieces of a response.
+    /// The buffer for small chunks of a response.
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// Writes a piece of a response. Large ones are not copied, nor counted as backlog: many streams share them.
-    pub(crate) fn write_chunk(&mut self, piece: &Bytes) {
-        if piece.len() < ZERO_COPY_BYTES_MIN {
-            return self.buffer.put_slice(piece);
+    /// Writes a chunk of a response. Large ones are not copied, nor counted as backlog: many streams share them.
+    pub(crate) fn write_chunk(&mut self, chunk: &Bytes) {
+        if chunk.len() < ZERO_COPY_BYTES_MIN {
+            return self.buffer.put_slice(chunk);
         }
         self.finish_chunk();
-        self.chunks_bytes += piece.len();
-        self.chunks.push_back(piece.clone());
+        self.chunks_bytes += chunk.len();
+        self.chunks.push_back(chunk.clone());
     }
 
     /// Writes a response whose largest field is given separately: `bytes`, with the number `field`. If possible, it is
@@ -222,14 +222,14 @@ impl ResponseWriter {
     ) -> Result<(), RpcError> {
         let (length, gzip) = (answer.encoded_len(), !self.accepts_chunks());
         match if gzip { Err(answer) } else { ChunkedResponse::from_grpc(answer, length) } {
-            Ok(pieces) => transfer.push(pieces, false),
+            Ok(chunks) => transfer.push(chunks, false),
             Err(answer) => transfer.push(EncodedChunks::new(chunked::encode_frame(answer, gzip)), false),
         }
         self.count_response(length);
-        while let Some(piece) =
+        while let Some(chunk) =
             transfer.next_chunk().map_err(|TruncatedError| RpcError::too_many_requests())?
         {
-            self.chunks.push_back(piece);
+            self.chunks.push_back(chunk);
             self.flush().await;
         }
         Ok(())
@@ -239,8 +239,8 @@ impl ResponseWriter {
         if !self.buffer.is_empty() {
             self.chunks_bytes += self.buffer.len();
             let is_reused = self.buffer.len() < REUSED_BYTES_MAX;
-            let piece = if is_reused { self.buffer.split() } else { mem::take(&mut self.buffer) };
-            self.chunks.push_back(self.charge.track_chunk(piece.freeze()));
+            let chunk = if is_reused { self.buffer.split() } else { mem::take(&mut self.buffer) };
+            self.chunks.push_back(self.charge.track_chunk(chunk.freeze()));
         }
     }
 
@@ -345,10 +345,10 @@ impl StreamBody {
         })
         .await;
         if self.pending_output.lock().is_empty()
-            && let Some(Err(refusal)) = &self.outcome
+            && let Some(Err(error)) = &self.outcome
         {
-            self.counter.code = refusal.code as usize;
-            return Err(refusal.clone());
+            self.counter.code = error.code as usize;
+            return Err(error.clone());
         }
         Ok(())
     }
@@ -375,7 +375,7 @@ impl StreamBody {
         if self.has_output() {
             return Poll::Ready(());
         }
-        if self.shutdown.as_mut().is_some_and(|leave| leave.poll(cx).is_ready()) {
+        if self.shutdown.as_mut().is_some_and(|shutdown| shutdown.poll(cx).is_ready()) {
             self.end(Err(ApiError::Stopped.into()));
             return Poll::Ready(());
         }
@@ -390,14 +390,14 @@ impl StreamBody {
 
     /// The frame that reports how the call ended.
     fn final_frame(&mut self, outcome: &Result<(), RpcError>) -> Option<Frame<Bytes>> {
-        self.counter.code = outcome.as_ref().err().map_or(0, |refusal| refusal.code as usize);
+        self.counter.code = outcome.as_ref().err().map_or(0, |error| error.code as usize);
         if self.json {
-            let refusal = outcome.as_ref().err()?;
-            return Some(Frame::data(json_error::error_line(refusal)));
+            let error = outcome.as_ref().err()?;
+            return Some(Frame::data(json_error::error_line(error)));
         }
         Some(Frame::trailers(match outcome {
             Ok(()) => HeaderMap::from_iter([(grpc_status::STATUS, HeaderValue::from_static("0"))]),
-            Err(refusal) => grpc_status::status_headers(refusal),
+            Err(error) => grpc_status::status_headers(error),
         }))
     }
 }
@@ -427,10 +427,10 @@ impl BodyStream for StreamBody {
         if self.poll_work(cx).is_pending() {
             return Poll::Pending;
         }
-        let piece = self.pending_output.lock().pop_front();
-        if let Some(piece) = piece {
+        let chunk = self.pending_output.lock().pop_front();
+        if let Some(chunk) = chunk {
             self.begun = true;
-            return Poll::Ready(Some(Ok(Frame::data(piece))));
+            return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
         Poll::Ready(self.outcome.take().and_then(|outcome| self.final_frame(&outcome)).map(Ok))
     }
@@ -439,7 +439,7 @@ impl BodyStream for StreamBody {
         self.future.is_none() && self.outcome.is_none() && self.pending_output.lock().is_empty()
     }
 
-    fn hold_call(&mut self, busy: activity::CallGuard) {
-        self.guard = Some(busy);
+    fn hold_call(&mut self, guard: activity::CallGuard) {
+        self.guard = Some(guard);
     }
 }

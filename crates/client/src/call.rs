@@ -12,7 +12,7 @@ pub trait Call: prost::Message + Clone + 'static {
     /// Whether the request is idempotent, so that it may be sent again.
     const REPEATABLE: bool;
 
-    /// Whether a member without a leader can only let it wait.
+    /// Whether the request cannot be served without a leader.
     fn needs_leader(&self) -> bool {
         // These calls concern a single member.
         !Self::PATH.starts_with("/etcdserverpb.Maintenance/")

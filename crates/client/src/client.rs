@@ -29,11 +29,11 @@ const REAUTH_INTERVAL_MIN: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// A learner's response to most requests. Nothing was executed.
 /// Asks a member to refuse the request at once if it knows no leader.
 const HAS_LEADER: &str = "hasleader";
 /// That refusal. Nothing was executed.
 const NO_LEADER: &str = "etcdserver: no leader";
+/// A learner's response to most requests. Nothing was executed.
 const LEARNER_UNSUPPORTED: &str = "etcdserver: rpc not supported for learner";
 
 /// A client of one cluster. Clones share their connections and their token.
@@ -99,11 +99,11 @@ impl Client {
         Self { targets: Arc::new([target]), ..self.clone() }
     }
 
-    /// Sends a request and waits for the response, at most for `patience`.
+    /// Sends a request and waits for the response, at most for `timeout`.
     pub async fn call<C: Call>(
         &self,
         request: C,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<C::Reply, ClientError> {
         let (bytes, bytes_max) = (request.encoded_len(), self.config.request_bytes_max);
         if bytes > bytes_max {
@@ -113,7 +113,7 @@ impl Client {
         }
         // A member that is cut off from the others would let the request wait until it is too late to ask another one.
         let needs_leader = self.targets.len() > 1 && request.needs_leader();
-        self.with_retries(patience, C::REPEATABLE, |mut grpc, left| {
+        self.with_retries(timeout, C::REPEATABLE, |mut grpc, left| {
             let mut request = self.build_request(request.clone(), left);
             if needs_leader {
                 request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
@@ -135,7 +135,7 @@ impl Client {
         path: &'static str,
         needs_leader: bool,
         outgoing: impl Fn() -> S + Send + Sync,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Streaming<A>, ClientError>
     where
         Q: prost::Message + Send + Sync + 'static,
@@ -146,8 +146,8 @@ impl Client {
             // The current token may have expired, which some members report only after the stream was opened.
             self.token.set(TokenState::Missing);
         }
-        self.with_retries(patience, true, |mut grpc, _left| {
-            // `patience` only applies to opening the stream, so do not send it to the member as a timeout.
+        self.with_retries(timeout, true, |mut grpc, _left| {
+            // `timeout` only applies to opening the stream, so do not send it to the member as a timeout.
             let mut request = self.build_request(outgoing(), None);
             if needs_leader {
                 request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
@@ -165,45 +165,45 @@ impl Client {
     /// Tries endpoints until one responds or refuses the request, or the time is up.
     async fn with_retries<T>(
         &self,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
         repeatable: bool,
-        act: impl Fn(Grpc<Connection>, Option<Duration>) -> CallFuture<T> + Send + Sync,
+        handler: impl Fn(Grpc<Connection>, Option<Duration>) -> CallFuture<T> + Send + Sync,
     ) -> Result<T, ClientError> {
-        let deadline = patience.map(|patience| Instant::now() + patience);
-        let mut tries = RetryState::default();
+        let deadline = timeout.map(|timeout| Instant::now() + timeout);
+        let mut retries = RetryState::default();
         loop {
             let target = self.next_target();
             let sent = AtomicBool::new(false);
             let attempt = async {
-                let link = target.connection(&self.config).await.map_err(AttemptError::NotSent)?;
-                let grpc = self.grpc_client(target, link);
+                let connection = target.connection(&self.config).await.map_err(AttemptError::NotSent)?;
+                let grpc = self.grpc_client(target, connection);
                 self.authenticate(grpc.clone()).await?;
                 sent.store(true, Ordering::Relaxed);
                 let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-                act(grpc, left).await.map_err(AttemptError::from)
+                handler(grpc, left).await.map_err(AttemptError::from)
             };
-            let came = match deadline {
+            let result = match deadline {
                 Some(deadline) => timeout_at(deadline, attempt).await,
                 None => Ok(attempt.await),
             };
-            let trouble = match came {
+            let error = match result {
                 Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(trouble)) => trouble,
+                Ok(Err(error)) => error,
                 Err(_) => {
                     let sent = sent.into_inner();
-                    tries.record_failure(
+                    retries.record_failure(
                         target,
                         if sent { "no answer in time" } else { "no connection in time" },
                     );
-                    return Err(tries.into_deadline_error(sent && !repeatable));
+                    return Err(retries.into_deadline_error(sent && !repeatable));
                 }
             };
-            self.retry_or_fail(target, trouble, repeatable, &mut tries)?;
-            if tries.since_backoff >= self.targets.len() {
-                let pause = tries.next_backoff();
+            self.retry_or_fail(target, error, repeatable, &mut retries)?;
+            if retries.since_backoff >= self.targets.len() {
+                let pause = retries.next_backoff();
                 if deadline.is_some_and(|deadline| deadline <= Instant::now() + pause) {
                     sleep_until(deadline.unwrap_or_else(Instant::now)).await;
-                    return Err(tries.into_deadline_error(false));
+                    return Err(retries.into_deadline_error(false));
                 }
                 sleep(pause).await;
             }
@@ -214,33 +214,33 @@ impl Client {
     fn retry_or_fail(
         &self,
         target: &EndpointConnection,
-        trouble: AttemptError,
+        error: AttemptError,
         repeatable: bool,
-        tries: &mut RetryState,
+        retries: &mut RetryState,
     ) -> Result<(), ClientError> {
-        match trouble {
-            AttemptError::NotSent(reason) => tries.record_failure(target, &reason),
-            AttemptError::Broken(reason) if repeatable => tries.record_failure(target, &reason),
+        match error {
+            AttemptError::NotSent(reason) => retries.record_failure(target, &reason),
+            AttemptError::Broken(reason) if repeatable => retries.record_failure(target, &reason),
             AttemptError::Broken(reason) => {
                 let failure = EndpointFailure { place: target.endpoint.to_string(), reason };
                 return Err(ClientError::Broken { failure });
             }
             AttemptError::Credentials(status) | AttemptError::Refused(status)
-                if self.should_skip_learner(target, &status, tries) =>
+                if self.should_skip_learner(target, &status, retries) =>
             {
-                tries.record_failure(target, status.message());
+                retries.record_failure(target, status.message());
             }
             AttemptError::Refused(status) if self.targets.len() > 1 && status.message() == NO_LEADER => {
-                tries.record_failure(target, status.message());
+                retries.record_failure(target, status.message());
             }
             AttemptError::Credentials(status) => {
                 return Err(ClientError::Credentials(Box::new(ClientError::Refused(status))));
             }
             AttemptError::Refused(status) => {
                 // Calls that wait for a lock can last longer than several tokens.
-                let is_time = tries.reauthenticated_at.is_none_or(|at| at.elapsed() > REAUTH_INTERVAL_MIN);
+                let is_time = retries.reauthenticated_at.is_none_or(|at| at.elapsed() > REAUTH_INTERVAL_MIN);
                 if is_time && self.renews_token_after(&status) {
-                    tries.reauthenticated_at = Some(Instant::now());
+                    retries.reauthenticated_at = Some(Instant::now());
                     self.token.set(TokenState::Missing);
                     return Ok(());
                 }
@@ -248,7 +248,7 @@ impl Client {
                 if !passes {
                     return Err(ClientError::Refused(status));
                 }
-                tries.record_failure(target, status.message());
+                retries.record_failure(target, status.message());
             }
         }
         Ok(())
@@ -260,10 +260,17 @@ impl Client {
     }
 
     /// Whether the request was refused because this endpoint is a learner, while another one may be a voter.
-    fn should_skip_learner(&self, target: &EndpointConnection, status: &Status, tries: &RetryState) -> bool {
+    fn should_skip_learner(
+        &self,
+        target: &EndpointConnection,
+        status: &Status,
+        retries: &RetryState,
+    ) -> bool {
         let place = target.endpoint.to_string();
-        let learners =
-            tries.failures.iter().filter(|known| known.reason == LEARNER_UNSUPPORTED && known.place != place);
+        let learners = retries
+            .failures
+            .iter()
+            .filter(|known| known.reason == LEARNER_UNSUPPORTED && known.place != place);
         status.message() == LEARNER_UNSUPPORTED && learners.count() + 1 < self.targets.len()
     }
 
@@ -274,8 +281,8 @@ impl Client {
         self.targets.get(turn % count).expect("a client has at least one endpoint")
     }
 
-    fn grpc_client(&self, target: &EndpointConnection, link: Connection) -> Grpc<Connection> {
-        Grpc::with_origin(link, target.origin.clone())
+    fn grpc_client(&self, target: &EndpointConnection, connection: Connection) -> Grpc<Connection> {
+        Grpc::with_origin(connection, target.origin.clone())
             .max_encoding_message_size(self.config.request_bytes_max)
             .max_decoding_message_size(self.config.reply_bytes_max)
     }
@@ -344,13 +351,13 @@ impl EndpointConnection {
 
     /// Returns the connection, reconnecting if necessary.
     async fn connection(&self, config: &Config) -> Result<Connection, String> {
-        let mut link = self.connection.lock().await;
-        if let Some(link) = link.as_ref().filter(|link| link.is_open()) {
-            return Ok(link.clone());
+        let mut connection = self.connection.lock().await;
+        if let Some(connection) = connection.as_ref().filter(|connection| connection.is_open()) {
+            return Ok(connection.clone());
         }
-        *link = None;
+        *connection = None;
         let opened = Connection::open(&self.endpoint, config).await?;
-        Ok(link.insert(opened).clone())
+        Ok(connection.insert(opened).clone())
     }
 }
 

@@ -62,7 +62,7 @@ pub async fn open_http2<B>(
 where
     B: hyper::body::Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
 {
-    let shake = async {
+    let handshake = async {
         let stream =
             connect(endpoint, config, Protocol::Grpc).await.map_err(|error| format!("connect: {error}"))?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -77,16 +77,16 @@ where
                 .keep_alive_while_idle(false);
         }
         tune(&mut builder);
-        let (heard, greeting) = oneshot::channel();
-        let stream = TokioIo::new(FirstReadNotifier { stream, first_read: Some(heard) });
+        let (notify, first_read) = oneshot::channel();
+        let stream = TokioIo::new(FirstReadNotifier { stream, first_read: Some(notify) });
         let (sender, connection) = builder.handshake(stream).await.map_err(|error| root_cause(&error))?;
         // If the connection fails, the pending requests return the error.
         tokio::spawn(async move { drop(connection.await) });
-        // The kernel also accepts connections for a process that hangs. But a member speaks first.
-        greeting.await.map_err(|_| "connect: the connection was closed".to_owned())?;
+        // The kernel also accepts connections for a process that hangs. But a member sends its settings first.
+        first_read.await.map_err(|_| "connect: the connection was closed".to_owned())?;
         Ok(sender)
     };
-    with_dial_timeout(endpoint, config, Box::pin(shake)).await
+    with_dial_timeout(endpoint, config, Box::pin(handshake)).await
 }
 
 /// Opens the transport for HTTP/1.
@@ -99,9 +99,13 @@ pub async fn open_socket(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn
     open(endpoint, config, Protocol::Opaque).await
 }
 
-async fn open(endpoint: &Endpoint, config: &Config, inside: Protocol) -> Result<Box<dyn Transport>, String> {
+async fn open(
+    endpoint: &Endpoint,
+    config: &Config,
+    protocol: Protocol,
+) -> Result<Box<dyn Transport>, String> {
     let opening =
-        async { connect(endpoint, config, inside).await.map_err(|error| format!("connect: {error}")) };
+        async { connect(endpoint, config, protocol).await.map_err(|error| format!("connect: {error}")) };
     with_dial_timeout(endpoint, config, Box::pin(opening)).await
 }
 
@@ -134,10 +138,10 @@ impl AsyncRead for FirstReadNotifier {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if buffer.filled().len() > before
-            && let Some(heard) = self.first_read.take()
+            && let Some(first_read) = self.first_read.take()
         {
-            // Nobody waits any more if the time is over.
-            let _ = heard.send(());
+            // The receiver is gone after a timeout.
+            let _ = first_read.send(());
         }
         read
     }
@@ -155,9 +159,9 @@ impl AsyncWrite for FirstReadNotifier {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        chunks: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
+        Pin::new(&mut self.stream).poll_write_vectored(context, chunks)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -180,15 +184,15 @@ enum Protocol {
     Grpc,
     /// HTTP/1.1.
     Http1,
-    /// Whatever somebody else sends, which may be TLS.
+    /// Forwarded bytes, which may be TLS.
     Opaque,
 }
 
 /// When the kernel first checks a silent connection, and then at which interval. The same as in etcdctl.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Whether something accepts connections at this endpoint, within `patience`.
-pub async fn is_listening(endpoint: &Endpoint, patience: Duration) -> bool {
+/// Whether something accepts connections at this endpoint, within `time_max`.
+pub async fn is_listening(endpoint: &Endpoint, time_max: Duration) -> bool {
     prefetch_dns(endpoint).await;
     let opened = async {
         match endpoint.address() {
@@ -196,7 +200,7 @@ pub async fn is_listening(endpoint: &Endpoint, patience: Duration) -> bool {
             Address::Unix(path) => UnixStream::connect(path).await.map(drop),
         }
     };
-    timeout(patience, opened).await.is_ok_and(|opened| opened.is_ok())
+    timeout(time_max, opened).await.is_ok_and(|opened| opened.is_ok())
 }
 
 /// Looks up the host of an endpoint, so that this does not count towards the time for connecting.
@@ -207,7 +211,7 @@ pub(crate) async fn prefetch_dns(endpoint: &Endpoint) {
 }
 
 /// Opens the transport to an endpoint.
-async fn connect(endpoint: &Endpoint, config: &Config, inside: Protocol) -> io::Result<Box<dyn Transport>> {
+async fn connect(endpoint: &Endpoint, config: &Config, protocol: Protocol) -> io::Result<Box<dyn Transport>> {
     let socket: Box<dyn Transport> = match endpoint.address() {
         Address::Tcp(host) => {
             let socket = dial::connect(host).await?;
@@ -219,11 +223,11 @@ async fn connect(endpoint: &Endpoint, config: &Config, inside: Protocol) -> io::
         }
         Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
     };
-    if inside == Protocol::Opaque || !endpoint.is_secure(config.prefers_tls) {
+    if protocol == Protocol::Opaque || !endpoint.is_secure(config.prefers_tls) {
         return Ok(socket);
     }
     let Some(tls) = &config.tls else { return Err(io::Error::other("TLS is not configured")) };
-    let tls = if inside == Protocol::Grpc { &tls.grpc } else { &tls.http1 };
+    let tls = if protocol == Protocol::Grpc { &tls.grpc } else { &tls.http1 };
     Ok(Box::new(tls.connect_stream(endpoint.host(), socket).await?))
 }
 

@@ -67,9 +67,9 @@ impl Endpoint {
         &self.text
     }
 
-    /// Whether TLS is used. Without a scheme this is the value of `able`.
-    pub fn is_secure(&self, able: bool) -> bool {
-        self.secure.unwrap_or(able)
+    /// Whether TLS is used. Without a scheme this is the value of `prefers_tls`.
+    pub fn is_secure(&self, prefers_tls: bool) -> bool {
+        self.secure.unwrap_or(prefers_tls)
     }
 
     pub(crate) fn address(&self) -> &Address {

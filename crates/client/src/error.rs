@@ -51,7 +51,7 @@ impl ClientError {
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Refused(status) => Some(status.code()),
-            Self::Credentials(fault) => fault.code(),
+            Self::Credentials(error) => error.code(),
             Self::Deadline { .. } | Self::Broken { .. } | Self::Cut { .. } => None,
         }
     }
@@ -61,7 +61,7 @@ impl ClientError {
         match self {
             Self::Deadline { failures, .. } => failures,
             Self::Broken { failure } | Self::Cut { failure } => std::slice::from_ref(failure),
-            Self::Credentials(fault) => fault.failures(),
+            Self::Credentials(error) => error.failures(),
             Self::Refused(_) => &[],
         }
     }
@@ -102,7 +102,7 @@ impl From<Status> for AttemptError {
     }
 }
 
-/// A request without a response.
+/// A connection failed before the response arrived.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionError {
     pub(crate) sent: bool,

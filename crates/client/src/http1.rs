@@ -73,11 +73,11 @@ impl Client {
         &self,
         path: &str,
         authorization: Option<&str>,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<HttpResponse, ClientError> {
         let request =
             HttpRequest { authorization: authorization.map(str::to_owned), ..HttpRequest::get(path) };
-        self.http_request(&request, patience).await
+        self.http_request(&request, timeout).await
     }
 
     /// Sends a request, trying each endpoint once until one responds. If it responds to a `GET` with a server error, the others
@@ -86,29 +86,29 @@ impl Client {
     pub async fn http_request(
         &self,
         request: &HttpRequest,
-        patience: Option<Duration>,
+        time_max: Option<Duration>,
     ) -> Result<HttpResponse, ClientError> {
         let (mut failures, mut broken) = (Vec::new(), None);
         for endpoint in self.endpoints() {
             connection::prefetch_dns(endpoint).await;
             let asked = send_request(endpoint, self.config(), request);
-            let asked = match patience {
-                Some(patience) => {
+            let asked = match time_max {
+                Some(time_max) => {
                     let late =
-                        |_| Err(SendError { reason: format!("no answer within {patience:?}"), sent: true });
-                    timeout(patience, asked).await.unwrap_or_else(late)
+                        |_| Err(SendError { reason: format!("no answer within {time_max:?}"), sent: true });
+                    timeout(time_max, asked).await.unwrap_or_else(late)
                 }
                 None => asked.await,
             };
             match asked {
-                // As in Go's client for v2: another member may be better off.
+                // As in Go's v2 client: another member may be healthy.
                 Ok(page) if page.status >= 500 && request.method == Method::GET => {
                     broken.get_or_insert(page);
                 }
                 Ok(page) => return Ok(page),
-                Err(silence) => {
-                    let failure = EndpointFailure { place: endpoint.to_string(), reason: silence.reason };
-                    if silence.sent && request.method != Method::GET {
+                Err(error) => {
+                    let failure = EndpointFailure { place: endpoint.to_string(), reason: error.reason };
+                    if error.sent && request.method != Method::GET {
                         return Err(ClientError::Broken { failure });
                     }
                     failures.push(failure);
@@ -127,8 +127,8 @@ async fn send_request(
     let unsent = |reason| SendError { reason, sent: false };
     let lost = |reason| SendError { reason, sent: true };
     let stream = connection::open_http1(endpoint, config).await.map_err(unsent)?;
-    let shaken = http1::handshake(TokioIo::new(stream)).await;
-    let (mut requests, connection) = shaken.map_err(|error| unsent(root_cause(&error)))?;
+    let handshake = http1::handshake(TokioIo::new(stream)).await;
+    let (mut requests, connection) = handshake.map_err(|error| unsent(root_cause(&error)))?;
     let mut request = Request::builder()
         .method(wanted.method.clone())
         .uri(wanted.path.as_str())

@@ -60,11 +60,11 @@ impl KeepAlive {
 pub async fn keep_alive_once(
     client: &Client,
     lease: i64,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Result<LeaseKeepAliveResponse, ClientError> {
     let outgoing = || tokio_stream::once(LeaseKeepAliveRequest { id: lease });
     let mut stream = client
-        .open_stream::<LeaseKeepAliveRequest, LeaseKeepAliveResponse, _>(PATH, true, outgoing, patience)
+        .open_stream::<LeaseKeepAliveRequest, LeaseKeepAliveResponse, _>(PATH, true, outgoing, timeout)
         .await?;
     match stream.message().await {
         Ok(Some(answer)) => Ok(answer),
@@ -77,9 +77,9 @@ pub async fn keep_alive_once(
 async fn keep_alive_loop(
     client: Client,
     lease: i64,
-    beats: &mpsc::Sender<Result<KeepAliveEvent, ClientError>>,
+    events: &mpsc::Sender<Result<KeepAliveEvent, ClientError>>,
 ) -> Result<KeepAliveEvent, ClientError> {
-    let mut over_at: Option<Instant> = None;
+    let mut expires_at: Option<Instant> = None;
     loop {
         let requests: Mutex<Option<mpsc::Sender<LeaseKeepAliveRequest>>> = Mutex::default();
         let requests = Arc::new(requests);
@@ -89,18 +89,18 @@ async fn keep_alive_loop(
             *requests.lock() = Some(sender);
             ReceiverStream::new(receiver)
         };
-        let left = over_at.map(|over_at| over_at.saturating_duration_since(Instant::now()));
+        let left = expires_at.map(|expires_at| expires_at.saturating_duration_since(Instant::now()));
         let opened = client
             .open_stream::<LeaseKeepAliveRequest, LeaseKeepAliveResponse, _>(PATH, true, outgoing, left)
             .await;
         let mut stream = match opened {
             Ok(stream) => stream,
             Err(ClientError::Deadline { .. }) => return Ok(KeepAliveEvent::Ended),
-            Err(fault) => return Err(fault),
+            Err(error) => return Err(error),
         };
         loop {
-            let answer = match over_at {
-                Some(over_at) => timeout_at(over_at, stream.message()).await,
+            let answer = match expires_at {
+                Some(expires_at) => timeout_at(expires_at, stream.message()).await,
                 None => Ok(stream.message().await),
             };
             let answer = match answer {
@@ -118,9 +118,9 @@ async fn keep_alive_loop(
                 },
             };
             let lasts = Duration::from_secs(answer.ttl.unsigned_abs());
-            over_at = Some(Instant::now() + lasts);
+            expires_at = Some(Instant::now() + lasts);
             // Results are dropped if nobody reads them.
-            let _unseen = beats.try_send(Ok(KeepAliveEvent::Kept(answer)));
+            let _unread = events.try_send(Ok(KeepAliveEvent::Kept(answer)));
             sleep_until(Instant::now() + lasts / 3).await;
             let sender = requests.lock().clone();
             let Some(sender) = sender else { break };

@@ -1,4 +1,4 @@
-//! Requests that are answered with a stream of responses.
+//! Server-streaming calls: one request, and a stream of responses.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -37,14 +37,14 @@ pub struct ResponseStream<Q: StreamingCall> {
 }
 
 impl Client {
-    /// Opens a stream of responses. `patience` limits the time until the stream is open.
+    /// Opens a stream of responses. `timeout` limits the time until the stream is open.
     pub async fn call_streaming<Q: StreamingCall>(
         &self,
-        question: Q,
-        patience: Option<Duration>,
+        request: Q,
+        timeout: Option<Duration>,
     ) -> Result<ResponseStream<Q>, ClientError> {
-        let once = || tokio_stream::once(question.clone());
-        let stream = self.open_stream(Q::PATH, false, once, patience).await?;
+        let once = || tokio_stream::once(request.clone());
+        let stream = self.open_stream(Q::PATH, false, once, timeout).await?;
         let endpoints = self.endpoints().map(ToString::to_string).collect::<Vec<_>>().join(",");
         Ok(ResponseStream { stream, endpoints, call: PhantomData })
     }

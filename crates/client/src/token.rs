@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
-/// The name of the metadata entry with the token.
+/// The key of the metadata entry with the token.
 pub(crate) const METADATA_KEY: &str = "token";
 
 /// The response to credentials if authentication is disabled. This is not an error.
@@ -44,8 +44,8 @@ impl Token {
         self.state.lock().clone()
     }
 
-    pub(crate) fn set(&self, standing: TokenState) {
-        *self.state.lock() = standing;
+    pub(crate) fn set(&self, state: TokenState) {
+        *self.state.lock() = state;
     }
 }
 

@@ -57,12 +57,12 @@ impl Watch {
         Self::spawn(client, create, ResumeAfter::Events)
     }
 
-    fn spawn(client: &Client, create: WatchCreateRequest, behind: ResumeAfter) -> Self {
+    fn spawn(client: &Client, create: WatchCreateRequest, resume_after: ResumeAfter) -> Self {
         let (sender, responses) = mpsc::channel(RESPONSES_MAX);
         let requests = RequestQueue::default();
         let connected = Arc::new(AtomicBool::new(false));
         let shared = StreamState { requests: Arc::clone(&requests), connected: Arc::clone(&connected) };
-        let run = run(client.clone(), create, behind, shared, sender.clone());
+        let run = run(client.clone(), create, resume_after, shared, sender.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = run => {}
@@ -119,7 +119,7 @@ enum ResumeAfter {
 async fn run(
     client: Client,
     mut create: WatchCreateRequest,
-    behind: ResumeAfter,
+    resume_after: ResumeAfter,
     shared: StreamState,
     answers: mpsc::Sender<Result<WatchResponse, ClientError>>,
 ) {
@@ -133,15 +133,15 @@ async fn run(
         let opened = client.open_stream::<WatchRequest, WatchResponse, _>(PATH, true, outgoing, None).await;
         let mut stream = match opened {
             Ok(stream) => stream,
-            Err(fault) => return drop(answers.send(Err(fault)).await),
+            Err(error) => return drop(answers.send(Err(error)).await),
         };
         shared.connected.store(true, Ordering::Relaxed);
-        let followed = deliver_responses(&mut stream, &mut create, behind, &answers).await;
+        let followed = deliver_responses(&mut stream, &mut create, resume_after, &answers).await;
         shared.connected.store(false, Ordering::Relaxed);
         match followed {
             StreamEnd::Done => return,
             StreamEnd::Broken => sleep(RECONNECT_DELAY).await,
-            StreamEnd::Refused(fault) => return drop(answers.send(Err(fault)).await),
+            StreamEnd::Refused(error) => return drop(answers.send(Err(error)).await),
         }
     }
 }
@@ -156,7 +156,7 @@ enum StreamEnd {
 async fn deliver_responses(
     stream: &mut Streaming<WatchResponse>,
     create: &mut WatchCreateRequest,
-    behind: ResumeAfter,
+    resume_after: ResumeAfter,
     answers: &mpsc::Sender<Result<WatchResponse, ClientError>>,
 ) -> StreamEnd {
     loop {
@@ -170,12 +170,12 @@ async fn deliver_responses(
                 _ => return StreamEnd::Broken,
             },
         };
-        let is_trusted = behind == ResumeAfter::All || answer.created || !answer.events.is_empty();
+        let is_trusted = resume_after == ResumeAfter::All || answer.created || !answer.events.is_empty();
         if let Some(next) = next_revision(create, &answer).filter(|_| is_trusted) {
             create.start_revision = next;
         }
-        let (is_news, is_over) = (!answer.created || answer.canceled, answer.canceled);
-        if is_news && answers.send(Ok(answer)).await.is_err() || is_over {
+        let (is_delivered, is_over) = (!answer.created || answer.canceled, answer.canceled);
+        if is_delivered && answers.send(Ok(answer)).await.is_err() || is_over {
             return StreamEnd::Done;
         }
     }

@@ -20,7 +20,7 @@ pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
 
 pub(crate) const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// Maximum size of all requests that are kept, so that they can be sent to another member.
+/// Maximum size of all requests that are buffered, so that they can be sent to another member.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
 /// Maximum time for the body of a request to arrive.
 const BODY_TIME_MAX: Duration = Duration::from_mins(1);
@@ -61,16 +61,16 @@ impl MemoryBudget {
         let reading = async {
             let (mut bytes, mut permit) = (BytesMut::new(), take(0)?);
             while let Some(frame) = body.frame().await {
-                let Ok(piece) = frame.map_err(|_| ReadError::Incomplete)?.into_data() else { continue };
-                if bytes.len() + piece.len() > bytes_max {
-                    let mut start = bytes.iter().chain(&piece).copied();
+                let Ok(chunk) = frame.map_err(|_| ReadError::Incomplete)?.into_data() else { continue };
+                if bytes.len() + chunk.len() > bytes_max {
+                    let mut start = bytes.iter().chain(&chunk).copied();
                     return Err(ReadError::TooLarge(
                         bytes_max,
                         std::array::from_fn(|_| start.next().unwrap_or(0)),
                     ));
                 }
-                permit.merge(take(piece.len())?);
-                bytes.extend_from_slice(&piece);
+                permit.merge(take(chunk.len())?);
+                bytes.extend_from_slice(&chunk);
             }
             Ok(BufferedBody { bytes: bytes.freeze(), _permit: permit })
         };

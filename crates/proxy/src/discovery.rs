@@ -116,14 +116,14 @@ impl Endpoints {
             return Err("it has no TLS; --insecure-discovery accepts that".to_owned());
         }
         let Some(verifier) = &self.verifier else { return Ok(()) };
-        let shake = async |name| {
+        let handshake = async |name| {
             let socket = dial::connect(endpoint.authority()).await.map_err(|error| error.to_string())?;
             verifier.connect(name, socket).await.map(drop).map_err(|error| error.to_string())
         };
         let either = async {
-            match shake(endpoint.host()).await {
+            match handshake(endpoint.host()).await {
                 Ok(()) => Ok(()),
-                Err(error) => shake(domain).await.map_err(|_| error),
+                Err(error) => handshake(domain).await.map_err(|_| error),
             }
         };
         let late = |_| Err(format!("no answer within {CHECK_TIME_MAX:?}"));

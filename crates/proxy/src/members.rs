@@ -16,7 +16,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 /// A probe that takes longer has failed. Together with the interval, a lost member is noticed within two seconds.
 pub(crate) const PROBE_TIME_MAX: Duration = Duration::from_millis(1200);
 
-/// After an election, the probes of the members succeed one after the other. None is left for being that much later.
+/// After an election, the probes of the members succeed one after the other. A delay this short causes no failover.
 const ELECTION_GRACE: Duration = Duration::from_secs(1);
 
 /// What is known of a member, from the best to the worst.
@@ -221,7 +221,7 @@ impl<C: Default> Members<C> {
         self.wait_failover_to(member, |_| true).await;
     }
 
-    /// Like [`Self::left`], for a request that tries each member once. One at which it has failed is no reason to leave.
+    /// Like [`Self::left`], for a request that tries each member once. It does not fail over to one that it has tried.
     pub(crate) async fn wait_failover_to(
         &self,
         member: &Member<C>,
@@ -249,7 +249,7 @@ impl<C: Default> Members<C> {
 }
 
 impl<C: Default + Send + Sync + 'static> Members<C> {
-    /// Probes each member again and again, for ever. A probe that does not end within [`PROBE_TIME_MAX`] marks its member
+    /// Probes each member again and again, forever. A probe that does not end within [`PROBE_TIME_MAX`] marks its member
     /// unreachable, but goes on: a slow handshake must be able to finish.
     pub(crate) async fn run_probes<F>(&self, probe: impl Fn(Arc<Member<C>>) -> F + Clone + Send + 'static)
     where

@@ -35,7 +35,7 @@ use crate::request_body::{self, RequestBody};
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// At a stop, the time for sending the last responses. Streams do not end by themselves, and are cut after it.
 const FLUSH_TIME_MAX: Duration = Duration::from_millis(250);
-/// Maximum size of what an HTTP/2 stream buffers for a client that does not read, besides its last piece.
+/// Maximum size of what an HTTP/2 stream buffers for a client that does not read, besides its last chunk.
 const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// A listener for clients.
@@ -53,9 +53,9 @@ impl Port {
         Self { listener: listener.into(), tls, cors: Arc::default() }
     }
 
-    /// Lets pages of the origins that `browsers` names use a client certificate. By default, none may.
-    pub(crate) fn with_cors(self, browsers: &CorsConfig) -> Self {
-        Self { cors: Arc::new(browsers.clone()), ..self }
+    /// Lets pages of the origins that `cors` names use a client certificate. By default, none may.
+    pub(crate) fn with_cors(self, cors: &CorsConfig) -> Self {
+        Self { cors: Arc::new(cors.clone()), ..self }
     }
 }
 
@@ -106,9 +106,9 @@ impl AcceptedSocket {
 }
 
 impl Server {
-    /// Connections are distributed over `lanes`, which are runtimes with one thread each. Of `limits`, those for
+    /// Connections are distributed over `workers`, which are runtimes with one thread each. Of `limits`, those for
     /// connections, calls, heads, HTTP/2 and the stop apply.
-    pub fn new(lanes: &[Handle], registry: &Registry, limits: Limits) -> Self {
+    pub fn new(workers: &[Handle], registry: &Registry, limits: Limits) -> Self {
         let mut http = auto::Builder::new(TokioExecutor::new());
         http.http1()
             .timer(TokioTimer::new())
@@ -127,7 +127,7 @@ impl Server {
             .keep_alive_interval(limits.ping_after)
             .keep_alive_timeout(limits.ping_time_max);
         Self(Arc::new(ServerState {
-            workers: if lanes.is_empty() { vec![Handle::current()] } else { lanes.to_vec() },
+            workers: if workers.is_empty() { vec![Handle::current()] } else { workers.to_vec() },
             registry: registry.clone(),
             limits,
             http,
@@ -231,7 +231,7 @@ impl Server {
         let shared = Arc::clone(&self.0);
         let open = shared.registry.gauge("kvorum_proxy_connections", "Open connections of clients.", &[]);
         let accepting = async move {
-            for lane in shared.workers.iter().cycle() {
+            for worker in shared.workers.iter().cycle() {
                 let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
                 match AcceptedSocket::accept(&listener).await {
                     Ok(accepted) => {
@@ -242,7 +242,7 @@ impl Server {
                             open.decrement(1);
                             drop(slot);
                         };
-                        shared.connections.spawn_on(counted, lane);
+                        shared.connections.spawn_on(counted, worker);
                     }
                     Err(error) => {
                         warn!(%error, "cannot accept a connection");
@@ -283,12 +283,12 @@ impl Server {
 }
 
 impl ServerState {
-    /// `browsers` is given if the client has shown a certificate.
+    /// `cors` is given if the client has shown a certificate.
     async fn serve_connection<H, F>(
         &self,
         stream: Box<dyn Transport>,
         address: Option<IpAddr>,
-        browsers: Option<Arc<CorsConfig>>,
+        cors: Option<Arc<CorsConfig>>,
         handler: H,
     ) where
         H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Send + Sync + 'static,
@@ -305,7 +305,7 @@ impl ServerState {
             let (request, unread) = request_body::split(request);
             let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
             let call = match Arc::clone(&calls).try_acquire_owned() {
-                _ if browsers.as_ref().is_some_and(|browsers| browsers.misuses_certificate(&request)) => {
+                _ if cors.as_ref().is_some_and(|cors| cors.misuses_certificate(&request)) => {
                     Err(body::forbidden(request.headers(), CorsConfig::CERTIFICATE_MISUSED))
                 }
                 // Boxed, so that a stream does not keep the memory that its beginning needed.
@@ -321,7 +321,7 @@ impl ServerState {
                             frame
                         }))
                     }),
-                    Err(refusal) => refusal,
+                    Err(failure) => failure,
                 };
                 unread.discard(&limits).await;
                 if let Some(answered) = answered {

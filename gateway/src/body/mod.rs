@@ -57,10 +57,10 @@ pub(crate) trait BodyStream: std::fmt::Debug + Send {
     fn is_done(&self) -> bool;
 
     /// Keeps the request marked as in progress while this exists.
-    fn hold_call(&mut self, busy: activity::CallGuard);
+    fn hold_call(&mut self, guard: activity::CallGuard);
 }
 
-/// Breaks the transfer of a response, so that its client does not take it for complete.
+/// Aborts the transfer of a response, so that its client does not take it for complete.
 #[derive(Debug)]
 pub(crate) struct TruncatedError;
 
@@ -134,15 +134,15 @@ impl Body {
     }
 
     /// Keeps the request marked as in progress until the body is sent.
-    pub(crate) fn hold_call(&mut self, busy: activity::CallGuard) {
+    pub(crate) fn hold_call(&mut self, guard: activity::CallGuard) {
         match self {
-            Self::Complete { data, call, .. } if busy.is_held_until_read() => {
-                *data = data.take().map(|data| busy.count_as_backlog(data));
-                *call = Some(busy);
+            Self::Complete { data, call, .. } if guard.is_held_until_read() => {
+                *data = data.take().map(|data| guard.count_as_backlog(data));
+                *call = Some(guard);
             }
-            Self::Large(large) if busy.is_held_until_read() => large.call = Some(busy),
+            Self::Large(large) if guard.is_held_until_read() => large.call = Some(guard),
             Self::Complete { .. } | Self::Large(_) => {}
-            Self::Streamed(streamed) => streamed.hold_call(busy),
+            Self::Streamed(streamed) => streamed.hold_call(guard),
         }
     }
 }
@@ -193,9 +193,9 @@ impl HttpBody for Body {
 
 impl LargeBody {
     fn next_chunk(&mut self) -> Result<Option<Bytes>, TruncatedError> {
-        let Some(piece) = self.transfer.next_chunk()? else { return Ok(None) };
-        self.length = self.length.map(|length| length - piece.len());
-        self.request.iter().for_each(|request| request.count_sent(piece.len()));
-        Ok(Some(piece))
+        let Some(chunk) = self.transfer.next_chunk()? else { return Ok(None) };
+        self.length = self.length.map(|length| length - chunk.len());
+        self.request.iter().for_each(|request| request.count_sent(chunk.len()));
+        Ok(Some(chunk))
     }
 }

@@ -1,4 +1,4 @@
-//! Encodes and parses large messages on other threads, so that the lane can serve its other connections meanwhile.
+//! Encodes and parses large messages on other threads, so that the worker can serve its other connections meanwhile.
 
 use admission::{Queue, Request};
 use api::Code;

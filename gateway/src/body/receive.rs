@@ -1,7 +1,7 @@
-//! Takes in the body of a unary request, no faster than there is memory for it.
+//! Receives the body of a unary request, no faster than there is memory for it.
 //!
-//! The beginning is backlog. For the rest, the request waits in the queue for uploads and reads nothing meanwhile, so that
-//! flow control stops its client. A client that only announces a large body thus reserves nothing.
+//! Its start counts as backlog. For the rest, the request waits in the queue for uploads and reads nothing meanwhile, so
+//! that flow control stops its client. A client that only announces a large body thus reserves nothing.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -18,7 +18,7 @@ use crate::context::GatewayState;
 
 /// A body of up to this size never waits. It is also what counts as progress.
 pub(crate) const STEP_BYTES: usize = 64 * 1024;
-/// How often a stalled upload looks whether others wait.
+/// How often a stalled upload checks whether others wait.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why a body could not be read.
@@ -34,7 +34,7 @@ pub(crate) enum BodyError {
     Broken,
 }
 
-/// The memory of one body. It is kept until the request is answered, like the data.
+/// Receives one body, and accounts for its memory. That is reserved until the request is answered, like the data.
 #[derive(Default)]
 pub(crate) struct BodyReceiver {
     received: usize,
@@ -90,7 +90,7 @@ impl BodyReceiver {
         Request::with_current(|request| request.count_received(bytes));
     }
 
-    /// Turns its memory into backlog, for a call that may wait for ever.
+    /// Turns its memory into backlog, for a call that may wait forever.
     pub(crate) fn release_permit(&mut self) {
         if let (Some(permit), Some(request)) = (self.permit.take(), Request::current()) {
             self.backlog = Some(request.new_charge().sibling(permit.amount()));

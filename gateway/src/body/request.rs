@@ -21,13 +21,13 @@ pub(crate) enum RequestStream {
     /// The requests of a stream over HTTP/2.
     ReadAhead(ReadAheadBody),
     WebSocket(mpsc::Receiver<Bytes>),
-    /// Nobody wants the rest.
+    /// The rest is not needed.
     Discarded,
 }
 
 impl RequestStream {
     /// Ends the body. Whatever still arrives is discarded: a connection that waits until it is read does not notice that
-    /// the client has left.
+    /// the client has disconnected.
     pub(crate) fn discard_rest(&mut self) {
         if let Self::Http(body) = std::mem::replace(self, Self::Discarded) {
             tokio::spawn(discard(Self::Http(body), usize::MAX));
@@ -124,7 +124,7 @@ impl RequestBody {
         self.incoming = Some(incoming);
     }
 
-    /// Reads the whole body. `identify` is called before it waits, and may tell the scheduler the user.
+    /// Reads the whole body. `identify` is called before it waits, and may report the user to the scheduler.
     pub(crate) async fn collect(
         &mut self,
         bytes_max: usize,
@@ -172,7 +172,7 @@ async fn collect(
     body: &mut RequestStream,
     bytes_max: usize,
     shared: &GatewayState,
-    intake: &mut BodyReceiver,
+    receiver: &mut BodyReceiver,
     identify: impl Fn(),
 ) -> Result<Bytes, BodyError> {
     let announced = body.size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
@@ -180,7 +180,7 @@ async fn collect(
         return Err(BodyError::TooLarge);
     }
     let (mut first, mut rest) = (Bytes::new(), BytesMut::new());
-    while let Some(data) = intake.next_chunk(shared, body).await? {
+    while let Some(data) = receiver.next_chunk(shared, body).await? {
         if data.len() > bytes_max.saturating_sub(first.len() + rest.len()) {
             return Err(BodyError::TooLarge);
         }
@@ -190,13 +190,13 @@ async fn collect(
             rest.extend_from_slice(&std::mem::take(&mut first));
             rest.extend_from_slice(&data);
         }
-        if intake.needs_permit() {
+        if receiver.needs_permit() {
             identify();
-            intake.reserve(shared, announced.unwrap_or(bytes_max)).await?;
+            receiver.reserve(shared, announced.unwrap_or(bytes_max)).await?;
             rest.reserve(announced.unwrap_or(0).saturating_sub(rest.len()));
         }
     }
     let whole = if rest.is_empty() { first } else { rest.freeze() };
-    intake.finish(whole.len());
+    receiver.finish(whole.len());
     Ok(whole)
 }

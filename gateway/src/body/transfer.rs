@@ -1,6 +1,6 @@
 //! A response on its way to the client, with the memory that it holds.
 //!
-//! A connection takes a piece long before the client has received it, so each piece counts until it is dropped. That is
+//! A connection takes a chunk long before the client has received it, so each chunk counts until it is dropped. That is
 //! also the sign of progress. If there is none while others wait, the rest of the response is dropped.
 //!
 //! INVARIANT: what the permit does not cover is backlog.
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::body::TruncatedError;
 use crate::context::GatewayState;
 
-/// The size of a piece, roughly. Smaller responses are encoded at once.
+/// The size of a chunk, roughly. Smaller responses are encoded at once.
 pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The encoded form of a response, which is produced on demand.
@@ -26,7 +26,7 @@ pub(crate) trait ChunkSource: Iterator<Item = Bytes> + Send + 'static {
     fn is_empty(&self) -> bool;
 }
 
-/// A response that is encoded already. Its pieces are copies, so that none keeps all of it alive.
+/// A response that is encoded already. Its chunks are copies, so that none keeps all of it alive.
 pub(crate) struct EncodedChunks {
     data: Bytes,
     position: usize,
@@ -45,9 +45,9 @@ impl Iterator for EncodedChunks {
         if self.data.len() <= CHUNK_BYTES {
             return Some(std::mem::take(&mut self.data)).filter(|whole| !whole.is_empty());
         }
-        let piece = self.data[self.position..].chunks(CHUNK_BYTES).next()?;
-        self.position += piece.len();
-        Some(Bytes::copy_from_slice(piece))
+        let chunk = self.data[self.position..].chunks(CHUNK_BYTES).next()?;
+        self.position += chunk.len();
+        Some(Bytes::copy_from_slice(chunk))
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct ResponseTransfer(Arc<Mutex<TransferState>>);
 
 struct TransferState {
     rest: Option<Box<dyn ChunkSource>>,
-    /// The pieces that the connection has taken and not sent.
+    /// The chunks that the connection has taken and not sent.
     taken_bytes: usize,
     permit: Option<Permit>,
     backlog: MemoryCharge,
@@ -110,7 +110,7 @@ impl ResponseTransfer {
         }
     }
 
-    /// The next piece of the response; `None` at its end.
+    /// The next chunk of the response; `None` at its end.
     pub(crate) fn next_chunk(&self) -> Result<Option<Bytes>, TruncatedError> {
         let mut state = self.0.lock();
         if state.is_truncated {

@@ -1,8 +1,8 @@
-//! Encodes a large response piece by piece, as its client takes it. So it never exists twice, its memory shrinks while it
-//! is sent, and no step delays the other connections of a lane.
+//! Encodes a large response chunk by chunk, as its client takes it. So it never exists twice, its memory shrinks while it
+//! is sent, and no step delays the other connections of a worker.
 //!
-//! INVARIANT: the pieces together equal the encoding of the whole response.
-//! INVARIANT: a piece keeps no other memory alive.
+//! INVARIANT: the chunks together equal the encoding of the whole response.
+//! INVARIANT: a chunk keeps no other memory alive.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ use crate::codec::grpc_frame;
 use crate::codec::json_codec::{self, JsonCodec};
 use crate::status::RpcError;
 
-/// A piece may grow by a pair of this size. A larger one is cut.
+/// A chunk may grow by a pair of this size. A larger one is cut.
 const PAIR_BYTES_MAX: usize = 16 * 1024;
 
 /// Stands for a list of pairs while the rest of a response becomes JSON. No key has a negative version, and keys and values
@@ -56,45 +56,45 @@ enum Format {
 impl ChunkedResponse {
     /// A gRPC message of `length` bytes with its prefix. Returns the message if it has no list of pairs.
     pub(crate) fn from_grpc<A: Message + 'static>(mut message: A, length: usize) -> Result<Self, A> {
-        let mut pieces = Self::default();
+        let mut chunks = Self::default();
         let mut prefix = BytesMut::new();
         grpc_frame::put_prefix(&mut prefix, length);
-        pieces.push(prefix.freeze());
+        chunks.push(prefix.freeze());
         let any: &mut dyn Any = &mut message;
         if let Some(response) = take_response(any) {
-            pieces.push_response(response);
+            chunks.push_response(response);
         } else if let Some(RangeStreamResponse { range_response: Some(range) }) = any.downcast_mut() {
-            pieces.push_field_head(1, range.encoded_len());
-            pieces.push_response(Response::ResponseRange(take(range)));
+            chunks.push_field_head(1, range.encoded_len());
+            chunks.push_response(Response::ResponseRange(take(range)));
         } else {
             return Err(message);
         }
-        Ok(pieces)
+        Ok(chunks)
     }
 
     /// A message as JSON. Returns the message if it has no list of pairs.
     pub(crate) fn from_json<A: Message + 'static>(
         mut message: A,
-        form: &JsonCodec,
+        codec: &JsonCodec,
     ) -> Result<Result<Self, A>, RpcError> {
         let Some(mut response) = take_response(&mut message) else { return Ok(Err(message)) };
         let mut lists = Vec::new();
         take_lists(&mut response, &mut lists);
         let text = match &response {
-            Response::ResponseRange(range) => form.encode(range),
-            Response::ResponsePut(put) => form.encode(put),
-            Response::ResponseDeleteRange(delete) => form.encode(delete),
-            Response::ResponseTxn(txn) => form.encode(txn),
+            Response::ResponseRange(range) => codec.encode(range),
+            Response::ResponsePut(put) => codec.encode(put),
+            Response::ResponseDeleteRange(delete) => codec.encode(delete),
+            Response::ResponseTxn(txn) => codec.encode(txn),
         }?;
-        let (mut pieces, mut lists) = (Self::default(), lists.into_iter());
+        let (mut chunks, mut lists) = (Self::default(), lists.into_iter());
         for between in String::from_utf8_lossy(&text).split(PLACEHOLDER_JSON) {
-            pieces.push(Bytes::copy_from_slice(between.as_bytes()));
-            pieces.push_pairs(lists.next().unwrap_or_default(), Format::Json);
+            chunks.push(Bytes::copy_from_slice(between.as_bytes()));
+            chunks.push_pairs(lists.next().unwrap_or_default(), Format::Json);
         }
-        Ok(Ok(pieces))
+        Ok(Ok(chunks))
     }
 
-    /// The length of all pieces of a new JSON response.
+    /// The length of all chunks of a new JSON response.
     pub(crate) fn json_length(&self) -> usize {
         let length = |segment: &Segment| match segment {
             Segment::Encoded(encoded, _) => encoded.len(),
@@ -164,7 +164,7 @@ impl ChunkedResponse {
         }
     }
 
-    /// Writes a pair that may not fit into the piece. What is large of it becomes the next segments.
+    /// Writes a pair that may not fit into the chunk. What is large of it becomes the next segments.
     fn put_large_pair(&mut self, out: &mut BytesMut, pair: KeyValue, format: Format) {
         const KEY: u32 = 1;
         const VALUE: u32 = 5;
@@ -249,15 +249,15 @@ impl Iterator for ChunkedResponse {
 }
 
 /// A whole gRPC message with its prefix. The length of a compressed one is known only at its end, so it cannot be sent in
-/// pieces, but it is compressed from them.
+/// chunks, but it is compressed from them.
 pub(crate) fn encode_frame<A: Message + 'static>(mut message: A, gzip: bool) -> Bytes {
     let mut out = BytesMut::new();
     if gzip {
         let length = message.encoded_len();
         message = match ChunkedResponse::from_grpc(message, length) {
-            Ok(mut pieces) => {
-                pieces.segments.pop_front();
-                return grpc_frame::compressed_frame(pieces);
+            Ok(mut chunks) => {
+                chunks.segments.pop_front();
+                return grpc_frame::compressed_frame(chunks);
             }
             Err(message) => message,
         };
@@ -360,10 +360,10 @@ mod tests {
         })
     }
 
-    fn join_chunks(mut pieces: ChunkedResponse) -> Vec<u8> {
-        let all: Vec<Bytes> = pieces.by_ref().collect();
-        assert!(all.iter().all(|piece| (1..=CHUNK_BYTES + 2 * PAIR_BYTES_MAX).contains(&piece.len())));
-        assert_eq!(pieces.memory_bytes(), 0);
+    fn join_chunks(mut chunks: ChunkedResponse) -> Vec<u8> {
+        let all: Vec<Bytes> = chunks.by_ref().collect();
+        assert!(all.iter().all(|chunk| (1..=CHUNK_BYTES + 2 * PAIR_BYTES_MAX).contains(&chunk.len())));
+        assert_eq!(chunks.memory_bytes(), 0);
         all.concat()
     }
 
@@ -382,12 +382,12 @@ mod tests {
 
     fn check_grpc_and_json(rpc: Rpc, message: &(impl Message + Clone + std::fmt::Debug + 'static)) {
         check_grpc(message);
-        let pieces = ChunkedResponse::from_json(message.clone(), JsonCodec::for_rpc(rpc))
+        let chunks = ChunkedResponse::from_json(message.clone(), JsonCodec::for_rpc(rpc))
             .expect("it is valid")
             .expect("it has pairs");
         let whole = JsonCodec::for_rpc(rpc).encode(message).expect("it is valid");
-        assert_eq!(pieces.json_length(), whole.len());
-        assert!(join_chunks(pieces) == whole);
+        assert_eq!(chunks.json_length(), whole.len());
+        assert!(join_chunks(chunks) == whole);
     }
 
     proptest! {

@@ -16,9 +16,9 @@ const CHUNK_BYTES: usize = 8 * 1024;
 pub(crate) fn gunzip(packed: &[u8], bytes_max: usize) -> io::Result<Option<Bytes>> {
     let mut decoder = MultiGzDecoder::new(packed);
     let mut message = Vec::new();
-    let mut piece = [0; CHUNK_BYTES];
+    let mut chunk = [0; CHUNK_BYTES];
     loop {
-        let length = match decoder.read(&mut piece) {
+        let length = match decoder.read(&mut chunk) {
             Ok(0) => return Ok(Some(message.into())),
             Ok(length) => length,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -31,17 +31,17 @@ pub(crate) fn gunzip(packed: &[u8], bytes_max: usize) -> io::Result<Option<Bytes
         if needed > message.capacity() {
             // Double the capacity, or use the whole limit if it is near: the old and the new buffer together stay below
             // twice the limit.
-            let room = if needed > bytes_max / 4 { bytes_max } else { needed * 2 };
-            message.reserve_exact(room - message.len());
+            let capacity = if needed > bytes_max / 4 { bytes_max } else { needed * 2 };
+            message.reserve_exact(capacity - message.len());
         }
-        message.extend_from_slice(&piece[..length]);
+        message.extend_from_slice(&chunk[..length]);
     }
 }
 
-/// Compresses the pieces of a message, and appends the result to `out`.
-pub(crate) fn gzip_into(out: Vec<u8>, pieces: impl IntoIterator<Item: AsRef<[u8]>>) -> Vec<u8> {
+/// Compresses the chunks of a message, and appends the result to `out`.
+pub(crate) fn gzip_into(out: Vec<u8>, chunks: impl IntoIterator<Item: AsRef<[u8]>>) -> Vec<u8> {
     let mut encoder = GzEncoder::new(out, Compression::fast());
-    let written = pieces.into_iter().try_for_each(|piece| encoder.write_all(piece.as_ref()));
+    let written = chunks.into_iter().try_for_each(|chunk| encoder.write_all(chunk.as_ref()));
     let packed = written.and_then(|()| encoder.finish());
     packed.expect("writing to memory cannot fail")
 }
@@ -65,11 +65,12 @@ mod tests {
             }
         }
         // Found by the fuzz target `grpc`: doubling the capacity exceeded the limit by far.
-        let odd = 1_000_000;
-        for length in [odd / 5, odd / 3, odd] {
-            let room = Vec::from(gunzip(&gzip(&vec![7; length]), odd).expect("valid gzip").expect("it fits"))
-                .capacity();
-            assert!(room <= odd, "{length} bytes use a capacity of {room}");
+        let limit = 1_000_000;
+        for length in [limit / 5, limit / 3, limit] {
+            let capacity =
+                Vec::from(gunzip(&gzip(&vec![7; length]), limit).expect("valid gzip").expect("it fits"))
+                    .capacity();
+            assert!(capacity <= limit, "{length} bytes use a capacity of {capacity}");
         }
         gunzip(b"no gzip at all", 100).expect_err("invalid gzip");
         gunzip(&gzip(&[7; 1000])[..20], 1000).expect_err("truncated gzip");

@@ -1,8 +1,8 @@
-//! gRPC's framing: each message starts with a flag (compressed or not) and a length of four bytes. It arrives in pieces
+//! gRPC's framing: each message starts with a flag (compressed or not) and a length of four bytes. It arrives in chunks
 //! that can start and end anywhere.
 //!
-//! INVARIANT: at most one message of the maximum size and the latest piece are buffered.
-//! INVARIANT: a message that arrives in one piece is not copied.
+//! INVARIANT: at most one message of the maximum size and the latest chunk are buffered.
+//! INVARIANT: a message that arrives in one chunk is not copied.
 
 use api::Code;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -46,11 +46,11 @@ impl Encoding {
     }
 }
 
-/// Converts pieces to messages.
+/// Converts chunks to messages.
 pub struct Reader {
-    /// The unread rest of a single piece.
+    /// The unread rest of a single chunk.
     unread: Bytes,
-    /// The start of a message that arrives in several pieces; `have` is then empty.
+    /// The start of a message that arrives in several chunks; `have` is then empty.
     partial: BytesMut,
     /// The size of the next message with its prefix, as far as it is known.
     needed: usize,
@@ -64,17 +64,17 @@ impl Reader {
         Self { unread: Bytes::new(), partial: BytesMut::new(), needed: PREFIX_BYTES, bytes_max, encoding }
     }
 
-    /// Adds a piece. [`Reader::next`] must have returned `None` before.
-    pub fn push(&mut self, piece: Bytes) {
+    /// Adds a chunk. [`Reader::next`] must have returned `None` before.
+    pub fn push(&mut self, chunk: Bytes) {
         if self.unread.is_empty() && self.partial.is_empty() {
-            self.unread = piece;
+            self.unread = chunk;
             return;
         }
         if self.partial.is_empty() {
-            self.partial.reserve(self.unread.len() + piece.len());
+            self.partial.reserve(self.unread.len() + chunk.len());
             self.partial.extend_from_slice(&std::mem::take(&mut self.unread));
         }
-        self.partial.extend_from_slice(&piece);
+        self.partial.extend_from_slice(&chunk);
     }
 
     /// The next message; `None` if it is incomplete.
@@ -191,9 +191,9 @@ pub fn put_prefix(out: &mut BytesMut, length: usize) {
     out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
 }
 
-/// Compresses the pieces of an encoded message, and puts its prefix before them.
-pub(crate) fn compressed_frame(pieces: impl IntoIterator<Item: AsRef<[u8]>>) -> Bytes {
-    let mut framed = compress::gzip_into(vec![1; PREFIX_BYTES], pieces);
+/// Compresses the chunks of an encoded message, and puts its prefix before them.
+pub(crate) fn compressed_frame(chunks: impl IntoIterator<Item: AsRef<[u8]>>) -> Bytes {
+    let mut framed = compress::gzip_into(vec![1; PREFIX_BYTES], chunks);
     let length = u32::try_from(framed.len() - PREFIX_BYTES).unwrap_or(u32::MAX);
     framed[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
     framed.into()

@@ -1,4 +1,4 @@
-//! Tests of the framing with arbitrary pieces and with invalid data.
+//! Tests of the framing with arbitrary chunks and with invalid data.
 
 use proptest::prelude::*;
 
@@ -19,17 +19,17 @@ fn encode_frames(messages: &[Vec<u8>]) -> BytesMut {
     out
 }
 
-/// The messages in the pieces, the error if there is one, and the maximum size of the buffers.
-fn read_messages(pieces: &[Bytes], encoding: Encoding) -> (Vec<Bytes>, Option<RpcError>, usize) {
+/// The messages in the chunks, the error if there is one, and the maximum size of the buffers.
+fn read_messages(chunks: &[Bytes], encoding: Encoding) -> (Vec<Bytes>, Option<RpcError>, usize) {
     let mut reader = Reader::new(BYTES_MAX, encoding);
     let (mut messages, mut held) = (Vec::new(), 0);
-    for piece in pieces {
-        reader.push(piece.clone());
+    for chunk in chunks {
+        reader.push(chunk.clone());
         loop {
             match reader.next() {
                 Ok(Some(message)) => messages.push(message),
                 Ok(None) => break,
-                Err(refusal) => return (messages, Some(refusal), held),
+                Err(error) => return (messages, Some(error), held),
             }
         }
         held = held.max(reader.unread.len() + reader.partial.len());
@@ -38,12 +38,12 @@ fn read_messages(pieces: &[Bytes], encoding: Encoding) -> (Vec<Bytes>, Option<Rp
 }
 
 fn split_into_chunks(bytes: &Bytes, sizes: &[usize]) -> Vec<Bytes> {
-    let (mut rest, mut pieces, mut sizes) = (bytes.clone(), Vec::new(), sizes.iter().cycle());
+    let (mut rest, mut chunks, mut sizes) = (bytes.clone(), Vec::new(), sizes.iter().cycle());
     while !rest.is_empty() {
         let size = sizes.next().copied().unwrap_or(1).clamp(1, rest.len());
-        pieces.push(rest.split_to(size));
+        chunks.push(rest.split_to(size));
     }
-    pieces
+    chunks
 }
 
 proptest! {
@@ -53,8 +53,8 @@ proptest! {
         sizes in prop::collection::vec(1_usize..400, 1..6),
     ) {
         let bytes = encode_frames(&messages).freeze();
-        let (read, refusal, held) = read_messages(&split_into_chunks(&bytes, &sizes), Encoding::Gzip);
-        prop_assert_eq!(refusal, None);
+        let (read, error, held) = read_messages(&split_into_chunks(&bytes, &sizes), Encoding::Gzip);
+        prop_assert_eq!(error, None);
         prop_assert_eq!(read, messages);
         prop_assert!(held <= PREFIX_BYTES + BYTES_MAX);
     }
@@ -73,11 +73,11 @@ proptest! {
 
 #[test]
 fn message_in_one_chunk_is_not_copied() {
-    let piece = encode_frames(&[vec![1; 100], vec![2; 100]]).freeze();
-    let (messages, _, _) = read_messages(std::slice::from_ref(&piece), Encoding::Identity);
+    let chunk = encode_frames(&[vec![1; 100], vec![2; 100]]).freeze();
+    let (messages, _, _) = read_messages(std::slice::from_ref(&chunk), Encoding::Identity);
     assert_eq!(messages.len(), 2);
     for message in messages {
-        assert!(piece.as_ptr_range().contains(&message.as_ptr()));
+        assert!(chunk.as_ptr_range().contains(&message.as_ptr()));
     }
 }
 
@@ -106,13 +106,13 @@ fn framing_errors_match_grpc_go() {
         ),
         (b"\x07\0\0\0\0", identity(), 13, "grpc: received unexpected payload format 7"),
     ] {
-        let (messages, refusal, _) = read_messages(&[Bytes::copy_from_slice(bytes)], encoding);
-        let refusal = refusal.expect("an error");
-        assert_eq!((messages.len(), refusal.code as u8, refusal.text.as_ref()), (0, code, text));
+        let (messages, error, _) = read_messages(&[Bytes::copy_from_slice(bytes)], encoding);
+        let error = error.expect("an error");
+        assert_eq!((messages.len(), error.code as u8, error.text.as_ref()), (0, code, text));
     }
     let mut large = BytesMut::new();
     large.extend_from_slice(&compressed_frame([&[0; 1001]]));
-    let (_, refusal, _) = read_messages(&[large.freeze()], Encoding::Gzip);
+    let (_, error, _) = read_messages(&[large.freeze()], Encoding::Gzip);
     let text = "grpc: received message after decompression larger than max (1001 vs. 1000)";
-    assert_eq!(refusal.expect("an error").text, text);
+    assert_eq!(error.expect("an error").text, text);
 }

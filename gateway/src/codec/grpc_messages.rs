@@ -52,7 +52,7 @@ impl MessageReader {
             }
             self.charge.resize(self.reader.buffered_bytes());
             match ready!(self.body.poll_chunk(cx)) {
-                Some(Ok(piece)) => self.reader.push(piece),
+                Some(Ok(chunk)) => self.reader.push(chunk),
                 Some(Err(_)) => return Poll::Ready(Err(RpcError::canceled())),
                 None => {
                     self.ended = true;

@@ -16,8 +16,8 @@ const MESSAGE_ESCAPES: &AsciiSet = &CONTROLS.add(b'%');
 
 /// The headers or trailers for an error.
 #[expect(clippy::missing_panics_doc, reason = "the text is escaped")]
-pub fn status_headers(refusal: &RpcError) -> HeaderMap {
-    let text = utf8_percent_encode(&refusal.text, MESSAGE_ESCAPES).to_string();
+pub fn status_headers(error: &RpcError) -> HeaderMap {
+    let text = utf8_percent_encode(&error.text, MESSAGE_ESCAPES).to_string();
     let text = HeaderValue::from_str(&text).expect("escaped text is visible ASCII");
-    HeaderMap::from_iter([(STATUS, HeaderValue::from(refusal.code as u16)), (MESSAGE, text)])
+    HeaderMap::from_iter([(STATUS, HeaderValue::from(error.code as u16)), (MESSAGE, text)])
 }

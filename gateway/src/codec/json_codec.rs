@@ -15,7 +15,7 @@ use crate::descriptors::POOL;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 
-/// The message types of one call.
+/// Converts the messages of one call from and to JSON.
 #[derive(Clone, Debug)]
 pub(crate) struct JsonCodec {
     request: MessageDescriptor,
@@ -24,12 +24,12 @@ pub(crate) struct JsonCodec {
     bytes_fields: OnceLock<BTreeSet<String>>,
 }
 
-/// The message types of all calls, by their numbers.
+/// The codecs of all calls, by their numbers.
 static CODECS: LazyLock<Vec<JsonCodec>> =
     LazyLock::new(|| Rpc::ALL.iter().map(|rpc| JsonCodec::build(*rpc)).collect());
 
 impl JsonCodec {
-    /// The message types of a call. The first use takes several milliseconds.
+    /// The codec of a call. The first use takes several milliseconds.
     pub(crate) fn for_rpc(rpc: Rpc) -> &'static Self {
         &CODECS[rpc as usize]
     }

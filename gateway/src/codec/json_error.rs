@@ -7,9 +7,9 @@ use http::StatusCode;
 use crate::status::RpcError;
 
 /// The last line of a failed stream, with all keys that different versions of clients read.
-pub(crate) fn error_line(refusal: &RpcError) -> Bytes {
-    let (code, text) = (refusal.code as u8, serde_json::Value::from(&*refusal.text));
-    let status = http_status(refusal.code);
+pub(crate) fn error_line(error: &RpcError) -> Bytes {
+    let (code, text) = (error.code as u8, serde_json::Value::from(&*error.text));
+    let status = http_status(error.code);
     let (number, name) = (status.as_u16(), status.canonical_reason().unwrap_or_default());
     let grpc = format!(r#""grpc_code":{code},"http_code":{number},"message":{text},"http_status":"{name}""#);
     Bytes::from(format!("{{\"error\":{{{grpc},\"code\":{code}}}}}\n"))

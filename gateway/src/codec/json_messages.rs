@@ -1,6 +1,6 @@
-//! The requests of a JSON stream: a sequence of objects, in pieces that can start and end anywhere.
+//! The requests of a JSON stream: a sequence of objects, in chunks that can start and end anywhere.
 //!
-//! INVARIANT: at most one object of the maximum size and the latest piece are buffered.
+//! INVARIANT: at most one object of the maximum size and the latest chunk are buffered.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -74,9 +74,9 @@ impl JsonReader {
         let mut value = self.first.take();
         if value.is_none() {
             let next = ready!(self.poll_value(cx));
-            if let Err(refusal) = &next {
-                if refusal.code == Code::Canceled {
-                    return Poll::Ready(Err(refusal.clone()));
+            if let Err(error) = &next {
+                if error.code == Code::Canceled {
+                    return Poll::Ready(Err(error.clone()));
                 }
                 self.ended = true;
                 self.body.discard_rest();
@@ -108,7 +108,7 @@ impl JsonReader {
                     self.charge.resize(self.objects.buffer.len() + object.len());
                     let checked = txn_size::check_json(self.rpc, &object, self.shared.member.limits());
                     let parsed = checked.and_then(|()| self.codec.parse(&object));
-                    return Poll::Ready(parsed.map(Some).map_err(|refusal| invalid_value(&refusal.text)));
+                    return Poll::Ready(parsed.map(Some).map_err(|error| invalid_value(&error.text)));
                 }
                 None => {}
             }
@@ -134,7 +134,7 @@ fn invalid_value(text: &str) -> RpcError {
     RpcError::new(Code::Unknown, text.to_owned())
 }
 
-/// Finds the ends of objects. Each byte is checked only once, regardless of the pieces.
+/// Finds the ends of objects. Each byte is checked only once, regardless of the chunks.
 struct ObjectSplitter {
     buffer: BytesMut,
     /// The number of bytes in `buffer` that were checked.
@@ -150,8 +150,8 @@ impl ObjectSplitter {
         Self { buffer: BytesMut::new(), scanned: 0, depth: 0, in_string: false, escaped: false, bytes_max }
     }
 
-    fn push(&mut self, piece: &[u8]) {
-        self.buffer.extend_from_slice(piece);
+    fn push(&mut self, chunk: &[u8]) {
+        self.buffer.extend_from_slice(chunk);
     }
 
     /// Whether the last value is incomplete.
@@ -222,8 +222,8 @@ mod tests {
     fn split_objects(text: &[u8], size: usize) -> (Vec<String>, bool) {
         let mut objects = ObjectSplitter::new(100);
         let mut found = Vec::new();
-        for piece in text.chunks(size) {
-            objects.push(piece);
+        for chunk in text.chunks(size) {
+            objects.push(chunk);
             loop {
                 match objects.next() {
                     Ok(Some(object)) => found.push(String::from_utf8_lossy(&object).into_owned()),

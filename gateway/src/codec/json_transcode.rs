@@ -115,8 +115,8 @@ impl Layout {
             let number = field.number() as usize;
             fields.resize_with(fields.len().max(number + 1), || None);
             let (name, kind) = (format!("\"{}\":", field.name()), ValueKind::from_field(&field, numbers));
-            if let Some(place) = fields.get_mut(number) {
-                *place = kind.map(|kind| Field { name, is_list: field.is_list(), kind });
+            if let Some(slot) = fields.get_mut(number) {
+                *slot = kind.map(|kind| Field { name, is_list: field.is_list(), kind });
             }
         }
         Self(fields)

@@ -98,14 +98,14 @@ impl Metadata {
     /// Runs a call with the caller's timeout.
     pub(crate) async fn with_timeout<T>(
         time_left: Option<Duration>,
-        acting: impl Future<Output = Result<T, RpcError>>,
+        call: impl Future<Output = Result<T, RpcError>>,
     ) -> Result<T, RpcError> {
         match time_left {
-            None => acting.await,
+            None => call.await,
             Some(left) if left < TIMEOUT_MIN => Err(RpcError::deadline_exceeded()),
-            Some(left) => tokio::time::timeout(left, acting)
-                .await
-                .unwrap_or_else(|_| Err(RpcError::deadline_exceeded())),
+            Some(left) => {
+                tokio::time::timeout(left, call).await.unwrap_or_else(|_| Err(RpcError::deadline_exceeded()))
+            }
         }
     }
 

@@ -191,12 +191,12 @@ const AHEAD_BYTES_MAX: usize = 16 * 1024;
 /// The start of every HTTP/1 response.
 const RESPONSE_START: &[u8] = b"HTTP/1.";
 
-/// When its bytes are sent to a client that has ended its side, in milliseconds after that.
+/// When its bytes are sent to a client that has half-closed the connection, in milliseconds after that.
 const PROBE_TIMES_MS: [u64; RESPONSE_START.len()] = [0, 0, 1, 5, 20, 80, 320];
 
-/// A socket that records its traffic, and notices that an HTTP/1 client has left while it was waiting for its response.
-/// hyper could notice that too, but would not answer clients that have only ended their side. And it would not notice it
-/// if the client has sent more than its request, for example a line break.
+/// A socket that records its traffic, and notices that an HTTP/1 client has disconnected while it was waiting for its
+/// response. hyper could notice that too, but would not answer clients that have only ended their side. And it would not
+/// notice it if the client has sent more than its request, for example a line break.
 pub(crate) struct MonitoredSocket<S> {
     socket: S,
     /// What was read ahead, and is still to be delivered.
@@ -211,7 +211,7 @@ pub(crate) struct MonitoredSocket<S> {
     /// hyper waits for more data. So it also notices the end of the connection.
     is_awaited: bool,
     half_closed_time_max: Duration,
-    /// When the client ended its side, and the timer for the next check.
+    /// When the client half-closed the connection, and the timer for the next check.
     half_closed: Option<(Instant, Pin<Box<Sleep>>)>,
     /// How many bytes of the response were sent in advance.
     probed: usize,
@@ -261,12 +261,12 @@ impl<S> MonitoredSocket<S> {
         self.line.push(bytes)
     }
 
-    /// A connection is HTTP/2 if it starts with the complete preface, which may arrive in pieces. Until then, the
+    /// A connection is HTTP/2 if it starts with the complete preface, which may arrive in chunks. Until then, the
     /// timeouts of HTTP/1 apply, so that an incomplete preface does not keep it open.
     fn match_preface(&mut self, bytes: &[u8]) {
         let Some(rest) = self.preface_left else { return };
-        let (piece, left) = rest.split_at(rest.len().min(bytes.len()));
-        let matches = bytes.starts_with(piece);
+        let (chunk, left) = rest.split_at(rest.len().min(bytes.len()));
+        let matches = bytes.starts_with(chunk);
         self.preface_left = (matches && !left.is_empty()).then_some(left);
         if matches && left.is_empty() {
             self.activity.http2.store(true, Ordering::Relaxed);
@@ -275,8 +275,9 @@ impl<S> MonitoredSocket<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MonitoredSocket<S> {
-    /// Fails if a client that has ended its side has left. Only a write tells whether it still reads, so the start of
-    /// the response is sent in advance, byte by byte: a closed socket answers with a reset, which fails the next write.
+    /// Fails if a client that has half-closed the connection has disconnected. Only a write tells whether it still reads,
+    /// so the start of the response is sent in advance, byte by byte: a closed socket answers with a reset, which fails
+    /// the next write.
     fn probe_half_closed(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let (ended, timer) =
             self.half_closed.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(Duration::ZERO))));
@@ -310,7 +311,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MonitoredSocket<S> {
         skipped
     }
 
-    /// Reads ahead. Fails if the client has left.
+    /// Reads ahead. Fails if the client has disconnected.
     fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let (mut little, mut much) = ([0; 1024], Vec::new());
         while self.ahead.len() < AHEAD_BYTES_MAX {
@@ -394,7 +395,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MonitoredSocket<S> {
     /// The socket supports vectored writes. But h2 only asks once, before its first write, and then passes every
     /// payload above 256 bytes as a separate buffer, with one system call for each response. If the first answer is
     /// "no", it copies payloads of up to 1 KiB together, and writes many responses at once. Measured in
-    /// docs/decisions/0002-lanes.md.
+    /// docs/decisions/0002-worker-threads.md.
     fn is_write_vectored(&self) -> bool {
         self.wrote && self.socket.is_write_vectored()
     }

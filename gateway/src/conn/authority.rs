@@ -50,7 +50,6 @@ pub struct AuthorityFixer<S> {
 }
 
 impl<S> AuthorityFixer<S> {
-    /// Wraps `stream`, from which nothing has been read yet.
     /// Wraps a connection from which nothing was read yet.
     pub fn new(stream: S) -> Self {
         Self { stream, filter: Some(FrameFilter::default()), ready: Vec::new(), taken: 0 }
@@ -104,9 +103,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityFixer<S> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        chunks: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
+        Pin::new(&mut self.stream).poll_write_vectored(context, chunks)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -148,12 +147,12 @@ impl FrameFilter {
         self.partial.extend_from_slice(bytes);
         let held = std::mem::take(&mut self.partial);
         let mut rest = held.as_slice();
-        let look = self.filter_frames(&mut rest, out);
-        match look {
+        let inspection = self.filter_frames(&mut rest, out);
+        match inspection {
             Inspection::Continue => rest.clone_into(&mut self.partial),
             Inspection::Done => out.extend_from_slice(rest),
         }
-        look
+        inspection
     }
 
     fn filter_frames(&mut self, rest: &mut &[u8], out: &mut Vec<u8>) -> Inspection {
@@ -187,9 +186,9 @@ impl FrameFilter {
                 return Inspection::Continue;
             }
             let frame = split_front(rest, HEAD_BYTES + length);
-            if let Some(mended) = fix_headers(frame) {
+            if let Some(fixed) = fix_headers(frame) {
                 self.has_fixed = true;
-                out.extend(mended);
+                out.extend(fixed);
                 continue;
             }
             out.extend_from_slice(frame);
@@ -234,13 +233,13 @@ fn replace_field(
     let block = frame.get(start..end)?;
     let field = find_field(block, name)?;
     let value = change(&field)?;
-    let mut mended = frame[..start + field.start].to_vec();
-    put_string(&mut mended, &value);
-    mended.extend_from_slice(&frame[start + field.end..]);
-    let length = Some(mended.len() - HEAD_BYTES).filter(|length| *length <= FRAME_BYTES_MAX)?;
+    let mut fixed = frame[..start + field.start].to_vec();
+    put_string(&mut fixed, &value);
+    fixed.extend_from_slice(&frame[start + field.end..]);
+    let length = Some(fixed.len() - HEAD_BYTES).filter(|length| *length <= FRAME_BYTES_MAX)?;
     let payload = u32::try_from(length).ok()?.to_be_bytes();
-    mended[..3].copy_from_slice(&payload[1..]);
-    Some(mended)
+    fixed[..3].copy_from_slice(&payload[1..]);
+    Some(fixed)
 }
 
 /// The host in a URL, or in the first one of a list; `None` if the authority is already correct.
@@ -406,9 +405,9 @@ mod tests {
         };
         for count in [1, 42, 43, 200] {
             let (raw, escaped) = (format!("/{}", "<".repeat(count)), format!("/{}", "%3C".repeat(count)));
-            let mended = fix_headers(&frame(0x04, &raw)).expect("a path that needs escapes");
-            assert_eq!(find_field(&mended[HEAD_BYTES..], PATH).expect("a path").value, escaped);
-            assert_eq!(mended, frame(0x04, &escaped));
+            let fixed = fix_headers(&frame(0x04, &raw)).expect("a path that needs escapes");
+            assert_eq!(find_field(&fixed[HEAD_BYTES..], PATH).expect("a path").value, escaped);
+            assert_eq!(fixed, frame(0x04, &escaped));
             assert_eq!(fix_headers(&frame(0x44, &raw)), None);
         }
         assert_eq!(fix_headers(&frame(0x04, &"<".repeat(FRAME_BYTES_MAX / 2))), None);
@@ -420,17 +419,18 @@ mod tests {
         digits.chunks(2).map(|pair| pair[0] * 16 + pair[1]).collect()
     }
 
-    /// The output for input that arrives in pieces of `size` bytes.
+    /// The output for input that arrives in chunks of `size` bytes.
     fn pass(bytes: &[u8], size: usize) -> (Vec<u8>, Inspection) {
-        let (mut filter, mut out, mut look) = (FrameFilter::default(), Vec::new(), Inspection::Continue);
-        for piece in bytes.chunks(size) {
-            match look {
-                Inspection::Continue => look = filter.push(piece, &mut out),
-                Inspection::Done => out.extend_from_slice(piece),
+        let (mut filter, mut out, mut inspection) =
+            (FrameFilter::default(), Vec::new(), Inspection::Continue);
+        for chunk in bytes.chunks(size) {
+            match inspection {
+                Inspection::Continue => inspection = filter.push(chunk, &mut out),
+                Inspection::Done => out.extend_from_slice(chunk),
             }
         }
         out.extend(filter.partial);
-        (out, look)
+        (out, inspection)
     }
 
     #[test]
@@ -440,8 +440,8 @@ mod tests {
         let host = before.strip_prefix("http://").expect("a URL");
         let bytes = etcdctl_request();
         for size in [1, 2, 7, 24, 50, 4096] {
-            let (out, look) = pass(&bytes, size);
-            assert_eq!(look, Inspection::Continue, "the next request must be inspected");
+            let (out, inspection) = pass(&bytes, size);
+            assert_eq!(inspection, Inspection::Continue, "the next request must be inspected");
             let head = PREFACE.len() + 18;
             assert_eq!(out[..head], bytes[..head], "{size}");
             let length = u32::from_be_bytes([0, out[head], out[head + 1], out[head + 2]]) as usize;
@@ -485,9 +485,9 @@ mod tests {
         let mut frame = hex("00001401040000000141");
         frame.push(18);
         frame.extend(b"https://[::1]:2379");
-        let mended = fix_headers(&frame).expect("an authority with a scheme");
-        assert_eq!(mended, [&hex("00000c010400000001410a")[..], b"[::1]:2379"].concat());
-        assert_eq!(fix_headers(&mended), None);
+        let fixed = fix_headers(&frame).expect("an authority with a scheme");
+        assert_eq!(fixed, [&hex("00000c010400000001410a")[..], b"[::1]:2379"].concat());
+        assert_eq!(fix_headers(&fixed), None);
     }
 
     #[test]

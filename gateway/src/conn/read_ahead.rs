@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Frames are copied together into pieces of up to this size.
+/// Frames are copied together into chunks of up to this size.
 const CHUNK_BYTES_MAX: usize = 16 * 1024;
 
 /// A request body that is being received. Dropping it discards the rest.
@@ -41,11 +41,11 @@ impl ReadAheadBody {
         Self { queue, _receiving: AbortOnDropHandle::new(receiving) }
     }
 
-    /// The next piece, which is never empty; `None` after the last one.
+    /// The next chunk, which is never empty; `None` after the last one.
     pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, hyper::Error>>> {
         let mut queue = self.queue.lock();
-        if let Some((piece, _)) = queue.chunks.pop_front() {
-            return Poll::Ready(Some(Ok(piece.freeze())));
+        if let Some((chunk, _)) = queue.chunks.pop_front() {
+            return Poll::Ready(Some(Ok(chunk.freeze())));
         }
         if queue.has_ended {
             return Poll::Ready(queue.error.take().map(Err));

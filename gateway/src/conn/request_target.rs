@@ -74,8 +74,8 @@ mod tests {
     fn check(received: &str, expected: &str) {
         for size in 1..=received.len() {
             let (mut line, mut out) = (RequestLine::Expected, Vec::new());
-            for piece in received.as_bytes().chunks(size) {
-                out.extend_from_slice(line.push(piece).as_deref().unwrap_or(piece));
+            for chunk in received.as_bytes().chunks(size) {
+                out.extend_from_slice(line.push(chunk).as_deref().unwrap_or(chunk));
             }
             assert_eq!(String::from_utf8_lossy(&out), expected, "in pieces of {size}");
         }

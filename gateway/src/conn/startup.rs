@@ -12,7 +12,7 @@ use tokio::sync::watch;
 /// The starts of the HTTP/1 requests that reveal and change no data.
 const PROBES: [&[u8]; 4] = [b"GET /metrics", b"GET /livez", b"GET /readyz", b"GET /health"];
 
-/// How much is read from a held connection, in order to notice that its client has left.
+/// How much is read from a held connection, in order to notice that its client has disconnected.
 const READ_BYTES_MAX: usize = 16 * 1024;
 
 /// A connection that may be served now.
@@ -23,7 +23,7 @@ pub(crate) struct AdmittedConnection {
     pub(crate) is_probe: bool,
 }
 
-/// Waits until `is_ready` is true or the connection turns out to be a probe. `None` if the client has left, so that
+/// Waits until `is_ready` is true or the connection turns out to be a probe. `None` if the client has disconnected, so that
 /// its request is not executed later.
 pub(crate) async fn admit(
     stream: &mut (impl AsyncRead + Unpin),

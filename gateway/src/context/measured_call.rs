@@ -8,7 +8,7 @@ use http::StatusCode;
 use crate::context::GatewayState;
 use crate::rpc::Rpc;
 
-/// A v3 call in progress. If it is dropped without [`MeasuredCall::end`], its client has left.
+/// A v3 call in progress. If it is dropped without [`MeasuredCall::end`], its client has disconnected.
 pub(crate) struct MeasuredCall<'a> {
     shared: &'a GatewayState,
     rpc: Rpc,

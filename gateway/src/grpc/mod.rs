@@ -33,12 +33,12 @@ pub(crate) fn is_grpc_request(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Answers one call. Endless streams end at `leave`.
+/// Answers one call. Endless streams end at `shutdown`.
 pub(crate) fn handle<'a>(
     shared: &'a Arc<GatewayState>,
     request: Request<Incoming>,
     connection: &'a Connection,
-    leave: &'a Shutdown,
+    shutdown: &'a Shutdown,
 ) -> BoxFuture<'a, Response<Body>> {
     let (head, body) = request.into_parts();
     let not_served = |path: &str| -> BoxFuture<'a, _> {
@@ -47,14 +47,14 @@ pub(crate) fn handle<'a>(
     let Some(rpc) = Rpc::at_path(head.uri.path()) else { return not_served(head.uri.path()) };
     let metadata = Metadata::from_grpc(head.headers);
     if rpc.is_streaming() {
-        return Box::pin(handle_stream(shared, rpc, metadata, connection, body, leave));
+        return Box::pin(handle_stream(shared, rpc, metadata, connection, body, shutdown));
     }
     let metrics = shared.metrics.call(rpc);
     with_unary!(
         rpc,
-        act => Box::pin(async move {
+        handler => Box::pin(async move {
             let authenticated = &OnceLock::new();
-            unary::UnaryCall { shared, rpc, metrics, metadata, body, connection, authenticated }.run(act).await
+            unary::UnaryCall { shared, rpc, metrics, metadata, body, connection, authenticated }.run(handler).await
         }),
         _ => not_served(head.uri.path()),
     )
@@ -66,11 +66,11 @@ async fn handle_stream(
     metadata: Metadata,
     connection: &Connection,
     body: Incoming,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     let encoding = metadata.encoding();
-    if let Some(refusal) = encoding.unsupported_error() {
-        return error_response(&refusal);
+    if let Some(error) = encoding.unsupported_error() {
+        return error_response(&error);
     }
     let gzip = encoding == Encoding::Gzip;
     let caller = metadata.caller(connection.peer_name.as_ref(), connection.address);
@@ -82,11 +82,11 @@ async fn handle_stream(
     let responses =
         ResponseWriter::new(Arc::clone(shared), rpc, ResponseFormat::Grpc { gzip }, connection.charge());
     let call = StreamCall { shared: Arc::clone(shared), member, rpc, metadata, requests, responses };
-    let mut streamed = StreamBody::new(call, leave, streams::start_call);
+    let mut streamed = StreamBody::new(call, shutdown, streams::start_call);
     let head = if rpc.is_endless() { SendHead::Immediately } else { SendHead::WithFirst };
     match streamed.start(head).await {
         Ok(()) => ok_response(Body::streamed(streamed), gzip),
-        Err(refusal) => error_response(&refusal),
+        Err(error) => error_response(&error),
     }
 }
 
@@ -100,22 +100,22 @@ fn ok_response(body: Body, gzip: bool) -> Response<Body> {
 }
 
 /// A response that only has a status.
-pub(crate) fn error_response(refusal: &RpcError) -> Response<Body> {
+pub(crate) fn error_response(error: &RpcError) -> Response<Body> {
     let mut response = Response::new(Body::default());
-    *response.headers_mut() = status_headers(refusal);
+    *response.headers_mut() = status_headers(error);
     response.headers_mut().insert(CONTENT_TYPE, CONTENT_TYPE_GRPC);
     response
 }
 
 fn unimplemented_response(shared: &GatewayState, path: &str) -> Response<Body> {
-    let refusal = if let Some(metrics) = shared.metrics.unimplemented(path) {
+    let error = if let Some(metrics) = shared.metrics.unimplemented(path) {
         metrics.count_started();
         metrics.count_handled(Code::Unimplemented as usize);
         RpcError::unimplemented(path.rsplit('/').next().unwrap_or(path))
     } else {
         RpcError::new(Code::Unimplemented, unknown_method_text(path))
     };
-    error_response(&refusal)
+    error_response(&error)
 }
 
 /// grpc-go's error messages for unknown methods.

@@ -23,7 +23,7 @@ use crate::metrics::CallMetrics;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 
-/// Larger responses that are not sent in pieces are encoded on another thread. Compression takes much longer than copying.
+/// Larger responses that are not sent in chunks are encoded on another thread. Compression takes much longer than copying.
 const LARGE_BYTES_MIN: usize = 4 * 1024 * 1024;
 const LARGE_GZIP_BYTES_MIN: usize = 256 * 1024;
 
@@ -41,36 +41,36 @@ pub(crate) struct UnaryCall<'a> {
 
 impl<'a> UnaryCall<'a> {
     /// Reads the request, executes it and returns the response.
-    pub(crate) async fn run<Q, A, F>(&mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
+    pub(crate) async fn run<Q, A, F>(&mut self, handler: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
     where
         Q: Message + Default,
         A: Message + 'static,
         F: Future<Output = Result<A, RpcError>>,
     {
         let encoding = self.metadata.encoding();
-        if let Some(refusal) = encoding.unsupported_error() {
-            return error_response(&refusal);
+        if let Some(error) = encoding.unsupported_error() {
+            return error_response(&error);
         }
         let gzip = encoding == Encoding::Gzip;
         let time_left = self.metadata.time_left();
         let started = MeasuredCall::start(self.shared, self.rpc, time_left);
-        // Pinned here, or each future around it would have room for another copy.
-        let answer = Metadata::with_timeout(time_left, std::pin::pin!(self.execute(encoding, act))).await;
+        // Pinned here, or each future around it would reserve space for another copy.
+        let answer = Metadata::with_timeout(time_left, std::pin::pin!(self.execute(encoding, handler))).await;
         let answer = match answer {
             Ok(answer) => self.encode(answer, gzip).await,
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         };
-        started.end(answer.as_ref().err().map(|refusal| refusal.code));
-        answer.map_or_else(|refusal| error_response(&refusal), |body| ok_response(body, gzip))
+        started.end(answer.as_ref().err().map(|error| error.code));
+        answer.map_or_else(|error| error_response(&error), |body| ok_response(body, gzip))
     }
 
     async fn encode<A: Message + 'static>(&mut self, mut answer: A, gzip: bool) -> Result<Body, RpcError> {
         let length = answer.encoded_len();
         if length > CHUNK_BYTES && !gzip {
             answer = match ChunkedResponse::from_grpc(answer, length) {
-                Ok(pieces) => {
+                Ok(chunks) => {
                     self.shared.metrics.count_sent(self.metrics, 1, length as u64);
-                    return Ok(Body::large(self.shared, pieces, None));
+                    return Ok(Body::large(self.shared, chunks, None));
                 }
                 Err(answer) => answer,
             };
@@ -84,7 +84,7 @@ impl<'a> UnaryCall<'a> {
     async fn execute<Q, A, F>(
         &mut self,
         encoding: Encoding,
-        act: fn(&'a Arc<dyn Member>, Q) -> F,
+        handler: fn(&'a Arc<dyn Member>, Q) -> F,
     ) -> Result<A, RpcError>
     where
         Q: Message + Default,
@@ -92,10 +92,10 @@ impl<'a> UnaryCall<'a> {
         F: Future<Output = Result<A, RpcError>>,
     {
         // Held until the call is answered.
-        let mut intake = BodyReceiver::default();
-        let message = self.read_message(encoding, &mut intake).await?;
+        let mut receiver = BodyReceiver::default();
+        let message = self.read_message(encoding, &mut receiver).await?;
         if self.rpc.is_blocking() {
-            intake.release_permit();
+            receiver.release_permit();
         }
         self.metadata.check(self.shared.member.as_ref())?;
         self.shared.metrics.count_request(self.metrics, message.len(), self.metadata.api_version());
@@ -105,54 +105,54 @@ impl<'a> UnaryCall<'a> {
         let request = decode(message)?;
         let connection = self.connection;
         let caller = || self.metadata.caller(connection.peer_name.as_ref(), connection.address);
-        act(self.shared.member_for(self.authenticated, caller), request).await
+        handler(self.shared.member_for(self.authenticated, caller), request).await
     }
 
     /// Reads the single message of a call, and the end of the stream.
     async fn read_message(
         &mut self,
         encoding: Encoding,
-        intake: &mut BodyReceiver,
+        receiver: &mut BodyReceiver,
     ) -> Result<Bytes, RpcError> {
         let shared = self.shared;
         let mut reader = Reader::new(shared.message_bytes_max, encoding);
         let framed = loop {
-            let Some(piece) = intake.next_chunk(shared, &mut self.body).await.map_err(body_error)? else {
+            let Some(chunk) = receiver.next_chunk(shared, &mut self.body).await.map_err(body_error)? else {
                 let text = if reader.has_partial() { "unexpected EOF" } else { "EOF" };
                 return Err(RpcError::new(Code::Internal, text));
             };
-            reader.push(piece);
+            reader.push(chunk);
             if let Some(framed) = reader.next_framed()? {
                 break framed;
             }
-            if intake.needs_permit() {
-                self.reserve(intake, reader.expected_bytes()).await?;
+            if receiver.needs_permit() {
+                self.reserve(receiver, reader.expected_bytes()).await?;
                 reader.reserve();
             }
         };
         let is_ended = self.body.is_end_stream();
         if reader.has_partial()
-            || (!is_ended && intake.next_chunk(shared, &mut self.body).await.map_err(body_error)?.is_some())
+            || (!is_ended && receiver.next_chunk(shared, &mut self.body).await.map_err(body_error)?.is_some())
         {
             return Err(RpcError::new(Code::Internal, "a unary call must have exactly one message"));
         }
         let mut message = reader.unpack(framed.clone())?;
-        if message.len() > framed.len().max(STEP_BYTES) && !intake.has_permit() {
+        if message.len() > framed.len().max(STEP_BYTES) && !receiver.has_permit() {
             // It waits in its compressed form.
             let length = std::mem::take(&mut message).len();
-            self.reserve(intake, length).await?;
+            self.reserve(receiver, length).await?;
             message = reader.unpack(framed)?;
         }
-        intake.finish(message.len());
+        receiver.finish(message.len());
         Ok(message)
     }
 
-    async fn reserve(&mut self, intake: &mut BodyReceiver, bytes: usize) -> Result<(), RpcError> {
+    async fn reserve(&mut self, receiver: &mut BodyReceiver, bytes: usize) -> Result<(), RpcError> {
         self.shared.member.identify_caller(
             &self.metadata.caller(self.connection.peer_name.as_ref(), self.connection.address),
         );
         // Boxed, so that small requests do not need memory for it.
-        Box::pin(intake.reserve(self.shared, bytes)).await.map_err(body_error)
+        Box::pin(receiver.reserve(self.shared, bytes)).await.map_err(body_error)
     }
 }
 

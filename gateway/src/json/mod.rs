@@ -58,17 +58,17 @@ pub(crate) struct Request<'a> {
     pub(crate) upload: &'a mut RequestBody,
     pub(crate) connection: &'a Connection,
     /// Ends endless streams at shutdown.
-    pub(crate) leave: &'a Shutdown,
+    pub(crate) shutdown: &'a Shutdown,
 }
 
 /// Answers a request.
 pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
     let rpc = match find_rpc(request.method, request.path) {
         Ok(rpc) => rpc,
-        Err(refusal) => return error_response(&refusal),
+        Err(error) => return error_response(&error),
     };
     if rpc.is_streaming() {
-        return handle_stream(rpc, request).await.unwrap_or_else(|refusal| error_response(&refusal));
+        return handle_stream(rpc, request).await.unwrap_or_else(|error| error_response(&error));
     }
     match handle_unary(rpc, request).await {
         Ok(body) => {
@@ -77,7 +77,7 @@ pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
             response.headers_mut().insert(METADATA, METADATA_VALUE);
             response
         }
-        Err(refusal) => error_response(&refusal),
+        Err(error) => error_response(&error),
     }
 }
 
@@ -111,7 +111,7 @@ async fn handle_unary(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> 
         peer_name: request.peer_name,
         authenticated: &authenticated,
     };
-    let running: BoxFuture<'_, _> = with_unary!(rpc, act => Box::pin(call.run(act)), _ => return Err(RpcError::unimplemented(rpc.names().1)));
+    let running: BoxFuture<'_, _> = with_unary!(rpc, handler => Box::pin(call.run(handler)), _ => return Err(RpcError::unimplemented(rpc.names().1)));
     running.await
 }
 
@@ -121,9 +121,9 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
     let metadata = Metadata::from_json(request.headers)?;
     let Some(body) = request.upload.take_stream(request.connection) else { return Err(RpcError::canceled()) };
     let mut values = JsonReader::new(Arc::clone(&shared), rpc, body, bytes_max, request.connection.charge());
-    if let Err(refusal) = values.read_first().await {
+    if let Err(error) = values.read_first().await {
         request.upload.put_back(values.into_body());
-        return Err(refusal);
+        return Err(error);
     }
     let lines = LineEncoder(JsonCodec::for_rpc(rpc));
     let caller = metadata.caller(request.peer_name, request.connection.address);
@@ -141,7 +141,7 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
         shared,
         rpc,
     };
-    let mut streamed = StreamBody::new(call, request.leave, streams::start_call);
+    let mut streamed = StreamBody::new(call, request.shutdown, streams::start_call);
     let mut response = match streamed.start(SendHead::WithFirst).await {
         Ok(()) => {
             let has_answers = streamed.has_output();
@@ -151,9 +151,9 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
             }
             response
         }
-        Err(refusal) => {
-            let mut response = Response::new(Body::from_bytes(error_line(&refusal)));
-            *response.status_mut() = http_status(refusal.code);
+        Err(error) => {
+            let mut response = Response::new(Body::from_bytes(error_line(&error)));
+            *response.status_mut() = http_status(error.code);
             response
         }
     };
@@ -195,17 +195,17 @@ struct UnaryCall<'a> {
 impl<'a> UnaryCall<'a> {
     /// In etcd, this gateway is a gRPC client of the server. Calls are therefore counted as gRPC calls, and their
     /// messages have the same limit.
-    async fn run<Q, A, F>(mut self, act: fn(&'a Arc<dyn Member>, Q) -> F) -> Result<Body, RpcError>
+    async fn run<Q, A, F>(mut self, handler: fn(&'a Arc<dyn Member>, Q) -> F) -> Result<Body, RpcError>
     where
         Q: Message + Default + 'static,
         A: Message + 'static,
         F: Future<Output = Result<A, RpcError>>,
     {
-        let form = JsonCodec::for_rpc(self.rpc);
+        let codec = JsonCodec::for_rpc(self.rpc);
         let (rpc, limits, body) = (self.rpc, self.shared.member.limits(), std::mem::take(&mut self.body));
         let parsing = offload::run(body.len(), LARGE_BYTES_MIN, move || {
             txn_size::check_json(rpc, &body, limits)?;
-            form.decode(&body)
+            codec.decode(&body)
         });
         let request: Q = parsing.await??;
         let metrics = self.shared.metrics.call(self.rpc);
@@ -215,31 +215,35 @@ impl<'a> UnaryCall<'a> {
             Err(RpcError::message_too_large(bytes, bytes_max))
         } else {
             self.shared.metrics.count_request(metrics, bytes, self.metadata.api_version());
-            let acting = self.execute(act, request);
-            Metadata::with_timeout(self.metadata.time_left(), acting).await
+            let call = self.execute(handler, request);
+            Metadata::with_timeout(self.metadata.time_left(), call).await
         };
-        started.end(outcome.as_ref().err().map(|refusal| refusal.code));
+        started.end(outcome.as_ref().err().map(|error| error.code));
         let mut response = outcome?;
         let bytes = response.encoded_len();
         self.shared.metrics.count_sent(metrics, 1, bytes as u64);
         if bytes > CHUNK_BYTES {
-            response = match ChunkedResponse::from_json(response, form)? {
-                Ok(pieces) => {
-                    let length = pieces.json_length();
-                    return Ok(Body::large(self.shared, pieces, Some(length)));
+            response = match ChunkedResponse::from_json(response, codec)? {
+                Ok(chunks) => {
+                    let length = chunks.json_length();
+                    return Ok(Body::large(self.shared, chunks, Some(length)));
                 }
                 Err(response) => response,
             };
         }
-        offload::run(bytes, LARGE_BYTES_MIN, move || form.encode(&response)).await?.map(Body::from_bytes)
+        offload::run(bytes, LARGE_BYTES_MIN, move || codec.encode(&response)).await?.map(Body::from_bytes)
     }
 
-    async fn execute<Q, A, F>(&self, act: fn(&'a Arc<dyn Member>, Q) -> F, request: Q) -> Result<A, RpcError>
+    async fn execute<Q, A, F>(
+        &self,
+        handler: fn(&'a Arc<dyn Member>, Q) -> F,
+        request: Q,
+    ) -> Result<A, RpcError>
     where
         F: Future<Output = Result<A, RpcError>>,
     {
         self.metadata.check(self.shared.member.as_ref())?;
-        act(
+        handler(
             self.shared.member_for(self.authenticated, || self.metadata.caller(self.peer_name, self.address)),
             request,
         )
@@ -248,14 +252,14 @@ impl<'a> UnaryCall<'a> {
 }
 
 /// An error response with all three keys that different versions of clients read.
-pub(crate) fn error_response(refusal: &RpcError) -> Response<Body> {
-    let text = serde_json::Value::from(&*refusal.text);
-    let body = format!(r#"{{"error":{text},"code":{},"message":{text}}}"#, refusal.code as u8);
+pub(crate) fn error_response(error: &RpcError) -> Response<Body> {
+    let text = serde_json::Value::from(&*error.text);
+    let body = format!(r#"{{"error":{text},"code":{},"message":{text}}}"#, error.code as u8);
     let mut response = Response::new(Body::from_bytes(body));
-    *response.status_mut() = http_status(refusal.code);
+    *response.status_mut() = http_status(error.code);
     response.headers_mut().insert(CONTENT_TYPE, JSON);
-    if refusal.code == Code::Unauthenticated
-        && let Ok(challenge) = HeaderValue::from_str(&refusal.text)
+    if error.code == Code::Unauthenticated
+        && let Ok(challenge) = HeaderValue::from_str(&error.text)
     {
         response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     }

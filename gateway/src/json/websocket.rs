@@ -95,7 +95,7 @@ fn bearer_token(protocols: &HeaderValue) -> Option<HeaderValue> {
 
 impl WebSocketUpgrade {
     /// Serves the call until it ends, or the client closes the connection.
-    pub(crate) async fn run(self, shared: &Arc<GatewayState>, connection: &Connection, leave: &Shutdown) {
+    pub(crate) async fn run(self, shared: &Arc<GatewayState>, connection: &Connection, shutdown: &Shutdown) {
         let Self { path, headers, upgrade } = self;
         let Ok(upgraded) = upgrade.await else { return };
         let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
@@ -107,15 +107,15 @@ impl WebSocketUpgrade {
             next: None,
             data: Some(data),
             is_single: Rpc::at_json_path(&path).is_none_or(|rpc| !many.contains(&rpc)),
-            shutdown: leave.signal(),
+            shutdown: shutdown.signal(),
         };
         let mut outbound = MessageWriter { writer: BufWriter::new(writer), in_message: false };
         let mut upload = RequestBody::from_websocket(body);
         let (method, upload) = (&Method::POST, &mut upload);
         let (path, headers) = (&path, &headers);
         let request =
-            json::Request { shared, method, path, headers, peer_name: None, upload, connection, leave };
-        // If the connection is broken, there is nobody to tell.
+            json::Request { shared, method, path, headers, peer_name: None, upload, connection, shutdown };
+        // If the connection is broken, no close frame can be sent.
         if let Ok(reason) = serve_call(request, &mut inbound, &mut outbound).await
             && outbound.close(reason).await.is_ok()
         {
@@ -160,9 +160,9 @@ async fn serve_call(
                     return Ok(reason);
                 }
             }
-            piece = body.frame() => {
-                let Some(piece) = piece else { return Ok(NORMAL_CLOSURE) };
-                if let Ok(data) = piece.map_err(io::Error::other)?.into_data() {
+            chunk = body.frame() => {
+                let Some(chunk) = chunk else { return Ok(NORMAL_CLOSURE) };
+                if let Ok(data) = chunk.map_err(io::Error::other)?.into_data() {
                     outbound.send_lines(data).await?;
                 }
             }
@@ -250,7 +250,7 @@ impl MessageWriter {
         }
     }
 
-    /// Sends lines as messages. A line that arrives in pieces is sent in as many frames.
+    /// Sends lines as messages. A line that arrives in chunks is sent in as many frames.
     async fn send_lines(&mut self, mut data: Bytes) -> io::Result<()> {
         while !data.is_empty() {
             let end = data.iter().position(|byte| *byte == b'\n');

@@ -24,7 +24,7 @@ const MASKED: u8 = 0x80;
 /// The maximum payload of a control frame.
 const CONTROL_BYTES_MAX: usize = 125;
 
-/// Something that has arrived.
+/// A decoded part of the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FrameEvent {
     /// A part of a message.
@@ -75,7 +75,7 @@ impl FrameDecoder {
         self.bytes.is_empty() && !self.has_message
     }
 
-    /// The next arrival; `None` if more bytes are needed.
+    /// The next event; `None` if more bytes are needed.
     pub(crate) fn next(&mut self) -> Result<Option<FrameEvent>, ProtocolError> {
         loop {
             if let Some(payload) = &mut self.payload {
@@ -192,25 +192,25 @@ mod tests {
 
     /// Everything that arrives, with the data of each message joined.
     fn decode_frames(bytes: &[u8], size: usize) -> (Vec<String>, bool) {
-        let (mut frames, mut told, mut message) = (FrameDecoder::default(), Vec::new(), Vec::new());
-        for piece in bytes.chunks(size) {
-            frames.bytes.extend_from_slice(piece);
+        let (mut frames, mut events, mut message) = (FrameDecoder::default(), Vec::new(), Vec::new());
+        for chunk in bytes.chunks(size) {
+            frames.bytes.extend_from_slice(chunk);
             loop {
                 match frames.next() {
                     Ok(Some(FrameEvent::Data(data))) => message.extend_from_slice(&data),
                     Ok(Some(FrameEvent::End)) => {
                         let start = message.iter().take(9).map(|byte| char::from(*byte)).collect::<String>();
-                        told.push(format!("{} bytes: {start}", message.len()));
+                        events.push(format!("{} bytes: {start}", message.len()));
                         message.clear();
                     }
-                    Ok(Some(FrameEvent::Ping(data))) => told.push(format!("ping {}", data.escape_ascii())),
-                    Ok(Some(FrameEvent::Close)) => told.push("close".to_owned()),
+                    Ok(Some(FrameEvent::Ping(data))) => events.push(format!("ping {}", data.escape_ascii())),
+                    Ok(Some(FrameEvent::Close)) => events.push("close".to_owned()),
                     Ok(None) => break,
-                    Err(ProtocolError) => return (told, true),
+                    Err(ProtocolError) => return (events, true),
                 }
             }
         }
-        (told, false)
+        (events, false)
     }
 
     #[test]

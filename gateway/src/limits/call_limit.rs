@@ -2,15 +2,15 @@
 //!
 //! The first call of each connection is not counted, since connections have their own limit. A new connection can thus
 //! always make a call, even if other clients use up the limit. The count is split into stripes, so that threads do not
-//! compete for a single counter: a stripe reserves several places at once, and returns those that it does not need.
+//! compete for a single counter: a stripe reserves several slots at once, and returns those that it does not need.
 //!
-//! INVARIANT: at most `calls_max` calls are counted at once; slightly fewer if stripes have unused places.
+//! INVARIANT: at most `calls_max` calls are counted at once; slightly fewer if stripes have unused slots.
 
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 /// The number of stripes. If there are more threads, they share stripes, which only costs time.
 const STRIPES: usize = 8;
-/// The maximum number of places that a stripe reserves at once.
+/// The maximum number of slots that a stripe reserves at once.
 const BATCH_MAX: i64 = 256;
 
 /// A connection may have this many calls, even if fewer are left for others.
@@ -19,9 +19,9 @@ const GUARANTEED_CALLS: u32 = 100;
 /// A limit for calls in progress.
 #[derive(Debug)]
 pub(crate) struct CallLimit {
-    /// Places that are not reserved by a stripe.
+    /// Slots that are not reserved by a stripe.
     left: AtomicI64,
-    /// The reserved but unused places of each stripe.
+    /// The reserved but unused slots of each stripe.
     spare: [Stripe; STRIPES],
     batch: i64,
 }
@@ -42,7 +42,7 @@ impl CallLimit {
     /// Creates a limit of `calls_max` calls.
     pub(crate) fn new(calls_max: usize) -> Self {
         let calls_max = i64::try_from(calls_max).unwrap_or(i64::MAX);
-        // Stripes reserve at most an eighth of all places without using them.
+        // Stripes reserve at most an eighth of all slots without using them.
         let batch = (calls_max / (8 * 2 * STRIPES as i64)).clamp(1, BATCH_MAX);
         Self { left: AtomicI64::new(calls_max), spare: Default::default(), batch }
     }
@@ -52,23 +52,23 @@ impl CallLimit {
         calls <= GUARANTEED_CALLS || i64::from(calls) <= self.left.load(Ordering::Relaxed)
     }
 
-    /// Takes a place. Returns false if there is none.
+    /// Takes a slot. Returns false if there is none.
     pub(crate) fn try_acquire(&self) -> bool {
         let spare = self.stripe();
         if spare.fetch_sub(1, Ordering::Relaxed) > 0 {
             return true;
         }
         let taken = if self.reserve(self.batch) { self.batch } else { i64::from(self.reserve(1)) };
-        // The call uses one of the reserved places, which was subtracted above.
+        // The call uses one of the reserved slots, which was subtracted above.
         spare.fetch_add(taken.max(1), Ordering::Relaxed);
         taken > 0
     }
 
-    /// Returns a place.
+    /// Returns a slot.
     pub(crate) fn release(&self) {
         let spare = self.stripe();
         let returned = spare.fetch_add(1, Ordering::Relaxed) >= 2 * self.batch;
-        // Other threads may have used the places in the meantime.
+        // Other threads may have used the slots in the meantime.
         let less = |places: i64| (places >= self.batch).then(|| places - self.batch);
         if returned && spare.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
             self.left.fetch_add(self.batch, Ordering::Relaxed);

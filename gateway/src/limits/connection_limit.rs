@@ -20,7 +20,7 @@ pub(crate) struct ConnectionLimit {
     warned: Mutex<Option<Instant>>,
 }
 
-/// The place of one connection.
+/// The slot of one connection.
 pub(crate) struct ConnectionSlot {
     _permit: OwnedSemaphorePermit,
     open: Gauge,

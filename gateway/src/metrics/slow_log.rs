@@ -34,7 +34,7 @@ impl SlowLog {
         if LONG_RUNNING_METHODS.contains(&what) {
             return;
         }
-        let Some(untold) = self.admit(Instant::now()) else { return };
+        let Some(suppressed) = self.admit(Instant::now()) else { return };
         let StageLatencies { log_sync, apply, log_sync_p99 } = member.stages(took);
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let rest = took.saturating_sub(log_sync).saturating_sub(apply);
@@ -49,7 +49,7 @@ impl SlowLog {
             { "apply-ms" } = ms(apply),
             { "rest-ms" } = ms(rest),
             { "log-sync-p99-ms" } = ms(log_sync_p99),
-            { "not-told" } = untold,
+            { "not-told" } = suppressed,
             "slow request: {what} took {} ms: log sync up to {}, apply up to {}, peers and queues {}; p99 of this \
              member's log syncs {} ms; {}",
             ms(took),
@@ -100,8 +100,8 @@ mod tests {
     #[test]
     fn lines_above_rate_limit_are_counted_not_logged() {
         let (log, now) = (SlowLog::default(), Instant::now());
-        let told = (0..100).filter(|_| log.admit(now).is_some()).count();
-        assert_eq!(told, LINES_MAX as usize);
+        let logged = (0..100).filter(|_| log.admit(now).is_some()).count();
+        assert_eq!(logged, LINES_MAX as usize);
         assert_eq!(log.admit(now + Duration::from_secs(1)), Some(100 - u64::from(LINES_MAX)));
         assert_eq!(log.admit(now + Duration::from_secs(1)), Some(0));
     }

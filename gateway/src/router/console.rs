@@ -74,7 +74,7 @@ pub(super) async fn handle(
     request: Request<()>,
     upload: &mut RequestBody,
     connection: &Connection,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     let name = connection.peer_name.as_deref().filter(|name| !name.is_empty());
     let unlisted = name.filter(|name| !shared.cors.is_certificate_user(name));
@@ -83,7 +83,7 @@ pub(super) async fn handle(
     let mut response = match path.strip_prefix("/ui/api").filter(|rest| rest.starts_with('/')) {
         Some("/session") => session_info(shared, connection, unlisted),
         Some(path) if path.starts_with("/v2/") => {
-            super::route_v2(shared, path, request, upload, connection, leave).await
+            super::route_v2(shared, path, request, upload, connection, shutdown).await
         }
         Some(_) if !is_same_origin(&request) => json::error_response(&RpcError::new(
             Code::PermissionDenied,
@@ -107,7 +107,7 @@ pub(super) async fn handle(
                 peer_name,
                 upload,
                 connection,
-                leave,
+                shutdown,
             })
             .await
         }

@@ -56,7 +56,7 @@ fn render(process: &ProcessStats, raft: Option<&RaftStats>) -> String {
 
 fn write_raft(out: &mut String, raft: &RaftStats) {
     let RaftStats { id, term, vote, commit, leader, applied, transferee, .. } = raft;
-    let stand = match raft.stand {
+    let role = match raft.stand {
         RaftRole::Follower => "StateFollower",
         RaftRole::Candidate => "StateCandidate",
         RaftRole::Leader => "StateLeader",
@@ -64,7 +64,7 @@ fn write_raft(out: &mut String, raft: &RaftStats) {
     let _ = write!(
         out,
         "{{\"id\":\"{id}\",\"term\":{},\"vote\":\"{vote}\",\"commit\":{},\"lead\":\"{leader}\",\
-         \"raftState\":\"{stand}\",\"applied\":{},\"progress\":{{",
+         \"raftState\":\"{role}\",\"applied\":{},\"progress\":{{",
         term.0, commit.0, applied.0,
     );
     for (at, member) in raft.progress.iter().enumerate() {

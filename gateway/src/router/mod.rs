@@ -51,7 +51,7 @@ pub(crate) async fn handle(
     request: Request<()>,
     upload: &mut RequestBody,
     connection: &Connection,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     // Probes of metrics listeners use whatever address the member has.
     if !connection.is_encrypted
@@ -78,7 +78,7 @@ pub(crate) async fn handle(
         Response::new(Body::default())
     } else {
         match percent_decode_path(request.uri().path()) {
-            Some(path) => route(shared, path, request, upload, connection, leave).await,
+            Some(path) => route(shared, path, request, upload, connection, shutdown).await,
             None => bad_request(),
         }
     };
@@ -103,7 +103,7 @@ async fn route(
     request: Request<()>,
     upload: &mut RequestBody,
     connection: &Connection,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     // The paths of older versions are aliases.
     if let Some(rest) = [&b"/v3beta/"[..], b"/v3alpha/"].iter().find_map(|old| path.strip_prefix(*old)) {
@@ -120,7 +120,7 @@ async fn route(
         return if is_served { probes::handle(shared, path, &request).await } else { not_found() };
     }
     if connection.has_console && console::is_console_request(path, &request) {
-        return Box::pin(console::handle(shared, path, request, upload, connection, leave)).await;
+        return Box::pin(console::handle(shared, path, request, upload, connection, shutdown)).await;
     }
     if let Some(path) = path.strip_prefix("/v3").filter(|path| path.starts_with('/')) {
         if connection.is_json_shut {
@@ -144,13 +144,13 @@ async fn route(
             peer_name,
             upload,
             connection,
-            leave,
+            shutdown,
         })
         .await;
     }
     match path {
         "/v3" => redirect(&request, b"/v3/"),
-        _ if path.starts_with("/v2/") => route_v2(shared, path, request, upload, connection, leave).await,
+        _ if path.starts_with("/v2/") => route_v2(shared, path, request, upload, connection, shutdown).await,
         _ => probes::handle(shared, path, &request).await,
     }
 }
@@ -161,10 +161,10 @@ async fn route_v2(
     request: Request<()>,
     upload: &mut RequestBody,
     connection: &Connection,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     if let Some(key) = path.strip_prefix("/v2/keys").filter(|key| key.is_empty() || key.starts_with('/')) {
-        return v2::handle_keys(shared, key, request, upload, connection, leave).await;
+        return v2::handle_keys(shared, key, request, upload, connection, shutdown).await;
     }
     if let Some(rest) =
         path.strip_prefix("/v2/members").filter(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -264,14 +264,14 @@ fn redirect(request: &Request<()>, path: &[u8]) -> Response<Body> {
 
 /// The response if there are too many calls in progress, in the format that the client expects.
 pub(crate) fn too_many_requests<B>(request: &Request<B>) -> Response<Body> {
-    let refusal = RpcError::too_many_requests();
+    let failure = RpcError::too_many_requests();
     if request.version() == Version::HTTP_2 && grpc::is_grpc_request(request.headers()) {
-        return grpc::error_response(&refusal);
+        return grpc::error_response(&failure);
     }
     if request.uri().path().starts_with("/v3") {
-        return json::error_response(&refusal);
+        return json::error_response(&failure);
     }
-    error(StatusCode::SERVICE_UNAVAILABLE, &refusal.text)
+    error(StatusCode::SERVICE_UNAVAILABLE, &failure.text)
 }
 
 /// Go's response to a malformed request.

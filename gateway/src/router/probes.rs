@@ -180,7 +180,7 @@ impl Check {
             Self::SerializableRead => read(Consistency::Serializable).await,
             Self::LinearizableRead => read(Consistency::Linearizable).await,
             Self::DataCorruption => {
-                let status = member.status().await.map_err(|fault| fault.to_string())?;
+                let status = member.status().await.map_err(|api_error| api_error.to_string())?;
                 if member_alarms(&status).any(|alarm| alarm == "CORRUPT") {
                     Err("alarm activated: CORRUPT".to_owned())
                 } else {
@@ -188,7 +188,7 @@ impl Check {
                 }
             }
             Self::NonLearner => {
-                let status = member.status().await.map_err(|fault| fault.to_string())?.body;
+                let status = member.status().await.map_err(|api_error| api_error.to_string())?.body;
                 if status.learner { Err("not supported for learner".to_owned()) } else { Ok(()) }
             }
         }

@@ -29,35 +29,35 @@ pub(crate) struct RoleRequest {
 impl UserRequest {
     /// `None` if Go would reject the body.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
-        let mut wish = Self::default();
+        let mut request = Self::default();
         for (name, value) in lowercase_fields(first_value(body)?)? {
             match name.as_str() {
-                "user" => wish.user = parse_string(value)?.unwrap_or(wish.user),
-                "password" => wish.password = parse_string(value)?.map(Secret::new).or(wish.password),
-                "roles" => wish.roles = parse_strings(value)?,
-                "grant" => wish.grant = parse_strings(value)?.unwrap_or_default(),
-                "revoke" => wish.revoke = parse_strings(value)?.unwrap_or_default(),
+                "user" => request.user = parse_string(value)?.unwrap_or(request.user),
+                "password" => request.password = parse_string(value)?.map(Secret::new).or(request.password),
+                "roles" => request.roles = parse_strings(value)?,
+                "grant" => request.grant = parse_strings(value)?.unwrap_or_default(),
+                "revoke" => request.revoke = parse_strings(value)?.unwrap_or_default(),
                 _ => {}
             }
         }
-        Some(wish)
+        Some(request)
     }
 }
 
 impl RoleRequest {
     /// `None` if Go would reject the body.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
-        let mut wish = Self::default();
+        let mut request = Self::default();
         for (name, value) in lowercase_fields(first_value(body)?)? {
             match name.as_str() {
-                "role" => wish.role = parse_string(value)?.unwrap_or(wish.role),
-                "permissions" => wish.permissions = parse_rights(value)?.unwrap_or(wish.permissions),
-                "grant" => wish.grant = parse_rights(value)?,
-                "revoke" => wish.revoke = parse_rights(value)?,
+                "role" => request.role = parse_string(value)?.unwrap_or(request.role),
+                "permissions" => request.permissions = parse_rights(value)?.unwrap_or(request.permissions),
+                "grant" => request.grant = parse_rights(value)?,
+                "revoke" => request.revoke = parse_rights(value)?,
                 _ => {}
             }
         }
-        Some(wish)
+        Some(request)
     }
 }
 
@@ -160,28 +160,28 @@ mod tests {
 
     #[test]
     fn user_json_is_parsed_like_go() {
-        let wish = |body: &str| UserRequest::parse(body.as_bytes());
+        let request = |body: &str| UserRequest::parse(body.as_bytes());
         let ann =
-            wish(r#"{"USER":"ann","password":"pw","Roles":["a",null],"other":1} rest"#).expect("a user");
+            request(r#"{"USER":"ann","password":"pw","Roles":["a",null],"other":1} rest"#).expect("a user");
         assert_eq!((ann.user.as_str(), ann.roles), ("ann", Some(vec!["a".to_owned(), String::new()])));
         assert_eq!(ann.password.expect("a password").expose(), b"pw");
-        assert!(wish("null").expect("an empty user").user.is_empty());
+        assert!(request("null").expect("an empty user").user.is_empty());
         for bad in ["", "{", "[]", "1", r#"{"user":1}"#, r#"{"roles":"a"}"#, r#"{"grant":[1]}"#] {
-            assert!(wish(bad).is_none(), "{bad}");
+            assert!(request(bad).is_none(), "{bad}");
         }
     }
 
     #[test]
     fn role_json_is_parsed_and_written_like_go() {
-        let wish = |body: &str| RoleRequest::parse(body.as_bytes());
-        let role = wish(r#"{"role":"<r>","permissions":{"kv":{"read":["/a"],"write":null}},"grant":{}}"#);
+        let request = |body: &str| RoleRequest::parse(body.as_bytes());
+        let role = request(r#"{"role":"<r>","permissions":{"kv":{"read":["/a"],"write":null}},"grant":{}}"#);
         let role = role.expect("a role");
         assert_eq!(role.grant, Some(Rights::default()));
         let mut text = String::new();
         write_role(&mut text, &Role { name: role.role, rights: role.permissions });
         assert_eq!(text, r#"{"role":"\u003cr\u003e","permissions":{"kv":{"read":["/a"],"write":null}}}"#);
         for bad in [r#"{"permissions":1}"#, r#"{"grant":{"kv":[]}}"#, r#"{"revoke":{"kv":{"read":"/a"}}}"#] {
-            assert!(wish(bad).is_none(), "{bad}");
+            assert!(request(bad).is_none(), "{bad}");
         }
     }
 }

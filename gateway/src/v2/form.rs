@@ -19,14 +19,14 @@ impl Form {
 
     /// Parses a query or a urlencoded body. Also returns the first error.
     pub(crate) fn parse(text: &[u8]) -> (Self, Option<String>) {
-        let (mut form, mut wrong) = (Self::default(), None);
+        let (mut form, mut invalid) = (Self::default(), None);
         for pair in text.split(|byte| *byte == b'&') {
             if form.0.len() >= PAIRS_MAX {
-                wrong.get_or_insert_with(|| "kvorum: too many parameters".to_owned());
+                invalid.get_or_insert_with(|| "kvorum: too many parameters".to_owned());
                 break;
             }
             if pair.contains(&b';') {
-                wrong.get_or_insert_with(|| "invalid semicolon separator in query".to_owned());
+                invalid.get_or_insert_with(|| "invalid semicolon separator in query".to_owned());
                 continue;
             }
             if pair.is_empty() {
@@ -36,10 +36,10 @@ impl Form {
             let (name, value) = pair.split_at(equals);
             match (unescape(name), unescape(value.get(1..).unwrap_or_default())) {
                 (Ok(name), Ok(value)) => form.0.push((name, value)),
-                (Err(error), _) | (_, Err(error)) => drop(wrong.get_or_insert(error)),
+                (Err(error), _) | (_, Err(error)) => drop(invalid.get_or_insert(error)),
             }
         }
-        (form, wrong)
+        (form, invalid)
     }
 
     /// Appends the names and values of another form.
@@ -111,8 +111,8 @@ impl MediaType {
         }
         let mut parts = header.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
         let media_type = parts.next().unwrap_or_default().to_ascii_lowercase();
-        if let Some(wrong) = media_type_error(&media_type) {
-            return (Self::Other, Some(wrong));
+        if let Some(error) = media_type_error(&media_type) {
+            return (Self::Other, Some(error));
         }
         let kind = match media_type.as_slice() {
             FORM_MEDIA_TYPE => Self::Form,
@@ -167,8 +167,8 @@ mod tests {
 
     #[test]
     fn pairs_are_split_and_unescaped() {
-        let (form, wrong) = Form::parse(b"a=1&b+c=%41%ff&a=2&d&&=e");
-        assert_eq!(wrong, None);
+        let (form, error) = Form::parse(b"a=1&b+c=%41%ff&a=2&d&&=e");
+        assert_eq!(error, None);
         assert_eq!(form.first("a"), Some(&Bytes::from_static(b"1")));
         assert_eq!(form.first("b c"), Some(&Bytes::from_static(b"A\xff")));
         assert_eq!(form.first("d"), Some(&Bytes::new()));
@@ -178,8 +178,8 @@ mod tests {
     #[test]
     fn form_reports_first_error_and_parses_rest() {
         let check = |text: &str, expected: &str| {
-            let (form, wrong) = Form::parse(text.as_bytes());
-            assert_eq!(wrong.as_deref(), Some(expected), "{text}");
+            let (form, error) = Form::parse(text.as_bytes());
+            assert_eq!(error.as_deref(), Some(expected), "{text}");
             assert!(form.first("ok").is_some(), "{text}");
         };
         check("a=%zz&ok", "invalid URL escape \"%zz\"");

@@ -38,7 +38,7 @@ pub(crate) async fn handle(
         match basic_auth::permits(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
             Ok(false) => return users::insufficient_credentials(),
-            Err(fault) => return HttpError::internal(&fault).into_response(),
+            Err(error) => return HttpError::internal(&error).into_response(),
         }
     }
     let rest = rest.strip_prefix('/').unwrap_or(rest);
@@ -83,7 +83,7 @@ async fn get(shared: &GatewayState, rest: &str) -> Result<Response<Body>, HttpEr
     if !matches!(rest, "" | "leader") {
         return Err(HttpError::new(StatusCode::NOT_FOUND, "Not found"));
     }
-    let internal = |fault: ApiError| HttpError::internal(&fault);
+    let internal = |error: ApiError| HttpError::internal(&error);
     let members = shared.member.members(Consistency::Serializable).await.map_err(internal)?.body;
     let mut text = String::new();
     if rest.is_empty() {
@@ -106,10 +106,10 @@ async fn add(
 ) -> Result<Response<Body>, HttpError> {
     let peer_urls = read_peer_urls(shared, headers, upload).await?;
     let conflict = |message| HttpError::new(StatusCode::CONFLICT, message);
-    let added = shared.member.member_add(peer_urls, false).await.map_err(|fault| match fault {
+    let added = shared.member.member_add(peer_urls, false).await.map_err(|error| match error {
         ApiError::MemberExists => conflict("membership: ID exists"),
         ApiError::PeerUrlExists => conflict("membership: peerURL exists"),
-        fault => HttpError::internal(&fault),
+        error => HttpError::internal(&error),
     })?;
     let mut text = String::new();
     write_member(&mut text, &added.body.member);
@@ -124,21 +124,21 @@ async fn update(
 ) -> Result<Response<Body>, HttpError> {
     let known = parse_id(id)?;
     let peer_urls = read_peer_urls(shared, headers, upload).await?;
-    shared.member.member_update(known, peer_urls).await.map_err(|fault| match fault {
+    shared.member.member_update(known, peer_urls).await.map_err(|error| match error {
         ApiError::PeerUrlExists => HttpError::new(StatusCode::CONFLICT, "membership: peerURL exists"),
         ApiError::MemberNotFound => no_such_member(id),
-        fault => HttpError::internal(&fault),
+        error => HttpError::internal(&error),
     })?;
     Ok(no_content())
 }
 
 async fn remove(shared: &GatewayState, id: &str) -> Result<Response<Body>, HttpError> {
-    shared.member.member_remove(parse_id(id)?).await.map_err(|fault| match fault {
+    shared.member.member_remove(parse_id(id)?).await.map_err(|error| match error {
         ApiError::MemberRemoved => {
             HttpError::new(StatusCode::GONE, format!("Member permanently removed: {id}"))
         }
         ApiError::MemberNotFound => no_such_member(id),
-        fault => HttpError::internal(&fault),
+        error => HttpError::internal(&error),
     })?;
     Ok(no_content())
 }
@@ -162,19 +162,19 @@ async fn read_peer_urls(
         let message = format!("Bad Content-Type {content_type}, accept application/json");
         return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
-    let wrong = |message: String| HttpError::new(StatusCode::BAD_REQUEST, message);
+    let invalid = |message: String| HttpError::new(StatusCode::BAD_REQUEST, message);
     let body = upload.collect(JSON_BYTES_MAX, shared, || ()).await;
     let body = body.map_err(|error| {
-        wrong(match error {
+        invalid(match error {
             BodyError::TooLarge => "http: request body too large".to_owned(),
             BodyError::TooSlow => "the body did not arrive in time".to_owned(),
             BodyError::TooMany => ApiError::TooManyRequests.text().to_owned(),
             BodyError::Broken => "unexpected EOF".to_owned(),
         })
     })?;
-    let value: Value = serde_json::from_slice(&body).map_err(|error| wrong(error.to_string()))?;
-    let texts = peer_urls(value).map_err(wrong)?;
-    parse_urls(texts.iter().map(String::as_str)).map_err(|error| wrong(error.to_string()))
+    let value: Value = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
+    let texts = peer_urls(value).map_err(invalid)?;
+    parse_urls(texts.iter().map(String::as_str)).map_err(|error| invalid(error.to_string()))
 }
 
 /// The field `peerURLs`. As in Go, the case of its name is ignored, and `null` is an empty list.

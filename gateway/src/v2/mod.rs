@@ -41,7 +41,7 @@ pub(crate) async fn handle_keys(
     request: Request<()>,
     upload: &mut RequestBody,
     connection: &Connection,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     if !shared.member.v2_enabled() {
         return text::not_found();
@@ -54,11 +54,11 @@ pub(crate) async fn handle_keys(
     // Errors in the request are reported before missing permissions.
     let parsed = match read_form(shared, &head, upload).await {
         Ok(form) => params::parse(method, key, &form).map(|operation| (operation, form)),
-        Err(wrong) => Err(wrong),
+        Err(invalid) => Err(invalid),
     };
     let (operation, form) = match parsed {
         Ok(parsed) => parsed,
-        Err(wrong) => return error_response(shared, wrong),
+        Err(invalid) => return error_response(shared, invalid),
     };
     let access = || Access::Key {
         path: key.to_owned(),
@@ -68,14 +68,14 @@ pub(crate) async fn handle_keys(
     match basic_auth::permits(shared, &head.headers, connection, access).await {
         Ok(true) => {}
         Ok(false) => return error_response(shared, RequestError::new(110, "Insufficient credentials")),
-        Err(fault) => return error_response(shared, RequestError::new(300, fault.text())),
+        Err(error) => return error_response(shared, RequestError::new(300, error.text())),
     }
     admission::Request::with_current(|request| request.set_prefix(admission::KeyPrefix::from_v2_path(key)));
     let reader = || Watcher {
         shared: Arc::clone(shared),
         access: AccessCheck::new(&head.headers, connection, access()),
     };
-    execute(shared, method, operation, reader, leave).await
+    execute(shared, method, operation, reader, shutdown).await
 }
 
 /// Answers a request whose path is not UTF-8. Keys are text here; etcd accepts any bytes, but returns them incorrectly.
@@ -93,20 +93,20 @@ async fn read_form(
     head: &request::Parts,
     upload: &mut RequestBody,
 ) -> Result<Form, RequestError> {
-    let (mut form, mut wrong) = (Form::default(), None);
+    let (mut form, mut error) = (Form::default(), None);
     if matches!(head.method, Method::PUT | Method::POST) {
         let header = head.headers.get(CONTENT_TYPE).map(http::HeaderValue::as_bytes);
         let (media_type, bad_type) = MediaType::parse(header);
-        wrong = bad_type.map(str::to_owned);
+        error = bad_type.map(str::to_owned);
         if media_type == MediaType::Form {
             let (of_body, bad_body) = read_body(shared, upload).await;
             form = of_body;
-            wrong = wrong.or(bad_body);
+            error = error.or(bad_body);
         }
     }
     let (of_query, bad_query) = Form::parse(head.uri.query().unwrap_or_default().as_bytes());
     form.append(of_query);
-    match wrong.or(bad_query) {
+    match error.or(bad_query) {
         Some(cause) => Err(RequestError::new(210, cause)),
         None => Ok(form),
     }
@@ -129,13 +129,13 @@ async fn execute(
     method: &Method,
     operation: Operation,
     reader: impl FnOnce() -> Watcher,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     let name = operation.metric_label(method);
     shared.metrics.v2.received(name);
     let measured;
     let (result, quiet) = match operation {
-        Operation::Watch(watch) => return start_watch(shared, watch, reader(), leave).await,
+        Operation::Watch(watch) => return start_watch(shared, watch, reader(), shutdown).await,
         Operation::Get { get, quorum } => {
             measured = MeasuredV2Call::start(shared, name);
             let consistency = if quorum { Consistency::Linearizable } else { Consistency::Serializable };
@@ -153,10 +153,10 @@ async fn execute(
 
 async fn respond(shared: &GatewayState, result: Result<V2Reply, ApiError>, quiet: bool) -> Response<Body> {
     let response = async { response::event_response(shared, result?, quiet).await };
-    response.await.unwrap_or_else(|fault| {
+    response.await.unwrap_or_else(|error| {
         // Clients repeat a request with code 300 on other members, which cannot help one that is too large.
-        let code = if fault == ApiError::RequestTooLarge { 210 } else { 300 };
-        error_response(shared, RequestError::new(code, fault.text()))
+        let code = if error == ApiError::RequestTooLarge { 210 } else { 300 };
+        error_response(shared, RequestError::new(code, error.text()))
     })
 }
 
@@ -168,13 +168,13 @@ async fn start_watch(
     shared: &GatewayState,
     watch: Watch,
     reader: Watcher,
-    leave: &Shutdown,
+    shutdown: &Shutdown,
 ) -> Response<Body> {
     let cluster = shared.member.header().cluster;
     let is_stream = watch.stream;
     match shared.member.v2_watch(watch).await {
-        Ok(Ok(watching)) => watch::respond(cluster, watching, is_stream, reader, leave),
-        Ok(Err(refusal)) => response::error_response(cluster, &refusal),
-        Err(fault) => error_response(shared, RequestError::new(300, fault.text())),
+        Ok(Ok(watching)) => watch::respond(cluster, watching, is_stream, reader, shutdown),
+        Ok(Err(error)) => response::error_response(cluster, &error),
+        Err(api_error) => error_response(shared, RequestError::new(300, api_error.text())),
     }
 }

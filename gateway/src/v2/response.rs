@@ -78,17 +78,17 @@ pub(crate) fn add_headers(
 }
 
 /// An error response, of the keyspace or of the gateway.
-pub(crate) fn error_response(cluster: ClusterId, refusal: &V2Error) -> Response<Body> {
-    let mut body = format!(r#"{{"errorCode":{},"message":"{}""#, refusal.code, error_message(refusal.code));
-    if !refusal.cause.is_empty() {
+pub(crate) fn error_response(cluster: ClusterId, error: &V2Error) -> Response<Body> {
+    let mut body = format!(r#"{{"errorCode":{},"message":"{}""#, error.code, error_message(error.code));
+    if !error.cause.is_empty() {
         body.push_str(",\"cause\":");
-        write_string(&mut body, refusal.cause.as_bytes());
+        write_string(&mut body, error.cause.as_bytes());
     }
-    let _ = write!(body, ",\"index\":{}}}", refusal.index);
+    let _ = write!(body, ",\"index\":{}}}", error.index);
     body.push('\n');
     let mut response = Response::new(Body::from_bytes(body));
-    *response.status_mut() = http_status(refusal.code);
-    add_common_headers(response.headers_mut(), cluster, refusal.index);
+    *response.status_mut() = http_status(error.code);
+    add_common_headers(response.headers_mut(), cluster, error.index);
     response
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn handle(shared: &GatewayState, which: &str, method: &Method) -> Res
 fn self_json(stats: &Stats, (sent, received): (AppendRates, AppendRates)) -> String {
     let mut out = "{\"name\":".to_owned();
     write_string(&mut out, stats.name.as_bytes());
-    let stand = match stats.stand {
+    let role = match stats.stand {
         RaftRole::Follower => "StateFollower",
         RaftRole::Candidate => "StateCandidate",
         RaftRole::Leader => "StateLeader",
@@ -49,7 +49,7 @@ fn self_json(stats: &Stats, (sent, received): (AppendRates, AppendRates)) -> Str
     // Writing to a string cannot fail.
     let _ = write!(
         out,
-        ",\"id\":\"{}\",\"state\":\"{stand}\",\"startTime\":\"{}\",\
+        ",\"id\":\"{}\",\"state\":\"{role}\",\"startTime\":\"{}\",\
          \"leaderInfo\":{{\"leader\":\"{leader}\",\"uptime\":\"{}\",\"startTime\":\"{since}\"}},\
          \"recvAppendRequestCnt\":{}{},\"sendAppendRequestCnt\":{}{}}}",
         stats.id,
@@ -105,8 +105,8 @@ fn store_json(stats: &KeyspaceStats) -> String {
         ("compareAndSwap", stats.compare_and_swaps),
         ("compareAndDelete", stats.compare_and_deletes),
     ];
-    for (name, tally) in tallies {
-        let _ = write!(out, "\"{name}Success\":{},\"{name}Fail\":{},", tally.done, tally.refused);
+    for (name, counts) in tallies {
+        let _ = write!(out, "\"{name}Success\":{},\"{name}Fail\":{},", counts.done, counts.refused);
     }
     let _ = write!(out, "\"expireCount\":{},\"watchers\":{}}}", stats.expired, stats.watchers);
     out

@@ -52,7 +52,7 @@ pub(crate) async fn handle(
         match basic_auth::permits(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
             Ok(false) => return insufficient_credentials(),
-            Err(fault) => return HttpError::internal(&fault).into_response(),
+            Err(error) => return HttpError::internal(&error).into_response(),
         }
     }
     let done = match *method {
@@ -74,10 +74,10 @@ fn parse_resource(rest: &str) -> Option<Resource> {
     if rest == "enable" {
         return Some(Resource::Enabled);
     }
-    let mut pieces = rest.split('/');
-    let (kind, name, more) = (pieces.next()?, pieces.next().unwrap_or_default(), pieces.next());
+    let mut chunks = rest.split('/');
+    let (kind, name, more) = (chunks.next()?, chunks.next().unwrap_or_default(), chunks.next());
     // A trailing slash is ignored.
-    let is_deeper = more.is_some_and(|more| !more.is_empty()) || pieces.next().is_some();
+    let is_deeper = more.is_some_and(|more| !more.is_empty()) || chunks.next().is_some();
     Some(match (kind, name) {
         ("users" | "roles", _) if is_deeper => Resource::Invalid,
         ("users", "") => Resource::Users,
@@ -134,15 +134,15 @@ async fn put(
     };
     let (change, password, status) = match subject {
         Resource::User(name) => {
-            let wish = UserRequest::parse(&read().await?)
+            let request = UserRequest::parse(&read().await?)
                 .ok_or_else(|| bad_request("Invalid JSON in request body."))?;
-            let (change, password) = user_change(&name, wish)?;
+            let (change, password) = user_change(&name, request)?;
             (change, password, StatusCode::OK)
         }
         Resource::Role(name) => {
-            let wish = RoleRequest::parse(&read().await?)
+            let request = RoleRequest::parse(&read().await?)
                 .ok_or_else(|| bad_request("Invalid JSON in request body."))?;
-            let change = role_change(&name, wish)?;
+            let change = role_change(&name, request)?;
             let creates = matches!(change, Change::CreateRole(_));
             (change, None, if creates { StatusCode::CREATED } else { StatusCode::OK })
         }
@@ -163,8 +163,8 @@ async fn put(
     })
 }
 
-fn user_change(name: &str, wish: UserRequest) -> Result<(Change, Option<Secret>), HttpError> {
-    let UserRequest { user, password, roles, grant, revoke } = wish;
+fn user_change(name: &str, request: UserRequest) -> Result<(Change, Option<Secret>), HttpError> {
+    let UserRequest { user, password, roles, grant, revoke } = request;
     if user != name {
         return Err(bad_request("User JSON name does not match the name in the URL"));
     }
@@ -180,8 +180,8 @@ fn user_change(name: &str, wish: UserRequest) -> Result<(Change, Option<Secret>)
     Ok((change, password))
 }
 
-fn role_change(name: &str, wish: RoleRequest) -> Result<Change, HttpError> {
-    let RoleRequest { role, permissions, grant, revoke } = wish;
+fn role_change(name: &str, request: RoleRequest) -> Result<Change, HttpError> {
+    let RoleRequest { role, permissions, grant, revoke } = request;
     if role != name {
         return Err(bad_request("Role JSON name does not match the name in the URL"));
     }
@@ -211,12 +211,12 @@ async fn apply_change(
     change: Change,
     password: Option<Secret>,
 ) -> Result<ChangeResult, HttpError> {
-    let done = auth.change(change, password).await.map_err(|fault| HttpError::internal(&fault))?;
-    done.map_err(|refusal| HttpError::new(http_status(&refusal), refusal.to_string()))
+    let done = auth.change(change, password).await.map_err(|api_error| HttpError::internal(&api_error))?;
+    done.map_err(|error| HttpError::new(http_status(&error), error.to_string()))
 }
 
-fn http_status(refusal: &V2AuthError) -> StatusCode {
-    match refusal {
+fn http_status(error: &V2AuthError) -> StatusCode {
+    match error {
         V2AuthError::NoUserToUpdate(_)
         | V2AuthError::NoUserToDelete(_)
         | V2AuthError::NoRoleToUpdate(_)

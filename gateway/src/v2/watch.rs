@@ -75,14 +75,14 @@ pub(crate) fn respond(
 
 fn next(mut events: Box<dyn V2Events>, reader: Arc<Watcher>) -> NextEventFuture {
     Box::pin(async move {
-        let news = events.next().await;
-        let may = news.is_some() && reader.access.is_allowed(&reader.shared).await;
-        (news.filter(|_| may), events)
+        let event = events.next().await;
+        let may = event.is_some() && reader.access.is_allowed(&reader.shared).await;
+        (event.filter(|_| may), events)
     })
 }
 
-fn event_json(news: &V2SharedEvent) -> Bytes {
-    news.wire.get_or_init(|| response::encode_event(&news.event, false).into()).clone()
+fn event_json(event: &V2SharedEvent) -> Bytes {
+    event.wire.get_or_init(|| response::encode_event(&event.event, false).into()).clone()
 }
 
 impl BodyStream for WatchBody {
@@ -91,28 +91,28 @@ impl BodyStream for WatchBody {
             return Poll::Ready(Some(Err(TruncatedError)));
         }
         let Some(waiting) = &mut self.next else { return Poll::Ready(None) };
-        let news = match waiting.as_mut().poll(cx) {
-            Poll::Ready((news, events)) => {
+        let event = match waiting.as_mut().poll(cx) {
+            Poll::Ready((event, events)) => {
                 self.next =
-                    (self.is_stream || news.is_none()).then(|| next(events, Arc::clone(&self.watcher)));
-                news
+                    (self.is_stream || event.is_none()).then(|| next(events, Arc::clone(&self.watcher)));
+                event
             }
             Poll::Pending => ready!(self.shutdown.poll(cx).map(|()| None)),
         };
-        let Some(news) = news else {
+        let Some(event) = event else {
             // The connection drops what it has not sent when it gets the error, so it gets a turn first.
             self.is_truncated = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         };
-        Poll::Ready(Some(Ok(Frame::data(event_json(&news)))))
+        Poll::Ready(Some(Ok(Frame::data(event_json(&event)))))
     }
 
     fn is_done(&self) -> bool {
         self.next.is_none()
     }
 
-    fn hold_call(&mut self, busy: activity::CallGuard) {
-        self.guard = Some(busy);
+    fn hold_call(&mut self, guard: activity::CallGuard) {
+        self.guard = Some(guard);
     }
 }

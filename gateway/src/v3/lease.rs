@@ -107,15 +107,15 @@ fn write_responses(call: &mut StreamCall, ids: &[LeaseId], reply: Reply<Vec<i64>
 
 /// Adds the requests that have already arrived. Returns the end of the stream, if it was reached.
 async fn collect_ready_ids(
-    inlet: &mut RequestReader,
+    requests: &mut RequestReader,
     ids: &mut Vec<LeaseId>,
 ) -> Option<Result<(), RpcError>> {
     poll_fn(|cx| {
         while ids.len() < KEEP_ALIVE_BATCH_MAX {
-            match inlet.poll_next::<pb::LeaseKeepAliveRequest>(cx) {
+            match requests.poll_next::<pb::LeaseKeepAliveRequest>(cx) {
                 Poll::Ready(Ok(Some(request))) => ids.push(LeaseId(request.id)),
                 Poll::Ready(Ok(None)) => return Poll::Ready(Some(Ok(()))),
-                Poll::Ready(Err(refusal)) => return Poll::Ready(Some(Err(refusal))),
+                Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error))),
                 Poll::Pending => break,
             }
         }

@@ -85,7 +85,7 @@ pub(crate) async fn observe(mut call: StreamCall) -> Result<(), RpcError> {
     }
 }
 
-/// Tells the scheduler that this call may wait for ever.
+/// Tells the scheduler that this call may wait forever.
 fn set_blocking() {
     admission::Request::with_current(admission::Request::set_blocking);
 }

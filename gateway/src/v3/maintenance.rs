@@ -31,16 +31,16 @@ pub(crate) async fn range_stream(mut call: StreamCall) -> Result<(), RpcError> {
 pub(crate) async fn snapshot(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let _request: pb::SnapshotRequest = call.single_request().await?;
-    let mut pieces = call.member.snapshot().await?;
-    while let Some(piece) = pieces.next().await? {
+    let mut chunks = call.member.snapshot().await?;
+    while let Some(chunk) = chunks.next().await? {
         let answer = pb::SnapshotResponse {
             // etcd sends no header here.
             header: None,
-            remaining_bytes: piece.body.remaining,
+            remaining_bytes: chunk.body.remaining,
             blob: Bytes::new(),
             version: types::SNAPSHOT_STORAGE_VERSION.to_owned(),
         };
-        call.responses.write_with_field(answer, BLOB, piece.body.bytes, |answer, blob| answer.blob = blob)?;
+        call.responses.write_with_field(answer, BLOB, chunk.body.bytes, |answer, blob| answer.blob = blob)?;
         call.responses.flush().await;
     }
     Ok(())

@@ -36,8 +36,8 @@ fn require_leader(call: StreamCall) -> CallFuture {
 
 async fn wait_leader_lost(leader: &mut dyn WatchStream) -> ApiError {
     loop {
-        if let Err(fault) = leader.next().await {
-            return fault;
+        if let Err(error) = leader.next().await {
+            return error;
         }
     }
 }

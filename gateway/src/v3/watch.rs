@@ -44,34 +44,34 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     let shared = Arc::clone(&call.shared);
     let StreamCall { mut requests, mut responses, .. } = call;
     // A client that sends no more requests still gets events.
-    let mut asks = true;
-    let mut tally =
+    let mut is_open = true;
+    let mut counts =
         WatchCounts { pending: 0, active: 0, active_max: shared.limits.watches_max, rejected: None };
     // The number of responses since the last check for requests.
-    let mut unheard = 0;
+    let mut replies_since_poll = 0;
     loop {
         let next = poll_fn(|cx| {
             // Responses first, so that requests cannot delay them; but see below.
             if let Poll::Ready(reply) = watches.poll_next(cx) {
-                unheard += 1;
+                replies_since_poll += 1;
                 return Poll::Ready(reply.map(StreamInput::Reply).map_err(RpcError::from));
             }
-            unheard = 0;
-            if asks && tally.accepts_requests() {
+            replies_since_poll = 0;
+            if is_open && counts.accepts_requests() {
                 return requests.poll_next(cx).map(|request| request.map(StreamInput::Request));
             }
             Poll::Pending
         });
-        let mut is_heard = false;
+        let mut has_request = false;
         match next.await? {
             StreamInput::Request(request) => {
-                is_heard = true;
-                asks = handle_request(watches.as_mut(), request, &mut tally);
+                has_request = true;
+                is_open = handle_request(watches.as_mut(), request, &mut counts);
             }
             StreamInput::Reply(reply) => {
                 let mut reply = Some(reply);
                 while let Some(answer) = reply.take() {
-                    tally.record(&answer.body);
+                    counts.record(&answer.body);
                     let flushes = responses.flushes();
                     write_reply(&mut responses, &answer, message_bytes_max).await?;
                     // Permissions may have changed while it waited for the client, which only polling finds out.
@@ -84,17 +84,17 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
         }
         // Process requests that arrived together, and check for requests even if there are always events.
         for _ in 0..REQUESTS_MAX {
-            if !asks || !tally.accepts_requests() || !(is_heard || unheard > 1) {
+            if !is_open || !counts.accepts_requests() || !(has_request || replies_since_poll > 1) {
                 break;
             }
             match poll_once(requests.next()).await {
-                Some(request) => asks = handle_request(watches.as_mut(), request?, &mut tally),
+                Some(request) => is_open = handle_request(watches.as_mut(), request?, &mut counts),
                 None => break,
             }
         }
         // Clients match answers to requests by their order.
-        if let Some(refusal) = tally.rejected.take_if(|_| tally.pending == 0) {
-            reject_create(&shared, &mut responses, refusal)?;
+        if let Some(error) = counts.rejected.take_if(|_| counts.pending == 0) {
+            reject_create(&shared, &mut responses, error)?;
             responses.flush().await;
         }
     }
@@ -157,19 +157,19 @@ async fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
 fn handle_request(
     watches: &mut dyn WatchStream,
     request: Option<pb::WatchRequest>,
-    tally: &mut WatchCounts,
+    counts: &mut WatchCounts,
 ) -> bool {
     use pb::watch_request::RequestUnion as Wish;
     let Some(request) = request else { return false };
     match request.request_union {
-        Some(Wish::CreateRequest(_)) if tally.pending + tally.active >= tally.active_max => {
-            tally.rejected = Some(CreateError::TooMany);
+        Some(Wish::CreateRequest(_)) if counts.pending + counts.active >= counts.active_max => {
+            counts.rejected = Some(CreateError::TooMany);
         }
         Some(Wish::CreateRequest(create)) if create.start_revision < 0 => {
-            tally.rejected = Some(CreateError::NegativeRevision);
+            counts.rejected = Some(CreateError::NegativeRevision);
         }
         Some(Wish::CreateRequest(create)) => {
-            tally.pending += 1;
+            counts.pending += 1;
             watches.create(watch_spec(&create));
         }
         Some(Wish::CancelRequest(cancel)) => watches.cancel(WatchId(cancel.watch_id)),
@@ -182,7 +182,7 @@ fn handle_request(
 /// Reports a refused watch, like other watches that cannot be created.
 fn reject_create(
     shared: &GatewayState,
-    outlet: &mut ResponseWriter,
+    responses: &mut ResponseWriter,
     error: CreateError,
 ) -> Result<(), RpcError> {
     let reason = match error {
@@ -192,7 +192,7 @@ fn reject_create(
         }
         CreateError::NegativeRevision => ApiError::Compacted.text(),
     };
-    outlet.write(&pb::WatchResponse {
+    responses.write(&pb::WatchResponse {
         header: Some(convert::header(shared.member.header())),
         watch_id: NO_WATCH,
         created: true,
@@ -226,7 +226,7 @@ fn watch_spec(create: &pb::WatchCreateRequest) -> WatchSpec {
 }
 
 async fn write_reply(
-    outlet: &mut ResponseWriter,
+    responses: &mut ResponseWriter,
     reply: &WatchReply,
     message_bytes_max: usize,
 ) -> Result<(), RpcError> {
@@ -244,22 +244,22 @@ async fn write_reply(
         WatchBody::Canceled { compacted, reason } => {
             head.canceled = true;
             // etcd returns -1 before the first compaction.
-            let told = |revision: Revision| if revision.0 == 0 { -1 } else { revision.to_wire() };
-            head.compact_revision = compacted.map_or(0, told);
+            let wire_revision = |revision: Revision| if revision.0 == 0 { -1 } else { revision.to_wire() };
+            head.compact_revision = compacted.map_or(0, wire_revision);
             head.cancel_reason.clone_from(reason);
         }
         WatchBody::Progress => {}
         WatchBody::Events { events, fragment } => {
-            return write_events(outlet, head, events, fragment.then_some(message_bytes_max)).await;
+            return write_events(responses, head, events, fragment.then_some(message_bytes_max)).await;
         }
     }
-    outlet.write(&head)
+    responses.write(&head)
 }
 
 /// Writes events. With `fragment_bytes`, they are split into fragments of less than that size, but a single event never is.
 /// Otherwise they are split between revisions.
 async fn write_events(
-    outlet: &mut ResponseWriter,
+    responses: &mut ResponseWriter,
     mut head: pb::WatchResponse,
     mut events: &[Arc<SharedEvent>],
     fragment_bytes: Option<usize>,
@@ -272,12 +272,12 @@ async fn write_events(
         };
         let (now, later) = events.split_at(count);
         head.fragment = fragment_bytes.is_some() && !later.is_empty();
-        write_message(outlet, &head, now, bytes).await?;
+        write_message(responses, &head, now, bytes).await?;
         events = later;
         if events.is_empty() {
             return Ok(());
         }
-        outlet.flush().await;
+        responses.flush().await;
     }
 }
 
@@ -306,26 +306,26 @@ fn count_fitting<'e>(
 }
 
 async fn write_message(
-    outlet: &mut ResponseWriter,
+    responses: &mut ResponseWriter,
     head: &pb::WatchResponse,
     events: &[Arc<SharedEvent>],
     bytes: usize,
 ) -> Result<(), RpcError> {
-    if !outlet.accepts_chunks() {
+    if !responses.accepts_chunks() {
         let events = events.iter().map(|event| event_to_proto(&event.event)).collect();
-        return outlet.write(&pb::WatchResponse { events, ..head.clone() });
+        return responses.write(&pb::WatchResponse { events, ..head.clone() });
     }
-    outlet.begin_message(head.encoded_len() + bytes);
-    head.encode_raw(outlet.buffer());
+    responses.begin_message(head.encoded_len() + bytes);
+    head.encode_raw(responses.buffer());
     for event in events {
         // A revision can have millions of events. Each stream copies only as many as its client is ready for.
-        if outlet.is_full() {
-            outlet.flush().await;
+        if responses.is_full() {
+            responses.flush().await;
         }
         let event = encoded_event(event);
-        encode_key(EVENTS, WireType::LengthDelimited, outlet.buffer());
-        encode_varint(event.len() as u64, outlet.buffer());
-        outlet.write_chunk(event);
+        encode_key(EVENTS, WireType::LengthDelimited, responses.buffer());
+        encode_varint(event.len() as u64, responses.buffer());
+        responses.write_chunk(event);
     }
     Ok(())
 }

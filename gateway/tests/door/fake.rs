@@ -318,9 +318,9 @@ impl Member for FakeMember {
 
     async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
         self.record_call("snapshot".to_owned());
-        let piece =
+        let chunk =
             |remaining, length: usize| Ok(reply(SnapshotChunk { remaining, bytes: vec![7; length].into() }));
-        Ok(Box::new(FixedStream(vec![piece(100, 5), piece(32, 68), piece(0, 32)].into_iter())))
+        Ok(Box::new(FixedStream(vec![chunk(100, 5), chunk(32, 68), chunk(0, 32)].into_iter())))
     }
 
     async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<GrantedLease>, ApiError> {

@@ -30,8 +30,8 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 /// Sends `bytes`, and returns the payload of the first received frame of the wanted kind, or `None` if the connection
 /// ends before.
-async fn send_and_find_frame(door: &TestGateway, bytes: Vec<u8>, wanted: u8) -> Option<Vec<u8>> {
-    let (mut reader, mut writer) = door.connect().await.into_split();
+async fn send_and_find_frame(gateway: &TestGateway, bytes: Vec<u8>, wanted: u8) -> Option<Vec<u8>> {
+    let (mut reader, mut writer) = gateway.connect().await.into_split();
     let sending = tokio::spawn(async move {
         // The gateway may close the connection before the end.
         drop(writer.write_all(&bytes).await);
@@ -63,54 +63,54 @@ fn goaway_error_code(goaway: &[u8]) -> Option<u32> {
 
 #[tokio::test]
 async fn cve_2023_44487_streams_that_are_cancelled_at_once_end_the_connection() {
-    let door = TestGateway::start(Limits { pending_resets_max: 100, ..Limits::default() }).await;
+    let gateway = TestGateway::start(Limits { pending_resets_max: 100, ..Limits::default() }).await;
     let mut flood = client_preface();
     for number in 0..FLOOD_FRAMES {
         let stream = number * 2 + 1;
         flood.extend(frame(HEADERS, END_HEADERS | END_STREAM, stream, HEALTH));
         flood.extend(frame(RESET, 0, stream, &8_u32.to_be_bytes()));
     }
-    let goaway = send_and_find_frame(&door, flood, GOAWAY).await.expect("a GOAWAY frame");
+    let goaway = send_and_find_frame(&gateway, flood, GOAWAY).await.expect("a GOAWAY frame");
     assert_eq!(goaway_error_code(&goaway), Some(ENHANCE_YOUR_CALM));
-    assert_still_serves(&door).await;
-    let metrics = door.registry.render();
+    assert_still_serves(&gateway).await;
+    let metrics = gateway.registry.render();
     assert!(metrics.contains("kvorum_gateway_limits_total{limit=\"http2\"} 1"), "{metrics}");
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn continuation_flood_closes_connection() {
-    let door = TestGateway::start(Limits::default()).await;
+    let gateway = TestGateway::start(Limits::default()).await;
     let mut flood = client_preface();
     flood.extend(frame(HEADERS, END_STREAM, 1, HEALTH));
     for _ in 0..FLOOD_FRAMES {
         flood.extend(frame(CONTINUATION, 0, 1, b"\x40\x01a\x01b"));
     }
-    let goaway = send_and_find_frame(&door, flood, GOAWAY).await.expect("a GOAWAY frame");
+    let goaway = send_and_find_frame(&gateway, flood, GOAWAY).await.expect("a GOAWAY frame");
     assert_eq!(goaway_error_code(&goaway), Some(ENHANCE_YOUR_CALM));
-    assert_still_serves(&door).await;
-    door.stop().await;
+    assert_still_serves(&gateway).await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn request_is_served_after_ping_or_settings_flood() {
-    let door = TestGateway::start(Limits::default()).await;
+    let gateway = TestGateway::start(Limits::default()).await;
     for flood in [frame(PING, 0, 0, &[0; 8]), frame(SETTINGS, 0, 0, &[])] {
         let mut bytes = client_preface();
         bytes.extend(flood.repeat(FLOOD_FRAMES as usize));
         bytes.extend(frame(HEADERS, END_HEADERS | END_STREAM, 1, HEALTH));
         assert!(
-            send_and_find_frame(&door, bytes, HEADERS).await.is_some(),
+            send_and_find_frame(&gateway, bytes, HEADERS).await.is_some(),
             "the request after the flood is answered"
         );
     }
-    assert_still_serves(&door).await;
-    door.stop().await;
+    assert_still_serves(&gateway).await;
+    gateway.stop().await;
 }
 
 /// Checks that other clients are not affected.
-async fn assert_still_serves(door: &TestGateway) {
-    let answer = door.send_raw(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
+async fn assert_still_serves(gateway: &TestGateway) {
+    let answer = gateway.send_raw(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-    drop(TcpStream::connect(door.address).await.expect("the gateway listens"));
+    drop(TcpStream::connect(gateway.address).await.expect("the gateway listens"));
 }

@@ -49,43 +49,43 @@ async fn json_streams_match_golden_file() {
 /// A learner without a leader, with all kinds of alarms.
 #[tokio::test]
 async fn probes_of_unhealthy_member_match_golden_file() {
-    let door = TestGateway::start(Limits::default()).await;
-    door.fake.learner.store(true, Ordering::Relaxed);
-    *door.fake.leader.lock() = MemberId(0);
+    let gateway = TestGateway::start(Limits::default()).await;
+    gateway.fake.learner.store(true, Ordering::Relaxed);
+    *gateway.fake.leader.lock() = MemberId(0);
     let errors = ["etcdserver: no leader", "memberID:2 alarm:CORRUPT ", "memberID:1 alarm:NOSPACE "];
-    *door.fake.errors.lock() = errors.map(str::to_owned).to_vec();
-    check_with(door, include_str!("golden/unwell.txt")).await;
+    *gateway.fake.errors.lock() = errors.map(str::to_owned).to_vec();
+    check_with(gateway, include_str!("golden/unwell.txt")).await;
 }
 
 /// Only the member that an alarm names is out of service.
 #[tokio::test]
 async fn corrupt_alarm_of_other_member_keeps_probes_healthy() {
-    let door = TestGateway::start(Limits::default()).await;
-    *door.fake.errors.lock() = vec!["memberID:1 alarm:CORRUPT ".to_owned()];
+    let gateway = TestGateway::start(Limits::default()).await;
+    *gateway.fake.errors.lock() = vec!["memberID:1 alarm:CORRUPT ".to_owned()];
     let text = "content-type: text/plain; charset=utf-8";
     let nosniff = "x-content-type-options: nosniff";
     let health =
         format!("GET /health\n----\n200\n{text}\n\n{{\"health\":\"true\",\"reason\":\"\"}}\\\n====\n");
     let ready = format!("GET /readyz\n----\n200\n{text}\n{nosniff}\n\nok\n====\n");
-    check_with(door, &(health + &ready)).await;
+    check_with(gateway, &(health + &ready)).await;
 }
 
 async fn check(file: &str) {
     check_with(TestGateway::start(Limits::default()).await, file).await;
 }
 
-async fn check_with(door: TestGateway, file: &str) {
+async fn check_with(gateway: TestGateway, file: &str) {
     let mut actual = String::new();
     for case in file.split_inclusive("====\n") {
         let (request, _) = case.split_once("----\n").expect("a request and an answer");
         let comments: String = request.split_inclusive('\n').filter(|line| line.starts_with('#')).collect();
         let request = request.strip_prefix(comments.as_str()).unwrap_or(request);
-        let over_http1 = send_http1(&door, request).await;
-        let over_http2 = send_http2(&door, request).await;
+        let over_http1 = send_http1(&gateway, request).await;
+        let over_http2 = send_http2(&gateway, request).await;
         assert_eq!(over_http1, over_http2, "HTTP/1.1 and HTTP/2 differ for {request}");
         write!(actual, "{comments}{request}----\n{over_http1}====\n").expect("formatted");
     }
-    door.stop().await;
+    gateway.stop().await;
     let differs = actual.lines().zip(file.lines()).position(|(got, expected)| got != expected);
     assert!(differs.is_none(), "line {} differs; the actual text is:\n{actual}", differs.unwrap_or(0) + 1);
     assert_eq!(actual, file);
@@ -100,14 +100,14 @@ fn parse_request(request: &str) -> (&str, &str, Vec<(&str, &str)>, &str) {
     (method, target, headers, body.trim_end_matches('\n'))
 }
 
-async fn send_http1(door: &TestGateway, request: &str) -> String {
+async fn send_http1(gateway: &TestGateway, request: &str) -> String {
     let (method, target, headers, body) = parse_request(request);
     let mut text = format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
     for (name, value) in headers {
         write!(text, "{name}: {value}\r\n").expect("formatted");
     }
     write!(text, "Content-Length: {}\r\n\r\n{body}", body.len()).expect("formatted");
-    let answer = door.send_raw(text.as_bytes()).await;
+    let answer = gateway.send_raw(text.as_bytes()).await;
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
     let mut lines = head.split("\r\n");
     let status = lines.next().and_then(|line| line.split(' ').nth(1)).expect("a status").to_owned();
@@ -120,7 +120,7 @@ async fn send_http1(door: &TestGateway, request: &str) -> String {
         Some(_) => unchunk(body),
         None => body.to_owned(),
     };
-    format_response(door, &status, headers, &body, method)
+    format_response(gateway, &status, headers, &body, method)
 }
 
 fn unchunk(mut rest: &str) -> String {
@@ -133,9 +133,9 @@ fn unchunk(mut rest: &str) -> String {
     body
 }
 
-async fn send_http2(door: &TestGateway, request: &str) -> String {
+async fn send_http2(gateway: &TestGateway, request: &str) -> String {
     let (method, target, headers, body) = parse_request(request);
-    let io = TokioIo::new(door.connect().await);
+    let io = TokioIo::new(gateway.connect().await);
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await.expect("connected");
     let connection = tokio::spawn(connection);
@@ -162,11 +162,11 @@ async fn send_http2(door: &TestGateway, request: &str) -> String {
         .iter()
         .map(|(name, value)| (name.as_str().to_owned(), value.to_str().expect("visible ASCII").to_owned()));
     let body = String::from_utf8_lossy(&body);
-    format_response(door, head.status.as_str(), headers.collect(), &body, method)
+    format_response(gateway, head.status.as_str(), headers.collect(), &body, method)
 }
 
 fn format_response(
-    door: &TestGateway,
+    gateway: &TestGateway,
     status: &str,
     mut headers: Vec<(String, String)>,
     body: &str,
@@ -191,7 +191,7 @@ fn format_response(
     }
     headers.sort_unstable();
     let mut shown = String::new();
-    for seen in door.fake.take_calls() {
+    for seen in gateway.fake.take_calls() {
         writeln!(shown, "> {seen}").expect("formatted");
     }
     writeln!(shown, "{status}").expect("formatted");

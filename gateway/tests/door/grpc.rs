@@ -16,8 +16,8 @@ use types::MemberId;
 use crate::TestGateway;
 use gateway::Limits;
 
-pub(crate) async fn channel(door: &TestGateway) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{}", door.address)).expect("an address");
+pub(crate) async fn channel(gateway: &TestGateway) -> Channel {
+    let endpoint = Endpoint::from_shared(format!("http://{}", gateway.address)).expect("an address");
     endpoint.connect().await.expect("connected")
 }
 
@@ -31,8 +31,8 @@ fn put(key: &str, bytes: usize) -> pb::PutRequest {
 
 #[tokio::test]
 async fn unary_calls_reach_member_and_return_responses() {
-    let door = TestGateway::start(Limits::default()).await;
-    let channel = channel(&door).await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let channel = channel(&gateway).await;
     let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let header = Some(pb::ResponseHeader { cluster_id: 0xc1, member_id: 2, revision: 7, raft_term: 3 });
 
@@ -64,7 +64,7 @@ async fn unary_calls_reach_member_and_return_responses() {
     assert_eq!(list.members[0].client_ur_ls, ["http://127.0.0.1:2379"]);
 
     assert_eq!(
-        door.fake.take_calls(),
+        gateway.fake.take_calls(),
         [
             "put b\"foo\"=3 bytes lease=0",
             "range KeyRange { start: b\"foo\", end: Before(b\"fop\") } Linearizable limit=0",
@@ -75,45 +75,45 @@ async fn unary_calls_reach_member_and_return_responses() {
             "members Linearizable",
         ]
     );
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn call_limit_rejects_excess_but_allows_one_per_connection() {
     const CALLS_MAX: usize = 3;
-    let door = TestGateway::start(Limits { calls_max: CALLS_MAX, ..Limits::default() }).await;
-    let crowded = KvClient::new(channel(&door).await);
+    let gateway = TestGateway::start(Limits { calls_max: CALLS_MAX, ..Limits::default() }).await;
+    let busy = KvClient::new(channel(&gateway).await);
     let mut waiting = tokio::task::JoinSet::new();
     for _ in 0..=CALLS_MAX {
-        let mut kv = crowded.clone();
+        let mut kv = busy.clone();
         waiting.spawn(async move { kv.put(put("gate", 1)).await });
     }
-    let is_full = || door.fake.calls.lock().len() > CALLS_MAX;
+    let is_full = || gateway.fake.calls.lock().len() > CALLS_MAX;
     while !is_full() {
         tokio::task::yield_now().await;
     }
-    let refusal = crowded.clone().put(put("one more", 1)).await.expect_err("above the limit");
-    assert_eq!(code_and_text(&refusal), (Code::ResourceExhausted, "etcdserver: too many requests"));
+    let error = busy.clone().put(put("one more", 1)).await.expect_err("above the limit");
+    assert_eq!(code_and_text(&error), (Code::ResourceExhausted, "etcdserver: too many requests"));
     // Other connections with a single call are not affected.
-    KvClient::new(channel(&door).await).put(put("other", 1)).await.expect("a response");
+    KvClient::new(channel(&gateway).await).put(put("other", 1)).await.expect("a response");
     let request =
         "POST /v3/kv/put HTTP/1.1\r\nConnection: close\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
-    let answer = door.send_raw(request.as_bytes()).await;
+    let answer = gateway.send_raw(request.as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-    door.fake.gate.add_permits(waiting.len());
+    gateway.fake.gate.add_permits(waiting.len());
     while let Some(answer) = waiting.join_next().await {
         answer.expect("no panic").expect("a response");
     }
-    crowded.clone().put(put("one more", 1)).await.expect("below the limit again");
-    let metrics = door.registry.render();
+    busy.clone().put(put("one more", 1)).await.expect("below the limit again");
+    let metrics = gateway.registry.render();
     assert!(metrics.contains("kvorum_gateway_limits_total{limit=\"calls\"} 1"), "{metrics}");
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn errors_have_etcd_codes_and_texts() {
-    let door = TestGateway::start(Limits::default()).await;
-    let channel = channel(&door).await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let channel = channel(&gateway).await;
     let mut kv = KvClient::new(channel.clone());
     for (key, code, text) in [
         ("", Code::InvalidArgument, "etcdserver: key is not provided"),
@@ -125,56 +125,56 @@ async fn errors_have_etcd_codes_and_texts() {
         ("fault:corrupt", Code::DataLoss, "etcdserver: corrupt cluster"),
         ("fault:broken", Code::Unknown, "100% broken: \u{e4}\n"),
     ] {
-        let refusal = kv.put(put(key, 0)).await.expect_err("an error");
-        assert_eq!(code_and_text(&refusal), (code, text), "{key}");
+        let error = kv.put(put(key, 0)).await.expect_err("an error");
+        assert_eq!(code_and_text(&error), (code, text), "{key}");
     }
 
-    let refusal = kv.put(put("k", 2 * 1024 * 1024)).await.expect_err("too large");
+    let error = kv.put(put("k", 2 * 1024 * 1024)).await.expect_err("too large");
     let text = "grpc: received message larger than max (2097160 vs. 2097152)";
-    assert_eq!(code_and_text(&refusal), (Code::ResourceExhausted, text));
+    assert_eq!(code_and_text(&error), (Code::ResourceExhausted, text));
     kv.put(put("k", 2 * 1024 * 1024 - 8)).await.expect("within the limit");
 
-    let refusal =
+    let error =
         AuthClient::new(channel).auth_enable(pb::AuthEnableRequest {}).await.expect_err("not supported");
-    assert_eq!(code_and_text(&refusal), (Code::Unimplemented, "kvorum: not supported"));
-    door.stop().await;
+    assert_eq!(code_and_text(&error), (Code::Unimplemented, "kvorum: not supported"));
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn metadata_is_checked_before_calling_member() {
-    let door = TestGateway::start(Limits::default()).await;
-    let mut kv = KvClient::new(channel(&door).await);
+    let gateway = TestGateway::start(Limits::default()).await;
+    let mut kv = KvClient::new(channel(&gateway).await);
     let with = |name: &'static str, value: &'static str| {
         let mut request = Request::new(put("k", 1));
         request.metadata_mut().insert(name, MetadataValue::from_static(value));
         request
     };
     kv.put(with("hasleader", "true")).await.expect("there is a leader");
-    *door.fake.leader.lock() = MemberId(0);
-    let refusal = kv.put(with("hasleader", "true")).await.expect_err("there is no leader");
-    assert_eq!(code_and_text(&refusal), (Code::Unavailable, "etcdserver: no leader"));
+    *gateway.fake.leader.lock() = MemberId(0);
+    let error = kv.put(with("hasleader", "true")).await.expect_err("there is no leader");
+    assert_eq!(code_and_text(&error), (Code::Unavailable, "etcdserver: no leader"));
     kv.put(with("client-api-version", "3.5")).await.expect("any version is accepted");
-    assert_eq!(door.fake.take_calls().len(), 2);
+    assert_eq!(gateway.fake.take_calls().len(), 2);
 
     let mut request = Request::new(put("gate", 1));
     request.set_timeout(Duration::from_millis(20));
-    let refusal = kv.put(request).await.expect_err("the put never finishes");
-    assert!(matches!(refusal.code(), Code::DeadlineExceeded | Code::Cancelled), "{refusal}");
-    door.stop().await;
+    let error = kv.put(request).await.expect_err("the put never finishes");
+    assert!(matches!(error.code(), Code::DeadlineExceeded | Code::Cancelled), "{error}");
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn learner_serves_only_status_and_serializable_reads() {
-    let door = TestGateway::start(Limits::default()).await;
-    door.fake.learner.store(true, Ordering::Relaxed);
-    let channel = channel(&door).await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    gateway.fake.learner.store(true, Ordering::Relaxed);
+    let channel = channel(&gateway).await;
     let (mut kv, mut maintenance) = (KvClient::new(channel.clone()), MaintenanceClient::new(channel.clone()));
     let range = |serializable| pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };
     kv.range(range(true)).await.expect("serializable reads are supported");
     let status = maintenance.status(pb::StatusRequest {}).await.expect("a response");
     assert!(status.into_inner().is_learner);
     let mut cluster = ClusterClient::new(channel);
-    for refusal in [
+    for error in [
         kv.range(range(false)).await.err(),
         kv.put(put("k", 1)).await.err(),
         kv.txn(pb::TxnRequest::default()).await.err(),
@@ -184,21 +184,21 @@ async fn learner_serves_only_status_and_serializable_reads() {
         cluster.member_list(pb::MemberListRequest::default()).await.err(),
         cluster.member_add(pb::MemberAddRequest::default()).await.err(),
     ] {
-        let refusal = refusal.expect("an error");
+        let error = error.expect("an error");
         let text = "etcdserver: rpc not supported for learner";
-        assert_eq!(code_and_text(&refusal), (Code::FailedPrecondition, text));
+        assert_eq!(code_and_text(&error), (Code::FailedPrecondition, text));
     }
-    assert_eq!(door.fake.take_calls().len(), 1);
-    door.stop().await;
+    assert_eq!(gateway.fake.take_calls().len(), 1);
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn calls_are_counted_in_grpc_metrics() {
-    let door = TestGateway::start(Limits::default()).await;
-    let mut kv = KvClient::new(channel(&door).await);
+    let gateway = TestGateway::start(Limits::default()).await;
+    let mut kv = KvClient::new(channel(&gateway).await);
     kv.put(put("k", 1)).await.expect("a response");
     kv.put(put("", 1)).await.expect_err("an empty key");
-    let metrics = door.registry.render();
+    let metrics = gateway.registry.render();
     let labels = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
     for line in [
         format!("grpc_server_started_total{{{labels}}} 2"),
@@ -214,16 +214,16 @@ async fn calls_are_counted_in_grpc_metrics() {
     ] {
         assert!(metrics.lines().any(|have| have == line), "{line} is missing in\n{metrics}");
     }
-    door.stop().await;
+    gateway.stop().await;
 }
 
 /// By default, h2 closes the connection after twenty canceled calls that were not accepted yet, with ENHANCE_YOUR_CALM
 /// for all other calls on it.
 #[tokio::test]
 async fn thousand_cancelled_calls_keep_connection_open() {
-    let door = TestGateway::start(Limits::default()).await;
-    let channel = channel(&door).await;
-    let mut innocent = KvClient::new(channel.clone());
+    let gateway = TestGateway::start(Limits::default()).await;
+    let channel = channel(&gateway).await;
+    let mut other = KvClient::new(channel.clone());
     for _ in 0..3 {
         let calls: Vec<_> = (0..1000)
             .map(|_| {
@@ -234,10 +234,10 @@ async fn thousand_cancelled_calls_keep_connection_open() {
         for (at, call) in calls.iter().enumerate() {
             call.abort();
             if at % 100 == 0 {
-                innocent.put(put("k", 1)).await.expect("the connection is open");
+                other.put(put("k", 1)).await.expect("the connection is open");
             }
         }
     }
-    innocent.put(put("k", 1)).await.expect("the connection is open");
-    door.stop().await;
+    other.put(put("k", 1)).await.expect("the connection is open");
+    gateway.stop().await;
 }

@@ -12,11 +12,11 @@ use gateway::Limits;
 
 /// Starts a request with a chunked body.
 async fn open_stream(
-    door: &TestGateway,
+    gateway: &TestGateway,
     path: &str,
     headers: &str,
 ) -> (OwnedWriteHalf, Lines<BufReader<OwnedReadHalf>>) {
-    let (read, mut write) = TcpStream::into_split(door.connect().await);
+    let (read, mut write) = TcpStream::into_split(gateway.connect().await);
     let head =
         format!("POST {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Transfer-Encoding: chunked\r\n\r\n");
     write.write_all(head.as_bytes()).await.expect("sent");
@@ -43,9 +43,9 @@ const HEADER: &str = r#""header":{"cluster_id":"193","member_id":"2","revision":
 
 #[tokio::test]
 async fn json_watch_runs_until_client_disconnects() {
-    let door = TestGateway::start(Limits::default()).await;
+    let gateway = TestGateway::start(Limits::default()).await;
     let metadata = "Grpc-Metadata-hasleader: true\r\nAuthorization: somebody\r\n";
-    let (mut write, mut lines) = open_stream(&door, "/v3alpha/watch", metadata).await;
+    let (mut write, mut lines) = open_stream(&gateway, "/v3alpha/watch", metadata).await;
     // "event" in base64, split into two chunks.
     send_chunk(&mut write, r#"{"create_request":{"key":"ZXZl"#).await;
     send_chunk(&mut write, r#"bnQ=","watch_id":"3"}} {"progress_request":{}}"#).await;
@@ -62,23 +62,23 @@ async fn json_watch_runs_until_client_disconnects() {
         next_response(&mut lines).await,
         format!(r#"{{"result":{{{HEADER},"watch_id":"3","canceled":true}}}}"#)
     );
-    assert!(door.fake.take_calls().contains(&"watch with a leader".to_owned()));
-    assert_eq!(door.fake.streams.load(Ordering::Relaxed), 1);
+    assert!(gateway.fake.take_calls().contains(&"watch with a leader".to_owned()));
+    assert_eq!(gateway.fake.streams.load(Ordering::Relaxed), 1);
     drop((write, lines));
-    while door.fake.streams.load(Ordering::Relaxed) > 0 {
+    while gateway.fake.streams.load(Ordering::Relaxed) > 0 {
         tokio::task::yield_now().await;
     }
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn watch_outlives_request_body_and_ends_at_shutdown() {
-    let door = TestGateway::start(Limits::default()).await;
-    let (mut write, mut lines) = open_stream(&door, "/v3/watch", "").await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let (mut write, mut lines) = open_stream(&gateway, "/v3/watch", "").await;
     send_chunk(&mut write, r#"{"create_request":{"key":"YQ=="}}"#).await;
     write.write_all(b"0\r\n\r\n").await.expect("sent");
     assert!(next_response(&mut lines).await.contains(r#""created":true"#));
-    let closing = tokio::spawn(door.stop());
+    let closing = tokio::spawn(gateway.stop());
     let stopped = r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: server stopped","http_status":"Service Unavailable","code":14}}"#;
     assert_eq!(next_response(&mut lines).await, stopped);
     closing.await.expect("closed");
@@ -86,14 +86,14 @@ async fn watch_outlives_request_body_and_ends_at_shutdown() {
 
 #[tokio::test]
 async fn watch_with_ended_request_body_ends_on_disconnect() {
-    let door = TestGateway::start(Limits::default()).await;
-    let (mut write, mut lines) = open_stream(&door, "/v3/watch", "").await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let (mut write, mut lines) = open_stream(&gateway, "/v3/watch", "").await;
     send_chunk(&mut write, r#"{"create_request":{"key":"YQ=="}}"#).await;
     write.write_all(b"0\r\n\r\n").await.expect("sent");
     assert!(next_response(&mut lines).await.contains(r#""created":true"#));
     drop((write, lines));
-    while door.fake.streams.load(Ordering::Relaxed) > 0 {
+    while gateway.fake.streams.load(Ordering::Relaxed) > 0 {
         tokio::task::yield_now().await;
     }
-    door.stop().await;
+    gateway.stop().await;
 }

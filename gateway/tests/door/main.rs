@@ -69,15 +69,15 @@ impl TestGateway {
 
 #[tokio::test]
 async fn token_reaches_member_with_and_without_bearer() {
-    let door = TestGateway::start(Limits::default()).await;
-    door.fake.auth_enabled.store(true, std::sync::atomic::Ordering::Relaxed);
+    let gateway = TestGateway::start(Limits::default()).await;
+    gateway.fake.auth_enabled.store(true, std::sync::atomic::Ordering::Relaxed);
     for header in ["Authorization: abc", "Authorization: Bearer abc", "Grpc-Metadata-Token: abc"] {
         let body = r#"{"key":"YQ=="}"#;
         let head = format!("POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{header}\r\n");
         let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-        door.send_raw(request.as_bytes()).await;
-        let seen = door.fake.take_calls();
+        gateway.send_raw(request.as_bytes()).await;
+        let seen = gateway.fake.take_calls();
         assert_eq!(seen.first().map(String::as_str), Some("called with abc"), "{header}: {seen:?}");
     }
-    door.stop().await;
+    gateway.stop().await;
 }

@@ -18,11 +18,14 @@ const LARGE_RANGE: &[u8] =
 const RESPONSE_END: &str = r#""count":"12"}"#;
 
 /// Waits until a series has this value.
-async fn wait_for_metric(door: &TestGateway, series: &str, value: usize) {
+async fn wait_for_metric(gateway: &TestGateway, series: &str, value: usize) {
     let line = format!("\n{series} {value}\n");
     let reached = async {
-        while !door.send_raw(b"GET /metrics HTTP/1.1\r\nConnection: close\r\n\r\n").await.contains("200 OK")
-            || !door.registry.render().contains(&line)
+        while !gateway
+            .send_raw(b"GET /metrics HTTP/1.1\r\nConnection: close\r\n\r\n")
+            .await
+            .contains("200 OK")
+            || !gateway.registry.render().contains(&line)
         {
             tokio::task::yield_now().await;
         }
@@ -37,10 +40,10 @@ async fn read_response(stream: &mut TcpStream) -> String {
 }
 
 /// Sends the first `bytes` of a large put.
-async fn begin_upload(door: &TestGateway, bytes: usize) -> TcpStream {
+async fn begin_upload(gateway: &TestGateway, bytes: usize) -> TcpStream {
     let head =
         format!("POST /v3/kv/put HTTP/1.1\r\nContent-Length: {UPLOAD_BYTES}\r\nConnection: close\r\n\r\n");
-    let mut stream = door.connect().await;
+    let mut stream = gateway.connect().await;
     stream.write_all(&[head.as_bytes(), &vec![b' '; bytes]].concat()).await.expect("sent");
     stream
 }
@@ -62,64 +65,64 @@ fn limits_for_one_upload() -> Limits {
 
 #[tokio::test]
 async fn uploads_wait_for_memory_and_content_length_reserves_none() {
-    let door =
+    let gateway =
         TestGateway::start(Limits { arriving_patience: Duration::from_mins(5), ..limits_for_one_upload() })
             .await;
-    let announced = begin_upload(&door, 1000).await;
+    let announced = begin_upload(&gateway, 1000).await;
     let mut uploads = Vec::new();
     for waiting in 0..3 {
-        uploads.push(begin_upload(&door, BEGINNING_BYTES).await);
-        wait_for_metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
-        wait_for_metric(&door, r#"kvorum_queue_length{queue="uploads"}"#, waiting).await;
+        uploads.push(begin_upload(&gateway, BEGINNING_BYTES).await);
+        wait_for_metric(&gateway, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
+        wait_for_metric(&gateway, r#"kvorum_queue_length{queue="uploads"}"#, waiting).await;
     }
     for upload in uploads {
         finish_upload(upload).await;
     }
-    wait_for_metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, 0).await;
+    wait_for_metric(&gateway, r#"kvorum_queue_used{queue="uploads"}"#, 0).await;
     drop(announced);
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn stalled_upload_is_aborted_when_another_waits() {
-    let door =
+    let gateway =
         TestGateway::start(Limits { arriving_patience: Duration::ZERO, ..limits_for_one_upload() }).await;
-    let mut stalled = begin_upload(&door, BEGINNING_BYTES).await;
-    wait_for_metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
-    finish_upload(begin_upload(&door, BEGINNING_BYTES).await).await;
+    let mut stalled = begin_upload(&gateway, BEGINNING_BYTES).await;
+    wait_for_metric(&gateway, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
+    finish_upload(begin_upload(&gateway, BEGINNING_BYTES).await).await;
     let answer = read_response(&mut stalled).await;
     assert!(answer.starts_with("HTTP/1.1 429 ") && answer.contains("too many requests"), "{answer}");
-    wait_for_metric(&door, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
-    door.stop().await;
+    wait_for_metric(&gateway, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn upload_is_refused_when_queue_is_full() {
-    // The queue has room for one and a half times this.
-    let door = TestGateway::start(Limits {
+    // The queue has capacity for one and a half times this.
+    let gateway = TestGateway::start(Limits {
         connection_window_bytes: UPLOAD_BYTES as u32,
         ..limits_for_one_upload()
     })
     .await;
-    let first = begin_upload(&door, BEGINNING_BYTES).await;
-    wait_for_metric(&door, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
-    let second = begin_upload(&door, BEGINNING_BYTES).await;
-    wait_for_metric(&door, r#"kvorum_queue_length{queue="uploads"}"#, 1).await;
-    let answer = read_response(&mut begin_upload(&door, BEGINNING_BYTES).await).await;
+    let first = begin_upload(&gateway, BEGINNING_BYTES).await;
+    wait_for_metric(&gateway, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
+    let second = begin_upload(&gateway, BEGINNING_BYTES).await;
+    wait_for_metric(&gateway, r#"kvorum_queue_length{queue="uploads"}"#, 1).await;
+    let answer = read_response(&mut begin_upload(&gateway, BEGINNING_BYTES).await).await;
     assert!(
         answer.starts_with("HTTP/1.1 429 ") && answer.contains("etcdserver: too many requests"),
         "{answer}"
     );
-    wait_for_metric(&door, r#"kvorum_gateway_limits_total{limit="arriving-bytes"}"#, 1).await;
+    wait_for_metric(&gateway, r#"kvorum_gateway_limits_total{limit="arriving-bytes"}"#, 1).await;
     finish_upload(first).await;
     finish_upload(second).await;
-    assert_eq!(door.fake.take_calls().len(), 2, "the refused one was not executed");
-    door.stop().await;
+    assert_eq!(gateway.fake.take_calls().len(), 2, "the refused one was not executed");
+    gateway.stop().await;
 }
 
 /// Asks for a large response, and reads only its status.
-async fn stalled_reader(door: &TestGateway) -> TcpStream {
-    let mut stream = door.connect().await;
+async fn stalled_reader(gateway: &TestGateway) -> TcpStream {
+    let mut stream = gateway.connect().await;
     stream.write_all(LARGE_RANGE).await.expect("sent");
     let mut head = [0; 12];
     stream.read_exact(&mut head).await.expect("an answer");
@@ -131,28 +134,28 @@ async fn stalled_reader(door: &TestGateway) -> TcpStream {
 async fn stalled_response_is_truncated_when_another_waits() {
     let limits =
         Limits { leaving_bytes_max: 30 << 20, leaving_patience: Duration::ZERO, ..Limits::default() };
-    let door = TestGateway::start(limits).await;
-    let mut stalled = stalled_reader(&door).await;
-    assert!(door.send_raw(LARGE_RANGE).await.ends_with(RESPONSE_END));
+    let gateway = TestGateway::start(limits).await;
+    let mut stalled = stalled_reader(&gateway).await;
+    assert!(gateway.send_raw(LARGE_RANGE).await.ends_with(RESPONSE_END));
     let cut = read_response(&mut stalled).await;
     assert!(cut.len() < 16 << 20 && !cut.ends_with(RESPONSE_END), "{} bytes", cut.len());
-    wait_for_metric(&door, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
-    door.stop().await;
+    wait_for_metric(&gateway, r#"kvorum_gateway_limits_total{limit="gave-way"}"#, 1).await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn response_holds_memory_until_client_has_read_it() {
     let limits =
         Limits { leaving_bytes_max: 30 << 20, leaving_patience: Duration::from_mins(5), ..Limits::default() };
-    let door = TestGateway::start(limits).await;
-    let mut stalled = stalled_reader(&door).await;
-    let mut waiting = door.connect().await;
+    let gateway = TestGateway::start(limits).await;
+    let mut stalled = stalled_reader(&gateway).await;
+    let mut waiting = gateway.connect().await;
     waiting.write_all(LARGE_RANGE).await.expect("sent");
-    wait_for_metric(&door, r#"kvorum_queue_length{queue="large-responses"}"#, 1).await;
+    wait_for_metric(&gateway, r#"kvorum_queue_length{queue="large-responses"}"#, 1).await;
     for stream in [&mut stalled, &mut waiting] {
         let answer = read_response(stream).await;
         assert!(answer.len() > 16 << 20 && answer.ends_with(RESPONSE_END), "{} bytes", answer.len());
     }
-    wait_for_metric(&door, r#"kvorum_queue_used{queue="large-responses"}"#, 0).await;
-    door.stop().await;
+    wait_for_metric(&gateway, r#"kvorum_queue_used{queue="large-responses"}"#, 0).await;
+    gateway.stop().await;
 }

@@ -63,47 +63,50 @@ fn events(id: i64, count: usize, bytes: usize, fragment: bool) -> WatchReply {
 
 #[tokio::test]
 async fn watch_requests_reach_member_and_get_responses() {
-    let door = TestGateway::start(Limits::default()).await;
-    let mut client = WatchClient::new(channel(&door).await);
-    let (asks, mut answers) = open_watch(&mut client).await;
-    asks.send(watch_request(create("event"))).await.expect("sent");
+    let gateway = TestGateway::start(Limits::default()).await;
+    let mut client = WatchClient::new(channel(&gateway).await);
+    let (requests, mut answers) = open_watch(&mut client).await;
+    requests.send(watch_request(create("event"))).await.expect("sent");
     assert_eq!(
         next_message(&mut answers).await,
         pb::WatchResponse { header: header(), created: true, ..Default::default() }
     );
-    let told = next_message(&mut answers).await;
-    let kinds: Vec<i32> = told.events.iter().map(|event| event.r#type).collect();
-    assert_eq!((told.watch_id, kinds), (0, vec![0, 1]));
-    assert_eq!(told.events[1].prev_kv.as_ref().map(|kv| kv.value.as_ref()), Some(&b"bar"[..]));
-    asks.send(watch_request(pb::WatchCreateRequest {
-        range_end: "\0".into(),
-        start_revision: 9,
-        progress_notify: true,
-        filters: vec![1, 0, 77],
-        prev_kv: true,
-        watch_id: -4,
-        fragment: true,
-        ..create("")
-    }))
-    .await
-    .expect("sent");
+    let response = next_message(&mut answers).await;
+    let kinds: Vec<i32> = response.events.iter().map(|event| event.r#type).collect();
+    assert_eq!((response.watch_id, kinds), (0, vec![0, 1]));
+    assert_eq!(response.events[1].prev_kv.as_ref().map(|kv| kv.value.as_ref()), Some(&b"bar"[..]));
+    requests
+        .send(watch_request(pb::WatchCreateRequest {
+            range_end: "\0".into(),
+            start_revision: 9,
+            progress_notify: true,
+            filters: vec![1, 0, 77],
+            prev_kv: true,
+            watch_id: -4,
+            fragment: true,
+            ..create("")
+        }))
+        .await
+        .expect("sent");
     assert_eq!(next_message(&mut answers).await.watch_id, -4);
-    asks.send(watch_request(pb::WatchCreateRequest { range_end: "a".into(), ..create("b") }))
+    requests
+        .send(watch_request(pb::WatchCreateRequest { range_end: "a".into(), ..create("b") }))
         .await
         .expect("sent");
     let refused = next_message(&mut answers).await;
     assert_eq!((refused.watch_id, refused.created, refused.canceled), (-1, true, true));
     assert_eq!(refused.cancel_reason, "mvcc: watcher range is empty");
-    asks.send(watch_request(pb::WatchCreateRequest { start_revision: 1, ..create("a") }))
+    requests
+        .send(watch_request(pb::WatchCreateRequest { start_revision: 1, ..create("a") }))
         .await
         .expect("sent");
     assert!(next_message(&mut answers).await.created);
     let canceled = next_message(&mut answers).await;
     assert_eq!((canceled.canceled, canceled.compact_revision), (true, 5));
     // A client that sends no more requests still gets responses.
-    drop(asks);
+    drop(requests);
     assert_eq!(
-        door.fake.take_calls(),
+        gateway.fake.take_calls(),
         [
             r#"watch KeyRange { start: b"event", end: Single } start=None id=None flags=00000"#,
             r#"watch KeyRange { start: b"\0", end: Unbounded } start=Some(9) id=Some(-4) flags=11111"#,
@@ -111,9 +114,9 @@ async fn watch_requests_reach_member_and_get_responses() {
             r#"watch KeyRange { start: b"a", end: Single } start=Some(1) id=None flags=00000"#,
         ]
     );
-    door.stop().await;
-    let refusal = final_status(&mut answers).await;
-    assert_eq!(code_and_text(&refusal), (Code::Unavailable, "etcdserver: server stopped"));
+    gateway.stop().await;
+    let error = final_status(&mut answers).await;
+    assert_eq!(code_and_text(&error), (Code::Unavailable, "etcdserver: server stopped"));
 }
 
 #[allow(clippy::unnecessary_wraps, reason = "messages have their header in an Option")]
@@ -125,10 +128,10 @@ const MIB: usize = 1024 * 1024;
 
 #[tokio::test]
 async fn large_event_batches_are_split_or_fragmented_intact() {
-    let door = TestGateway::start(Limits::default()).await;
-    let mut client = WatchClient::new(channel(&door).await).max_decoding_message_size(usize::MAX);
+    let gateway = TestGateway::start(Limits::default()).await;
+    let mut client = WatchClient::new(channel(&gateway).await).max_decoding_message_size(usize::MAX);
     let (feed, fed) = mpsc::channel(16);
-    *door.fake.watch_replies.lock() = Some(fed);
+    *gateway.fake.watch_replies.lock() = Some(fed);
     let (_asks, mut answers) = open_watch(&mut client).await;
     for (count, bytes, fragment, expect) in [
         (1, 0, false, &[1][..]),
@@ -158,17 +161,17 @@ async fn large_event_batches_are_split_or_fragmented_intact() {
     let body = WatchBody::Events { events: one_revision, fragment: false };
     feed.send(Ok(WatchReply { header: HEADER, id: WatchId(1), body })).await.expect("sent");
     assert_eq!(next_message(&mut answers).await.events.len(), 3);
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn revisions_larger_than_the_backlog_reach_all_streams_of_a_connection() {
-    let door = TestGateway::start(Limits { backlog_bytes_max: 4 * MIB, ..Limits::default() }).await;
-    let mut client = WatchClient::new(channel(&door).await).max_decoding_message_size(usize::MAX);
+    let gateway = TestGateway::start(Limits { backlog_bytes_max: 4 * MIB, ..Limits::default() }).await;
+    let mut client = WatchClient::new(channel(&gateway).await).max_decoding_message_size(usize::MAX);
     let mut streams = Vec::new();
     for _ in 0..4 {
         let (feed, fed) = mpsc::channel(1);
-        *door.fake.watch_replies.lock() = Some(fed);
+        *gateway.fake.watch_replies.lock() = Some(fed);
         streams.push((feed, open_watch(&mut client).await));
     }
     let mut readers = tokio::task::JoinSet::new();
@@ -179,15 +182,15 @@ async fn revisions_larger_than_the_backlog_reach_all_streams_of_a_connection() {
         readers.spawn(async move { (next_message(&mut answers).await.events.len(), feed) });
     }
     assert!(readers.join_all().await.iter().all(|(count, _)| *count == 8000));
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn stalled_client_blocks_only_its_own_stream() {
-    let door = TestGateway::start(Limits::default()).await;
-    let channel = channel(&door).await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let channel = channel(&gateway).await;
     let (feed, fed) = mpsc::channel(1);
-    *door.fake.watch_replies.lock() = Some(fed);
+    *gateway.fake.watch_replies.lock() = Some(fed);
     let mut client = WatchClient::new(channel.clone());
     let (_asks, mut answers) = open_watch(&mut client).await;
     // Windows and buffers take some of the data; then the member's stream is not polled any more.
@@ -206,22 +209,22 @@ async fn stalled_client_blocks_only_its_own_stream() {
     for _ in 0..sent {
         assert_eq!(next_message(&mut answers).await.events.len(), 100);
     }
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn client_disconnect_ends_its_watches() {
-    let door = TestGateway::start(Limits::default()).await;
-    let mut client = WatchClient::new(channel(&door).await);
-    let (asks, mut answers) = open_watch(&mut client).await;
-    asks.send(watch_request(create("k"))).await.expect("sent");
+    let gateway = TestGateway::start(Limits::default()).await;
+    let mut client = WatchClient::new(channel(&gateway).await);
+    let (requests, mut answers) = open_watch(&mut client).await;
+    requests.send(watch_request(create("k"))).await.expect("sent");
     next_message(&mut answers).await;
-    assert_eq!(door.fake.streams.load(Ordering::Relaxed), 1);
-    drop((asks, answers));
-    while door.fake.streams.load(Ordering::Relaxed) > 0 {
+    assert_eq!(gateway.fake.streams.load(Ordering::Relaxed), 1);
+    drop((requests, answers));
+    while gateway.fake.streams.load(Ordering::Relaxed) > 0 {
         tokio::task::yield_now().await;
     }
-    let metrics = door.registry.render();
+    let metrics = gateway.registry.render();
     let labels = "grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"";
     for line in [
         format!("grpc_server_started_total{{{labels}}} 1"),
@@ -232,17 +235,17 @@ async fn client_disconnect_ends_its_watches() {
     ] {
         assert!(metrics.lines().any(|have| have == line), "{line} is missing in\n{metrics}");
     }
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn streams_end_on_leader_loss_timeout_or_oversized_request() {
-    let door = TestGateway::start(Limits::default()).await;
-    let mut client = WatchClient::new(channel(&door).await);
+    let gateway = TestGateway::start(Limits::default()).await;
+    let mut client = WatchClient::new(channel(&gateway).await);
     let (feed, fed) = mpsc::channel(1);
-    *door.fake.watch_replies.lock() = Some(fed);
-    let (asks, mut answers) = open_watch(&mut client).await;
-    asks.send(watch_request(create("k"))).await.expect("sent");
+    *gateway.fake.watch_replies.lock() = Some(fed);
+    let (requests, mut answers) = open_watch(&mut client).await;
+    requests.send(watch_request(create("k"))).await.expect("sent");
     next_message(&mut answers).await;
     feed.send(Err(ApiError::NoLeader)).await.expect("sent");
     assert_eq!(
@@ -250,19 +253,19 @@ async fn streams_end_on_leader_loss_timeout_or_oversized_request() {
         (Code::Unavailable, "etcdserver: no leader")
     );
 
-    let (asks, mut answers) = open_watch(&mut client).await;
-    asks.send(watch_request(create(&"k".repeat(2 * 1024 * 1024)))).await.expect("sent");
-    let refusal = final_status(&mut answers).await;
+    let (requests, mut answers) = open_watch(&mut client).await;
+    requests.send(watch_request(create(&"k".repeat(2 * 1024 * 1024)))).await.expect("sent");
+    let error = final_status(&mut answers).await;
     let text = "grpc: received message larger than max (2097162 vs. 2097152)";
-    assert_eq!(code_and_text(&refusal), (Code::ResourceExhausted, text));
+    assert_eq!(code_and_text(&error), (Code::ResourceExhausted, text));
 
     let mut request = Request::new(tokio_stream::pending::<pb::WatchRequest>());
     request.set_timeout(Duration::from_millis(50));
-    let refusal = match client.watch(request).await {
+    let error = match client.watch(request).await {
         Ok(answers) => final_status(&mut answers.into_inner()).await,
-        Err(refusal) => refusal,
+        Err(error) => error,
     };
-    assert!(matches!(refusal.code(), Code::DeadlineExceeded | Code::Cancelled), "{refusal}");
+    assert!(matches!(error.code(), Code::DeadlineExceeded | Code::Cancelled), "{error}");
 
     let with_leader = || {
         let mut request = Request::new(tokio_stream::pending::<pb::WatchRequest>());
@@ -270,17 +273,17 @@ async fn streams_end_on_leader_loss_timeout_or_oversized_request() {
         request
     };
     client.watch(with_leader()).await.expect("there is a leader");
-    assert!(door.fake.take_calls().contains(&"watch with a leader".to_owned()));
-    *door.fake.leader.lock() = MemberId(0);
-    let refusal = client.watch(with_leader()).await.expect_err("there is no leader");
-    assert_eq!(code_and_text(&refusal), (Code::Unavailable, "etcdserver: no leader"));
-    door.stop().await;
+    assert!(gateway.fake.take_calls().contains(&"watch with a leader".to_owned()));
+    *gateway.fake.leader.lock() = MemberId(0);
+    let error = client.watch(with_leader()).await.expect_err("there is no leader");
+    assert_eq!(code_and_text(&error), (Code::Unavailable, "etcdserver: no leader"));
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn keep_alives_are_batched_and_answered_in_order() {
-    let door = TestGateway::start(Limits::default()).await;
-    let mut client = LeaseClient::new(channel(&door).await);
+    let gateway = TestGateway::start(Limits::default()).await;
+    let mut client = LeaseClient::new(channel(&gateway).await);
     let ids = [1, 404, 1, 7];
     let requests = tokio_stream::iter(ids.map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut answers = client.lease_keep_alive(requests).await.expect("a response").into_inner();
@@ -293,18 +296,18 @@ async fn keep_alives_are_batched_and_answered_in_order() {
     }
     assert_eq!(answers.message().await.expect("no error"), None);
     // Requests that arrive together are forwarded together, which depends on the network.
-    let calls = door.fake.take_calls();
+    let calls = gateway.fake.take_calls();
     assert!(
         calls.len() <= 4 && calls.iter().flat_map(|call| call.matches("LeaseId")).count() == 4,
         "{calls:?}"
     );
     let (feed, fed) = mpsc::channel(1);
-    *door.fake.watch_replies.lock() = Some(fed);
-    let (asks, requests) = mpsc::channel(1);
+    *gateway.fake.watch_replies.lock() = Some(fed);
+    let (sender, requests) = mpsc::channel(1);
     let mut request = Request::new(ReceiverStream::new(requests));
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     let mut answers = client.lease_keep_alive(request).await.expect("there is a leader").into_inner();
-    asks.send(pb::LeaseKeepAliveRequest { id: 1 }).await.expect("sent");
+    sender.send(pb::LeaseKeepAliveRequest { id: 1 }).await.expect("sent");
     assert_eq!(next_message(&mut answers).await.ttl, 10);
     feed.send(Err(ApiError::NoLeader)).await.expect("sent");
     assert_eq!(
@@ -313,34 +316,34 @@ async fn keep_alives_are_batched_and_answered_in_order() {
     );
 
     let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 500 }]);
-    let refusal = match client.lease_keep_alive(requests).await {
+    let error = match client.lease_keep_alive(requests).await {
         Ok(answers) => final_status(&mut answers.into_inner()).await,
-        Err(refusal) => refusal,
+        Err(error) => error,
     };
-    assert_eq!(code_and_text(&refusal), (Code::Unavailable, "etcdserver: request timed out"));
-    door.stop().await;
+    assert_eq!(code_and_text(&error), (Code::Unavailable, "etcdserver: request timed out"));
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn denied_keep_alive_does_not_block_other_leases() {
-    let door = TestGateway::start(Limits::default()).await;
+    let gateway = TestGateway::start(Limits::default()).await;
     let requests = tokio_stream::iter([1, 403, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut leases = LeaseClient::new(channel(&door).await);
+    let mut leases = LeaseClient::new(channel(&gateway).await);
     let mut answers = leases.lease_keep_alive(requests).await.expect("a response").into_inner();
     for id in [1, 7] {
         assert_eq!(next_message(&mut answers).await.id, id);
     }
-    let refusal = final_status(&mut answers).await;
-    assert_eq!(code_and_text(&refusal), (Code::PermissionDenied, "etcdserver: permission denied"));
-    door.stop().await;
+    let error = final_status(&mut answers).await;
+    assert_eq!(code_and_text(&error), (Code::PermissionDenied, "etcdserver: permission denied"));
+    gateway.stop().await;
 }
 
 /// Without a leader, the keep-alives of thousands of leases accumulate.
 #[tokio::test]
 async fn queued_keep_alives_keep_connection_usable() {
     const COUNT: i64 = 40_000;
-    let door = TestGateway::start(Limits::default()).await;
-    let channel = channel(&door).await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let channel = channel(&gateway).await;
     // Each request gets a frame of its own.
     let requests = tokio_stream::iter(0..COUNT).then(|number| async move {
         tokio::task::yield_now().await;
@@ -348,25 +351,25 @@ async fn queued_keep_alives_keep_connection_usable() {
     });
     let mut leases = LeaseClient::new(channel.clone());
     let mut answers = leases.lease_keep_alive(requests).await.expect("a response").into_inner();
-    while door.fake.calls.lock().is_empty() {
+    while gateway.fake.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }
     // This needs the same connection.
     for _ in 0..100 {
         KvClient::new(channel.clone()).range(pb::RangeRequest::default()).await.expect_err("it has no key");
     }
-    door.fake.gate.add_permits(1);
+    gateway.fake.gate.add_permits(1);
     for number in 0..COUNT {
         assert_eq!(next_message(&mut answers).await.id, 600 + number);
     }
     assert_eq!(answers.message().await.expect("no error"), None);
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn snapshots_and_ranges_are_streamed_in_chunks() {
-    let door = TestGateway::start(Limits::default()).await;
-    let channel = channel(&door).await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let channel = channel(&gateway).await;
     let mut kv = KvClient::new(channel.clone());
     let range = |key: &str| pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     let mut parts = kv.range_stream(range("foo")).await.expect("a response").into_inner();
@@ -375,38 +378,38 @@ async fn snapshots_and_ranges_are_streamed_in_chunks() {
         assert_eq!((part.header, part.kvs.len(), part.more, part.count), (header(), 1, more, 2));
     }
     assert_eq!(parts.message().await.expect("no error"), None);
-    let refusal = kv.range_stream(range("fault:future")).await.expect_err("an error");
+    let error = kv.range_stream(range("fault:future")).await.expect_err("an error");
     let text = "etcdserver: mvcc: required revision is a future revision";
-    assert_eq!(code_and_text(&refusal), (Code::OutOfRange, text));
+    assert_eq!(code_and_text(&error), (Code::OutOfRange, text));
 
     // Learners support snapshots.
-    door.fake.learner.store(true, Ordering::Relaxed);
+    gateway.fake.learner.store(true, Ordering::Relaxed);
     let mut maintenance = MaintenanceClient::new(channel.clone());
-    let mut pieces = maintenance.snapshot(pb::SnapshotRequest {}).await.expect("a response").into_inner();
+    let mut chunks = maintenance.snapshot(pb::SnapshotRequest {}).await.expect("a response").into_inner();
     for (remaining, length) in [(100, 5), (32, 68), (0, 32)] {
-        let piece = next_message(&mut pieces).await;
-        assert_eq!((piece.remaining_bytes, piece.blob.as_ref()), (remaining, &vec![7; length][..]));
-        assert_eq!((piece.header, piece.version.as_str()), (None, "3.6.0"));
+        let chunk = next_message(&mut chunks).await;
+        assert_eq!((chunk.remaining_bytes, chunk.blob.as_ref()), (remaining, &vec![7; length][..]));
+        assert_eq!((chunk.header, chunk.version.as_str()), (None, "3.6.0"));
     }
-    assert_eq!(pieces.message().await.expect("no error"), None);
-    let refusal = WatchClient::new(channel).watch(tokio_stream::empty()).await;
+    assert_eq!(chunks.message().await.expect("no error"), None);
+    let error = WatchClient::new(channel).watch(tokio_stream::empty()).await;
     let text = "etcdserver: rpc not supported for learner";
-    assert_eq!(code_and_text(&refusal.expect_err("an error")), (Code::FailedPrecondition, text));
-    door.stop().await;
+    assert_eq!(code_and_text(&error.expect_err("an error")), (Code::FailedPrecondition, text));
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn grpc_health_and_reflection_services_respond() {
-    let door = TestGateway::start(Limits::default()).await;
-    let channel = channel(&door).await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let channel = channel(&gateway).await;
     let mut health = HealthClient::new(channel.clone());
     let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
     let status = health.check(of("")).await.expect("a response").into_inner().status();
     assert_eq!(status, ServingStatus::Serving);
-    let refusal = health.check(of("nobody")).await.expect_err("an unknown service");
-    assert_eq!(code_and_text(&refusal), (Code::NotFound, "unknown service"));
-    let mut told = health.watch(of("nobody")).await.expect("a response").into_inner();
-    assert_eq!(next_message(&mut told).await.status(), ServingStatus::ServiceUnknown);
+    let failure = health.check(of("nobody")).await.expect_err("an unknown service");
+    assert_eq!(code_and_text(&failure), (Code::NotFound, "unknown service"));
+    let mut response = health.watch(of("nobody")).await.expect("a response").into_inner();
+    assert_eq!(next_message(&mut response).await.status(), ServingStatus::ServiceUnknown);
 
     let mut reflection = ServerReflectionClient::new(channel);
     let question =
@@ -431,5 +434,5 @@ async fn grpc_health_and_reflection_services_respond() {
         panic!("no error")
     };
     assert_eq!(error.error_code, 5);
-    door.stop().await;
+    gateway.stop().await;
 }

@@ -21,8 +21,8 @@ struct WebSocketClient(BufReader<TcpStream>);
 
 impl WebSocketClient {
     /// Also returns the head of the response, in lowercase.
-    async fn open(door: &TestGateway, path: &str, headers: &str) -> (Self, String) {
-        let mut stream = door.connect().await;
+    async fn open(gateway: &TestGateway, path: &str, headers: &str) -> (Self, String) {
+        let mut stream = gateway.connect().await;
         let request = format!(
             "GET {path} HTTP/1.1\r\nHost: a\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\
              Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{headers}\r\n"
@@ -72,10 +72,10 @@ impl WebSocketClient {
 
 #[tokio::test]
 async fn watch_works_over_websocket() {
-    let door = TestGateway::start(Limits::default()).await;
-    door.fake.auth_enabled.store(true, Ordering::Relaxed);
+    let gateway = TestGateway::start(Limits::default()).await;
+    gateway.fake.auth_enabled.store(true, Ordering::Relaxed);
     let (mut socket, head) =
-        WebSocketClient::open(&door, "/v3/watch", "Sec-WebSocket-Protocol: Bearer, abc\r\n").await;
+        WebSocketClient::open(&gateway, "/v3/watch", "Sec-WebSocket-Protocol: Bearer, abc\r\n").await;
     assert!(head.starts_with("http/1.1 101 "), "{head}");
     // The example of RFC 6455.
     assert!(head.contains("\r\nsec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo=\r\n"), "{head}");
@@ -89,37 +89,37 @@ async fn watch_works_over_websocket() {
     assert!(socket.next_message().await.1.contains(r#""events":["#));
     socket.send_frame(FIN | TEXT, r#"{"cancel_request":{"watch_id":3}}"#).await;
     assert!(socket.next_message().await.1.contains(r#""canceled":true"#));
-    let seen = door.fake.take_calls();
+    let seen = gateway.fake.take_calls();
     assert!(seen.contains(&"called with abc".to_owned()), "{seen:?}");
     socket.send_frame(FIN | CLOSE, "").await;
     assert_eq!(socket.next_message().await.0, CLOSE);
-    while door.fake.streams.load(Ordering::Relaxed) > 0 {
+    while gateway.fake.streams.load(Ordering::Relaxed) > 0 {
         tokio::task::yield_now().await;
     }
     drop(socket);
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn unary_call_closes_websocket_after_response() {
-    let door = TestGateway::start(Limits::default()).await;
-    let (mut socket, _) = WebSocketClient::open(&door, "/v3beta/kv/range", "").await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let (mut socket, _) = WebSocketClient::open(&gateway, "/v3beta/kv/range", "").await;
     socket.send_frame(FIN | TEXT, r#"{"key":"YQ=="}"#).await;
     let (kind, answer) = socket.next_message().await;
     assert!(kind == TEXT && answer.contains(r#""header":{"#), "{answer}");
     assert_eq!(socket.next_message().await, (CLOSE, "\u{3}\u{fffd}".to_owned()));
     socket.send_frame(FIN | CLOSE, "").await;
     socket.wait_closed().await;
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn shutdown_answers_running_call_and_ignores_further_requests() {
-    let door = TestGateway::start(Limits::default()).await;
-    let (mut socket, _) = WebSocketClient::open(&door, "/v3/kv/put", "").await;
+    let gateway = TestGateway::start(Limits::default()).await;
+    let (mut socket, _) = WebSocketClient::open(&gateway, "/v3/kv/put", "").await;
     // "gate" waits for a permit.
     socket.send_frame(FIN | TEXT, r#"{"key":"Z2F0ZQ=="}"#).await;
-    while door.fake.calls.lock().is_empty() {
+    while gateway.fake.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }
     for _ in 0..4 {
@@ -127,8 +127,8 @@ async fn shutdown_answers_running_call_and_ignores_further_requests() {
     }
     socket.send_frame(FIN | PING, "").await;
     assert_eq!(socket.next_message().await.0, PONG);
-    let fake = std::sync::Arc::clone(&door.fake);
-    let closing = tokio::spawn(door.stop());
+    let fake = std::sync::Arc::clone(&gateway.fake);
+    let closing = tokio::spawn(gateway.stop());
     tokio::task::yield_now().await;
     fake.gate.add_permits(1);
     assert!(socket.next_message().await.1.contains(r#""header":{"#));
@@ -139,9 +139,9 @@ async fn shutdown_answers_running_call_and_ignores_further_requests() {
 
 #[tokio::test]
 async fn reset_before_upgrade_frees_connection_slot() {
-    let door = TestGateway::start(Limits { connections_max: 1, ..Limits::default() }).await;
+    let gateway = TestGateway::start(Limits { connections_max: 1, ..Limits::default() }).await;
     for _ in 0..3 {
-        let mut stream = door.connect().await;
+        let mut stream = gateway.connect().await;
         let request = "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 1\r\n\
                        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
         stream.write_all(request.as_bytes()).await.expect("sent");
@@ -149,25 +149,25 @@ async fn reset_before_upgrade_frees_connection_slot() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         stream.set_zero_linger().expect("an open socket");
     }
-    let health = tokio::time::timeout(TIMEOUT, door.send_raw(b"GET /health HTTP/1.0\r\n\r\n"));
+    let health = tokio::time::timeout(TIMEOUT, gateway.send_raw(b"GET /health HTTP/1.0\r\n\r\n"));
     assert!(health.await.expect("the slot is free again").starts_with("HTTP/1.0 200 "));
-    door.stop().await;
+    gateway.stop().await;
 }
 
 #[tokio::test]
 async fn bad_handshake_and_malformed_frame_are_refused() {
-    let door = TestGateway::start(Limits::default()).await;
+    let gateway = TestGateway::start(Limits::default()).await;
     let old = "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, close\r\nUpgrade: websocket\r\n\
                Sec-WebSocket-Version: 8\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
-    let answer = door.send_raw(old.as_bytes()).await;
+    let answer = gateway.send_raw(old.as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("Sec-Websocket-Version: 13"), "{answer}");
-    let (mut socket, _) = WebSocketClient::open(&door, "/v3/watch", "").await;
+    let (mut socket, _) = WebSocketClient::open(&gateway, "/v3/watch", "").await;
     socket.send_frame(FIN, "a continuation of nothing").await;
     assert_eq!(socket.next_message().await, (CLOSE, "\u{3}\u{fffd}".to_owned()));
     drop(socket);
     // A client that has not asked for anything does not delay the shutdown.
-    let (mut socket, _) = WebSocketClient::open(&door, "/v3/watch", "").await;
-    let closing = tokio::spawn(door.stop());
+    let (mut socket, _) = WebSocketClient::open(&gateway, "/v3/watch", "").await;
+    let closing = tokio::spawn(gateway.stop());
     assert_eq!(socket.next_message().await.0, CLOSE);
     drop(socket);
     closing.await.expect("closed");

@@ -1,6 +1,6 @@
 //! Forwards a stream of keep-alives to one member after the other, without its client noticing.
 //!
-//! A member answers them in their order, and a second renewal does no harm. So the next member gets those that are open.
+//! A member answers them in their order, and a second renewal does no harm. So the next member gets the pending ones.
 //!
 //! INVARIANT: each request gets one response, in their order, unless the stream ends with an error.
 
@@ -27,7 +27,7 @@ use crate::grpc::upstream::{self, MessageReader, Reply, Upstream};
 use crate::members::Member;
 use crate::request_body::RequestBody;
 
-/// With this many requests open, no more are read.
+/// With this many requests pending, no more are read.
 const PENDING_MAX: usize = 4096;
 /// Responses that the client has not taken.
 const RESPONSES_MAX: usize = 64;
@@ -88,7 +88,7 @@ impl KeepAliveCall {
     /// Returns the trailers.
     async fn run(&self, mut requests: RequestReader) -> HeaderMap {
         'again: loop {
-            let (mut failures, mut refusal) = (Vec::new(), None);
+            let (mut failures, mut failure) = (Vec::new(), None);
             for member in self.upstream.members.candidates() {
                 let mut has_worked = false;
                 let (sender, receiver) = mpsc::channel(PENDING_MAX);
@@ -102,19 +102,19 @@ impl KeepAliveCall {
                     StreamEnd::End(trailers) => return trailers,
                     StreamEnd::Failover | StreamEnd::Failed(_) if has_worked => continue 'again,
                     StreamEnd::Failover => failures.push(format!("{}: it is not healthy", member.endpoint())),
-                    StreamEnd::Failed(error) if error.text == upstream::NO_LEADER => refusal = Some(error),
+                    StreamEnd::Failed(error) if error.text == upstream::NO_LEADER => failure = Some(error),
                     StreamEnd::Failed(error) => {
                         failures.push(format!("{}: {}", member.endpoint(), error.text));
                     }
                 }
             }
-            return wire::status_headers(&refusal.unwrap_or_else(|| upstream::unreachable_error(&failures)));
+            return wire::status_headers(&failure.unwrap_or_else(|| upstream::unreachable_error(&failures)));
         }
     }
 
-    /// Sends the open requests, and then the new ones. Returns the trailers when the client has ended the call.
+    /// Sends the pending requests, and then the new ones. Returns the trailers when the client has ended the call.
     async fn forward_requests(&self, requests: &mut RequestReader, member: FrameSender) -> HeaderMap {
-        // The channel has room for all that are open. If it is closed, the responses tell why.
+        // The channel has capacity for all pending requests. If it is closed, the responses tell why.
         let send =
             |id: i64| drop(member.try_send(Ok(Frame::data(encode_frame(&LeaseKeepAliveRequest { id })))));
         self.pending.lock().iter().copied().for_each(send);
@@ -156,9 +156,9 @@ impl KeepAliveCall {
             MessageReader::new(Reply { response, first: None }, self.upstream.config.reply_bytes_max);
         loop {
             // First, so that a response is not lost if this is canceled.
-            let Ok(place) = self.responses.reserve().await else { return StreamEnd::End(HeaderMap::new()) };
+            let Ok(permit) = self.responses.reserve().await else { return StreamEnd::End(HeaderMap::new()) };
             match messages.next().await {
-                Ok(message) => place.send(Ok(Frame::data(add_frame_prefix(&message)))),
+                Ok(message) => permit.send(Ok(Frame::data(add_frame_prefix(&message)))),
                 Err(error) if upstream::is_retryable(&error) => return StreamEnd::Failed(error),
                 Err(error) => {
                     return StreamEnd::End(messages.status().unwrap_or_else(|| wire::status_headers(&error)));

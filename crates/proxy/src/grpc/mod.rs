@@ -177,9 +177,9 @@ impl Handler {
             let reply = self.upstream.forward_stream(method, &headers, body::boxed(requests)).await?;
             return Ok(RelayBody::pass_through(reply));
         }
-        let kept = self.budget.read(requests, request_bytes_max.saturating_add(PREFIX_BYTES)).await;
+        let buffered = self.budget.read(requests, request_bytes_max.saturating_add(PREFIX_BYTES)).await;
         // Clients know these errors by their texts.
-        let kept = kept.map_err(|error| match error {
+        let buffered = buffered.map_err(|error| match error {
             ReadError::Incomplete => RpcError::new(Code::Canceled, error.to_string()),
             ReadError::TooMany => {
                 RpcError::new(Code::ResourceExhausted, api::ApiError::TooManyRequests.text())
@@ -190,7 +190,7 @@ impl Handler {
             }
         })?;
         let mut reader = Reader::new(request_bytes_max, encoding);
-        reader.push(kept.bytes.clone());
+        reader.push(buffered.bytes.clone());
         let mut message = reader
             .next()
             .map_err(|error| match error.code {

@@ -26,7 +26,7 @@ struct Connection {
     is_used: bool,
 }
 
-/// The place of a call on a connection.
+/// The slot of a call on a connection.
 #[derive(Clone, Default)]
 pub(super) struct StreamSlot(Arc<()>);
 
@@ -37,7 +37,7 @@ impl Connection {
 }
 
 impl Pool {
-    /// A place on the first connection that has one.
+    /// A slot on the first connection that has one.
     pub(super) fn take_slot(&self) -> Option<(SendRequest<Body>, StreamSlot)> {
         let mut connections = self.connections.lock();
         let free =
@@ -46,7 +46,7 @@ impl Pool {
         Some((free.sender.clone(), free.calls.clone()))
     }
 
-    /// Adds a connection, and returns a place on it.
+    /// Adds a connection, and returns a slot on it.
     pub(super) fn add(&self, sender: SendRequest<Body>) -> StreamSlot {
         let calls = StreamSlot::default();
         self.connections.lock().push(Connection { sender, calls: calls.clone(), is_used: true });

@@ -20,7 +20,7 @@ use crate::members::{Health, Member, PROBE_TIME_MAX, ProbeResult};
 
 pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Pool>>) -> ProbeResult {
     member.connections.close_unused();
-    // In time to tell why it has failed.
+    // Before the probe's timeout, so that the cause can be reported.
     let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
     upstream.connection(member).await.map_err(|reason| (Health::Unreachable, reason))?;
     let end = end.max(Instant::now() + PROBE_TIME_MAX / 2);

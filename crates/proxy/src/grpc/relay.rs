@@ -22,7 +22,7 @@ pub(super) struct RelayBody {
     first: Option<Frame<Bytes>>,
     /// `None` after the end.
     rest: Option<ResponseBody>,
-    /// Without it, the pieces are passed as they come.
+    /// Without it, the chunks are passed as they come.
     reader: Option<Reader>,
     rewrite: Option<RewriteFn>,
 }
@@ -73,8 +73,8 @@ impl RelayBody {
                 },
             };
             match (frame.into_data(), &mut self.reader) {
-                (Ok(piece), Some(reader)) => reader.push(piece),
-                (Ok(piece), None) => return Poll::Ready(Ok(Some(Frame::data(piece)))),
+                (Ok(chunk), Some(reader)) => reader.push(chunk),
+                (Ok(chunk), None) => return Poll::Ready(Ok(Some(Frame::data(chunk)))),
                 (Err(trailers), _) => {
                     self.rest = None;
                     return Poll::Ready(Ok(Some(trailers)));

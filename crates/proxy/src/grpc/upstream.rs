@@ -223,15 +223,15 @@ impl Upstream {
                 }
             };
             match reply.error() {
-                Some(refusal) if refusal.text == NO_LEADER => {
+                Some(error) if error.text == NO_LEADER => {
                     member.mark_failed(Health::NoLeader, NO_LEADER);
                     if adds_header {
                         attempts.insert(0, (member, false));
                         continue;
                     }
                 }
-                Some(refusal) if RETRY_ELSEWHERE.contains(&&*refusal.text) => {}
-                Some(refusal) if is_idempotent && refusal.code == Code::Unavailable => {}
+                Some(error) if RETRY_ELSEWHERE.contains(&&*error.text) => {}
+                Some(error) if is_idempotent && error.code == Code::Unavailable => {}
                 _ => return Ok(reply),
             }
             refused = Some(reply);
@@ -281,8 +281,8 @@ impl Upstream {
         wire::decode(tokio::time::timeout(time_max, asking).await.unwrap_or_else(late)?)
     }
 
-    /// Sends a request, and waits until it is known whether the member refuses it. While it connects, it leaves for a healthy
-    /// member that `is_untried`.
+    /// Sends a request, and waits until it is known whether the member refuses it. While it connects, it fails over to a
+    /// healthy member that `is_untried`.
     pub(super) async fn send_unary(
         &self,
         member: &Arc<Member<Pool>>,
@@ -379,7 +379,7 @@ impl Upstream {
         }
     }
 
-    /// A place on a connection, which is opened if there is none.
+    /// A slot on a connection, which is opened if there is none.
     pub(super) async fn connection(
         &self,
         member: &Member<Pool>,
@@ -449,7 +449,7 @@ impl MessageReader {
                     .map_err(|error| connection_lost(&stdx::error_chain(&error)))?,
             };
             match frame.map(Frame::into_data) {
-                Some(Ok(piece)) => self.reader.push(piece),
+                Some(Ok(chunk)) => self.reader.push(chunk),
                 end => {
                     self.reply.first = end.and_then(Result::err);
                     return Err(self

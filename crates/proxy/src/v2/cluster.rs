@@ -110,8 +110,8 @@ impl MemberRefresher {
         self.peer_urls.rotate_left(start);
         for url in self.peer_urls.clone() {
             let members = match transport::get_members(&url, self.tls.as_deref(), ANSWER_TIME_MAX).await {
-                Ok(census) if census.members.is_empty() => continue,
-                Ok(census) => census.members,
+                Ok(list) if list.members.is_empty() => continue,
+                Ok(list) => list.members,
                 Err(error) => {
                     failures.push(format!("{url}: {}", stdx::error_chain(&error)));
                     continue;

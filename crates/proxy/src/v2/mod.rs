@@ -137,8 +137,8 @@ impl Handler {
         request: Request<RequestBody>,
         address: Option<IpAddr>,
     ) -> Response<Body> {
-        if let Some(refusal) = self.upstream.reject_loop(request.headers()) {
-            return refusal;
+        if let Some(error) = self.upstream.reject_loop(request.headers()) {
+            return error;
         }
         let origin = self.cors.origin(&request);
         let empty = |status| body::text_response(status, "text/plain; charset=utf-8", "");
@@ -172,8 +172,8 @@ impl Handler {
     }
 
     async fn handle_metrics(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
-        if let Some(refusal) = self.upstream.reject_loop(request.headers()) {
-            return refusal;
+        if let Some(failure) = self.upstream.reject_loop(request.headers()) {
+            return failure;
         }
         match request.uri().path() {
             "/metrics" => body::own_metrics(&self.registry),
@@ -204,8 +204,8 @@ impl Handler {
         let methods = ["GET", "PUT", "POST", "DELETE", "HEAD"];
         let method = ("method", methods.into_iter().find(|name| head.method == *name).unwrap_or("other"));
         self.registry.counter("etcd_proxy_requests_total", "Requests by method.", &[method]).increment(1);
-        let kept = match self.budget.read(body, self.body_bytes_max).await {
-            Ok(kept) => kept,
+        let buffered = match self.budget.read(body, self.body_bytes_max).await {
+            Ok(buffered) => buffered,
             // Clients know a member's answer.
             Err(ReadError::TooLarge(..)) if head.uri.path().starts_with("/v2/keys") => {
                 let error = serde_json::json!({
@@ -226,7 +226,7 @@ impl Handler {
             method: head.method,
             target: head.uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")),
             headers: forwarded_headers(head.headers, address),
-            body: kept.bytes.clone(),
+            body: buffered.bytes.clone(),
         };
         match self.upstream.send(&outgoing).await {
             Ok(mut reply) => {

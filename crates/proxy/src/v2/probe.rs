@@ -28,7 +28,7 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<IdleConnectio
         }
     };
     let late = async {
-        // In time to tell why it has failed.
+        // Before the probe's timeout, so that the cause can be reported.
         let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
         sleep(VERSION_PROBE_DELAY).await;
         if let Ok(Ok(_)) = timeout_at(end, get(upstream, member, "/version")).await {

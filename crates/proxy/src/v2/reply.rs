@@ -1,4 +1,4 @@
-//! The body of a member's response, which fails instead of waiting for ever for a member that is lost.
+//! The body of a member's response, which fails instead of waiting forever for a member that is lost.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

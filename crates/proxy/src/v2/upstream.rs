@@ -1,7 +1,8 @@
 //! Sends an HTTP/1 request to the member that the proxy stays with, over connections that are kept for later requests.
 //!
 //! INVARIANT: only `GET` and `HEAD` go to another member after they may have been received.
-//! INVARIANT: a request marks its member only if it cannot connect, or comes back. Otherwise a client could move all others.
+//! INVARIANT: a request marks its member as failed only if it cannot connect, or loops. Otherwise one client could make
+//! all fail over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +29,9 @@ use crate::v2::timeout_stream::TimeoutStream;
 const IDLE_CONNECTIONS_MAX: usize = 128;
 /// An older unused connection is not used again. If the member closed it at that moment, a write would fail.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long a member that was left may still answer what cannot be repeated.
+/// After a failover, how long the old member may still answer requests that cannot be repeated.
 const GRACE_TIME: Duration = Duration::from_secs(1);
-/// Maximum number of times that a request leaves a member, and may return to it.
+/// Maximum number of times that a request fails over without giving up on its member.
 const FAILOVERS_MAX: usize = 3;
 
 pub(super) type IdleConnections = Mutex<Vec<(SendRequest<Full<Bytes>>, Instant)>>;
@@ -149,7 +150,7 @@ impl Upstream {
         Err(if failures.is_empty() { ForwardError::NoMembers } else { ForwardError::Unreachable(failures) })
     }
 
-    /// Returns when `member` was left, and has the health `limit` or a worse one after [`GRACE_TIME`].
+    /// Returns when a failover from `member` is due, and it has the health `limit` or a worse one after [`GRACE_TIME`].
     pub(super) async fn wait_until_lost(&self, member: &Member<IdleConnections>, limit: Health) {
         loop {
             self.members.wait_failover(member).await;
@@ -169,14 +170,14 @@ impl Upstream {
         self.attempt(member, outgoing, None).await
     }
 
-    /// With `failed`, it leaves `member` for a healthy one that is not among them.
+    /// With `failed`, it fails over from `member` to a healthy one that is not among them.
     async fn attempt(
         &self,
         member: &Arc<Member<IdleConnections>>,
         outgoing: &OutgoingRequest,
         failed: Option<&[Arc<Member<IdleConnections>>]>,
     ) -> Result<Response<Incoming>, AttemptError> {
-        let leave = async |is_final: bool| {
+        let shutdown = async |is_final: bool| {
             let Some(failed) = failed else { return std::future::pending().await };
             if is_final {
                 // Without a leader, the member ends the request itself.
@@ -200,14 +201,14 @@ impl Upstream {
                     opened = self.connect(member) => {
                         opened.map_err(|reason| AttemptError::Unsent(Health::Unreachable, reason))?
                     }
-                    error = leave(false) => return Err(error),
+                    error = shutdown(false) => return Err(error),
                 }
             };
             let request = self.build_request(member, outgoing);
             let sent = tokio::select! {
                 biased;
                 sent = sender.try_send_request(request) => sent,
-                error = leave(!outgoing.is_repeatable()) => return Err(error),
+                error = shutdown(!outgoing.is_repeatable()) => return Err(error),
             };
             let mut error = match sent {
                 Ok(response)

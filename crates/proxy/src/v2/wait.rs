@@ -92,15 +92,16 @@ impl ResumableWait {
                         if moved.is_some() {
                             break;
                         }
-                        // The others have forgotten the index of an old wait. It should still outlast an election.
+                        // The others no longer have the index of an old wait in their history. It should still outlast an
+                        // election.
                         must_stay = true;
                         continue;
                     }
                     () = &mut lost, if must_stay => None,
                 };
                 let Some(Ok(frame)) = frame else { break };
-                let piece = frame.into_data().unwrap_or_default();
-                for part in piece.split_inclusive(|byte| *byte == b'\n') {
+                let chunk = frame.into_data().unwrap_or_default();
+                for part in chunk.split_inclusive(|byte| *byte == b'\n') {
                     buffer.extend_from_slice(part);
                     if buffer.len() > EVENT_BYTES_MAX {
                         return Err("the event is too large".into());

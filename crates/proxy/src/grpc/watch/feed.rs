@@ -73,11 +73,11 @@ impl ReadyQueue {
         }
     }
 
-    fn push(&self, watch: usize, ringing: &mut WakeBatch) {
+    fn push(&self, watch: usize, wakes: &mut WakeBatch) {
         let mut state = self.0.lock();
         state.ready.push(watch);
-        if let (1, Some((waker, bell))) = (state.ready.len(), &state.waker) {
-            ringing.wake(waker.clone(), bell.as_ref());
+        if let (1, Some((waker, local_waker))) = (state.ready.len(), &state.waker) {
+            wakes.wake(waker.clone(), local_waker.as_ref());
         }
     }
 }
@@ -95,7 +95,7 @@ pub(super) enum EndReason {
 }
 
 pub(super) enum ReadResult {
-    /// An entry, and whether to read again. Otherwise, the inbox tells when.
+    /// An entry, and whether to read again. Otherwise, the ready queue tells when.
     Entry(Arc<Entry>, bool),
     /// Nothing for now, and whether that is because no member with a leader is reachable.
     Idle {
@@ -108,10 +108,10 @@ pub(super) enum ReadResult {
 
 pub(super) type FeedId = u64;
 
-/// What a feed tells its source.
+/// A notification from a feed to its source.
 pub(super) enum FeedChange {
     Added(Arc<WatchFeed>),
-    /// There is something to do. It is told again only after [`WatchFeed::take_demand`].
+    /// There is something to do. It is sent again only after [`WatchFeed::take_demand`].
     PendingWork(FeedId),
     /// The last reader has left.
     Abandoned(FeedId),
@@ -148,7 +148,7 @@ struct State {
     behind: usize,
     /// Creations that wait for a member's answer, oldest first.
     checks: Vec<oneshot::Sender<CreateResult>>,
-    /// The tickets of the last progress request, and of the last mark.
+    /// The tickets of the last progress request, and of the last progress reply.
     progress: u64,
     replied: u64,
     source: Option<mpsc::Sender<FeedChange>>,
@@ -160,7 +160,7 @@ struct State {
 }
 
 struct Subscriber {
-    inbox: Arc<ReadyQueue>,
+    ready_queue: Arc<ReadyQueue>,
     watch: usize,
     /// The number of the next entry.
     cursor: u64,
@@ -171,7 +171,7 @@ struct Subscriber {
 pub(super) struct PendingWork {
     pub(super) next: i64,
     pub(super) checks: usize,
-    /// The ticket of a mark that a reader waits for.
+    /// The ticket of a progress reply that a reader waits for.
     pub(super) progress: Option<u64>,
 }
 
@@ -195,7 +195,7 @@ impl State {
     }
 
     fn notify_source(&self, change: FeedChange) {
-        // The queue has room for all changes, and a source ends only after it has let go of its feeds.
+        // The queue has capacity for all changes, and a source ends only after it has detached its feeds.
         if let Some(source) = &self.source {
             drop(source.try_send(change));
         }
@@ -207,13 +207,13 @@ impl State {
         }
     }
 
-    fn append(&mut self, entry: Entry, totals: &FeedStats, ringing: &mut WakeBatch) {
+    fn append(&mut self, entry: Entry, totals: &FeedStats, wakes: &mut WakeBatch) {
         self.bytes += entry.bytes();
         self.written += entry.bytes() as u64;
         totals.bytes.fetch_add(entry.bytes(), Ordering::Relaxed);
         self.log.push_back((Arc::new(entry), self.written));
         self.behind = self.readers.len();
-        let lowest = self.notify_all(ringing);
+        let lowest = self.notify_all(wakes);
         while let Some(&(_, written)) = self.log.front() {
             let is_too_large = self.bytes > LOG_BYTES_MAX || totals.is_full();
             if self.first >= lowest && !(is_too_large && written <= self.read) {
@@ -239,12 +239,12 @@ impl State {
     }
 
     /// Returns the lowest cursor.
-    fn notify_all(&mut self, ringing: &mut WakeBatch) -> u64 {
+    fn notify_all(&mut self, wakes: &mut WakeBatch) -> u64 {
         let mut lowest = u64::MAX;
         for (_, reader) in &mut self.readers {
             lowest = lowest.min(reader.cursor);
             if !std::mem::replace(&mut reader.is_notified, true) {
-                reader.inbox.push(reader.watch, ringing);
+                reader.ready_queue.push(reader.watch, wakes);
             }
         }
         lowest
@@ -265,11 +265,11 @@ impl WatchFeed {
     }
 
     /// Adds a reader, if this feed can serve it from revision `from` on, or from now on if that is 0. The reader has to
-    /// read once before its inbox is used.
+    /// read once before its ready queue is used.
     pub(super) fn subscribe(
         self: &Arc<Self>,
         from: i64,
-        inbox: &Arc<ReadyQueue>,
+        ready_queue: &Arc<ReadyQueue>,
         watch: usize,
     ) -> Option<Subscription> {
         let mut state = self.state.lock();
@@ -282,8 +282,12 @@ impl WatchFeed {
             self.totals.shared_watches.increment(1);
         }
         let cursor = state.end_of_log();
-        let key =
-            state.readers.insert(Subscriber { inbox: Arc::clone(inbox), watch, cursor, is_notified: true });
+        let key = state.readers.insert(Subscriber {
+            ready_queue: Arc::clone(ready_queue),
+            watch,
+            cursor,
+            is_notified: true,
+        });
         Some(Subscription { feed: Arc::clone(self), key })
     }
 
@@ -301,7 +305,7 @@ impl WatchFeed {
         PendingWork { next: state.next, checks: state.checks.len(), progress }
     }
 
-    /// Whether its source may stop reading. It is then told when a reader has read.
+    /// Whether its source may stop reading. It is then notified when a reader has read.
     pub(super) fn can_wait(&self) -> bool {
         let mut state = self.state.lock();
         // The answer to a check comes behind the events.
@@ -328,22 +332,22 @@ impl WatchFeed {
     }
 
     /// Answers the oldest `count` checks.
-    pub(super) fn answer_checks(&self, count: usize, verdict: &CreateResult) {
+    pub(super) fn answer_checks(&self, count: usize, result: &CreateResult) {
         let mut state = self.state.lock();
-        let mut verdict = verdict.clone();
+        let mut result = result.clone();
         // A watch from now on starts after this revision. etcd sends an event before it shows its revision.
-        if let Ok(WatchResponse { header: Some(header), canceled: false, .. }) = &mut verdict {
+        if let Ok(WatchResponse { header: Some(header), canceled: false, .. }) = &mut result {
             header.revision = header.revision.max(state.next.saturating_sub(1));
         }
         let count = count.min(state.checks.len());
-        // A client may have left.
-        state.checks.drain(..count).for_each(|check| drop(check.send(verdict.clone())));
+        // A client may have disconnected.
+        state.checks.drain(..count).for_each(|check| drop(check.send(result.clone())));
     }
 
     /// Returns whether the feed is behind: it was paused already, or reads a long history.
     pub(super) fn push(&self, entry: Entry, header: ResponseHeader) -> bool {
         // Declared first, so that the last tasks are woken after the lock is released.
-        let mut ringing = WakeBatch::default();
+        let mut wakes = WakeBatch::default();
         let mut state = self.state.lock();
         let was_paused = state.is_paused(&self.totals);
         match &entry {
@@ -359,20 +363,20 @@ impl WatchFeed {
                 (state.next, state.history_bytes) = (state.next.max(header.revision + 1), 0);
             }
             // etcd before 3.4.25 and 3.5.8 answers a request before it has sent the events. So only the readers that have
-            // asked rely on a mark, and only after an interruption.
+            // asked rely on a progress reply, and only after an interruption.
             Entry::ProgressReply(ticket, _) => state.replied = state.replied.max(*ticket),
             Entry::Interruption => {}
         }
         state.header = Some(header);
-        state.append(entry, &self.totals, &mut ringing);
+        state.append(entry, &self.totals, &mut wakes);
         was_paused || state.has_long_history()
     }
 
     /// The stream to the member has failed. Checks that are not answered are dropped, and their watches join again.
     pub(super) fn interrupt(&self) {
-        let mut ringing = WakeBatch::default();
+        let mut wakes = WakeBatch::default();
         let mut state = self.state.lock();
-        state.append(Entry::Interruption, &self.totals, &mut ringing);
+        state.append(Entry::Interruption, &self.totals, &mut wakes);
         state.checks.clear();
     }
 
@@ -417,7 +421,7 @@ impl Subscription {
         receiver
     }
 
-    /// Asks for a mark. Returns its lowest ticket.
+    /// Asks for a progress reply. Returns its lowest ticket.
     pub(super) fn request_progress(&self) -> u64 {
         let mut state = self.feed.state.lock();
         state.progress += 1;

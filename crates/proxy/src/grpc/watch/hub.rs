@@ -121,20 +121,20 @@ impl Hub {
         self: &Arc<Self>,
         key: &Arc<WatchKey>,
         from: i64,
-        inbox: &Arc<ReadyQueue>,
+        ready_queue: &Arc<ReadyQueue>,
         watch: usize,
     ) -> Option<Subscription> {
         let mut feeds = self.feeds.lock();
         let known = feeds.by_key.get(key).map(Vec::as_slice).unwrap_or_default();
-        let joined = known.iter().find_map(|feed| feed.subscribe(from, inbox, watch));
+        let joined = known.iter().find_map(|feed| feed.subscribe(from, ready_queue, watch));
         if joined.is_some() || feeds.count >= FEEDS_MAX {
             return joined;
         }
-        let elders = known.iter().take(OLDER_FEEDS_MAX).map(Arc::downgrade).collect();
+        let older = known.iter().take(OLDER_FEEDS_MAX).map(Arc::downgrade).collect();
         feeds.last_id += 1;
-        let feed = WatchFeed::new(feeds.last_id, Arc::clone(key), from, elders, &self.totals);
+        let feed = WatchFeed::new(feeds.last_id, Arc::clone(key), from, older, &self.totals);
         let subscription =
-            feed.subscribe(from, inbox, watch).expect("a new feed starts where its reader does");
+            feed.subscribe(from, ready_queue, watch).expect("a new feed starts where its reader does");
         feeds.by_key.entry(Arc::clone(key)).or_default().push(Arc::clone(&feed));
         feeds.count += 1;
         self.gauge.increment(1);
@@ -158,7 +158,7 @@ impl Hub {
         }
     }
 
-    /// Forgets a shared source without feeds, unless one may be on its way to it.
+    /// Removes a shared source without feeds, unless a new one may be queued for it.
     pub(super) fn retire_source(
         &self,
         credentials: &Credentials,

@@ -1,8 +1,8 @@
-//! The progress requests on a stream to a member. One request serves all feeds that wait for a mark.
+//! The progress requests on a stream to a member. One request serves all feeds that wait for a progress reply.
 //!
 //! etcd ignores a request while a watch of the stream lags, so it is repeated. An answer does not name its request, and
-//! after a repetition a late one may be taken for that of a later request. While that is possible, a mark counts only if it
-//! reaches the revision that the member had when the feed asked.
+//! after a repetition a late one may be taken for that of a later request. While that is possible, a progress reply
+//! counts only if it reaches the revision that the member had when the feed asked.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const LATE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The length of etcd's queue of responses, which the answer to a creation can overtake.
 const OVERTAKEN_MAX: u64 = 128;
 
-/// The feeds that wait for a mark, each with its last ticket.
+/// The feeds that wait for a progress reply, each with its last ticket.
 type Tickets = HashMap<FeedId, u64>;
 
 #[derive(Default)]

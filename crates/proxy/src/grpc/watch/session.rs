@@ -62,7 +62,8 @@ struct UpstreamWatch {
     id: Option<i64>,
     /// The id of its creation or check that is not answered, and the number of the feed's checks that this is for.
     pending_create: Option<(i64, usize)>,
-    /// For a watch that starts in the past: the revision of its creation, and the last mark that may be older than that.
+    /// For a watch that starts in the past: the revision of its creation, and the last progress reply that may be older
+    /// than that.
     history: Option<(i64, u64)>,
 }
 
@@ -228,7 +229,7 @@ impl Session {
             Some((watch, checks))
         });
         let Some((watch, checks)) = asked else {
-            // The feed has left meanwhile.
+            // The feed was removed meanwhile.
             self.cancel(id);
             return None;
         };
@@ -256,7 +257,7 @@ impl Session {
         let (number, tickets) = self.progress.on_response(header.revision);
         for (feed, ticket) in tickets {
             let Some(watch) = self.watches.get(&feed).filter(|watch| watch.id.is_some()) else { continue };
-            // A mark from before the creation does not say that the history has been sent.
+            // A progress reply from before the creation does not say that the history has been sent.
             if watch.history.is_some_and(|(created, older)| header.revision <= created && number <= older) {
                 self.progress.enqueue(feed, ticket);
             } else {

@@ -29,15 +29,15 @@ use crate::grpc::watch::progress::REPEAT_INTERVAL;
 use crate::grpc::watch::session::{FeedStatus, Session, resume_error};
 use crate::members::{Health, Member};
 
-/// More than the changes that can wait: a source takes all at once, and meanwhile a feed tells each of three kinds once.
+/// More than the changes that can wait: a source takes all at once, and meanwhile a feed sends each of three kinds once.
 const CHANGES_MAX: usize = 4 * FEEDS_MAX;
 /// Maximum number of frames with requests that the connection has not taken.
 const FRAMES_MAX: usize = 16;
-/// A member that is silent for this long while it owes the answer to a creation has failed.
+/// A member that is silent for this long while a creation is pending has failed.
 const CREATE_TIME_MAX: Duration = Duration::from_secs(5);
 /// Without a member for this long, creations fail, and so do streams that require a leader. Longer than an election.
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(3);
-/// How often a stream looks whether its member has been without a leader for that long.
+/// How often a stream checks whether its member has been without a leader for that long.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before the members are tried again. It doubles each time, from the minimum to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
@@ -67,7 +67,7 @@ enum StreamEnd {
 }
 
 impl WatchSource {
-    /// Starts a source, which ends when it has no feed. Returns the way to it.
+    /// Starts a source, which ends when it has no feed. Returns the sender of its changes.
     pub(super) fn spawn(
         hub: &Arc<Hub>,
         credentials: &Credentials,
@@ -116,9 +116,9 @@ impl WatchSource {
                 break;
             }
             if outage.elapsed() >= OUTAGE_TIME_MAX {
-                let verdict = Err(upstream::unreachable_error(&failures));
+                let result = Err(upstream::unreachable_error(&failures));
                 for feed in self.feeds.values() {
-                    feed.answer_checks(usize::MAX, &verdict);
+                    feed.answer_checks(usize::MAX, &result);
                     feed.set_lost(true);
                 }
             }
@@ -199,9 +199,9 @@ impl WatchSource {
         requests: &mpsc::Sender<Result<Frame<Bytes>, Infallible>>,
         now: Instant,
     ) -> bool {
-        let Ok(place) = requests.try_reserve() else { return false };
+        let Ok(permit) = requests.try_reserve() else { return false };
         if let Some(due) = self.session.take_requests(now) {
-            place.send(Ok(Frame::data(due)));
+            permit.send(Ok(Frame::data(due)));
         }
         true
     }

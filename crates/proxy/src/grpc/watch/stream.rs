@@ -47,7 +47,7 @@ pub(in crate::grpc) struct ClientStream {
     /// Watches that may have something to read.
     ready: VecDeque<usize>,
     progress: Option<PendingProgress>,
-    /// That of the last creation or mark.
+    /// That of the last creation or progress reply.
     header: ResponseHeader,
     output: OutputBuffer,
     /// The status after the output.
@@ -56,7 +56,7 @@ pub(in crate::grpc) struct ClientStream {
 }
 
 enum PendingRequest {
-    /// The place of the watch, the id that the client wants, and the member's answer.
+    /// The slot of the watch, the id that the client wants, and the member's answer.
     Create(usize, i64, oneshot::Receiver<CreateResult>),
     Refuse(&'static str),
     Cancel(i64),
@@ -71,21 +71,21 @@ struct ClientWatch {
     next: i64,
     /// It is known to have all events up to this revision.
     synced: i64,
-    /// The mark that it waits for.
+    /// The progress reply that it waits for.
     ticket: Option<u64>,
     progress_notify: bool,
     fragment: bool,
 }
 
 impl ClientWatch {
-    /// After the error, clients open their stream again, and only the watches that find no room are refused.
+    /// After the error, clients open their stream again, and only the watches above the limit are refused.
     fn subscribe_again(
         &self,
         hub: &Arc<Hub>,
-        inbox: &Arc<ReadyQueue>,
-        place: usize,
+        ready_queue: &Arc<ReadyQueue>,
+        slot: usize,
     ) -> Result<Subscription, RpcError> {
-        let subscription = hub.subscribe(&self.subscription.feed.key, self.next, inbox, place);
+        let subscription = hub.subscribe(&self.subscription.feed.key, self.next, ready_queue, slot);
         subscription.ok_or_else(|| RpcError::new(Code::Unavailable, TOO_MANY_FEEDS))
     }
 }
@@ -93,7 +93,7 @@ impl ClientWatch {
 /// A progress request that is not answered.
 struct PendingProgress {
     rounds: u32,
-    /// A mark has arrived, or a watch has ended.
+    /// A progress reply has arrived, or a watch has ended.
     may_be_complete: bool,
     /// Another request came meanwhile.
     is_repeated: bool,
@@ -136,8 +136,8 @@ impl ClientStream {
             cx.waker().wake_by_ref();
         }
         while !self.output.is_full() {
-            let Some(place) = self.ready.pop_front() else { break };
-            self.deliver(place)?;
+            let Some(slot) = self.ready.pop_front() else { break };
+            self.deliver(slot)?;
         }
         self.answer_progress();
         Ok(())
@@ -170,12 +170,12 @@ impl ClientStream {
     }
 
     fn create(&mut self, create: &WatchCreateRequest) -> PendingRequest {
-        let (key, place) = (self.hub.key(&self.credentials, create), self.watches.vacant_key());
-        let Some(subscription) = self.hub.subscribe(&key, create.start_revision, &self.ready_queue, place)
+        let (key, slot) = (self.hub.key(&self.credentials, create), self.watches.vacant_key());
+        let Some(subscription) = self.hub.subscribe(&key, create.start_revision, &self.ready_queue, slot)
         else {
             return PendingRequest::Refuse(TOO_MANY_FEEDS);
         };
-        let verdict = subscription.request_check();
+        let result = subscription.request_check();
         let WatchCreateRequest { start_revision: next, progress_notify, fragment, watch_id, .. } = *create;
         self.watches.insert(ClientWatch {
             subscription,
@@ -186,16 +186,16 @@ impl ClientStream {
             progress_notify,
             fragment,
         });
-        PendingRequest::Create(place, watch_id, verdict)
+        PendingRequest::Create(slot, watch_id, result)
     }
 
     fn answer_requests(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
         while let Some(pending) = self.pending.front_mut() {
             match *pending {
-                PendingRequest::Create(place, wanted_id, ref mut verdict) => {
-                    match Pin::new(&mut *verdict).poll(cx) {
+                PendingRequest::Create(slot, wanted_id, ref mut result) => {
+                    match Pin::new(&mut *result).poll(cx) {
                         Poll::Pending => break,
-                        Poll::Ready(Ok(Ok(response))) => self.finish_create(place, wanted_id, response),
+                        Poll::Ready(Ok(Ok(response))) => self.finish_create(slot, wanted_id, response),
                         Poll::Ready(Ok(Err(error)))
                             if self.requires_leader && error.text.contains(NO_LEADER) =>
                         {
@@ -204,19 +204,18 @@ impl ClientStream {
                         Poll::Ready(Ok(Err(error))) => return Err(error),
                         // The feed has ended meanwhile, or has lost its member.
                         Poll::Ready(Err(_)) => {
-                            let watch = &mut self.watches[place];
-                            watch.subscription =
-                                watch.subscribe_again(&self.hub, &self.ready_queue, place)?;
-                            *verdict = watch.subscription.request_check();
+                            let watch = &mut self.watches[slot];
+                            watch.subscription = watch.subscribe_again(&self.hub, &self.ready_queue, slot)?;
+                            *result = watch.subscription.request_check();
                             continue;
                         }
                     }
                 }
                 PendingRequest::Refuse(reason) => self.reject_create(reason.to_owned()),
                 PendingRequest::Cancel(id) => {
-                    if let Some(&place) = self.by_id.get(&id) {
-                        let header = self.watches[place].subscription.header();
-                        self.cancel(place, WatchResponse { header, ..Default::default() });
+                    if let Some(&slot) = self.by_id.get(&id) {
+                        let header = self.watches[slot].subscription.header();
+                        self.cancel(slot, WatchResponse { header, ..Default::default() });
                     }
                 }
                 PendingRequest::PendingProgress => {
@@ -230,10 +229,10 @@ impl ClientStream {
         Ok(())
     }
 
-    fn finish_create(&mut self, place: usize, wanted_id: i64, response: WatchResponse) {
+    fn finish_create(&mut self, slot: usize, wanted_id: i64, response: WatchResponse) {
         self.header = response.header.unwrap_or_default();
         if response.canceled || wanted_id != 0 && self.by_id.contains_key(&wanted_id) {
-            self.watches.remove(place);
+            self.watches.remove(slot);
             let duplicate = "mvcc: duplicate watch ID provided on the WatchStream";
             return self.reject_create(if response.canceled {
                 response.cancel_reason
@@ -248,13 +247,13 @@ impl ClientStream {
             }
             (id, self.next_id) = (self.next_id, self.next_id + 1);
         }
-        let watch = &mut self.watches[place];
+        let watch = &mut self.watches[slot];
         if watch.next == 0 {
             watch.next = self.header.revision + 1;
         }
         watch.id = Some(id);
-        self.by_id.insert(id, place);
-        self.ready.push_back(place);
+        self.by_id.insert(id, slot);
+        self.ready.push_back(slot);
         self.output.put(&WatchResponse {
             header: Some(self.header),
             watch_id: id,
@@ -264,13 +263,12 @@ impl ClientStream {
     }
 
     fn reject_create(&mut self, cancel_reason: String) {
-        let refusal =
-            WatchResponse { watch_id: NO_WATCH, created: true, canceled: true, ..Default::default() };
-        self.output.put(&WatchResponse { header: Some(self.header), cancel_reason, ..refusal });
+        let error = WatchResponse { watch_id: NO_WATCH, created: true, canceled: true, ..Default::default() };
+        self.output.put(&WatchResponse { header: Some(self.header), cancel_reason, ..error });
     }
 
-    fn cancel(&mut self, place: usize, response: WatchResponse) {
-        let watch_id = self.watches.remove(place).id.unwrap_or(NO_WATCH);
+    fn cancel(&mut self, slot: usize, response: WatchResponse) {
+        let watch_id = self.watches.remove(slot).id.unwrap_or(NO_WATCH);
         self.by_id.remove(&watch_id);
         self.output.put(&WatchResponse { watch_id, canceled: true, ..response });
         if let Some(progress) = &mut self.progress {
@@ -279,9 +277,9 @@ impl ClientStream {
     }
 
     /// Passes one entry to a watch, so that all watches get their turn.
-    fn deliver(&mut self, place: usize) -> Result<(), RpcError> {
-        // The place may have been given to another watch since, for which reading does no harm.
-        let Some(watch) = self.watches.get_mut(place) else { return Ok(()) };
+    fn deliver(&mut self, slot: usize) -> Result<(), RpcError> {
+        // The slot may have been given to another watch since, for which reading does no harm.
+        let Some(watch) = self.watches.get_mut(slot) else { return Ok(()) };
         let Some(id) = watch.id else { return Ok(()) };
         let moved = match watch.subscription.read(watch.next) {
             ReadResult::Entry(entry, has_more) => {
@@ -313,27 +311,27 @@ impl ClientStream {
                     _ => {}
                 }
                 if has_more {
-                    self.ready.push_back(place);
+                    self.ready.push_back(slot);
                     return Ok(());
                 }
-                let mut elders = watch.subscription.feed.older.iter().filter_map(Weak::upgrade);
-                elders.find_map(|elder| elder.subscribe(watch.next, &self.ready_queue, place))
+                let mut older = watch.subscription.feed.older.iter().filter_map(Weak::upgrade);
+                older.find_map(|feed| feed.subscribe(watch.next, &self.ready_queue, slot))
             }
             ReadResult::Idle { is_lost } if is_lost && self.requires_leader => {
                 return Err(RpcError::new(Code::Unavailable, NO_LEADER));
             }
             ReadResult::Idle { .. } => None,
-            ReadResult::Resubscribe => Some(watch.subscribe_again(&self.hub, &self.ready_queue, place)?),
+            ReadResult::Resubscribe => Some(watch.subscribe_again(&self.hub, &self.ready_queue, slot)?),
             ReadResult::EndReason(EndReason::Failed(error)) => return Err(error),
             ReadResult::EndReason(EndReason::Canceled(response)) => {
-                self.cancel(place, response);
+                self.cancel(slot, response);
                 return Ok(());
             }
         };
         if let Some(subscription) = moved {
             watch.ticket = watch.ticket.map(|_| subscription.request_progress());
             watch.subscription = subscription;
-            self.ready.push_back(place);
+            self.ready.push_back(slot);
         }
         Ok(())
     }
@@ -385,8 +383,8 @@ impl Body for ClientStream {
         if self.error.is_none() && !self.output.is_full() {
             self.error = self.advance(cx).err();
         }
-        if let Some(piece) = self.output.take() {
-            return Poll::Ready(Some(Ok(Frame::data(piece))));
+        if let Some(chunk) = self.output.take() {
+            return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
         let Some(error) = self.error.take() else { return Poll::Pending };
         self.is_ended = true;
