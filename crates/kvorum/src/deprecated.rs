@@ -1,4 +1,12 @@
-//! Paths of earlier releases.
+//! Paths and methods of earlier releases. An old name inside a public module is a hidden alias at the end of that module.
+
+use std::time::Duration;
+
+use crate::flags::config_file::FileError;
+use crate::flags::feature_gates::Gates;
+use crate::flags::settings::Settings;
+use crate::runtime::launch::RunningMember;
+use crate::runtime::systemd::Manager;
 
 #[deprecated(note = "use `commands`")]
 pub use crate::commands as program;
@@ -34,3 +42,48 @@ pub use crate::runtime::listen;
 pub use crate::runtime::systemd as notify;
 #[deprecated(note = "use `runtime::workers`")]
 pub use crate::runtime::workers as lanes;
+
+#[doc(hidden)]
+impl Gates {
+    #[deprecated(note = "use `is_enabled`")]
+    pub fn is_open(&self, name: &str) -> bool {
+        self.is_enabled(name)
+    }
+}
+
+#[doc(hidden)]
+impl Manager {
+    #[deprecated(note = "use `from_env`")]
+    pub fn named(environment: &[(String, String)]) -> Self {
+        Self::from_env(environment)
+    }
+
+    #[deprecated(note = "use `ping_interval`")]
+    pub fn pulse(&self) -> Option<Duration> {
+        self.ping_interval()
+    }
+
+    #[deprecated(note = "use `ping_watchdog`")]
+    pub fn alive(&self) {
+        self.ping_watchdog();
+    }
+}
+
+#[doc(hidden)]
+impl Settings {
+    #[deprecated(note = "use `apply_file`")]
+    pub fn take_file(&mut self, path: &str, text: &str) -> Result<(), FileError> {
+        self.apply_file(path, text)
+    }
+
+    #[deprecated(note = "use `duplicate_names`")]
+    pub fn twice(&self) -> Option<(&'static str, &'static str)> {
+        self.duplicate_names()
+    }
+}
+
+#[doc(hidden)]
+impl RunningMember {
+    #[deprecated(since = "0.3.0", note = "`launch` serves them")]
+    pub fn serve_monitors(&mut self) {}
+}

@@ -126,3 +126,7 @@ fn valid_config_text(config: &Config, settings: &Settings) -> String {
     );
     text
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `CommandOutput`")]
+pub type Answer = CommandOutput;

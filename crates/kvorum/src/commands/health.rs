@@ -2,7 +2,6 @@
 //!
 //! Exit status 0 and a line on stdout, or 1 and the reason on stderr. It reads no environment variables and no data.
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -11,6 +10,8 @@ use std::time::Duration;
 use stdx::error_chain;
 use telemetry::Registry;
 use tls::{AllowedNames, CertPair, Client, ClientSettings, PortKind, Protocol, Trust};
+
+use crate::commands::process::write;
 
 /// The default endpoint.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
@@ -32,18 +33,18 @@ pub fn run(words: &[String]) -> ExitCode {
     let question = match HealthArgs::parse(words) {
         Ok(question) => question,
         Err(text) => {
-            print_line(&mut std::io::stderr(), &text);
+            write(&mut std::io::stderr(), &format!("{text}\n"));
             return ExitCode::from(2);
         }
     };
     let endpoint = question.endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT);
     match question.check(endpoint) {
         Ok(()) => {
-            print_line(&mut std::io::stdout(), &format!("{endpoint} is healthy"));
+            write(&mut std::io::stdout(), &format!("{endpoint} is healthy\n"));
             ExitCode::SUCCESS
         }
         Err(reason) => {
-            print_line(&mut std::io::stderr(), &format!("{endpoint} is unhealthy: {reason}"));
+            write(&mut std::io::stderr(), &format!("{endpoint} is unhealthy: {reason}\n"));
             ExitCode::FAILURE
         }
     }
@@ -102,11 +103,6 @@ impl HealthArgs {
         };
         Client::new(settings, &Registry::new()).map_err(|error| error_chain(&error))
     }
-}
-
-fn print_line(to: &mut impl Write, line: &str) {
-    // This fails if the pipe is closed; then nobody reads the output.
-    drop(writeln!(to, "{line}"));
 }
 
 #[cfg(test)]

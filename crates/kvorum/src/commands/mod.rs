@@ -4,6 +4,7 @@
 
 pub mod config;
 pub mod health;
+mod process;
 mod proxy;
 mod rehearse;
 pub(crate) mod reload;
@@ -11,7 +12,6 @@ mod summary;
 pub mod verify;
 
 use std::error::Error;
-use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -19,11 +19,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use server::StopReason;
-use telemetry::{FATAL, LogSettings, flush_log, init_log, init_queued_log, init_terminal_log};
+use telemetry::{flush_log, init_queued_log, init_terminal_log};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
 
+pub use process::Invocation;
+
 use crate::commands::config::CommandOutput;
+use crate::commands::process::{
+    CLIENT_NAMES, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal, write,
+};
 use crate::config::discovery::Discovery;
 use crate::config::{Config, traces};
 use crate::flags::help;
@@ -35,34 +40,6 @@ use crate::proxy::v2::{self, Role};
 use crate::runtime::launch::RunningMember;
 use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
-
-/// The arguments and the environment of the process.
-#[derive(Clone, Debug)]
-pub struct Invocation {
-    /// The name by which the program was called, without its directory.
-    pub name: String,
-    /// The arguments after the program name.
-    pub arguments: Vec<String>,
-    /// The environment variables.
-    pub environment: Vec<(String, String)>,
-}
-
-/// Names of this program. Users of etcd's container image pass one of them as the first argument, because that image
-/// has no entry point.
-const SERVER_NAMES: [&str; 2] = ["etcd", "kvorum"];
-/// Names of the command-line client, which is in the same directory.
-const CLIENT_NAMES: [&str; 3] = ["etcdctl", "etcdutl", "kvorumctl"];
-
-impl Invocation {
-    /// Removes the first argument if it is the name of a program, such as `etcd` or `/usr/local/bin/etcd`.
-    fn take_program_name(&mut self) -> Option<String> {
-        // `--data-dir=/var/lib/etcd` ends like one, and must not be lost.
-        let path = self.arguments.first().filter(|word| !word.starts_with('-'))?;
-        let name = path.rsplit('/').next()?.to_owned();
-        let is_one = SERVER_NAMES.contains(&name.as_str()) || CLIENT_NAMES.contains(&name.as_str());
-        is_one.then(|| self.arguments.remove(0)).map(|_| name)
-    }
-}
 
 /// Replaces this process by the command-line client.
 fn exec_client(world: &Invocation, name: &str) -> ExitCode {
@@ -142,11 +119,6 @@ pub fn run(mut world: Invocation) -> ExitCode {
             log_fatal("failed to verify flags", &refused)
         }
     }
-}
-
-fn print_stdout(text: &str) -> ExitCode {
-    write(&mut std::io::stdout(), text);
-    ExitCode::SUCCESS
 }
 
 fn print_output(answer: &CommandOutput) -> ExitCode {
@@ -358,16 +330,6 @@ async fn wait_for_end(
     }
 }
 
-/// Waits for SIGINT or SIGTERM, and returns its number.
-async fn wait_for_signal((interrupt, terminate): &mut (Signal, Signal)) -> i32 {
-    let (kind, name) = tokio::select! {
-        _ = interrupt.recv() => (SignalKind::interrupt(), "interrupt"),
-        _ = terminate.recv() => (SignalKind::terminate(), "terminated"),
-    };
-    info!(signal = name, "received signal; shutting down");
-    kind.as_raw_value()
-}
-
 /// Logs the URLs of the member, in etcd's words.
 fn log_urls(config: &Config, member: &server::Member) {
     let list =
@@ -458,54 +420,6 @@ fn log_notice(notice: &Notice) {
     }
 }
 
-/// Sets up the default log, for errors that occur before the configured one exists.
-fn log_to_stderr() {
-    // This fails only if there is already a log, which is fine.
-    drop(init_log(&LogSettings::default()));
-}
-
-/// Logs the fatal error. In a terminal, also prints it as plain text.
-fn log_fatal(what: &str, error: &dyn Error) -> ExitCode {
-    error!(target: FATAL, error = %error, "{what}");
-    flush_log();
-    let mut stderr = std::io::stderr();
-    if stderr.is_terminal() {
-        write(&mut stderr, &format!("kvorum: {error}\n"));
-    }
-    ExitCode::FAILURE
-}
-
-/// Terminates the process by the signal, so that its parent sees the cause. Process 1 of a container cannot terminate
-/// this way.
-fn exit_by_signal(signal: i32) -> ExitCode {
-    flush_log();
-    if std::process::id() != 1 {
-        drop(signal_hook::low_level::emulate_default_handler(signal));
-    }
-    ExitCode::SUCCESS
-}
-
-fn write(to: &mut impl Write, text: &str) {
-    // This fails if the pipe is closed; then nobody reads the output.
-    drop(to.write_all(text.as_bytes()).and_then(|()| to.flush()));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn first_argument_is_removed_only_if_it_names_a_program() {
-        for (first, taken) in [
-            ("etcd", Some("etcd")),
-            ("/usr/local/bin/etcdctl", Some("etcdctl")),
-            ("--data-dir=/var/lib/etcd", None),
-            ("health", None),
-        ] {
-            let arguments = vec![first.to_owned(), "--name=a".to_owned()];
-            let mut world = Invocation { name: "kvorum".to_owned(), arguments, environment: Vec::new() };
-            assert_eq!(world.take_program_name().as_deref(), taken);
-            assert_eq!(world.arguments.len(), if taken.is_some() { 1 } else { 2 }, "{first}");
-        }
-    }
-}
+#[doc(hidden)]
+#[deprecated(note = "use `Invocation`")]
+pub type World = Invocation;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use telemetry::{LogLevel, LogSettings, init_queued_log};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::commands::{
+use crate::commands::process::{
     Invocation, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal, write,
 };
 use crate::proxy::flags::Command;

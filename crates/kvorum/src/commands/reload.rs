@@ -6,7 +6,7 @@ use telemetry::Log;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
 
-use crate::commands::Invocation;
+use crate::commands::process::Invocation;
 use crate::config::Config;
 use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::settings::Settings;

@@ -295,7 +295,7 @@ impl Config {
         let gates = gates(settings);
         Ok(Self {
             data_dir,
-            wal_dir: Some(settings.value("wal-dir")).filter(|path| !path.is_empty()).map(PathBuf::from),
+            wal_dir: settings.path("wal-dir"),
             listen_client_urls: listen_urls(settings, "listen-client-urls")?,
             listen_client_http_urls: listen_urls(settings, "listen-client-http-urls")?,
             listen_metrics_urls: listen_urls(settings, "listen-metrics-urls")?,
@@ -374,9 +374,8 @@ fn gateway_limits(settings: &Settings) -> gateway::Limits {
 }
 
 fn backups(settings: &Settings) -> Result<Option<server::BackupConfig>, ConfigError> {
-    let folder = |flag| Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let archive = folder("archive-dir");
-    let Some(snapshots) = folder("snapshot-dir").or_else(|| archive.clone()) else {
+    let archive = settings.path("archive-dir");
+    let Some(snapshots) = settings.path("snapshot-dir").or_else(|| archive.clone()) else {
         let alone = ["snapshot-every", "snapshot-keep"].into_iter().find(|flag| settings.is_given(flag));
         return alone.map_or(Ok(None), |flag| Err(ConfigError::NoBackupFolder(flag)));
     };
@@ -427,19 +426,15 @@ fn is_feature_enabled(
 }
 
 fn browsers(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {
-    let words = |flag| -> Vec<String> {
-        let words = settings.value(flag).split(',').map(str::trim).filter(|word| !word.is_empty());
-        words.map(str::to_owned).collect()
-    };
-    let origins = words("cors");
+    let origins = settings.list("cors");
     let is_origin = |word: &&String| {
         let rest = word.strip_prefix("http://").or_else(|| word.strip_prefix("https://"));
         word.as_str() == "*" || rest.is_some_and(|host| !host.is_empty() && !host.contains('/'))
     };
     match origins.iter().find(|word| !is_origin(word)) {
         Some(word) => Err(ConfigError::Origin(word.clone())),
-        None => Ok(gateway::CorsConfig::new(words("host-whitelist"), origins)
-            .with_certificate_users(words("ui-cert-users"))),
+        None => Ok(gateway::CorsConfig::new(settings.list("host-whitelist"), origins)
+            .with_certificate_users(settings.list("ui-cert-users"))),
     }
 }
 

@@ -100,11 +100,11 @@ impl Security {
         let allowed = allowed_names(settings, "client-cert-allowed-cn", "client-cert-allowed-hostname")?;
         Ok(Self {
             side: PortKind::Client,
-            cert: path_flag(settings, "cert-file"),
-            key: path_flag(settings, "key-file"),
+            cert: settings.path("cert-file"),
+            key: settings.path("key-file"),
             client_pair: (None, None),
-            trusted_ca: path_flag(settings, "trusted-ca-file"),
-            crl: path_flag(settings, "client-crl-file"),
+            trusted_ca: settings.path("trusted-ca-file"),
+            crl: settings.path("client-crl-file"),
             client_cert_auth: bool_flag(settings, "client-cert-auth"),
             allowed,
             auto: bool_flag(settings, "auto-tls"),
@@ -119,14 +119,11 @@ impl Security {
         let allowed = allowed_names(settings, "peer-cert-allowed-cn", "peer-cert-allowed-hostname")?;
         Ok(Self {
             side: PortKind::Peer,
-            cert: path_flag(settings, "peer-cert-file"),
-            key: path_flag(settings, "peer-key-file"),
-            client_pair: (
-                path_flag(settings, "peer-client-cert-file"),
-                path_flag(settings, "peer-client-key-file"),
-            ),
-            trusted_ca: path_flag(settings, "peer-trusted-ca-file"),
-            crl: path_flag(settings, "peer-crl-file"),
+            cert: settings.path("peer-cert-file"),
+            key: settings.path("peer-key-file"),
+            client_pair: (settings.path("peer-client-cert-file"), settings.path("peer-client-key-file")),
+            trusted_ca: settings.path("peer-trusted-ca-file"),
+            crl: settings.path("peer-crl-file"),
             client_cert_auth: bool_flag(settings, "peer-client-cert-auth"),
             allowed,
             auto: bool_flag(settings, "peer-auto-tls"),
@@ -294,21 +291,12 @@ fn require_pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<
     }
 }
 
-fn path_flag(settings: &Settings, flag: &str) -> Option<PathBuf> {
-    Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from)
-}
-
-fn list_flag(settings: &Settings, flag: &str) -> Vec<String> {
-    let words = settings.value(flag).split(',').map(str::trim).filter(|word| !word.is_empty());
-    words.map(str::to_owned).collect()
-}
-
 fn allowed_names(
     settings: &Settings,
     names_flag: &str,
     hosts_flag: &str,
 ) -> Result<AllowedNames, TlsFlagError> {
-    let (names, hosts) = (list_flag(settings, names_flag), list_flag(settings, hosts_flag));
+    let (names, hosts) = (settings.list(names_flag), settings.list(hosts_flag));
     match (names.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(AllowedNames::All),
         (false, true) => Ok(AllowedNames::CommonNames(names)),
@@ -333,7 +321,11 @@ fn protocol(settings: &Settings) -> Result<Protocol, TlsFlagError> {
     };
     let (min, max) =
         (version("tls-min-version", Version::Tls12)?, version("tls-max-version", Version::Tls13)?);
-    let suites = list_flag(settings, "cipher-suites");
+    let suites = settings.list("cipher-suites");
     let suites: Vec<&str> = suites.iter().map(String::as_str).collect();
     Ok(Protocol::new(min, max, &suites)?)
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `TlsFlagError`")]
+pub use TlsFlagError as BadFlags;

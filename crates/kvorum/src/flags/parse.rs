@@ -187,3 +187,7 @@ fn not_a_flag_error(word: &str) -> CommandLineError {
 fn bad_bool_error(name: &str, value: Option<&str>) -> CommandLineError {
     usage_error(format!("invalid boolean value {:?} for -{name}: parse error", value.unwrap_or_default()))
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `ParsedArgs`")]
+pub use ParsedArgs as Wish;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::PathBuf;
 
 use crate::flags::precedence::file_wins;
 use crate::flags::{Effect, Flag, Kind};
@@ -111,6 +112,21 @@ impl Settings {
     pub fn value(&self, name: &str) -> &str {
         let default = || Flag::named(name).map_or("", |flag| flag.default);
         self.given(name).map_or_else(default, |(value, _)| value)
+    }
+
+    /// The value of a setting as a path, unless it is empty.
+    pub(crate) fn path(&self, name: &str) -> Option<PathBuf> {
+        Some(self.value(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
+    }
+
+    /// The items of a comma-separated setting.
+    pub(crate) fn list(&self, name: &str) -> Vec<String> {
+        self.value(name)
+            .split(',')
+            .map(str::trim)
+            .filter(|item| !item.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Whether any source sets this setting.

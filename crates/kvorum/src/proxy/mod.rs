@@ -74,7 +74,7 @@ pub(crate) struct RunningProxy {
 impl RunningProxy {
     fn new(registry: &Registry, limits: &gateway::Limits) -> io::Result<Self> {
         let count = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
-        let lanes = Workers::start((0..count).map(|number| format!("lane-{number}")))?;
+        let lanes = Workers::start((0..count).map(|number| format!("worker-{number}")))?;
         // A client may need a second descriptor, for its connection to a member.
         let connections_max = limits.connections_max.min(rlimit::client_files_max() / 2);
         // A member's windows are made for its queue of uploads, which a proxy does not have.

@@ -77,8 +77,7 @@ impl Role {
     /// Decides the role, and changes `settings` to those of a member, from which a [`Config`] can be read.
     pub(crate) fn choose(settings: &mut Settings) -> Result<Self, StartError> {
         let data_dir = crate::flags::precedence::data_dir(settings);
-        let log = Some(settings.value("wal-dir")).filter(|path| !path.is_empty());
-        let log = log.map_or_else(|| data_dir.join("member/wal"), PathBuf::from);
+        let log = settings.path("wal-dir").unwrap_or_else(|| data_dir.join("member/wal"));
         let was_member = log.read_dir().is_ok_and(|mut files| files.next().is_some());
         let was_proxy = ClusterFile::in_data_dir(&data_dir).exists();
         let is_wanted = settings.value("proxy") != "off";
@@ -111,7 +110,7 @@ impl Role {
 
 impl Options {
     fn read(settings: &Settings) -> Self {
-        let path = |flag: &str| Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let path = |flag: &str| settings.path(flag);
         let peer_certificate = path("peer-client-cert-file").or_else(|| path("peer-cert-file"));
         let has_peer_tls = peer_certificate.is_some()
             || path("peer-trusted-ca-file").is_some()

@@ -37,7 +37,7 @@ impl ClientPorts {
         tracer: Option<Tracer>,
     ) -> std::io::Result<Self> {
         let lanes = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
-        let lanes = Workers::start((0..lanes).map(|number| format!("lane-{number}")))?;
+        let lanes = Workers::start((0..lanes).map(|number| format!("worker-{number}")))?;
         let (limits, is_open) = (limits(config), watch::Sender::new(false));
         let gateway = || {
             Gateway::without_member(

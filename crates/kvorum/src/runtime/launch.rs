@@ -220,10 +220,6 @@ impl RunningMember {
         &self.member
     }
 
-    /// Does nothing: metrics and health checks are served from the launch on.
-    #[deprecated(since = "0.3.0", note = "`launch` serves them")]
-    pub fn serve_monitors(&mut self) {}
-
     /// Starts serving clients. Await [`Member::ready`] first.
     pub fn serve_clients(&mut self) {
         self.ports.open();
@@ -525,3 +521,7 @@ async fn warn_if_peer_urls_differ(config: &Config, plan: &BootstrapParams, membe
         );
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `RunningMember`")]
+pub type Running = RunningMember;

@@ -89,3 +89,7 @@ impl Drop for Workers {
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use `Workers`")]
+pub type Lanes = Workers;

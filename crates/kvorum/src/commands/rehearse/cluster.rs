@@ -11,8 +11,8 @@ use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusRe
 use stdx::error_chain;
 use telemetry::Registry;
 
-use super::Error;
 use super::connect::{Connection, connect, distinct, endpoints, own_endpoints};
+use super::error::Error;
 use super::options::Options;
 use super::report::{Outcome, Report, format_size, print_progress};
 use crate::config::{Config, bool_flag};

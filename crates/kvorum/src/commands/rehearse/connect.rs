@@ -109,7 +109,7 @@ async fn connect_to(
 
 /// The combinations of a CA and a client certificate, the most likely first.
 fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
-    let path = |flag: &str| Some(settings.value(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let path = |flag: &str| settings.path(flag);
     let pairs = if options.pair.is_some() {
         vec![options.pair.clone()]
     } else {

@@ -16,8 +16,8 @@ use restore::EtcdSnapshot;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use types::Revision;
 
-use super::Error;
 use super::cluster::{CALL_TIMEOUT, Cluster, call, call_error};
+use super::error::Error;
 use super::report::{Outcome, Report, print_progress};
 use super::scratch::ScratchDir;
 

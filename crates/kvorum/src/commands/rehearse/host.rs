@@ -15,7 +15,7 @@ use crate::flags::settings::Settings;
 
 /// The data directory, and the directory of the log if it is given.
 pub(super) fn directories(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
-    let wal_dir = Some(settings.value("wal-dir")).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let wal_dir = settings.path("wal-dir");
     (crate::flags::precedence::data_dir(settings), wal_dir)
 }
 

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod connect;
+mod error;
 mod estimate;
 mod hashes;
 mod host;
@@ -15,7 +16,6 @@ mod scratch;
 mod trial;
 
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use restore::{RehearsalError, RehearsalReport};
@@ -23,38 +23,14 @@ use stdx::error_chain;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::cluster::Cluster;
+use self::error::Error;
 use self::options::Options;
 use self::report::{Outcome, Report, format_size};
 use self::scratch::ScratchDir;
 use self::trial::TrialCluster;
-use crate::commands::{Invocation, exit_by_signal, print_stdout, write};
+use crate::commands::process::{Invocation, exit_by_signal, print_stdout, write};
 use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
 use crate::flags::settings::Settings;
-
-/// Why the rehearsal did not reach its end.
-#[derive(Debug, thiserror::Error)]
-enum Error {
-    #[error("cannot connect to etcd: {0}; use --endpoint, --cacert, --cert and --key")]
-    Connect(String),
-    #[error("etcd does not answer {call}: {reason}")]
-    Call { call: &'static str, reason: String },
-    #[error("etcd's user root is needed ({0}): use --user and --password, or root's --cert and --key")]
-    Denied(String),
-    #[error("the member is a learner, which gives no hash: add --endpoint with the client URL of a voter")]
-    Learner,
-    #[error("etcd {0} is too old: upgrade it to 3.4 or later first")]
-    TooOld(String),
-    #[error("cannot use {path} for the copy: {reason}; choose another --scratch-dir")]
-    Scratch { path: PathBuf, reason: String },
-    #[error("cannot find a free port for the copy")]
-    Port,
-    #[error(transparent)]
-    Data(#[from] RehearsalError),
-    #[error(transparent)]
-    Task(#[from] tokio::task::JoinError),
-    #[error(transparent)]
-    Runtime(#[from] io::Error),
-}
 
 /// Runs the subcommand. `world` has the arguments after `rehearse`.
 pub(super) fn run(mut world: Invocation) -> ExitCode {

@@ -3,7 +3,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use crate::commands::write;
+use crate::commands::process::write;
 
 const NOT_READY: u8 = 1;
 pub(super) const INCOMPLETE: u8 = 2;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use restore::{Progress, RehearsalError};
 use tempfile::TempDir;
 
-use super::Error;
+use super::error::Error;
 use super::host::directories;
 use super::options::Options;
 use super::report::{format_size, print_progress};

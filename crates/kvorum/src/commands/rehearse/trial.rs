@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use restore::RestorePlan;
 
-use super::Error;
 use super::cluster::Cluster;
+use super::error::Error;
 use crate::config::bool_flag;
 use crate::flags::Flag;
 use crate::flags::settings::Settings;
