@@ -140,10 +140,10 @@ impl<'a, S: ReadAt> Rows<'a, S> {
         let mut header = bytes.as_slice();
         let read =
             (take_u64(&mut header), take_u16(&mut header), take_u16(&mut header), take_u32(&mut header));
-        let (Some(told), Some(flags), Some(count), Some(_)) = read else {
+        let (Some(stored_number), Some(flags), Some(count), Some(_)) = read else {
             return Err(page_error(number, "it is truncated"));
         };
-        if told != number {
+        if stored_number != number {
             return Err(page_error(number, "its header has a different page number"));
         }
         let is_leaf = match flags {

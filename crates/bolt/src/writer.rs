@@ -107,7 +107,7 @@ impl<W: Write> Writer<W> {
         let root = std::mem::take(&mut self.buckets).finish(&mut pages)?;
         let freelist = pages.write(FREELIST, 0, &[])?;
         let measured = FileLayout { root, freelist, pages: self.next };
-        if self.expected.is_some_and(|told| told != measured) {
+        if self.expected.is_some_and(|expected| expected != measured) {
             return Err(WriteError::Changed);
         }
         self.sink.flush()?;

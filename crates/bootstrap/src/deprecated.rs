@@ -12,29 +12,29 @@ pub use crate::ClusterSource as Source;
 #[deprecated(note = "use `BootstrapConfig`")]
 pub type Beginning = BootstrapConfig;
 #[deprecated(note = "use `create_or_join`")]
-pub async fn begin(plan: &BootstrapParams) -> Result<BootstrapConfig, BootstrapError> {
-    crate::create_or_join(plan).await
+pub async fn begin(params: &BootstrapParams) -> Result<BootstrapConfig, BootstrapError> {
+    crate::create_or_join(params).await
 }
 #[deprecated(note = "use `create_or_join_with_proxy`")]
 pub async fn begin_with_proxy(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     proxy: Option<&str>,
 ) -> Result<BootstrapConfig, BootstrapError> {
-    crate::create_or_join_with_proxy(plan, proxy).await
+    crate::create_or_join_with_proxy(params, proxy).await
 }
 #[deprecated(note = "use `config_from_flags`")]
-pub fn guess(plan: &BootstrapParams) -> BootstrapConfig {
-    crate::config_from_flags(plan)
+pub fn guess(params: &BootstrapParams) -> BootstrapConfig {
+    crate::config_from_flags(params)
 }
 #[deprecated(note = "use `parse_initial_cluster`")]
-pub fn listed(plan: &BootstrapParams, list: &str) -> Result<InitialCluster, BootstrapError> {
-    crate::parse_initial_cluster(plan, list)
+pub fn listed(params: &BootstrapParams, list: &str) -> Result<InitialCluster, BootstrapError> {
+    crate::parse_initial_cluster(params, list)
 }
 #[deprecated(note = "use `ReachablePeer`")]
 pub type Neighbour = ReachablePeer;
 #[deprecated(note = "use `reachable_peers`")]
-pub async fn neighbours(plan: &BootstrapParams) -> Vec<ReachablePeer> {
-    crate::reachable_peers(plan).await
+pub async fn neighbours(params: &BootstrapParams) -> Vec<ReachablePeer> {
+    crate::reachable_peers(params).await
 }
 #[deprecated(note = "use `check_cluster_id`")]
 pub fn check_neighbours(neighbours: &[ReachablePeer], own: ClusterId) -> Result<(), BootstrapError> {

@@ -101,52 +101,52 @@ impl DiscoveryError {
 
 /// Registers with the discovery service, and waits for the other members. Retries while the service fails.
 pub(crate) async fn register_and_wait(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     url: &str,
     proxy: Option<&str>,
 ) -> Result<BootstrapConfig, BootstrapError> {
-    let mut place = DiscoveryUrl::parse(url)?;
+    let mut discovery = DiscoveryUrl::parse(url)?;
     // The URL of the proxy may contain a password.
     let invalid = |_| DiscoveryError::Url("--discovery-proxy".to_owned(), "it cannot be parsed");
-    place.service.proxy = proxy.map(str::parse).transpose().map_err(invalid)?;
-    let own_urls: Vec<String> = plan.peer_urls.iter().map(ToString::to_string).collect();
+    discovery.service.proxy = proxy.map(str::parse).transpose().map_err(invalid)?;
+    let own_urls: Vec<String> = params.peer_urls.iter().map(ToString::to_string).collect();
     let own = member_id(&own_urls, url);
-    let pairs: Vec<String> = own_urls.iter().map(|url| format!("{}={url}", plan.name)).collect();
-    let size = place.cluster_size().await?;
-    check_not_full(&place.registrations().await?, size, own)?;
-    place.register(own, &pairs.join(",")).await?;
+    let pairs: Vec<String> = own_urls.iter().map(|url| format!("{}={url}", params.name)).collect();
+    let size = discovery.cluster_size().await?;
+    check_not_full(&discovery.registrations().await?, size, own)?;
+    discovery.register(own, &pairs.join(",")).await?;
     tracing::info!(member = %own, size, "registered with the discovery service; waiting for the other members");
-    let mut told = 0;
-    let founders = loop {
-        let founders = place.registrations().await?;
-        check_not_full(&founders, size, own)?;
-        if founders.len() >= size {
-            break founders;
+    let mut logged = 0;
+    let registrations = loop {
+        let registrations = discovery.registrations().await?;
+        check_not_full(&registrations, size, own)?;
+        if registrations.len() >= size {
+            break registrations;
         }
-        if founders.len() != told {
-            told = founders.len();
+        if registrations.len() != logged {
+            logged = registrations.len();
             tracing::info!(
-                found = told,
-                needed = size - told,
+                found = logged,
+                needed = size - logged,
                 "found peers from discovery server; waiting for more"
             );
         }
         sleep(POLL_INTERVAL).await;
     };
-    let cluster = build_cluster(&founders[..size], size)?;
+    let cluster = build_cluster(&registrations[..size], size)?;
     tracing::info!(%cluster, "found all needed peers from discovery server");
     // The names are unique, so this member's own name is in the list.
-    crate::new_cluster_config(plan, &cluster, url)
+    crate::new_cluster_config(params, &cluster, url)
 }
 
 /// Fails if all places are taken and none is `own`'s.
-fn check_not_full(founders: &[Registration], size: usize, own: MemberId) -> Result<(), DiscoveryError> {
-    let has_own = founders.iter().take(size).any(|founder| founder.id() == own.to_string());
-    if has_own || founders.len() < size { Ok(()) } else { Err(DiscoveryError::Full) }
+fn check_not_full(registrations: &[Registration], size: usize, own: MemberId) -> Result<(), DiscoveryError> {
+    let has_own = registrations.iter().take(size).any(|registration| registration.id() == own.to_string());
+    if has_own || registrations.len() < size { Ok(()) } else { Err(DiscoveryError::Full) }
 }
 
-fn build_cluster(founders: &[Registration], size: usize) -> Result<InitialCluster, DiscoveryError> {
-    let pairs: Vec<&str> = founders.iter().map(|founder| founder.value.as_str()).collect();
+fn build_cluster(registrations: &[Registration], size: usize) -> Result<InitialCluster, DiscoveryError> {
+    let pairs: Vec<&str> = registrations.iter().map(|registration| registration.value.as_str()).collect();
     let cluster = InitialCluster::parse(&pairs.join(",")).map_err(DiscoveryError::BadValue)?;
     if cluster.names().count() != size {
         return Err(DiscoveryError::DuplicateName);
@@ -183,7 +183,7 @@ impl Registration {
 #[serde(untagged)]
 enum V2Response {
     Event { node: Node },
-    Refusal(Refusal),
+    Error(V2Error),
 }
 
 #[derive(Deserialize)]
@@ -196,7 +196,7 @@ struct Node {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Refusal {
+struct V2Error {
     error_code: u64,
     message: String,
     #[serde(default)]
@@ -239,10 +239,10 @@ impl DiscoveryUrl {
 
     /// The registered members, in the order of registration.
     async fn registrations(&self) -> Result<Vec<Registration>, DiscoveryError> {
-        let mut founders = self.get("").await?.nodes;
-        founders.retain(|founder| founder.id() != "_config");
-        founders.sort_by_key(|founder| founder.created_index);
-        Ok(founders)
+        let mut registrations = self.get("").await?.nodes;
+        registrations.retain(|registration| registration.id() != "_config");
+        registrations.sort_by_key(|registration| registration.created_index);
+        Ok(registrations)
     }
 
     /// Registers this member.
@@ -256,7 +256,7 @@ impl DiscoveryUrl {
                 // An earlier attempt succeeded, but its response was lost.
                 Reply::Exists if retry.count > 0 && self.is_registered(own, value).await? => return Ok(()),
                 Reply::Exists => return Err(DiscoveryError::DuplicateId),
-                Reply::TemporaryError(trouble) => retry.wait(&self.path, &trouble).await,
+                Reply::TemporaryError(reason) => retry.wait(&self.path, &reason).await,
             }
         }
     }
@@ -272,7 +272,7 @@ impl DiscoveryUrl {
             match self.request(Method::GET, &path, None).await? {
                 Reply::Node(node) => return Ok(node),
                 Reply::Exists => return Err(DiscoveryError::BadEndpoint),
-                Reply::TemporaryError(trouble) => retry.wait(&path, &trouble).await,
+                Reply::TemporaryError(reason) => retry.wait(&path, &reason).await,
             }
         }
     }
@@ -285,7 +285,7 @@ impl DiscoveryUrl {
     ) -> Result<Reply, DiscoveryError> {
         match request_with_timeout(method, &self.service, path, form).await {
             Ok(answer) => parse_reply(&answer),
-            Err(trouble) => Ok(Reply::TemporaryError(trouble)),
+            Err(reason) => Ok(Reply::TemporaryError(reason)),
         }
     }
 }
@@ -293,8 +293,8 @@ impl DiscoveryUrl {
 fn parse_reply(answer: &HttpResponse) -> Result<Reply, DiscoveryError> {
     match serde_json::from_slice(&answer.body) {
         Ok(V2Response::Event { node }) => Ok(Reply::Node(node)),
-        Ok(V2Response::Refusal(Refusal { error_code: CODE_EXISTS, .. })) => Ok(Reply::Exists),
-        Ok(V2Response::Refusal(Refusal { error_code: code, message, cause, index })) => {
+        Ok(V2Response::Error(V2Error { error_code: CODE_EXISTS, .. })) => Ok(Reply::Exists),
+        Ok(V2Response::Error(V2Error { error_code: code, message, cause, index })) => {
             let text = format!("{code}: {message} ({cause}) [{index}]");
             if code < CODE_TEMPORARY_MIN {
                 Err(DiscoveryError::Refused(text))
@@ -314,10 +314,10 @@ struct Retry {
 }
 
 impl Retry {
-    async fn wait(&mut self, path: &str, trouble: &str) {
+    async fn wait(&mut self, path: &str, reason: &str) {
         let pause = RETRY_PAUSE_MIN.saturating_mul(1 << self.count.min(5)).min(RETRY_PAUSE_MAX);
         self.count += 1;
-        tracing::warn!(path, error = trouble, again_after = ?pause, "failed to get from discovery server");
+        tracing::warn!(path, error = reason, again_after = ?pause, "failed to get from discovery server");
         sleep(pause).await;
     }
 }

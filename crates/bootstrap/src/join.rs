@@ -20,13 +20,13 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
 /// Asks the other members in `listed` in turn, until one knows this member.
 pub(crate) async fn join(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     listed: &InitialCluster,
 ) -> Result<BootstrapConfig, BootstrapError> {
     let mut round = 1;
     loop {
-        let refused = match try_join(plan, listed).await {
-            Ok(beginning) => return Ok(beginning),
+        let refused = match try_join(params, listed).await {
+            Ok(config) => return Ok(config),
             Err(error) => error,
         };
         if round == ROUNDS_MAX {
@@ -41,22 +41,22 @@ pub(crate) async fn join(
 /// A single attempt, without validation of the list.
 #[cfg(test)]
 pub(crate) async fn try_join_list(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     list: &str,
 ) -> Result<BootstrapConfig, BootstrapError> {
-    try_join(plan, &InitialCluster::parse(list)?).await
+    try_join(params, &InitialCluster::parse(list)?).await
 }
 
 async fn try_join(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     listed: &InitialCluster,
 ) -> Result<BootstrapConfig, BootstrapError> {
-    let records = listed.members(&plan.token)?;
-    let others = records.iter().filter(|member| member.name != plan.name);
+    let records = listed.members(&params.token)?;
+    let others = records.iter().filter(|member| member.name != params.name);
     let mut reasons = Vec::new();
     let mut differs = None;
     for url in others.flat_map(|member| &member.peer_urls) {
-        let answer = get_members(url, plan.tls.as_deref(), RESPONSE_TIMEOUT).await;
+        let answer = get_members(url, params.tls.as_deref(), RESPONSE_TIMEOUT).await;
         let MemberList { cluster: Some(cluster), members } = (match answer {
             Ok(answer) => answer,
             Err(error) => {
@@ -75,8 +75,8 @@ async fn try_join(
                 url.clone_from(same);
             }
         }
-        match check_member_list(plan, &aligned, cluster, members) {
-            Ok(beginning) => return Ok(beginning),
+        match check_member_list(params, &aligned, cluster, members) {
+            Ok(config) => return Ok(config),
             Err(error) => differs = Some(error),
         }
     }
@@ -88,14 +88,14 @@ async fn try_join(
 
 /// Compares the member list of the cluster with `--initial-cluster`, and finds this member in it.
 pub(crate) fn check_member_list(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     listed: &[MemberRecord],
     cluster: ClusterId,
     mut members: Vec<MemberRecord>,
 ) -> Result<BootstrapConfig, BootstrapError> {
-    let told = describe_members(cluster, &members);
-    let differs = |difference: String| BootstrapError::Differs { cluster: told.clone(), difference };
-    let own_urls = listed.iter().find(|member| member.name == plan.name).map(|own| own.peer_urls.clone());
+    let described = describe_members(cluster, &members);
+    let differs = |difference: String| BootstrapError::Differs { cluster: described.clone(), difference };
+    let own_urls = listed.iter().find(|member| member.name == params.name).map(|own| own.peer_urls.clone());
     let own_urls = own_urls.unwrap_or_default();
     let own = members.iter().find(|member| same_urls(&member.peer_urls, &own_urls)).map(|member| member.id);
     if listed.len() != members.len() {
@@ -105,7 +105,7 @@ pub(crate) fn check_member_list(
             members.len()
         );
         if own.is_none() {
-            difference.push_str(&member_add_hint(plan, &own_urls));
+            difference.push_str(&member_add_hint(params, &own_urls));
         }
         return Err(differs(difference));
     }
@@ -115,7 +115,7 @@ pub(crate) fn check_member_list(
             let mut difference =
                 format!("PeerURLs: no match found for existing member ({}, [{urls}])", member.id);
             if own.is_none() {
-                difference.push_str(&member_add_hint(plan, &own_urls));
+                difference.push_str(&member_add_hint(params, &own_urls));
             }
             return Err(differs(difference));
         }
@@ -123,32 +123,32 @@ pub(crate) fn check_member_list(
     let Some(own) = own else {
         return Err(differs(format!(
             "unmatched member while checking PeerURLs{}",
-            member_add_hint(plan, &own_urls)
+            member_add_hint(params, &own_urls)
         )));
     };
     // It has voted and acknowledged entries, which others rely on, but its directory is empty.
     if members.iter().any(|member| member.id == own && !member.client_urls.is_empty()) {
         return Err(BootstrapError::AlreadyBootstrapped(own));
     }
-    if let Some(other) = members.iter().find(|member| member.id != own && member.name == plan.name) {
+    if let Some(other) = members.iter().find(|member| member.id != own && member.name == params.name) {
         tracing::warn!(
-            name = plan.name, other = %other.id,
+            name = params.name, other = %other.id,
             "another member already has this name; use a unique --name for each member"
         );
     }
     for member in members.iter_mut().filter(|member| member.id == own) {
-        plan.name.clone_into(&mut member.name);
+        params.name.clone_into(&mut member.name);
     }
     members.sort_unstable_by_key(|member| member.id);
     Ok(BootstrapConfig { joins: true, cluster, member: own, members })
 }
 
-fn member_add_hint(plan: &BootstrapParams, own_urls: &[String]) -> String {
+fn member_add_hint(params: &BootstrapParams, own_urls: &[String]) -> String {
     let urls = own_urls.join(",");
     format!(
         "; the cluster does not know this member: run `etcdctl member add {} --peer-urls={urls}` before its first \
          start",
-        plan.name
+        params.name
     )
 }
 

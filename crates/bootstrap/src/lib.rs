@@ -1,8 +1,8 @@
 //! Determines the identity and the cluster of a member without data.
 //!
 //! The initial members come from a flag, a discovery URL, or the SRV records of a domain. The member then either
-//! bootstraps a cluster with them or joins a running one. The result is a [`BootstrapConfig`]. This crate does not access the
-//! disk, and is not used for members with data.
+//! bootstraps a cluster with them or joins a running one. The result is a [`BootstrapConfig`]. This crate does not
+//! access the disk, and is not used for members with data.
 //!
 //! INVARIANT: every error is one sentence that says what is wrong and, if possible, what to do.
 //! INVARIANT: every request to a member or a service has a constant time limit.
@@ -92,88 +92,88 @@ pub struct BootstrapConfig {
 }
 
 /// Checks everything that can be checked without requests to other members.
-pub fn check(plan: &BootstrapParams) -> Result<(), BootstrapError> {
-    match &plan.source {
-        ClusterSource::Alone => single_member_cluster(plan).map(drop),
-        ClusterSource::List(list) => parse_initial_cluster(plan, list).map(drop),
-        ClusterSource::Discovery(_) if plan.joins => Err(BootstrapError::DiscoveryJoins),
+pub fn check(params: &BootstrapParams) -> Result<(), BootstrapError> {
+    match &params.source {
+        ClusterSource::Alone => single_member_cluster(params).map(drop),
+        ClusterSource::List(list) => parse_initial_cluster(params, list).map(drop),
+        ClusterSource::Discovery(_) if params.joins => Err(BootstrapError::DiscoveryJoins),
         ClusterSource::Discovery(_) | ClusterSource::Srv { .. } => Ok(()),
     }
 }
 
 /// Bootstraps or joins a cluster. May wait indefinitely for the other initial members.
-pub async fn create_or_join(plan: &BootstrapParams) -> Result<BootstrapConfig, BootstrapError> {
-    create_or_join_with_proxy(plan, None).await
+pub async fn create_or_join(params: &BootstrapParams) -> Result<BootstrapConfig, BootstrapError> {
+    create_or_join_with_proxy(params, None).await
 }
 
 /// Like [`create_or_join`], with an HTTP proxy for the requests to a discovery URL.
 pub async fn create_or_join_with_proxy(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     proxy: Option<&str>,
 ) -> Result<BootstrapConfig, BootstrapError> {
-    check(plan)?;
-    let cluster = match &plan.source {
-        ClusterSource::Discovery(url) => return discovery::register_and_wait(plan, url, proxy).await,
-        ClusterSource::Alone => single_member_cluster(plan)?,
-        ClusterSource::List(list) => parse_initial_cluster(plan, list)?,
-        ClusterSource::Srv { domain, suffix } => srv::look_up(plan, domain, suffix).await?,
+    check(params)?;
+    let cluster = match &params.source {
+        ClusterSource::Discovery(url) => return discovery::register_and_wait(params, url, proxy).await,
+        ClusterSource::Alone => single_member_cluster(params)?,
+        ClusterSource::List(list) => parse_initial_cluster(params, list)?,
+        ClusterSource::Srv { domain, suffix } => srv::look_up(params, domain, suffix).await?,
     };
-    if plan.joins { join::join(plan, &cluster).await } else { create_cluster(plan, &cluster).await }
+    if params.joins { join::join(params, &cluster).await } else { create_cluster(params, &cluster).await }
 }
 
 /// The initial state according to the flags, for a member with data. The data directory takes precedence.
-pub fn config_from_flags(plan: &BootstrapParams) -> BootstrapConfig {
-    let listed = match &plan.source {
+pub fn config_from_flags(params: &BootstrapParams) -> BootstrapConfig {
+    let listed = match &params.source {
         ClusterSource::List(list) => {
-            parse_initial_cluster(plan, list).or_else(|_| single_member_cluster(plan))
+            parse_initial_cluster(params, list).or_else(|_| single_member_cluster(params))
         }
-        _ => single_member_cluster(plan),
+        _ => single_member_cluster(params),
     };
-    let guessed = listed.and_then(|cluster| new_cluster_config(plan, &cluster, &plan.token));
-    let nobody =
+    let guessed = listed.and_then(|cluster| new_cluster_config(params, &cluster, &params.token));
+    let empty =
         |_| BootstrapConfig { joins: false, cluster: ClusterId(0), member: MemberId(0), members: Vec::new() };
-    guessed.unwrap_or_else(nobody)
+    guessed.unwrap_or_else(empty)
 }
 
 /// Parses a list of members, and checks that it matches this member's own settings.
-pub fn parse_initial_cluster(plan: &BootstrapParams, list: &str) -> Result<InitialCluster, BootstrapError> {
-    let refused = |error| BootstrapError::list(error, &plan.name, list);
+pub fn parse_initial_cluster(params: &BootstrapParams, list: &str) -> Result<InitialCluster, BootstrapError> {
+    let refused = |error| BootstrapError::list(error, &params.name, list);
     let cluster = InitialCluster::parse(list).map_err(refused)?;
-    let checked = if plan.joins {
+    let checked = if params.joins {
         // As in etcd: its URLs are already in the member list of the cluster.
-        cluster.check_joiner(&plan.name)
+        cluster.check_joiner(&params.name)
     } else {
-        cluster.check_bootstrap(&plan.name, &plan.peer_urls)
+        cluster.check_bootstrap(&params.name, &params.peer_urls)
     };
     checked.map(|()| cluster).map_err(refused)
 }
 
 /// A cluster of only this member.
-fn single_member_cluster(plan: &BootstrapParams) -> Result<InitialCluster, BootstrapError> {
-    let pairs: Vec<String> = plan.peer_urls.iter().map(|url| format!("{}={url}", plan.name)).collect();
-    parse_initial_cluster(plan, &pairs.join(","))
+fn single_member_cluster(params: &BootstrapParams) -> Result<InitialCluster, BootstrapError> {
+    let pairs: Vec<String> = params.peer_urls.iter().map(|url| format!("{}={url}", params.name)).collect();
+    parse_initial_cluster(params, &pairs.join(","))
 }
 
 async fn create_cluster(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     cluster: &InitialCluster,
 ) -> Result<BootstrapConfig, BootstrapError> {
-    let beginning = new_cluster_config(plan, cluster, &plan.token)?;
-    for (url, answer) in query_member_lists(plan, &beginning.members).await {
+    let config = new_cluster_config(params, cluster, &params.token)?;
+    for (url, answer) in query_member_lists(params, &config.members).await {
         let serves = |member: &MemberRecord| !member.client_urls.is_empty();
-        match answer.members.iter().find(|member| member.id == beginning.member) {
+        match answer.members.iter().find(|member| member.id == config.member) {
             // A member that lost its data must not bootstrap again, because it may have voted.
             Some(own) if serves(own) => {
-                return Err(BootstrapError::AlreadyBootstrapped(beginning.member));
+                return Err(BootstrapError::AlreadyBootstrapped(config.member));
             }
             // Otherwise, there would be a second cluster with some of the same members.
             None if answer.members.iter().any(serves) => {
-                return Err(BootstrapError::ClusterRuns { url, name: plan.name.clone() });
+                return Err(BootstrapError::ClusterRuns { url, name: params.name.clone() });
             }
             _ => {}
         }
     }
-    Ok(beginning)
+    Ok(config)
 }
 
 /// Another member in the list that has answered.
@@ -188,48 +188,48 @@ pub struct ReachablePeer {
 }
 
 /// Asks the other members in the list for their clusters. For a member with data.
-pub async fn reachable_peers(plan: &BootstrapParams) -> Vec<ReachablePeer> {
-    let ClusterSource::List(list) = &plan.source else { return Vec::new() };
+pub async fn reachable_peers(params: &BootstrapParams) -> Vec<ReachablePeer> {
+    let ClusterSource::List(list) = &params.source else { return Vec::new() };
     let members =
-        InitialCluster::parse(list).and_then(|cluster| cluster.members(&plan.token)).unwrap_or_default();
-    let own_urls = own_urls(plan);
+        InitialCluster::parse(list).and_then(|cluster| cluster.members(&params.token)).unwrap_or_default();
+    let own_urls = own_urls(params);
     let is_own = |member: &MemberRecord| member.peer_urls.iter().any(|url| own_urls.contains(url));
-    let neighbour = |(url, answer): (String, MemberList)| {
+    let to_peer = |(url, answer): (String, MemberList)| {
         let knows_this_member = answer.members.iter().any(is_own);
         Some(ReachablePeer { url, cluster: answer.cluster?, knows_this_member })
     };
-    query_member_lists(plan, &members).await.into_iter().filter_map(neighbour).collect()
+    query_member_lists(params, &members).await.into_iter().filter_map(to_peer).collect()
 }
 
 /// The peer URLs of this member according to the list and the advertised ones, which can be missing.
-pub fn own_urls(plan: &BootstrapParams) -> Vec<String> {
-    let listed = match &plan.source {
+pub fn own_urls(params: &BootstrapParams) -> Vec<String> {
+    let listed = match &params.source {
         ClusterSource::List(list) => InitialCluster::parse(list).ok(),
         _ => None,
     };
-    let listed = listed.iter().filter_map(|cluster| cluster.peer_urls(&plan.name)).flatten();
-    listed.chain(&plan.peer_urls).map(ToString::to_string).collect()
+    let listed = listed.iter().filter_map(|cluster| cluster.peer_urls(&params.name)).flatten();
+    listed.chain(&params.peer_urls).map(ToString::to_string).collect()
 }
 
 /// The peer URLs of the other initial members, from the list or from SRV records. Empty if they cannot be found.
-pub async fn other_peer_urls(plan: &BootstrapParams) -> Vec<String> {
-    let cluster = match &plan.source {
+pub async fn other_peer_urls(params: &BootstrapParams) -> Vec<String> {
+    let cluster = match &params.source {
         ClusterSource::List(list) => InitialCluster::parse(list).ok(),
-        ClusterSource::Srv { domain, suffix } => srv::look_up(plan, domain, suffix).await.ok(),
+        ClusterSource::Srv { domain, suffix } => srv::look_up(params, domain, suffix).await.ok(),
         ClusterSource::Alone | ClusterSource::Discovery(_) => None,
     };
-    let members = cluster.and_then(|cluster| cluster.members(&plan.token).ok()).unwrap_or_default();
+    let members = cluster.and_then(|cluster| cluster.members(&params.token).ok()).unwrap_or_default();
     members
         .into_iter()
-        .filter(|member| member.name != plan.name)
+        .filter(|member| member.name != params.name)
         .flat_map(|member| member.peer_urls)
         .collect()
 }
 
 /// The id of the one of `members` that has a peer URL of this member.
-pub async fn own_id(plan: &BootstrapParams, members: &[MemberRecord]) -> Option<MemberId> {
+pub async fn own_id(params: &BootstrapParams, members: &[MemberRecord]) -> Option<MemberId> {
     let known: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
-    for url in own_urls(plan) {
+    for url in own_urls(params) {
         if let Some(same) = peer_urls::find_equivalent(&url, &known).await {
             return members.iter().find(|member| member.peer_urls.contains(same)).map(|member| member.id);
         }
@@ -238,9 +238,9 @@ pub async fn own_id(plan: &BootstrapParams, members: &[MemberRecord]) -> Option<
 }
 
 /// Fails if at least one member in the list answers, and none of those that do belongs to this cluster.
-pub fn check_cluster_id(neighbours: &[ReachablePeer], own: ClusterId) -> Result<(), BootstrapError> {
-    match neighbours.first() {
-        Some(ReachablePeer { url, cluster, .. }) if neighbours.iter().all(|other| other.cluster != own) => {
+pub fn check_cluster_id(peers: &[ReachablePeer], own: ClusterId) -> Result<(), BootstrapError> {
+    match peers.first() {
+        Some(ReachablePeer { url, cluster, .. }) if peers.iter().all(|other| other.cluster != own) => {
             Err(BootstrapError::OtherCluster { own, theirs: *cluster, url: url.clone() })
         }
         _ => Ok(()),
@@ -248,11 +248,11 @@ pub fn check_cluster_id(neighbours: &[ReachablePeer], own: ClusterId) -> Result<
 }
 
 /// Asks all other members for their member lists. Those that do not answer in time are left out.
-async fn query_member_lists(plan: &BootstrapParams, members: &[MemberRecord]) -> Vec<(String, MemberList)> {
-    let others = members.iter().filter(|member| member.name != plan.name);
+async fn query_member_lists(params: &BootstrapParams, members: &[MemberRecord]) -> Vec<(String, MemberList)> {
+    let others = members.iter().filter(|member| member.name != params.name);
     let mut questions = JoinSet::new();
     for url in others.flat_map(|member| member.peer_urls.clone()) {
-        let tls = plan.tls.clone();
+        let tls = params.tls.clone();
         questions.spawn(async move { (get_members(&url, tls.as_deref(), PEER_TIMEOUT).await, url) });
     }
     let mut answers = Vec::new();
@@ -266,12 +266,12 @@ async fn query_member_lists(plan: &BootstrapParams, members: &[MemberRecord]) ->
 
 /// The initial state of a bootstrapped cluster.
 fn new_cluster_config(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     cluster: &InitialCluster,
     token: &str,
 ) -> Result<BootstrapConfig, BootstrapError> {
     let members = cluster.members(token)?;
-    let own = members.iter().find(|member| member.name == plan.name);
-    let member = own.ok_or_else(|| BootstrapError::NotFounder(plan.name.clone()))?.id;
+    let own = members.iter().find(|member| member.name == params.name);
+    let member = own.ok_or_else(|| BootstrapError::NotFounder(params.name.clone()))?.id;
     Ok(BootstrapConfig { joins: false, cluster: cluster.cluster_id(token)?, member, members })
 }

@@ -4,13 +4,13 @@ use members::{InitialCluster, MemberUrl};
 
 use crate::{BootstrapParams, ClusterSource};
 
-/// Makes the advertised URLs of `plan` those in the list of initial members, where both mean the same.
-pub async fn align_own_urls(plan: &mut BootstrapParams) {
-    let ClusterSource::List(list) = &plan.source else { return };
+/// Makes the advertised URLs of `params` those in the list of initial members, where both mean the same.
+pub async fn align_own_urls(params: &mut BootstrapParams) {
+    let ClusterSource::List(list) = &params.source else { return };
     let Ok(cluster) = InitialCluster::parse(list) else { return };
     let listed: Vec<String> =
-        cluster.peer_urls(&plan.name).into_iter().flatten().map(ToString::to_string).collect();
-    for url in &mut plan.peer_urls {
+        cluster.peer_urls(&params.name).into_iter().flatten().map(ToString::to_string).collect();
+    for url in &mut params.peer_urls {
         if let Some(Ok(same)) =
             find_equivalent(url.as_str(), &listed).await.map(|same| MemberUrl::parse(same))
         {

@@ -73,15 +73,15 @@ pub enum SrvError {
 
 /// The initial members from the SRV records of `domain`.
 pub(crate) async fn look_up(
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     domain: &str,
     suffix: &str,
 ) -> Result<InitialCluster, BootstrapError> {
-    Ok(Lookup::new(plan, domain, suffix).await?.initial_cluster().await?)
+    Ok(Lookup::new(params, domain, suffix).await?.initial_cluster().await?)
 }
 
 struct Lookup<'a> {
-    plan: &'a BootstrapParams,
+    params: &'a BootstrapParams,
     domain: &'a str,
     suffix: String,
     resolver: TokioResolver,
@@ -90,10 +90,10 @@ struct Lookup<'a> {
 }
 
 impl<'a> Lookup<'a> {
-    async fn new(plan: &'a BootstrapParams, domain: &'a str, suffix: &str) -> Result<Self, SrvError> {
-        let resolver = resolver(plan.name_server).map_err(SrvError::Configuration)?;
+    async fn new(params: &'a BootstrapParams, domain: &'a str, suffix: &str) -> Result<Self, SrvError> {
+        let resolver = resolver(params.name_server).map_err(SrvError::Configuration)?;
         let mut own = BTreeMap::new();
-        for url in &plan.peer_urls {
+        for url in &params.peer_urls {
             let port =
                 url.address().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
             let resolved = resolve(&resolver, url.host(), port).await;
@@ -101,7 +101,7 @@ impl<'a> Lookup<'a> {
             own.extend(resolved.into_iter().map(|address| (address, url)));
         }
         let suffix = if suffix.is_empty() { String::new() } else { format!("-{suffix}") };
-        Ok(Self { plan, domain, suffix, resolver, own, next_name: 0 })
+        Ok(Self { params, domain, suffix, resolver, own, next_name: 0 })
     }
 
     async fn initial_cluster(mut self) -> Result<InitialCluster, SrvError> {
@@ -120,8 +120,8 @@ impl<'a> Lookup<'a> {
         }
         let found = pairs.join(",");
         let cluster = InitialCluster::parse(&found)?;
-        if cluster.peer_urls(&self.plan.name).is_none() {
-            return Err(SrvError::NotNamed { name: self.plan.name.clone(), found });
+        if cluster.peer_urls(&self.params.name).is_none() {
+            return Err(SrvError::NotNamed { name: self.params.name.clone(), found });
         }
         cluster.check_duplicates()?;
         Ok(cluster)
@@ -138,7 +138,8 @@ impl<'a> Lookup<'a> {
             is_partial,
         };
         let query = format!("_{service}._tcp.{}.", self.domain.trim_end_matches('.'));
-        let answer = self.resolver.srv_lookup(query).await.map_err(|error| refused(reason(&error), false))?;
+        let answer =
+            self.resolver.srv_lookup(query).await.map_err(|error| refused(error_text(&error), false))?;
         let mut records: Vec<(String, u16)> = answer
             .answers()
             .iter()
@@ -185,7 +186,7 @@ impl<'a> Lookup<'a> {
             let (found, service, own) = (url, service.to_owned(), own.to_string());
             return Err(SrvError::Scheme { found, service, own });
         }
-        Ok(format!("{}={url}", self.plan.name))
+        Ok(format!("{}={url}", self.params.name))
     }
 }
 
@@ -202,10 +203,10 @@ async fn resolve(resolver: &TokioResolver, host: &str, port: u16) -> Result<Vec<
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![(ip, port).into()]);
     }
-    let found = resolver.lookup_ip(host).await.map_err(|error| reason(&error))?;
+    let found = resolver.lookup_ip(host).await.map_err(|error| error_text(&error))?;
     Ok(found.iter().map(|ip| (ip, port).into()).collect())
 }
 
-fn reason(error: &NetError) -> String {
+fn error_text(error: &NetError) -> String {
     if error.is_no_records_found() { "no such host".to_owned() } else { error.to_string() }
 }

@@ -6,7 +6,7 @@ pub(crate) const AUTH_ROLES: &[u8] = b"authRoles";
 pub(crate) const AUTH_USERS: &[u8] = b"authUsers";
 pub(crate) const CLUSTER: &[u8] = b"cluster";
 pub(crate) const KEY: &[u8] = b"key";
-/// Not one of etcd's buckets; see `sealed`.
+/// Not one of etcd's buckets; see `kvorum_bucket`.
 pub(crate) const KVORUM: &[u8] = b"kvorum";
 /// Not one of etcd's buckets either. It has one row, with the same name.
 pub(crate) const KVORUM_HISTORY: &[u8] = b"kvorumHistory";

@@ -52,13 +52,13 @@ pub fn hash_history(
     compacted: Option<Revision>,
 ) -> Result<HistoryHash, ImportError> {
     let compacted = read_meta(file)?.compacted.max(compacted);
-    let forgotten = compacted.map_or(-1, |compacted| i64::try_from(compacted.0).unwrap_or(i64::MAX));
+    let compacted_main = compacted.map_or(-1, |compacted| i64::try_from(compacted.0).unwrap_or(i64::MAX));
     let end = at.map_or(i64::MAX, |at| i64::try_from(at.0).unwrap_or(i64::MAX));
     let mut kept = if compacted.is_some() { live_versions(file, end)? } else { HashSet::new() };
     let depends_on_progress = compacted.is_some() && kept.is_empty();
     if depends_on_progress {
         // Without a live key, etcd skips nothing: it hashes whatever the compaction has left.
-        kept = live_versions(file, forgotten)?;
+        kept = live_versions(file, compacted_main)?;
     }
     let mut hash = crc32c::crc32c(buckets::KEY);
     let mut without_empty_rows = hash;
@@ -67,7 +67,7 @@ pub fn hash_history(
     while let Some(Row { key: row, value, .. }) = rows.next_row()? {
         let (stamp, _) = revision::decode(row).ok_or_else(|| row_error("key", row))?;
         last = last.max(Revision(stamp.main.unsigned_abs()));
-        if stamp.main > end || (stamp.main <= forgotten && !kept.contains(&(stamp.main, stamp.sub))) {
+        if stamp.main > end || (stamp.main <= compacted_main && !kept.contains(&(stamp.main, stamp.sub))) {
             continue;
         }
         let append = |hash| crc32c::crc32c_append(crc32c::crc32c_append(hash, row), value);
@@ -85,14 +85,14 @@ fn live_versions(file: &Reader<impl ReadAt>, end: i64) -> Result<HashSet<(i64, i
     let mut newest = HashMap::new();
     let mut rows = file.bucket(buckets::KEY)?.ok_or(ImportError::Missing("key"))?;
     while let Some(Row { key: row, value, .. }) = rows.next_row()? {
-        let (EtcdRevision { main, sub }, is_removal) =
+        let (EtcdRevision { main, sub }, is_tombstone) =
             revision::decode(row).ok_or_else(|| row_error("key", row))?;
         // Rows are ordered by revision.
         if main > end {
             break;
         }
         let pair = mvccpb::KeyValue::decode(value).map_err(|_| row_error("key", row))?;
-        if is_removal {
+        if is_tombstone {
             newest.remove(&pair.key[..]);
         } else {
             newest.insert(pair.key.to_vec(), (main, sub));

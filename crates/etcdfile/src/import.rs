@@ -135,14 +135,15 @@ pub(crate) fn import_keys(
         }
         let message = Bytes::copy_from_slice(value);
         let read = || {
-            let (stamp, is_removal) = revision::decode(row)?;
+            let (stamp, is_tombstone) = revision::decode(row)?;
             let pair = mvccpb::KeyValue::decode(message.clone()).ok()?;
             let sub = u32::try_from(stamp.sub).ok()?;
             let numbers = (u64::try_from(pair.create_revision).ok()?, u64::try_from(pair.version).ok()?);
-            let is_sound = !pair.key.is_empty() && (is_removal || (numbers.0 > 0 && numbers.1 > 0));
-            is_sound.then_some((stamp.main.unsigned_abs(), sub, numbers, is_removal, pair))
+            let is_sound = !pair.key.is_empty() && (is_tombstone || (numbers.0 > 0 && numbers.1 > 0));
+            is_sound.then_some((stamp.main.unsigned_abs(), sub, numbers, is_tombstone, pair))
         };
-        let (main, sub, (create, version), is_removal, pair) = read().ok_or_else(|| row_error("key", row))?;
+        let (main, sub, (create, version), is_tombstone, pair) =
+            read().ok_or_else(|| row_error("key", row))?;
         // The keys of a put and a deletion with the same revision differ, so the file's order allows both.
         if previous.replace((main, sub)) == Some((main, sub)) {
             return Err(row_error("key", row));
@@ -150,8 +151,10 @@ pub(crate) fn import_keys(
         let value_offset =
             rows.value_offset().zip(offset_in(&message, &pair.value)).map(|(row, value)| row + value);
         let held = VersionData { create, version, lease: pair.lease, value: &pair.value };
-        import
-            .add(&Version { main, sub, key: &pair.key, held: (!is_removal).then_some(held) }, value_offset)?;
+        import.add(
+            &Version { main, sub, key: &pair.key, held: (!is_tombstone).then_some(held) },
+            value_offset,
+        )?;
         last = Revision(main);
     }
     Ok(last)

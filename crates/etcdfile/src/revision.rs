@@ -13,12 +13,12 @@ pub(crate) struct EtcdRevision {
 }
 
 /// Encodes the key of a version.
-pub(crate) fn encode(stamp: EtcdRevision, is_removal: bool) -> Vec<u8> {
+pub(crate) fn encode(stamp: EtcdRevision, is_tombstone: bool) -> Vec<u8> {
     let mut key = Vec::with_capacity(BYTES + 1);
     key.extend_from_slice(&stamp.main.to_be_bytes());
     key.push(SEPARATOR);
     key.extend_from_slice(&stamp.sub.to_be_bytes());
-    if is_removal {
+    if is_tombstone {
         key.push(TOMBSTONE);
     }
     key
@@ -29,13 +29,13 @@ pub(crate) fn decode(key: &[u8]) -> Option<(EtcdRevision, bool)> {
     let (main, rest) = key.split_first_chunk()?;
     let (line, rest) = rest.split_first()?;
     let (sub, rest) = rest.split_first_chunk()?;
-    let is_removal = match rest {
+    let is_tombstone = match rest {
         [] => false,
         [TOMBSTONE] => true,
         _ => return None,
     };
     let stamp = EtcdRevision { main: i64::from_be_bytes(*main), sub: i64::from_be_bytes(*sub) };
-    (*line == SEPARATOR && stamp.main >= 0 && stamp.sub >= 0).then_some((stamp, is_removal))
+    (*line == SEPARATOR && stamp.main >= 0 && stamp.sub >= 0).then_some((stamp, is_tombstone))
 }
 
 #[cfg(test)]
@@ -46,10 +46,10 @@ mod tests {
     fn revision_key_round_trips_and_malformed_keys_fail() {
         let stamp = EtcdRevision { main: 258, sub: 3 };
         assert_eq!(encode(stamp, false), b"\0\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03");
-        for is_removal in [false, true] {
-            let key = encode(stamp, is_removal);
-            assert_eq!(decode(&key), Some((stamp, is_removal)));
-            assert_eq!(decode(&key[..key.len() - usize::from(is_removal) - 1]), None);
+        for is_tombstone in [false, true] {
+            let key = encode(stamp, is_tombstone);
+            assert_eq!(decode(&key), Some((stamp, is_tombstone)));
+            assert_eq!(decode(&key[..key.len() - usize::from(is_tombstone) - 1]), None);
             assert_eq!(decode(&[&key[..], b"x"].concat()), None);
         }
         assert_eq!(decode(&encode(EtcdRevision { main: -1, sub: 0 }, false)), None);

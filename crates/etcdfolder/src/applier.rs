@@ -1,4 +1,4 @@
-//! What etcd's chain of appliers does with a v3 request when it replays its log after a restart.
+//! What etcd's chain of appliers does with a v3 request when it replays its WAL after a restart.
 //!
 //! It differs from Kvorum's state machine in what it refuses. So alarms, users and roles are kept here during an import,
 //! and the state machine only gets the commands that etcd executed, with nothing to refuse them for. A request that

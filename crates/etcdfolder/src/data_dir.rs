@@ -12,7 +12,7 @@ pub struct EtcdDataDir {
     pub(crate) snap: PathBuf,
     /// The snapshots, newest first.
     pub(crate) snapshots: Vec<PathBuf>,
-    /// The files of the log, oldest first.
+    /// The files of the WAL, oldest first.
     pub(crate) segments: Vec<PathBuf>,
 }
 
@@ -34,7 +34,7 @@ pub enum DataDirError {
     /// The data directory is in this one.
     #[error("{0} is not an etcd data directory, but {1} is")]
     Outer(PathBuf, PathBuf),
-    /// There is no log.
+    /// There is no WAL.
     #[error(
         "there is no etcd log in {0}: if it is in another directory, add --wal-dir, or for a restore --from-wal-dir"
     )]
@@ -51,7 +51,7 @@ impl DataDirError {
 }
 
 impl EtcdDataDir {
-    /// Opens the data directory `folder`. The log may be in a different directory, `log`.
+    /// Opens the data directory `folder`. The WAL may be in a different directory, `log`.
     pub fn open(folder: &Path, log: Option<&Path>) -> Result<Self, DataDirError> {
         let snap = folder.join("member/snap");
         let path = snap.join("db");
@@ -84,7 +84,7 @@ impl EtcdDataDir {
         Ok(Self { database: (path, database), snap, snapshots, segments })
     }
 
-    /// The size of the files of the log, in bytes.
+    /// The size of the files of the WAL, in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.segments.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
     }

@@ -15,7 +15,7 @@ use crate::users::Users;
 use crate::v2_tree::to_utf8_like_go;
 
 /// Each member raises the TTL of a lease to 1.5 times its own election timeout, which is at most 50 s. Shorter TTLs than
-/// this, in seconds, are not told apart.
+/// this, in seconds, count as equal.
 const LEASE_TTL_FLOOR: i64 = 75;
 
 /// The state at one entry of etcd's log: keys with their history, leases, users, roles, and the v2 tree with its users.

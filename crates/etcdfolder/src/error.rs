@@ -40,15 +40,15 @@ pub enum DirImportError {
         /// The missing database of the snapshot.
         missing: PathBuf,
     },
-    /// The end of the log is missing.
+    /// The end of the WAL is missing.
     #[error("its log ends at entry {log}, but its database already contains entry {database}")]
     Short {
-        /// The last entry in the log.
+        /// The last entry in the WAL.
         log: u64,
         /// The last entry applied to the database.
         database: u64,
     },
-    /// The log cannot be read.
+    /// The WAL cannot be read.
     #[error(transparent)]
     Log(#[from] WalError),
     /// An entry cannot be decoded by this version.

@@ -1,4 +1,4 @@
-//! The import itself: first the database, then the v2 tree of the snapshot, then the log.
+//! The import itself: first the database, then the v2 tree of the snapshot, then the WAL.
 
 use std::fs::File;
 use std::io;
@@ -51,18 +51,18 @@ pub fn import_dir(folder: &EtcdDataDir, store: &Arc<Store>) -> Result<Position, 
     Import::begin(folder, store)?.finish()
 }
 
-/// An import that can pause at an entry of the log. The store is complete only after [`Import::finish`].
+/// An import that can pause at an entry of the WAL. The store is complete only after [`Import::finish`].
 pub struct Import {
     machine: StateMachine,
     applier: Applier,
     users: Users,
     membership: Membership,
     wal: EtcdWal,
-    /// The index of the entry before the first one of `log`.
+    /// The index of the entry before the first one of `wal`.
     snapshot: u64,
     /// The oldest version of etcd that can have written the database.
     database_version: Version,
-    /// The last file of the log, for errors.
+    /// The last file of the WAL, for errors.
     wal_path: PathBuf,
 }
 
@@ -116,7 +116,7 @@ impl Import {
         self.machine.position()
     }
 
-    /// Replays the log up to the entry `to`, or to its end if that comes first.
+    /// Replays the WAL up to the entry `to`, or to its end if that comes first.
     pub fn advance(&mut self, to: Index) -> Result<(), DirImportError> {
         while self.position().index < to
             && let Some(entry) = self.entry_after(self.position().index)?
@@ -136,7 +136,7 @@ impl Import {
         Digest::compute(&self.machine, self.applier.auth(), &self.users)
     }
 
-    /// Replays the rest of the log, and makes everything durable. Returns the last applied position.
+    /// Replays the rest of the WAL, and makes everything durable. Returns the last applied position.
     pub fn finish(mut self) -> Result<Position, DirImportError> {
         self.advance(Index(u64::MAX))?;
         let store = self.machine.store();

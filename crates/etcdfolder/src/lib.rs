@@ -4,7 +4,7 @@
 //! The directory is not changed. Log entries are converted into commands, which Kvorum's own state machine executes if
 //! etcd's appliers would.
 //!
-//! INVARIANT: entries are applied in order, each exactly once. A log with a gap or a wrong checksum is rejected.
+//! INVARIANT: entries are applied in order, each exactly once. A WAL with a gap or a wrong checksum is rejected.
 
 mod applier;
 mod data_dir;

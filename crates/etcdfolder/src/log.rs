@@ -1,4 +1,4 @@
-//! etcd's log: records with checksums that are chained across all files.
+//! etcd's WAL: records with checksums that are chained across all files.
 //!
 //! The files are read twice. The first pass verifies all checksums and finds the valid record for each index: a record
 //! replaces earlier ones with the same or a higher index. The second pass reads the entries.
@@ -26,7 +26,7 @@ const HARD_STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
 const SNAPSHOT: i64 = 5;
 
-/// Why the log cannot be read.
+/// Why the WAL cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// An I/O error.
@@ -38,7 +38,7 @@ pub enum WalError {
         #[source]
         source: io::Error,
     },
-    /// A file of the log is missing.
+    /// A file of the WAL is missing.
     #[error("files of the log are missing before {0}")]
     Gap(PathBuf),
     /// A file is damaged.
@@ -65,7 +65,7 @@ struct RecordLocation {
 #[derive(Debug)]
 pub(crate) struct EtcdWal {
     segments: Vec<(PathBuf, File)>,
-    /// The first one has the index after `behind`.
+    /// The first one has the index after `after`.
     locations: Vec<RecordLocation>,
     pub(crate) identity: Identity,
     pub(crate) hard_state: HardState,
@@ -83,8 +83,8 @@ impl EtcdWal {
         Ok(log)
     }
 
-    /// Reads all files and finds the entries after the index `behind`.
-    pub(crate) fn open(paths: &[PathBuf], behind: u64) -> Result<Self, WalError> {
+    /// Reads all files and finds the entries after the index `after`.
+    pub(crate) fn open(paths: &[PathBuf], after: u64) -> Result<Self, WalError> {
         let mut log = Self {
             segments: Vec::new(),
             locations: Vec::new(),
@@ -107,28 +107,33 @@ impl EtcdWal {
             let source = BufReader::new(file.try_clone().map_err(failed)?);
             log.segments.push((path.clone(), file));
             let is_last = number + 1 == paths.len();
-            Segment { path, source, bytes, offset: 0, is_last }.scan(&mut crc, |place, record| {
-                log.add_record(RecordLocation { segment: number as u32, ..place }, record, behind).err()
+            Segment { path, source, bytes, offset: 0, is_last }.scan(&mut crc, |location, record| {
+                log.add_record(RecordLocation { segment: number as u32, ..location }, record, after).err()
             })?;
         }
         Ok(log)
     }
 
     /// Notes a record, or the location of an entry. The error says what is wrong with it.
-    fn add_record(&mut self, place: RecordLocation, record: Record, behind: u64) -> Result<(), &'static str> {
+    fn add_record(
+        &mut self,
+        location: RecordLocation,
+        record: Record,
+        after: u64,
+    ) -> Result<(), &'static str> {
         let invalid = |_| "an entry is invalid";
         match record.kind {
             IDENTITY => self.identity = Identity::decode(record.data).map_err(invalid)?,
             HARD_STATE => self.hard_state = HardState::decode(record.data).map_err(invalid)?,
             SNAPSHOT => self.snapshots.push(SnapshotRecord::decode(record.data).map_err(invalid)?),
-            ENTRY => match Entry::decode(record.data).map_err(invalid)?.index.checked_sub(behind + 1) {
+            ENTRY => match Entry::decode(record.data).map_err(invalid)?.index.checked_sub(after + 1) {
                 None => self.locations.clear(),
                 Some(at) if at > self.locations.len() as u64 => {
                     return Err("the entries before it are missing");
                 }
                 Some(at) => {
                     self.locations.truncate(at as usize);
-                    self.locations.push(place);
+                    self.locations.push(location);
                 }
             },
             _ => {}
@@ -155,7 +160,7 @@ impl EtcdWal {
     }
 }
 
-/// The owner of the log in the file `path`, and the highest index in it. etcd may be writing to it.
+/// The owner of the WAL in the file `path`, and the highest index in it. etcd may be writing to it.
 pub(crate) fn read_tail(path: &Path) -> Result<(Identity, u64), WalError> {
     let failed = |source| WalError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! Reads logs as written by etcd, intact and damaged.
+//! Reads WALs as written by etcd, intact and damaged.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use super::*;
 /// The type of a record with the Raft hard state.
 const STATE: i64 = 3;
 
-/// A log that is being written.
+/// A WAL that is being written.
 struct WalBuilder {
     folder: tempfile::TempDir,
     paths: Vec<PathBuf>,
@@ -50,8 +50,8 @@ impl WalBuilder {
     }
 
     /// The terms of the entries after an index, or the error.
-    fn terms(&self, behind: u64) -> Result<Vec<u64>, String> {
-        let log = EtcdWal::open(&self.paths, behind).map_err(|error| error.to_string())?;
+    fn terms(&self, after: u64) -> Result<Vec<u64>, String> {
+        let log = EtcdWal::open(&self.paths, after).map_err(|error| error.to_string())?;
         let entry = |at| log.entry(at).expect("read").expect("there").term;
         Ok((0..log.len()).map(entry).collect())
     }

@@ -1,9 +1,9 @@
-//! Protobuf messages that etcd only uses in its log and snapshots.
+//! Protobuf messages that etcd only uses in its WAL and snapshots.
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
-/// A record of the log. Entries and checksums are stored in records.
+/// A record of the WAL. Entries and checksums are stored in records.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Record {
     #[prost(int64, tag = "1")]
@@ -41,7 +41,7 @@ pub(crate) struct ConfChange {
     pub(crate) context: Bytes,
 }
 
-/// The owner of a log, at the start of each of its files.
+/// The owner of a WAL, at the start of each of its files.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct Identity {
     #[prost(uint64, tag = "1")]
@@ -59,7 +59,7 @@ pub(crate) struct HardState {
     pub(crate) commit: u64,
 }
 
-/// The log's record of a snapshot.
+/// The WAL's record of a snapshot.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct SnapshotRecord {
     #[prost(uint64, tag = "1")]

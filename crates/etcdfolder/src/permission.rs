@@ -1,4 +1,4 @@
-//! Decides whether the etcd that wrote a log permitted a request. The log also has the requests that it denied.
+//! Decides whether the etcd that wrote a WAL permitted a request. The WAL also has the requests that it denied.
 //!
 //! Two checks came in patch releases: of nested transactions (3.4.42, 3.5.28, 3.6.9), and of the lease and `prev_kv` of
 //! a put in a transaction (3.4.44, 3.5.30, 3.6.11). etcd's files name only its minor version.

@@ -1,4 +1,4 @@
-//! Converts entries of etcd's log into commands.
+//! Converts entries of etcd's WAL into commands.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -230,7 +230,7 @@ fn convert_auth(request: InternalRequest, origin: &Origin) -> Option<AuthChange>
     Some(AuthChange::GrantPermission { role: request.name, permission })
 }
 
-/// Since 3.5, the log contains the base64-encoded hash; before that, the password itself.
+/// Since 3.5, the WAL contains the base64-encoded hash; before that, the password itself.
 fn password_hash(hashed: String, password: &str, origin: &Origin) -> Option<String> {
     // Since 3.5, changing a password to the empty one stores an empty hash, which nothing matches.
     if hashed.is_empty() && (!password.is_empty() || origin.version < Version::V3_5) {

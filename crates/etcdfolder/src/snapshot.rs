@@ -17,8 +17,8 @@ pub(crate) struct V2Snapshot {
     pub(crate) json: Bytes,
 }
 
-/// Returns the newest valid snapshot, and the log after it. Like etcd, skips snapshots that are damaged, and those that
-/// the log has not recorded as committed: their installation was interrupted, or they belong to another log.
+/// Returns the newest valid snapshot, and the WAL after it. Like etcd, skips snapshots that are damaged, and those that
+/// the WAL has not recorded as committed: their installation was interrupted, or they belong to another WAL.
 pub(crate) fn load_with_wal(folder: &EtcdDataDir) -> Result<(V2Snapshot, EtcdWal), DirImportError> {
     for path in &folder.snapshots {
         let bytes = fs::read(path).map_err(|source| DirImportError::Io { path: path.clone(), source })?;

@@ -1,4 +1,4 @@
-//! Who a stopped etcd member is, how far its log goes, and which members the cluster has at the end of that log.
+//! The identity of a stopped etcd member, how far its WAL goes, and which members the cluster has at the end of that WAL.
 //!
 //! All versions from 3.4 to 3.7 write the members into the v2 tree of their snapshots.
 
@@ -30,7 +30,7 @@ pub struct Summary {
     pub committed: Index,
     /// Its last entry, committed or not.
     pub last: Position,
-    /// The last entry that its database or its snapshot has, as far as they tell.
+    /// The last entry that its database or its snapshot has, as far as they record it.
     pub applied: Position,
     /// The first entry of each term after that of `applied`.
     pub later_terms: Vec<Position>,
@@ -63,7 +63,7 @@ pub(crate) struct Membership {
     version: Version,
 }
 
-/// Reads the newest snapshot and the log. Of the database, it reads only its position.
+/// Reads the newest snapshot and the WAL. Of the database, it reads only its position.
 pub fn summarize(folder: &EtcdDataDir) -> Result<Summary, DirImportError> {
     let (found, log) = snapshot::load_with_wal(folder)?;
     let mut membership = Membership::from_snapshot(&found.json)?;
@@ -96,7 +96,7 @@ pub fn summarize(folder: &EtcdDataDir) -> Result<Summary, DirImportError> {
     })
 }
 
-/// The cluster and the member that own the log in `folder`, and how far it goes. Reads only its newest file, also beside a
+/// The cluster and the member that own the WAL in `folder`, and how far it goes. Reads only its newest file, also beside a
 /// running etcd.
 pub fn wal_end(folder: &Path) -> Result<(ClusterId, MemberId, Index), DirImportError> {
     let failed = |source| DirImportError::Io { path: folder.to_owned(), source };

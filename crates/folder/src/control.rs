@@ -1,8 +1,8 @@
-//! The control file: which log belongs to this member, how far that log was durable, and where the directory was.
+//! The control file: which WAL belongs to this member, how far that WAL was durable, and where the directory was.
 //!
-//! A log cannot show by itself that its end is missing: it then looks like one whose last write was torn.
+//! A WAL cannot show by itself that its end is missing: it then looks like one whose last write was torn.
 //!
-//! INVARIANT: the file is written after the log is synced, so an intact log never ends before the recorded position.
+//! INVARIANT: the file is written after the WAL is synced, so an intact WAL never ends before the recorded position.
 //! INVARIANT: an update changes only the first line, which lies within one sector.
 
 use std::ffi::OsStr;
@@ -23,9 +23,9 @@ const MAGIC: &str = "kvorum-control 1";
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ControlData {
-    /// The identity of the log.
+    /// The identity of the WAL.
     pub identity: Identity,
-    /// The log was durable up to here.
+    /// The WAL was durable up to here.
     pub end: WalEnd,
     /// The directory `member` at the last start, without links.
     pub place: PathBuf,
@@ -77,7 +77,7 @@ impl ControlData {
 }
 
 impl DataDir {
-    /// Opens the control file, or creates it, for a log that is durable up to `end`.
+    /// Opens the control file, or creates it, for a WAL that is durable up to `end`.
     pub fn control_file(&self, identity: Identity, end: WalEnd) -> Result<ControlFile, DataDirError> {
         let place = self.member.canonicalize().map_err(io_error("find the directory", &self.member))?;
         // An existing file is kept, so that a start needs no space for it.
@@ -110,7 +110,7 @@ impl ControlFile {
         Ok(())
     }
 
-    /// Records durably that the log is durable up to `end`.
+    /// Records durably that the WAL is durable up to `end`.
     pub fn advance(&mut self, end: WalEnd) -> Result<(), DataDirError> {
         if end <= self.control.end {
             return Ok(());

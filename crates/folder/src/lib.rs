@@ -5,8 +5,8 @@
 //!   member/           0700
 //!     lock            locked (flock) while a member runs; contains the process id
 //!     format          one line: "kvorum 1", or the cluster's level once that is higher
-//!     has-log         empty; exists once the log was created
-//!     control         which log belongs here, and how far it had got; see `control`
+//!     has-log         empty; exists once the WAL was created
+//!     control         which WAL belongs here, and how far it had got; see `control`
 //!     wal/ db/ snap/  `wal` may be a link to another disk; for more databases, see `generation`
 //! ```
 //!
@@ -40,7 +40,7 @@ pub use wal_dir::is_same_file;
 /// The highest format version that this version writes. Data with a higher number is rejected.
 pub const FORMAT: u32 = types::LEVEL;
 
-/// After a conversion, `--wal-dir` still has etcd's log, and ours is in this directory below it.
+/// After a conversion, `--wal-dir` still has etcd's WAL, and ours is in this directory below it.
 pub const CONVERTED_WAL: &str = "kvorum";
 /// A conversion keeps etcd's files in a directory whose name starts like this.
 pub const ETCD_BACKUP: &str = "etcd-backup";
@@ -49,9 +49,9 @@ pub const ETCD_DATABASE: &str = "db";
 
 const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
-/// Tells a missing log from one that was never created.
+/// Distinguishes a missing WAL from one that was never created.
 const WAL_MARKER: &str = "has-log";
-/// etcd replaces a log directory in which no name ends like this one. It cannot read this file, and exits.
+/// etcd replaces a WAL directory in which no name ends like this one. It cannot read this file, and exits.
 const ETCD_GUARD: &str = "not-for-etcd.wal";
 /// A directory that file systems create in their root.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -118,7 +118,7 @@ pub enum DataDirError {
         /// The path.
         path: PathBuf,
     },
-    /// The log is not in the directory of `--wal-dir`.
+    /// The WAL is not in the directory of `--wal-dir`.
     #[error("--wal-dir is {}, but the log of this member is in {}: use that path. To move the log, stop the member, move \
         the files, and replace {} with a link to their new directory", wanted.display(), found.display(), at.display())]
     LogElsewhere {
@@ -129,7 +129,7 @@ pub enum DataDirError {
         /// Where the link belongs.
         at: PathBuf,
     },
-    /// The directory for the log is not empty, and may have the log of this member.
+    /// The directory for the WAL is not empty, and may have the WAL of this member.
     #[error("the directory {} of --wal-dir is not empty, and {} is not a link to it: if you have moved the log of this \
         member there, create the link with 'ln -s'", path.display(), at.display())]
     LogUnlinked {
@@ -138,14 +138,14 @@ pub enum DataDirError {
         /// Where the link belongs.
         at: PathBuf,
     },
-    /// The directory for a new log is not empty.
+    /// The directory for a new WAL is not empty.
     #[error("the directory {} of --wal-dir is not empty, but this member has no log yet: use an empty \
         directory", path.display())]
     LogInTheWay {
         /// The directory.
         path: PathBuf,
     },
-    /// The log was created, but its directory is empty, for example because a disk is not mounted.
+    /// The WAL was created, but its directory is empty, for example because a disk is not mounted.
     #[error(
         "the log of this member is missing: {} is empty. Mount its disk, or move the files back. If the log is lost, \
          replace this member, or restore a snapshot into a new directory", path.display()
@@ -201,7 +201,7 @@ pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
     open_with_wal(path, None)
 }
 
-/// Like [`open`], with the log in another directory, to which `wal` becomes a link. Without `log`, it stays where it
+/// Like [`open`], with the WAL in another directory, to which `wal` becomes a link. Without `log`, it stays where it
 /// is.
 pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDirError> {
     create_or_check_dir(path)?;
@@ -221,7 +221,7 @@ pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDir
     Ok(DataDir { member, fresh, _locks: [lock, log_lock] })
 }
 
-/// Whether the data directory at `path` contains a log. Does not lock or change anything.
+/// Whether the data directory at `path` contains a WAL. Does not lock or change anything.
 pub fn has_wal(path: &Path) -> bool {
     use wal::Disk as _;
     wal::OsDisk::new(member_dir(path).join("wal")).list().is_ok_and(|names| wal::is_initialized(&names))
@@ -248,13 +248,13 @@ pub fn is_empty_dir(path: &Path) -> io::Result<bool> {
 }
 
 impl DataDir {
-    /// The directory of the log.
+    /// The directory of the WAL.
     pub fn wal(&self) -> PathBuf {
         self.member.join("wal")
     }
 
-    /// Records durably that the log exists. From then on, a start without it is refused, instead of losing everything
-    /// that is only in the log, and etcd does not start on this directory.
+    /// Records durably that the WAL exists. From then on, a start without it is refused, instead of losing everything
+    /// that is only in the WAL, and etcd does not start on this directory.
     pub fn mark_wal_created(&self) -> Result<(), DataDirError> {
         for (folder, name) in [(self.member.clone(), WAL_MARKER), (self.wal(), ETCD_GUARD)] {
             let mark = folder.join(name);
@@ -268,7 +268,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Makes etcd fail on this directory, also if it finds its own log in `--wal-dir`.
+    /// Makes etcd fail on this directory, also if it finds its own WAL in `--wal-dir`.
     pub fn keep_etcd_out(&self) -> Result<(), DataDirError> {
         create_dir(&self.member.join("snap").join(ETCD_DATABASE))?;
         sync(&self.member.join("snap"))
@@ -344,7 +344,7 @@ fn refuse_foreign_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Whether there is a log file with a name in etcd's format: two numbers of 16 hexadecimal digits.
+/// Whether there is a WAL file with a name in etcd's format: two numbers of 16 hexadecimal digits.
 fn has_etcd_wal(wal: &Path) -> bool {
     let is_segment = |name: &str| {
         let numbers = name.strip_suffix(".wal").and_then(|stem| stem.split_once('-'));

@@ -1,6 +1,6 @@
 //! Keeps the data on the disk that operators have linked or mounted at `member`, `member/snap` or `member/wal`.
 //!
-//! The whole data directory then lies inside `member/snap`, where etcd has its database, and the log inside `member/wal`:
+//! The whole data directory then lies inside `member/snap`, where etcd has its database, and the WAL inside `member/wal`:
 //!
 //! ```text
 //! DATA-DIR/member/
@@ -31,12 +31,12 @@ fn inner_data_dir(data_dir: &Path) -> Option<PathBuf> {
     (inner.is_dir() && !member.join(FORMAT_FILE).exists()).then_some(inner)
 }
 
-/// Where the log is wanted if there is an inner data directory, and no `--wal-dir`.
+/// Where the WAL is wanted if there is an inner data directory, and no `--wal-dir`.
 pub(crate) fn default_wal(data_dir: &Path) -> Option<PathBuf> {
     inner_data_dir(data_dir).map(|_| data_dir.join("member/wal"))
 }
 
-/// The directory with the format file, the databases and the log of the data directory `data_dir`.
+/// The directory with the format file, the databases and the WAL of the data directory `data_dir`.
 pub fn member_dir(data_dir: &Path) -> PathBuf {
     inner_data_dir(data_dir).as_deref().unwrap_or(data_dir).join("member")
 }
@@ -63,11 +63,11 @@ pub fn is_link_or_mount(path: &Path) -> bool {
 
 /// Makes `name`, a directory in `snap`, the inner data directory, atomically and durably. This replaces `snap/db`.
 pub fn link_nested(snap: &Path, name: &Path) -> Result<(), DataDirError> {
-    let draft = snap.join(TEMP_LINK);
+    let temp = snap.join(TEMP_LINK);
     // It exists only after a crash.
-    drop(fs::remove_file(&draft));
-    let linked = symlink(name, &draft).and_then(|()| fs::rename(&draft, snap.join(ETCD_DATABASE)));
-    linked.map_err(io_error("create the link", &draft))?;
+    drop(fs::remove_file(&temp));
+    let linked = symlink(name, &temp).and_then(|()| fs::rename(&temp, snap.join(ETCD_DATABASE)));
+    linked.map_err(io_error("create the link", &temp))?;
     sync(snap)
 }
 

@@ -41,22 +41,22 @@ pub fn open_read_only(path: &Path) -> Result<ReadOnlyDataDir, DataDirError> {
 }
 
 impl ReadOnlyDataDir {
-    /// The directory with the log, the databases and the metadata files.
+    /// The directory with the WAL, the databases and the metadata files.
     pub fn member(&self) -> &Path {
         &self.member
     }
 
-    /// The directory of the log.
+    /// The directory of the WAL.
     pub fn wal(&self) -> PathBuf {
         self.find_wal(None)
     }
 
-    /// The directory of the log for a start with `wanted` as `--wal-dir`: that one, if the log was moved there.
+    /// The directory of the WAL for a start with `wanted` as `--wal-dir`: that one, if the WAL was moved there.
     pub fn find_wal(&self, wanted: Option<&Path>) -> PathBuf {
         crate::wal_dir::find(&self.member, wanted.or(self.default_wal.as_deref()))
     }
 
-    /// Whether a log was completely created here.
+    /// Whether a WAL was completely created here.
     pub fn had_wal(&self) -> bool {
         self.member.join(WAL_MARKER).exists()
     }

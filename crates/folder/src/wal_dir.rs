@@ -1,6 +1,6 @@
-//! The directory of the log: `member/wal`, or with `--wal-dir` the target of that link.
+//! The directory of the WAL: `member/wal`, or with `--wal-dir` the target of that link.
 //!
-//! INVARIANT: two data directories never write to one log. The link is changed only to this member's own log.
+//! INVARIANT: two data directories never write to one WAL. The link is changed only to this member's own WAL.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -12,7 +12,7 @@ use crate::{
     is_empty_dir,
 };
 
-/// `wanted`, or the directory below it that a conversion has created. The link `at` tells its name.
+/// `wanted`, or the directory below it that a conversion has created. The link `at` has its name.
 fn converted_wal_dir(at: &Path, wanted: &Path) -> PathBuf {
     let target = fs::read_link(at).unwrap_or_default();
     let name = target.file_name().filter(|name| name.to_string_lossy().starts_with(CONVERTED_WAL));
@@ -24,7 +24,7 @@ fn converted_wal_dir(at: &Path, wanted: &Path) -> PathBuf {
     }
 }
 
-/// Where the log of the directory `member` is, for a start with `wanted` as `--wal-dir`. Changes nothing.
+/// Where the WAL of the directory `member` is, for a start with `wanted` as `--wal-dir`. Changes nothing.
 pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
     let at = member.join("wal");
     let has_moved = |wanted: &PathBuf| {
@@ -32,7 +32,7 @@ pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
         let identity = wal::read_identity(wanted);
         let is_ours = match ControlData::read(member) {
             Ok(Some(control)) => identity == Some(control.identity),
-            // The check before a start still compares the log with the database.
+            // The check before a start still compares the WAL with the database.
             _ => identity.is_some() && at.is_symlink() && !at.exists(),
         };
         is_ours && !is_own_folder && !is_same_file(&at, wanted)
@@ -40,25 +40,25 @@ pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
     wanted.map(|wanted| converted_wal_dir(&at, wanted)).filter(has_moved).unwrap_or_else(|| at.clone())
 }
 
-/// Creates or links the directory of the log, and locks it.
+/// Creates or links the directory of the WAL, and locks it.
 pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<File, DataDirError> {
-    let (at, log) = (member.join("wal"), find(member, wanted));
-    refuse_copy(path, member, &log)?;
-    let has_log = member.join(WAL_MARKER).exists();
-    if log != at {
-        let target = log.canonicalize().map_err(io_error("find the directory", &log))?;
-        // It is a link, an empty directory or nothing. Whatever stays in the way makes the new link fail.
+    let (at, wal_dir) = (member.join("wal"), find(member, wanted));
+    refuse_copy(path, member, &wal_dir)?;
+    let had_wal = member.join(WAL_MARKER).exists();
+    if wal_dir != at {
+        let target = wal_dir.canonicalize().map_err(io_error("find the directory", &wal_dir))?;
+        // It is a link, an empty directory or nothing. If it cannot be removed, that makes the new link fail.
         drop(fs::remove_file(&at).or_else(|_| fs::remove_dir_all(&at)));
         std::os::unix::fs::symlink(target, &at).map_err(io_error("create the link", &at))?;
     } else if at.is_symlink() && !at.exists() {
         return Err(DataDirError::LogGone { path: fs::read_link(&at).unwrap_or(at) });
     } else if let Some(wanted) = wanted {
-        // A restore leaves a log, but not its mark.
-        let is_begun = has_log || wal::read_identity(&at).is_some();
-        link(&at, &if is_begun { converted_wal_dir(&at, wanted) } else { wanted.to_owned() }, has_log)?;
+        // A restore leaves a WAL, but not its marker file.
+        let is_begun = had_wal || wal::read_identity(&at).is_some();
+        link(&at, &if is_begun { converted_wal_dir(&at, wanted) } else { wanted.to_owned() }, had_wal)?;
     }
     create_dir(&at)?;
-    if has_log && is_empty_dir(&at).map_err(io_error("read the directory", &at))? {
+    if had_wal && is_empty_dir(&at).map_err(io_error("read the directory", &at))? {
         return Err(DataDirError::LogGone { path: at.canonicalize().unwrap_or(at) });
     }
     let lock = File::open(&at).map_err(io_error("open the directory", &at))?;
@@ -71,24 +71,24 @@ pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<
     }
 }
 
-/// Fails if `member` is a copy whose original still uses `log`. If the original is gone, it was moved.
-fn refuse_copy(path: &Path, member: &Path, log: &Path) -> Result<(), DataDirError> {
+/// Fails if `member` is a copy whose original still uses `wal_dir`. If the original is gone, it was moved.
+fn refuse_copy(path: &Path, member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     let Some(ControlData { place, .. }) = ControlData::read(member)? else { return Ok(()) };
-    if is_same_file(&place, member) || !is_same_file(&place.join("wal"), log) {
+    if is_same_file(&place, member) || !is_same_file(&place.join("wal"), wal_dir) {
         return Ok(());
     }
     let text = format!(
         "it is a copy of {}, and shares its log in {}: copy the log too, and name that copy with --wal-dir",
         place.parent().unwrap_or(&place).display(),
-        log.canonicalize().unwrap_or_default().display()
+        wal_dir.canonicalize().unwrap_or_default().display()
     );
     Err(io_error("use the data directory", path)(io::Error::other(text)))
 }
 
-/// Makes `at` a link to the directory for a new log, unless it already is.
-fn link(at: &Path, log: &Path, has_log: bool) -> Result<(), DataDirError> {
-    create_dir_synced(log)?;
-    let wanted = log.canonicalize().map_err(io_error("find the directory", log))?;
+/// Makes `at` a link to the directory for a new WAL, unless it already is.
+fn link(at: &Path, wal_dir: &Path, had_wal: bool) -> Result<(), DataDirError> {
+    create_dir_synced(wal_dir)?;
+    let wanted = wal_dir.canonicalize().map_err(io_error("find the directory", wal_dir))?;
     if let Ok(found) = at.canonicalize() {
         if found == wanted {
             return Ok(());
@@ -98,7 +98,7 @@ fn link(at: &Path, log: &Path, has_log: bool) -> Result<(), DataDirError> {
         fs::remove_dir(at).map_err(elsewhere)?;
     }
     if !is_empty_dir(&wanted).map_err(io_error("read the directory", &wanted))? {
-        return Err(if has_log {
+        return Err(if had_wal {
             DataDirError::LogUnlinked { path: wanted, at: at.to_owned() }
         } else {
             DataDirError::LogInTheWay { path: wanted }

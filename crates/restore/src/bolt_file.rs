@@ -114,9 +114,13 @@ impl SnapshotSource {
             sum.update(&*buffer);
             left -= length as u64;
         }
-        let mut told = [0; CHECKSUM_BYTES as usize];
-        self.read_exact(&mut told).map_err(|error| failed(self, error))?;
-        if sum.finalize()[..] == told { Ok(()) } else { Err(self.damage_error("its SHA-256 does not match")) }
+        let mut stored = [0; CHECKSUM_BYTES as usize];
+        self.read_exact(&mut stored).map_err(|error| failed(self, error))?;
+        if sum.finalize()[..] == stored {
+            Ok(())
+        } else {
+            Err(self.damage_error("its SHA-256 does not match"))
+        }
     }
 
     fn damage_error(&self, what: &str) -> SourceError {

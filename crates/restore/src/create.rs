@@ -29,7 +29,8 @@ const MEMBER: &str = "member";
 const MEMORY_BYTES: usize = 64 << 20;
 
 /// Where the log of every restored cluster begins, so that members whose snapshots end at different entries agree. The
-/// index is beyond that of an empty founder, which therefore gets a snapshot, and the term makes it lose elections.
+/// index is beyond that of a member that was bootstrapped empty, which therefore gets a snapshot, and the term makes it
+/// lose elections.
 const RESTORED_POSITION: Position =
     Position { index: Index(consensus::BOOTSTRAP_INDEX + 1), term: Term(FORCED_TERMS) };
 
@@ -53,7 +54,7 @@ pub enum Origin {
     Etcd(Position),
     /// A snapshot of Kvorum, continued with an archive.
     Replayed(SnapshotHeader, ReplayReport),
-    /// The data directory of a stopped Kvorum member: its cluster ID, if the log contains it, and the last entry.
+    /// The data directory of a stopped Kvorum member: its cluster ID, if the WAL contains it, and the last entry.
     Stopped(Option<ClusterId>, Position),
 }
 
@@ -77,7 +78,7 @@ pub enum RestoreError {
     /// The data directory exists and is not empty.
     #[error("data-dir {0:?} not empty or could not be read")]
     Taken(PathBuf),
-    /// The directory of the log exists and is not empty.
+    /// The directory of the WAL exists and is not empty.
     #[error("wal-dir {0:?} not empty or could not be read")]
     LogTaken(PathBuf),
     /// The new data directory cannot be created.
@@ -113,7 +114,7 @@ pub enum RestoreError {
     /// An entry of the archive cannot be applied.
     #[error("cannot apply the entries of the archive")]
     Apply(#[from] apply::ApplyError),
-    /// The log of a Kvorum data directory is damaged.
+    /// The WAL of a Kvorum data directory is damaged.
     #[error(
         "the log of {} is damaged: `kvorum verify --data-dir {}` shows where; --salvage restores everything before the \
          damage and loses the rest", path.display(), path.display()
@@ -125,29 +126,29 @@ pub enum RestoreError {
         #[source]
         source: wal::OpenError,
     },
-    /// A Kvorum data directory has no log.
+    /// A Kvorum data directory has no WAL.
     #[error("there is no log in {}: --salvage restores only the database, without later writes", .0.display())]
     NoLog(PathBuf),
-    /// The entries between the database and the log of a Kvorum data directory are missing.
+    /// The entries between the database and the WAL of a Kvorum data directory are missing.
     #[error(
         "the log begins at entry {first}, but the database ends at {applied}: --salvage restores only the database"
     )]
     Hole {
-        /// The first entry of the log.
+        /// The first entry of the WAL.
         first: u64,
         /// The last entry applied to the database.
         applied: u64,
     },
-    /// An entry in the log of a Kvorum data directory cannot be read.
+    /// An entry in the WAL of a Kvorum data directory cannot be read.
     #[error("cannot read the log of the data directory; --salvage restores everything before the damage")]
     OwnEntries(#[source] wal::ReadError),
     /// The membership cannot be replaced.
     #[error("cannot create a cluster from the snapshot")]
     Refound(#[from] RestoreClusterError),
-    /// The new log cannot be opened.
+    /// The new WAL cannot be opened.
     #[error("cannot open the new log")]
     Log(#[from] wal::OpenError),
-    /// The new log cannot be written.
+    /// The new WAL cannot be written.
     #[error("cannot create the log")]
     Begin(#[from] wal::AppendError),
     /// The header of the snapshot does not match its database.
@@ -166,12 +167,12 @@ pub fn restore(
     archive: Option<&WalArchive>,
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
-    let ground = TargetDirs::check_empty(plan)?;
+    let targets = TargetDirs::check_empty(plan)?;
     match source.format() {
         FileFormat::Archive => source.verify_archive()?,
         FileFormat::Bolt => source.check_bolt(plan.skip_hash_check)?,
     }
-    create_or_clean_up(ground, plan, |received| {
+    create_or_clean_up(targets, plan, |received| {
         let origin = match source.format() {
             FileFormat::Archive => import_archive(source, received, plan)?,
             FileFormat::Bolt => source.import_bolt(received)?,
@@ -181,35 +182,35 @@ pub fn restore(
 }
 
 /// Creates the data directory of `plan` from that of a stopped Kvorum or etcd member. `log` is the directory of a
-/// log that is stored elsewhere. With `salvage`, the intact part of a damaged Kvorum log is used.
+/// WAL that is stored elsewhere. With `salvage`, the intact part of a damaged Kvorum WAL is used.
 pub fn restore_data_dir(
     folder: &Path,
     log: Option<&Path>,
     salvage: bool,
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
-    let ground = TargetDirs::check_empty(plan)?;
+    let targets = TargetDirs::check_empty(plan)?;
     if from_data_dir::is_kvorum_dir(folder) {
-        return create_or_clean_up(ground, plan, |received| {
+        return create_or_clean_up(targets, plan, |received| {
             from_data_dir::import_dir(folder, log, salvage, received)
         });
     }
     let folder = EtcdDataDir::open(folder, log)?;
-    create_or_clean_up(ground, plan, |received| {
+    create_or_clean_up(targets, plan, |received| {
         let position = etcdfolder::import_dir(&folder, &Arc::new(open_store(received)?))?;
         Ok(Origin::Etcd(position))
     })
 }
 
 fn create_or_clean_up(
-    ground: TargetDirs,
+    targets: TargetDirs,
     plan: &RestorePlan,
     take: impl FnOnce(&Path) -> Result<Origin, RestoreError>,
 ) -> Result<RestoreReport, RestoreError> {
-    let draft = plan.data_dir.join(TEMP_DIR);
-    let made = create_data_dir(take, plan, &draft);
+    let temp_dir = plan.data_dir.join(TEMP_DIR);
+    let made = create_data_dir(take, plan, &temp_dir);
     if made.is_err() {
-        ground.clean_up(&draft, plan);
+        targets.clean_up(&temp_dir, plan);
     }
     made
 }
@@ -234,14 +235,14 @@ impl TargetDirs {
     }
 
     /// Removes everything that was created. Files that cannot be removed are recognizable as incomplete by their name.
-    fn clean_up(self, draft: &Path, plan: &RestorePlan) {
+    fn clean_up(self, temp_dir: &Path, plan: &RestorePlan) {
         for entry in plan.log.iter().filter_map(|log| fs::read_dir(log).ok()).flatten().flatten() {
             let _left = fs::remove_file(entry.path());
         }
         if let Some(log) = plan.log.as_ref().filter(|_| self.is_new_wal) {
             let _left = fs::remove_dir(log);
         }
-        let _left = fs::remove_dir_all(draft);
+        let _left = fs::remove_dir_all(temp_dir);
         if self.is_new {
             let _left = fs::remove_dir(&plan.data_dir);
         }
@@ -274,10 +275,10 @@ fn import_archive(
 fn create_data_dir(
     take: impl FnOnce(&Path) -> Result<Origin, RestoreError>,
     plan: &RestorePlan,
-    draft: &Path,
+    temp_dir: &Path,
 ) -> Result<RestoreReport, RestoreError> {
     let on_disk = |source| RestoreError::Disk { path: plan.data_dir.clone(), source };
-    let folder = folder::open_with_wal(draft, plan.log.as_deref())?;
+    let folder = folder::open_with_wal(temp_dir, plan.log.as_deref())?;
     let generations = folder.generations();
     let received = generations.snap().join(RECEIVED);
     let origin = take(&received)?;
@@ -286,9 +287,9 @@ fn create_data_dir(
     generations.activate(RESTORED_POSITION)?;
     create_wal(folder.wal(), plan)?;
     drop(folder);
-    fs::rename(draft.join(MEMBER), plan.data_dir.join(MEMBER)).map_err(on_disk)?;
+    fs::rename(temp_dir.join(MEMBER), plan.data_dir.join(MEMBER)).map_err(on_disk)?;
     folder::sync(&plan.data_dir)?;
-    fs::remove_dir(draft).map_err(on_disk)?;
+    fs::remove_dir(temp_dir).map_err(on_disk)?;
     Ok(restored)
 }
 
@@ -316,7 +317,7 @@ pub(crate) fn open_store(database: &Path) -> Result<Store, StoreError> {
     Store::open(database, &Options { memory_bytes: MEMORY_BYTES, ..Options::default() })
 }
 
-/// Creates an empty log that continues after [`RESTORED_POSITION`].
+/// Creates an empty WAL that continues after [`RESTORED_POSITION`].
 fn create_wal(path: PathBuf, plan: &RestorePlan) -> Result<(), RestoreError> {
     let identity = Identity { cluster: plan.cluster.0, member: plan.member.0, salt: rand::random() };
     let (mut wal, _) = Wal::open(Arc::new(wal::OsDisk::new(path)), &wal::Config::new(identity))?;

@@ -21,7 +21,7 @@ pub struct DefragReport {
 }
 
 /// Defragments the live database in the data directory `path`.
-pub fn defragment(path: &Path, sight: &Progress) -> Result<DefragReport, RestoreError> {
+pub fn defragment(path: &Path, progress: &Progress) -> Result<DefragReport, RestoreError> {
     // `folder::open` would create a missing directory, so check first.
     drop(folder::open_read_only(path)?);
     let folder = folder::open(path)?;
@@ -29,10 +29,10 @@ pub fn defragment(path: &Path, sight: &Progress) -> Result<DefragReport, Restore
     let before_bytes = store.size_bytes();
     for family in Family::ALL {
         for step in store.compaction_steps(family) {
-            if !sight.is_stopped() {
+            if !progress.is_stopped() {
                 store.compact(family, &step);
             }
         }
     }
-    Ok(DefragReport { before_bytes, after_bytes: store.size_bytes(), is_stopped: sight.is_stopped() })
+    Ok(DefragReport { before_bytes, after_bytes: store.size_bytes(), is_stopped: progress.is_stopped() })
 }

@@ -1,6 +1,6 @@
-//! Restores from the data directory of a Kvorum member, stopped or running: its database and the later entries of its log.
+//! Restores from the data directory of a Kvorum member, stopped or running: its database and the later entries of its WAL.
 //!
-//! The directory is not changed. All entries of its log are used: a member learns that an entry is committed only after
+//! The directory is not changed. All entries of its WAL are used: a member learns that an entry is committed only after
 //! it has written it, so the last acknowledged ones may not be marked as committed.
 //!
 //! INVARIANT: entries are applied in order, each exactly once, and none after a gap or damage.
@@ -21,11 +21,11 @@ use wal::WalReader;
 use crate::create::open_store;
 use crate::{Origin, RestoreError, live_copy};
 
-/// The size of the part of the log that is applied at once, in bytes.
+/// The size of the part of the WAL that is applied at once, in bytes.
 const READ_BYTES: u64 = 4 << 20;
 /// Memory for reading the database, in bytes.
 const MEMORY_BYTES: usize = 16 << 20;
-/// How often the files of a running member are read, if they change in a way that spoils the result.
+/// How often the files of a running member are read, if they change in a way that invalidates the copy.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Whether `path` is a data directory of Kvorum.
@@ -39,12 +39,12 @@ pub fn check_data_dir(path: &Path) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// The member that owns the data directory, if the log and the database identify it. `log` is the directory of the log, if
+/// The member that owns the data directory, if the WAL and the database identify it. `log` is the directory of the WAL, if
 /// it is stored elsewhere.
 pub fn member_of(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
     match folder::open_read_only(path) {
         Err(DataDirError::InUse { .. }) => retry(|| read_member(&folder::member_dir(path), log)),
-        look => read_member(look?.member(), log),
+        data_dir => read_member(data_dir?.member(), log),
     }
 }
 
@@ -63,26 +63,26 @@ fn retry<T>(mut attempt: impl FnMut() -> Result<T, RestoreError>) -> Result<T, R
 }
 
 /// Imports the data directory `path` into a new database in the directory `received`, which must not exist. `log` is the
-/// directory of the log, if it is stored elsewhere.
+/// directory of the WAL, if it is stored elsewhere.
 pub(crate) fn import_dir(
     path: &Path,
     log: Option<&Path>,
     salvage: bool,
     received: &Path,
 ) -> Result<Origin, RestoreError> {
-    let look = match folder::open_read_only(path) {
+    let data_dir = match folder::open_read_only(path) {
         Err(DataDirError::InUse { .. }) if !salvage => return retry(|| import_running(path, log, received)),
-        look => look?,
+        data_dir => data_dir?,
     };
-    copy_database(&look.generations().current()?.path, received)
+    copy_database(&data_dir.generations().current()?.path, received)
         .map_err(|source| RestoreError::Disk { path: received.to_owned(), source })?;
-    catch_up(received, log.map_or_else(|| look.wal(), Path::to_owned), path, salvage)
+    catch_up(received, log.map_or_else(|| data_dir.wal(), Path::to_owned), path, salvage)
 }
 
 /// Like [`import_dir`], beside a running member.
 fn import_running(path: &Path, log: Option<&Path>, received: &Path) -> Result<Origin, RestoreError> {
     let failed = |source| RestoreError::Disk { path: received.to_owned(), source };
-    // A data directory with only the format and the log.
+    // A data directory with only the format and the WAL.
     let (member, image) = (folder::member_dir(path), received.with_extension("log"));
     let image_log = image.join("member/wal");
     for (folder, inner) in [(received, received), (&image, &image_log)] {
@@ -100,7 +100,7 @@ fn import_running(path: &Path, log: Option<&Path>, received: &Path) -> Result<Or
     Ok(origin)
 }
 
-/// Brings the copy of a database to the end of the log.
+/// Brings the copy of a database to the end of the WAL.
 fn catch_up(database: &Path, log: PathBuf, path: &Path, salvage: bool) -> Result<Origin, RestoreError> {
     let mut machine = StateMachine::open(Arc::new(open_store(database)?))?;
     let cluster = replay_wal(&mut machine, log, path, salvage)?;
@@ -108,7 +108,7 @@ fn catch_up(database: &Path, log: PathBuf, path: &Path, salvage: bool) -> Result
     Ok(Origin::Stopped(cluster, machine.position()))
 }
 
-/// Applies the log to the database. Returns the cluster ID from the log.
+/// Applies the WAL to the database. Returns the cluster ID from the WAL.
 fn replay_wal(
     machine: &mut StateMachine,
     log: PathBuf,
@@ -131,7 +131,7 @@ fn replay_wal(
     let Some(reader) = log.reader else { return Ok(cluster) };
     if !continues_after(&reader, machine.position()) {
         let (first, applied) = (reader.first_index(), machine.position().index.0);
-        // After installing a snapshot, the member may have stopped before it started a new log.
+        // After installing a snapshot, the member may have stopped before it started a new WAL.
         return if salvage || reader.last_index() < applied {
             Ok(cluster)
         } else {
@@ -142,7 +142,7 @@ fn replay_wal(
     Ok(cluster)
 }
 
-/// Whether the log continues after `position` and agrees with it.
+/// Whether the WAL continues after `position` and agrees with it.
 fn continues_after(reader: &WalReader, position: Position) -> bool {
     let Position { index, term } = position;
     reader.first_index() <= index.0 + 1 && reader.term(index.0).is_none_or(|known| known == term.0)

@@ -1,7 +1,7 @@
 //! Creates the data directory of a new member from a snapshot of Kvorum or etcd, and summarizes the content of
 //! snapshots.
 //!
-//! The files are installed like a snapshot received from another member: they become the live database, and a new log
+//! The files are installed like a snapshot received from another member: they become the live database, and a new WAL
 //! continues after them. The difference is the membership, which is replaced by that of the plan. This crate does not
 //! use the network and does not parse flags.
 //!

@@ -1,9 +1,9 @@
-//! Copies the log and the database of a running member, without its help, as a crash could have left them.
+//! Copies the WAL and the database of a running member, without its help, as a crash could have left them.
 //!
-//! The log is copied first. The member deletes only entries that its flushed database contains, so a later copy of the
+//! The WAL is copied first. The member deletes only entries that its flushed database contains, so a later copy of the
 //! database leaves no gap.
 //!
-//! INVARIANT: the two copies contain every entry that was in the log when the copying began.
+//! INVARIANT: the two copies contain every entry that was in the WAL when the copying began.
 
 use std::ffi::OsString;
 use std::fs;
@@ -13,7 +13,7 @@ use std::path::Path;
 /// How often the new files of a database are copied before its changes count as too fast.
 const ROUNDS_MAX: usize = 64;
 
-/// Copies a log into an existing directory.
+/// Copies a WAL into an existing directory.
 pub(crate) fn copy_wal(log: &Path, into: &Path) -> io::Result<()> {
     fs::copy(log.join("meta"), into.join("meta"))?;
     let mut segments = file_names(log)?;
@@ -35,7 +35,7 @@ pub(crate) fn copy_wal(log: &Path, into: &Path) -> io::Result<()> {
 /// Copies a database into an existing directory, durably.
 ///
 /// RocksDB only appends to files. It completes a table before its manifest names it, and deletes it after the manifest has
-/// dropped it. So a copy is whole if the manifest did not change meanwhile. Later rounds copy only what is new.
+/// dropped it. So a copy is consistent if the manifest did not change meanwhile. Later rounds copy only what is new.
 pub(crate) fn copy_database(database: &Path, into: &Path) -> io::Result<()> {
     for _ in 0..ROUNDS_MAX {
         let before = manifest_state(database)?;
@@ -55,7 +55,7 @@ pub(crate) fn copy_database(database: &Path, into: &Path) -> io::Result<()> {
     Err(io::Error::other("the database changes faster than it can be copied; use `snapshot save`"))
 }
 
-/// Removes what earlier rounds have copied in vain, and syncs the rest.
+/// Removes obsolete files of earlier rounds, and syncs the rest.
 fn finish(copy: &Path, wanted: &[OsString]) -> io::Result<()> {
     for name in file_names(copy)? {
         if wanted.binary_search(&name).is_ok() {

@@ -10,7 +10,7 @@ use types::{ClusterId, MemberId, MemberRecord};
 pub struct RestorePlan {
     /// The new data directory.
     pub data_dir: PathBuf,
-    /// The directory of the log, if it is not in the data directory.
+    /// The directory of the WAL, if it is not in the data directory.
     pub log: Option<PathBuf>,
     /// The ID of the cluster.
     pub cluster: ClusterId,

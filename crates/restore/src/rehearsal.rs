@@ -72,9 +72,9 @@ pub struct RehearsalReport {
 }
 
 impl EtcdSnapshot {
-    /// Checks and hashes a file. `sight` cancels this, and all later work.
-    pub fn open(path: &Path, sight: Progress) -> Result<Self, RehearsalError> {
-        let mut source = SnapshotSource::open(path, sight).map_err(data_error)?;
+    /// Checks and hashes a file. `progress` cancels this, and all later work.
+    pub fn open(path: &Path, progress: Progress) -> Result<Self, RehearsalError> {
+        let mut source = SnapshotSource::open(path, progress).map_err(data_error)?;
         source.check_bolt(false).map_err(data_error)?;
         if Reader::open(&source)
             .and_then(|file| etcdfile::read_header(&file))
@@ -99,7 +99,7 @@ impl EtcdSnapshot {
     /// removed at the end.
     pub fn convert(self, plan: &RestorePlan) -> Result<RehearsalReport, RehearsalError> {
         let Self { mut source, .. } = self;
-        let (path, sight) = (source.path.clone(), source.progress.clone());
+        let (path, progress) = (source.path.clone(), source.progress.clone());
         let failed = |source| data_error(RestoreError::Disk { path: path.clone(), source });
         let began = Instant::now();
         let plan = RestorePlan { skip_hash_check: true, ..plan.clone() };
@@ -123,11 +123,12 @@ impl EtcdSnapshot {
         let id = SnapshotId { index: position.index, term: position.term };
         let head = SnapshotHeader { cluster: plan.cluster, member: plan.member, id, revision };
         let (_, measured) = etcdfile::write(&store, &head, Writer::measure())?;
-        let file = CancellableFile { file: File::create_new(&path).map_err(failed)?, sight: sight.clone() };
+        let file =
+            CancellableFile { file: File::create_new(&path).map_err(failed)?, progress: progress.clone() };
         let writer = Writer::begin(BufWriter::with_capacity(WRITE_BYTES, file), measured);
         let (mut file, _) = etcdfile::write(&store, &head, writer.map_err(ExportError::from)?)?;
         file.flush().map_err(failed)?;
-        let hash = hash(&SnapshotSource::open(&path, sight).map_err(data_error)?, None)?;
+        let hash = hash(&SnapshotSource::open(&path, progress).map_err(data_error)?, None)?;
         fs::remove_file(&path).map_err(failed)?;
         Ok(RehearsalReport {
             hash,
@@ -175,12 +176,12 @@ fn inject_wrong_value(store: &Store) {
 
 struct CancellableFile {
     file: File,
-    sight: Progress,
+    progress: Progress,
 }
 
 impl Write for CancellableFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.sight.is_stopped() { Err(io::Error::other("stopped")) } else { self.file.write(bytes) }
+        if self.progress.is_stopped() { Err(io::Error::other("stopped")) } else { self.file.write(bytes) }
     }
 
     fn flush(&mut self) -> io::Result<()> {

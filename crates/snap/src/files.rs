@@ -30,9 +30,9 @@ pub fn read_chunk(folder: &Path, name: &str, offset: u64, length_max: usize) -> 
     };
     file.seek(SeekFrom::Start(offset))?;
     let left = file.metadata()?.len().saturating_sub(offset);
-    let mut piece = Vec::with_capacity(length_max.min(usize::try_from(left).unwrap_or(length_max)));
-    file.take(length_max as u64).read_to_end(&mut piece)?;
-    Ok(Some(piece.into()))
+    let mut chunk = Vec::with_capacity(length_max.min(usize::try_from(left).unwrap_or(length_max)));
+    file.take(length_max as u64).read_to_end(&mut chunk)?;
+    Ok(Some(chunk.into()))
 }
 
 /// Durably removes the directories of sent and received snapshots in `folder`, except those for which `is_kept` returns

@@ -2,7 +2,7 @@
 //!
 //! INVARIANT: each listed file in the directory is a prefix of the sent file, in whole chunks.
 //! INVARIANT: only verified data is written.
-//! INVARIANT: a file counts as proven only if this receiver has verified and written all of it, and then made it
+//! INVARIANT: a file counts as durable only if this receiver has verified and written all of it, and then made it
 //! durable. All other files are read again at the end.
 
 use std::fs::{self, DirBuilder, File};
@@ -32,10 +32,10 @@ pub struct Receiver {
     pending_sync: Option<PendingSync>,
 }
 
-/// What this receiver knows about a file without reading it.
+/// The state of a file, as far as it is known without reading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileState {
-    /// Nothing, because some of it is from an earlier attempt.
+    /// Some of it is from an earlier attempt.
     Unverified,
     /// Its content was verified and written by this receiver.
     Written,
@@ -275,20 +275,20 @@ impl Receiver {
 
     /// Waits until the last complete file is durable. If that fails, it is requested again.
     fn wait_for_sync(&mut self) -> Result<(), ReceiveError> {
-        let Some(mut settling) = self.pending_sync.take() else { return Ok(()) };
-        let settled = settling.wait();
-        if settled.is_ok() {
-            if self.file_states[settling.file] == FileState::Written {
-                self.file_states[settling.file] = FileState::Durable;
+        let Some(mut pending) = self.pending_sync.take() else { return Ok(()) };
+        let synced = pending.wait();
+        if synced.is_ok() {
+            if self.file_states[pending.file] == FileState::Written {
+                self.file_states[pending.file] = FileState::Durable;
             }
         } else {
-            self.complete_chunks[settling.file] = 0;
-            self.file_states[settling.file] = FileState::Written;
-            self.current = settling.file;
+            self.complete_chunks[pending.file] = 0;
+            self.file_states[pending.file] = FileState::Written;
+            self.current = pending.file;
             self.open = None;
             self.partial.clear();
         }
-        settled
+        synced
     }
 
     fn skip_complete_files(&mut self) {

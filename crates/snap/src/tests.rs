@@ -72,56 +72,56 @@ impl Fixture {
     }
 }
 
-/// Gives a receiver the requested data in pieces of `piece_bytes`, at most `pieces_max` of them.
-fn feed(scene: &Fixture, receiver: &mut Receiver, piece_bytes: usize, pieces_max: usize) {
-    for _ in 0..pieces_max {
+/// Gives a receiver the requested data in chunks of `chunk_bytes`, at most `chunks_max` of them.
+fn feed(fixture: &Fixture, receiver: &mut Receiver, chunk_bytes: usize, chunks_max: usize) {
+    for _ in 0..chunks_max {
         let Some(ChunkRequest { file, offset }) = receiver.next_request() else { return };
-        let piece = read_chunk(&scene.source, &file, offset, piece_bytes).expect("read").expect("exists");
-        receiver.push(&file, offset, &piece).expect("valid");
+        let chunk = read_chunk(&fixture.source, &file, offset, chunk_bytes).expect("read").expect("exists");
+        receiver.push(&file, offset, &chunk).expect("valid");
     }
 }
 
 #[test]
 fn snapshot_is_received_in_chunks_of_any_size() {
-    for piece_bytes in [CHUNK_BYTES, 70_001, 3 * CHUNK_BYTES] {
-        let scene = fixture();
-        let mut receiver = scene.receiver();
-        feed(&scene, &mut receiver, piece_bytes, usize::MAX);
-        assert_eq!(receiver.received_bytes(), scene.manifest().bytes());
-        scene.assert_finishes(receiver);
+    for chunk_bytes in [CHUNK_BYTES, 70_001, 3 * CHUNK_BYTES] {
+        let fixture = fixture();
+        let mut receiver = fixture.receiver();
+        feed(&fixture, &mut receiver, chunk_bytes, usize::MAX);
+        assert_eq!(receiver.received_bytes(), fixture.manifest().bytes());
+        fixture.assert_finishes(receiver);
     }
 }
 
 #[test]
 fn interrupted_transfer_resumes_after_valid_chunks() {
-    let scene = fixture();
-    let mut receiver = scene.receiver();
-    feed(&scene, &mut receiver, CHUNK_BYTES / 2, 3);
+    let fixture = fixture();
+    let mut receiver = fixture.receiver();
+    feed(&fixture, &mut receiver, CHUNK_BYTES / 2, 3);
     let wanted =
         |file: &str, offset: usize| Some(ChunkRequest { file: file.to_owned(), offset: offset as u64 });
     assert_eq!(receiver.next_request(), wanted("000007.sst", CHUNK_BYTES * 3 / 2));
     receiver.interrupt();
     assert_eq!(receiver.next_request(), wanted("000007.sst", CHUNK_BYTES));
-    feed(&scene, &mut receiver, CHUNK_BYTES / 2, 3);
+    feed(&fixture, &mut receiver, CHUNK_BYTES / 2, 3);
     drop(receiver);
     // The process was restarted, and a write was incomplete.
-    fs::write(scene.target.join("000009.sst"), content(2 * CHUNK_BYTES - 9, 2 * CHUNK_BYTES + 6))
+    fs::write(fixture.target.join("000009.sst"), content(2 * CHUNK_BYTES - 9, 2 * CHUNK_BYTES + 6))
         .expect("written");
-    fs::write(scene.target.join("stray"), "of an earlier one").expect("written");
-    let mut receiver = scene.receiver();
+    fs::write(fixture.target.join("stray"), "of an earlier one").expect("written");
+    let mut receiver = fixture.receiver();
     assert_eq!(receiver.next_request(), wanted("000009.sst", CHUNK_BYTES));
     assert_eq!(receiver.received_bytes(), 3 * CHUNK_BYTES as u64);
-    feed(&scene, &mut receiver, CHUNK_BYTES, usize::MAX);
-    scene.assert_finishes(receiver);
-    let receiver = scene.receiver();
+    feed(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
+    fixture.assert_finishes(receiver);
+    let receiver = fixture.receiver();
     assert_eq!(receiver.next_request(), None);
-    scene.assert_finishes(receiver);
+    fixture.assert_finishes(receiver);
 }
 
 #[test]
 fn bad_chunk_is_refused_and_requested_again() {
-    let scene = fixture();
-    let mut receiver = scene.receiver();
+    let fixture = fixture();
+    let mut receiver = fixture.receiver();
     let before = receiver.next_request();
     let mut bad = content(CHUNK_BYTES, 2 * CHUNK_BYTES + 1);
     bad[CHUNK_BYTES - 1] ^= 4;
@@ -141,7 +141,7 @@ fn bad_chunk_is_refused_and_requested_again() {
 #[test]
 fn damage_on_disk_fails_finish_and_is_repaired_by_retry() {
     type Corruption = fn(&Path);
-    let harms: [(&str, Corruption); 4] = [
+    let corruptions: [(&str, Corruption); 4] = [
         ("chunk 1 of 000009.sst", |folder| {
             let mut bytes = fs::read(folder.join("000009.sst")).expect("exists");
             bytes[CHUNK_BYTES + 3] ^= 1;
@@ -156,33 +156,33 @@ fn damage_on_disk_fails_finish_and_is_repaired_by_retry() {
         }),
         ("extra does not belong", |folder| fs::write(folder.join("extra"), "x").expect("written")),
     ];
-    for (expect, harm) in harms {
-        let scene = fixture();
-        let mut receiver = scene.receiver();
+    for (expect, corrupt) in corruptions {
+        let fixture = fixture();
+        let mut receiver = fixture.receiver();
         // The data is received by two different receivers.
-        feed(&scene, &mut receiver, CHUNK_BYTES, 3);
+        feed(&fixture, &mut receiver, CHUNK_BYTES, 3);
         drop(receiver);
-        let mut receiver = scene.receiver();
-        feed(&scene, &mut receiver, CHUNK_BYTES, usize::MAX);
+        let mut receiver = fixture.receiver();
+        feed(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
         drop(receiver);
         // A receiver reads again what it has not written itself.
-        let receiver = scene.receiver();
-        harm(&scene.target);
+        let receiver = fixture.receiver();
+        corrupt(&fixture.target);
         let error = receiver.finish().expect_err(expect).to_string();
         assert!(error.contains(expect), "{error}");
-        let mut receiver = scene.receiver();
-        feed(&scene, &mut receiver, CHUNK_BYTES, usize::MAX);
-        scene.assert_finishes(receiver);
+        let mut receiver = fixture.receiver();
+        feed(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
+        fixture.assert_finishes(receiver);
     }
 }
 
 #[test]
 fn received_file_with_changed_length_fails_finish() {
     for length in [2 * CHUNK_BYTES - 1, 2 * CHUNK_BYTES + 1] {
-        let scene = fixture();
-        let mut receiver = scene.receiver();
-        feed(&scene, &mut receiver, CHUNK_BYTES, usize::MAX);
-        let file = fs::File::options().write(true).open(scene.target.join("000007.sst")).expect("exists");
+        let fixture = fixture();
+        let mut receiver = fixture.receiver();
+        feed(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
+        let file = fs::File::options().write(true).open(fixture.target.join("000007.sst")).expect("exists");
         file.set_len(length as u64).expect("cut");
         let error = receiver.finish().expect_err("too short or too long").to_string();
         assert!(error.contains("000007.sst"), "{error}");
@@ -191,8 +191,8 @@ fn received_file_with_changed_length_fails_finish() {
 
 #[test]
 fn file_names_with_path_traversal_are_refused() {
-    let scene = fixture();
-    let good = scene.manifest().encode();
+    let fixture = fixture();
+    let good = fixture.manifest().encode();
     for name in ["../00007.sst", "/00007.sst0", "a/00007.sst", ".00007.sst", "000\u{0}07.sst"] {
         let mut bad = good.to_vec();
         let at = good.windows(10).position(|part| part == b"000007.sst").expect("listed");
@@ -201,10 +201,10 @@ fn file_names_with_path_traversal_are_refused() {
         let crc = crc32c::crc32c(&bad[..body]).to_le_bytes();
         bad[body..].copy_from_slice(&crc);
         assert_eq!(Manifest::decode(&bad, CLUSTER, ID), Err(ManifestError::Name(name.to_owned())));
-        assert_eq!(read_chunk(&scene.source, name, 0, 10).expect("no error"), None);
+        assert_eq!(read_chunk(&fixture.source, name, 0, 10).expect("no error"), None);
     }
-    fs::write(scene.source.join("a b"), "x").expect("written");
-    assert!(matches!(Manifest::from_dir(&scene.source, CLUSTER, ID), Err(ListFilesError::Unfit(_))));
+    fs::write(fixture.source.join("a b"), "x").expect("written");
+    assert!(matches!(Manifest::from_dir(&fixture.source, CLUSTER, ID), Err(ListFilesError::Unfit(_))));
 }
 
 #[test]
@@ -226,8 +226,8 @@ fn damaged_or_foreign_manifest_is_refused() {
 
 #[test]
 fn prune_removes_only_leftover_snapshot_dirs() {
-    let scene = fixture();
-    let root = scene.root.path();
+    let fixture = fixture();
+    let root = fixture.root.path();
     let keep = SnapshotId { index: Index(9), term: Term(1) };
     for name in [ID.send_folder(), ID.receive_folder(), keep.receive_folder(), "x.send".to_owned()] {
         fs::create_dir(root.join(name)).expect("a temporary directory");

@@ -47,7 +47,7 @@ pub struct DatabaseReport {
     pub members: Vec<MemberRecord>,
 }
 
-/// Whether the database has no more than a first start writes before it creates the log.
+/// Whether the database has no more than a first start writes before it creates the WAL.
 pub(crate) fn is_initial(live: &Generation) -> bool {
     let files = std::fs::read_dir(&live.path).into_iter().flatten().flatten();
     let has_tables =
@@ -77,32 +77,32 @@ pub(crate) fn check_database(
             return Ok(());
         }
     };
-    let mut reading = DatabaseChecker { report, path: &path };
+    let mut checker = DatabaseChecker { report, path: &path };
     let mut rows = BTreeMap::new();
     if depth == CheckDepth::Full || store.size_bytes() <= START_READS_BYTES_MAX {
         for family in Family::ALL {
-            rows.insert(family.name(), reading.scan_rows(&store, family, stop)?);
+            rows.insert(family.name(), checker.scan_rows(&store, family, stop)?);
         }
     }
-    let applied = reading.ok_or_record(Position::load(&store)).flatten().unwrap_or_default();
+    let applied = checker.ok_or_record(Position::load(&store)).flatten().unwrap_or_default();
     if let Some(snapshot) = live.snapshot.filter(|snapshot| applied.index < snapshot.index) {
         let what = format!(
             "it ends at entry {}, but was created from a snapshot up to entry {}",
             applied.index, snapshot.index
         );
-        reading.report.add_damage(Component::Database, path.clone(), None, what);
+        checker.report.add_damage(Component::Database, path.clone(), None, what);
     }
-    let revision = reading.ok_or_record(mvcc::revision_in(&store));
+    let revision = checker.ok_or_record(mvcc::revision_in(&store));
     let mut keys = 0;
     if depth == CheckDepth::Full {
-        keys = reading.check_keyspace(&store);
+        keys = checker.check_keyspace(&store);
         stop.check()?;
-        reading.ok_or_record(V2Store::open(&store));
-        reading.ok_or_record(V2Auth::open(&store));
-        reading.ok_or_record(Auth::open(&store));
-        reading.ok_or_record(Alarms::open(&store));
+        checker.ok_or_record(V2Store::open(&store));
+        checker.ok_or_record(V2Auth::open(&store));
+        checker.ok_or_record(Auth::open(&store));
+        checker.ok_or_record(Alarms::open(&store));
     }
-    let members = reading.ok_or_record(Members::open(&store));
+    let members = checker.ok_or_record(Members::open(&store));
     if let Some(((_, owner), members)) = report.log.and_then(|log| log.owner).zip(members.as_ref()) {
         // A start explains to a removed member what to do.
         let is_known = members.contains(owner) || depth == CheckDepth::Start && members.is_removed(owner);
@@ -125,13 +125,13 @@ struct DatabaseChecker<'s> {
 impl DatabaseChecker<'_> {
     /// Reads every row of a column family, and skips damaged parts if possible.
     fn scan_rows(&mut self, store: &Store, family: Family, stop: &CancelFlag) -> Result<u64, VerifyError> {
-        let places = self.ok_or_record(store.split_points(family, RESUME_KEYS_MAX)).unwrap_or_default();
+        let resume_keys = self.ok_or_record(store.split_points(family, RESUME_KEYS_MAX)).unwrap_or_default();
         let (mut count, mut last) = (0, Vec::new());
         let moment = store.snapshot();
         let mut cursor = moment.scan_bulk(family, &Span::default());
         let first = cursor.key().map(<[u8]>::to_vec);
         // Iterating does not use the filters, so they are checked by reading single rows.
-        for place in first.iter().chain(&places) {
+        for place in first.iter().chain(&resume_keys) {
             drop(self.ok_or_record(store.get(family, place)));
         }
         loop {
@@ -146,7 +146,7 @@ impl DatabaseChecker<'_> {
             }
             let Err(error) = cursor.finish() else { return Ok(count) };
             self.record_error(&error);
-            let Some(next) = places.iter().find(|place| **place > last) else { return Ok(count) };
+            let Some(next) = resume_keys.iter().find(|place| **place > last) else { return Ok(count) };
             last.clone_from(next);
             cursor.seek(next);
         }

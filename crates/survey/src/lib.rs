@@ -1,7 +1,7 @@
 //! Checks the data directory of a stopped member completely, and reports its content and any damage.
 //!
-//! Nothing is repaired, but [`VerifyReport::remedies`] suggests what to do. All data is read: every record of the log and its
-//! commands, every row of the database with its checksums. Then it is checked whether log and database match.
+//! Nothing is repaired, but [`VerifyReport::remedies`] suggests what to do. All data is read: every record of the WAL
+//! and its commands, every row of the database with its checksums. Then it is checked whether WAL and database match.
 //!
 //! A start makes the same check before it opens anything for writing, but reads less: [`verify_before_start`].
 //!
@@ -66,7 +66,7 @@ enum CheckDepth {
     Start,
 }
 
-/// Checks the data directory at `path`, and its log even if that is in another directory.
+/// Checks the data directory at `path`, and its WAL even if that is in another directory.
 pub fn verify(path: &Path, stop: &CancelFlag) -> Result<VerifyReport, VerifyError> {
     verify_with_wal(path, None, stop)
 }
@@ -80,7 +80,7 @@ pub fn verify_with_wal(
     check(path, log, CheckDepth::Full, stop)
 }
 
-/// Checks that all files of a member are there and fit together. It reads the whole log, and the checksums of a small
+/// Checks that all files of a member are there and fit together. It reads the whole WAL, and the checksums of a small
 /// database; the member itself checks what the rows mean.
 pub fn verify_before_start(path: &Path, log: Option<&Path>) -> Result<VerifyReport, VerifyError> {
     check(path, log, CheckDepth::Start, &CancelFlag::default())
@@ -93,8 +93,8 @@ fn check(
     stop: &CancelFlag,
 ) -> Result<VerifyReport, VerifyError> {
     let mut found = VerifyReport::new(path);
-    let look = match folder::open_read_only(path) {
-        Ok(look) => look,
+    let data_dir = match folder::open_read_only(path) {
+        Ok(data_dir) => data_dir,
         // Only the format file is damaged. Nothing else is checked without it.
         Err(DataDirError::Damaged { path }) => {
             found.add_damage(
@@ -107,7 +107,7 @@ fn check(
         }
         Err(refused) => return Err(refused.into()),
     };
-    let live = match look.generations().current() {
+    let live = match data_dir.generations().current() {
         Ok(live) => Some(live),
         Err(DataDirError::Damaged { path }) => {
             let what = "it does not identify the current database";
@@ -116,7 +116,7 @@ fn check(
         }
         Err(refused) => return Err(refused.into()),
     };
-    let control = match look.control() {
+    let control = match data_dir.control() {
         Ok(control) => control,
         Err(DataDirError::Damaged { path }) => {
             let what = "the control file cannot be read; delete it to start without knowing whether the log is complete";
@@ -125,10 +125,10 @@ fn check(
         }
         Err(refused) => return Err(refused.into()),
     };
-    found.note_leftovers(look.member(), live.as_ref());
-    let log = look.find_wal(log);
+    found.note_leftovers(data_dir.member(), live.as_ref());
+    let log = data_dir.find_wal(log);
     let has_begun = control.is_some()
-        || look.had_wal()
+        || data_dir.had_wal()
         || wal::OsDisk::new(&log).list().is_ok_and(|names| wal::is_initialized(&names));
     if !has_begun && live.as_ref().is_some_and(database::is_initial) {
         found.notes.push("the first start was interrupted; the next one begins again".to_owned());

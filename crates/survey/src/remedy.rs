@@ -23,7 +23,7 @@ impl VerifyReport {
         }
         let own = self.own_member();
         let members = self.database.as_ref().map_or(&[][..], |database| &database.members);
-        let mut ways = Vec::new();
+        let mut remedies = Vec::new();
         if members.is_empty() || members.len() > 1 {
             let others: Vec<String> = members
                 .iter()
@@ -34,7 +34,7 @@ impl VerifyReport {
                 if others.is_empty() { "URLS-OF-OTHER-MEMBERS".to_owned() } else { others.join(",") };
             let member = own.map(|own| own.id.to_string()).or_else(|| self.member_id());
             let member = member.unwrap_or_else(|| "MEMBER-NAME".to_owned());
-            ways.push(Remedy {
+            remedies.push(Remedy {
                 when: "a majority of the cluster works without this member".to_owned(),
                 command: format!("kvorumctl member replace {member} --endpoints={others}"),
                 then: "move this directory away, and start the member with the printed settings: it gets all data from \
@@ -48,7 +48,7 @@ impl VerifyReport {
             && self.database.is_some();
         if can_rescue {
             let up_to = self.last_salvageable();
-            ways.push(Remedy {
+            remedies.push(Remedy {
                 when: "there is no such majority, and this member has the best copy of the data".to_owned(),
                 command: format!(
                     "kvorumctl snapshot restore --from-data-dir {} --salvage {}",
@@ -58,14 +58,14 @@ impl VerifyReport {
                 then: format!("entries after {up_to} are lost, including acknowledged ones"),
             });
         }
-        ways.push(Remedy {
+        remedies.push(Remedy {
             when: "there is a snapshot, or an archive of --archive-dir".to_owned(),
             command: format!("kvorumctl snapshot restore SNAPSHOT {}", Self::restore_flags(own)),
             then: "changes after the snapshot are lost; with an archive, use --archive-dir DIR instead of SNAPSHOT to \
                 restore all but the last half second"
                 .to_owned(),
         });
-        ways
+        remedies
     }
 
     fn member_id(&self) -> Option<String> {
@@ -77,7 +77,7 @@ impl VerifyReport {
         self.database.as_ref()?.members.iter().find(|member| member.id == own)
     }
 
-    /// The last entry up to which the database and the log are complete.
+    /// The last entry up to which the database and the WAL are complete.
     fn last_salvageable(&self) -> u64 {
         let applied = self.database.as_ref().map_or(0, |database| database.applied.index.0);
         self.log.filter(|log| log.first <= applied + 1).map_or(applied, |log| applied.max(log.last))
@@ -88,10 +88,10 @@ impl VerifyReport {
         let name = own.map(|own| own.name.as_str()).filter(|name| !name.is_empty()).unwrap_or("NAME");
         let urls = own.map(|own| own.peer_urls.iter().map(ToString::to_string).collect::<Vec<_>>());
         let urls = urls.filter(|urls| !urls.is_empty()).unwrap_or_else(|| vec!["PEER-URL".to_owned()]);
-        let founders: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
+        let pairs: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
         format!(
             "--name {name} --initial-cluster {} --initial-advertise-peer-urls {} --data-dir NEW-DIR",
-            founders.join(","),
+            pairs.join(","),
             urls.join(",")
         )
     }

@@ -12,7 +12,7 @@ use crate::{DAMAGES_MAX, DatabaseReport, WalReport};
 pub struct VerifyReport {
     /// The data directory.
     pub folder: PathBuf,
-    /// The log, if it is readable.
+    /// The WAL, if it is readable.
     pub log: Option<WalReport>,
     /// The database, if it is readable.
     pub database: Option<DatabaseReport>,
@@ -42,7 +42,7 @@ pub struct Damage {
 pub enum Component {
     /// The files that store the format and the current database.
     Folder,
-    /// The log.
+    /// The WAL.
     Log,
     /// The database.
     Database,

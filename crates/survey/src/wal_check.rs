@@ -1,4 +1,4 @@
-//! Checks the log: its records, the commands in its entries, and whether it continues where the database ends.
+//! Checks the WAL: its records, the commands in its entries, and whether it continues where the database ends.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +9,10 @@ use wal::{Entry, Identity, OpenError, ReadError, Recovered, WalEnd, WalReader};
 
 use crate::{CancelFlag, Component, VerifyError, VerifyReport};
 
-/// The log is read in parts of this size, in bytes.
+/// The WAL is read in parts of this size, in bytes.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The content of a log.
+/// The content of a WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalReport {
     /// The cluster and the member, or `None` if that cannot be read.
@@ -31,16 +31,16 @@ pub struct WalReport {
     pub commit: Option<u64>,
 }
 
-/// Checks the records of the log at `path`, and compares it with the control file. Returns a reader for its intact part.
+/// Checks the records of the WAL at `path`, and compares it with the control file. Returns a reader for its intact part.
 pub(crate) fn check_records(
-    survey: &mut VerifyReport,
+    report: &mut VerifyReport,
     path: PathBuf,
     control: Option<&ControlData>,
 ) -> Option<WalReader> {
-    let (look, end) = match wal::inspect_with_end(path.clone()) {
+    let (inspected, end) = match wal::inspect_with_end(path.clone()) {
         Ok(Some(found)) => found,
         Err(error) if path.is_dir() => {
-            survey.add_damage(Component::Log, wal_file(""), None, error_chain(&error));
+            report.add_damage(Component::Log, wal_file(""), None, error_chain(&error));
             return None;
         }
         Ok(None) | Err(_) => {
@@ -49,49 +49,49 @@ pub(crate) fn check_records(
                 "the log of this member is missing in {}: mount its disk, or name its new place with --wal-dir",
                 place.display()
             );
-            survey.add_damage(Component::Log, wal_file(""), None, what);
+            report.add_damage(Component::Log, wal_file(""), None, what);
             return None;
         }
     };
     if let Some(control) = control {
-        check_control_file(survey, control, look.identity, end);
+        check_control_file(report, control, inspected.identity, end);
     }
-    let owner = look.identity.map(|identity| (ClusterId(identity.cluster), MemberId(identity.member)));
-    let mut seen = WalReport {
+    let owner = inspected.identity.map(|identity| (ClusterId(identity.cluster), MemberId(identity.member)));
+    let mut summary = WalReport {
         owner,
-        segments: look.segments,
-        bytes: look.bytes,
+        segments: inspected.segments,
+        bytes: inspected.bytes,
         first: 0,
         last: 0,
         last_term: None,
         commit: None,
     };
-    match &look.found {
+    match &inspected.found {
         Ok(Recovered { hard_state, cut, .. }) => {
-            seen.commit = Some(hard_state.commit);
-            if let Some(cut) = cut.as_ref().filter(|_| !survey.is_damaged(Component::Log)) {
-                survey.notes.push(format!(
+            summary.commit = Some(hard_state.commit);
+            if let Some(cut) = cut.as_ref().filter(|_| !report.is_damaged(Component::Log)) {
+                report.notes.push(format!(
                     "the log ends with an incomplete write in {} at byte {}; the next start removes it",
                     cut.file, cut.offset
                 ));
             }
         }
         Err(OpenError::Damaged { file, offset, why }) => {
-            survey.add_damage(Component::Log, wal_file(file), Some(*offset), *why);
+            report.add_damage(Component::Log, wal_file(file), Some(*offset), *why);
         }
-        Err(error) => survey.add_damage(Component::Log, wal_file(""), None, error_chain(error)),
+        Err(error) => report.add_damage(Component::Log, wal_file(""), None, error_chain(error)),
     }
-    if let Some(reader) = &look.reader {
-        (seen.first, seen.last) = (reader.first_index(), reader.last_index());
-        seen.last_term = reader.term(seen.last).filter(|_| seen.last >= seen.first);
+    if let Some(reader) = &inspected.reader {
+        (summary.first, summary.last) = (reader.first_index(), reader.last_index());
+        summary.last_term = reader.term(summary.last).filter(|_| summary.last >= summary.first);
     }
-    survey.log = Some(seen);
-    look.reader
+    report.log = Some(summary);
+    inspected.reader
 }
 
-/// Checks that this is the log that the member has written, and all of it.
+/// Checks that this is the WAL that the member has written, and all of it.
 fn check_control_file(
-    survey: &mut VerifyReport,
+    report: &mut VerifyReport,
     control: &ControlData,
     identity: Option<Identity>,
     end: Option<WalEnd>,
@@ -99,14 +99,14 @@ fn check_control_file(
     if identity.is_some_and(|identity| identity != control.identity) {
         let what =
             "it is not the log that member/control names: one of them is from another member or directory";
-        survey.add_damage(Component::Log, wal_file("meta"), None, what);
+        report.add_damage(Component::Log, wal_file("meta"), None, what);
     } else if let Some(end) = end.filter(|end| *end < control.end) {
         let what = format!(
             "synced records are missing or damaged: the log reached byte {} of {}",
             control.end.offset,
             control.end.file()
         );
-        survey.add_damage(Component::Log, wal_file(&end.file()), Some(end.offset.into()), what);
+        report.add_damage(Component::Log, wal_file(&end.file()), Some(end.offset.into()), what);
     }
 }
 
@@ -116,7 +116,7 @@ fn wal_file(name: &str) -> PathBuf {
 
 /// Decodes the entries after index `after`.
 pub(crate) fn check_entries(
-    survey: &mut VerifyReport,
+    report: &mut VerifyReport,
     reader: &WalReader,
     after: u64,
     stop: &CancelFlag,
@@ -129,43 +129,43 @@ pub(crate) fn check_entries(
             Ok(entries) => entries,
             Err(ReadError::Damaged { index, file, offset }) => {
                 let what = format!("entry {index} cannot be read");
-                survey.add_damage(Component::Log, wal_file(&file), Some(offset), what);
+                report.add_damage(Component::Log, wal_file(&file), Some(offset), what);
                 return Ok(());
             }
             Err(error) => {
-                survey.add_damage(Component::Log, wal_file(""), None, error_chain(&error));
+                report.add_damage(Component::Log, wal_file(""), None, error_chain(&error));
                 return Ok(());
             }
         };
         next += entries.len() as u64;
         for entry in entries {
-            check_decodes(survey, entry);
+            check_decodes(report, entry);
         }
     }
     Ok(())
 }
 
 /// The entry's checksum matches. If it cannot be decoded, another version has written it.
-fn check_decodes(survey: &mut VerifyReport, entry: Entry) {
+fn check_decodes(report: &mut VerifyReport, entry: Entry) {
     let index = entry.index;
     if let Err(error) = command::decode_items(consensus::commands_in(entry)) {
         let what = format!("entry {index} cannot be decoded: {}", error_chain(&error));
-        survey.add_damage(Component::Log, wal_file(""), None, what);
+        report.add_damage(Component::Log, wal_file(""), None, what);
     }
 }
 
-/// Checks whether the log continues where the database ends.
-pub(crate) fn check_matches_database(survey: &mut VerifyReport, reader: Option<&WalReader>) {
-    let Some(database) = survey.database.clone() else { return };
+/// Checks whether the WAL continues where the database ends.
+pub(crate) fn check_matches_database(report: &mut VerifyReport, reader: Option<&WalReader>) {
+    let Some(database) = report.database.clone() else { return };
     let applied = database.applied.index.0;
-    // A missing or damaged log was already reported.
-    let Some(log) = survey.log.filter(|_| !survey.is_damaged(Component::Log)) else { return };
-    // The member stopped after its database was created or replaced, and before the log was reset. The next start does
+    // A missing or damaged WAL was already reported.
+    let Some(log) = report.log.filter(|_| !report.is_damaged(Component::Log)) else { return };
+    // The member stopped after its database was created or replaced, and before the WAL was reset. The next start does
     // that.
     let base = database.snapshot.map_or(consensus::BOOTSTRAP_INDEX, |snapshot| snapshot.index.0);
     let term = reader.and_then(|reader| reader.term(applied));
     if applied == base && log.first <= applied + 1 && term != Some(database.applied.term.0) {
-        survey
+        report
             .notes
             .push("the log does not continue from the snapshot yet; the next start corrects this".to_owned());
         return;
@@ -184,6 +184,6 @@ pub(crate) fn check_matches_database(survey: &mut VerifyReport, reader: Option<&
         })
     };
     if let Some(what) = what {
-        survey.add_damage(Component::Log, wal_file(""), None, what);
+        report.add_damage(Component::Log, wal_file(""), None, what);
     }
 }

@@ -1,7 +1,7 @@
 //! Replaces etcd's data in a data directory by Kvorum's, with the same cluster and member ids.
 //!
-//! A [`DirLayout`] says where the result goes, a [`StagingDir`] is the folder in which it is built, and a [`Conversion`] fills
-//! that from etcd's files. Which member's result counts is not decided here.
+//! A [`DirLayout`] says where the result goes, a [`StagingDir`] is the directory in which it is built, and a
+//! [`Conversion`] fills that from etcd's files. Which member's result counts is not decided here.
 
 mod placement;
 mod staging;
@@ -47,7 +47,7 @@ pub enum ConvertError {
         /// In bytes.
         free: u64,
     },
-    /// The disk of the log is too small for a second log.
+    /// The disk of the WAL is too small for a second WAL.
     #[error("the disk of {} needs {} MiB for the new log: free some space", .0.display(), .1 >> 20)]
     NoLogSpace(PathBuf, u64),
     /// The file system cannot exchange two directories.
@@ -96,7 +96,7 @@ fn data_error(error: impl Into<RestoreError>) -> ConvertError {
     ConvertError::Data(Box::new(error.into()))
 }
 
-/// An import that has not reached the end of the log, and its database.
+/// An import that has not reached the end of the WAL, and its database.
 type PartialImport = (Import, Arc<Store>);
 
 /// The data of a stopped etcd, and its conversion into a [`StagingDir`].
@@ -114,9 +114,9 @@ impl std::fmt::Debug for Conversion {
 }
 
 impl Conversion {
-    /// Reads the log in the data directory of `draft`. Changes nothing.
+    /// Reads the WAL in the data directory of `staging`. Changes nothing.
     pub fn read(staging: Arc<StagingDir>) -> Result<Self, ConvertError> {
-        let DirLayout { data_dir, etcd_wal, .. } = &staging.placement;
+        let DirLayout { data_dir, etcd_wal, .. } = &staging.layout;
         let etcd = EtcdDataDir::open(data_dir, Some(etcd_wal)).map_err(|error| match error {
             etcdfolder::DataDirError::Used(_) => ConvertError::InUse,
             error => data_error(error),
@@ -128,7 +128,7 @@ impl Conversion {
         Ok(Self { staging, etcd, summary, partial_import: Mutex::default() })
     }
 
-    /// The member, its cluster and its log.
+    /// The member, its cluster and its WAL.
     pub fn summary(&self) -> &Summary {
         &self.summary
     }
@@ -139,7 +139,7 @@ impl Conversion {
     }
 
     /// The digest of the state after entry `index`, and that index. It is a later one if the database already has later
-    /// entries, which that of etcd 3.4 does not tell beforehand. This replaces a result in the draft.
+    /// entries, which that of etcd 3.4 does not record. This replaces a result in the staging directory.
     pub fn digest_at(&self, index: Index) -> Result<(Index, Digest), ConvertError> {
         let (mut import, store) = self.import_before(index)?;
         import.advance(index).map_err(data_error)?;
@@ -149,7 +149,7 @@ impl Conversion {
         Ok(digest)
     }
 
-    /// Converts the database and the whole log, committed or not, into a complete result with this id.
+    /// Converts the database and the whole WAL, committed or not, into a complete result with this id.
     pub fn complete(&self, id: u64) -> Result<(), ConvertError> {
         let (import, store) = self.import_before(self.summary.last.index)?;
         let position = import.finish().map_err(data_error)?;
@@ -181,7 +181,7 @@ impl Conversion {
         &self,
         complete: impl FnOnce() -> Result<(), ConvertError>,
     ) -> Result<(), ConvertError> {
-        // If this fails too, the next attempt removes the draft.
+        // If this fails too, the next attempt removes the staged files.
         complete().inspect_err(|_| drop(self.discard()))?;
         self.staging.activate()
     }

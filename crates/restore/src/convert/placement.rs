@@ -1,4 +1,4 @@
-//! Where the result of a conversion goes, so that the database and the log each stay on the disk that etcd had them on.
+//! Where the result of a conversion goes, so that the database and the WAL each stay on the disk that etcd had them on.
 //!
 //! Plain directories are exchanged. If a part is linked or mounted, nothing can be moved, and the result lies inside
 //! etcd's directories instead (`folder::member_dir`).
@@ -13,7 +13,7 @@ use rustix::fs::{Access, AtFlags, CWD, accessat, statfs, statvfs};
 
 use super::{ConvertError, io_error, total_bytes};
 
-/// The reserve below which a member refuses writes, and the space for our log, each in bytes.
+/// The reserve below which a member refuses writes, and the space for our WAL, each in bytes.
 const RESERVE_BYTES: u64 = 64 << 20;
 
 /// What a file system can do.
@@ -44,9 +44,9 @@ const FILE_SYSTEMS: [(u32, &str, FsSupport); 15] = [
     (0x2011_bab0, "exfat", FsSupport::Neither),
 ];
 
-/// The free space that a conversion needs on one disk for both the database and the log, in bytes.
+/// The free space that a conversion needs on one disk for both the database and the WAL, in bytes.
 pub fn space_needed(database_bytes: u64, log_bytes: u64) -> u64 {
-    // The database merges files while it is filled, and the log can add as much as it has.
+    // The database merges files while it is filled, and the WAL can add as much as it has.
     database_bytes / 2 * 3 + log_bytes + 2 * RESERVE_BYTES
 }
 
@@ -55,11 +55,11 @@ pub fn space_needed(database_bytes: u64, log_bytes: u64) -> u64 {
 #[non_exhaustive]
 pub struct DirLayout {
     pub(super) data_dir: PathBuf,
-    /// The directory of etcd's log.
+    /// The directory of etcd's WAL.
     pub(super) etcd_wal: PathBuf,
     /// Whether the result lies inside `member/snap`.
     pub(super) is_nested: bool,
-    /// Whether our log lies below `etcd_log`.
+    /// Whether our WAL lies below `etcd_wal`.
     pub(super) has_separate_wal: bool,
 }
 
@@ -97,7 +97,7 @@ impl DirLayout {
         if self.is_nested { self.data_dir.join("member/snap") } else { self.data_dir.clone() }
     }
 
-    /// The directory below which the new log is written.
+    /// The directory below which the new WAL is written.
     pub fn wal_dir(&self) -> PathBuf {
         if self.has_separate_wal { self.etcd_wal.clone() } else { self.data_dir.clone() }
     }
@@ -160,7 +160,7 @@ impl DirLayout {
 
 fn free_bytes(folder: &Path) -> Result<u64, ConvertError> {
     let disk = statvfs(existing_ancestor(folder)).map_err(|error| io_error(folder)(error.into()))?;
-    // Some network file systems do not tell their size.
+    // Some network file systems do not report their size.
     Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
 }
 

@@ -1,4 +1,4 @@
-//! The folder in which the result of a conversion is built, and the step that puts it in the place of etcd's data.
+//! The directory in which the result of a conversion is built, and the step that puts it in the place of etcd's data.
 //!
 //! ```text
 //! etcd-backup/, or member/snap/kvorum/     with -2, -3 and so on if an earlier conversion has left that
@@ -43,7 +43,7 @@ pub struct MemberIdentity {
 /// See the module documentation. It locks the data directory against etcd and against other conversions.
 #[derive(Debug)]
 pub struct StagingDir {
-    pub(super) placement: DirLayout,
+    pub(super) layout: DirLayout,
     dir: PathBuf,
     _locks: Vec<File>,
 }
@@ -54,8 +54,8 @@ impl StagingDir {
         if !folder::is_etcd(data_dir, wal_dir) {
             return Ok(None);
         }
-        let placement = DirLayout::find(data_dir, wal_dir)?;
-        let (parent, database) = (placement.database_dir(), placement.etcd_database());
+        let layout = DirLayout::find(data_dir, wal_dir)?;
+        let (parent, database) = (layout.database_dir(), layout.etcd_database());
         // A damaged member may lack either, and some network file systems lock no directories.
         let mut locks = Vec::new();
         for (path, lock) in [(&parent, File::try_lock as fn(&File) -> _), (&database, File::try_lock_shared)]
@@ -66,17 +66,16 @@ impl StagingDir {
             }
             locks.push(file);
         }
-        placement.check_access()?;
-        placement.file_system()?;
-        let dir =
-            first_usable(&parent, if placement.is_nested { NESTED } else { ETCD_BACKUP }, is_staging_dir);
-        placement.check_space_with(total_bytes(&dir))?;
-        Ok(Some(Self { placement, dir, _locks: locks }))
+        layout.check_access()?;
+        layout.file_system()?;
+        let dir = first_usable(&parent, if layout.is_nested { NESTED } else { ETCD_BACKUP }, is_staging_dir);
+        layout.check_space_with(total_bytes(&dir))?;
+        Ok(Some(Self { layout, dir, _locks: locks }))
     }
 
     /// The size of etcd's database, and of what was written so far, in bytes.
     pub fn progress(&self) -> (u64, u64) {
-        (self.placement.database_bytes(), total_bytes(&self.dir))
+        (self.layout.database_bytes(), total_bytes(&self.dir))
     }
 
     /// What [`Self::save_ballots`] has saved last, unless etcd's database was written or replaced since.
@@ -97,15 +96,15 @@ impl StagingDir {
     }
 
     fn database_stamp(&self) -> String {
-        let about = self.placement.etcd_database().metadata().ok();
+        let about = self.layout.etcd_database().metadata().ok();
         let changed =
             about.and_then(|about| about.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok());
-        format!("{} {}\n", self.placement.database_bytes(), changed.unwrap_or_default().as_nanos())
+        format!("{} {}\n", self.layout.database_bytes(), changed.unwrap_or_default().as_nanos())
     }
 
     /// Discards the result, complete or not, unless it was activated.
     pub fn clear(&self) -> Result<(), ConvertError> {
-        if !folder::is_etcd(&self.placement.data_dir, Some(&self.placement.etcd_wal)) {
+        if !folder::is_etcd(&self.layout.data_dir, Some(&self.layout.etcd_wal)) {
             return Ok(());
         }
         let (complete, incomplete) = (self.dir.join(MEMBER), self.dir.join(INCOMPLETE));
@@ -125,7 +124,7 @@ impl StagingDir {
         let incomplete = self.dir.join(INCOMPLETE);
         let is_ours = |log: &PathBuf| {
             log.file_name().is_some_and(|name| name.to_string_lossy().starts_with(CONVERTED_WAL))
-                && log.parent().is_some_and(|parent| is_same_file(parent, &self.placement.etcd_wal))
+                && log.parent().is_some_and(|parent| is_same_file(parent, &self.layout.etcd_wal))
         };
         let log = fs::read_link(incomplete.join("member/wal")).ok().filter(is_ours);
         for path in log.iter().chain([&incomplete]).filter(|path| path.exists()) {
@@ -156,8 +155,8 @@ impl StagingDir {
 
     fn build(&self, owner: MemberIdentity, position: Position) -> Result<(), RestoreError> {
         let is_unused = |log: &Path| dir_entries(log).next().is_none();
-        let log = first_usable(&self.placement.etcd_wal, CONVERTED_WAL, is_unused);
-        let log = self.placement.has_separate_wal.then_some(log);
+        let log = first_usable(&self.layout.etcd_wal, CONVERTED_WAL, is_unused);
+        let log = self.layout.has_separate_wal.then_some(log);
         let folder = folder::open_with_wal(&self.dir.join(INCOMPLETE), log.as_deref())?;
         let (generations, staged) = (folder.generations(), self.staged_database());
         let identity = Identity { cluster: owner.cluster.0, member: owner.member.0, salt: rand::random() };
@@ -204,8 +203,8 @@ impl StagingDir {
 
     /// Puts the complete result in the place of etcd's data, in one step.
     pub fn activate(&self) -> Result<(), ConvertError> {
-        let parent = self.placement.database_dir();
-        if self.placement.is_nested {
+        let parent = self.layout.database_dir();
+        if self.layout.is_nested {
             self.keep_database()?;
             fail::fail_point!("before-exchange");
             folder::link_nested(&parent, self.dir.strip_prefix(&parent).unwrap_or(&self.dir))
@@ -226,7 +225,7 @@ impl StagingDir {
 
     /// Gives etcd's database a second name, because its first one is about to be replaced.
     fn keep_database(&self) -> Result<(), ConvertError> {
-        let (database, backup) = (self.placement.etcd_database(), self.backup_dir());
+        let (database, backup) = (self.layout.etcd_database(), self.backup_dir());
         let kept = backup.join(ETCD_DATABASE);
         if database.exists() && !kept.exists() {
             folder::create_dir_synced(&backup).map_err(data_error)?;
@@ -238,18 +237,18 @@ impl StagingDir {
 
     /// The directory into which [`Self::activate`] will move etcd's files.
     pub(crate) fn backup_dir(&self) -> PathBuf {
-        if !self.placement.is_nested {
+        if !self.layout.is_nested {
             return self.dir.clone();
         }
-        let database = self.placement.etcd_database();
+        let database = self.layout.etcd_database();
         let is_usable = |backup: &Path| dir_entries(backup).all(|kept| is_same_file(&kept, &database));
-        first_usable(&self.placement.database_dir(), ETCD_BACKUP, is_usable)
+        first_usable(&self.layout.database_dir(), ETCD_BACKUP, is_usable)
     }
 
     /// Where etcd's files will be after [`Self::activate`], as paths and patterns.
     pub fn kept_files(&self) -> Vec<PathBuf> {
-        let snapshots = self.placement.is_nested.then(|| self.placement.database_dir().join("*.snap"));
-        let log = self.placement.has_separate_wal.then(|| self.placement.etcd_wal.join("*-*.wal"));
+        let snapshots = self.layout.is_nested.then(|| self.layout.database_dir().join("*.snap"));
+        let log = self.layout.has_separate_wal.then(|| self.layout.etcd_wal.join("*-*.wal"));
         [self.backup_dir()].into_iter().chain(snapshots).chain(log).collect()
     }
 }
@@ -266,7 +265,7 @@ fn first_usable(parent: &Path, name: &str, is_usable: impl Fn(&Path) -> bool) ->
     path
 }
 
-/// Whether a folder has nothing but an earlier attempt.
+/// Whether a directory has nothing but an earlier attempt.
 fn is_staging_dir(folder: &Path) -> bool {
     !folder::is_link_or_mount(folder)
         && dir_entries(folder).all(|path| match path.file_name().and_then(|name| name.to_str()) {
@@ -277,8 +276,8 @@ fn is_staging_dir(folder: &Path) -> bool {
         })
 }
 
-/// With `--wal-dir DATA-DIR/member/wal`, version 0.2 moved the new log along with etcd's, and left a link that leads into
-/// itself. Puts that log in its place, and leaves every other directory alone.
+/// With `--wal-dir DATA-DIR/member/wal`, version 0.2 moved the new WAL along with etcd's, and left a link that leads into
+/// itself. Puts that WAL in its place, and leaves every other directory alone.
 pub fn repair_wal_link(data_dir: &Path) -> Result<(), ConvertError> {
     let wal = data_dir.join("member/wal");
     let log = data_dir.join(ETCD_BACKUP).join("member/wal").join(CONVERTED_WAL);
