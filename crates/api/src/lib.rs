@@ -3,6 +3,7 @@
 //! The gateway depends on this crate only, so its tests can use a fake member.
 
 mod auth;
+mod deprecated;
 mod error;
 mod lease;
 mod maintenance;
@@ -13,6 +14,8 @@ pub mod version;
 mod watch;
 
 pub use auth::{AuthReply, AuthRequest, Caller};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::{ApiError, Code};
 pub use lease::{GrantedLease, LeaseStatus};
 pub use maintenance::{Downgrade, RangeStream, SnapshotChunk, SnapshotStream};
@@ -154,7 +157,14 @@ pub trait Member: Send + Sync + 'static {
     fn has_leader(&self) -> bool;
 
     /// Whether authentication is currently enabled.
+    #[expect(deprecated, reason = "earlier implementations have only that method")]
     fn auth_enabled(&self) -> bool {
+        self.guards()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `auth_enabled`")]
+    fn guards(&self) -> bool {
         false
     }
 
@@ -173,7 +183,14 @@ pub trait Member: Send + Sync + 'static {
 
     /// Waits until this member must know the caller's token, which another member may have issued just now. Must be
     /// awaited before a stream starts.
-    async fn wait_for_token(&self) {}
+    #[expect(deprecated, reason = "earlier implementations have only that method")]
+    async fn wait_for_token(&self) {
+        self.greet().await;
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `wait_for_token`")]
+    async fn greet(&self) {}
 
     /// Waits until this member has begun to stop. Calls that may wait forever end then.
     async fn draining(&self) {

@@ -8,6 +8,7 @@
 //! can repeat it, and keeps its place.
 
 mod claim;
+mod deprecated;
 mod election;
 mod error;
 mod lock;
@@ -15,6 +16,8 @@ mod observe;
 mod session;
 mod wait;
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use election::{CampaignReply, LeaderKey, campaign, leader, proclaim, resign};
 pub use lock::{LockReply, lock, unlock};
 pub use observe::{Observer, observe};

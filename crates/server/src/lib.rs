@@ -35,10 +35,14 @@ mod service;
 
 mod bootstrap;
 
+mod deprecated;
+
 pub use auth::passwords;
 pub use bootstrap::StartError;
 pub use bootstrap::force_new_cluster::ForceClusterError;
 pub use config::{BackupConfig, Config, InitialClusterState};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use member::Member;
 pub use quota::Retention;
 pub use state::status::StopReason;

@@ -29,6 +29,7 @@ mod reject_log;
 mod reload;
 
 mod client;
+mod deprecated;
 mod generate;
 mod self_signed;
 mod server;
@@ -37,6 +38,8 @@ mod server;
 mod tests;
 
 pub use client::{Client, ClientStream, ConnectError};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::TlsError;
 pub use expiry::not_after;
 pub use generate::{CertFiles, CertRequest, GeneratedPair, generate_certs};

@@ -54,6 +54,10 @@ type CacheKey = [u8; 32];
 #[error("too many passwords are being hashed or compared")]
 pub struct BusyError;
 
+#[doc(hidden)]
+#[deprecated(note = "use `BusyError`")]
+pub use BusyError as Busy;
+
 /// An attempt to log in.
 #[derive(Clone, Debug)]
 pub struct Login {

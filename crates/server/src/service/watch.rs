@@ -132,6 +132,11 @@ impl WatchStream for MemberWatchStream {
         let reply = self.pop_reply()?;
         Some(self.finish_reply(reply))
     }
+
+    // For callers that use the deprecated name.
+    fn at_hand(&mut self) -> Option<WatchReply> {
+        self.next_buffered()
+    }
 }
 
 impl Drop for MemberWatchStream {
