@@ -1,9 +1,9 @@
 //! Generates a self-signed certificate for `--auto-tls`. It provides encryption, but no authentication.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -66,11 +66,5 @@ fn cert_params(
 
 /// Writes a file atomically, and never with wider permissions than `mode`.
 fn write_atomically(path: &Path, mode: u32, text: &str) -> std::io::Result<()> {
-    let draft = path.with_extension("pem.new");
-    // A file left behind by a crash may have other permissions.
-    drop(fs::remove_file(&draft));
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&draft)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&draft, path)
+    stdx::write_atomic(&path.with_extension("pem.new"), path, mode, |file| file.write_all(text.as_bytes()))
 }

@@ -1,7 +1,6 @@
 //! The certificate verifiers for rustls. They use the rules in [`crate::trust`], and report the reason of a rejection
 //! through [`crate::reject_reason`].
 
-use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -17,6 +16,7 @@ use crate::settings::AllowedNames;
 use crate::trust::{CertRejection, CertUsage, Roots};
 
 /// Verifies client certificates.
+#[derive(Debug)]
 pub(crate) struct ClientVerifier {
     pub(crate) roots: Arc<Roots>,
     pub(crate) revoked: Option<Arc<RevokedSerials>>,
@@ -26,6 +26,7 @@ pub(crate) struct ClientVerifier {
 }
 
 /// Verifies server certificates.
+#[derive(Debug)]
 pub(crate) struct ServerVerifier {
     /// The trusted CAs, or `None` to accept every certificate.
     pub(crate) roots: Option<Arc<Roots>>,
@@ -208,17 +209,5 @@ impl ServerCertVerifier for ServerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
-    }
-}
-
-impl fmt::Debug for ClientVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Clients").field("allowed", &self.allowed).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for ServerVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Servers").field("allowed", &self.allowed).finish_non_exhaustive()
     }
 }

@@ -6,15 +6,15 @@
 //! INVARIANT: a snapshot with its final name is complete and durable.
 //! INVARIANT: files of other histories are never deleted, not even to free space: see [`BackupOwner`].
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Seek as _, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use chronicle::{SnapshotFile, log_files, snapshot_files, sync_folder};
+use chronicle::{SnapshotFile, log_files, snapshot_files};
 use consensus::Mailbox;
 use stdx::{Clock, error_chain};
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
@@ -226,19 +226,14 @@ impl SnapshotWriter {
         let path =
             SnapshotFile::path_in_history(&self.backups.snapshots, history, self.member, index, seconds);
         let draft = path.with_extension("db.tmp");
-        let write = || -> Result<u64, String> {
-            // Like the data directory, only for the owner.
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(true).mode(0o600);
-            let file = options.open(&draft).map_err(|error| error.to_string())?;
+        // Like the data directory, only for the owner.
+        let written = stdx::write_atomic(&draft, &path, 0o600, |file| {
             let buffer = io::BufWriter::with_capacity(WRITE_BYTES, SyncingWriter { file, unsynced: 0 });
-            let steady = copy.write_to(buffer)?.into_inner().map_err(|error| error.to_string())?;
-            let bytes = steady.finish().map_err(|error| error.to_string())?;
-            fs::rename(&draft, &path).map_err(|error| error.to_string())?;
-            sync_folder(&self.backups.snapshots).map_err(|error| error.to_string())?;
-            Ok(bytes)
-        };
-        let bytes = write().inspect_err(|_| drop(fs::remove_file(&draft)))?;
+            copy.write_to(buffer).map_err(io::Error::other)?.into_inner()?.file.stream_position()
+        });
+        let bytes =
+            written.inspect_err(|_| drop(fs::remove_file(&draft))).map_err(|error| error.to_string())?;
+        stdx::sync_path(&self.backups.snapshots).map_err(|error| error.to_string())?;
         self.has_pruned_for_space.store(false, Ordering::Relaxed);
         self.metrics.saved.increment(1);
         self.metrics.last.set(seconds as f64);
@@ -339,20 +334,12 @@ fn remove_old_file(path: &Path) -> io::Result<()> {
 }
 
 /// A file that is synced regularly while it grows.
-struct SyncingWriter {
-    file: File,
+struct SyncingWriter<'a> {
+    file: &'a mut File,
     unsynced: usize,
 }
 
-impl SyncingWriter {
-    /// Syncs the file, and returns its length in bytes.
-    fn finish(self) -> io::Result<u64> {
-        self.file.sync_all()?;
-        Ok(self.file.metadata()?.len())
-    }
-}
-
-impl Write for SyncingWriter {
+impl Write for SyncingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = self.file.write(bytes)?;
         self.unsynced += taken;

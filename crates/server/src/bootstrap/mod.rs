@@ -33,7 +33,7 @@ use crate::config::Config;
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::member::Member;
-use crate::metrics::{LeaseMetrics, Metrics};
+use crate::metrics::{LeaseMetrics, Metrics, set_info_gauges};
 use crate::node::Node;
 use crate::raft::applier::{Applier, ApplyContext};
 use crate::raft::content_hash::ContentHashes;
@@ -181,7 +181,7 @@ impl Member {
             databases.as_ref().map(|databases| databases.live()).as_deref(),
         )?;
         let opened = open_storage(config, machine, snapshot, disk, &metrics)?;
-        metrics.set_info_gauges(opened.id);
+        set_info_gauges(&config.registry, opened.id);
         let OpenedStorage { machine, wal, recovered, cluster, id } = opened;
         let applied = machine.position().index;
         let mut voters = machine.members().voters();

@@ -135,15 +135,10 @@ impl Metrics {
             registry,
         }
     }
-
-    /// Sets the metrics that never change.
-    pub(crate) fn set_info_gauges(&self, member: MemberId) {
-        set_info_gauges(&self.registry, member);
-    }
 }
 
-/// Gauges with the value 1, whose information is in the label.
-fn set_info_gauges(registry: &Registry, member: MemberId) {
+/// Sets the gauges with the value 1, whose information is in the label.
+pub(crate) fn set_info_gauges(registry: &Registry, member: MemberId) {
     let cluster = api::version::CLUSTER;
     let cluster = cluster.rsplit_once('.').map_or(cluster, |(minor, _)| minor);
     let set = |name, help, label, value: &str| registry.gauge(name, help, &[(label, value)]).set(1.0);

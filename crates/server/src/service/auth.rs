@@ -234,7 +234,7 @@ fn require_root_or_self(root: Result<(), AuthOpError>, is_own: bool) -> Result<(
     if is_own { Ok(()) } else { root.map_err(auth_error) }
 }
 
-fn busy_error(_: BusyError) -> ApiError {
+pub(crate) fn busy_error(_: BusyError) -> ApiError {
     ApiError::TooManyRequests
 }
 

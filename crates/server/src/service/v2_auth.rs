@@ -8,8 +8,9 @@ use command::{Command, Effect};
 use types::Secret;
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
-use crate::auth::passwords::{BusyError, COST, Login};
+use crate::auth::passwords::{COST, Login};
 use crate::member::Member;
+use crate::service::auth::busy_error;
 use crate::service::error::{effect_or_error, unexpected_outcome};
 
 /// Tells the scheduler whose request this is.
@@ -38,10 +39,10 @@ impl V2Auth for Member {
             V2Caller::Password { name, password, address } => {
                 let login = Login { name, password, address };
                 let Some(hash) = users().v2_auth.hash(&login.name) else {
-                    self.passwords.verify_unknown_user(&login, COST).await.map_err(busy)?;
+                    self.passwords.verify_unknown_user(&login, COST).await.map_err(busy_error)?;
                     return Ok(false);
                 };
-                let is_right = self.passwords.verify(&login, hash.clone()).await.map_err(busy)?;
+                let is_right = self.passwords.verify(&login, hash.clone()).await.map_err(busy_error)?;
                 if is_right {
                     set_user(&login.name);
                 }
@@ -72,7 +73,7 @@ impl V2Auth for Member {
         password: Option<Secret>,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
         if let Some(password) = password.filter(|password| !password.is_empty()) {
-            change = change.with_hash(self.passwords.hash(password, COST).await.map_err(busy)?);
+            change = change.with_hash(self.passwords.hash(password, COST).await.map_err(busy_error)?);
         }
         let outcome = self.write_v2(Command::V2Auth(change)).await?;
         match effect_or_error(outcome.result)? {
@@ -80,8 +81,4 @@ impl V2Auth for Member {
             _ => Err(unexpected_outcome()),
         }
     }
-}
-
-fn busy(_: BusyError) -> ApiError {
-    ApiError::TooManyRequests
 }

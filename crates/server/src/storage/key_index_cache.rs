@@ -172,7 +172,7 @@ impl PartialFile {
         self.file.write_all_at(&header.encode(), 0)?;
         self.file.sync_all()?;
         fs::rename(self.dir.join(TEMP_FILE_NAME), self.dir.join(FILE_NAME))?;
-        File::open(&self.dir)?.sync_all()
+        stdx::sync_path(&self.dir)
     }
 }
 

@@ -16,7 +16,7 @@ async fn status(member: &Member, id: i64) -> LeaseStatus {
     member.lease_time_to_live(LeaseId(id), true).await.expect("answered").body
 }
 
-async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
+pub(super) async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
     let ids = ids.iter().copied().map(LeaseId).collect();
     member.lease_keep_alive(ids).await.expect("answered").body
 }

@@ -6,13 +6,8 @@ use stdx::ManualClock;
 use types::LeaseId;
 
 use super::super::all_keys;
-use super::super::leases::leased_put;
+use super::super::leases::{keep_alive, leased_put};
 use super::*;
-
-async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
-    let ids = ids.iter().copied().map(LeaseId).collect();
-    member.lease_keep_alive(ids).await.expect("answered").body
-}
 
 async fn has_keys(member: &Member) -> bool {
     !all_keys(member, Consistency::Linearizable).await.is_empty()
