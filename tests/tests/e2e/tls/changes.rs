@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
+use ::tests::{Node, Program, Release, until};
 use anyhow::{Context, ensure};
-use tests::{Program, Release, until};
 
 use crate::tls::member::{
-    Member, TIMEOUT, client_flags, curl, etcdctl, found, peer_files, peer_flags, three, wait_healthy,
+    TIMEOUT, client_flags, curl, etcdctl, peer_files, peer_flags, spawn_cluster, start_three, wait_healthy,
 };
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
@@ -21,11 +21,14 @@ fn new_certificates_cas_and_crls_need_no_restart() -> anyhow::Result<()> {
     shop.sign("ca", "nobody", "client", &[""], KeyType::Ecdsa)?;
     shop.sign("other", "newcomer", "client", &[""], KeyType::Ecdsa)?;
     shop.revoke("nobody")?;
-    let members =
-        three(&shop, &["--client-crl-file", &shop.arg("crl.der"), "--peer-crl-file", &shop.arg("crl.der")])?;
-    let pids: Vec<Option<u32>> = members.iter().map(Member::pid).collect();
+    let members = start_three(
+        &Program::kvorum()?,
+        &shop,
+        &["--client-crl-file", &shop.arg("crl.der"), "--peer-crl-file", &shop.arg("crl.der")],
+    )?;
+    let pids: Vec<Option<u32>> = members.iter().map(|member| member.pid()).collect();
     let comes_in = |name: &str| -> anyhow::Result<bool> {
-        Ok(curl(&shop, Some(name), &[&format!("{}/version", members[0].url())])?.code == 0)
+        Ok(curl(&shop, Some(name), &[&format!("{}/version", members[0].https_url())])?.code == 0)
     };
     ensure!(comes_in("client")? && comes_in("leaver")? && !comes_in("newcomer")? && !comes_in("nobody")?);
 
@@ -45,22 +48,23 @@ fn new_certificates_cas_and_crls_need_no_restart() -> anyhow::Result<()> {
     shop.sign("other", "peer2", "peer", &hosts, KeyType::Ecdsa)?;
     shop.replace("server2.pem", "server.pem")?;
     ensure!(comes_in("client")?, "the old certificate is not used until the new one is complete");
-    members[0].line_with(&["cannot load changed TLS files", "private key does not match public key"])?;
+    members[0].wait_log_line(&["cannot load changed TLS files", "private key does not match public key"])?;
     shop.replace("server2-key.pem", "server-key.pem")?;
     shop.replace("peer2.pem", "peer.pem")?;
     shop.replace("peer2-key.pem", "peer-key.pem")?;
-    let only_second = ["--cacert", &shop.arg("other.pem"), &format!("{}/version", members[0].url())];
+    let only_second = ["--cacert", &shop.arg("other.pem"), &format!("{}/version", members[0].https_url())];
     ensure!(curl(&shop, Some("client"), &only_second)?.code == 0, "the new certificate is not used");
-    ensure!(pids == members.iter().map(Member::pid).collect::<Vec<_>>());
-    let urls: Vec<String> = members.iter().map(Member::url).collect();
+    ensure!(pids == members.iter().map(|member| member.pid()).collect::<Vec<_>>());
+    let urls: Vec<String> = members.iter().map(Node::https_url).collect();
     let said = etcdctl(&shop, Release::V3_4, &urls.join(","), &["put", "after", "all"])?;
     ensure!(said == "OK\n", "{said}");
     // New connections between members use the new certificates.
     let mut members = members;
-    members[2].stop()?;
+    members[2].terminate()?;
     members[2].spawn()?;
     wait_healthy(&shop, &members[2])?;
-    let said = etcdctl(&shop, Release::V3_4, &members[2].url(), &["get", "after", "--print-value-only"])?;
+    let said =
+        etcdctl(&shop, Release::V3_4, &members[2].https_url(), &["get", "after", "--print-value-only"])?;
     ensure!(said == "all\n", "{said}");
     Ok(())
 }
@@ -73,14 +77,14 @@ fn cluster_switches_to_https_without_losing_a_write() -> anyhow::Result<()> {
     let program = Program::kvorum()?;
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
-        members.push(Member::new(&program, name, |client, peer| {
+        members.push(Node::new(&program, name, |client, peer| {
             // All members need certificates from the start, to connect to those that already use HTTPS.
             let mut flags = urls("http", client, peer);
             flags.extend(peer_files(&shop));
             flags
         })?);
     }
-    found(&mut members, "http")?;
+    spawn_cluster(&mut members, "http")?;
     for member in &members {
         healthy(&shop, member)?;
     }
@@ -97,7 +101,7 @@ fn cluster_switches_to_https_without_losing_a_write() -> anyhow::Result<()> {
         let url = format!("--peer-urls=https://127.0.0.1:{}", members[turn].peer_port);
         etcdctl(&shop, Release::V3_4, &endpoint, &["member", "update", &id, &url])?;
         let member = &mut members[turn];
-        member.stop()?;
+        member.terminate()?;
         let (client, peer) = (member.client_port, member.peer_port);
         member.flags.extend(client_flags(&shop, client));
         member.flags.extend(peer_flags(&shop, peer));
@@ -106,11 +110,11 @@ fn cluster_switches_to_https_without_losing_a_write() -> anyhow::Result<()> {
     }
     writer.wait_more()?;
     let written = writer.finish();
-    let urls: Vec<String> = members.iter().map(Member::url).collect();
+    let urls: Vec<String> = members.iter().map(Node::https_url).collect();
     let list = etcdctl(&shop, Release::V3_4, &urls.join(","), &["member", "list"])?;
     ensure!(list.matches("https://").count() == 6 && !list.contains("http://"), "{list}");
     for member in &members {
-        let got = curl(&shop, Some("client"), &[&format!("{}/v2/keys/n?quorum=true", member.url())])?;
+        let got = curl(&shop, Some("client"), &[&format!("{}/v2/keys/n?quorum=true", member.https_url())])?;
         let value = got.body.split(r#""value":""#).nth(1).and_then(|rest| rest.split('"').next());
         let value: u64 = value.and_then(|value| value.parse().ok()).with_context(|| format!("{got:?}"))?;
         ensure!(value >= written, "{value} exists, but {written} was acknowledged");
@@ -119,7 +123,7 @@ fn cluster_switches_to_https_without_losing_a_write() -> anyhow::Result<()> {
         let got = curl(
             &shop,
             Some("client"),
-            &[&format!("{}/v2/keys/all/{number}?quorum=true", members[1].url())],
+            &[&format!("{}/v2/keys/all/{number}?quorum=true", members[1].https_url())],
         )?;
         ensure!(got.body.contains(r#""action":"get""#), "write {number} is lost: {got:?}");
     }
@@ -142,17 +146,17 @@ fn urls(scheme: &str, client: u16, peer: u16) -> Vec<String> {
 }
 
 /// The current client URL, with HTTP or HTTPS.
-fn working_url(shop: &Pki, member: &Member) -> anyhow::Result<String> {
+fn working_url(shop: &Pki, member: &Node) -> anyhow::Result<String> {
     let serves = |url: &str| {
         curl(shop, Some("client"), &[&format!("{url}/health")])
             .is_ok_and(|answer| answer.body.contains("\"true\""))
     };
-    let urls = [member.url(), member.url().replace("https", "http")];
+    let urls = [member.https_url(), member.url()];
     let found = until(TIMEOUT, || urls.iter().find(|url| serves(url)).cloned());
     found.with_context(|| format!("{} is not ready:\n{}", member.name, member.log()))
 }
 
-fn healthy(shop: &Pki, member: &Member) -> anyhow::Result<()> {
+fn healthy(shop: &Pki, member: &Node) -> anyhow::Result<()> {
     working_url(shop, member).map(drop)
 }
 

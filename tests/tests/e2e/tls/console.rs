@@ -4,20 +4,13 @@ use ::tests::etcdctl::create_users;
 use ::tests::{Program, Release, free_port};
 use anyhow::ensure;
 
-use crate::tls::member::{Member, curl, etcdctl, wait_healthy};
+use crate::tls::member::{curl, etcdctl, start_single};
 use crate::tls::pki::{KeyType, Pki};
-use crate::tls::serving::{solo, standard_pki};
+use crate::tls::serving::standard_pki;
 
 const CORS_ERROR: &str = "unless --cors names that origin";
 const NOT_LISTED: &str = "only if --ui-cert-users lists";
 const OWN_PAGE: &str = "Sec-Fetch-Site: same-origin";
-
-fn member(shop: &Pki, flags: &[&str]) -> anyhow::Result<Member> {
-    let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
-    let member = solo(shop, &Program::kvorum()?, &flags)?;
-    wait_healthy(shop, &member)?;
-    Ok(member)
-}
 
 /// The head and the body of the response.
 fn curl_with_head(shop: &Pki, name: &str, headers: &[&str], request: &[&str]) -> anyhow::Result<String> {
@@ -33,9 +26,9 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
         shop.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
     let flags = ["--bcrypt-cost=4", "--ui-cert-users=client, ana,*", "--cors=https://app.example"];
-    let member = member(&shop, &flags)?;
-    let url = member.url();
-    create_users(|words| etcdctl(&shop, Release::ALL[0], &url, words).map(drop))?;
+    let member = start_single(&Program::kvorum()?, &shop, &flags)?;
+    let url = member.https_url();
+    create_users(|words| etcdctl(&shop, Release::V3_4, &url, words).map(drop))?;
     let own = format!("Origin: {url}");
     // The keys are "key-" and "other".
     for (name, header, path, key, expected) in [
@@ -62,14 +55,14 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
 fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Result<()> {
     let shop = standard_pki()?;
     shop.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
-    let member = member(&shop, &["--bcrypt-cost=4"])?;
-    let url = member.url();
+    let member = start_single(&Program::kvorum()?, &shop, &["--bcrypt-cost=4"])?;
+    let url = member.https_url();
     let call = |path: &str, header: &str, body: &str| {
         let target = format!("{url}/ui/api/v3/{path}");
         anyhow::Ok(curl(&shop, Some("root"), &["-H", OWN_PAGE, "-H", header, &target, "-d", body])?.body)
     };
     ensure!(call("kv/range", "X: y", r#"{"key":"YQ=="}"#)?.contains("revision"), "without authentication");
-    create_users(|words| etcdctl(&shop, Release::ALL[0], &url, words).map(drop))?;
+    create_users(|words| etcdctl(&shop, Release::V3_4, &url, words).map(drop))?;
     for path in ["kv/range", "auth/user/list", "watch", "maintenance/snapshot", "cluster/reports"] {
         let answer = call(path, "X: y", "{}")?;
         ensure!(answer.contains(NOT_LISTED), "{path}: {answer}");
@@ -103,8 +96,12 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     let metrics = format!("https://127.0.0.1:{}", free_port()?);
     // Certificates are required, but name no users.
     let flags = ["--client-cert-auth=false", "--cors=*,https://app.example"];
-    let member = member(&shop, &[&flags[..], &[&format!("--listen-metrics-urls={metrics}")]].concat())?;
-    let at = |path: &str| format!("{}{path}", member.url());
+    let member = start_single(
+        &Program::kvorum()?,
+        &shop,
+        &[&flags[..], &[&format!("--listen-metrics-urls={metrics}")]].concat(),
+    )?;
+    let at = |path: &str| format!("{}{path}", member.https_url());
     let put = r#"{"key":"YQ==","value":"Yg=="}"#;
     let socket = ["--http1.1", "-H", "Connection: Upgrade", "-H", "Upgrade: websocket"];
     let grpc = ["--http2", "-H", "Content-Type: application/grpc", "-d", ""];
@@ -133,7 +130,7 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     send_all(&["Origin: http://wiki.example", "Sec-Fetch-Site: cross-site"], true)?;
     send_all(&["Origin: null"], true)?;
     send_all(&["Sec-Fetch-Site: same-site"], true)?;
-    send_all(&[&format!("Origin: {}", member.url().replace("https", "http"))], true)?;
+    send_all(&[&format!("Origin: {}", member.url())], true)?;
     ensure!(!curl_with_head(&shop, "client", &[], &[&at("/v2/keys/")])?.contains("queue"));
     ensure!(
         !curl_with_head(&shop, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?
@@ -141,7 +138,7 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     );
 
     send_all(&["Origin: https://app.example", "Sec-Fetch-Site: cross-site"], false)?;
-    send_all(&[&format!("Origin: {}", member.url()), OWN_PAGE], false)?;
+    send_all(&[&format!("Origin: {}", member.https_url()), OWN_PAGE], false)?;
     send_all(&["Sec-Fetch-Site: none"], false)?;
     // Node.js sends this.
     send_all(&["Sec-Fetch-Mode: cors"], false)?;

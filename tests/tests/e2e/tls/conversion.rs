@@ -4,23 +4,23 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ::tests::{Program, Release, until};
+use ::tests::{Node, Program, Release, until};
 use anyhow::{Context, ensure};
 use client::{Client, Config, Credentials, Endpoint, Tls, TlsFiles};
 use proto::etcdserverpb::{HashKvRequest, MemberListRequest, PutRequest, RangeRequest};
 
 use crate::tls::disaster::{dump_state, fill};
-use crate::tls::member::{Member, TIMEOUT, three_of, wait_healthy};
+use crate::tls::member::{TIMEOUT, start_three, wait_healthy};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
 /// A client of one member, as the user root.
-fn root_client(shop: &Pki, member: &Member) -> anyhow::Result<Client> {
+fn root_client(shop: &Pki, member: &Node) -> anyhow::Result<Client> {
     let pair = Some((shop.path("client.pem"), shop.path("client-key.pem")));
     let files = TlsFiles { cacert: Some(shop.path("ca.pem")), pair, blindly: false, server_name: None };
     let _runtime = tests::client::runtime().enter();
     Ok(Client::new(Config {
-        endpoints: vec![Endpoint::parse(&member.url())?],
+        endpoints: vec![Endpoint::parse(&member.https_url())?],
         tls: Some(Tls::new(&files)?),
         credentials: Some(Credentials { name: "root".to_owned(), password: "secret".to_owned() }),
         ..Config::default()
@@ -40,7 +40,7 @@ fn cluster_identity(client: &Client) -> anyhow::Result<String> {
 
 /// Writes through the first two members, and kills the last one, and later the others. Returns the acknowledged keys with
 /// their revisions.
-fn kill_under_load(shop: &Pki, members: &mut [Member]) -> anyhow::Result<Vec<(String, i64)>> {
+fn kill_under_load(shop: &Pki, members: &mut [Node]) -> anyhow::Result<Vec<(String, i64)>> {
     let clients = [root_client(shop, &members[0])?, root_client(shop, &members[1])?];
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let write = |writer: usize| {
@@ -73,7 +73,7 @@ fn check_swap(release: Release) -> anyhow::Result<()> {
     let shop = standard_pki()?;
     // Snapshots of the v2 tree are made and the log is cut while the test runs.
     let mut members =
-        three_of(&Program::release(release)?, &shop, &["--bcrypt-cost=4", "--snapshot-count=100"])?;
+        start_three(&Program::release(release)?, &shop, &["--bcrypt-cost=4", "--snapshot-count=100"])?;
     fill(&shop, &members)?;
     let (before, ids) =
         (dump_state(&shop, &members[0])?, cluster_identity(&root_client(&shop, &members[0])?)?);
@@ -109,10 +109,10 @@ fn check_swap(release: Release) -> anyhow::Result<()> {
 
 #[test]
 fn killed_etcd_3_4_members_restart_as_kvorum() -> anyhow::Result<()> {
-    check_swap(Release::ALL[0])
+    check_swap(Release::V3_4)
 }
 
 #[test]
 fn killed_etcd_3_5_members_restart_as_kvorum() -> anyhow::Result<()> {
-    check_swap(Release::ALL[1])
+    check_swap(Release::V3_5)
 }

@@ -6,18 +6,19 @@ use std::fs;
 use std::path::Path;
 
 use ::tests::etcdctl::{self, kvorumctl};
+use ::tests::{Node, Program};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::tls::member::{Member, curl, three, wait_healthy};
+use crate::tls::member::{curl, start_three, wait_healthy};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
 const ROOT: &str = "--user=root:secret";
 
 /// Runs kvorumctl with the certificate `client` and these members.
-fn ctl(shop: &Pki, members: &[Member], words: &[&str]) -> anyhow::Result<String> {
-    let urls: Vec<String> = members.iter().map(Member::url).collect();
+fn ctl(shop: &Pki, members: &[Node], words: &[&str]) -> anyhow::Result<String> {
+    let urls: Vec<String> = members.iter().map(Node::https_url).collect();
     let flags = [
         format!("--endpoints={}", urls.join(",")),
         format!("--cacert={}", shop.arg("ca.pem")),
@@ -29,14 +30,14 @@ fn ctl(shop: &Pki, members: &[Member], words: &[&str]) -> anyhow::Result<String>
     kvorumctl(&[&flags, words].concat())
 }
 
-fn v2_put(shop: &Pki, member: &Member, key: &str, form: &str) -> anyhow::Result<()> {
-    let url = format!("{}/v2/keys/{key}", member.url());
+fn v2_put(shop: &Pki, member: &Node, key: &str, form: &str) -> anyhow::Result<()> {
+    let url = format!("{}/v2/keys/{key}", member.https_url());
     let put = curl(shop, Some("client"), &["-X", "PUT", &url, "-d", form])?;
     ensure!(put.body.contains("\"action\""), "{key}: {put:?}");
     Ok(())
 }
 
-pub(super) fn fill(shop: &Pki, members: &[Member]) -> anyhow::Result<()> {
+pub(super) fn fill(shop: &Pki, members: &[Node]) -> anyhow::Result<()> {
     for number in 0..30 {
         ctl(shop, members, &["put", &format!("key-{}", number % 10), &format!("value {number}")])?;
     }
@@ -53,7 +54,7 @@ pub(super) fn fill(shop: &Pki, members: &[Member]) -> anyhow::Result<()> {
 }
 
 /// Everything that a member shows, at the latest and at an old revision.
-pub(super) fn dump_state(shop: &Pki, member: &Member) -> anyhow::Result<String> {
+pub(super) fn dump_state(shop: &Pki, member: &Node) -> anyhow::Result<String> {
     let at = std::slice::from_ref(member);
     let mut image = String::new();
     for words in [
@@ -72,7 +73,7 @@ pub(super) fn dump_state(shop: &Pki, member: &Member) -> anyhow::Result<String> 
         }
         writeln!(image, "{words:?}\n{}", lines.join("\n"))?;
     }
-    let tree = format!("{}/v2/keys/?recursive=true&sorted=true", member.url());
+    let tree = format!("{}/v2/keys/?recursive=true&sorted=true", member.https_url());
     let tree: Value = serde_json::from_str(&curl(shop, Some("client"), &[&tree])?.body)?;
     image.push_str(&without_ttl(tree).to_string());
     Ok(image)
@@ -91,15 +92,15 @@ fn without_ttl(mut tree: Value) -> Value {
     tree
 }
 
-fn revision(shop: &Pki, members: &[Member]) -> anyhow::Result<i64> {
+fn revision(shop: &Pki, members: &[Node]) -> anyhow::Result<i64> {
     let said: Value = serde_json::from_str(&ctl(shop, members, &[ROOT, "get", "none", "-w", "json"])?)?;
     said["header"]["revision"].as_i64().context("a revision")
 }
 
 /// Stops all members, deletes their data, restores each with the arguments `words`, and starts them again.
-fn wipe_and_restore(shop: &Pki, members: &mut [Member], token: &str, words: &[&str]) -> anyhow::Result<()> {
+fn wipe_and_restore(shop: &Pki, members: &mut [Node], token: &str, words: &[&str]) -> anyhow::Result<()> {
     for member in members.iter_mut().filter(|member| member.pid().is_some()) {
-        member.stop()?;
+        member.terminate()?;
     }
     for member in &mut *members {
         fs::remove_dir_all(member.data_dir())?;
@@ -125,7 +126,7 @@ fn wipe_and_restore(shop: &Pki, members: &mut [Member], token: &str, words: &[&s
     members.iter().try_for_each(|member| wait_healthy(shop, member))
 }
 
-fn ensure_state(shop: &Pki, members: &[Member], expected: &str) -> anyhow::Result<()> {
+fn ensure_state(shop: &Pki, members: &[Node], expected: &str) -> anyhow::Result<()> {
     for member in members {
         let found = dump_state(shop, member)?;
         let difference = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
@@ -142,7 +143,7 @@ fn ensure_state(shop: &Pki, members: &[Member], expected: &str) -> anyhow::Resul
 #[test]
 fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
     let shop = standard_pki()?;
-    let mut members = three(&shop, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
+    let mut members = start_three(&Program::kvorum()?, &shop, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
     fill(&shop, &members)?;
     let saved_at = revision(&shop, &members)?;
     let saved = dump_state(&shop, &members[1])?;
@@ -160,11 +161,11 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
         ctl(&shop, &members, &[ROOT, "put", &format!("too-late-{number}"), "x"])?;
     }
     for member in &mut members {
-        member.stop()?;
+        member.terminate()?;
     }
     // Keep the archive, because the members start new ones.
-    let archive = members[0].folder().join("kept");
-    fs::rename(members[0].folder().join("archive"), &archive)?;
+    let archive = members[0].dir().join("kept");
+    fs::rename(members[0].dir().join("archive"), &archive)?;
 
     wipe_and_restore(&shop, &mut members, "first", &[&file])?;
     ensure_state(&shop, &members, &saved)?;
@@ -190,7 +191,7 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
 }
 
 /// Restores from the archive of a single member. A revision after its end is rejected.
-fn restore_to_revision(shop: &Pki, members: &mut [Member], archive: &Path, later: i64) -> anyhow::Result<()> {
+fn restore_to_revision(shop: &Pki, members: &mut [Node], archive: &Path, later: i64) -> anyhow::Result<()> {
     let archive = format!("--archive-dir={}", archive.display());
     let target = shop.arg("nothing");
     let far = format!("--to-revision={}", later + 1000);

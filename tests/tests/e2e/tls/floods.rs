@@ -3,11 +3,11 @@
 
 use std::net::TcpStream;
 
+use ::tests::{Node, Program, Release, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tests::{Release, until};
 
-use crate::tls::member::{Member, TIMEOUT, curl, etcdctl, three};
+use crate::tls::member::{TIMEOUT, curl, etcdctl, start_three};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
@@ -20,13 +20,13 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
     // The members inherit this limit.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
-    let members = three(&shop, &[])?;
+    let members = start_three(&Program::kvorum()?, &shop, &[])?;
     let target = &members[0];
-    let terms = |member: &Member| -> anyhow::Result<String> {
+    let terms = |member: &Node| -> anyhow::Result<String> {
         let body = curl(
             &shop,
             Some("client"),
-            &["-X", "POST", &format!("{}/v3/maintenance/status", member.url()), "-d", "{}"],
+            &["-X", "POST", &format!("{}/v3/maintenance/status", member.https_url()), "-d", "{}"],
         )?
         .body;
         let term = body.split(r#""raftTerm":""#).nth(1).and_then(|rest| rest.split('"').next());
@@ -43,10 +43,11 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
         open.push(TcpStream::connect(("127.0.0.1", target.client_port)).context("a half-open connection")?);
     }
     for _ in 0..5 {
-        let answer = curl(&shop, Some("client"), &[&format!("{}/v2/keys/x?quorum=true", target.url())])?;
+        let answer =
+            curl(&shop, Some("client"), &[&format!("{}/v2/keys/x?quorum=true", target.https_url())])?;
         ensure!(answer.code == 0, "{answer:?}");
     }
-    etcdctl(&shop, Release::V3_4, &target.url(), &["put", "under", "fire"])?;
+    etcdctl(&shop, Release::V3_4, &target.https_url(), &["put", "under", "fire"])?;
     ensure!(terms(target)? == before, "there was an election");
     let counted = |outcome: &str| {
         let family = format!(r#"kvorum_tls_handshakes_total{{listener="client",outcome="{outcome}"}}"#);
@@ -65,6 +66,6 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
     Ok(())
 }
 
-fn metrics(shop: &Pki, member: &Member) -> anyhow::Result<String> {
-    Ok(curl(shop, Some("client"), &[&format!("{}/metrics", member.url())])?.body)
+fn metrics(shop: &Pki, member: &Node) -> anyhow::Result<String> {
+    Ok(curl(shop, Some("client"), &[&format!("{}/metrics", member.https_url())])?.body)
 }

@@ -2,12 +2,14 @@
 
 use std::fs;
 
+use ::tests::{Node, Program, Release, until};
 use anyhow::ensure;
-use tests::{Program, Release};
 
-use crate::tls::member::{CurlOutput, Member, curl, etcdctl, found};
+use crate::tls::member::{
+    CurlOutput, TIMEOUT, curl, etcdctl, prepare, spawn_cluster, spawn_single, start_single,
+};
 use crate::tls::pki::{KeyType, Pki};
-use crate::tls::serving::{solo, standard_pki};
+use crate::tls::serving::standard_pki;
 
 fn sign_bad_certificates(shop: &Pki) -> anyhow::Result<()> {
     shop.sign("other", "alien", "client", &[""], KeyType::Ecdsa)?;
@@ -37,17 +39,17 @@ const REFUSED_CLIENTS: [(Option<&str>, &[&str]); 5] = [
     (Some("revoked"), &["transport: certificate serial", "revoked by", "crl.der", "CN=revoked"]),
 ];
 
-fn get_version(shop: &Pki, member: &Member, who: Option<&str>) -> anyhow::Result<CurlOutput> {
-    curl(shop, who, &[&format!("{}/version", member.url())])
+fn get_version(shop: &Pki, member: &Node, who: Option<&str>) -> anyhow::Result<CurlOutput> {
+    curl(shop, who, &[&format!("{}/version", member.https_url())])
 }
 
 #[test]
 fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
     let shop = standard_pki()?;
     sign_bad_certificates(&shop)?;
-    let crl = ["--client-crl-file".to_owned(), shop.arg("crl.der")];
-    let ours = solo(&shop, &Program::kvorum()?, &crl)?;
-    let theirs = solo(&shop, &Program::etcd()?, &crl)?;
+    let crl = ["--client-crl-file", &shop.arg("crl.der")];
+    let ours = start_single(&Program::kvorum()?, &shop, &crl)?;
+    let theirs = start_single(&Program::etcd()?, &shop, &crl)?;
     for (who, words) in REFUSED_CLIENTS {
         let (here, there) = (get_version(&shop, &ours, who)?, get_version(&shop, &theirs, who)?);
         // curl can notice the closed connection in HTTP/2 frames (16), in a truncated response (18), while it writes
@@ -55,24 +57,24 @@ fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
         let is_cut_off =
             |answer: &CurlOutput| matches!(answer.code, 16 | 18 | 55 | 56) && answer.body.is_empty();
         ensure!(is_cut_off(&here) && is_cut_off(&there), "{who:?}: {here:?} and etcd's {there:?}");
-        let line = ours.line_with(&[&["rejected connection", "127.0.0.1:"][..], words].concat())?;
+        let line = ours.wait_log_line(&[&["rejected connection", "127.0.0.1:"][..], words].concat())?;
         ensure!(line.contains(r#""level":"warn""#), "{line}");
-        theirs.line_with(&["rejected connection"])?;
+        theirs.wait_log_line(&["rejected connection"])?;
     }
     // etcdctl sends no certificate if the server does not accept its CA.
-    ensure!(etcdctl(&shop, Release::V3_4, &ours.url(), &["get", "x"]).is_ok());
+    ensure!(etcdctl(&shop, Release::V3_4, &ours.https_url(), &["get", "x"]).is_ok());
 
     // A client that does not trust our CA, one without TLS, and one with an old TLS version.
-    let url = format!("{}/version", ours.url());
+    let url = format!("{}/version", ours.https_url());
     let other = shop.arg("other.pem");
-    let unbelieving = |member: &Member| {
-        curl(&shop, Some("client"), &["--cacert", &other, &format!("{}/version", member.url())])
+    let unbelieving = |member: &Node| {
+        curl(&shop, Some("client"), &["--cacert", &other, &format!("{}/version", member.https_url())])
     };
     ensure!(unbelieving(&ours)?.code == 60 && unbelieving(&theirs)?.code == 60);
-    ours.line_with(&["rejected connection", "remote error: tls: unknown certificate authority"])?;
-    let plain = |member: &Member| curl(&shop, None, &[&member.url().replace("https", "http")]);
+    ours.wait_log_line(&["rejected connection", "remote error: tls: unknown certificate authority"])?;
+    let plain = |member: &Node| curl(&shop, None, &[&member.url()]);
     ensure!((plain(&ours)?.code, plain(&theirs)?.code) == (52, 52));
-    ours.line_with(&["rejected connection", "tls: first record does not look like a TLS handshake"])?;
+    ours.wait_log_line(&["rejected connection", "tls: first record does not look like a TLS handshake"])?;
     ensure!(curl(&shop, Some("client"), &["--tls-max", "1.1", &url])?.code == 35);
     // curl itself detects a host name that is missing in the server's certificate.
     let elsewhere = format!("https://node3:{}/version", ours.client_port);
@@ -93,27 +95,12 @@ fn clients_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
 fn check_allowed_name(rule: [&str; 2], reason: &str) -> anyhow::Result<()> {
     let shop = standard_pki()?;
     shop.sign("ca", "friend", "client", &["friend.example"], KeyType::Ecdsa)?;
-    let mut member = Member::new(&Program::kvorum()?, "solo", |client, peer| {
-        let mut flags = crate::tls::member::client_flags(&shop, client);
-        let peer = format!("http://127.0.0.1:{peer}");
-        let words = [
-            "--listen-peer-urls",
-            &peer,
-            "--initial-advertise-peer-urls",
-            &peer,
-            "--initial-cluster",
-            &format!("solo={peer}"),
-        ];
-        flags.extend(words.map(str::to_owned));
-        flags.extend(rule.map(str::to_owned));
-        flags
-    })?;
-    member.spawn()?;
-    let url = format!("{}/health", member.url());
+    let member = spawn_single(&Program::kvorum()?, &shop, &rule)?;
+    let url = format!("{}/health", member.https_url());
     let healthy = || curl(&shop, Some("friend"), &[&url]).ok().filter(|answer| answer.body.contains("true"));
-    ensure!(tests::until(crate::tls::member::TIMEOUT, healthy).is_some(), "{}", member.log());
+    ensure!(until(TIMEOUT, healthy).is_some(), "{}", member.log());
     ensure!(get_version(&shop, &member, Some("client"))?.code != 0);
-    member.line_with(&["client certificate authentication failed: ", reason, "CN=client"])?;
+    member.wait_log_line(&["client certificate authentication failed: ", reason, "CN=client"])?;
     Ok(())
 }
 
@@ -126,28 +113,18 @@ fn peer_name_mismatch_logs_the_names_in_the_certificate() -> anyhow::Result<()> 
     let member = |name: &str, certificate: &str| {
         let (cert, key) =
             (shop.arg(&format!("{certificate}.pem")), shop.arg(&format!("{certificate}-key.pem")));
-        Member::new(&program, name, |client, peer| {
-            let mut flags = crate::tls::member::client_flags(&shop, client);
-            flags.extend(crate::tls::member::peer_flags(&shop, peer));
-            flags.extend([
-                "--peer-cert-file".to_owned(),
-                cert.clone(),
-                "--peer-key-file".to_owned(),
-                key.clone(),
-            ]);
-            flags
-        })
+        prepare(&program, &shop, name, &["--peer-cert-file", &cert, "--peer-key-file", &key])
     };
     let mut members = [member("a", "peer")?, member("b", "elsewhere")?];
-    found(&mut members, "https")?;
+    spawn_cluster(&mut members, "https")?;
     let [a, b] = &members;
-    a.line_with(&["x509: certificate is valid for 10.0.0.1, node1, not 127.0.0.1", "CN=elsewhere"])?;
+    a.wait_log_line(&["x509: certificate is valid for 10.0.0.1, node1, not 127.0.0.1", "CN=elsewhere"])?;
     // b is also rejected by a, because it connects from an address that is missing in its certificate.
-    a.line_with(&[
+    a.wait_log_line(&[
         "rejected connection",
         r#"tls: \"127.0.0.1\" does not match any of DNSNames [\"node1\"]"#,
     ])?;
-    b.line_with(&["remote error: tls: bad certificate"])?;
+    b.wait_log_line(&["remote error: tls: bad certificate"])?;
     Ok(())
 }
 
@@ -163,17 +140,16 @@ fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<(
             &[&["--ciphers", "ECDHE-ECDSA-AES128-GCM-SHA256"], &["--tlsv1.3"]],
         ),
     ] {
-        let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
-        let member = solo(&shop, &Program::kvorum()?, &flags)?;
+        let member = start_single(&Program::kvorum()?, &shop, flags)?;
         let asked = |more: &[&str]| {
-            let url = format!("{}/version", member.url());
+            let url = format!("{}/version", member.https_url());
             curl(&shop, Some("client"), &[more, &[&url]].concat())
         };
         let answer = asked(welcome)?;
         ensure!(answer.code == 0 && answer.body.contains("etcdserver"), "{flags:?}: {answer:?}");
         for more in refused {
             ensure!(asked(more)?.code == 35, "{flags:?}: {more:?} is accepted");
-            member.line_with(&["rejected connection", "no common version, cipher suite or signature"])?;
+            member.wait_log_line(&["rejected connection", "no common version, cipher suite or signature"])?;
         }
     }
     Ok(())
@@ -184,8 +160,12 @@ fn world_readable_key_logs_a_warning() -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let shop = standard_pki()?;
     fs::set_permissions(shop.path("server-key.pem"), fs::Permissions::from_mode(0o644))?;
-    let member = solo(&shop, &Program::kvorum()?, &[])?;
-    member.line_with(&["all users of this machine can read this private key", "server-key.pem", "0644"])?;
+    let member = start_single(&Program::kvorum()?, &shop, &[])?;
+    member.wait_log_line(&[
+        "all users of this machine can read this private key",
+        "server-key.pem",
+        "0644",
+    ])?;
     let mode = fs::metadata(member.data_dir())?.permissions().mode();
     ensure!(mode & 0o777 == 0o700, "the data folder has {mode:o}");
     Ok(())

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use ::tests::{Node, Program, Release, etcdctl, until};
 use anyhow::{Context, ensure};
-use tests::{Program, Release, etcdctl, until};
 
-use crate::tls::member::{Member, TIMEOUT, found};
+use crate::tls::member::{TIMEOUT, spawn_cluster};
 
 fn init(folder: &Path, more: &[&str]) -> anyhow::Result<Output> {
     let words = [&["tls", "init", "--dir", "certs"][..], more].concat();
@@ -34,7 +34,7 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
     let flags = printed_args(&text, "kvorum")?;
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
-        members.push(Member::new(&Program::kvorum()?, name, |client, peer| {
+        members.push(Node::new(&Program::kvorum()?, name, |client, peer| {
             // Replaces the ports by those of the test.
             let ported = |flag: &String| {
                 flag.replace(":2379", &format!(":{client}")).replace(":2380", &format!(":{peer}"))
@@ -42,7 +42,7 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
             flags.iter().map(ported).collect()
         })?);
     }
-    found(&mut members, "https")?;
+    spawn_cluster(&mut members, "https")?;
     for member in &members {
         let port = format!(":{}", member.client_port);
         let call = |program: &Path, words: &[String]| -> anyhow::Result<Output> {

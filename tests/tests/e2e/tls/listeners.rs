@@ -3,34 +3,27 @@
 use std::fs;
 
 use ::tests::etcdctl::kvorumctl;
-use ::tests::{Program, until};
+use ::tests::{Node, Program, until};
 use anyhow::{Context, ensure};
 
-use crate::tls::member::{Member, TIMEOUT, client_flags, curl, peer_files, peer_flags, wait_healthy};
+use crate::tls::member::{TIMEOUT, client_flags, curl, peer_files, prepare, start_single, wait_healthy};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
-
-fn single(shop: &Pki, more: impl Fn(u16) -> Vec<String>) -> anyhow::Result<Member> {
-    let mut member = Member::new(&Program::kvorum()?, "a", |client, peer| {
-        [client_flags(shop, client), peer_flags(shop, peer), more(client)].concat()
-    })?;
-    member.spawn()?;
-    wait_healthy(shop, &member)?;
-    Ok(member)
-}
 
 #[test]
 fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()> {
     let shop = standard_pki()?;
-    let both = |port| vec![format!("--listen-client-urls=https://127.0.0.1:{port},http://127.0.0.1:{port}")];
-    let (mixed, secure) = (single(&shop, both)?, single(&shop, |_| Vec::new())?);
-    let put = |member: &Member| {
-        kvorumctl(&["--endpoints", &member.url().replace("https", "http"), "put", "k", "v"])
-    };
+    let secure = start_single(&Program::kvorum()?, &shop, &[])?;
+    let mut mixed = prepare(&Program::kvorum()?, &shop, "mixed", &[])?;
+    let both = format!("--listen-client-urls={},http://{}", mixed.https_url(), mixed.address());
+    mixed.flags.push(both);
+    mixed.spawn()?;
+    wait_healthy(&shop, &mixed)?;
+    let put = |member: &Node| kvorumctl(&["--endpoints", &member.url(), "put", "k", "v"]);
     ensure!(put(&mixed)? == "OK\n");
     ensure!(put(&secure).is_err(), "a port for https alone serves http");
     ensure!(
-        curl(&shop, None, &[&format!("{}/health", mixed.url())])?.code != 0,
+        curl(&shop, None, &[&format!("{}/health", mixed.https_url())])?.code != 0,
         "https needs no certificate"
     );
     Ok(())
@@ -47,14 +40,14 @@ fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
             "--initial-cluster=a=unixs://localhost:1,b=unixs://localhost:2".to_owned(),
             "--peer-client-cert-auth".to_owned(),
         ];
-        let mut member = Member::new(&Program::kvorum()?, name, |client, _| {
+        let mut member = Node::new(&Program::kvorum()?, name, |client, _| {
             let listen =
                 format!("--listen-client-urls=https://127.0.0.1:{client},unixs://{}", shop.arg(name));
             [client_flags(&shop, client), peer_files(&shop), more.to_vec(), vec![listen]].concat()
         })?;
         // The sockets of members are in the working directory, which these two do not share.
-        std::os::unix::fs::symlink(shop.path(other), member.folder().join(other))?;
-        std::os::unix::fs::symlink(member.folder().join(own), shop.path(own))?;
+        std::os::unix::fs::symlink(shop.path(other), member.dir().join(other))?;
+        std::os::unix::fs::symlink(member.dir().join(own), shop.path(own))?;
         member.spawn()?;
         members.push(member);
     }
@@ -63,7 +56,7 @@ fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
     let put = ["--unix-socket", &socket, "-X", "PUT", url, "-d", "value=v"];
     ensure!(curl(&shop, None, &put)?.code != 0, "the socket needs no certificate");
     ensure!(curl(&shop, Some("client"), &put)?.body.contains("\"set\""));
-    let url = format!("{}/v2/keys/k", members[0].url());
+    let url = format!("{}/v2/keys/k", members[0].https_url());
     let is_there =
         || curl(&shop, Some("client"), &[&url]).ok().filter(|got| got.body.contains("\"value\":\"v\""));
     until(TIMEOUT, is_there).map(drop).context("the other member lacks the key")
@@ -105,14 +98,11 @@ fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
     // As `>` of PowerShell saves it.
     let list = format!("\u{feff}{}", shop.openssl(&["crl", "-inform", "DER", "-in", "crl.der"])?);
     fs::write(shop.path("saved.crl"), list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())?;
-    let member = single(&shop, |_| {
-        vec![
-            format!("--client-crl-file={}", shop.arg("saved.crl")),
-            format!("--trusted-ca-file={}", shop.arg("saved.pem")),
-        ]
-    })?;
+    let crl = format!("--client-crl-file={}", shop.arg("saved.crl"));
+    let ca = format!("--trusted-ca-file={}", shop.arg("saved.pem"));
+    let member = start_single(&Program::kvorum()?, &shop, &[&crl, &ca])?;
     for (name, ..) in cases {
-        let answer = curl(&shop, Some(name), &[&format!("{}/health", member.url())])?;
+        let answer = curl(&shop, Some(name), &[&format!("{}/health", member.https_url())])?;
         ensure!(answer.body.contains("\"true\"") == (name == "valid"), "{name}: {answer:?}");
     }
     Ok(())

@@ -4,25 +4,12 @@
 use std::process::{Child, Command, Stdio};
 
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
-use ::tests::{Program, until};
+use ::tests::{Node, Program, until};
 use anyhow::{Context, ensure};
 
-use crate::tls::member::{Member, TIMEOUT, client_flags, peer_flags, wait_healthy};
+use crate::tls::member::{TIMEOUT, start_single};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
-
-/// A single member with the shop's certificates.
-fn alone(shop: &Pki, name: &str) -> anyhow::Result<Member> {
-    let mut member = Member::new(&Program::kvorum()?, name, |client, peer| {
-        let mut flags = client_flags(shop, client);
-        flags.extend(peer_flags(shop, peer));
-        flags.extend(["--initial-cluster".to_owned(), format!("{name}=https://127.0.0.1:{peer}")]);
-        flags
-    })?;
-    member.spawn()?;
-    wait_healthy(shop, &member)?;
-    Ok(member)
-}
 
 /// The flags for a shop's certificates. `begin` is the prefix of the flags' names.
 fn tls_flags(shop: &Pki, begin: &str) -> [String; 3] {
@@ -30,14 +17,14 @@ fn tls_flags(shop: &Pki, begin: &str) -> [String; 3] {
     files.map(|(flag, file)| format!("--{begin}{flag}={}", shop.arg(file)))
 }
 
-fn ctl(shop: &Pki, member: &Member, words: &[&str]) -> anyhow::Result<String> {
-    let (files, url) = (tls_flags(shop, ""), format!("--endpoints={}", member.url()));
+fn ctl(shop: &Pki, member: &Node, words: &[&str]) -> anyhow::Result<String> {
+    let (files, url) = (tls_flags(shop, ""), format!("--endpoints={}", member.https_url()));
     let flags = [url.as_str(), &files[0], &files[1], &files[2], "--command-timeout=30s"];
     kvorumctl(&[&flags, words].concat())
 }
 
 /// Creates users, grants `mirror_command` this permission for these prefixes, and enables authentication.
-fn enable_auth(shop: &Pki, member: &Member, may: &str, prefixes: &[&str]) -> anyhow::Result<()> {
+fn enable_auth(shop: &Pki, member: &Node, may: &str, prefixes: &[&str]) -> anyhow::Result<()> {
     for words in [
         &["user", "add", "root:secret"][..],
         &["user", "grant-role", "root", "root"],
@@ -56,18 +43,18 @@ fn enable_auth(shop: &Pki, member: &Member, may: &str, prefixes: &[&str]) -> any
 /// The command for a mirror, or for `--verify`.
 fn mirror_command(
     shops: [&Pki; 2],
-    members: [&Member; 2],
+    members: [&Node; 2],
     password: &str,
     more: &[&str],
 ) -> anyhow::Result<Command> {
     let mut command = Command::new(kvorumctl_path()?);
-    command.env_clear().arg(format!("--endpoints={}", members[0].url())).args(tls_flags(shops[0], ""));
+    command.env_clear().arg(format!("--endpoints={}", members[0].https_url())).args(tls_flags(shops[0], ""));
     command.arg("--user=mirror:word").arg("--command-timeout=30s").arg("make-mirror");
     command.args(["--prefix=app/", "--dest-prefix=copy/", "--position=mirror/app"]);
     command
         .args(tls_flags(shops[1], "dest-"))
         .args(["--dest-insecure-transport=false", "--dest-user=mirror"]);
-    command.arg(format!("--dest-password={password}")).args(more).arg(members[1].url());
+    command.arg(format!("--dest-password={password}")).args(more).arg(members[1].https_url());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     Ok(command)
 }
@@ -84,7 +71,8 @@ impl Drop for KillOnDrop {
 #[test]
 fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> {
     let (here, there) = (standard_pki()?, standard_pki()?);
-    let (source, target) = (alone(&here, "source")?, alone(&there, "target")?);
+    let program = Program::kvorum()?;
+    let (source, target) = (start_single(&program, &here, &[])?, start_single(&program, &there, &[])?);
     for number in 0..30 {
         ctl(&here, &source, &["put", &format!("app/{number}"), "before"])?;
     }

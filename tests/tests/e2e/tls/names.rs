@@ -6,29 +6,9 @@ use std::process::Command;
 use anyhow::ensure;
 use tests::{Program, until};
 
-use crate::tls::member::{Member, TIMEOUT, client_flags, curl, peer_flags, wait_healthy};
-use crate::tls::pki::{KeyType, Pki};
+use crate::tls::member::{TIMEOUT, curl, spawn_single, start_single};
+use crate::tls::pki::KeyType;
 use crate::tls::serving::standard_pki;
-
-/// A single member with HTTPS for clients and between members.
-fn solo(shop: &Pki, more: &[String]) -> anyhow::Result<Member> {
-    solo_of(&Program::kvorum()?, shop, more)
-}
-
-pub(super) fn solo_of(program: &Program, shop: &Pki, more: &[String]) -> anyhow::Result<Member> {
-    let mut member = Member::new(program, "solo", |client, peer| {
-        let mut flags = [client_flags(shop, client), peer_flags(shop, peer)].concat();
-        flags.extend(["--initial-cluster".to_owned(), format!("solo=https://127.0.0.1:{peer}")]);
-        flags.extend(more.iter().cloned());
-        flags
-    })?;
-    member.spawn()?;
-    Ok(member)
-}
-
-fn words(flags: &[&str]) -> Vec<String> {
-    flags.iter().map(ToString::to_string).collect()
-}
 
 #[test]
 fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
@@ -38,21 +18,15 @@ fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
     shop.sign("ca", "stranger", "peer", &["127.0.0.1", "n1.elsewhere.example"], KeyType::Ecdsa)?;
     let skip = "--experimental-peer-skip-client-san-verification";
     for (rule, welcome, refused, reason) in [
+        ([skip, "--peer-cert-allowed-cn", "peer,friend"], &["peer", "friend"][..], "stranger", "CN=stranger"),
         (
-            words(&[skip, "--peer-cert-allowed-cn", "peer,friend"]),
-            &["peer", "friend"][..],
-            "stranger",
-            "CN=stranger",
-        ),
-        (
-            words(&[skip, "--peer-cert-allowed-hostname", "n1.cluster.example"]),
+            [skip, "--peer-cert-allowed-hostname", "n1.cluster.example"],
             &["friend", "kin"],
             "stranger",
             "it must be valid for n1.cluster.example",
         ),
     ] {
-        let member = solo(&shop, &rule)?;
-        wait_healthy(&shop, &member)?;
+        let member = start_single(&Program::kvorum()?, &shop, &rule)?;
         let asked =
             |who: &str| curl(&shop, Some(who), &[&format!("https://127.0.0.1:{}/version", member.peer_port)]);
         for who in welcome {
@@ -61,7 +35,7 @@ fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
         }
         let answer = asked(refused)?;
         ensure!(answer.code != 0 && answer.body.is_empty(), "{rule:?}, {refused}: {answer:?}");
-        member.line_with(&["rejected connection", reason])?;
+        member.wait_log_line(&["rejected connection", reason])?;
     }
     Ok(())
 }
@@ -74,8 +48,8 @@ fn wildcard_certificate_works_and_near_expiry_is_logged() -> anyhow::Result<()> 
     let files = ["-keyout", "wild-key.pem", "-out", "wild.pem"];
     shop.openssl(&[&request[..], &names, &files].concat())?;
     let (cert, key) = (shop.arg("wild.pem"), shop.arg("wild-key.pem"));
-    let member = solo(&shop, &words(&["--cert-file", &cert, "--key-file", &key]))?;
-    member.line_with(&["a certificate expires soon", "wild.pem", "days-left"])?;
+    let member = spawn_single(&Program::kvorum()?, &shop, &["--cert-file", &cert, "--key-file", &key])?;
+    member.wait_log_line(&["a certificate expires soon", "wild.pem", "days-left"])?;
     let called = |host: &str| {
         let resolve = format!("{host}:{}:127.0.0.1", member.client_port);
         let url = format!("https://{host}:{}/health", member.client_port);
@@ -95,9 +69,8 @@ fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
     let shop = standard_pki()?;
     let (plain, over_tls) = (::tests::free_port()?, ::tests::free_port()?);
     let urls = format!("http://127.0.0.1:{plain},https://127.0.0.1:{over_tls}");
-    let member = solo(&shop, &words(&["--listen-metrics-urls", &urls]))?;
-    wait_healthy(&shop, &member)?;
-    member.line_with(&["TLS is set up", &format!(r#""cert-file":"{}""#, shop.arg("server.pem"))])?;
+    let member = start_single(&Program::kvorum()?, &shop, &["--listen-metrics-urls", &urls])?;
+    member.wait_log_line(&["TLS is set up", &format!(r#""cert-file":"{}""#, shop.arg("server.pem"))])?;
     let warning = |line: &str| line.contains("scheme is HTTP") && line.contains(&format!(":{plain}"));
     ensure!(!member.log().lines().any(warning), "{}", member.log());
     let get = |who: Option<&str>, url: String| curl(&shop, who, &["-w", " %{http_code}", &url]);

@@ -4,16 +4,15 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use ::tests::{Node, Program, until};
 use anyhow::{Context as _, ensure};
-use tests::{Program, until};
 
-use crate::tls::member::{Member, TIMEOUT, client_flags, curl, found, peer_flags, wait_healthy};
-use crate::tls::names::solo_of;
+use crate::tls::member::{TIMEOUT, curl, prepare, spawn_cluster, start_single, wait_healthy};
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
-fn metric_sum(shop: &Pki, member: &Member, series: &str) -> Option<f64> {
-    let metrics = curl(shop, Some("client"), &[&format!("{}/metrics", member.url())]).ok()?.body;
+fn metric_sum(shop: &Pki, member: &Node, series: &str) -> Option<f64> {
+    let metrics = curl(shop, Some("client"), &[&format!("{}/metrics", member.https_url())]).ok()?.body;
     let lines = metrics.lines().filter(|line| line.starts_with(series));
     lines.map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
 }
@@ -24,19 +23,15 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
     shop.sign("ca", "doomed", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     shop.sign("ca", "unused", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     shop.revoke("unused")?;
-    let mut members = Vec::new();
-    for name in ["a", "b", "c"] {
-        members.push(Member::new(&Program::kvorum()?, name, |client, peer| {
-            let own = match name {
-                // It does not know of its revocation.
-                "c" => vec![("cert", "doomed.pem"), ("key", "doomed-key.pem")],
-                _ => vec![("crl", "crl.der")],
-            };
-            let own = own.iter().map(|(flag, file)| format!("--peer-{flag}-file={}", shop.arg(file)));
-            [client_flags(&shop, client), peer_flags(&shop, peer), own.collect()].concat()
-        })?);
-    }
-    found(&mut members, "https")?;
+    let flag = |flag: &str, file: &str| format!("--peer-{flag}-file={}", shop.arg(file));
+    let (program, crl) = (Program::kvorum()?, flag("crl", "crl.der"));
+    let mut members = [
+        prepare(&program, &shop, "a", &[&crl])?,
+        prepare(&program, &shop, "b", &[&crl])?,
+        // It does not know of its revocation.
+        prepare(&program, &shop, "c", &[&flag("cert", "doomed.pem"), &flag("key", "doomed-key.pem")])?,
+    ];
+    spawn_cluster(&mut members, "https")?;
     members.iter().try_for_each(|member| wait_healthy(&shop, member))?;
     shop.revoke("doomed")?;
     for (member, active) in members.iter().zip([1, 1, 0]) {
@@ -44,8 +39,8 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
             || (metric_sum(&shop, member, "etcd_network_active_peers")? as u64 == active).then_some(());
         until(TIMEOUT, is_cut).with_context(|| format!("still connected:\n{}", member.log()))?;
     }
-    members[0].line_with(&["peer became inactive", "revoked by"])?;
-    let key = |member: &Member| format!("{}/v2/keys/later", member.url());
+    members[0].wait_log_line(&["peer became inactive", "revoked by"])?;
+    let key = |member: &Node| format!("{}/v2/keys/later", member.https_url());
     let put = || curl(&shop, Some("client"), &["-XPUT", &key(&members[0])]).ok();
     until(TIMEOUT, || put().filter(|answer| answer.body.contains("modifiedIndex"))).context("no write")?;
     let got = curl(&shop, Some("client"), &[&key(&members[2])])?;
@@ -56,8 +51,7 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
 #[test]
 fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<()> {
     let shop = standard_pki()?;
-    let member = solo_of(&Program::kvorum()?, &shop, &[])?;
-    wait_healthy(&shop, &member)?;
+    let member = start_single(&Program::kvorum()?, &shop, &[])?;
     let series = r#"kvorum_tls_certificate_not_after_seconds{listener="peer",file="cert"}"#;
     let before = metric_sum(&shop, &member, series).filter(|end| *end > 0.0).context("no expiry")?;
     shop.openssl(&[
@@ -93,8 +87,7 @@ fn wildcard_may_cover_any_name_of_the_callers_address_needs_root() -> anyhow::Re
     program.path = shop.path("with-hosts");
     fs::write(&program.path, script)?;
     fs::set_permissions(&program.path, fs::Permissions::from_mode(0o755))?;
-    let member = solo_of(&program, &shop, &[])?;
-    wait_healthy(&shop, &member)?;
+    let member = start_single(&program, &shop, &[])?;
     let url = format!("https://127.0.0.1:{}/version", member.peer_port);
     let is_served =
         |name| curl(&shop, Some(name), &[&url]).is_ok_and(|answer| answer.body.contains("etcdserver"));

@@ -7,8 +7,8 @@ use std::fs;
 use anyhow::ensure;
 use tests::Program;
 
-use crate::tls::member::curl;
-use crate::tls::serving::{solo, standard_pki};
+use crate::tls::member::{curl, start_single};
+use crate::tls::serving::standard_pki;
 
 /// More than the initial window of a stream.
 const BODY_BYTES: usize = 200 * 1024;
@@ -20,7 +20,7 @@ const ROUNDS: usize = 4;
 #[test]
 fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
     let shop = standard_pki()?;
-    let member = solo(&shop, &Program::kvorum()?, &[])?;
+    let member = start_single(&Program::kvorum()?, &shop, &[])?;
     fs::write(shop.path("body"), vec![b'x'; BODY_BYTES])?;
     fs::write(shop.path("huge"), vec![b'x'; TOO_MANY_BYTES])?;
     let (body, huge) = (format!("@{}", shop.arg("body")), format!("@{}", shop.arg("huge")));
@@ -46,7 +46,7 @@ fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
                 if round > 0 && (version == "--http1.1" || body == &huge) {
                     continue;
                 }
-                let url = member.url() + path;
+                let url = member.https_url() + path;
                 let words = ["-X", method, version, "-o", "/dev/null", "-w", "%{http_code}", "--data-binary"];
                 let words = [&words[..], &[body, "-H", header, &url]].concat();
                 let answer = curl(&shop, Some("client"), &words)?;

@@ -1,10 +1,10 @@
 //! `kvorum rehearse` beside etcd members that require client certificates, and then a user.
 
 use ::tests::rehearsal::{self, TrialServer, expect};
-use ::tests::{Program, Release};
+use ::tests::{Node, Program, Release};
 use anyhow::ensure;
 
-use crate::tls::member::{Member, curl, etcdctl, three_of};
+use crate::tls::member::{curl, etcdctl, start_three};
 use crate::tls::pki::KeyType;
 use crate::tls::serving::standard_pki;
 
@@ -14,8 +14,8 @@ fn rehearsal_finds_a_client_certificate_and_the_copy_requires_one() -> anyhow::R
     shop.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
     shop.sign("other", "foreign", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     for release in Release::ALL {
-        let members = three_of(&Program::release(release)?, &shop, &["--bcrypt-cost=4"])?;
-        let ctl = |words: &[&str]| etcdctl(&shop, release, &members[0].url(), words).map(drop);
+        let members = start_three(&Program::release(release)?, &shop, &["--bcrypt-cost=4"])?;
+        let ctl = |words: &[&str]| etcdctl(&shop, release, &members[0].https_url(), words).map(drop);
         let beside = || rehearsal::command(members[0].pid(), scratch.path());
         ctl(&["put", "key-1", "secret"])?;
 
@@ -53,7 +53,7 @@ fn rehearsal_finds_a_client_certificate_and_the_copy_requires_one() -> anyhow::R
 #[test]
 fn rehearsal_with_auto_tls_adds_no_certificate_to_etcds_dir() -> anyhow::Result<()> {
     let scratch = tempfile::tempdir()?;
-    let mut member = Member::new(&Program::release(Release::ALL[1])?, "a", |client, peer| {
+    let mut member = Node::new(&Program::release(Release::V3_5)?, "a", |client, peer| {
         let (client, peer) = (format!("https://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
         vec![
             format!("--listen-client-urls={client}"),
@@ -63,7 +63,7 @@ fn rehearsal_with_auto_tls_adds_no_certificate_to_etcds_dir() -> anyhow::Result<
         ]
     })?;
     member.spawn()?;
-    member.line_with(&["serving client traffic securely"])?;
+    member.wait_log_line(&["serving client traffic securely"])?;
     let mut command = rehearsal::command(member.pid(), scratch.path())?;
     let report = expect(command.arg("--peer-auto-tls"), 0, &["Verdict: READY"])?;
     ensure!(TrialServer::start(&report, &[])?.read("")?.is_empty());

@@ -1,9 +1,9 @@
 //! Successful uses of TLS: three members with certificates, and valid clients.
 
+use ::tests::{Node, Program, Release, free_port, until};
 use anyhow::ensure;
-use tests::{Program, Release};
 
-use crate::tls::member::{Member, client_flags, curl, etcdctl, found, three, wait_healthy};
+use crate::tls::member::{TIMEOUT, curl, etcdctl, prepare, spawn_cluster, start_three};
 use crate::tls::pki::{KeyType, Pki};
 
 /// The certificates from the documentation.
@@ -20,8 +20,8 @@ pub(crate) fn standard_pki() -> anyhow::Result<Pki> {
 #[test]
 fn three_members_with_certificates_by_cfssl_serve_curl_and_etcdctl() -> anyhow::Result<()> {
     let shop = standard_pki()?;
-    let members = three(&shop, &[])?;
-    let urls: Vec<String> = members.iter().map(Member::url).collect();
+    let members = start_three(&Program::kvorum()?, &shop, &[])?;
+    let urls: Vec<String> = members.iter().map(Node::https_url).collect();
 
     let put =
         curl(&shop, Some("client"), &["-X", "PUT", &format!("{}/v2/keys/k", urls[0]), "-d", "value=v"])?;
@@ -64,36 +64,27 @@ fn member_serves_https_and_http_with_every_key_format() -> anyhow::Result<()> {
     let request = ["req", "-x509", "-days", "9", "-key", "p384-key.pem", "-out", "p384.pem"];
     shop.openssl(&[&request[..], &subject].concat())?;
     for (name, ca) in [("server", "ca.pem"), ("pkcs8", "ca.pem"), ("p384", "p384.pem")] {
-        let mut member = Member::new(&Program::kvorum()?, "solo", |client, peer| {
-            let mut flags = client_flags(&shop, client);
-            let plain = format!("https://127.0.0.1:{client},http://127.0.0.1:{}", peer + 1);
-            let peer = format!("http://127.0.0.1:{peer}");
-            let more = [
-                ("--listen-client-urls", plain),
-                ("--listen-peer-urls", peer.clone()),
-                ("--initial-advertise-peer-urls", peer.clone()),
-                ("--initial-cluster", format!("solo={peer}")),
-                ("--cert-file", shop.arg(&format!("{name}.pem"))),
-                ("--key-file", shop.arg(&format!("{name}-key.pem"))),
-            ];
-            flags.extend(more.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
-            flags
-        })?;
+        let (cert, key) = (shop.arg(&format!("{name}.pem")), shop.arg(&format!("{name}-key.pem")));
+        let mut member =
+            prepare(&Program::kvorum()?, &shop, "single", &["--cert-file", &cert, "--key-file", &key])?;
+        let plain = format!("http://127.0.0.1:{}", free_port()?);
+        let listen = format!("--listen-client-urls={},{plain}", member.https_url());
+        member.flags.push(listen);
         member.spawn()?;
-        let url = format!("http://127.0.0.1:{}/health", member.peer_port + 1);
+        let url = format!("{plain}/health");
         let healthy = || curl(&shop, None, &[&url]).ok().filter(|answer| answer.body.contains("true"));
-        ensure!(tests::until(crate::tls::member::TIMEOUT, healthy).is_some(), "{name}: {}", member.log());
-        let health = format!("{}/health", member.url());
+        ensure!(until(TIMEOUT, healthy).is_some(), "{name}: {}", member.log());
+        let health = format!("{}/health", member.https_url());
         let over_tls = curl(&shop, Some("client"), &["--cacert", &shop.arg(ca), &health])?;
         ensure!(
             over_tls.code == 0 && over_tls.body.contains("true"),
             "{name}: {over_tls:?}\n{}",
             member.log()
         );
-        member.line_with(&[
+        member.wait_log_line(&[
             "scheme is HTTP while key and cert files are present; ignoring key and cert files",
         ])?;
-        member.line_with(&["scheme is HTTP while --client-cert-auth is enabled"])?;
+        member.wait_log_line(&["scheme is HTTP while --client-cert-auth is enabled"])?;
     }
     Ok(())
 }
@@ -104,7 +95,7 @@ fn auto_tls_generates_and_reuses_certificates() -> anyhow::Result<()> {
     let program = Program::kvorum()?;
     let mut members = Vec::new();
     for name in ["a", "b"] {
-        members.push(Member::new(&program, name, |client, peer| {
+        members.push(Node::new(&program, name, |client, peer| {
             let (client, peer) = (format!("https://127.0.0.1:{client}"), format!("https://127.0.0.1:{peer}"));
             let words = [
                 "--auto-tls",
@@ -122,11 +113,11 @@ fn auto_tls_generates_and_reuses_certificates() -> anyhow::Result<()> {
             words.map(str::to_owned).to_vec()
         })?);
     }
-    found(&mut members, "https")?;
+    spawn_cluster(&mut members, "https")?;
     for member in &members {
-        let url = format!("{}/health", member.url());
+        let url = format!("{}/health", member.https_url());
         let healthy = || curl(&shop, None, &["-k", &url]).ok().filter(|answer| answer.body.contains("true"));
-        ensure!(tests::until(crate::tls::member::TIMEOUT, healthy).is_some(), "{}", member.log());
+        ensure!(until(TIMEOUT, healthy).is_some(), "{}", member.log());
     }
     for kind in ["client", "peer"] {
         let cert = members[1].data_dir().join(format!("fixtures/{kind}/cert.pem")).display().to_string();
@@ -141,33 +132,11 @@ fn auto_tls_generates_and_reuses_certificates() -> anyhow::Result<()> {
     let before = std::fs::read(&key)?;
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&key)?.permissions());
     ensure!(mode & 0o777 == 0o600, "{mode:o}");
-    members[0].stop()?;
+    members[0].terminate()?;
     members[0].spawn()?;
-    let url = format!("{}/health", members[0].url());
+    let url = format!("{}/health", members[0].https_url());
     let healthy = || curl(&shop, None, &["-k", &url]).ok().filter(|answer| answer.body.contains("true"));
-    ensure!(tests::until(crate::tls::member::TIMEOUT, healthy).is_some(), "{}", members[0].log());
+    ensure!(until(TIMEOUT, healthy).is_some(), "{}", members[0].log());
     ensure!(std::fs::read(&key)? == before, "another key");
     Ok(())
-}
-
-/// A single member with certificates.
-pub(crate) fn solo(shop: &Pki, program: &Program, more: &[String]) -> anyhow::Result<Member> {
-    let mut member = Member::new(program, "solo", |client, peer| {
-        let mut flags = client_flags(shop, client);
-        let peer = format!("http://127.0.0.1:{peer}");
-        let words = [
-            "--listen-peer-urls",
-            &peer,
-            "--initial-advertise-peer-urls",
-            &peer,
-            "--initial-cluster",
-            &format!("solo={peer}"),
-        ];
-        flags.extend(words.map(str::to_owned));
-        flags.extend(more.iter().cloned());
-        flags
-    })?;
-    member.spawn()?;
-    wait_healthy(shop, &member)?;
-    Ok(member)
 }

@@ -1,15 +1,15 @@
 //! Users identified by certificate: a common name identifies a user over gRPC, but not over JSON. Revoked
 //! certificates are rejected at all listeners.
 
+use ::tests::{Node, Program, Release, until};
 use anyhow::ensure;
-use tests::{Program, Release, until};
 
-use crate::tls::member::{Member, TIMEOUT, curl, etcdctl_as};
+use crate::tls::member::{TIMEOUT, curl, etcdctl_as, prepare, start_single, wait_healthy};
 use crate::tls::pki::{KeyType, Pki};
-use crate::tls::serving::{solo, standard_pki};
+use crate::tls::serving::standard_pki;
 
 /// Creates the users root and alice, for certificates with these names. alice may write keys that start with `a`.
-fn create_users(shop: &Pki, member: &Member) -> anyhow::Result<()> {
+fn create_users(shop: &Pki, member: &Node) -> anyhow::Result<()> {
     let commands: [&[&str]; 8] = [
         &["user", "add", "root:root-password"],
         &["user", "grant-role", "root", "root"],
@@ -21,7 +21,7 @@ fn create_users(shop: &Pki, member: &Member) -> anyhow::Result<()> {
         &["auth", "enable"],
     ];
     for command in commands {
-        let said = etcdctl_as(shop, "client", Release::V3_5, &member.url(), command)?;
+        let said = etcdctl_as(shop, "client", Release::V3_5, &member.https_url(), command)?;
         ensure!(said.0, "{command:?}: {}", said.1);
     }
     Ok(())
@@ -38,10 +38,10 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
     let programs = [Program::kvorum()?, Program::release(Release::V3_5)?];
     let mut told = Vec::new();
     for program in &programs {
-        let member = solo(&shop, program, &[])?;
+        let member = start_single(program, &shop, &[])?;
         create_users(&shop, &member)?;
         let as_user = |name: &str, command: &[&str]| {
-            etcdctl_as(&shop, name, Release::V3_5, &member.url(), command)
+            etcdctl_as(&shop, name, Release::V3_5, &member.https_url(), command)
                 .map(|(fine, said)| (fine, said.contains("permission denied")))
         };
         let seen = [
@@ -56,7 +56,7 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
             "{}: {seen:?}",
             program.path.display()
         );
-        let url = format!("{}/v3/kv/put", member.url());
+        let url = format!("{}/v3/kv/put", member.https_url());
         let body = r#"{"key": "Yg==", "value": "eA=="}"#;
         let mut answers = Vec::new();
         for extra in [&[][..], &["-H", "Grpc-Metadata-Grpcgateway-Accept: x"]] {
@@ -64,8 +64,13 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
             ensure!(!answer.body.contains("revision"), "JSON accepts root's certificate: {answer:?}");
             answers.push(answer.body);
         }
-        let kept =
-            etcdctl_as(&shop, "root", Release::V3_5, &member.url(), &["get", "b", "--print-value-only"])?;
+        let kept = etcdctl_as(
+            &shop,
+            "root",
+            Release::V3_5,
+            &member.https_url(),
+            &["get", "b", "--print-value-only"],
+        )?;
         ensure!(kept == (true, "v\n".to_owned()), "{kept:?}");
         told.push(answers);
     }
@@ -81,21 +86,14 @@ fn ghsa_3wh4_j44w_pg92_every_listener_enforces_the_crl() -> anyhow::Result<()> {
     shop.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
     shop.sign("ca", "neighbour", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     shop.revoke("revoked")?;
-    let mut member = Member::new(&Program::kvorum()?, "solo", |client, peer| {
-        let mut flags = crate::tls::member::client_flags(&shop, client);
-        flags.extend(crate::tls::member::peer_flags(&shop, peer));
-        let (first, second) = (format!("https://127.0.0.1:{client}"), format!("https://127.0.0.2:{client}"));
-        let more = [
-            ("--listen-client-urls", format!("{first},{second}")),
-            ("--initial-cluster", format!("solo=https://127.0.0.1:{peer}")),
-            ("--client-crl-file", shop.arg("crl.der")),
-            ("--peer-crl-file", shop.arg("crl.der")),
-        ];
-        flags.extend(more.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
-        flags
-    })?;
+    let crl = shop.arg("crl.der");
+    let flags = ["--client-crl-file", &crl, "--peer-crl-file", &crl];
+    let mut member = prepare(&Program::kvorum()?, &shop, "single", &flags)?;
+    let listen =
+        format!("--listen-client-urls={},https://127.0.0.2:{}", member.https_url(), member.client_port);
+    member.flags.push(listen);
     member.spawn()?;
-    crate::tls::member::wait_healthy(&shop, &member)?;
+    wait_healthy(&shop, &member)?;
     let insecure = |who: &str, host: &str, port: u16| {
         // The server's certificate is not valid for this address, which is not tested here.
         curl(&shop, Some(who), &["-k", &format!("https://{host}:{port}/version")])

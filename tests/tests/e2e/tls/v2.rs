@@ -2,10 +2,10 @@
 
 use std::process::{Command, Stdio};
 
+use ::tests::{Node, Program, until};
 use anyhow::{Context, ensure};
-use tests::{Program, until};
 
-use crate::tls::member::{CurlOutput, Member, TIMEOUT, client_flags, curl, wait_healthy};
+use crate::tls::member::{CurlOutput, TIMEOUT, curl, start_single};
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
@@ -13,27 +13,14 @@ use crate::tls::serving::standard_pki;
 const ROOT: &str = "Authorization: Basic cm9vdDpwdw==";
 const WRONG: &str = "Authorization: Basic YW5uOndyb25n";
 
-/// A single member that requires client certificates.
-fn alone(shop: &Pki, program: &Program) -> anyhow::Result<Member> {
-    let mut member = Member::new(program, "solo", |client, peer| {
-        let peer = format!("http://127.0.0.1:{peer}");
-        let words = ["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer];
-        let cluster = ["--initial-cluster".to_owned(), format!("solo={peer}")];
-        [client_flags(shop, client), words.map(str::to_owned).to_vec(), cluster.to_vec()].concat()
-    })?;
-    member.spawn()?;
-    wait_healthy(shop, &member)?;
-    Ok(member)
-}
-
-fn v2_put(shop: &Pki, member: &Member, path: &str, body: &str) -> anyhow::Result<CurlOutput> {
-    let url = format!("{}/v2/{path}", member.url());
+fn v2_put(shop: &Pki, member: &Node, path: &str, body: &str) -> anyhow::Result<CurlOutput> {
+    let url = format!("{}/v2/{path}", member.https_url());
     curl(shop, Some("client"), &["-w", " %{http_code}", "-X", "PUT", &url, "-d", body])
 }
 
 /// The responses to clients with these certificates.
 fn collect_responses(shop: &Pki, program: &Program) -> anyhow::Result<Vec<(String, String)>> {
-    let member = alone(shop, program)?;
+    let member = start_single(program, shop, &[])?;
     for (path, body) in [
         ("keys/own/a", "value=1"),
         ("keys/other", "value=1"),
@@ -58,7 +45,7 @@ fn collect_responses(shop: &Pki, program: &Program) -> anyhow::Result<Vec<(Strin
                 ("DELETE", "auth/roles/none"),
                 ("DELETE", "members/1"),
             ] {
-                let url = format!("{}/v2/{path}", member.url());
+                let url = format!("{}/v2/{path}", member.https_url());
                 let mut arguments = vec!["-w", " %{http_code}", "-X", method, &url];
                 arguments.extend(header.into_iter().flat_map(|header| ["-H", header]));
                 let answer = curl(shop, Some(certificate), &arguments)?;
@@ -96,22 +83,23 @@ fn common_name_identifies_a_v2_user_as_in_etcd() -> anyhow::Result<()> {
 #[test]
 fn v2_tree_is_migrated_over_https() -> anyhow::Result<()> {
     let shop = standard_pki()?;
-    let (source, target) = (alone(&shop, &Program::etcd()?)?, alone(&shop, &Program::kvorum()?)?);
+    let (source, target) =
+        (start_single(&Program::etcd()?, &shop, &[])?, start_single(&Program::kvorum()?, &shop, &[])?);
     for (path, body) in [("keys/a/b", "value=1"), ("keys/c", "value=2&ttl=600"), ("keys/d", "dir=true")] {
         v2_put(&shop, &source, path, body)?;
     }
     let program = Program::kvorum()?.path.with_file_name("kvorumctl");
     ensure!(program.is_file(), "there is no {}; run `make test`, which builds it first", program.display());
     let output = Command::new(program)
-        .args(["--endpoints", &source.url(), "--cacert", &shop.arg("ca.pem")])
+        .args(["--endpoints", &source.https_url(), "--cacert", &shop.arg("ca.pem")])
         .args(["--cert", &shop.arg("client.pem"), "--key", &shop.arg("client-key.pem")])
-        .args(["migrate", "--prefix=/v2/", "--dest-endpoints", &target.url()])
+        .args(["migrate", "--prefix=/v2/", "--dest-endpoints", &target.https_url()])
         .stdin(Stdio::null())
         .output()?;
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(output.status.success() && said.contains("verified 3 keys"), "{said}");
     // The key is /v2/a/b.
-    let url = format!("{}/v3/kv/range", target.url());
+    let url = format!("{}/v3/kv/range", target.https_url());
     let value = || {
         let told = curl(&shop, Some("client"), &[&url, "-d", r#"{"key":"L3YyL2EvYg=="}"#]).ok()?;
         told.body.contains(r#""value":"MQ==""#).then_some(())
