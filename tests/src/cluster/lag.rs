@@ -15,6 +15,7 @@ const SOURCE: &str = r#"
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <netdb.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -25,15 +26,20 @@ static long variable(const char *name) {
     return text ? atol(text) : 0;
 }
 
-// Sleeps for `ms` and for the milliseconds in a file of the working directory.
+// Sleeps for `ms` and for the milliseconds in the file `name` of the working directory. Then counts the delay, as one
+// byte in the file `name.count`.
 static void lag(const char *name, long ms) {
     char text[32] = { 0 };
     int file = open(name, O_RDONLY);
     if (file >= 0 && read(file, text, sizeof text - 1) > 0) ms += atol(text);
     if (file >= 0) close(file);
     struct timespec time = { ms / 1000, ms % 1000 * 1000000 };
+    if (ms <= 0) return;
     // Reason to sleep: this is the fault.
-    if (ms > 0) nanosleep(&time, NULL);
+    nanosleep(&time, NULL);
+    snprintf(text, sizeof text, "%s.count", name);
+    file = open(text, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
+    if (file >= 0) syscall(SYS_write, file, "x", 1), close(file);
 }
 
 int fsync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return (int) syscall(SYS_fsync, file); }
@@ -74,10 +80,10 @@ pub enum LagKind {
 pub struct LagInjector(PathBuf);
 
 impl LagInjector {
-    /// Compiles the library in `folder`.
-    pub fn build(folder: &Path) -> anyhow::Result<Self> {
-        let (source, library) = (folder.join("lag.c"), folder.join("lag.so"));
-        fs::write(&source, SOURCE).context("write the source of the slow disk")?;
+    /// Compiles the library in `dir`.
+    pub fn build(dir: &Path) -> anyhow::Result<Self> {
+        let (source, library) = (dir.join("lag.c"), dir.join("lag.so"));
+        fs::write(&source, SOURCE).context("write the source of the library")?;
         let mut compiler = Command::new("cc");
         let output =
             compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).arg("-ldl").output();

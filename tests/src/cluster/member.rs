@@ -113,6 +113,11 @@ impl Member {
         Ok(fs::write(self.dir().join(format!("{what:?}")), by.as_millis().to_string())?)
     }
 
+    /// The number of delays of this kind that its processes have waited out.
+    pub fn delay_count(&self, kind: super::LagKind) -> u64 {
+        fs::metadata(self.dir().join(format!("{kind:?}.count"))).map_or(0, |file| file.len())
+    }
+
     /// Deletes its data, as if it had a new disk.
     pub fn wipe(&self) -> anyhow::Result<()> {
         match fs::remove_dir_all(self.data_dir()) {

@@ -17,11 +17,12 @@ fn start() -> anyhow::Result<Cluster> {
 #[test]
 fn member_rejoins_despite_slow_dns_needs_cc() -> anyhow::Result<()> {
     let mut cluster = start()?;
+    cluster.member_mut(2).kill()?;
     (0..3)
         .try_for_each(|number| cluster.member(number).inject(LagKind::LookupLag, Duration::from_secs(3)))?;
-    cluster.member_mut(2).kill()?;
     cluster.restart(2)?;
     cluster.member(2).client()?.put("key", "value")?;
+    ensure!(cluster.member(2).delay_count(LagKind::LookupLag) > 0, "no lookup was delayed");
     cluster.done()
 }
 

@@ -41,6 +41,8 @@ fn lease_expires_despite_repeated_disk_stalls_needs_cc() -> anyhow::Result<()> {
     let is_gone =
         || client.put("load", "").and_then(|_| client.get_local("owner")).ok()?.is_none().then_some(());
     until(Duration::from_mins(1), is_gone).context("the lease lives on")?;
+    let stalls = cluster.member(0).delay_count(LagKind::SyncLag);
+    ensure!(stalls >= 2, "the disk stalled {stalls} times");
     cluster.done()
 }
 

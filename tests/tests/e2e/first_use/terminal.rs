@@ -6,11 +6,15 @@ use std::process::{Command, Stdio};
 use ::tests::{Node, Program, etcdctl, free_port};
 use anyhow::{Context, ensure};
 
-/// Runs a command until it prints `sign`, types `keys`, and waits for its end. Returns the lines up to the sign.
-fn on_terminal(command: &str, sign: &str, keys: &str) -> anyhow::Result<String> {
+/// The exit code that `script` reports for a process that ends by SIGINT.
+const INTERRUPTED: i32 = 130;
+
+/// Runs a command until it prints `marker`, types `keys`, and requires it to exit with `code`. Returns the lines up to
+/// the marker.
+fn on_terminal(command: &str, marker: &str, keys: &str, code: i32) -> anyhow::Result<String> {
     let folder = tempfile::tempdir()?;
     let mut script = Command::new("script")
-        .args(["--quiet", "--command", &format!("exec {command}"), "/dev/null"])
+        .args(["--quiet", "--return", "--command", &format!("exec {command}"), "/dev/null"])
         .current_dir(folder.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -18,13 +22,14 @@ fn on_terminal(command: &str, sign: &str, keys: &str) -> anyhow::Result<String> 
     let mut keyboard = script.stdin.take().context("piped")?;
     let mut lines = BufReader::new(script.stdout.take().context("piped")?).lines().map_while(Result::ok);
     let mut printed = String::new();
-    while !printed.contains(sign) {
-        printed += &lines.next().with_context(|| format!("it ended without {sign:?}: {printed}"))?;
+    while !printed.contains(marker) {
+        printed += &lines.next().with_context(|| format!("it ended without {marker:?}: {printed}"))?;
         printed.push('\n');
     }
     keyboard.write_all(keys.as_bytes())?;
-    lines.for_each(drop);
-    script.wait()?;
+    let rest: Vec<String> = lines.collect();
+    let status = script.wait()?;
+    ensure!(status.code() == Some(code), "{status}: {rest:#?}");
     Ok(printed)
 }
 
@@ -35,11 +40,15 @@ fn member_prints_a_summary_unless_etcds_log_is_asked_for() -> anyhow::Result<()>
         "--listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls=http://127.0.0.1:{peer}"
     );
     let program = Program::kvorum()?.path.display().to_string();
-    let summary = on_terminal(&format!("{program} {flags}"), "Ctrl-C", "\x03")?;
+    let summary = on_terminal(&format!("{program} {flags}"), "Ctrl-C", "\x03", INTERRUPTED)?;
     ensure!(summary.contains(&format!("Console   {client}/ui/")) && !summary.contains('{'), "{summary}");
     for first in ["etcd", "--log-level=info"] {
-        let log =
-            on_terminal(&format!("{program} {first} {flags}"), "ready to serve client requests", "\x03")?;
+        let log = on_terminal(
+            &format!("{program} {first} {flags}"),
+            "ready to serve client requests",
+            "\x03",
+            INTERRUPTED,
+        )?;
         ensure!(log.lines().all(|line| line.starts_with('{') && !line.contains(" { ")), "{log}");
     }
     Ok(())
@@ -52,6 +61,7 @@ fn top_exits_cleanly_on_q() -> anyhow::Result<()> {
         &format!("{} --endpoints={} top", etcdctl::kvorumctl_path()?.display(), node.url()),
         "leader",
         "q",
+        0,
     )
     .map(drop)
 }

@@ -50,6 +50,9 @@ const MAINTENANCE_DUE: &[&str] = &[
 /// Members reclaim space long before this fires. Only `alerts_test.yaml` has a case for it.
 const NO_SCENARIO: &[&str] = &["etcdDatabaseHighFragmentationRatio warning"];
 
+/// Alerts, each as its name and severity.
+type Alerts = BTreeSet<String>;
+
 fn rules() -> anyhow::Result<String> {
     Ok(fs::read_to_string(root().join("docker/prometheus/alerts.yaml"))?)
 }
@@ -68,7 +71,7 @@ fn start_prometheus(cluster: &Cluster) -> anyhow::Result<Prometheus> {
     Prometheus::start(&targets, &rules, "500ms")
 }
 
-fn firing_alerts(prometheus: &Prometheus) -> Option<BTreeSet<String>> {
+fn firing_alerts(prometheus: &Prometheus) -> Option<Alerts> {
     let data = prometheus.get("/api/v1/alerts").ok()?;
     let alerts = data["alerts"].as_array()?.iter().filter(|alert| alert["state"] == "firing");
     let label =
@@ -77,11 +80,7 @@ fn firing_alerts(prometheus: &Prometheus) -> Option<BTreeSet<String>> {
 }
 
 /// Repeats `act` until each of the alerts has fired. Returns all that have.
-fn expect_alerts(
-    prometheus: &Prometheus,
-    alerts: &[&str],
-    mut act: impl FnMut(),
-) -> anyhow::Result<BTreeSet<String>> {
+fn expect_alerts(prometheus: &Prometheus, alerts: &[&str], mut act: impl FnMut()) -> anyhow::Result<Alerts> {
     let mut fired = BTreeSet::new();
     let all = until(TIMEOUT, || {
         act();
@@ -112,114 +111,125 @@ fn settings(size: usize) -> anyhow::Result<ClusterConfig> {
     Ok(ClusterConfig::new(&Program::kvorum()?, size).on_disk().flags(&["--metrics=extensive"]))
 }
 
+/// Defines a test for each scenario, which fails unless its alerts have fired, and `EXPECTED` with the alerts of all.
+macro_rules! scenarios {
+    ($($test:ident: $scenario:ident => $($alerts:ident),+;)*) => {
+        const EXPECTED: &[&[&str]] = &[$($($alerts,)+)*];
+        $(
+            #[test]
+            fn $test() -> anyhow::Result<()> {
+                let fired = $scenario()?;
+                for alert in [$($alerts),+].concat() {
+                    ensure!(fired.contains(alert), "{alert} has not fired, only {fired:?}");
+                }
+                Ok(())
+            }
+        )*
+    };
+}
+
+scenarios! {
+    alerts_are_silent_until_a_member_and_then_the_majority_is_down:
+        stop_members => MEMBER_DOWN, NO_MAJORITY;
+    alerts_fire_for_slowness_elections_and_clock_drift_needs_cc:
+        degrade_cluster => SLOW_DISK, SLOW_NETWORK, LEADER_CHANGES, WRONG_CLOCK;
+    alerts_fire_while_the_quota_fills: fill_quota => QUOTA;
+    alerts_fire_while_the_disk_fills_needs_root: fill_disk => FULL_DISK;
+    alerts_fire_while_requests_wait: overload_member => OVERLOAD;
+    alerts_fire_for_backups_certificates_connections_and_the_log: skip_maintenance => MAINTENANCE_DUE;
+}
+
 #[test]
 fn every_shipped_alert_has_a_scenario() -> anyhow::Result<()> {
     let rules = rules()?;
     let name = |rule: &str| {
         Some(format!("{} {}", rule.lines().next()?, rule.split_once("{severity: ")?.1.split_once('}')?.0))
     };
-    let shipped: BTreeSet<String> = rules.split("- alert: ").skip(1).filter_map(name).collect();
-    let scenarios = [
-        MEMBER_DOWN,
-        NO_MAJORITY,
-        SLOW_DISK,
-        SLOW_NETWORK,
-        LEADER_CHANGES,
-        WRONG_CLOCK,
-        QUOTA,
-        FULL_DISK,
-        OVERLOAD,
-        MAINTENANCE_DUE,
-    ];
-    let tested = scenarios.concat().into_iter().chain(NO_SCENARIO.iter().copied());
+    let shipped: Alerts = rules.split("- alert: ").skip(1).filter_map(name).collect();
+    let tested = EXPECTED.concat().into_iter().chain(NO_SCENARIO.iter().copied());
     assert_eq!(shipped, tested.map(str::to_owned).collect());
     Ok(())
 }
 
-#[test]
-fn alerts_are_silent_until_a_member_and_then_the_majority_is_down() -> anyhow::Result<()> {
+fn stop_members() -> anyhow::Result<Alerts> {
     let mut cluster = Cluster::start(&settings(3)?)?;
     let prometheus = start_prometheus(&cluster)?;
     expect_silence(&prometheus, &cluster)?;
     cluster.member_mut(2).kill()?;
-    let fired = expect_alerts(&prometheus, MEMBER_DOWN, || put(&cluster, 0))?;
+    let mut fired = expect_alerts(&prometheus, MEMBER_DOWN, || put(&cluster, 0))?;
     ensure!(!fired.contains(NO_MAJORITY[0]), "{fired:?}");
     cluster.member_mut(1).kill()?;
     let clients = || thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(|| put(&cluster, 0)))));
-    expect_alerts(&prometheus, NO_MAJORITY, clients)?;
-    cluster.done()
+    fired.extend(expect_alerts(&prometheus, NO_MAJORITY, clients)?);
+    cluster.done().map(|()| fired)
 }
 
-#[test]
-fn alerts_fire_for_a_slow_disk_a_slow_network_elections_and_a_wrong_clock_needs_cc() -> anyhow::Result<()> {
+fn degrade_cluster() -> anyhow::Result<Alerts> {
     let mut cluster = Cluster::prepare(&settings(3)?.linked())?;
     LagInjector::build(cluster.dir())?.load(&mut cluster.member_mut(2).setup);
     cluster.start_all()?;
     let prometheus = start_prometheus(&cluster)?;
     cluster.member(2).inject(LagKind::SyncLag, Duration::from_millis(1200))?;
-    expect_alerts(&prometheus, SLOW_DISK, || put(&cluster, 0))?;
+    let mut fired = expect_alerts(&prometheus, SLOW_DISK, || put(&cluster, 0))?;
     cluster.member(2).inject(LagKind::SyncLag, Duration::ZERO)?;
     cluster.links().set_both(0, 2, Link::Slow(Duration::from_millis(120)));
-    expect_alerts(&prometheus, SLOW_NETWORK, || {})?;
+    fired.extend(expect_alerts(&prometheus, SLOW_NETWORK, || {})?);
     cluster.links().heal();
     let clients = [cluster.member(0).client()?, cluster.member(1).client()?, cluster.member(2).client()?];
     let ids = [clients[1].id()?, clients[2].id()?, clients[0].id()?];
     let pass_on = || clients.iter().zip(ids).for_each(|(client, next)| drop(client.move_leader(next)));
-    let fired = expect_alerts(&prometheus, LEADER_CHANGES, pass_on)?;
-    ensure!(!fired.contains(WRONG_CLOCK[0]), "{fired:?}");
+    let during_elections = expect_alerts(&prometheus, LEADER_CHANGES, pass_on)?;
+    ensure!(!during_elections.contains(WRONG_CLOCK[0]), "{during_elections:?}");
+    fired.extend(during_elections);
     cluster.member_mut(2).kill()?;
     cluster.member_mut(2).setup.environment.push(("TESTS_CLOCK_AHEAD_S".to_owned(), "30".to_owned()));
     cluster.restart(2)?;
-    expect_alerts(&prometheus, WRONG_CLOCK, || {})?;
+    fired.extend(expect_alerts(&prometheus, WRONG_CLOCK, || {})?);
     cluster.member(0).wait_logged(&["prober found high clock drift"])?;
-    cluster.done()
+    cluster.done().map(|()| fired)
 }
 
-#[test]
-fn alerts_fire_while_the_quota_fills() -> anyhow::Result<()> {
+fn fill_quota() -> anyhow::Result<Alerts> {
     let cluster = Cluster::start(&settings(3)?.flags(&["--quota-backend-bytes=3000000"]))?;
     let prometheus = start_prometheus(&cluster)?;
     expect_silence(&prometheus, &cluster)?;
     let client = cluster.member(0).client()?;
     let random = |length| rand::rng().sample_iter(rand::distr::Alphanumeric).take(length).map(char::from);
-    expect_alerts(&prometheus, QUOTA, || {
+    let fired = expect_alerts(&prometheus, QUOTA, || {
         drop(client.put(&random(8).collect::<String>(), &random(10_000).collect::<String>()));
     })?;
-    cluster.done()
+    cluster.done().map(|()| fired)
 }
 
-#[test]
-fn alerts_fire_while_the_disk_fills_needs_root() -> anyhow::Result<()> {
+fn fill_disk() -> anyhow::Result<Alerts> {
     let mut cluster = Cluster::prepare(&settings(1)?)?;
     let disk = Disk::mount(&cluster.member(0).data_dir(), 256 << 20)?;
     cluster.start_all()?;
     let prometheus = start_prometheus(&cluster)?;
-    expect_alerts(&prometheus, &FULL_DISK[1..], || {})?;
+    let mut fired = expect_alerts(&prometheus, &FULL_DISK[1..], || {})?;
     disk.fill()?;
-    expect_alerts(&prometheus, FULL_DISK, || {})?;
+    fired.extend(expect_alerts(&prometheus, FULL_DISK, || {})?);
     drop(disk);
-    cluster.done()
+    cluster.done().map(|()| fired)
 }
 
-#[test]
-fn alerts_fire_while_requests_wait() -> anyhow::Result<()> {
+fn overload_member() -> anyhow::Result<Alerts> {
     let cluster = Cluster::start(&settings(1)?)?;
     let prometheus = start_prometheus(&cluster)?;
     let address = cluster.member(0).address();
     let mut uploads = fill_uploads(address)?;
     // The member ends uploads that stall for long.
-    expect_alerts(&prometheus, OVERLOAD, || {
+    let fired = expect_alerts(&prometheus, OVERLOAD, || {
         if json::metric(address, "kvorum_queue_length", "uploads").is_ok_and(|waiting| waiting < 1.0) {
             uploads.extend(fill_uploads(address).into_iter().flatten());
         }
     })?;
     drop(uploads);
     expect_silence(&prometheus, &cluster)?;
-    cluster.done()
+    cluster.done().map(|()| fired)
 }
 
-#[test]
-fn alerts_fire_for_backups_certificates_connections_and_the_log() -> anyhow::Result<()> {
+fn skip_maintenance() -> anyhow::Result<Alerts> {
     let (metrics, https) = (free_port()?, free_port()?);
     let mut cluster = Cluster::prepare(&settings(1)?.flags(&[
         &format!("--listen-metrics-urls=http://127.0.0.1:{metrics},https://127.0.0.1:{https}"),
@@ -242,7 +252,7 @@ fn alerts_fire_for_backups_certificates_connections_and_the_log() -> anyhow::Res
     cluster.start_all()?;
     let prometheus = start_prometheus(&cluster)?;
     let mut leaked: VecDeque<_> = (0..270).map(|_| TcpStream::connect(("127.0.0.1", metrics))).collect();
-    expect_alerts(&prometheus, MAINTENANCE_DUE, || {
+    let fired = expect_alerts(&prometheus, MAINTENANCE_DUE, || {
         drop(fs::remove_dir_all(folder.join("archive")).and_then(|()| fs::write(folder.join("archive"), "")));
         put(&cluster, 0);
         leaked.pop_front();
@@ -251,5 +261,5 @@ fn alerts_fire_for_backups_certificates_connections_and_the_log() -> anyhow::Res
         drop(json::call(cluster.member(0).address(), "maintenance/defragment", &json!({})));
     })?;
     cluster.member(0).wait_logged(&["reached the limit of connections"])?;
-    cluster.done()
+    cluster.done().map(|()| fired)
 }

@@ -81,8 +81,12 @@ fn etcd_refuses_kvorum_data_dir_and_leaves_it_intact() -> anyhow::Result<()> {
     for release in Release::ALL {
         let member = cluster.member_mut(0);
         member.set_program(&Program::release(release)?);
+        let logged = member.log().len();
         member.spawn()?;
-        ensure!(!member.wait_exit()?.success());
+        ensure!(member.wait_exit()?.code() == Some(1), "{}", member.log_tail());
+        // etcd takes this file for a WAL that it must not replace, and then cannot read it.
+        let log = &member.log()[logged..];
+        ensure!(log.contains("not-for-etcd.wal") && log.contains("wal: file not found"), "{log}");
         member.set_program(&Program::kvorum()?);
         ensure_key_survives(&mut cluster, &ORIGINAL)?;
         cluster.member_mut(0).kill()?;
