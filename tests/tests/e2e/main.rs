@@ -13,5 +13,6 @@ mod proxy;
 mod quota;
 mod snapshots;
 mod storage;
+mod support;
 mod tls;
 mod v2;

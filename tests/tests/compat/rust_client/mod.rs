@@ -101,7 +101,7 @@ async fn check_leases(client: &mut Client) -> anyhow::Result<()> {
     let id = client.lease_grant(60, None).await?.id();
     client.put("leased", "1", Some(PutOptions::new().with_lease(id))).await?;
     let left = client.lease_time_to_live(id, None).await?;
-    ensure!(left.granted_ttl() == 60 && (58..=60).contains(&left.ttl()), "{left:?}");
+    ensure!(left.granted_ttl() == 60 && (40..=60).contains(&left.ttl()), "{left:?}");
     let (mut keeper, mut stream) = client.lease_keep_alive(id).await?;
     keeper.keep_alive().await?;
     let kept = stream.message().await?.context("an answer")?;

@@ -128,34 +128,39 @@ fn cve_2018_1099_host_outside_whitelist_is_refused() -> anyhow::Result<()> {
 /// Passwords of any length are accepted, as documented by etcd. A short one is logged, without the password.
 #[test]
 fn cve_2020_15115_short_password_logs_a_warning() -> anyhow::Result<()> {
-    let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
+    let mut node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
     let nobody = User::anonymous(node.address());
     nobody.json("Auth/UserAdd", &json!({"name": "short", "password": "q7Z"}))?.ok()?;
     nobody.json("Auth/UserAdd", &json!({"name": "long", "password": "q7Z-q7Z-q7Z"}))?.ok()?;
-    let log = node.log_tail();
+    let long = "x".repeat(73);
+    let said = nobody.json("Auth/UserAdd", &json!({"name": "longer", "password": long}))?;
+    ensure!(said.text == "bcrypt: password length exceeds 72 bytes", "{said:?}");
+    // Log lines are written by another thread, at the latest before the exit.
+    node.terminate()?;
+    let log = node.log();
     ensure!(log.contains("a password of fewer than 8 bytes was set"), "{log}");
     let noted: Vec<&str> = log.lines().filter(|line| line.contains("fewer than")).collect();
     ensure!(noted.len() == 1 && noted[0].contains("short"), "{noted:?}");
     ensure!(!log.contains("q7Z"), "{log}");
-    let long = "x".repeat(73);
-    let said = nobody.json("Auth/UserAdd", &json!({"name": "longer", "password": long}))?;
-    ensure!(said.text == "bcrypt: password length exceeds 72 bytes", "{said:?}");
     Ok(())
 }
 
 /// If a user without a password tries to log in with one, this is not logged as a wrong password.
 #[test]
 fn ghsa_vjg6_93fv_qv64_passwordless_user_gets_distinct_error() -> anyhow::Result<()> {
-    let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
+    let mut node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
     enable_auth(node.address(), SECRET, "alice-password")?;
     let root = User::log_in(node.address(), "root", SECRET)?;
     root.json("Auth/UserAdd", &json!({"name": "ben", "options": {"no_password": true}}))?.ok()?;
     let nobody = User::anonymous(node.address());
     let said = nobody.json("Auth/Authenticate", &json!({"name": "ben", "password": "x"}))?;
     ensure!(said.text.contains("no password"), "{said:?}");
-    ensure!(!node.log_tail().contains("a wrong password was given"), "{}", node.log_tail());
     let said = nobody.json("Auth/Authenticate", &json!({"name": "alice", "password": "x"}))?;
-    ensure!(said.code == 3 && node.log_tail().contains("a wrong password was given"), "{said:?}");
+    ensure!(said.code == 3, "{said:?}");
+    node.terminate()?;
+    let log = node.log();
+    let wrong: Vec<&str> = log.lines().filter(|line| line.contains("a wrong password was given")).collect();
+    ensure!(wrong.len() == 1 && wrong[0].contains("alice"), "{log}");
     Ok(())
 }
 
@@ -200,7 +205,7 @@ fn find_in_files(folder: &Path, bytes: &[u8], files: &mut usize) -> anyhow::Resu
 /// With debug logging, etcd showed Authenticate requests with their passwords.
 #[test]
 fn cve_2021_28235_debug_output_contains_no_password() -> anyhow::Result<()> {
-    let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4", "--log-level=debug"])?;
+    let mut node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4", "--log-level=debug"])?;
     enable_auth(node.address(), SECRET, SECRET)?;
     User::log_in(node.address(), "root", SECRET)?;
     User::anonymous(node.address())
@@ -220,6 +225,7 @@ fn cve_2021_28235_debug_output_contains_no_password() -> anyhow::Result<()> {
         let reply = send(&node, "GET", path, &[], "")?;
         ensure!(reply.status == 200 && !reply.body_text().contains(SECRET), "{path} has it");
     }
-    ensure!(!node.log_tail().contains(SECRET), "the log contains the password: {}", node.log_tail());
+    node.terminate()?;
+    ensure!(!node.log().contains(SECRET), "the log contains the password: {}", node.log());
     Ok(())
 }

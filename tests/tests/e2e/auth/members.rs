@@ -85,7 +85,7 @@ fn find_leader(cluster: &Cluster, root: &User) -> anyhow::Result<usize> {
             root.on_member(cluster.member(*number).address()).json("Maintenance/Status", &json!({}))?.ok()?;
         Ok(status["leader"] == status["header"]["member_id"])
     };
-    (0..cluster.len()).find(|number| leads(number).unwrap_or(false)).context("no leader")
+    until(TIMEOUT, || (0..cluster.len()).find(|number| leads(number).unwrap_or(false))).context("no leader")
 }
 
 fn check_revoke_cancels_watches(cluster: &Cluster, alice: &User, root: &User) -> anyhow::Result<()> {
@@ -142,7 +142,7 @@ fn check_new_member(cluster: &mut Cluster, root: &User) -> anyhow::Result<()> {
     // After a start, this is rejected until the other members have been connected for some time.
     until(TIMEOUT, || root.grpc("Cluster/MemberAdd", &add).ok()?.ok().ok()).context("it cannot be added")?;
     cluster.restart(number)?;
-    ensure!(cluster.member(number).log().contains("fetched a snapshot"), "it was not given a snapshot");
+    cluster.member(number).wait_logged(&["fetched a snapshot"])?;
     let address = cluster.member(number).address();
     // Simple tokens are not part of snapshots, so alice has to log in again for this member.
     let fresh = User::log_in(address, "alice", ALICE)?;

@@ -1,12 +1,14 @@
 //! Members that find each other through a discovery URL: stored in our own v2 keys, and through etcd's discovery
 //! service (Debian's etcd-discovery) on top of Kvorum and of etcd. Also v3 discovery.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::{Client, Cluster, Node, Program, etcdctl, http1, until};
 use anyhow::{Context, ensure};
+
+use crate::support::KillOnDrop;
 
 /// The program's name in Debian's package.
 const SERVICE_PROGRAM: &str = "discovery.etcd.io";
@@ -15,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The discovery service, which stores its data in the v2 keys of a node. It is stopped when this is dropped.
 struct DiscoveryService {
-    child: Child,
+    _child: KillOnDrop,
     port: u16,
 }
 
@@ -30,7 +32,7 @@ impl DiscoveryService {
             .stderr(Stdio::null())
             .spawn()
             .with_context(|| format!("start {SERVICE_PROGRAM}; `make test` installs etcd-discovery"))?;
-        Ok(Self { child, port })
+        Ok(Self { _child: KillOnDrop(child), port })
     }
 
     /// Creates a discovery URL for a cluster of `size`.
@@ -41,13 +43,6 @@ impl DiscoveryService {
         let url = reply.context("the service does not answer")?.body_text();
         ensure!(url.starts_with("http://127.0.0.1:"), "this is not a URL: {url}");
         Ok(url)
-    }
-}
-
-impl Drop for DiscoveryService {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -68,7 +63,8 @@ fn form_cluster(flags: &[&str]) -> anyhow::Result<Cluster> {
     }
     cluster.member(0).client()?.put("k", "met")?;
     ensure!(cluster.member(2).client()?.get("k")?.as_deref() == Some("met"), "it is not one cluster");
-    let members = cluster.member(1).client()?.members()?;
+    // After that linearizable read, this member has applied the names of all.
+    let members = cluster.member(2).client()?.members()?;
     let mut names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     ensure!(names == ["m1", "m2", "m3"], "{names:?}");

@@ -12,6 +12,8 @@ use ::tests::disk::Disk;
 use ::tests::until;
 use anyhow::{Context, ensure};
 
+use crate::support::make_leader;
+
 /// Enough for the writes below, in the log and in the database.
 const DISK_BYTES: u64 = 640 << 20;
 
@@ -95,17 +97,6 @@ fn start_with_one_small_disk() -> anyhow::Result<(Cluster, Disk)> {
     Ok((cluster, disk))
 }
 
-/// Transfers leadership to `to`, unless it is the leader already.
-fn give_lead(cluster: &mut Cluster, to: usize) -> anyhow::Result<()> {
-    let leader = cluster.wait_leader()?;
-    if leader != to {
-        let id = format!("{:x}", cluster.member(to).client()?.id()?);
-        cluster.etcdctl(&[leader], &["move-leader", &id])?;
-        ensure!(until(TIMEOUT, || (cluster.leader()? == to).then_some(())).is_some(), "{to} does not lead");
-    }
-    Ok(())
-}
-
 /// Writes more data through the first member than fits on the third member's disk. Returns the last number.
 fn write_large_values(cluster: &Cluster) -> anyhow::Result<u32> {
     const NUMBERS: u32 = 150;
@@ -127,7 +118,7 @@ fn last_large_value(cluster: &Cluster, number: usize) -> anyhow::Result<u32> {
 fn full_follower_blocks_no_writes_and_catches_up_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disk) = start_with_one_small_disk()?;
     if cluster.wait_leader()? == 2 {
-        give_lead(&mut cluster, 0)?;
+        make_leader(&mut cluster, 0)?;
     }
     let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
     writer.wait_more(50)?;
@@ -155,7 +146,7 @@ fn full_follower_blocks_no_writes_and_catches_up_needs_root() -> anyhow::Result<
 #[test]
 fn full_leader_transfers_leadership_and_recovers_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disk) = start_with_one_small_disk()?;
-    give_lead(&mut cluster, 2)?;
+    make_leader(&mut cluster, 2)?;
     let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
     disk.fill()?;
     cluster.wait_leader_among(&[0, 1])?;

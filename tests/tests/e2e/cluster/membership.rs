@@ -7,6 +7,8 @@ use ::tests::until;
 use ::tests::{Cluster, operator};
 use anyhow::{Context, ensure};
 
+use crate::support::make_leader;
+
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -129,10 +131,7 @@ fn restarted_member_finds_leader_at_its_new_peer_url() -> anyhow::Result<()> {
     let setup = &mut cluster.member_mut(1).setup;
     (setup.peer_port, setup.advertised_port) = (port, port);
     cluster.restart(1)?;
-    let moved = format!("{id:x}");
-    if cluster.wait_leader_among(&[0, 1])? != 1 {
-        operator::etcdctl_with_retry(&cluster, &[0], &["move-leader", &moved])?;
-    }
+    make_leader(&mut cluster, 1)?;
     cluster.member(1).client()?.put("k", "1")?;
     cluster.restart(2)?;
     ensure!(cluster.member(2).client()?.get("k")?.as_deref() == Some("1"), "it does not reach the leader");

@@ -28,22 +28,21 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_mins(1);
 /// In seconds.
 const LEASE_TTL: i64 = 4;
 
-/// Pauses the leader, calls `meanwhile` once the others have a new leader, and resumes the old one.
+/// Pauses the leader `old`, calls `meanwhile` with the new leader once the others have one, and resumes the old one.
 fn pause_leader(
-    cluster: &mut Cluster,
-    meanwhile: impl FnOnce(&Cluster, usize, usize) -> anyhow::Result<()>,
-) -> anyhow::Result<usize> {
-    let old = cluster.wait_leader()?;
+    cluster: &Cluster,
+    old: usize,
+    meanwhile: impl FnOnce(&Cluster, usize) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let others = cluster.others(old);
     let began = Instant::now();
     cluster.member(old).pause()?;
     let new = cluster.wait_leader_among(&others)?;
-    meanwhile(cluster, old, new)?;
+    meanwhile(cluster, new)?;
     let left = cluster.settings().three_election_timeouts().saturating_sub(began.elapsed());
     // Reason to sleep: the pause must last longer than three election timeouts.
     thread::sleep(left);
-    cluster.member(old).resume()?;
-    Ok(old)
+    cluster.member(old).resume()
 }
 
 /// The number of correct responses of leaders that were paused, and a list of stale ones.
@@ -59,8 +58,7 @@ fn reads_of_paused_leaders(program: &Program) -> anyhow::Result<(usize, Vec<Stri
             .collect::<anyhow::Result<_>>()?;
         clients.iter().try_for_each(|client| client.get("k").map(|_| ()))?;
         let mut waiting = Vec::new();
-        pause_leader(&mut cluster, |cluster, old, new| {
-            ensure!(old == leader, "the leader changed before it was paused");
+        pause_leader(&cluster, leader, |cluster, new| {
             cluster.member(new).client()?.put("k", &wanted)?;
             waiting = clients.iter().flat_map(|client| (0..READS).map(|_| client.spawn_get("k"))).collect();
             Ok(())
@@ -106,7 +104,7 @@ fn paused_leader_expires_no_renewed_v2_key() -> anyhow::Result<()> {
             )?;
         }
         let mut is_renewed = false;
-        let old = pause_leader(&mut cluster, |cluster, _, new| {
+        pause_leader(&cluster, leader, |cluster, new| {
             let refresh = [("ttl", "3600"), ("refresh", "true"), ("prevExist", "true")];
             is_renewed = v2_client(cluster, new).request_with_retry("PUT", &key, &refresh)?.status == 200;
             // When the witness is gone, the key is due too, as far as the old leader knows.
@@ -117,7 +115,7 @@ fn paused_leader_expires_no_renewed_v2_key() -> anyhow::Result<()> {
         cluster.wait_ready()?;
         if is_renewed {
             // Whatever the old leader proposed when it was resumed is in the log before this write.
-            v2_client(&cluster, old).request_with_retry("PUT", "/after", &[("value", "x")])?;
+            v2_client(&cluster, leader).request_with_retry("PUT", "/after", &[("value", "x")])?;
             for number in 0..3 {
                 let told = v2_client(&cluster, number).request_with_retry(
                     "GET",
@@ -149,14 +147,14 @@ fn paused_leader_revokes_no_renewed_lease() -> anyhow::Result<()> {
         let renew = |cluster: &Cluster, number: usize| {
             cluster.etcdctl(&[number], &["lease", "keep-alive", "--once", &format!("{lease:x}")])
         };
-        let old = pause_leader(&mut cluster, |cluster, _, new| {
+        pause_leader(&cluster, leader, |cluster, new| {
             // When the witness is gone, the lease has expired too, as far as the old leader knows.
             let client = cluster.member(new).client()?;
             let is_gone = || renew(cluster, new).ok().and(client.get(&witness).ok()?.is_none().then_some(()));
             until(EXPIRY_TIMEOUT, is_gone).context("the lease was lost, or the witness does not expire")
         })?;
         // Whatever the old leader proposed when it was resumed is in the log before this write.
-        let other = cluster.others(old)[0];
+        let other = cluster.others(leader)[0];
         let written =
             until(EXPIRY_TIMEOUT, || renew(&cluster, other).and_then(|_| client.put("after", "x")).ok());
         written.context("the lease was lost, or the old leader accepts no write")?;

@@ -99,6 +99,7 @@ fn lagging_member_catches_up_from_a_snapshot() -> anyhow::Result<()> {
     let settings = ClusterConfig::new(&program()?, 3).flags(&["--snapshot-count=10"]);
     let mut cluster = Cluster::start(&settings)?;
     cluster.member_mut(2).kill()?;
+    cluster.wait_leader()?;
     let client = cluster.member(0).client()?;
     let large = "x".repeat(LARGE_BYTES);
     for number in 0..LARGE_KEYS {

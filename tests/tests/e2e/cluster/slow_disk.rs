@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, LagInjector, Writer};
-use ::tests::{Cluster, http1};
-use anyhow::{Context, ensure};
+use ::tests::{Cluster, json};
+use anyhow::ensure;
+
+use crate::support::make_leader;
 
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -26,28 +28,14 @@ fn with_slow_disk() -> anyhow::Result<Cluster> {
 
 /// How often the slow member has synced its log.
 fn sync_count(cluster: &Cluster) -> anyhow::Result<u64> {
-    let request = http1::request("GET", "/metrics", &[], None);
-    let metrics = http1::exchange(cluster.member(2).address(), &request, TIMEOUT)?.body_text();
-    let count =
-        metrics.lines().find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "));
-    Ok(count.context("the number of syncs")?.parse()?)
-}
-
-fn lead(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
-    let leader = cluster.wait_leader()?;
-    if leader != number {
-        let id = format!("{:x}", cluster.member(number).client()?.id()?);
-        cluster.etcdctl(&[leader], &["move-leader", &id])?;
-    }
-    ensure!(cluster.wait_leader()? == number, "leadership was not transferred");
-    Ok(())
+    Ok(json::metric(cluster.member(2).address(), "etcd_disk_wal_fsync_duration_seconds_count", "")? as u64)
 }
 
 /// Writes through member 0 while `leader` leads. Writes must not wait for the slow disk, and its member must not be
 /// considered dead.
 fn write_past_the_slow_disk(leader: usize) -> anyhow::Result<()> {
     let mut cluster = with_slow_disk()?;
-    lead(&mut cluster, leader)?;
+    make_leader(&mut cluster, leader)?;
     let term = cluster.member(0).client()?.status()?.raft_term;
     let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
     let before = sync_count(&cluster)?;

@@ -12,6 +12,8 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tokio_stream::StreamExt as _;
 
+use crate::support::make_leader;
+
 /// Timeout of each step, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// Delay of each sync of the new member. Together, the syncs of an installation take longer than an election timeout.
@@ -54,7 +56,7 @@ fn heartbeats_are_answered_while_a_snapshot_is_installed_needs_cc() -> anyhow::R
     ensure!(took > election, "the installation took only {took:?}, so this run proves nothing");
     cluster.member(idle).resume()?;
     cluster.wait_equal(&[0, 1, 2, newcomer])?;
-    check_leases_and_history(&mut cluster, leader, newcomer, lease)?;
+    check_leases_and_history(&mut cluster, newcomer, lease)?;
     cluster.done()
 }
 
@@ -76,12 +78,7 @@ fn wait_logged(cluster: &Cluster, number: usize, words: &str) -> anyhow::Result<
 
 /// Checks that an older lease has its key and most of its time, also after the new member became leader, and that a
 /// watch at the new member gets every revision since the first.
-fn check_leases_and_history(
-    cluster: &mut Cluster,
-    leader: usize,
-    newcomer: usize,
-    lease: i64,
-) -> anyhow::Result<()> {
+fn check_leases_and_history(cluster: &mut Cluster, newcomer: usize, lease: i64) -> anyhow::Result<()> {
     let revision = i64::try_from(VALUES)? + 2;
     let told = client::runtime().block_on(watch_revisions(cluster, newcomer, revision))?;
     ensure!(told == (2..=revision).collect::<Vec<_>>(), "a watch from the beginning got {told:?}");
@@ -96,10 +93,7 @@ fn check_leases_and_history(
         Ok(())
     };
     time(cluster)?;
-    let id = cluster.member(newcomer).client()?.id()?;
-    cluster.member(leader).client()?.move_leader(id)?;
-    until(TIMEOUT, || (cluster.leader() == Some(newcomer)).then_some(()))
-        .context("the newcomer does not lead")?;
+    make_leader(cluster, newcomer)?;
     time(cluster)?;
     cluster.etcdctl(&[newcomer], &["lease", "revoke", &format!("{lease:x}")])?;
     ensure!(

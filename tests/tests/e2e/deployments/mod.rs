@@ -9,12 +9,14 @@ mod flags;
 use std::fs::{self, File};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::process::{Child, Command, Output};
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use deployment::{Deployment, Sandbox};
 use tests::{Program, Release, until};
+
+use crate::support::KillOnDrop;
 
 /// Timeout for the start of a member.
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -22,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const STARTS_MAX: usize = 3;
 
 struct Member {
-    child: Child,
+    child: KillOnDrop,
     log: std::path::PathBuf,
 }
 
@@ -32,14 +34,7 @@ impl Member {
     }
 
     fn has_ended(&mut self) -> bool {
-        !matches!(self.child.try_wait(), Ok(None))
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
+        !matches!(self.child.0.try_wait(), Ok(None))
     }
 }
 
@@ -51,7 +46,7 @@ fn start(shape: &Deployment, place: &Sandbox, notify: &Path) -> anyhow::Result<V
         let file = File::options().create(true).append(true).open(&log)?;
         command.env("NOTIFY_SOCKET", notify);
         let child = command.stdout(file.try_clone()?).stderr(file).spawn().context("start a shell")?;
-        members.push(Member { child, log });
+        members.push(Member { child: KillOnDrop(child), log });
     }
     Ok(members)
 }

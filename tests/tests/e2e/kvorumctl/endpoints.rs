@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::process::Child;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
@@ -14,13 +13,14 @@ use anyhow::{Context, ensure};
 
 use crate::kvorumctl::TIMEOUT;
 use crate::kvorumctl::interruptions::spawn_ctl;
+use crate::support::KillOnDrop;
 
 /// Lines that a test has not read yet. Further ones wait in the pipe.
 const LINES_MAX: usize = 16;
 
 /// A running `kvorumctl watch`, which ends with the test.
 struct WatchProcess {
-    child: Child,
+    _child: KillOnDrop,
     lines: Receiver<String>,
 }
 
@@ -30,21 +30,13 @@ impl WatchProcess {
         let out = BufReader::new(child.stdout.take().context("it was piped")?);
         let (sender, lines) = sync_channel(LINES_MAX);
         thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        Ok(Self { child, lines })
+        Ok(Self { _child: KillOnDrop(child), lines })
     }
 
     /// Waits until it shows this key.
     fn wait_for(&self, key: &str) -> anyhow::Result<()> {
         while self.lines.recv_timeout(TIMEOUT).with_context(|| format!("it does not show {key}"))? != key {}
         Ok(())
-    }
-}
-
-impl Drop for WatchProcess {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

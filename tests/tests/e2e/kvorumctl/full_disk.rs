@@ -1,8 +1,6 @@
 //! Long-running commands and a full disk, either the one that they write to, or that of the target member. Each
 //! command must report what was done and what was not, fail, and leave no file under its final name.
 
-use std::ffi::OsString;
-use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
@@ -14,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::kvorumctl::interruptions::spawn_ctl;
 use crate::kvorumctl::{TIMEOUT, TestMember, run_with, stderr};
+use crate::support::file_names;
 
 /// Enough for the first log segments of a member, and little more.
 const DISK_BYTES: u64 = 220 << 20;
@@ -62,14 +61,6 @@ fn prepare(member: &TestMember, folder: &Path) -> anyhow::Result<()> {
     let set = run_with(&["--endpoints", &member.url(), "set", "/full/a", "1"], &[("ETCDCTL_API", "2")])?;
     ensure!(set.status.success(), "{set:?}");
     Ok(())
-}
-
-/// The names of all files in a folder, sorted.
-fn file_names(folder: &Path) -> anyhow::Result<Vec<OsString>> {
-    let mut names: Vec<_> =
-        fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name())).collect::<anyhow::Result<_>>()?;
-    names.sort();
-    Ok(names)
 }
 
 /// Commands that create a file or folder.

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use ::tests::etcdctl::kvorumctl_path as kvorumctl;
@@ -12,6 +11,7 @@ use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with, stderr};
+use crate::support::file_names;
 
 /// Starts kvorumctl so that Ctrl-C stops it, as in a terminal.
 pub(crate) fn spawn_ctl(words: &[&str]) -> anyhow::Result<Child> {
@@ -30,12 +30,6 @@ pub(crate) fn spawn_ctl(words: &[&str]) -> anyhow::Result<Child> {
 fn interrupt(child: Child) -> anyhow::Result<Output> {
     kill_process(Pid::from_child(&child), Signal::INT)?;
     Ok(child.wait_with_output()?)
-}
-
-/// The names of all files in a folder.
-fn file_names(folder: &Path) -> anyhow::Result<Vec<String>> {
-    let entries = fs::read_dir(folder)?;
-    entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 #[test]

@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, http1, operator, root, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
+
+use crate::support::KillOnDrop;
 
 /// Timeout until all members are scraped twice, which happens every three seconds.
 pub(super) const TIMEOUT: Duration = Duration::from_mins(2);
@@ -22,7 +24,7 @@ const TLS_METRIC: &str = "kvorum_tls_certificate_not_after_seconds";
 
 /// A Prometheus process, which is stopped when this is dropped.
 pub(super) struct Prometheus {
-    child: Child,
+    child: KillOnDrop,
     address: SocketAddr,
     _folder: tempfile::TempDir,
 }
@@ -33,7 +35,7 @@ impl Prometheus {
         for _ in 0..STARTS_MAX {
             let mut server = Self::spawn(targets, rules, interval)?;
             let answers = until(TIMEOUT, || {
-                let ended = server.child.try_wait().ok().flatten().is_some();
+                let ended = server.child.0.try_wait().ok().flatten().is_some();
                 let answers = !ended && server.get("/api/v1/status/runtimeinfo").is_ok();
                 (ended || answers).then_some(answers)
             });
@@ -66,7 +68,7 @@ impl Prometheus {
             .stderr(log)
             .spawn()
             .context("start prometheus; `make test` installs it")?;
-        Ok(Self { child, address, _folder: folder })
+        Ok(Self { child: KillOnDrop(child), address, _folder: folder })
     }
 
     pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -85,13 +87,6 @@ impl Prometheus {
         let data = self.get(&format!("/api/v1/query?query={escaped}"))?;
         // A scalar is returned as a time and a value.
         Ok(data["result"].as_array().map_or(0, Vec::len))
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
     }
 }
 

@@ -12,6 +12,7 @@ use anyhow::{Context, ensure};
 
 use crate::proxy::tls::{CERTIFICATES, run_script};
 use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, start_node};
+use crate::support::make_leader;
 
 /// Runs the current test again in a network namespace of its own, and `test` in that process.
 fn in_network_namespace(test: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
@@ -71,15 +72,12 @@ fn check_python_etcd() -> anyhow::Result<()> {
     script.wait_for("before: 10")?;
     // The worst case: the proxy stays with the leader.
     let used = super::v2::member_in_use(&cluster, ([127, 0, 0, 1], monitor).into())?;
-    let leader = cluster.wait_leader()?;
-    if leader != used {
-        cluster.member(leader).client()?.move_leader(cluster.member(used).client()?.id()?)?;
-    }
+    make_leader(&mut cluster, used)?;
     let leader = cluster.member(used);
     drop_packets(&[ports[used], leader.setup.client_port, leader.setup.peer_port])?;
     leader.pause()?;
     fs::write(script.folder.path().join("off"), "")?;
-    let status = until(TIMEOUT * 3, || script.child.try_wait().ok()?);
+    let status = until(TIMEOUT * 3, || script.child.0.try_wait().ok()?);
     let output = script.output();
     ensure!(status.is_some_and(|status| status.success()), "{output}\n{}", proxy.process.output());
     ensure!(output.contains("after: 30"), "{output}");

@@ -12,6 +12,7 @@ use ::tests::{Client, Cluster, Node, Program, operator, until};
 use anyhow::{Context, ensure};
 
 use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http, start_node};
+use crate::support::make_leader;
 
 /// Writes values that count up, each to a key of its own.
 struct ProxyWriter<'a> {
@@ -76,10 +77,7 @@ fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
     // In the end, the watch and the writes can only be at the new member.
     for other in others {
         let id = cluster.member(other).client()?.id()?;
-        let leader = cluster.wait_leader()?;
-        if leader != new {
-            cluster.member(leader).client()?.move_leader(cluster.member(new).client()?.id()?)?;
-        }
+        make_leader(&mut cluster, new)?;
         operator::remove(&cluster, &[new], id)?;
         cluster.member_mut(other).kill()?;
         writes.write_three()?;

@@ -14,12 +14,14 @@ mod watches;
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ::tests::{Node, Program, etcdctl, free_port, http1, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
+
+use crate::support::KillOnDrop;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -32,7 +34,7 @@ enum ProxyKind {
 
 /// A process whose output is in a file. It is killed when this is dropped.
 struct ChildProcess {
-    child: Child,
+    child: KillOnDrop,
     folder: TempDir,
 }
 
@@ -41,7 +43,7 @@ impl ChildProcess {
         let folder = tempfile::tempdir()?;
         let output = File::create(folder.path().join("output"))?;
         command.current_dir(folder.path()).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        Ok(Self { child: command.spawn()?, folder })
+        Ok(Self { child: KillOnDrop(command.spawn()?), folder })
     }
 
     fn output(&self) -> String {
@@ -51,13 +53,6 @@ impl ChildProcess {
     fn wait_for(&self, text: &str) -> anyhow::Result<()> {
         let found = until(TIMEOUT, || self.output().contains(text).then_some(()));
         found.with_context(|| format!("no {text:?} in:\n{}", self.output()))
-    }
-}
-
-impl Drop for ChildProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -112,7 +112,7 @@ fn proxy_without_members_does_not_start() -> anyhow::Result<()> {
     let mut process =
         ChildProcess::start(Command::new(Program::kvorum()?.path).args(["--proxy=on", &listen]))?;
     process.wait_for("a proxy needs the peer URLs of members")?;
-    ensure!(process.child.wait()?.code() == Some(1));
+    ensure!(process.child.0.wait()?.code() == Some(1));
     Ok(())
 }
 

@@ -6,20 +6,13 @@ use std::time::Duration;
 use ::tests::cluster::ClusterConfig;
 use ::tests::disk::Disk;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, http1, until};
+use ::tests::{Cluster, Program, json, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
-
-/// The free space that the member saw at its last look.
-fn free_bytes(cluster: &Cluster) -> Option<f64> {
-    let request = http1::request("GET", "/metrics", &[], None);
-    let metrics = http1::exchange(cluster.member(0).address(), &request, TIMEOUT).ok()?.body_text();
-    metrics.lines().find_map(|line| line.strip_prefix("kvorum_disk_free_bytes ")?.parse().ok())
-}
 
 /// A member with 100 MB of keys in random order, on a disk that has `free_mib` left.
 fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
@@ -42,8 +35,8 @@ fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     let used = until(TIMEOUT, used).context("the replaced files stay")?;
     let size = format!("remount,size={}", used + (free_mib << 20));
     ensure!(Command::new("mount").args(["-o", &size]).arg(disk.dir()).status()?.success());
-    until(TIMEOUT, || free_bytes(&cluster).filter(|free| *free < 1e8))
-        .context("the member does not notice")?;
+    let free = || json::metric(cluster.member(0).address(), "kvorum_disk_free_bytes", "").ok();
+    until(TIMEOUT, || free().filter(|free| *free < 1e8)).context("the member does not notice")?;
     Ok((cluster, disk))
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, http1, until};
+use ::tests::{Cluster, Program, json, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
@@ -25,9 +25,7 @@ fn start(folder: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
 
 /// The value of one of the member's metrics.
 pub(super) fn metric(cluster: &Cluster, name: &str) -> Option<f64> {
-    let request = http1::request("GET", "/metrics", &[], None);
-    let text = http1::exchange(cluster.member(0).address(), &request, TIMEOUT).ok()?.body_text();
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    json::metric(cluster.member(0).address(), name, "").ok()
 }
 
 /// Waits until everything that was applied is in the archive.
@@ -73,7 +71,8 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
     };
     until(TIMEOUT, || blocked().ok()).context("the folder cannot be replaced")?;
     cluster.member(0).wait_logged(&["cannot write an automatic snapshot"])?;
-    ensure!(metric(&cluster, "kvorum_snapshots_failed_total") >= Some(1.0), "the failure is not counted");
+    let failed = || metric(&cluster, "kvorum_snapshots_failed_total").filter(|failed| *failed >= 1.0);
+    until(TIMEOUT, failed).context("the failure is not counted")?;
     client.put("key", "meanwhile")?;
     fs::remove_file(&kept)?;
     let given_back = || {

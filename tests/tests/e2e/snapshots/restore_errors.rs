@@ -10,20 +10,11 @@ use ::tests::{Cluster, Program};
 use anyhow::{Context, ensure};
 
 use crate::snapshots::state::ctl;
+use crate::support::file_names;
 
 /// The error message of a command.
 fn error_of(words: &[&str]) -> anyhow::Result<String> {
     Ok(kvorumctl(words).err().with_context(|| format!("{words:?} is not refused"))?.to_string())
-}
-
-/// The names of all files in a folder, sorted.
-fn file_names(folder: &Path) -> anyhow::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        names.push(entry?.file_name().to_string_lossy().into_owned());
-    }
-    names.sort();
-    Ok(names)
 }
 
 #[test]

@@ -18,6 +18,8 @@ use proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
 };
 
+use crate::support::write_until_truncated;
+
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const BRIDGE: &str = "--v2-bridge-prefix=/reg/";
@@ -333,14 +335,8 @@ fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
     client.request_with_retry("POST", "/queue", &[("value", "job")])?;
     let v3 = stage.v3(one)?;
     v3.put("/reg/from/v3", "z")?;
-    // Write keys outside of the prefix until the other members have released their log.
-    let large = "x".repeat(1 << 20);
-    let mut number = 0;
-    while number < 80 || [leader, one].iter().any(|at| !stage.cluster.member(*at).has_truncated_wal()) {
-        ensure!(number < 2000, "the log is never released");
-        v3.put(&format!("/large/{}", number % 80), &large)?;
-        number += 1;
-    }
+    // These keys are outside of the prefix.
+    write_until_truncated(&stage.cluster, [one, leader])?;
     let read = |member: usize| {
         let mut client = V2Client::new(&[stage.addresses[member]], TIMEOUT);
         let top = client.request_with_retry("GET", "/", &[])?;

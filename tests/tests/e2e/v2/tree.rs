@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, program};
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, etcdctl, http1, until};
+use ::tests::{Cluster, Program, http1, operator, until};
 use anyhow::{Context, ensure};
+
+use crate::support::write_until_truncated;
 
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -111,14 +113,7 @@ fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<
     // This member gets everything as a snapshot, because the others release the log that it needs.
     cluster.member_mut(other).kill()?;
     populate(&[addresses[leader], addresses[one]])?;
-    let client = cluster.member(one).client()?;
-    let large = "x".repeat(1 << 20);
-    let mut number = 0;
-    while number < 80 || [leader, one].iter().any(|at| !cluster.member(*at).has_truncated_wal()) {
-        ensure!(number < 2000, "the log is never released");
-        client.put(&format!("large-{}", number % 80), &large)?;
-        number += 1;
-    }
+    write_until_truncated(&cluster, [one, leader])?;
     let expected = dump_state(addresses[leader])?;
     ensure!(expected.len() > 100_000, "{} bytes of an image", expected.len());
     wait_state(addresses[one], &expected, "writing")?;
@@ -158,16 +153,7 @@ fn restored_snapshot_has_the_tree_and_its_history() -> anyhow::Result<()> {
     V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/afterwards", &[("value", "1")])?;
     cluster.member_mut(0).kill()?;
     cluster.member(0).wipe()?;
-    let (setup, folder) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
-    etcdctl::kvorumctl(&[
-        "snapshot",
-        "restore",
-        &file.to_string_lossy(),
-        &format!("--name={}", setup.name),
-        &format!("--initial-cluster={}", setup.initial_cluster),
-        &format!("--initial-advertise-peer-urls={}", setup.peer_url()),
-        &format!("--data-dir={}", folder.display()),
-    ])?;
+    operator::restore(&cluster, 0, &file, "tests")?;
     cluster.restart(0)?;
     wait_state(address, &expected, "a restore")?;
     let told = V2Client::new(&[address], TIMEOUT).request("POST", "/queue", &[("value", "next")])?;

@@ -8,6 +8,8 @@ use ::tests::cluster::{ClusterConfig, program};
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context, ensure};
 
+use crate::support::write_until_truncated;
+
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -77,14 +79,7 @@ fn permissions_are_equal_on_all_members_after_failures() -> anyhow::Result<()> {
     // This member gets everything as a snapshot, because the others release the log that it needs.
     cluster.member_mut(other).kill()?;
     create_users(cluster.member(one).address())?;
-    let client = cluster.member(one).client()?;
-    let large = "x".repeat(1 << 20);
-    let mut number = 0;
-    while number < 80 || [leader, one].iter().any(|at| !cluster.member(*at).has_truncated_wal()) {
-        ensure!(number < 2000, "the log is never released");
-        client.put(&format!("large-{}", number % 80), &large)?;
-        number += 1;
-    }
+    write_until_truncated(&cluster, [one, leader])?;
     cluster.restart(other)?;
     check_permissions(&cluster, "after a snapshot")?;
     cluster.member(other).wait_logged(&["installed a snapshot"])?;

@@ -1,0 +1,54 @@
+//! Helpers for the tests of several topics.
+
+use std::fs;
+use std::path::Path;
+use std::process::Child;
+use std::time::Duration;
+
+use ::tests::{Cluster, until};
+use anyhow::{Context, ensure};
+
+/// A process that is killed when this is dropped.
+pub(crate) struct KillOnDrop(pub(crate) Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}
+
+/// Transfers leadership until `target` leads. On a busy machine, a transfer can time out, or the old leader is elected
+/// again.
+pub(crate) fn make_leader(cluster: &mut Cluster, target: usize) -> anyhow::Result<()> {
+    let id = cluster.member(target).client()?.id()?;
+    let leads = until(Duration::from_mins(1), || {
+        let leader = cluster.leader()?;
+        if leader != target {
+            drop(cluster.member(leader).client().ok()?.move_leader(id));
+        }
+        (leader == target).then_some(())
+    });
+    leads.with_context(|| format!("member {target} does not become the leader"))
+}
+
+/// Writes large values through the first of these members until all of them have truncated their WAL. Then a member
+/// that lags needs a snapshot.
+pub(crate) fn write_until_truncated(cluster: &Cluster, members: [usize; 2]) -> anyhow::Result<()> {
+    let client =
+        ::tests::Client::with_timeout(cluster.member(members[0]).address(), Duration::from_secs(20))?;
+    let (large, mut number) = ("x".repeat(1 << 20), 0);
+    while number < 80 || members.iter().any(|member| !cluster.member(*member).has_truncated_wal()) {
+        ensure!(number < 2000, "the WAL is never truncated");
+        client.put(&format!("large-{}", number % 80), &large)?;
+        number += 1;
+    }
+    Ok(())
+}
+
+/// The names of all files in a directory, sorted.
+pub(crate) fn file_names(dir: &Path) -> anyhow::Result<Vec<String>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<anyhow::Result<Vec<_>>>()?;
+    names.sort();
+    Ok(names)
+}
