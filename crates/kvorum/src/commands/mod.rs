@@ -42,10 +42,10 @@ use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
 
 /// Replaces this process by the command-line client.
-fn exec_client(world: &Invocation, name: &str) -> ExitCode {
+fn exec_client(invocation: &Invocation, name: &str) -> ExitCode {
     let beside = std::env::current_exe().map(|own| own.with_file_name(name));
     let error = match beside {
-        Ok(path) => std::process::Command::new(path).args(&world.arguments).exec(),
+        Ok(path) => std::process::Command::new(path).args(&invocation.arguments).exec(),
         Err(error) => error,
     };
     write(&mut std::io::stderr(), &format!("kvorum: cannot run {name} from the same directory: {error}\n"));
@@ -53,30 +53,30 @@ fn exec_client(world: &Invocation, name: &str) -> ExitCode {
 }
 
 /// Runs the program to its end.
-pub fn run(mut world: Invocation) -> ExitCode {
-    match world.take_program_name() {
-        Some(name) if CLIENT_NAMES.contains(&name.as_str()) => return exec_client(&world, &name),
-        Some(name) => world.name = name,
+pub fn run(mut invocation: Invocation) -> ExitCode {
+    match invocation.take_program_name() {
+        Some(name) if CLIENT_NAMES.contains(&name.as_str()) => return exec_client(&invocation, &name),
+        Some(name) => invocation.name = name,
         None => {}
     }
     // As in etcd, a subcommand must be exactly the first argument.
-    if world.arguments.first().is_some_and(|word| word == "health") {
-        return health::run(&world.arguments[1..]);
+    if invocation.arguments.first().is_some_and(|word| word == "health") {
+        return health::run(&invocation.arguments[1..]);
     }
-    match world.arguments.first().map(String::as_str) {
+    match invocation.arguments.first().map(String::as_str) {
         Some("config") => {
-            return print_output(&config::run(&world.arguments[1..], &world.environment));
+            return print_output(&config::run(&invocation.arguments[1..], &invocation.environment));
         }
         Some("verify") => {
-            return print_output(&verify::run(&world.arguments[1..], &world.environment));
+            return print_output(&verify::run(&invocation.arguments[1..], &invocation.environment));
         }
         Some("rehearse") => {
-            world.arguments.remove(0);
-            return rehearse::run(world);
+            invocation.arguments.remove(0);
+            return rehearse::run(invocation);
         }
         Some("demo") => {
             let complaint =
-                crate::demo::run(&world.arguments[1..]).err().map(|error| format!("kvorum: {error}\n"));
+                crate::demo::run(&invocation.arguments[1..]).err().map(|error| format!("kvorum: {error}\n"));
             let status = u8::from(complaint.is_some());
             return print_output(&CommandOutput {
                 text: String::new(),
@@ -84,25 +84,25 @@ pub fn run(mut world: Invocation) -> ExitCode {
                 status,
             });
         }
-        Some("version") => return print_stdout(&help::version(&world.name)),
+        Some("version") => return print_stdout(&help::version(&invocation.name)),
         Some("man") => return print_stdout(&help::manual()),
         Some("completion") => return print_stdout(&help::completion()),
-        Some("gateway") => return proxy::run(Command::Gateway, &world),
-        Some("grpc-proxy") => return proxy::run(Command::GrpcProxy, &world),
+        Some("gateway") => return proxy::run(Command::Gateway, &invocation),
+        Some("grpc-proxy") => return proxy::run(Command::GrpcProxy, &invocation),
         _ => {}
     }
-    match parse(world.arguments.iter().cloned(), world.environment.iter().cloned()) {
+    match parse(invocation.arguments.iter().cloned(), invocation.environment.iter().cloned()) {
         Ok(ParsedArgs::Help) => {
             write(&mut std::io::stderr(), &help::usage());
             write(&mut std::io::stdout(), &help::flags());
             ExitCode::SUCCESS
         }
         Ok(ParsedArgs::Version) => {
-            write(&mut std::io::stdout(), &help::version(&world.name));
+            write(&mut std::io::stdout(), &help::version(&invocation.name));
             ExitCode::SUCCESS
         }
         Ok(ParsedArgs::Run(mut settings)) => match settings.read_file() {
-            Ok(()) => run_member(settings, world),
+            Ok(()) => run_member(settings, invocation),
             Err(refused) => {
                 log_to_stderr();
                 log_fatal("failed to verify flags", &refused)
@@ -141,7 +141,7 @@ struct MemberOptions {
     has_summary: bool,
 }
 
-fn run_member(mut settings: Settings, world: Invocation) -> ExitCode {
+fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
     let role = match Role::choose(&mut settings) {
         Ok(role) => role,
         Err(error) => {
@@ -162,7 +162,7 @@ fn run_member(mut settings: Settings, world: Invocation) -> ExitCode {
             return log_fatal("failed to verify flags", error.as_ref());
         }
     };
-    let config = match traces::read_settings(&settings, &world.environment) {
+    let config = match traces::read_settings(&settings, &invocation.environment) {
         Ok(traces) => Config { traces, ..config },
         Err(error) => {
             log_to_stderr();
@@ -173,7 +173,7 @@ fn run_member(mut settings: Settings, world: Invocation) -> ExitCode {
         discovery,
         compact_hash_check: crate::flags::feature_gates::compact_hash_check(&settings, &config.gates),
         has_console: crate::config::bool_flag(&settings, "enable-ui"),
-        has_summary: summary::is_enabled(&world.name, &settings),
+        has_summary: summary::is_enabled(&invocation.name, &settings),
     };
     let init = if options.has_summary { init_terminal_log } else { init_queued_log };
     let log = match init(&config.log) {
@@ -194,16 +194,16 @@ fn run_member(mut settings: Settings, world: Invocation) -> ExitCode {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
     rlimit::raise_to_max();
-    crate::runtime::failpoint::arm(&world.environment);
-    // This runtime accepts connections and waits for signals. Clients are served on lanes.
+    crate::runtime::failpoint::arm(&invocation.environment);
+    // This runtime accepts connections and waits for signals. Clients are served by the workers.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return log_fatal("failed to start", &error),
     };
-    let manager = Manager::from_env(&world.environment);
-    runtime.spawn(reload::reload_on_sighup(world, settings, log));
-    let living = AssertUnwindSafe(|| runtime.block_on(serve(&role, &config, &options, &manager)));
-    let ending = catch_unwind(living).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
+    let manager = Manager::from_env(&invocation.environment);
+    runtime.spawn(reload::reload_on_sighup(invocation, settings, log));
+    let serving = AssertUnwindSafe(|| runtime.block_on(serve(&role, &config, &options, &manager)));
+    let ending = catch_unwind(serving).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
     runtime.shutdown_background();
     match ending {
@@ -283,9 +283,9 @@ async fn serve_member(
         }
         let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
         manager.ready(&format!("serving clients at {}", urls.join(", ")));
-        let pulse = tokio::spawn(ping_watchdog(manager.clone(), Arc::clone(&member)));
+        let ping_interval = tokio::spawn(ping_watchdog(manager.clone(), Arc::clone(&member)));
         let ended = wait_for_end(&member, &mut signals).await;
-        pulse.abort();
+        ping_interval.abort();
         ended
     };
     manager.stopping("transferring leadership and finishing open requests");
@@ -299,7 +299,7 @@ async fn serve_member(
     tokio::select! {
         () = stopping => {}
         signal = wait_for_signal(&mut signals) => {
-            // All acknowledged writes are in the log, and the next start replays them.
+            // All acknowledged writes are in the WAL, and the next start replays them.
             warn!("received a second signal; exiting immediately");
             // As process 1 of a container, it returns from this call.
             let _: ExitCode = exit_by_signal(signal);
@@ -384,8 +384,8 @@ fn log_ready(config: &Config, member: &server::Member) {
 /// Sends watchdog messages as long as the member answers. A missing leader does not matter, because a restart would not
 /// help.
 async fn ping_watchdog(manager: Manager, member: Arc<server::Member>) {
-    let Some(pulse) = manager.ping_interval() else { return };
-    let mut rounds = tokio::time::interval(pulse);
+    let Some(ping_interval) = manager.ping_interval() else { return };
+    let mut rounds = tokio::time::interval(ping_interval);
     loop {
         rounds.tick().await;
         drop(api::Member::health(member.as_ref(), api::Consistency::Serializable).await);

@@ -96,9 +96,9 @@ mod tests {
             ("health", None),
         ] {
             let arguments = vec![first.to_owned(), "--name=a".to_owned()];
-            let mut world = Invocation { name: "kvorum".to_owned(), arguments, environment: Vec::new() };
-            assert_eq!(world.take_program_name().as_deref(), taken);
-            assert_eq!(world.arguments.len(), if taken.is_some() { 1 } else { 2 }, "{first}");
+            let mut invocation = Invocation { name: "kvorum".to_owned(), arguments, environment: Vec::new() };
+            assert_eq!(invocation.take_program_name().as_deref(), taken);
+            assert_eq!(invocation.arguments.len(), if taken.is_some() { 1 } else { 2 }, "{first}");
         }
     }
 }

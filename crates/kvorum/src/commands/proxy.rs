@@ -15,8 +15,8 @@ use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
 
 /// Runs `gateway` or `grpc-proxy` to its end.
-pub(super) fn run(command: Command, world: &Invocation) -> ExitCode {
-    let options = match command.parse(&world.arguments[1..]) {
+pub(super) fn run(command: Command, invocation: &Invocation) -> ExitCode {
+    let options = match command.parse(&invocation.arguments[1..]) {
         Ok(Some(options)) => options,
         Ok(None) => return print_stdout(&command.help()),
         Err(error) => {
@@ -38,7 +38,7 @@ pub(super) fn run(command: Command, world: &Invocation) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return log_fatal("failed to start", &error),
     };
-    let manager = Manager::from_env(&world.environment);
+    let manager = Manager::from_env(&invocation.environment);
     let ending = match command {
         Command::Gateway => runtime.block_on(serve(tcp::start(&options), &manager)),
         Command::GrpcProxy => runtime.block_on(serve(grpc::start(&options), &manager)),
@@ -58,16 +58,16 @@ pub(super) async fn serve(
         signal = wait_for_signal(&mut signals) => return Ok(signal),
     };
     manager.ready("forwarding the requests of clients");
-    let beat = async {
-        while let Some(pulse) = manager.ping_interval() {
+    let pings = async {
+        while let Some(ping_interval) = manager.ping_interval() {
             manager.ping_watchdog();
-            tokio::time::sleep(pulse).await;
+            tokio::time::sleep(ping_interval).await;
         }
         std::future::pending().await
     };
     let signal = tokio::select! {
         signal = wait_for_signal(&mut signals) => signal,
-        never = beat => never,
+        never = pings => never,
     };
     manager.stopping("finishing open requests");
     tokio::select! {

@@ -15,8 +15,8 @@ use crate::flags::{Effect, Flag};
 /// Flags that take effect without a restart.
 const RELOADABLE_FLAGS: [&str; 2] = ["log-level", "debug"];
 
-/// Waits for SIGHUP forever. `world` is the input of the process, and `known` are the current settings.
-pub(crate) async fn reload_on_sighup(world: Invocation, mut known: Settings, log: Log) {
+/// Waits for SIGHUP forever. `invocation` is the input of the process, and `known` are the current settings.
+pub(crate) async fn reload_on_sighup(invocation: Invocation, mut known: Settings, log: Log) {
     let mut hangup = match signal(SignalKind::hangup()) {
         Ok(hangup) => hangup,
         Err(error) => return error!(%error, "cannot handle SIGHUP; the configuration will not be reloaded"),
@@ -26,7 +26,7 @@ pub(crate) async fn reload_on_sighup(world: Invocation, mut known: Settings, log
         if let Err(error) = log.reopen() {
             error!(%error, "cannot reopen the log files");
         }
-        match read_config(&world) {
+        match read_config(&invocation) {
             Ok((settings, config)) => {
                 log.set_level(config.log.level);
                 log_changes(&known, &settings);
@@ -39,9 +39,9 @@ pub(crate) async fn reload_on_sighup(world: Invocation, mut known: Settings, log
     }
 }
 
-fn read_config(world: &Invocation) -> Result<(Settings, Config), String> {
-    let wish = parse(world.arguments.iter().cloned(), world.environment.iter().cloned());
-    let ParsedArgs::Run(mut settings) = wish.map_err(|error| error.to_string())? else {
+fn read_config(invocation: &Invocation) -> Result<(Settings, Config), String> {
+    let parsed = parse(invocation.arguments.iter().cloned(), invocation.environment.iter().cloned());
+    let ParsedArgs::Run(mut settings) = parsed.map_err(|error| error.to_string())? else {
         return Err("the command line does not start a member".to_owned());
     };
     settings.read_file().map_err(|error| error.to_string())?;

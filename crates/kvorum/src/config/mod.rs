@@ -292,7 +292,7 @@ impl Config {
             response_bytes_max: storage::response_max(settings),
         };
         let state = settings.value("initial-cluster-state");
-        let gates = gates(settings);
+        let gates = feature_gates(settings);
         Ok(Self {
             data_dir,
             wal_dir: settings.path("wal-dir"),
@@ -336,14 +336,14 @@ impl Config {
             client_security: Security::for_clients(settings)?,
             peer_security: Security::for_peers(settings)?,
             gateway_limits: gateway_limits(settings),
-            browsers: browsers(settings)?,
+            browsers: cors_config(settings)?,
             lease_checkpoints: lease_checkpoints(settings, &gates)?,
             gates,
             auth_tokens: auth_tokens(settings)?,
             auth_token_ttl: duration_flag(settings, "auth-token-ttl"),
             bcrypt_cost: u64_flag(settings, "bcrypt-cost"),
             force_new_cluster: bool_flag(settings, "force-new-cluster"),
-            log: log(settings)?,
+            log: log_settings(settings)?,
             slow_apply: duration_flag(settings, "warning-apply-duration"),
             traces: None,
             name,
@@ -351,7 +351,7 @@ impl Config {
     }
 }
 
-fn gates(settings: &Settings) -> Gates {
+fn feature_gates(settings: &Settings) -> Gates {
     Gates::read(settings.value("feature-gates")).expect(CHECKED)
 }
 
@@ -425,7 +425,7 @@ fn is_feature_enabled(
     Ok(is_open || set)
 }
 
-fn browsers(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {
+fn cors_config(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {
     let origins = settings.list("cors");
     let is_origin = |word: &&String| {
         let rest = word.strip_prefix("http://").or_else(|| word.strip_prefix("https://"));
@@ -563,7 +563,7 @@ fn millis_flag(settings: &Settings, flag: &str) -> u64 {
     u64::try_from(duration_flag(settings, flag).as_millis()).unwrap_or(u64::MAX)
 }
 
-fn log(settings: &Settings) -> Result<LogSettings, ConfigError> {
+fn log_settings(settings: &Settings) -> Result<LogSettings, ConfigError> {
     let outputs = log_outputs(settings.value("log-outputs"))?;
     let level = settings.value("log-level").parse().unwrap_or_default();
     // The old flag applies only if the new one is not set.

@@ -111,7 +111,7 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// A graceful stop would hand the leadership on, and all acknowledged writes are in the logs.
+    /// A graceful stop would transfer the leadership, and all acknowledged writes are in the WALs.
     fn drop(&mut self) {
         for number in 0..self.members.len() {
             drop(self.stop(number, Signal::KILL));

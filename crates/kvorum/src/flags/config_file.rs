@@ -262,7 +262,7 @@ fn parse_file(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, F
         },
         Ok(Value::Mapping(map)) => Ok(Some(map)),
         Ok(Value::Null) => Ok(None),
-        // The file name does not tell the format.
+        // The file name does not identify the format.
         yaml => match (toml(), yaml) {
             (Ok(Value::Mapping(map)), _) => Ok(Some(map)),
             (_, Ok(_)) => refused("YAML", "it is not a mapping of keys to values".to_owned()),

@@ -165,7 +165,7 @@ fn read_environment(
 }
 
 fn obsolete_flag(name: &str) -> Option<&'static str> {
-    OBSOLETE_FLAGS.into_iter().find(|forgotten| *forgotten == name)
+    OBSOLETE_FLAGS.into_iter().find(|obsolete| *obsolete == name)
 }
 
 fn usage_error(text: String) -> CommandLineError {

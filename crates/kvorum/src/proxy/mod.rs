@@ -74,15 +74,15 @@ pub(crate) struct RunningProxy {
 impl RunningProxy {
     fn new(registry: &Registry, limits: &gateway::Limits) -> io::Result<Self> {
         let count = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
-        let lanes = Workers::start((0..count).map(|number| format!("worker-{number}")))?;
+        let workers = Workers::start((0..count).map(|number| format!("worker-{number}")))?;
         // A client may need a second descriptor, for its connection to a member.
         let connections_max = limits.connections_max.min(rlimit::client_files_max() / 2);
         // A member's windows are made for its queue of uploads, which a proxy does not have.
         let (stream_window_bytes, connection_window_bytes) = (1 << 20, 16 << 20);
         let limits =
             gateway::Limits { connections_max, stream_window_bytes, connection_window_bytes, ..*limits };
-        let server = Server::new(lanes.handles(), registry, limits);
-        Ok(Self { server, _workers: lanes })
+        let server = Server::new(workers.handles(), registry, limits);
+        Ok(Self { server, _workers: workers })
     }
 }
 

@@ -36,8 +36,8 @@ impl ClientPorts {
         registry: &Registry,
         tracer: Option<Tracer>,
     ) -> std::io::Result<Self> {
-        let lanes = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
-        let lanes = Workers::start((0..lanes).map(|number| format!("worker-{number}")))?;
+        let workers = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
+        let workers = Workers::start((0..workers).map(|number| format!("worker-{number}")))?;
         let (limits, is_open) = (limits(config), watch::Sender::new(false));
         let gateway = || {
             Gateway::without_member(
@@ -45,7 +45,7 @@ impl ClientPorts {
                 registry,
                 limits,
                 config.browsers.clone(),
-                lanes.handles(),
+                workers.handles(),
             )
         };
         let clients = gateway().with_tracer(tracer).with_readiness_gate(is_open.subscribe());
@@ -58,7 +58,7 @@ impl ClientPorts {
             listeners: JoinSet::new(),
             is_open,
             stop: watch::Sender::new(false),
-            _workers: lanes,
+            _workers: workers,
         })
     }
 

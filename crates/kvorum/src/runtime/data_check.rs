@@ -5,7 +5,7 @@ use std::path::Path;
 use folder::DataDirError;
 use survey::{Damage, VerifyError};
 
-/// Fails if a member must not start with this data. Changes nothing. Returns whether there is a log.
+/// Fails if a member must not start with this data. Changes nothing. Returns whether there is a WAL.
 pub(crate) fn check_before_start(path: &Path, log: Option<&Path>) -> Result<bool, DataDirError> {
     let found = match survey::verify_before_start(path, log) {
         Ok(found) => found,

@@ -32,14 +32,14 @@ use crate::runtime::{bootstrap_peer, conversion, v3_discovery};
 
 /// The interval at which the remaining TTL of leases is recorded, as in etcd.
 const LEASE_CHECKPOINT_EVERY: Duration = Duration::from_mins(5);
-/// Size of a log segment, in bytes. Truncated segments are reused, so small segments keep the log small.
+/// Size of a WAL segment, in bytes. Truncated segments are reused, so small segments keep the WAL small.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// The database is flushed when a restart would have to replay this many bytes of log.
+/// The database is flushed when a restart would have to replay this many bytes of WAL.
 const REPLAY_BYTES_MAX: u64 = 64 << 20;
 /// From this database size on, in bytes, the live keys are saved in a separate file for faster starts. Less is read
 /// within half a second.
 const INVENTORY_BYTES_MIN: u64 = 1 << 30;
-/// A member that lags by more than this many bytes of log gets a snapshot instead.
+/// A member that lags by more than this many bytes of WAL gets a snapshot instead.
 const WAL_BYTES_KEPT: u64 = 64 << 20;
 /// The interval at which TLS files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -125,62 +125,64 @@ impl RunningMember {
         let tokens = Arc::new(crate::config::tokens::token_provider(config)?);
         let registry = Registry::new();
         // Existing certificate files are read before anything is changed. Others are generated in the data directory.
-        let are_made = config.client_security.uses_auto_tls() || config.peer_security.uses_auto_tls();
-        let early = if are_made { None } else { Some(TlsConfigs::read(config, &registry)?) };
+        let are_generated = config.client_security.uses_auto_tls() || config.peer_security.uses_auto_tls();
+        let early = if are_generated { None } else { Some(TlsConfigs::read(config, &registry)?) };
         // An etcd that still runs here also has the ports, which would be the less helpful error.
-        let draft = conversion::find_etcd_data(config)?;
+        let staging = conversion::find_etcd_data(config)?;
         // The ports are bound first, so that a second start with the same settings fails before it touches the data.
         let Sockets { peers, clients, also_plain, monitors } = Sockets::open(config).await?;
         use_local_address(config);
-        let mut plan = bootstrap_params(config);
+        let mut params = bootstrap_params(config);
         let mut folder = None;
-        if early.is_none() && draft.is_none() {
-            bootstrap::align_own_urls(&mut plan).await;
-            folder = Some(open_data_dir(config, &plan).await?);
+        if early.is_none() && staging.is_none() {
+            bootstrap::align_own_urls(&mut params).await;
+            folder = Some(open_data_dir(config, &params).await?);
         }
-        let keys = match early {
-            Some(keys) => keys,
+        let tls_configs = match early {
+            Some(tls_configs) => tls_configs,
             None => TlsConfigs::read(config, &registry)?,
         };
         let tracer = config.traces.as_ref().map(Tracer::start).transpose()?;
         let mut client_ports = ClientPorts::new(config, has_console, &registry, tracer.clone())?;
-        let clients = ports(clients, keys.clients.as_ref()).into_iter().zip(also_plain);
-        client_ports.accept(clients, ports(monitors, keys.clients.as_ref()));
-        bootstrap::align_own_urls(&mut plan).await;
-        plan.tls.clone_from(&keys.peer_client);
-        let peers = ports(peers, keys.peers.as_ref());
-        let peer_lane = Workers::start(["peers".to_owned()])?;
-        let [peer_runtime] = peer_lane.handles() else { unreachable!("one name, one thread") };
+        let clients = ports(clients, tls_configs.clients.as_ref()).into_iter().zip(also_plain);
+        client_ports.accept(clients, ports(monitors, tls_configs.clients.as_ref()));
+        bootstrap::align_own_urls(&mut params).await;
+        params.tls.clone_from(&tls_configs.peer_client);
+        let peers = ports(peers, tls_configs.peers.as_ref());
+        let peer_worker = Workers::start(["peers".to_owned()])?;
+        let [peer_runtime] = peer_worker.handles() else { unreachable!("one name, one thread") };
         report_feature_gates(&registry, &config.gates);
-        let (is_conversion, (published, pages)) = (draft.is_some(), watch::channel(None));
+        let (is_conversion, (published, pages)) = (staging.is_some(), watch::channel(None));
         let start = async {
-            if let Some(draft) = draft {
-                conversion::run(draft, config, &plan, &published).await?;
+            if let Some(staging) = staging {
+                conversion::run(staging, config, &params, &published).await?;
             }
             let folder = match folder {
                 Some(folder) => folder,
-                None => open_data_dir(config, &plan).await?,
+                None => open_data_dir(config, &params).await?,
             };
             let has_data = folder::has_wal(&config.data_dir);
-            let beginning = if has_data {
+            let initial = if has_data {
                 // As in etcd, the bootstrap flags are used only at the first start.
-                bootstrap::config_from_flags(&plan)
+                bootstrap::config_from_flags(&params)
             } else {
                 tokio::select! {
-                    beginning = bootstrap_with_retry(&mut plan, discovery) => beginning?,
+                    initial = bootstrap_with_retry(&mut params, discovery) => initial?,
                     () = bootstrap_peer::serve_with(&peers, Arc::new(|_| None)) => unreachable!("it never completes"),
                 }
             };
-            let mut settings =
-                server_config(config, beginning, registry.clone(), peer_runtime.clone(), tokens);
-            settings.peer_tls.clone_from(&keys.peer_client);
+            let mut settings = server_config(config, initial, registry.clone(), peer_runtime.clone(), tokens);
+            settings.peer_tls.clone_from(&tls_configs.peer_client);
             let start = move || Member::start(&settings, &folder).map(|member| (member, folder));
             let started = tokio::task::spawn_blocking(start);
             // The other members are asked while the data is opened. Nothing is sent to them before they have answered.
-            let neighbours =
-                if has_data && !is_conversion { bootstrap::reachable_peers(&plan).await } else { Vec::new() };
+            let reachable = if has_data && !is_conversion {
+                bootstrap::reachable_peers(&params).await
+            } else {
+                Vec::new()
+            };
             let (member, folder) = started.await??;
-            check_cluster_id(neighbours, &plan, &member).await?;
+            check_cluster_id(reachable, &params, &member).await?;
             Ok::<_, LaunchError>((member, folder, has_data))
         };
         let started = tokio::select! {
@@ -201,16 +203,16 @@ impl RunningMember {
             }
         }
         if has_data {
-            warn_if_peer_urls_differ(config, &plan, &member).await;
+            warn_if_peer_urls_differ(config, &params, &member).await;
         }
-        let tasks = vec![tokio::spawn(reload_tls(keys))];
+        let tasks = vec![tokio::spawn(reload_tls(tls_configs))];
         Ok(Self {
             member,
             ports: client_ports,
             socket_files: socket_files(config),
             tracer,
             tasks,
-            _peer_worker: peer_lane,
+            _peer_worker: peer_worker,
             _data_dir: folder,
         })
     }
@@ -282,23 +284,23 @@ impl Sockets {
 
 /// Bootstraps or joins a cluster. While the other members still belong to a former cluster, it waits for them.
 async fn bootstrap_with_retry(
-    plan: &mut BootstrapParams,
+    params: &mut BootstrapParams,
     discovery: &Discovery,
 ) -> Result<BootstrapConfig, BootstrapError> {
     if let Some(v3) = &discovery.v3 {
-        v3_discovery::discover_members(plan, v3).await?;
+        v3_discovery::discover_members(params, v3).await?;
     }
     let mut logged = String::new();
     loop {
-        let begun = bootstrap::create_or_join_with_proxy(plan, discovery.proxy.as_deref()).await;
+        let begun = bootstrap::create_or_join_with_proxy(params, discovery.proxy.as_deref()).await;
         if let Err(
             BootstrapError::AlreadyBootstrapped(_)
             | BootstrapError::ClusterRuns { .. }
             | BootstrapError::Differs { .. },
         ) = begun
-            && let Some(beginning) = conversion::join_empty(plan).await
+            && let Some(initial) = conversion::join_empty(params).await
         {
-            return Ok(beginning);
+            return Ok(initial);
         }
         match begun {
             Err(error @ BootstrapError::ClusterRuns { .. }) if error.to_string() == logged => {}
@@ -329,12 +331,12 @@ fn use_local_address(config: &Config) {
 }
 
 /// Locks the data directory, after the checks that can refuse a start without changing a file.
-async fn open_data_dir(config: &Config, plan: &BootstrapParams) -> Result<DataDir, LaunchError> {
+async fn open_data_dir(config: &Config, params: &BootstrapParams) -> Result<DataDir, LaunchError> {
     let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
-    let has_log =
+    let has_wal =
         tokio::task::spawn_blocking(move || check_before_start(&data_dir, wal_dir.as_deref())).await??;
-    if !has_log {
-        bootstrap::check(plan)?;
+    if !has_wal {
+        bootstrap::check(params)?;
     }
     Ok(folder::open_with_wal(&config.data_dir, config.wal_dir.as_deref())?)
 }
@@ -381,8 +383,8 @@ fn bootstrap_params(config: &Config) -> BootstrapParams {
 
 /// Reads all files that the TLS flags name, and discards the result. Nothing is generated.
 pub(crate) fn check_tls_files(config: &Config) -> Result<(), SecurityError> {
-    let are_made = config.client_security.uses_auto_tls() || config.peer_security.uses_auto_tls();
-    if are_made { Ok(()) } else { TlsConfigs::read(config, &Registry::new()).map(drop) }
+    let are_generated = config.client_security.uses_auto_tls() || config.peer_security.uses_auto_tls();
+    if are_generated { Ok(()) } else { TlsConfigs::read(config, &Registry::new()).map(drop) }
 }
 
 /// The TLS configurations that result from the flags.
@@ -414,15 +416,15 @@ impl TlsConfigs {
 }
 
 /// Reloads changed TLS files, and warns once a day about certificates that expire soon.
-async fn reload_tls(keys: TlsConfigs) {
+async fn reload_tls(tls_configs: TlsConfigs) {
     // The certificates were checked at the start.
     let mut inspected = Instant::now();
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
-        let servers = || keys.clients.iter().chain(&keys.peers);
+        let servers = || tls_configs.clients.iter().chain(&tls_configs.peers);
         servers().for_each(|server| server.reload());
-        keys.peer_client.iter().for_each(|client| client.reload());
-        let client = keys.peer_client.iter().filter(|_| keys.peers.is_none());
+        tls_configs.peer_client.iter().for_each(|client| client.reload());
+        let client = tls_configs.peer_client.iter().filter(|_| tls_configs.peers.is_none());
         client.clone().for_each(|client| client.update_expiry_metric());
         if inspected.elapsed() > EXPIRY_CHECK_INTERVAL {
             inspected = Instant::now();
@@ -434,21 +436,21 @@ async fn reload_tls(keys: TlsConfigs) {
 
 fn server_config(
     config: &Config,
-    beginning: BootstrapConfig,
+    initial: BootstrapConfig,
     registry: Registry,
     peers: Handle,
     tokens: Arc<Tokens>,
 ) -> server::Config {
     server::Config {
         name: config.name.clone(),
-        member: beginning.member,
-        cluster: beginning.cluster,
-        beginning: if beginning.joins {
+        member: initial.member,
+        cluster: initial.cluster,
+        beginning: if initial.joins {
             server::InitialClusterState::Join
         } else {
             server::InitialClusterState::Found
         },
-        founders: beginning.members,
+        founders: initial.members,
         force_alone: config.force_new_cluster,
         pre_vote: config.pre_vote,
         strict_reconfiguration: config.strict_reconfiguration,
@@ -486,30 +488,30 @@ fn server_config(
 /// only those count that know this member, or that it knows: the list may be outdated, and another cluster may use the
 /// addresses of members that were removed.
 async fn check_cluster_id(
-    mut neighbours: Vec<ReachablePeer>,
-    plan: &BootstrapParams,
+    mut reachable: Vec<ReachablePeer>,
+    params: &BootstrapParams,
     member: &Member,
 ) -> Result<(), BootstrapError> {
     let known = api::Member::members(member, Consistency::Serializable).await;
     let known = known.map(|reply| reply.body).unwrap_or_default();
-    let own_urls = bootstrap::own_urls(plan);
+    let own_urls = bootstrap::own_urls(params);
     let is_own = |one: &MemberRecord| one.peer_urls.iter().any(|url| own_urls.contains(url));
     if known.iter().any(|one| one.id == member.id() && is_own(one)) {
-        neighbours.retain(|other| {
+        reachable.retain(|other| {
             other.knows_this_member || known.iter().any(|one| one.peer_urls.contains(&other.url))
         });
     }
-    bootstrap::check_cluster_id(&neighbours, member.cluster())
+    bootstrap::check_cluster_id(&reachable, member.cluster())
 }
 
 /// Warns if the data directory and the flags have different peer URLs. The data directory takes precedence.
-async fn warn_if_peer_urls_differ(config: &Config, plan: &BootstrapParams, member: &Member) {
+async fn warn_if_peer_urls_differ(config: &Config, params: &BootstrapParams, member: &Member) {
     if !config.peer_urls_are_given {
         return;
     }
     let Ok(known) = api::Member::members(member, Consistency::Serializable).await else { return };
     let Some(own) = known.body.into_iter().find(|known| known.id == member.id()) else { return };
-    let mut advertised: Vec<String> = plan.peer_urls.iter().map(ToString::to_string).collect();
+    let mut advertised: Vec<String> = params.peer_urls.iter().map(ToString::to_string).collect();
     let mut stored = own.peer_urls;
     advertised.sort_unstable();
     stored.sort_unstable();

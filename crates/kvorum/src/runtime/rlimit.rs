@@ -6,10 +6,11 @@ use tracing::warn;
 /// Below this limit, connections are soon rejected. etcd does not start with less than 150.
 const OPEN_FILES_MIN: u64 = 1024;
 
-/// The files that the member needs for itself: databases, logs, snapshots, and connections to other members.
+/// The files that the member needs for itself: databases, WALs, snapshots, and connections to other members.
 const RESERVED_FILES: u64 = 1000;
 
-/// How many connections the client and metrics ports may have, so that the member can still open its own files. At least half of the limit.
+/// How many connections the client and metrics ports may have, so that the member can still open its own files.
+/// At least half of the limit.
 pub(crate) fn client_files_max() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(limit.saturating_sub(RESERVED_FILES).max(limit / 2)).unwrap_or(usize::MAX)

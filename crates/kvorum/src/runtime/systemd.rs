@@ -140,7 +140,7 @@ mod tests {
             (vec![socket], None),
         ] {
             assert_eq!(
-                manager_with_env(&pairs).ping_interval().map(|pulse| pulse.as_millis()),
+                manager_with_env(&pairs).ping_interval().map(|interval| interval.as_millis()),
                 expect_ms,
                 "{pairs:?}"
             );

@@ -27,39 +27,39 @@ struct Service {
     prefix: String,
 }
 
-/// Completes `plan` with the initial members. Waits for them, and for the service, without a time limit.
+/// Completes `params` with the initial members. Waits for them, and for the service, without a time limit.
 pub(crate) async fn discover_members(
-    plan: &mut BootstrapParams,
+    params: &mut BootstrapParams,
     discovery: &V3Discovery,
 ) -> Result<(), BootstrapError> {
-    if plan.joins {
+    if params.joins {
         return Err(BootstrapError::DiscoveryJoins);
     }
     let service = Service::new(discovery)?;
-    let urls: Vec<String> = plan.peer_urls.iter().map(ToString::to_string).collect();
+    let urls: Vec<String> = params.peer_urls.iter().map(ToString::to_string).collect();
     let own = format!("{}/members/{}", service.prefix, member_id(&urls, &discovery.token));
-    let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", plan.name)).collect();
+    let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", params.name)).collect();
     let size = service.cluster_size().await?;
     service.registered_members(size, &own).await?;
     service
         .call(PutRequest { key: own.clone().into(), value: pairs.join(",").into(), ..PutRequest::default() })
         .await?;
     tracing::info!(key = own, size, "registered with the discovery service; waiting for the other members");
-    let founders = loop {
-        let founders = service.registered_members(size, &own).await?;
-        if founders.len() == size {
-            break founders;
+    let members = loop {
+        let members = service.registered_members(size, &own).await?;
+        if members.len() == size {
+            break members;
         }
         sleep(POLL_INTERVAL).await;
     };
     let values: Vec<_> =
-        founders.iter().map(|founder| String::from_utf8_lossy(founder.value.trim_ascii())).collect();
+        members.iter().map(|member| String::from_utf8_lossy(member.value.trim_ascii())).collect();
     let list = values.join(",");
     if InitialCluster::parse(&list).map_err(DiscoveryError::BadValue)?.names().count() != size {
         return Err(DiscoveryError::DuplicateName.into());
     }
     tracing::info!(cluster = list, "found all needed peers from discovery service");
-    (plan.source, plan.token) = (ClusterSource::List(list), discovery.token.clone());
+    (params.source, params.token) = (ClusterSource::List(list), discovery.token.clone());
     Ok(())
 }
 
@@ -95,13 +95,13 @@ impl Service {
     async fn registered_members(&self, size: usize, own: &str) -> Result<Vec<KeyValue>, DiscoveryError> {
         let (key, range_end) =
             (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into());
-        let mut founders = self.call(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs;
+        let mut members = self.call(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs;
         // As in etcd, other values are ignored.
-        founders.retain(|founder| founder.value.contains(&b'='));
-        founders.sort_by_key(|founder| founder.create_revision);
-        founders.truncate(size);
-        let is_full = founders.len() == size && founders.iter().all(|founder| founder.key != own);
-        if is_full { Err(DiscoveryError::Full) } else { Ok(founders) }
+        members.retain(|member| member.value.contains(&b'='));
+        members.sort_by_key(|member| member.create_revision);
+        members.truncate(size);
+        let is_full = members.len() == size && members.iter().all(|member| member.key != own);
+        if is_full { Err(DiscoveryError::Full) } else { Ok(members) }
     }
 
     /// Repeats a request until the service answers it, or denies it.

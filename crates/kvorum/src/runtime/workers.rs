@@ -2,8 +2,8 @@
 //! connection never moves to another thread.
 //!
 //! A multi-threaded runtime would distribute the work more evenly, but its threads wake each other, and it runs a
-//! connection's writer as soon as the first response is ready. A lane first runs all tasks that are ready, so that the
-//! responses of a batch are sent with one write. For measurements, see docs/decisions/0002-lanes.md.
+//! connection's writer as soon as the first response is ready. A worker first runs all tasks that are ready, so that the
+//! responses of a batch are sent with one write. For measurements, see docs/decisions/0002-worker-threads.md.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// Kubernetes would kill the process.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Blocking work gets a third of the processor time of the lanes, Raft and the log, if they compete. With much less, a
+/// Blocking work gets a third of the processor time of the workers, Raft and the WAL, if they compete. With much less, a
 /// large read would delay the writer whenever it is preempted with the index locked.
 const BLOCKING_NICENESS: i32 = 5;
 
@@ -31,7 +31,7 @@ pub struct Workers {
 impl Workers {
     /// Starts one thread for each name.
     pub fn start(names: impl IntoIterator<Item = String>) -> io::Result<Self> {
-        let mut lanes = Self { handles: Vec::new(), stop: watch::channel(false).0, threads: Vec::new() };
+        let mut workers = Self { handles: Vec::new(), stop: watch::channel(false).0, threads: Vec::new() };
         for name in names {
             // Poll tasks woken by other threads first: they deliver results that the connections' writers wait for.
             let runtime = Builder::new_current_thread()
@@ -39,9 +39,9 @@ impl Workers {
                 .global_queue_interval(1)
                 .on_thread_start(lower_priority)
                 .build()?;
-            let mut stop = lanes.stop.subscribe();
-            lanes.handles.push(runtime.handle().clone());
-            lanes.threads.push(thread::Builder::new().name(name).spawn(move || {
+            let mut stop = workers.stop.subscribe();
+            workers.handles.push(runtime.handle().clone());
+            workers.threads.push(thread::Builder::new().name(name).spawn(move || {
                 // An error means that the sender is gone, which also means stop.
                 runtime.block_on(async {
                     tokio::select! {
@@ -54,7 +54,7 @@ impl Workers {
                 runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             })?);
         }
-        Ok(lanes)
+        Ok(workers)
     }
 
     /// The runtimes of the threads.
@@ -66,7 +66,7 @@ impl Workers {
 /// Keeps a timer in the runtime that expires soon. Registering a timer that expires before all others makes the runtime
 /// wake itself and poll again; without this one, every request with a deadline would do so. Never returns.
 async fn keep_timer_pending() {
-    // Shorter than the deadlines of requests. Waking an idle lane twice a second has no measurable cost.
+    // Shorter than the deadlines of requests. Waking an idle worker twice a second has no measurable cost.
     const PERIOD: Duration = Duration::from_millis(500);
     loop {
         tokio::time::sleep(PERIOD).await;

@@ -178,8 +178,8 @@ fn config_check_reports_errors_and_ignored_flags() {
 
 /// The settings from one variable and a file.
 fn settings_with_variable(name: &str, value: &str, file: &str) -> kvorum::flags::settings::Settings {
-    let wish = kvorum::flags::parse::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
-    let Ok(kvorum::flags::parse::ParsedArgs::Run(mut settings)) = wish else { panic!("{name} is valid") };
+    let parsed = kvorum::flags::parse::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
+    let Ok(kvorum::flags::parse::ParsedArgs::Run(mut settings)) = parsed else { panic!("{name} is valid") };
     settings.apply_file("etcd.yml", file).expect("the file is valid");
     settings
 }

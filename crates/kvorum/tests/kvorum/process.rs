@@ -234,8 +234,8 @@ fn program_named_etcd_prints_etcd_version_format() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let etcd = folder.path().join("etcd");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_kvorum"), &etcd).expect("a link");
-    let told = Command::new(etcd).arg("--version").output().expect("the program starts");
-    let text = String::from_utf8_lossy(&told.stdout).into_owned();
+    let output = Command::new(etcd).arg("--version").output().expect("the program starts");
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let names: Vec<&str> =
         text.lines().filter_map(|line| line.split_once(": ")).map(|(name, _)| name).collect();
     assert_eq!(names, ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch"]);

@@ -130,15 +130,15 @@ impl Cluster {
         }
     }
 
-    /// Checks that the log in `log_dir` is the one that a member of this cluster writes, and not an old copy. With
+    /// Checks that the WAL in `wal_dir` is the one that a member of this cluster writes, and not an old copy. With
     /// `is_source`, that must be the member that gives the snapshot.
-    pub(super) async fn check_wal(&self, log_dir: &Path, is_source: bool, report: &mut Report) {
+    pub(super) async fn check_wal(&self, wal_dir: &Path, is_source: bool, report: &mut Report) {
         /// A member reports an entry as committed shortly before it has written it.
         const ATTEMPTS: u32 = 10;
         const PAUSE: Duration = Duration::from_millis(300);
         let mut reason = String::new();
         for _ in 0..ATTEMPTS {
-            let (cluster, id, last) = match etcdfolder::wal_end(log_dir) {
+            let (cluster, id, last) = match etcdfolder::wal_end(wal_dir) {
                 Ok(end) => end,
                 Err(error) => return report.add(Outcome::Failed, "directory", &error_chain(&error)),
             };
@@ -163,7 +163,7 @@ impl Cluster {
         }
         let text = format!(
             "the running etcd does not use it: the log in {} {reason}. Give the --data-dir and --wal-dir that etcd runs with",
-            log_dir.display()
+            wal_dir.display()
         );
         report.add(Outcome::Failed, "directory", &text);
     }

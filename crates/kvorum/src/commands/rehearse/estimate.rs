@@ -10,7 +10,7 @@ use crate::flags::settings::Settings;
 
 /// 1 Gbit/s, which all members that fetch the result share.
 const NETWORK_BYTES_PER_SECOND: f64 = 125e6;
-/// For reading etcd's log, and for checksums of files.
+/// For reading etcd's WAL, and for checksums of files.
 const READ_BYTES_PER_SECOND: f64 = 500e6;
 /// What etcd keeps by default: five files of 64 MB.
 const USUAL_WAL_BYTES: u64 = 320_000_000;
@@ -21,12 +21,12 @@ const START_TIME: Duration = Duration::from_millis(200);
 
 pub(super) fn downtime_text(
     converted: &RehearsalReport,
-    log_bytes: Option<u64>,
+    wal_bytes: Option<u64>,
     cluster: &Cluster,
     settings: &Settings,
 ) -> String {
     let at = |bytes: u64, speed: f64| Duration::from_secs_f64(bytes as f64 / speed);
-    let log = at(log_bytes.unwrap_or(USUAL_WAL_BYTES), READ_BYTES_PER_SECOND) * 2;
+    let log = at(wal_bytes.unwrap_or(USUAL_WAL_BYTES), READ_BYTES_PER_SECOND) * 2;
     let others = cluster.members.len().saturating_sub(1) as u64;
     // Members on one machine share its cores.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);

@@ -38,7 +38,7 @@ enum Comparison {
     /// With the member's hash.
     Equal(u32),
     Differs(String),
-    /// A compaction was in the way.
+    /// A compaction prevented the comparison.
     Compacted,
     Unavailable(String),
 }
@@ -106,10 +106,10 @@ async fn compare_once(
     cluster: &Cluster,
     scratch: &ScratchDir,
 ) -> Result<(Arc<EtcdSnapshot>, Vec<Comparison>), Error> {
-    let (path, sight) = (scratch.path().join("snapshot.db"), scratch.progress());
+    let (path, cancel) = (scratch.path().join("snapshot.db"), scratch.progress());
     scratch.run_step("fetching a snapshot", fetch_snapshot(&cluster.source.client, &path)).await?;
     let snapshot = Arc::new(
-        scratch.run_blocking_step("hashing the snapshot", move || EtcdSnapshot::open(&path, sight)).await?,
+        scratch.run_blocking_step("hashing the snapshot", move || EtcdSnapshot::open(&path, cancel)).await?,
     );
     let (mut goal, mut clients) = (AppliedState::default(), Vec::new());
     for member in &cluster.members {
@@ -147,9 +147,9 @@ async fn fetch_snapshot(client: &Client, path: &Path) -> Result<(), Error> {
     let file = tokio::fs::File::create(path).await.map_err(unwritable)?;
     let mut file = BufWriter::with_capacity(WRITE_BYTES, file);
     let failed = |fault| call_error("Snapshot", &fault);
-    let mut pieces = client.call_streaming(SnapshotRequest {}, Some(CALL_TIMEOUT)).await.map_err(failed)?;
-    while let Some(piece) = pieces.next().await {
-        file.write_all(&piece.map_err(failed)?.blob).await.map_err(unwritable)?;
+    let mut chunks = client.call_streaming(SnapshotRequest {}, Some(CALL_TIMEOUT)).await.map_err(failed)?;
+    while let Some(chunk) = chunks.next().await {
+        file.write_all(&chunk.map_err(failed)?.blob).await.map_err(unwritable)?;
     }
     file.flush().await.map_err(unwritable)
 }

@@ -13,7 +13,7 @@ use crate::commands::config::{notices, validate};
 use crate::config::Config;
 use crate::flags::settings::Settings;
 
-/// The data directory, and the directory of the log if it is given.
+/// The data directory, and the directory of the WAL if it is given.
 pub(super) fn directories(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
     let wal_dir = settings.path("wal-dir");
     (crate::flags::precedence::data_dir(settings), wal_dir)
@@ -60,7 +60,7 @@ fn check_other_files(config: &Config) -> Result<(), String> {
     crate::config::tokens::token_provider(config).map(drop).map_err(|error| error.to_string())
 }
 
-/// Returns the size of etcd's log in bytes, if its directories are on this machine.
+/// Returns the size of etcd's WAL in bytes, if its directories are on this machine.
 pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Option<u64> {
     let (data_dir, wal_dir) = directories(settings);
     let shown = std::path::absolute(&data_dir).unwrap_or_else(|_| data_dir.clone());
@@ -81,8 +81,8 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
             return None;
         }
     };
-    let log_dir = etcd_wal_dir(settings);
-    let log_bytes = wal_bytes(&log_dir);
+    let etcd_wal = etcd_wal_dir(settings);
+    let wal_bytes = wal_bytes(&etcd_wal);
     let mut add = |check, result: Result<String, restore::ConvertError>| match result {
         Ok(text) => report.add(Outcome::Passed, check, &text),
         Err(error) => report.add(Outcome::Failed, check, &error_chain(&error)),
@@ -98,7 +98,7 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
             add("file system", placement.file_system());
             let user = rustix::process::geteuid().as_raw();
             add("access", placement.check_access().map(|()| format!("user {user} may read and write there")));
-            let needed = format_size(restore::space_needed(database_bytes, log_bytes));
+            let needed = format_size(restore::space_needed(database_bytes, wal_bytes));
             add(
                 "space",
                 placement.check_space().map(|()| format!("the swap needs {needed}, which are free")),
@@ -106,15 +106,15 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
         }
         Err(error) => add("placement", Err(error)),
     }
-    if log_bytes == 0 && log_dir.read_dir().err().is_none_or(|error| error.kind() == ErrorKind::NotFound) {
-        let text = format!("etcd's log is not in {}: give etcd's --wal-dir", log_dir.display());
+    if wal_bytes == 0 && etcd_wal.read_dir().err().is_none_or(|error| error.kind() == ErrorKind::NotFound) {
+        let text = format!("etcd's log is not in {}: give etcd's --wal-dir", etcd_wal.display());
         report.add(Outcome::Failed, "placement", &text);
     }
-    Some(log_bytes)
+    Some(wal_bytes)
 }
 
-fn wal_bytes(log_dir: &Path) -> u64 {
-    let files = fs::read_dir(log_dir).into_iter().flatten().flatten().map(|entry| entry.path());
+fn wal_bytes(wal_dir: &Path) -> u64 {
+    let files = fs::read_dir(wal_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let segments = files.filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
     segments.filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
 }

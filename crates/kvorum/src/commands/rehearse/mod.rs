@@ -1,8 +1,8 @@
 //! `kvorum rehearse`: finds out beside a running etcd whether it can be swapped, and how long its clients would wait.
 //!
 //! INVARIANT: etcd gets only `Status`, `MemberList`, `Snapshot`, `HashKV` and `/version`, none of which enters its log,
-//! and `Authenticate` if a user is given. Of its files, only the newest of the log is read.
-//! INVARIANT: nothing is written outside the scratch folder, and that is left only with a verified copy in it.
+//! and `Authenticate` if a user is given. Of its files, only the newest of the WAL is read.
+//! INVARIANT: nothing is written outside the scratch directory, and that is left only with a verified copy in it.
 
 mod cluster;
 mod connect;
@@ -32,9 +32,9 @@ use crate::commands::process::{Invocation, exit_by_signal, print_stdout, write};
 use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
 use crate::flags::settings::Settings;
 
-/// Runs the subcommand. `world` has the arguments after `rehearse`.
-pub(super) fn run(mut world: Invocation) -> ExitCode {
-    let options = match Options::extract(&mut world.arguments, &world.environment) {
+/// Runs the subcommand. `invocation` has the arguments after `rehearse`.
+pub(super) fn run(mut invocation: Invocation) -> ExitCode {
+    let options = match Options::extract(&mut invocation.arguments, &invocation.environment) {
         Ok(options) => options,
         Err(error) => {
             write(&mut io::stderr(), &format!("kvorum: {error}\n{}", options::usage()));
@@ -42,9 +42,9 @@ pub(super) fn run(mut world: Invocation) -> ExitCode {
         }
     };
     // etcd's whole command line can be pasted.
-    world.take_program_name();
+    invocation.take_program_name();
     let mut report = Report::default();
-    let settings = match parse(world.arguments.iter().cloned(), world.environment.iter().cloned()) {
+    let settings = match parse(invocation.arguments.iter().cloned(), invocation.environment.iter().cloned()) {
         Ok(ParsedArgs::Help | ParsedArgs::Version) => return print_stdout(&options::usage()),
         Ok(ParsedArgs::Run(mut settings)) => {
             settings.read_file().map(|()| settings).map_err(|error| error.to_string())
@@ -59,10 +59,10 @@ pub(super) fn run(mut world: Invocation) -> ExitCode {
             return report.finish(None);
         }
     };
-    crate::runtime::failpoint::arm(&world.environment);
+    crate::runtime::failpoint::arm(&invocation.environment);
     crate::runtime::rlimit::raise_to_max();
     let mut rehearsal = Rehearsal { options, settings, report, scratch: None };
-    let ending = rehearsal.run_until_signal(&world.environment);
+    let ending = rehearsal.run_until_signal(&invocation.environment);
     let Rehearsal { mut report, scratch, .. } = rehearsal;
     match (ending, scratch) {
         (Ok(RehearsalResult::Verified(text)), Some(scratch)) => {
@@ -101,7 +101,7 @@ struct Rehearsal {
 }
 
 impl Rehearsal {
-    /// When this returns, no thread writes to the scratch folder any more.
+    /// When this returns, no thread writes to the scratch directory any more.
     fn run_until_signal(&mut self, environment: &[(String, String)]) -> Result<RehearsalResult, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let ending = runtime.block_on(async {
@@ -127,14 +127,14 @@ impl Rehearsal {
     async fn run(&mut self, environment: &[(String, String)]) -> Result<RehearsalResult, Error> {
         let Self { options, settings, report, scratch } = self;
         let config = host::check_flags(settings, environment, report);
-        let log_bytes = host::check_directories(settings, report);
+        let wal_bytes = host::check_directories(settings, report);
         let cluster = Cluster::connect(options, settings).await?;
         cluster.check(settings, report);
-        if log_bytes.is_some_and(|bytes| bytes > 0) {
+        if wal_bytes.is_some_and(|bytes| bytes > 0) {
             cluster.check_wal(&host::etcd_wal_dir(settings), options.endpoint.is_none(), report).await;
         }
         let scratch = &*scratch.insert(ScratchDir::create(options, settings, cluster.database_bytes())?);
-        if let Some(config) = config.filter(|_| log_bytes.is_some()) {
+        if let Some(config) = config.filter(|_| wal_bytes.is_some()) {
             cluster.check_peers(&config, scratch.path(), report).await;
         }
         let (snapshot, source_hash) = hashes::compare(&cluster, scratch, report).await?;
@@ -166,7 +166,7 @@ impl Rehearsal {
             let text = "it is in memory, so the estimate leaves out the time of the disk";
             report.add(Outcome::Warning, "scratch", text);
         }
-        let pause = estimate::downtime_text(&converted, log_bytes, &cluster, settings);
+        let pause = estimate::downtime_text(&converted, wal_bytes, &cluster, settings);
         Ok(RehearsalResult::Verified(format!("{pause}\n{}", trial.instructions(&cluster))))
     }
 }

@@ -14,7 +14,7 @@ const FROM_VARIABLES: [&str; 5] = ["cacert", "cert", "key", "user", "password"];
 
 #[derive(Debug)]
 pub(super) struct Options {
-    /// The directory in which the scratch folder is created.
+    /// The directory in which the scratch directory is created.
     pub(super) scratch_dir: Option<PathBuf>,
     pub(super) endpoint: Option<Endpoint>,
     pub(super) cacert: Option<PathBuf>,

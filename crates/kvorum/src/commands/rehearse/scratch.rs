@@ -1,4 +1,4 @@
-//! The private folder for the snapshot and the copy, and the limit on the space that they take.
+//! The private directory for the snapshot and the copy, and the limit on the space that they take.
 //!
 //! Mounts and containers hide which directories share a disk, so every disk is treated as etcd's.
 //!
@@ -18,14 +18,14 @@ use super::options::Options;
 use super::report::{format_size, print_progress};
 use crate::flags::settings::Settings;
 
-/// etcd may need this much for new log files, in bytes. It also keeps the size of its database, to grow or to receive one.
+/// etcd may need this much for new WAL files, in bytes. It also keeps the size of its database, to grow or to receive one.
 const WAL_RESERVE_BYTES: u64 = 256 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The types of tmpfs and ramfs in `statfs`.
 const MEMORY_FS_TYPES: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// The folder is removed when this is dropped.
+/// The directory is removed when this is dropped.
 pub(super) struct ScratchDir {
     dir: TempDir,
     reserve_bytes: u64,
@@ -64,7 +64,7 @@ impl ScratchDir {
         self.dir.path()
     }
 
-    /// Cancels the work on files in the folder.
+    /// Cancels the work on files in the directory.
     pub(super) fn progress(&self) -> Progress {
         self.progress.clone()
     }
@@ -77,7 +77,7 @@ impl ScratchDir {
         drop(self.dir.keep());
     }
 
-    /// Runs a step and shows its progress, as long as the disk has room.
+    /// Runs a step and shows its progress, as long as the disk has free space.
     pub(super) async fn run_step<T>(
         &self,
         what: &str,
@@ -128,7 +128,7 @@ fn is_in_memory(path: &Path) -> bool {
 /// A file system in memory may be larger than the memory that is left.
 fn free_bytes(path: &Path) -> std::io::Result<u64> {
     let disk = rustix::fs::statvfs(path)?;
-    // Some file systems do not tell their size.
+    // Some file systems do not report their size.
     let free = if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) };
     Ok(is_in_memory(path).then(available_memory).flatten().map_or(free, |memory| memory.min(free)))
 }

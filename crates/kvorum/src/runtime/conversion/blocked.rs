@@ -1,4 +1,4 @@
-//! Tells the operator why no etcd data can be chosen.
+//! Logs why no etcd data can be chosen.
 
 use etcdfolder::Digest;
 use tracing::warn;

@@ -1,4 +1,4 @@
-//! What a member with etcd's data tells the others. `D` is the digest of a state.
+//! The claim of a member with etcd's data: the state that it publishes to the others. `D` is the digest of a state.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +81,7 @@ pub(super) struct AcceptedResult {
     pub(super) source: LogRange,
 }
 
-/// What must be durable before it is told.
+/// What must be durable before it is published.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AcceptorState {
     /// The member accepts no result of a lower ballot.

@@ -14,27 +14,27 @@ use super::peers::{PEER_TIMEOUT, POLL_INTERVAL, Peer, PeerPoller};
 
 /// What the answers of the peers mean for such a member.
 pub(super) enum JoinDecision {
-    /// None of them runs on converted data, or it did not tell its members.
+    /// None of them runs on converted data, or it did not report its members.
     NotYet,
     Awaited(BootstrapConfig, ConversionMark),
     /// The member at this URL runs on converted data, and does not await this one.
     Refused(String),
 }
 
-/// `own` is the id in this member's etcd log, if that is intact. Otherwise its peer URLs identify it.
+/// `own` is the id in this member's etcd WAL, if that is intact. Otherwise its peer URLs identify it.
 pub(super) async fn decide_join(
     peers: &[Peer],
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     own: Option<MemberId>,
 ) -> JoinDecision {
     let converted = || peers.iter().filter_map(|peer| Some((peer, peer.report.converted?)));
     let Some((peer, index)) = converted().next() else { return JoinDecision::NotYet };
-    let Ok(census) = transport::get_members(&peer.url, plan.tls.as_deref(), PEER_TIMEOUT).await else {
+    let Ok(census) = transport::get_members(&peer.url, params.tls.as_deref(), PEER_TIMEOUT).await else {
         return JoinDecision::NotYet;
     };
     let member = match own {
         Some(own) => census.members.iter().any(|member| member.id == own).then_some(own),
-        None => bootstrap::own_id(plan, &census.members).await,
+        None => bootstrap::own_id(params, &census.members).await,
     };
     let Some(member) = member else { return JoinDecision::Refused(peer.url.clone()) };
     // Version 0.2 does not record who has started. etcd's intact data shows that this member has not.
@@ -52,15 +52,15 @@ pub(super) async fn decide_join(
 
 /// For a member with an empty directory that cannot bootstrap or join. Waits while its peers convert etcd's data. `None` if
 /// they do not, or do not await it.
-pub(crate) async fn join_empty(plan: &BootstrapParams) -> Option<BootstrapConfig> {
-    let peers = PeerPoller::start(bootstrap::other_peer_urls(plan).await, plan.tls.as_ref()).await;
+pub(crate) async fn join_empty(params: &BootstrapParams) -> Option<BootstrapConfig> {
+    let peers = PeerPoller::start(bootstrap::other_peer_urls(params).await, params.tls.as_ref()).await;
     let mut logged: Option<Instant> = None;
     loop {
         let answering = peers.reachable_peers().ok()?;
-        match decide_join(&answering, plan, None).await {
-            JoinDecision::Awaited(beginning, _) => {
+        match decide_join(&answering, params, None).await {
+            JoinDecision::Awaited(initial, _) => {
                 info!("the other members have converted etcd's data; this one gets it from there");
-                return Some(beginning);
+                return Some(initial);
             }
             JoinDecision::Refused(_) => return None,
             JoinDecision::NotYet => {}

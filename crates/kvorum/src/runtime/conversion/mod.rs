@@ -90,15 +90,18 @@ pub(crate) fn find_etcd_data(config: &Config) -> Result<Option<StagingDir>, Data
 /// Makes the data directory ours. Waits for the other members without a time limit. They must be able to read
 /// `published`, by [`routes`].
 pub(crate) async fn run(
-    draft: StagingDir,
+    staging: StagingDir,
     config: &Config,
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     published: &watch::Sender<Option<PublishedState>>,
 ) -> Result<(), DataDirError> {
-    let draft = Arc::new(draft);
-    let kept: Vec<String> = draft.kept_files().iter().map(|path| path.display().to_string()).collect();
+    let staging = Arc::new(staging);
+    let kept: Vec<String> = staging.kept_files().iter().map(|path| path.display().to_string()).collect();
     let kept = kept.join(" ");
-    match convert(&draft, config, plan, published).await.map_err(|error| conversion_error(config, &error))? {
+    match convert(&staging, config, params, published)
+        .await
+        .map_err(|error| conversion_error(config, &error))?
+    {
         LocalDataStatus::Served => warn!(
             kept,
             "etcd's files are kept unchanged; delete them with `rm -r` when the cluster works. Going back to them \
@@ -120,18 +123,18 @@ pub(crate) async fn run(
 }
 
 async fn convert(
-    draft: &Arc<StagingDir>,
+    staging: &Arc<StagingDir>,
     config: &Config,
-    plan: &BootstrapParams,
+    params: &BootstrapParams,
     published: &watch::Sender<Option<PublishedState>>,
 ) -> Result<LocalDataStatus, Error> {
     let mut urls = Vec::new();
     let intact = async {
-        let conversion = run_blocking(draft, |draft| Ok(Conversion::read(Arc::clone(draft))?)).await?;
+        let conversion = run_blocking(staging, |staging| Ok(Conversion::read(Arc::clone(staging))?)).await?;
         let summary = conversion.summary();
         let others = summary.members.iter().filter(|other| other.id != summary.member);
         urls.extend(others.flat_map(|other| other.peer_urls.clone()));
-        Participant::run(draft, conversion, (config, plan), published).await
+        Participant::run(staging, conversion, (config, params), published).await
     };
     let error = match intact.await {
         Ok(own_data) => return Ok(own_data),
@@ -139,14 +142,14 @@ async fn convert(
     };
     // An accepted result must survive: it may be the chosen one.
     if published.send_replace(None).is_some_and(|published| published.offer.is_none()) {
-        run_blocking(draft, |draft| Ok(draft.clear()?)).await?;
+        run_blocking(staging, |staging| Ok(staging.clear()?)).await?;
     }
     let error = match error {
         Error::Convert(error) if error.is_damage() => error,
         error => return Err(error),
     };
     if urls.is_empty() {
-        urls = bootstrap::other_peer_urls(plan).await;
+        urls = bootstrap::other_peer_urls(params).await;
     }
     if urls.is_empty() || config.force_new_cluster {
         return Err(if matches!(error, ConvertError::NotAMember) {
@@ -155,7 +158,7 @@ async fn convert(
             Error::Unusable(error)
         });
     }
-    let (peers, mut logged) = (PeerPoller::start(urls, plan.tls.as_ref()).await, None::<Instant>);
+    let (peers, mut logged) = (PeerPoller::start(urls, params.tls.as_ref()).await, None::<Instant>);
     loop {
         let answering = peers.reachable_peers().map_err(Error::Etcd)?;
         if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
@@ -165,9 +168,9 @@ async fn convert(
                 "this member's etcd data cannot be used; waiting for a majority of the others to convert theirs"
             );
         }
-        match decide_join(&answering, plan, None).await {
-            JoinDecision::Awaited(beginning, mark) => {
-                return start_empty(draft, beginning, mark).await.map(|()| LocalDataStatus::Unconfirmed);
+        match decide_join(&answering, params, None).await {
+            JoinDecision::Awaited(initial, mark) => {
+                return start_empty(staging, initial, mark).await.map(|()| LocalDataStatus::Unconfirmed);
             }
             JoinDecision::Refused(url) => return Err(Error::NotAwaited(url)),
             JoinDecision::NotYet => tokio::time::sleep(POLL_INTERVAL).await,
@@ -177,30 +180,30 @@ async fn convert(
 
 /// Replaces etcd's data by an empty member of the running cluster.
 async fn start_empty(
-    draft: &Arc<StagingDir>,
-    beginning: BootstrapConfig,
+    staging: &Arc<StagingDir>,
+    initial: BootstrapConfig,
     mark: ConversionMark,
 ) -> Result<(), Error> {
     info!("the other members have converted etcd's data; this one gets it from there");
-    run_blocking(draft, move |draft| {
-        draft.complete_empty((beginning.cluster, beginning.member), &beginning.members, Some(&mark))?;
-        Ok(draft.activate()?)
+    run_blocking(staging, move |staging| {
+        staging.complete_empty((initial.cluster, initial.member), &initial.members, Some(&mark))?;
+        Ok(staging.activate()?)
     })
     .await
 }
 
-/// Runs blocking work on the draft, and logs its progress.
+/// Runs blocking work on the staging directory, and logs its progress.
 async fn run_blocking<T: Send + 'static>(
-    draft: &Arc<StagingDir>,
+    staging: &Arc<StagingDir>,
     job: impl FnOnce(&Arc<StagingDir>) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let shared = Arc::clone(draft);
+    let shared = Arc::clone(staging);
     let mut task = spawn_blocking(move || job(&shared));
     loop {
         if let Ok(done) = tokio::time::timeout(LOG_INTERVAL, &mut task).await {
             return done.map_err(|error| Error::Other(error.into()))?;
         }
-        let (database, written) = draft.progress();
+        let (database, written) = staging.progress();
         info!({ "etcd-database-bytes" } = database, { "written-bytes" } = written, "converting etcd's data");
     }
 }

@@ -35,9 +35,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// See the module documentation.
 pub(super) struct Participant<'a> {
-    draft: &'a Arc<StagingDir>,
+    staging: &'a Arc<StagingDir>,
     conversion: Arc<Conversion>,
-    plan: &'a BootstrapParams,
+    params: &'a BootstrapParams,
     published: &'a watch::Sender<Option<PublishedState>>,
     claim: MemberState<Digest>,
     offer: Option<ConvertedFiles>,
@@ -49,9 +49,9 @@ pub(super) struct Participant<'a> {
 impl<'a> Participant<'a> {
     /// Returns when the data directory is Kvorum's.
     pub(super) async fn run(
-        draft: &'a Arc<StagingDir>,
+        staging: &'a Arc<StagingDir>,
         conversion: Conversion,
-        (config, plan): (&Config, &'a BootstrapParams),
+        (config, params): (&Config, &'a BootstrapParams),
         published: &'a watch::Sender<Option<PublishedState>>,
     ) -> Result<LocalDataStatus, Error> {
         let conversion = Arc::new(conversion);
@@ -60,7 +60,8 @@ impl<'a> Participant<'a> {
             { "cluster-id" } = %summary.cluster, { "local-member-id" } = %summary.member, last = summary.last.index.0,
             "found etcd's data directory"
         );
-        let saved = draft.ballots()?.map(|bytes| serde_json::from_slice::<AcceptorState>(&bytes)).transpose();
+        let saved =
+            staging.ballots()?.map(|bytes| serde_json::from_slice::<AcceptorState>(&bytes)).transpose();
         let ballots = saved.map_err(Error::Ballots)?.unwrap_or_default();
         let claim = MemberState {
             member: summary.member.0,
@@ -70,7 +71,8 @@ impl<'a> Participant<'a> {
         };
         let vote_file = config.data_dir.join("conversion-vote");
         let own_data = LocalDataStatus::Unconfirmed;
-        let mut this = Self { draft, conversion, plan, published, claim, offer: None, own_data, vote_file };
+        let mut this =
+            Self { staging, conversion, params, published, claim, offer: None, own_data, vote_file };
         if let Some(accepted) = this.claim.ballots.accepted.clone() {
             this.offer = Some(this.make_offer(accepted).await?);
         }
@@ -101,8 +103,11 @@ impl<'a> Participant<'a> {
 
     async fn poll_peers(&self) -> PeerPoller {
         let others = self.conversion.summary().members.iter().filter(|other| other.id.0 != self.claim.member);
-        PeerPoller::start(others.flat_map(|other| other.peer_urls.clone()).collect(), self.plan.tls.as_ref())
-            .await
+        PeerPoller::start(
+            others.flat_map(|other| other.peer_urls.clone()).collect(),
+            self.params.tls.as_ref(),
+        )
+        .await
     }
 
     async fn run_paxos(&mut self) -> Result<(), Error> {
@@ -191,15 +196,15 @@ impl<'a> Participant<'a> {
         if own_result.is_some() && answering.iter().any(|peer| peer.report.id == own_result) {
             return self.activate().await.map(|()| true);
         }
-        match decide_join(answering, self.plan, Some(MemberId(self.claim.member))).await {
+        match decide_join(answering, self.params, Some(MemberId(self.claim.member))).await {
             JoinDecision::NotYet => Ok(false),
             JoinDecision::Refused(url) => Err(Error::NotAwaited(url)),
             JoinDecision::Awaited(_, mark) if mark.index.0 < self.claim.log.committed.index => {
                 Err(Error::Ahead { converted: mark.index.0, committed: self.claim.log.committed.index })
             }
-            JoinDecision::Awaited(beginning, mark) => {
+            JoinDecision::Awaited(initial, mark) => {
                 self.discard().await?;
-                start_empty(self.draft, beginning, mark).await.map(|()| true)
+                start_empty(self.staging, initial, mark).await.map(|()| true)
             }
         }
     }
@@ -252,18 +257,19 @@ impl<'a> Participant<'a> {
     async fn fetch(&mut self, peer: &Peer, accepted: AcceptedResult) -> Result<(), Error> {
         info!(from = peer.url, "fetching the converted data");
         self.discard().await?;
-        let (url, tls) = (peer.url.clone(), self.plan.tls.clone());
+        let (url, tls) = (peer.url.clone(), self.params.tls.clone());
         let source = FetchSource { url, cluster: peer.cluster, tls, runtime: Handle::current() };
         let (wanted, owner) = (accepted.clone(), self.conversion.owner());
-        let fetched = run_blocking(self.draft, move |draft| match source.fetch(&wanted, &draft.begin()?) {
-            Ok(manifest) => {
-                let id = snapshot_id(&wanted);
-                draft.complete(owner, Position { index: id.index, term: id.term })?;
-                Ok(Ok(ConvertedFiles { id: wanted.id, folder: draft.database()?, manifest }))
-            }
-            Err(FetchError::Peer(reason)) => Ok(Err(reason)),
-            Err(FetchError::Disk(error)) => Err(Error::Other(error.into())),
-        });
+        let fetched =
+            run_blocking(self.staging, move |staging| match source.fetch(&wanted, &staging.begin()?) {
+                Ok(manifest) => {
+                    let id = snapshot_id(&wanted);
+                    staging.complete(owner, Position { index: id.index, term: id.term })?;
+                    Ok(Ok(ConvertedFiles { id: wanted.id, folder: staging.database()?, manifest }))
+                }
+                Err(FetchError::Peer(reason)) => Ok(Err(reason)),
+                Err(FetchError::Disk(error)) => Err(Error::Other(error.into())),
+            });
         match fetched.await? {
             Ok(offer) => {
                 self.offer = Some(offer);
@@ -279,8 +285,8 @@ impl<'a> Participant<'a> {
 
     async fn make_offer(&self, accepted: AcceptedResult) -> Result<ConvertedFiles, Error> {
         let cluster = self.conversion.summary().cluster;
-        run_blocking(self.draft, move |draft| {
-            let folder = draft.database()?;
+        run_blocking(self.staging, move |staging| {
+            let folder = staging.database()?;
             let manifest = Manifest::from_dir(&folder, cluster, snapshot_id(&accepted));
             let manifest = manifest.map_err(|error| Error::Other(error.into()))?.encode();
             Ok(ConvertedFiles { id: accepted.id, folder, manifest })
@@ -304,14 +310,14 @@ impl<'a> Participant<'a> {
 
     async fn save_ballots(&mut self, ballots: AcceptorState) -> Result<(), Error> {
         let bytes = serde_json::to_vec(&ballots).expect("numbers only");
-        run_blocking(self.draft, move |draft| Ok(draft.save_ballots(&bytes)?)).await?;
+        run_blocking(self.staging, move |staging| Ok(staging.save_ballots(&bytes)?)).await?;
         self.claim.ballots = ballots;
         self.publish();
         Ok(())
     }
 
     async fn activate(&self) -> Result<(), Error> {
-        run_blocking(self.draft, |draft| Ok(draft.activate()?)).await
+        run_blocking(self.staging, |staging| Ok(staging.activate()?)).await
     }
 
     fn publish(&self) {
@@ -329,6 +335,6 @@ impl<'a> Participant<'a> {
         job: impl FnOnce(&Conversion) -> Result<T, restore::ConvertError> + Send + 'static,
     ) -> Result<T, Error> {
         let conversion = Arc::clone(&self.conversion);
-        run_blocking(self.draft, move |_| Ok(job(&conversion)?)).await
+        run_blocking(self.staging, move |_| Ok(job(&conversion)?)).await
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct ConvertedFiles {
     pub(super) manifest: Bytes,
 }
 
-/// All that the peer port tells.
+/// Everything that the peer port serves.
 #[derive(Clone)]
 pub(crate) struct PublishedState {
     pub(super) cluster: ClusterId,

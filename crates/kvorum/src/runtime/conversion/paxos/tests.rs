@@ -52,7 +52,7 @@ impl Member {
     }
 }
 
-/// Lets all members see each other and take steps. Returns whose data is chosen, or the obstacle.
+/// Lets all members see each other and take steps. Returns whose data is chosen, or why none can be.
 fn run_to_decision(members: &mut [Member]) -> Result<u64, BlockReason> {
     let mut last = Step::Wait;
     for number in 0..200 {
