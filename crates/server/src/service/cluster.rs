@@ -1,4 +1,4 @@
-//! Membership changes and leadership transfers that clients request.
+//! The member list, and the membership changes and leadership transfers that clients request.
 //!
 //! A change is first checked here, on everything that was committed when it was requested, so that a mistake costs no
 //! log entry. It is checked again when it is applied, and that result is final.
@@ -19,6 +19,16 @@ use crate::service::read::is_connected;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Member {
+    /// Lists the members of the cluster.
+    pub(crate) async fn list_members(
+        &self,
+        consistency: Consistency,
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.catch_up(consistency).await?;
+        // The header of the Cluster service carries no revision.
+        Ok(self.reply(Revision::default(), self.node.state.load().members.list()))
+    }
+
     /// Adds a member with a new id.
     pub(crate) async fn add_member(
         &self,

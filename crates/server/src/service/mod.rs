@@ -2,7 +2,6 @@
 
 pub(crate) mod admit;
 pub(crate) mod auth;
-pub(crate) mod authorized;
 pub(crate) mod cluster;
 pub(crate) mod downgrade;
 pub(crate) mod error;

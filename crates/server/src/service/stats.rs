@@ -1,8 +1,11 @@
-//! The statistics for `/v2/stats` and `/debug/vars`.
+//! The status and the health of the member, and its statistics for `/v2/stats` and `/debug/vars`.
 
 use std::time::Duration;
 
-use api::{KeyspaceStats, PeerStats, Progress, ProgressState, RaftRole, RaftStats, Stats};
+use api::{
+    ApiError, Consistency, KeyspaceStats, PeerStats, Progress, ProgressState, RaftRole, RaftStats, Reply,
+    Stats, Status,
+};
 use consensus::{PeerState, Role};
 use types::v2::Timestamp;
 use types::{Index, MemberId};
@@ -10,6 +13,47 @@ use types::{Index, MemberId};
 use crate::member::Member;
 
 impl Member {
+    /// See [`api::Member::status`].
+    pub(crate) fn collect_status(&self) -> Reply<Status> {
+        let shared = &self.node.shared;
+        let leader = shared.leader();
+        let mut errors = Vec::new();
+        if leader == MemberId(0) {
+            errors.push(ApiError::NoLeader.text().to_owned());
+        }
+        let replicated = self.node.state.load_full();
+        errors.extend(replicated.alarms.list().iter().map(ToString::to_string));
+        let body = Status {
+            db_bytes_in_use: replicated.store.counted_bytes_in_use(),
+            db_bytes: replicated.store.counted_bytes(),
+            leader,
+            raft_index: shared.commit(),
+            raft_term: shared.term(),
+            raft_applied_index: shared.applied(),
+            errors,
+            learner: replicated.members.is_learner(self.id),
+            db_bytes_quota: self.node.write_space.quota_bytes().unwrap_or(0),
+        };
+        self.reply(self.revision(), body)
+    }
+
+    /// See [`api::Member::health`].
+    pub(crate) async fn check_health(&self, consistency: Consistency) -> Result<(), String> {
+        if consistency == Consistency::Linearizable && self.node.shared.leader() == MemberId(0) {
+            return Err("RAFT NO LEADER".to_owned());
+        }
+        // A restart, which follows a failed liveness probe, does not help a member with the CORRUPT alarm.
+        let ready = match consistency {
+            Consistency::Serializable => self.catch_up(consistency).await,
+            Consistency::Linearizable => self.linearize(consistency).await,
+        };
+        ready.map_err(|error| format!("RANGE ERROR:{error}"))?;
+        if consistency == Consistency::Linearizable && !self.has_joined() {
+            return Err("kvorum: this member does not serve clients yet".to_owned());
+        }
+        Ok(())
+    }
+
     /// See [`api::Member::stats`].
     pub(crate) fn v2_stats(&self) -> Stats {
         let (shared, counts) = (&self.node.shared, &self.node.shared.v2_stats);

@@ -1,18 +1,87 @@
-//! Reads of the v2 keyspace. A large listing waits for its memory and a thread, like a range.
+//! Requests for the v2 keyspace. A large listing waits for its memory and a thread, like a range.
+
+use std::sync::Arc;
 
 use admission::Queue;
-use api::ApiError;
+use api::{ApiError, Consistency, V2Reply, V2Ttl, V2Watcher};
+use command::{Command, Effect};
 use mvcc::ReadError;
-use types::v2::{Event, Get, Timestamp, V2Error};
+use types::v2::{Event, Expiry, Get, Timestamp, V2Error, Watch, Write};
 
 use crate::member::Member;
+use crate::metrics::operations;
 use crate::service::admit::{INLINE_BYTES_MAX, read_blocking, try_reserve};
+use crate::service::error::{effect_or_error, unexpected_outcome};
 use crate::service::read_cost::ReadCost;
 use crate::state::replicated::ReplicatedState;
 
 impl Member {
+    /// Answers a v2 read, from v3 keys if the bridge is enabled.
+    pub(crate) async fn get_v2(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
+        if self.node.v2_bridge.layout().is_some() {
+            return self.bridged_get(get, consistency).await;
+        }
+        self.linearize(consistency).await?;
+        let result = self.v2_read(&get).await?.map(Arc::new);
+        self.node.shared.v2_stats.count_read(result.is_ok());
+        self.metrics.operations.count_v2_read(get.recursive, result.is_ok());
+        Ok(self.v2_reply(result))
+    }
+
+    /// Executes a v2 write, on v3 keys if the bridge is enabled.
+    pub(crate) async fn change_v2(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
+        let now = self.now();
+        let expires = match ttl {
+            V2Ttl::Never => Expiry::Never,
+            V2Ttl::Seconds(seconds) => Expiry::after(now, seconds),
+        };
+        match &mut write {
+            Write::Set { expiry, .. }
+            | Write::Create { expiry, .. }
+            | Write::Update { expiry, .. }
+            | Write::CompareAndSwap { expiry, .. } => *expiry = expires,
+            Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => {}
+        }
+        if self.node.v2_bridge.layout().is_some() {
+            return self.bridged_write(write, now).await;
+        }
+        if self.node.write_space.refuses_v2(&write) {
+            return Err(ApiError::NoSpace);
+        }
+        let action = operations::action_of(&write);
+        let outcome = self.write_v2(Command::V2 { write, now }).await?;
+        match effect_or_error(outcome.result)? {
+            Effect::V2(Ok(events)) => {
+                Ok(self.v2_reply(Ok(events.into_iter().next().ok_or_else(unexpected_outcome)?)))
+            }
+            Effect::V2(Err(error)) => {
+                self.metrics.operations.count_v2_rejected(action);
+                self.node.shared.v2_stats.count_rejected(action);
+                Ok(self.v2_reply(Err(error)))
+            }
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    /// Starts a v2 watch.
+    pub(crate) fn watch_v2(&self, watch: Watch) -> Result<Result<V2Watcher, V2Error>, ApiError> {
+        self.metrics.operations.count_v2_watch();
+        let shared = &self.node.shared;
+        if shared.is_corrupt() {
+            return Err(ApiError::Corrupt);
+        }
+        let started =
+            self.node.v2_watches.start(watch, &self.node.state).map_err(|error| self.read_error(error))?;
+        Ok(started.map(|(index, events)| V2Watcher {
+            index,
+            raft_index: shared.commit(),
+            raft_term: shared.term(),
+            events,
+        }))
+    }
+
     /// Reads a file or lists a directory.
-    pub(crate) async fn v2_read(&self, get: &Get) -> Result<Result<Event, V2Error>, ApiError> {
+    async fn v2_read(&self, get: &Get) -> Result<Result<Event, V2Error>, ApiError> {
         let small = self.node.state.load().v2.get_within(get, self.now(), INLINE_BYTES_MAX);
         match small.filter(|found| try_reserve(result_bytes(found))) {
             Some(found) => Ok(found),

@@ -2,8 +2,9 @@
 
 use ::auth::tokens::{Method, Signer};
 use api::{ApiError, AuthReply, AuthRequest, Caller, WatchBody};
-use types::{Access, Permission, PutReply, Secret, WatchSpec};
+use types::{Access, Permission, PutReply, Secret};
 
+use super::watches::watch_spec;
 use super::*;
 
 async fn auth_request(
@@ -157,19 +158,6 @@ async fn cve_2023_32082_lease_keys_need_read_permission() {
     alice.lease_revoke(own).await.expect("her own");
 }
 
-fn watch_spec(range: KeyRange) -> WatchSpec {
-    WatchSpec {
-        range,
-        start: None,
-        progress_notify: false,
-        without_puts: false,
-        without_deletes: false,
-        prev_kv: false,
-        fragment: false,
-        id: None,
-    }
-}
-
 // GHSA-xg4h-6gfc-h4m8: a permission for one key does not include the keys after it.
 #[tokio::test]
 async fn ghsa_xg4h_6gfc_h4m8_watch_needs_lasting_read_permission() {
@@ -177,12 +165,12 @@ async fn ghsa_xg4h_6gfc_h4m8_watch_needs_lasting_read_permission() {
     let alice = sign_in(&member, "alice").await;
     let alice = Arc::clone(&member).for_caller(alice);
     let mut stream = alice.watch(false).expect("opened");
-    stream.create(watch_spec(KeyRange { start: "x".into(), end: types::RangeEnd::Unbounded }));
+    stream.create(watch_spec(KeyRange { start: "x".into(), end: types::RangeEnd::Unbounded }, None));
     let reply = stream.next().await.expect("an answer");
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert!(matches!(&reply.body, WatchBody::Refused { reason } if reason == denied), "{reply:?}");
-    stream.create(watch_spec(KeyRange::from_wire(to_key("a"), "b".into())));
-    stream.create(watch_spec(KeyRange::single(to_key("x"))));
+    stream.create(watch_spec(KeyRange::from_wire(to_key("a"), "b".into()), None));
+    stream.create(watch_spec(KeyRange::single(to_key("x")), None));
     for _ in 0..2 {
         assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
     }
@@ -217,7 +205,7 @@ async fn password_change_ends_tokens_and_watches() {
         let (_disks, member, stolen) = member_with_tokens(tokens).await;
         let thief = Arc::clone(&member).for_caller(stolen.clone());
         let mut stream = thief.watch(false).expect("opened");
-        stream.create(watch_spec(KeyRange::all()));
+        stream.create(watch_spec(KeyRange::all(), None));
         assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
         let change = |password| AuthRequest::UserChangePassword {
             name: "root".into(),
@@ -285,7 +273,7 @@ async fn enabling_auth_ends_unauthenticated_watches() {
     let disks = TestDisks::new();
     let member = disks.start(&config()).await;
     let mut stream = Arc::clone(&member).for_caller(Caller::default()).watch(false).expect("opened");
-    stream.create(watch_spec(KeyRange::all()));
+    stream.create(watch_spec(KeyRange::all(), None));
     assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
     let password = Some(Secret::new("root-password"));
     for request in [
@@ -296,4 +284,53 @@ async fn enabling_auth_ends_unauthenticated_watches() {
         member.auth(request).await.expect("legal");
     }
     assert_eq!(stream.next().await.map(drop), Err(ApiError::UserEmpty));
+}
+
+#[tokio::test]
+async fn maintenance_calls_need_root_and_status_needs_a_user() {
+    let (_disks, member, root) = member_with_auth().await;
+    let as_caller = |caller: Caller| Arc::clone(&member).for_caller(caller);
+    let errors = async |view: &dyn api::Member| {
+        let for_root = [
+            view.hash().await.err(),
+            view.hash_kv(None).await.err(),
+            view.move_leader(MEMBER).await.err(),
+            view.defragment().await.err(),
+            view.downgrade(api::Downgrade::Cancel).await.err(),
+        ];
+        (
+            for_root.to_vec(),
+            vec![view.status().await.err(), view.members(Consistency::Serializable).await.err()],
+        )
+    };
+    let expect =
+        |for_root: Option<ApiError>, for_users: Option<ApiError>| (vec![for_root; 5], vec![for_users; 2]);
+    let alice = as_caller(sign_in(&member, "alice").await);
+    let (anonymous, no_user) = (as_caller(Caller::default()), Some(ApiError::UserEmpty));
+    assert_eq!(errors(&*as_caller(root)).await, expect(None, None));
+    assert_eq!(errors(&*alice).await, expect(Some(ApiError::PermissionDenied), None));
+    assert_eq!(errors(&*anonymous).await, expect(no_user.clone(), no_user.clone()));
+    assert_eq!(errors(&*member).await, expect(no_user.clone(), None));
+    assert_eq!(member.snapshot().await.err(), no_user);
+}
+
+#[tokio::test]
+async fn statistics_are_forwarded_without_a_permission_check() {
+    let (_disks, member, _root) = member_with_auth().await;
+    let anonymous = Arc::clone(&member).for_caller(Caller::default());
+    assert_eq!(anonymous.raft_stats().map(|stats| stats.leader), Some(MEMBER));
+    assert_eq!(anonymous.reports().await.iter().map(|report| report.id).collect::<Vec<_>>(), [MEMBER]);
+    // A single member sends no entries, and a rate is zero a second after the last one.
+    cluster::until("the rate of sent entries is forwarded", || {
+        member.node.shared.v2_stats.count_append_sent(100);
+        anonymous.append_rates().0.bytes > 0.0
+    })
+    .await;
+}
+
+#[tokio::test]
+#[expect(deprecated, reason = "tests the name of earlier releases")]
+async fn deprecated_method_reports_that_auth_is_enabled() {
+    let (_disks, member, root) = member_with_auth().await;
+    assert!(member.guards() && Arc::clone(&member).for_caller(root).guards());
 }
