@@ -91,7 +91,7 @@ pub(super) async fn measure(
     server.kill()?;
     let crash = server.restart(system, &last).await?;
 
-    let walk = walk(&server.authority(), keys).await?;
+    let walk = read_all_pages(&server.authority(), keys).await?;
     let memory_walked = server.memory()?;
     server.stop().await?;
     Ok(MillionResult {
@@ -117,7 +117,7 @@ async fn fill(server: &Server, keys: u64, show_progress: bool) -> Result<Report>
 }
 
 /// Reads all keys like Kubernetes: page by page, at the revision of the first page.
-async fn walk(authority: &str, keys: u64) -> Result<PagingTimes> {
+async fn read_all_pages(authority: &str, keys: u64) -> Result<PagingTimes> {
     let mut client = UnaryClient::connect(authority).await?;
     let (mut from, mut revision, mut seen) = (b"k".to_vec(), 0, 0);
     let mut pages_ms = Vec::new();

@@ -379,7 +379,7 @@ impl Findings<'_> {
 
     fn check_reachability(&mut self, member: &MemberFacts) {
         if let Some(reason) = &member.error {
-            let (level, known, hint) = match self.facts.absence(member.id) {
+            let (level, known, hint) = match self.facts.peer_state(member.id) {
                 PeerState::Down => (
                     Severity::Bad,
                     "is down or cut off: no other member is connected to it, and it does not answer",

@@ -91,7 +91,7 @@ impl ClusterFacts {
     }
 
     /// What the others know about a member that does not answer.
-    pub(super) fn absence(&self, member: u64) -> PeerState {
+    pub(super) fn peer_state(&self, member: u64) -> PeerState {
         PeerState::from_metrics(member, self.probed.iter().filter_map(|facts| facts.metrics.as_ref()))
     }
 
@@ -99,7 +99,7 @@ impl ClusterFacts {
     pub(super) fn voters_down(&self) -> usize {
         let replies = |id| self.probed.iter().any(|facts| facts.id == id && facts.error.is_none());
         let voters = self.members.iter().filter(|member| !member.is_learner);
-        voters.filter(|member| !replies(member.id) && self.absence(member.id) == PeerState::Down).count()
+        voters.filter(|member| !replies(member.id) && self.peer_state(member.id) == PeerState::Down).count()
     }
 
     pub(super) fn json(&self) -> Value {
