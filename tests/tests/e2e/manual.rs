@@ -35,7 +35,7 @@ fn api_guide_shows_the_real_answers() -> anyhow::Result<()> {
     let examples = examples(&guide);
     let script: Vec<String> =
         examples.iter().map(|(command, _)| format!("{command}\necho '{SEPARATOR}'")).collect();
-    let programs = program.path.parent().context("a folder")?.display();
+    let programs = program.path.parent().context("a directory")?.display();
     let output = Command::new("bash")
         .args(["-c", &format!("exec 2>&1\n{}", script.join("\n"))])
         .env("PATH", format!("{programs}:{}", std::env::var("PATH")?))
@@ -96,9 +96,8 @@ fn metrics_in_source() -> anyhow::Result<BTreeMap<String, String>> {
 
 #[test]
 fn metric_reference_is_what_a_member_exports() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let backups =
-        ["snapshot", "archive"].map(|kind| format!("--{kind}-dir={}/{kind}", folder.path().display()));
+    let dir = tempfile::tempdir()?;
+    let backups = ["snapshot", "archive"].map(|kind| format!("--{kind}-dir={}/{kind}", dir.path().display()));
     let peer_url = format!("--listen-peer-urls=https://127.0.0.1:{}", ::tests::free_port()?);
     let flags = ["--metrics=extensive", "--peer-auto-tls", &peer_url, &backups[0], &backups[1]];
     let node = Node::start(&Program::kvorum()?, &flags)?;

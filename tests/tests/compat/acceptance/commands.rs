@@ -96,8 +96,8 @@ fn etcdctl_at(endpoint: &str, words: &str, input: &str) -> anyhow::Result<(Strin
     run(&mut command, input)
 }
 
-/// The output without values that always differ: those that [`ComparableResponse`] replaces, ids, versions, sizes, and in tables
-/// also numbers and column widths.
+/// The output without values that always differ: those that [`ComparableResponse`] replaces, ids, versions, sizes, and
+/// in tables also numbers and column widths.
 fn normalize(node: &Node, output: &str) -> ComparableResponse {
     let lines: Vec<String> = output.lines().map(normalize_line).collect();
     let mut answer = ComparableResponse::default();

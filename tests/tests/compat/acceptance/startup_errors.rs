@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 /// Flags of a valid start, with free ports.
 struct StartFlags {
-    folder: TempDir,
+    dir: TempDir,
     client: String,
     peer: String,
 }
@@ -18,12 +18,12 @@ struct StartFlags {
 impl StartFlags {
     fn new() -> Self {
         let port = || format!("127.0.0.1:{}", ::tests::free_port().expect("a free port"));
-        let folder = tempfile::tempdir().expect("a folder");
-        Self { folder, client: format!("http://{}", port()), peer: format!("http://{}", port()) }
+        let dir = tempfile::tempdir().expect("a directory");
+        Self { dir, client: format!("http://{}", port()), peer: format!("http://{}", port()) }
     }
 
     fn data_dir(&self) -> String {
-        self.folder.path().join("data").display().to_string()
+        self.dir.path().join("data").display().to_string()
     }
 
     /// Starts with these flags after the usual ones. The last occurrence of a repeated flag counts.
@@ -47,11 +47,11 @@ impl StartFlags {
 
 /// Fails unless the process exited with this code and printed these words in one line, without a panic.
 fn assert_fails(output: &Output, code: i32, words: &[&str]) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "it printed:\n{said}");
-    assert!(!said.contains("panicked"), "{said}");
-    let whole = |line: &str| words.iter().all(|word| line.contains(word));
-    assert!(said.lines().any(whole), "no line contains all of {words:?}:\n{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "it printed:\n{printed}");
+    assert!(!printed.contains("panicked"), "{printed}");
+    let has_all = |line: &str| words.iter().all(|word| line.contains(word));
+    assert!(printed.lines().any(has_all), "no line contains all of {words:?}:\n{printed}");
 }
 
 #[test]
@@ -87,18 +87,18 @@ fn start_refuses_port_in_use() {
 #[test]
 fn start_refuses_locked_data_dir() {
     let node = Node::start(&Program::kvorum().expect("our binary"), &[]).expect("it starts");
-    let folder = node.data_dir().display().to_string();
-    assert_fails(&StartFlags::new().run(&["--data-dir", &folder]), 1, &[&folder, "in use"]);
+    let dir = node.data_dir().display().to_string();
+    assert_fails(&StartFlags::new().run(&["--data-dir", &dir]), 1, &[&dir, "in use"]);
 }
 
 #[test]
 fn start_refuses_data_dir_with_foreign_files() {
     let start = StartFlags::new();
-    let folder = Path::new(&start.data_dir()).join("member");
-    fs::create_dir_all(&folder).expect("a folder");
-    fs::write(folder.join("thesis.txt"), "years of work").expect("a file");
+    let dir = Path::new(&start.data_dir()).join("member");
+    fs::create_dir_all(&dir).expect("a directory");
+    fs::write(dir.join("thesis.txt"), "years of work").expect("a file");
     assert_fails(&start.run(&[]), 1, &["thesis.txt"]);
-    assert_eq!(list_files(&folder), ["thesis.txt"]);
+    assert_eq!(list_files(&dir), ["thesis.txt"]);
 }
 
 #[test]
@@ -107,20 +107,20 @@ fn start_refuses_data_dir_of_newer_format() {
     node.kill().expect("it runs");
     let format = node.data_dir().join("member/format");
     fs::write(&format, "kvorum 4711\n").expect("the format file can be written");
-    let folder = node.data_dir().display().to_string();
-    assert_fails(&StartFlags::new().run(&["--data-dir", &folder]), 1, &[&folder, "4711"]);
+    let dir = node.data_dir().display().to_string();
+    assert_fails(&StartFlags::new().run(&["--data-dir", &dir]), 1, &[&dir, "4711"]);
 }
 
-/// All paths below a folder, sorted.
-fn list_files(folder: &Path) -> Vec<String> {
+/// All paths below a directory, sorted.
+fn list_files(dir: &Path) -> Vec<String> {
     let mut paths = Vec::new();
-    let mut folders = vec![folder.to_path_buf()];
-    while let Some(next) = folders.pop() {
+    let mut dirs = vec![dir.to_path_buf()];
+    while let Some(next) = dirs.pop() {
         for entry in fs::read_dir(&next).expect("it can be listed") {
             let path = entry.expect("it can be read").path();
-            paths.push(path.strip_prefix(folder).expect("it is below").display().to_string());
+            paths.push(path.strip_prefix(dir).expect("it is below").display().to_string());
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             }
         }
     }

@@ -9,29 +9,26 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// A member, and a folder in which kvorumctl has all its names.
+/// A member, and a directory in which kvorumctl has all its names.
 struct CliFixture {
     node: Node,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl CliFixture {
     fn start() -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         for name in ["kvorumctl", "etcdctl", "etcdutl"] {
-            symlink(kvorumctl_path()?, folder.path().join(name))?;
+            symlink(kvorumctl_path()?, dir.path().join(name))?;
         }
-        Ok(Self { node: Node::start(&Program::kvorum()?, &["--enable-v2=true"])?, folder })
+        Ok(Self { node: Node::start(&Program::kvorum()?, &["--enable-v2=true"])?, dir })
     }
 
     /// Returns stdout and stderr.
     fn output(&self, program: &str, arguments: &[&str]) -> anyhow::Result<(String, String)> {
         let mut command = Command::new(program);
-        command.env_clear().env("PATH", format!("{}:/usr/bin:/bin", self.folder.path().display()));
-        command
-            .env("ETCDCTL_ENDPOINTS", self.node.url())
-            .current_dir(self.folder.path())
-            .stdin(Stdio::null());
+        command.env_clear().env("PATH", format!("{}:/usr/bin:/bin", self.dir.path().display()));
+        command.env("ETCDCTL_ENDPOINTS", self.node.url()).current_dir(self.dir.path()).stdin(Stdio::null());
         let output = command.args(arguments).output().with_context(|| format!("run {program}"))?;
         Ok((String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
     }
@@ -123,8 +120,8 @@ fn output_has_the_additions_of_the_newest_etcdctl() -> anyhow::Result<()> {
         ("get a --min-mod-rev=3 --max-mod-rev=2 2>&1", "Error: getMinModRev(=3) > getMaxModRev(=2)\n"),
         (&add, " added as learner to cluster "),
     ] {
-        let said = tools.run(&format!("etcdctl {line}"))?;
-        ensure!(said.0.contains(part), "{line}: {said:?}");
+        let output = tools.run(&format!("etcdctl {line}"))?;
+        ensure!(output.0.contains(part), "{line}: {output:?}");
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
 use ::tests::{Cluster, Program, Release};
 use anyhow::{Context, ensure};
 
-/// The arguments. They run in a folder with the snapshot `file` and a non-empty folder `taken`.
+/// The arguments. They run in a directory with the snapshot `file` and a non-empty directory `taken`.
 const COMMAND_LINES: [&str; 20] = [
     "snapshot status file",
     "snapshot status file -w json",
@@ -36,24 +36,24 @@ const COMMAND_LINES: [&str; 20] = [
     "defrag",
 ];
 
-/// A program with its own folder.
+/// A program with its own directory.
 struct Etcdutl {
     program: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Etcdutl {
-    fn new(program: PathBuf, folder: PathBuf, snapshot: &Path) -> anyhow::Result<Self> {
-        fs::create_dir_all(folder.join("taken"))?;
-        fs::write(folder.join("taken/anything"), "mine")?;
-        fs::copy(snapshot, folder.join("file"))?;
-        Ok(Self { program, folder })
+    fn new(program: PathBuf, dir: PathBuf, snapshot: &Path) -> anyhow::Result<Self> {
+        fs::create_dir_all(dir.join("taken"))?;
+        fs::write(dir.join("taken/anything"), "mine")?;
+        fs::copy(snapshot, dir.join("file"))?;
+        Ok(Self { program, dir })
     }
 
     fn run(&self, words: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<Output> {
         let mut command = Command::new(&self.program);
         command.env_clear().envs(variables.iter().copied()).args(words);
-        let output = command.current_dir(&self.folder).stdin(Stdio::null()).output();
+        let output = command.current_dir(&self.dir).stdin(Stdio::null()).output();
         output.with_context(|| format!("run {}", self.program.display()))
     }
 
@@ -87,8 +87,8 @@ fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
     for value in ["1", "2"] {
         kvorumctl(&[&endpoints, "put", "foo", value])?;
     }
-    let folder = tempfile::tempdir()?;
-    let at = |name: &str| folder.path().join(name);
+    let dir = tempfile::tempdir()?;
+    let at = |name: &str| dir.path().join(name);
     let snapshot = at("snapshot.db");
     kvorumctl(&[&endpoints, "snapshot", "save", &snapshot.display().to_string()])?;
     cluster.done()?;
@@ -100,11 +100,11 @@ fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
         ensure!(found == expected, "{line}: {found:?} instead of {expected:?}");
     }
     for tool in [&etcd, &ours] {
-        ensure!(tool.folder.join("new/member").is_dir(), "{} restores", tool.program.display());
+        ensure!(tool.dir.join("new/member").is_dir(), "{} restores", tool.program.display());
     }
-    let said = ours.run(&["version"], &[("ETCDCTL_API", "2"), ("ETCDCTL_WRITE_OUT", "nonsense")])?;
-    let words = lossy_text(&said.stdout);
-    ensure!(words.starts_with("etcdutl version: 3.") && words.contains("\nAPI version: 3."), "{said:?}");
+    let output = ours.run(&["version"], &[("ETCDCTL_API", "2"), ("ETCDCTL_WRITE_OUT", "nonsense")])?;
+    let words = lossy_text(&output.stdout);
+    ensure!(words.starts_with("etcdutl version: 3.") && words.contains("\nAPI version: 3."), "{output:?}");
 
     // Commands that 3.5.16 does not have, or that Kvorum does not support.
     let hash = lossy_text(&ours.run(&["hashkv", "file"], &[])?.stdout);
@@ -121,16 +121,16 @@ fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
         (&["restore"], 1, "hint: did you mean snapshot restore?"),
         (&["put", "a", "b"], 1, "unknown command \"put\" for \"etcdutl\""),
     ] {
-        let said = ours.run(words, &[])?;
+        let output = ours.run(words, &[])?;
         ensure!(
-            said.status.code() == Some(status) && lossy_text(&said.stderr).contains(sentence),
-            "{words:?}: {said:?}"
+            output.status.code() == Some(status) && lossy_text(&output.stderr).contains(sentence),
+            "{words:?}: {output:?}"
         );
     }
     let fits = ours.run(&["migrate", "--data-dir=new", "--target-version=3.6"], &[])?;
     ensure!(fits.status.success() && lossy_text(&fits.stdout).starts_with("nothing to do: "), "{fits:?}");
     let copied = ours.run(&["backup", "--data-dir=new", "--backup-dir=copy", "--with-v3=false"], &[])?;
-    ensure!(copied.status.success() && ours.folder.join("copy/member").is_dir(), "{copied:?}");
+    ensure!(copied.status.success() && ours.dir.join("copy/member").is_dir(), "{copied:?}");
     let script = lossy_text(&ours.run(&["completion", "bash"], &[])?.stdout);
     ensure!(script.contains("_etcdutl") && script.contains("hashkv"), "{script}");
     let help = lossy_text(&ours.run(&["snapshot", "restore", "--help"], &[])?.stdout);

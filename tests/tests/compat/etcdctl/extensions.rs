@@ -53,10 +53,10 @@ fn kvorumctl_fails_over_to_other_endpoints() -> anyhow::Result<()> {
         let endpoints = format!("--endpoints={leader},{next},{last}");
         std::iter::once(endpoints).chain(verb.iter().map(ToString::to_string)).collect()
     };
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let program = Etcdctl { path: tool.clone(), api: "3" };
-    let mut watch = Process::start(&program, &words(&["watch", "foo", "--rev=1"]), folder.path())?;
-    let mut kept = Process::start(&program, &words(&["lease", "keep-alive", &lease]), folder.path())?;
+    let mut watch = Process::start(&program, &words(&["watch", "foo", "--rev=1"]), dir.path())?;
+    let mut kept = Process::start(&program, &words(&["lease", "keep-alive", &lease]), dir.path())?;
     watch.expect("1", TIMEOUT)?;
     kept.expect("keepalived", TIMEOUT)?;
     cluster.member_mut(all).kill()?;
@@ -77,11 +77,14 @@ fn kvorumctl_fails_over_to_other_endpoints() -> anyhow::Result<()> {
     let dead = format!("--endpoints={DEAD_URL},{}", words(&[])[0].split_once('=').context("a flag")?.1);
     let dead = dead.split(',').take(2).collect::<Vec<_>>().join(",");
     let failed = run(&tool, &[&dead, "--command-timeout=1s", "get", "foo"], &[])?;
-    let said = stderr(&failed);
+    let output = stderr(&failed);
     ensure!(failed.status.code() == Some(1) && failed.stdout.is_empty(), "it fails: {failed:?}");
-    ensure!(said.starts_with("Error: context deadline exceeded\n"), "this is not etcdctl's message: {said}");
+    ensure!(
+        output.starts_with("Error: context deadline exceeded\n"),
+        "this is not etcdctl's message: {output}"
+    );
     for part in [DEAD_URL, &leader, "refused", "hint: "] {
-        ensure!(said.contains(part), "{part} is not in: {said}");
+        ensure!(output.contains(part), "{part} is not in: {output}");
     }
     drop((watch, kept));
     cluster.done()
@@ -109,8 +112,8 @@ fn kvorumctl_has_extra_formats_variables_and_program_names() -> anyhow::Result<(
     let both = run(&tool, &["--endpoints", &url, "get", "a"], &endpoints)?;
     ensure!(both.status.code() == Some(1) && stderr(&both).contains("is shadowed by"), "{both:?}");
 
-    let folder = tempfile::tempdir()?;
-    let etcdctl = folder.path().join("etcdctl");
+    let dir = tempfile::tempdir()?;
+    let etcdctl = dir.path().join("etcdctl");
     symlink(&tool, &etcdctl)?;
     ensure!(
         stdout(&run(&etcdctl, &["version"], &[])?).starts_with("etcdctl version: 3."),
@@ -130,16 +133,15 @@ fn kvorumctl_has_extra_formats_variables_and_program_names() -> anyhow::Result<(
     }
 
     // A snapshot appears under its final name only when it is complete, and no partial file remains.
-    let file = folder.path().join("backup.db");
+    let file = dir.path().join("backup.db");
     let path = file.display().to_string();
     ensure!(at(&["snapshot", "save", &path])?.status.success() && file.is_file(), "a snapshot");
     let endpoints = [("ETCDCTL_ENDPOINTS", DEAD_URL)];
-    let other = folder.path().join("other.db").display().to_string();
+    let other = dir.path().join("other.db").display().to_string();
     let failed = run(&tool, &["--command-timeout=1s", "snapshot", "save", &other], &endpoints)?;
     ensure!(failed.status.code() == Some(5), "etcdctl's status: {failed:?}");
-    let names: Vec<_> = std::fs::read_dir(folder.path())?
-        .map(|entry| Ok(entry?.file_name()))
-        .collect::<anyhow::Result<_>>()?;
+    let names: Vec<_> =
+        std::fs::read_dir(dir.path())?.map(|entry| Ok(entry?.file_name())).collect::<anyhow::Result<_>>()?;
     ensure!(names.len() == 2, "a partial file was left: {names:?}");
     cluster.done()
 }

@@ -2,7 +2,7 @@
 //! only as listed in tests/compat/DIFFERENCES.md. Also kvorumctl with Kvorum, which must behave like both.
 //!
 //! The commands are in the text files of `tests/etcdctl/`. Each file runs on new servers. The output is written to
-//! the target folder (`tmp/etcdctl/`). `ETCDCTL_ONLY` selects one file, `CLUSTER_OF=etcd` compares etcd with itself,
+//! the target directory (`tmp/etcdctl/`). `ETCDCTL_ONLY` selects one file, `CLUSTER_OF=etcd` compares etcd with itself,
 //! to check the test.
 
 mod etcdutl;
@@ -53,8 +53,8 @@ fn performance_checks_run_to_completion() -> anyhow::Result<()> {
     compare(&runner::run_all(|name| name == PERFORMANCE_CHECKS, 2)?, false)
 }
 
-/// Compares etcd with Kvorum, and etcdctl with kvorumctl. If the run `is_whole`, each allowed difference must occur.
-fn compare(played: &RunResults, is_whole: bool) -> anyhow::Result<()> {
+/// Compares etcd with Kvorum, and etcdctl with kvorumctl. If the run `is_full_run`, each allowed difference must occur.
+fn compare(results: &RunResults, is_full_run: bool) -> anyhow::Result<()> {
     type PickCombinations = fn(Release) -> [Combination; 2];
     type PickParts = fn(&CommandResult) -> ComparableResponse;
     let comparisons: [(&str, PickCombinations, PickParts); 2] = [
@@ -72,20 +72,20 @@ fn compare(played: &RunResults, is_whole: bool) -> anyhow::Result<()> {
     let mut report = Vec::new();
     for (heading, sides, parts) in comparisons {
         let allowed = allowed::load(heading)?;
-        let mut findings = Comparison::default();
-        for script in &played.scripts {
+        let mut comparison = Comparison::default();
+        for script in &results.scripts {
             for release in runner::releases(script) {
                 let name = format!("etcdctl {} {}", release.version(), script.name);
-                let sides = sides(release).map(|cast| played.results(script, cast));
+                let sides = sides(release).map(|combination| results.results(script, combination));
                 let [Ok(theirs), Ok(ours)] = sides else {
-                    record_run_errors(&mut findings, &name, sides);
+                    record_run_errors(&mut comparison, &name, sides);
                     continue;
                 };
                 for theirs in theirs {
                     match ours.iter().find(|ours| ours.line == theirs.line) {
                         Some(ours) => {
                             compare_command(
-                                &mut findings,
+                                &mut comparison,
                                 &name,
                                 &allowed,
                                 theirs,
@@ -94,7 +94,7 @@ fn compare(played: &RunResults, is_whole: bool) -> anyhow::Result<()> {
                             );
                         }
                         None => {
-                            findings
+                            comparison
                                 .mismatches
                                 .push(format!("{name}.txt:{} ran on one side only", theirs.line));
                         }
@@ -102,59 +102,59 @@ fn compare(played: &RunResults, is_whole: bool) -> anyhow::Result<()> {
                 }
             }
         }
-        report.append(&mut findings.mismatches);
-        let unused = allowed::unused(&allowed, &findings.allowed_hits);
-        if is_whole && !unused.is_empty() {
+        report.append(&mut comparison.mismatches);
+        let unused = allowed::unused(&allowed, &comparison.allowed_hits);
+        if is_full_run && !unused.is_empty() {
             report.push(format!("listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}"));
         }
-        if findings.commands < if is_whole { COMMANDS_MIN } else { 1 } {
-            report.push(format!("{heading}: only {} commands were compared", findings.commands));
+        if comparison.commands < if is_full_run { COMMANDS_MIN } else { 1 } {
+            report.push(format!("{heading}: only {} commands were compared", comparison.commands));
         }
     }
     ensure!(report.is_empty(), "\n{}", report.join("\n"));
     Ok(())
 }
 
-fn record_run_errors(findings: &mut Comparison, name: &str, sides: [Result<&[CommandResult], &str>; 2]) {
+fn record_run_errors(comparison: &mut Comparison, name: &str, sides: [Result<&[CommandResult], &str>; 2]) {
     let errors = sides.into_iter().filter_map(Result::err);
-    findings.mismatches.extend(errors.map(|error| format!("{name}: {error}")));
+    comparison.mismatches.extend(errors.map(|error| format!("{name}: {error}")));
 }
 
 /// The parts that scripts use: stdout, the exit status, and the message after `Error: `. The rest of stderr may
 /// differ.
 fn stable_parts(done: &CommandResult) -> ComparableResponse {
-    let mut said = ComparableResponse::default();
+    let mut output = ComparableResponse::default();
     for (part, value) in done.answer.parts() {
         if part == "stderr" {
             let error =
                 value.lines().find(|line| line.starts_with("Error: ") || line.starts_with("Error:  "));
-            said.add("error", error.unwrap_or_default());
+            output.add("error", error.unwrap_or_default());
         } else {
-            said.add(part, value);
+            output.add(part, value);
         }
     }
-    said
+    output
 }
 
 fn compare_command(
-    findings: &mut Comparison,
+    comparison: &mut Comparison,
     name: &str,
     allowed: &[AllowedDifference],
     done: &CommandResult,
     theirs: &ComparableResponse,
     ours: &ComparableResponse,
 ) {
-    findings.commands += 1;
+    comparison.commands += 1;
     let request = format!("{name}: {}", done.command);
     let mut refused = Vec::new();
     for (part, etcd, ours) in differences(theirs, ours) {
         match allowed::find(allowed, Difference { request: &request, part, etcd, ours }) {
-            Some(row) => *findings.allowed_hits.entry(row).or_default() += 1,
+            Some(row) => *comparison.allowed_hits.entry(row).or_default() += 1,
             None => refused.push(format!("\n  {part}\n    etcd   {etcd:?}\n    Kvorum {ours:?}")),
         }
     }
     if !refused.is_empty() {
         let place = format!("{name}.txt:{} {}", done.line, done.command);
-        findings.mismatches.push(place + &refused.concat());
+        comparison.mismatches.push(place + &refused.concat());
     }
 }

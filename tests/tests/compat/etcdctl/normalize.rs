@@ -120,13 +120,13 @@ fn mask_line(text: &str, numbers: bool) -> String {
     if text.starts_with('+') && text.chars().all(|char| "+-".contains(char)) {
         return "+".to_owned();
     }
-    if let Some((_, said)) = text.split_once(" I | ").filter(|(date, _)| date.starts_with("20")) {
-        return format!("<date> I | {}", mask_tokens(said));
+    if let Some((_, output)) = text.split_once(" I | ").filter(|(date, _)| date.starts_with("20")) {
+        return format!("<date> I | {}", mask_tokens(output));
     }
     // Log lines of etcdctl 3.5 that are not JSON: the time, a tab and the level.
-    if let Some((date, said)) = text.split_once('\t').filter(|(date, _)| date.starts_with("20")) {
+    if let Some((date, output)) = text.split_once('\t').filter(|(date, _)| date.starts_with("20")) {
         let is_time = date.ends_with('Z') && date.contains('T');
-        return format!("{}\t{}", if is_time { "<date>" } else { date }, mask_tokens(said));
+        return format!("{}\t{}", if is_time { "<date>" } else { date }, mask_tokens(output));
     }
     if let Some(cluster) = text.strip_prefix("ETCD_INITIAL_CLUSTER=") {
         let mut members: Vec<&str> = cluster.trim_matches('"').split(',').collect();

@@ -50,8 +50,8 @@ struct PipeReader {
 }
 
 impl Process {
-    /// Starts etcdctl with these arguments in this folder.
-    pub(crate) fn start(program: &Etcdctl, words: &[String], folder: &Path) -> anyhow::Result<Self> {
+    /// Starts etcdctl with these arguments in this directory.
+    pub(crate) fn start(program: &Etcdctl, words: &[String], dir: &Path) -> anyhow::Result<Self> {
         // Streams are stopped with SIGINT, which is ignored in tests that run in the background unless it is reset.
         let mut child = Command::new("/usr/bin/env")
             .arg("--default-signal=INT")
@@ -60,7 +60,7 @@ impl Process {
             .env("ETCDCTL_API", program.api)
             .env("PATH", "/usr/bin:/bin")
             .args(words)
-            .current_dir(folder)
+            .current_dir(dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -79,15 +79,15 @@ impl Process {
     }
 
     /// Waits until it has printed this text, after the part that was already waited for.
-    pub(crate) fn expect(&mut self, text: &str, patience: Duration) -> anyhow::Result<()> {
-        let found = until(patience, || {
+    pub(crate) fn expect(&mut self, text: &str, timeout: Duration) -> anyhow::Result<()> {
+        let found = until(timeout, || {
             let printed = self.stdout.text();
             let at = printed.get(self.consumed..)?.find(text)?;
             Some(self.consumed + at + text.len())
         });
         self.consumed = found.with_context(|| {
             format!(
-                "it did not print {text:?} within {patience:?}, but:\n{}{}",
+                "it did not print {text:?} within {timeout:?}, but:\n{}{}",
                 self.stdout.text(),
                 self.stderr.text()
             )
@@ -97,33 +97,33 @@ impl Process {
 
     /// Sends SIGINT once the output is complete: an event can be printed in several writes.
     pub(crate) fn interrupt(&self) -> anyhow::Result<()> {
-        let (mut length, mut looks) = (self.stdout.text().len(), 0);
+        let (mut length, mut polls) = (self.stdout.text().len(), 0);
         until(SETTLED_WITHIN, || {
             let now = self.stdout.text().len();
-            looks = if now == length { looks + 1 } else { 0 };
+            polls = if now == length { polls + 1 } else { 0 };
             length = now;
-            (looks >= SETTLED_POLLS).then_some(())
+            (polls >= SETTLED_POLLS).then_some(())
         });
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).context("a process id")?;
         kill_process(pid, Signal::INT).context("send a signal")
     }
 
     /// Closes its input and waits until it exits.
-    pub(crate) fn close(mut self, patience: Duration) -> anyhow::Result<Output> {
+    pub(crate) fn close(mut self, timeout: Duration) -> anyhow::Result<Output> {
         drop(self.input.take());
-        self.finish(patience)
+        self.finish(timeout)
     }
 
     /// Waits until it exits, with its input open.
-    pub(crate) fn finish(mut self, patience: Duration) -> anyhow::Result<Output> {
-        let status = until(patience, || self.child.try_wait().ok().flatten());
+    pub(crate) fn finish(mut self, timeout: Duration) -> anyhow::Result<Output> {
+        let status = until(timeout, || self.child.try_wait().ok().flatten());
         if status.is_none() {
             self.child.kill().context("kill the process")?;
         }
         let (stdout, stderr) = (self.stdout.finish(), self.stderr.finish());
         let show = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let status = status.with_context(|| {
-            format!("it did not exit within {patience:?}: {}{}", show(&stdout), show(&stderr))
+            format!("it did not exit within {timeout:?}: {}{}", show(&stdout), show(&stderr))
         })?;
         Ok(Output { stdout, stderr, exit_status: status.to_string() })
     }
@@ -172,12 +172,12 @@ impl PipeReader {
 pub(crate) fn run(
     program: &Etcdctl,
     words: &[String],
-    folder: &Path,
+    dir: &Path,
     input: &str,
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<Output> {
     ensure!(!words.is_empty(), "a command without words");
-    let mut process = Process::start(program, words, folder)?;
+    let mut process = Process::start(program, words, dir)?;
     process.write(input)?;
-    process.close(patience)
+    process.close(timeout)
 }

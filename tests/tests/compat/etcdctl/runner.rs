@@ -30,8 +30,12 @@ pub(crate) struct RunResults {
 
 impl RunResults {
     /// The results of a script, or why it failed.
-    pub(crate) fn results(&self, script: &Script, cast: Combination) -> Result<&[CommandResult], &str> {
-        match self.runs.get(&(script.name.clone(), cast)) {
+    pub(crate) fn results(
+        &self,
+        script: &Script,
+        combination: Combination,
+    ) -> Result<&[CommandResult], &str> {
+        match self.runs.get(&(script.name.clone(), combination)) {
             Some(Ok(done)) => Ok(done),
             Some(Err(error)) => Err(error),
             None => Err("this was not run"),
@@ -59,10 +63,11 @@ pub(crate) fn run_all(is_wanted: impl Fn(&str) -> bool, workers: usize) -> anyho
     thread::scope(|scope| {
         let work = || {
             let next = || waiting.lock().expect("no worker panics while holding the lock").pop_front();
-            while let Some((script, cast)) = next() {
-                let played = run_script(script, cast).map_err(|error| format!("{cast:?}: {error:#}"));
+            while let Some((script, combination)) = next() {
+                let results =
+                    run_script(script, combination).map_err(|error| format!("{combination:?}: {error:#}"));
                 let mut runs = runs.lock().expect("no worker panics while holding the lock");
-                runs.insert((script.name.clone(), cast), played);
+                runs.insert((script.name.clone(), combination), results);
             }
         };
         for _ in 0..workers {
@@ -73,12 +78,12 @@ pub(crate) fn run_all(is_wanted: impl Fn(&str) -> bool, workers: usize) -> anyho
     Ok(RunResults { scripts, runs })
 }
 
-fn run_script(script: &Script, cast: Combination) -> anyhow::Result<Vec<CommandResult>> {
+fn run_script(script: &Script, combination: Combination) -> anyhow::Result<Vec<CommandResult>> {
     let ours = || match env::var("CLUSTER_OF").as_deref() {
         Ok("etcd") => Program::release(Release::V3_5),
         _ => Program::kvorum(),
     };
-    let (server, tool, release, name) = match cast {
+    let (server, tool, release, name) = match combination {
         Combination::Etcd(release) => {
             (Program::release(release)?, release.program("etcdctl")?, release, "etcd")
         }
@@ -91,8 +96,8 @@ fn run_script(script: &Script, cast: Combination) -> anyhow::Result<Vec<CommandR
 }
 
 fn save_transcript(file: &str, side: &[CommandResult]) -> anyhow::Result<()> {
-    let folder = session::transcript_dir();
-    fs::create_dir_all(&folder).context("make the folder of transcripts")?;
+    let dir = session::transcript_dir();
+    fs::create_dir_all(&dir).context("make the directory of transcripts")?;
     let mut text = String::new();
     for done in side {
         writeln!(text, "{}: {}", done.line, done.command)?;
@@ -100,5 +105,5 @@ fn save_transcript(file: &str, side: &[CommandResult]) -> anyhow::Result<()> {
             writeln!(text, "  {part}: {value:?}")?;
         }
     }
-    fs::write(folder.join(file), text).with_context(|| format!("write {file}"))
+    fs::write(dir.join(file), text).with_context(|| format!("write {file}"))
 }

@@ -39,7 +39,7 @@ pub(crate) enum RunMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Runs a command with this input.
-    Run { manner: RunMode, command: String, input: String },
+    Run { mode: RunMode, command: String, input: String },
     /// Starts a stream.
     Spawn { stream: char, command: String },
     /// Sends a line to a stream.
@@ -60,7 +60,7 @@ pub(crate) struct Step {
     /// The only version of etcdctl that runs this line.
     pub(crate) only_version: Option<String>,
     /// The action.
-    pub(crate) parse_action: Action,
+    pub(crate) action: Action,
 }
 
 /// A data file.
@@ -84,8 +84,8 @@ impl Script {
 }
 
 /// All scripts, sorted by name.
-pub(crate) fn load_all(folder: &Path) -> anyhow::Result<Vec<Script>> {
-    let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+pub(crate) fn load_all(dir: &Path) -> anyhow::Result<Vec<Script>> {
+    let entries = fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))?;
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
     files.sort();
@@ -116,9 +116,7 @@ fn parse_line(script: &mut Script, line: usize, text: &str) -> anyhow::Result<()
     }
     if let Some(more) = text.strip_prefix('|') {
         let last = script.steps.last_mut().context("input before a command")?;
-        let Action::Run { input, .. } = &mut last.parse_action else {
-            bail!("this line does not take input")
-        };
+        let Action::Run { input, .. } = &mut last.action else { bail!("this line does not take input") };
         input.push_str(more.strip_prefix(' ').unwrap_or(more));
         input.push('\n');
         return Ok(());
@@ -126,16 +124,16 @@ fn parse_line(script: &mut Script, line: usize, text: &str) -> anyhow::Result<()
     let version = text.split_once(": ").filter(|(version, _)| ["3.4", "3.5"].contains(version));
     let (only_version, text) =
         version.map_or((None, text), |(version, text)| (Some(version.to_owned()), text.trim_start()));
-    script.steps.push(Step { line, only_version, parse_action: parse_action(text)? });
+    script.steps.push(Step { line, only_version, action: parse_action(text)? });
     Ok(())
 }
 
 fn parse_action(text: &str) -> anyhow::Result<Action> {
-    for (sign, manner) in
+    for (sign, mode) in
         [("> ", RunMode::Once), ("~> ", RunMode::UntilSuccess), ("%> ", RunMode::IgnoreNumbers)]
     {
         if let Some(command) = text.strip_prefix(sign) {
-            return Ok(Action::Run { manner, command: command.to_owned(), input: String::new() });
+            return Ok(Action::Run { mode, command: command.to_owned(), input: String::new() });
         }
     }
     let mut chars = text.chars();
@@ -183,10 +181,10 @@ mod tests {
         let text = "# remark\nservers 3\n> txn -i\n| a\n|\n3.5: a> watch foo\na? foo\na^\n";
         let script = parse("s", text).expect("well-formed");
         assert_eq!((script.servers, script.mirror, script.steps.len()), (3, false, 4));
-        let Action::Run { input, .. } = &script.steps[0].parse_action else { panic!("a command") };
+        let Action::Run { input, .. } = &script.steps[0].action else { panic!("a command") };
         assert_eq!(input, "a\n\n");
         assert_eq!(script.steps[1].only_version.as_deref(), Some("3.5"));
-        assert_eq!(script.steps[2].parse_action, Action::Expect { stream: 'a', text: "foo".to_owned() });
+        assert_eq!(script.steps[2].action, Action::Expect { stream: 'a', text: "foo".to_owned() });
         assert!(parse("s", "nonsense").is_err() && parse("s", "| x").is_err());
         assert_eq!(split_words(r#"put a "b c" '' x"#).expect("closed"), ["put", "a", "b c", "", "x"]);
     }

@@ -33,7 +33,7 @@ pub(crate) struct ScriptSession {
     version: &'static str,
     cluster: Cluster,
     mirror: Option<Cluster>,
-    folder: TempDir,
+    dir: TempDir,
     ports: Ports,
     placeholders: BTreeMap<&'static str, String>,
     streams: BTreeMap<char, (String, Process)>,
@@ -56,19 +56,19 @@ impl ScriptSession {
                 ports.extend([(setup.client_port, "client"), (setup.peer_port, "peer")]);
             }
         }
-        let folder = tempfile::tempdir().context("make a folder")?;
-        let mut stage = Self {
+        let dir = tempfile::tempdir().context("make a directory")?;
+        let mut session = Self {
             etcdctl: Etcdctl { path: etcdctl, api: if script.is_v2() { "2" } else { "3" } },
             version,
             cluster,
             mirror,
-            folder,
+            dir,
             ports,
             placeholders: BTreeMap::new(),
             streams: BTreeMap::new(),
         };
-        stage.init_placeholders()?;
-        Ok(stage)
+        session.init_placeholders()?;
+        Ok(session)
     }
 
     /// Runs the whole script; returns the results of every command.
@@ -90,14 +90,14 @@ impl ScriptSession {
     }
 
     fn run_step(&mut self, step: &Step) -> anyhow::Result<Option<CommandResult>> {
-        match &step.parse_action {
-            Action::Run { manner, command, input } => {
-                let output = self.run(*manner, command, input)?;
-                return self.result_of(step.line, command, *manner, &output).map(Some);
+        match &step.action {
+            Action::Run { mode, command, input } => {
+                let output = self.run(*mode, command, input)?;
+                return self.result_of(step.line, command, *mode, &output).map(Some);
             }
             Action::Spawn { stream, command } => {
                 let words = self.arguments(command)?;
-                let process = Process::start(&self.etcdctl, &words, self.folder.path())?;
+                let process = Process::start(&self.etcdctl, &words, self.dir.path())?;
                 let before = self.streams.insert(*stream, (command.clone(), process));
                 ensure!(before.is_none(), "there is another stream `{stream}`");
             }
@@ -124,11 +124,11 @@ impl ScriptSession {
         Ok(None)
     }
 
-    fn run(&mut self, manner: RunMode, command: &str, input: &str) -> anyhow::Result<Output> {
+    fn run(&mut self, mode: RunMode, command: &str, input: &str) -> anyhow::Result<Output> {
         let (words, input) = (self.arguments(command)?, self.substitute(input)?);
-        let (etcdctl, folder) = (self.etcdctl.clone(), self.folder.path().to_owned());
-        let once = |patience: Duration| process::run(&etcdctl, &words, &folder, &input, patience);
-        let output = match manner {
+        let (etcdctl, dir) = (self.etcdctl.clone(), self.dir.path().to_owned());
+        let once = |timeout: Duration| process::run(&etcdctl, &words, &dir, &input, timeout);
+        let output = match mode {
             RunMode::Once => once(TIMEOUT)?,
             RunMode::IgnoreNumbers => once(LONG_TIMEOUT)?,
             RunMode::UntilSuccess => {
@@ -151,7 +151,7 @@ impl ScriptSession {
         &self,
         line: usize,
         command: &str,
-        manner: RunMode,
+        mode: RunMode,
         output: &Output,
     ) -> anyhow::Result<CommandResult> {
         let show = |bytes: &[u8]| -> anyhow::Result<String> {
@@ -160,8 +160,8 @@ impl ScriptSession {
                 _ => String::from_utf8_lossy(bytes).into_owned(),
             };
             let text = normalize::mask_output(command, &self.ports, &text);
-            let text = text.replace(&self.folder.path().display().to_string(), "<folder>");
-            Ok(if manner == RunMode::IgnoreNumbers { normalize::mask_measurements(&text) } else { text })
+            let text = text.replace(&self.dir.path().display().to_string(), "<folder>");
+            Ok(if mode == RunMode::IgnoreNumbers { normalize::mask_measurements(&text) } else { text })
         };
         let mut answer = ComparableResponse::default();
         answer.add("stdout", &show(&output.stdout)?);
@@ -169,7 +169,7 @@ impl ScriptSession {
             "stderr",
             &normalize::mask_output(command, &self.ports, &String::from_utf8_lossy(&output.stderr)),
         );
-        let ended = if manner == RunMode::IgnoreNumbers {
+        let ended = if mode == RunMode::IgnoreNumbers {
             "exit status: <measured>"
         } else {
             output.exit_status.as_str()
@@ -298,7 +298,7 @@ fn decode_protobuf(method: &str, bytes: &[u8]) -> anyhow::Result<String> {
     grpc::decode(kind, bytes)
 }
 
-/// The folder for the output of all commands.
+/// The directory for the output of all commands.
 pub(crate) fn transcript_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("etcdctl")
 }

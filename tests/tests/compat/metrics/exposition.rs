@@ -18,7 +18,7 @@ pub(crate) type Families = BTreeMap<String, Family>;
 pub(crate) struct Family {
     pub(crate) kind: String,
     /// The label names, except `le` and `quantile`.
-    pub(crate) parse_labels: BTreeSet<String>,
+    pub(crate) labels: BTreeSet<String>,
     /// The upper bounds of a histogram's buckets without the infinite one. Empty if there are no samples.
     pub(crate) bounds: Vec<f64>,
     /// Whether there are samples.
@@ -34,14 +34,14 @@ pub(crate) fn scrape(address: SocketAddr) -> anyhow::Result<Families> {
 
 /// Merges the metrics of several servers.
 pub(crate) fn merge(all: Vec<Families>) -> Families {
-    let mut whole = Families::new();
+    let mut merged = Families::new();
     for (name, family) in all.into_iter().flatten() {
-        let known = whole.entry(name).or_default();
+        let known = merged.entry(name).or_default();
         if !known.has_samples {
             *known = family;
         }
     }
-    whole
+    merged
 }
 
 fn parse(text: &str) -> anyhow::Result<Families> {
@@ -65,12 +65,8 @@ fn parse_sample(families: &mut Families, line: &str) -> anyhow::Result<()> {
     let labels = parse_labels(rest)?;
     let names: BTreeSet<String> =
         labels.keys().filter(|name| !["le", "quantile"].contains(&name.as_str())).cloned().collect();
-    ensure!(
-        !family.has_samples || family.parse_labels == names,
-        "rows have other labels: {:?}",
-        family.parse_labels
-    );
-    (family.parse_labels, family.has_samples) = (names, true);
+    ensure!(!family.has_samples || family.labels == names, "rows have other labels: {:?}", family.labels);
+    (family.labels, family.has_samples) = (names, true);
     if let Some(bound) = labels.get("le") {
         let bound: f64 = bound.parse().context("a bound is a number")?;
         if bound.is_finite() && !family.bounds.contains(&bound) {
@@ -100,7 +96,7 @@ fn parser_reads_types_labels_and_buckets() {
     let read = parse(text).expect("right");
     let shown = |name: &str| {
         let family = &read[name];
-        (family.kind.clone(), family.parse_labels.iter().cloned().collect::<Vec<_>>(), family.bounds.clone())
+        (family.kind.clone(), family.labels.iter().cloned().collect::<Vec<_>>(), family.bounds.clone())
     };
     assert_eq!(shown("a"), ("histogram".to_owned(), vec!["To".to_owned()], vec![0.5]));
     assert_eq!(shown("b"), ("gauge".to_owned(), vec![], vec![]));

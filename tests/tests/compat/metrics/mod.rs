@@ -102,10 +102,10 @@ fn load_etcd_families() -> anyhow::Result<Families> {
 /// Parses `name;type;labels;versions;buckets`.
 fn parse_family(line: &str) -> anyhow::Result<(String, Family)> {
     let parts: Vec<&str> = line.split(';').collect();
-    let [name, kind, parse_labels, _, bounds] = parts.as_slice() else { anyhow::bail!("not five parts") };
-    let parse_labels = parse_labels.split(',').filter(|label| !label.is_empty()).map(str::to_owned).collect();
+    let [name, kind, labels, _, bounds] = parts.as_slice() else { anyhow::bail!("not five parts") };
+    let labels = labels.split(',').filter(|label| !label.is_empty()).map(str::to_owned).collect();
     let family =
-        Family { kind: (*kind).to_owned(), parse_labels, bounds: parse_buckets(bounds)?, has_samples: true };
+        Family { kind: (*kind).to_owned(), labels, bounds: parse_buckets(bounds)?, has_samples: true };
     Ok(((*name).to_owned(), family))
 }
 
@@ -130,11 +130,8 @@ fn difference(ours: &Family, theirs: &Family) -> Option<String> {
     if !ours.has_samples || !theirs.has_samples {
         return None;
     }
-    if ours.parse_labels != theirs.parse_labels {
-        return Some(format!(
-            "has the labels {:?}, and {:?} in etcd",
-            ours.parse_labels, theirs.parse_labels
-        ));
+    if ours.labels != theirs.labels {
+        return Some(format!("has the labels {:?}, and {:?} in etcd", ours.labels, theirs.labels));
     }
     let same = ours.bounds.len() == theirs.bounds.len() && ours.bounds.iter().zip(&theirs.bounds).all(near);
     (!same).then(|| format!("has the bounds {:?}, and {:?} in etcd", ours.bounds, theirs.bounds))
@@ -191,8 +188,8 @@ fn etcd_metrics_are_exported_or_listed_as_absent() -> anyhow::Result<()> {
             *line = format!("{line} ({})", release.version());
         }
     }
-    let unheard = absent.iter().filter(|name| !known.contains_key(**name));
-    wrong.extend(unheard.map(|name| format!("{name} is listed as absent, but etcd has never had it")));
+    let unknown = absent.iter().filter(|name| !known.contains_key(**name));
+    wrong.extend(unknown.map(|name| format!("{name} is listed as absent, but etcd has never had it")));
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     Ok(())
 }
@@ -207,10 +204,7 @@ fn comparison_detects_other_type_labels_and_buckets() -> anyhow::Result<()> {
     };
     ensure!(!seen(|_| ()) && !seen(|family| family.bounds = vec![0.1, 0.2, 0.4]), "equal families differ");
     ensure!(seen(|family| family.kind = "gauge".to_owned()), "another kind");
-    ensure!(
-        seen(|family| family.parse_labels.extend(["From".to_owned()])),
-        "an additional label is not detected"
-    );
+    ensure!(seen(|family| family.labels.extend(["From".to_owned()])), "an additional label is not detected");
     ensure!(seen(|family| family.bounds.truncate(2)), "a missing bound is not detected");
     ensure!(seen(|family| family.bounds[0] = 0.11), "another bound");
     Ok(())

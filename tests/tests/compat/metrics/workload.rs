@@ -61,12 +61,12 @@ pub(crate) fn run_and_scrape(program: &Program) -> anyhow::Result<Families> {
     );
     cluster.restart(follower)?;
     let newcomer = operator::add_member(&mut cluster, &[leader])?;
-    let everybody = [0, 1, 2, newcomer];
-    cluster.wait_equal(&everybody)?;
-    let told = everybody.iter().map(|number| exposition::scrape(cluster.member(*number).address()));
-    let told = exposition::merge(told.collect::<anyhow::Result<_>>()?);
+    let members = [0, 1, 2, newcomer];
+    cluster.wait_equal(&members)?;
+    let response = members.iter().map(|number| exposition::scrape(cluster.member(*number).address()));
+    let response = exposition::merge(response.collect::<anyhow::Result<_>>()?);
     cluster.done()?;
-    Ok(told)
+    Ok(response)
 }
 
 fn http_status(address: SocketAddr, method: &str, path: &str, body: Option<&str>) -> anyhow::Result<u16> {

@@ -102,21 +102,21 @@ pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Dataset> {
 }
 
 /// Everything that a server shows: keys at several revisions, the error for a compacted one, leases, users, roles.
-pub(crate) fn dump_state(cluster: &Cluster, filled: &Dataset) -> anyhow::Result<String> {
-    let mut image = String::new();
-    let show = |image: &mut String, words: &[&str]| -> anyhow::Result<()> {
+pub(crate) fn dump_state(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result<String> {
+    let mut state = String::new();
+    let show = |state: &mut String, words: &[&str]| -> anyhow::Result<()> {
         let shown = ctl(cluster, &[&[ROOT], words].concat())?;
         let mut lines: Vec<&str> = shown.lines().collect();
         if matches!(words, ["lease", ..]) {
             // Leases are listed by expiry, which changes when the server starts.
             lines.sort_unstable();
         }
-        writeln!(image, "{words:?}\n{}", lines.join("\n"))?;
+        writeln!(state, "{words:?}\n{}", lines.join("\n"))?;
         Ok(())
     };
-    show(&mut image, &["get", "", "--prefix", "-w", "jsonl"])?;
-    for revision in &filled.revisions {
-        show(&mut image, &["get", "", "--prefix", "-w", "jsonl", "--rev", &revision.to_string()])?;
+    show(&mut state, &["get", "", "--prefix", "-w", "jsonl"])?;
+    for revision in &dataset.revisions {
+        show(&mut state, &["get", "", "--prefix", "-w", "jsonl", "--rev", &revision.to_string()])?;
     }
     for words in [
         &["lease", "list"][..],
@@ -126,15 +126,15 @@ pub(crate) fn dump_state(cluster: &Cluster, filled: &Dataset) -> anyhow::Result<
         &["role", "list"],
         &["role", "get", "reader"],
     ] {
-        show(&mut image, words)?;
+        show(&mut state, words)?;
     }
-    let oldest = filled.revisions.iter().min().context("revisions")?;
-    let forgotten = ctl(cluster, &[ROOT, "get", "often", "--rev", "2"]);
+    let oldest = dataset.revisions.iter().min().context("revisions")?;
+    let compacted = ctl(cluster, &[ROOT, "get", "often", "--rev", "2"]);
     ensure!(
-        forgotten.is_err_and(|error| error.to_string().contains("compacted")),
+        compacted.is_err_and(|error| error.to_string().contains("compacted")),
         "revision 2 is not compacted, although {oldest} was"
     );
-    Ok(image)
+    Ok(state)
 }
 
 /// Granted TTL and keys of the leases.
@@ -175,16 +175,16 @@ pub(crate) fn check_auth(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// The hashes of the history up to each revision.
-pub(crate) fn hashes(cluster: &Cluster, filled: &Dataset) -> anyhow::Result<Vec<(u32, i64)>> {
+pub(crate) fn hashes(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result<Vec<(u32, i64)>> {
     let hash = |revision: &i64| -> anyhow::Result<(u32, i64)> {
         let revision = format!("--rev={revision}");
-        let said = ctl(cluster, &[ROOT, "endpoint", "hashkv", &revision, "-w", "json"])?;
-        let said: serde_json::Value = serde_json::from_str(&said)?;
-        let answer = &said[0]["HashKV"];
+        let output = ctl(cluster, &[ROOT, "endpoint", "hashkv", &revision, "-w", "json"])?;
+        let output: serde_json::Value = serde_json::from_str(&output)?;
+        let answer = &output[0]["HashKV"];
         let hash = answer["hash"].as_u64().and_then(|hash| u32::try_from(hash).ok()).context("a hash")?;
         Ok((hash, answer["compact_revision"].as_i64().context("a revision")?))
     };
-    filled.revisions.iter().map(hash).collect()
+    dataset.revisions.iter().map(hash).collect()
 }
 
 pub(crate) fn first_difference<'a>(found: &'a str, expected: &'a str) -> Option<(&'a str, &'a str)> {

@@ -1,4 +1,4 @@
-//! Converts the data directory of a stopped etcd with v2 keys and users, including entries that are only in its log.
+//! Converts the data directory of a stopped etcd with v2 keys and users, including entries that are only in its WAL.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -49,7 +49,7 @@ fn fill_v2_users(address: SocketAddr) -> anyhow::Result<()> {
 
 /// Response bodies and indexes, without the remaining TTL, which depends on the clock.
 fn dump_v2(address: SocketAddr) -> anyhow::Result<String> {
-    let mut image = String::new();
+    let mut state = String::new();
     for target in [
         "/v2/keys/?recursive=true&sorted=true",
         "/v2/keys/_hidden?recursive=true&sorted=true",
@@ -66,16 +66,16 @@ fn dump_v2(address: SocketAddr) -> anyhow::Result<String> {
         }
         let index = reply.header("x-etcd-index").unwrap_or_default();
         let line = format!("{target} {} {index} {body}\n", reply.status);
-        image.push_str(&line);
+        state.push_str(&line);
     }
-    Ok(image)
+    Ok(state)
 }
 
-fn convert_and_start(folder: &Path) -> anyhow::Result<Cluster> {
+fn convert_and_start(dir: &Path) -> anyhow::Result<Cluster> {
     let mut kvorum = Cluster::prepare(&ServerKind::Kvorum.settings()?)?;
     let setup = kvorum.member(0).setup.clone();
     restore_from_dir(
-        folder,
+        dir,
         &[
             &format!("--name={}", setup.name),
             &format!("--initial-cluster={}", setup.initial_cluster),
@@ -87,34 +87,34 @@ fn convert_and_start(folder: &Path) -> anyhow::Result<Cluster> {
     Ok(kvorum)
 }
 
-fn restore_from_dir(folder: &Path, flags: &[&str]) -> anyhow::Result<String> {
-    let from = format!("--from-data-dir={}", folder.display());
+fn restore_from_dir(dir: &Path, flags: &[&str]) -> anyhow::Result<String> {
+    let from = format!("--from-data-dir={}", dir.display());
     ServerKind::Kvorum.run_cli(&[&["snapshot", "restore", &from], flags].concat())
 }
 
-/// Checks that `folder` is rejected for this reason, and that no files are left behind.
-fn ensure_refused(folder: &Path, reason: &str) -> anyhow::Result<()> {
-    let target = folder.with_extension("refused");
-    let refused = restore_from_dir(folder, &[&format!("--data-dir={}", target.display())]).expect_err(reason);
+/// Checks that `dir` is rejected for this reason, and that no files are left behind.
+fn ensure_refused(dir: &Path, reason: &str) -> anyhow::Result<()> {
+    let target = dir.with_extension("refused");
+    let refused = restore_from_dir(dir, &[&format!("--data-dir={}", target.display())]).expect_err(reason);
     ensure!(refused.to_string().contains(reason), "{refused}");
     ensure!(!target.exists(), "{} was left", target.display());
     Ok(())
 }
 
-/// Flips a bit of an entry in the middle of the log, checks that the error is detected, and restores the bit.
-fn ensure_wal_damage_detected(folder: &Path) -> anyhow::Result<()> {
-    let segment = fs::read_dir(folder.join("member/wal"))?
+/// Flips a bit of an entry in the middle of the WAL, checks that the error is detected, and restores the bit.
+fn ensure_wal_damage_detected(dir: &Path) -> anyhow::Result<()> {
+    let segment = fs::read_dir(dir.join("member/wal"))?
         .filter_map(|entry| entry.ok().map(|entry| entry.path()))
         .filter(|path| path.extension().is_some_and(|end| end == "wal"))
         .min()
         .context("a file of the log")?;
-    let whole = fs::read(&segment)?;
-    let mut bad = whole.clone();
-    let middle = whole.windows(7).position(|window| window == b"/tree/5").context("an entry")?;
+    let intact = fs::read(&segment)?;
+    let mut bad = intact.clone();
+    let middle = intact.windows(7).position(|window| window == b"/tree/5").context("an entry")?;
     *bad.get_mut(middle).context("a byte")? ^= 1;
     fs::write(&segment, bad)?;
-    ensure_refused(folder, "a checksum does not match")?;
-    fs::write(&segment, whole)?;
+    ensure_refused(dir, "a checksum does not match")?;
+    fs::write(&segment, intact)?;
     Ok(())
 }
 
@@ -122,28 +122,28 @@ fn check_conversion(release: Release) -> anyhow::Result<()> {
     let mut etcd = Cluster::start(&ServerKind::Etcd(release).settings()?)?;
     let address = etcd.member(0).address();
     fill_v2(address)?;
-    let filled: Dataset = fill(&etcd)?;
+    let dataset: Dataset = fill(&etcd)?;
     fill_v2_users(address)?;
-    // The last writes are only in the log.
+    // The last writes are only in the WAL.
     fill_v2(address)?;
     crate::migration::data::ctl(&etcd, &[crate::migration::data::ROOT, "put", "key/last", "in the log"])?;
-    let (expected, leased) = (dump_state(&etcd, &filled)?, leases(&etcd)?);
-    let (expected_v2, hashed) = (dump_v2(address)?, hashes(&etcd, &filled)?);
-    let folder = etcd.member(0).data_dir();
-    ensure_refused(&folder, "is in use: stop etcd first")?;
-    // Like a power failure: data that is not in the database is in the log.
+    let (expected, leased) = (dump_state(&etcd, &dataset)?, leases(&etcd)?);
+    let (expected_v2, hashed) = (dump_v2(address)?, hashes(&etcd, &dataset)?);
+    let dir = etcd.member(0).data_dir();
+    ensure_refused(&dir, "is in use: stop etcd first")?;
+    // Like a power failure: data that is not in the database is in the WAL.
     etcd.member_mut(0).kill()?;
-    ensure_wal_damage_detected(&folder)?;
+    ensure_wal_damage_detected(&dir)?;
     let began = Instant::now();
-    let kvorum = convert_and_start(&folder)?;
+    let kvorum = convert_and_start(&dir)?;
     eprintln!("{} was converted and started: {:.1} s", release.version(), began.elapsed().as_secs_f64());
-    let found = dump_state(&kvorum, &filled)?;
+    let found = dump_state(&kvorum, &dataset)?;
     ensure!(found == expected, "{:?}", first_difference(&found, &expected));
     ensure!(leases(&kvorum)? == leased, "leases");
     // After restoring our snapshot, etcd calculates the same hashes of the history.
     let saved = ServerKind::Etcd(release).save(&kvorum, "kvorum.db")?;
     let back = ServerKind::Etcd(release).restore_and_start(&saved, &[])?;
-    ensure!(hashes(&back, &filled)? == hashed, "hashes");
+    ensure!(hashes(&back, &dataset)? == hashed, "hashes");
     back.done()?;
     let found_v2 = dump_v2(kvorum.member(0).address())?;
     ensure!(found_v2 == expected_v2, "{:?}", first_difference(&found_v2, &expected_v2));

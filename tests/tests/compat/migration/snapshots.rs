@@ -16,8 +16,8 @@ fn print_elapsed(what: &str, since: Instant) {
     eprintln!("{what}: {:.1} s", since.elapsed().as_secs_f64());
 }
 
-fn ensure_same(found: &Cluster, filled: &Dataset, expected: (&str, &[String])) -> anyhow::Result<()> {
-    let shown = dump_state(found, filled)?;
+fn ensure_same(found: &Cluster, dataset: &Dataset, expected: (&str, &[String])) -> anyhow::Result<()> {
+    let shown = dump_state(found, dataset)?;
     ensure!(shown == expected.0, "{:?}", first_difference(&shown, expected.0));
     ensure!(leases(found)? == expected.1, "leases: {:?} and {:?}", leases(found)?, expected.1);
     Ok(())
@@ -35,15 +35,16 @@ fn ensure_same_status(system: ServerKind, file: &Path) -> anyhow::Result<()> {
 }
 
 /// Checks that `hashkv FILE` returns the same hashes for etcd's file as etcd, at every revision.
-fn ensure_same_hashes(file: &Path, filled: &Dataset, hashed: &[(u32, i64)]) -> anyhow::Result<()> {
+fn ensure_same_hashes(file: &Path, dataset: &Dataset, hashed: &[(u32, i64)]) -> anyhow::Result<()> {
     let file = file.display().to_string();
-    for (revision, expected) in filled.revisions.iter().zip(hashed) {
+    for (revision, expected) in dataset.revisions.iter().zip(hashed) {
         let words = ["hashkv", &file, "-w", "json", &format!("--rev={revision}")];
-        let said: serde_json::Value = serde_json::from_str(&kvorumctl(&words)?)?;
-        let found = (said["hash"].as_u64(), said["compactRevision"].as_i64(), said["hashRevision"].as_i64());
+        let output: serde_json::Value = serde_json::from_str(&kvorumctl(&words)?)?;
+        let found =
+            (output["hash"].as_u64(), output["compactRevision"].as_i64(), output["hashRevision"].as_i64());
         ensure!(
             found == (Some(expected.0.into()), Some(expected.1), Some(*revision)),
-            "{said} and {expected:?}"
+            "{output} and {expected:?}"
         );
     }
     let text = kvorumctl(&["hashkv", &file, "--rev=999999999"]).err().map(|error| error.to_string());
@@ -59,18 +60,18 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
         began = Instant::now();
     };
     let mut etcd = Cluster::start(&system.settings()?)?;
-    let filled = fill(&etcd)?;
+    let dataset = fill(&etcd)?;
     lap("etcd was filled");
-    let (expected, leased) = (dump_state(&etcd, &filled)?, leases(&etcd)?);
-    let hashed = hashes(&etcd, &filled)?;
+    let (expected, leased) = (dump_state(&etcd, &dataset)?, leases(&etcd)?);
+    let hashed = hashes(&etcd, &dataset)?;
     let saved = system.save(&etcd, "etcd.db")?;
     lap("etcd was read and saved");
     ensure_same_status(system, &saved)?;
-    ensure_same_hashes(&saved, &filled, &hashed)?;
+    ensure_same_hashes(&saved, &dataset, &hashed)?;
     lap("both tools read the file");
     let kvorum = ServerKind::Kvorum.restore_and_start(&saved, &[])?;
     lap("the file was restored here and started");
-    ensure_same(&kvorum, &filled, (&expected, &leased))?;
+    ensure_same(&kvorum, &dataset, (&expected, &leased))?;
     lap("Kvorum shows the same data");
 
     // Back to etcd, with etcd's own tool.
@@ -82,21 +83,21 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
     check_auth(&kvorum)?;
     etcd.member_mut(0).terminate()?;
     let back = system.restore_and_start(&returned, &[])?;
-    // The file was in its folder.
+    // The file was in its directory.
     kvorum.done()?;
     lap("etcd restored that and started");
-    ensure_same(&back, &filled, (&expected, &leased))?;
+    ensure_same(&back, &dataset, (&expected, &leased))?;
     // The history is identical, as etcd's hash shows.
-    ensure!(hashes(&back, &filled)? == hashed, "hashes: {:?} and {hashed:?}", hashes(&back, &filled)?);
+    ensure!(hashes(&back, &dataset)? == hashed, "hashes: {:?} and {hashed:?}", hashes(&back, &dataset)?);
     check_auth(&back)?;
     lap("etcd shows the same data");
 
     // After etcd has written to the database, our own data in it is outdated and must be ignored.
-    let (changed, leased) = (dump_state(&back, &filled)?, leases(&back)?);
+    let (changed, leased) = (dump_state(&back, &dataset)?, leases(&back)?);
     let saved = system.save(&back, "again.db")?;
     let again = ServerKind::Kvorum.restore_and_start(&saved, &[])?;
     back.done()?;
-    ensure_same(&again, &filled, (&changed, &leased))?;
+    ensure_same(&again, &dataset, (&changed, &leased))?;
     again.done()?;
 
     // The database file of a stopped member has no checksum.
@@ -105,7 +106,7 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
         ServerKind::Kvorum.restore_and_start(&plain, &[]).map(|_| ()).expect_err("without a checksum");
     ensure!(refused.to_string().contains("snapshot missing hash but --skip-hash-check=false"), "{refused}");
     let plain = ServerKind::Kvorum.restore_and_start(&plain, &["--skip-hash-check"])?;
-    ensure_same(&plain, &filled, (&expected, &leased))?;
+    ensure_same(&plain, &dataset, (&expected, &leased))?;
     plain.done()?;
     etcd.done()
 }
@@ -130,9 +131,9 @@ fn restore_refuses_damaged_etcd_snapshot() -> anyhow::Result<()> {
     let file = etcd.dir().join("whole.db");
     let endpoint = format!("--endpoints={}", etcd.member(0).setup.client_url());
     system.run_cli(&[&endpoint, "snapshot", "save", &file.to_string_lossy()])?;
-    let whole = fs::read(&file)?;
+    let intact = fs::read(&file)?;
     // Damages a page. This is also detected when the checksum is skipped.
-    let mut bad = whole.clone();
+    let mut bad = intact.clone();
     for page in bad.chunks_mut(4096).skip(2) {
         if let Some(kind) = page.get_mut(8).filter(|kind| **kind == 2) {
             *kind = 0x42;

@@ -35,28 +35,28 @@ impl ServerKind {
         let mut command = Command::new(release.program("etcdctl")?);
         let output =
             command.env_clear().env("ETCDCTL_API", "3").args(words).output().context("run etcdctl")?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         if !output.status.success() {
             bail!(
-                "{words:?} fails with {}: {said}{}",
+                "{words:?} fails with {}: {printed}{}",
                 output.status,
                 String::from_utf8_lossy(&output.stderr)
             );
         }
-        Ok(said)
+        Ok(printed)
     }
 
     /// Restores `file` with the program's own tool, and starts a server with it.
     pub(crate) fn restore_and_start(self, file: &Path, more: &[&str]) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::prepare(&self.settings()?)?;
-        let (setup, folder) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
+        let (setup, dir) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
         let file = file.to_string_lossy().into_owned();
         let flags = [
             format!("--name={}", setup.name),
             format!("--initial-cluster={}", setup.initial_cluster),
             "--initial-cluster-token=moved".to_owned(),
             format!("--initial-advertise-peer-urls={}", setup.peer_url()),
-            format!("--data-dir={}", folder.display()),
+            format!("--data-dir={}", dir.display()),
         ];
         let mut words = vec!["snapshot", "restore", &file];
         words.extend(flags.iter().map(String::as_str));

@@ -30,13 +30,13 @@ fn compare() -> anyhow::Result<()> {
     scenarios.retain(|scenario| is_about_keys(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
     let allowed = allowed::load("## Allowed differences")?;
-    let against = Baseline { release: Release::V3_4, bridged: true };
-    let findings = run_all(&scenarios, &allowed, &Program::etcd()?, &Program::kvorum()?, against);
-    let mut report = findings.mismatches.join("\n");
-    if findings.v2_requests < REQUESTS_MIN && only.is_none() {
-        writeln!(report, "{} requests are fewer than {REQUESTS_MIN}", findings.v2_requests)?;
+    let baseline = Baseline { release: Release::V3_4, bridged: true };
+    let comparison = run_all(&scenarios, &allowed, &Program::etcd()?, &Program::kvorum()?, baseline);
+    let mut report = comparison.mismatches.join("\n");
+    if comparison.v2_requests < REQUESTS_MIN && only.is_none() {
+        writeln!(report, "{} requests are fewer than {REQUESTS_MIN}", comparison.v2_requests)?;
     }
-    eprintln!("the bridge: {} requests in {} scenarios", findings.v2_requests, scenarios.len());
+    eprintln!("the bridge: {} requests in {} scenarios", comparison.v2_requests, scenarios.len());
     anyhow::ensure!(report.is_empty(), "\n{report}");
     Ok(())
 }
@@ -57,14 +57,17 @@ pub(crate) fn strip_differences(answer: &mut ComparableResponse, step: &Step) {
     answer.rewrite("body", |body| {
         let lines =
             body.split_inclusive('\n').map(|line| match serde_json::from_str::<Value>(line.trim_end()) {
-                Ok(mut told @ Value::Object(_)) => {
-                    if is_wait && told["action"] == "set" && told["node"]["dir"] == true {
+                Ok(mut response @ Value::Object(_)) => {
+                    if is_wait && response["action"] == "set" && response["node"]["dir"] == true {
                         // When a directory replaces a file, the bridge does not report the file.
-                        told.as_object_mut().into_iter().for_each(|told| drop(told.remove("prevNode")));
+                        response
+                            .as_object_mut()
+                            .into_iter()
+                            .for_each(|response| drop(response.remove("prevNode")));
                     }
-                    strip_fields(&mut told, is_wait);
+                    strip_fields(&mut response, is_wait);
                     let end = if line.ends_with('\n') { "\n" } else { "" };
-                    format!("{told}{end}")
+                    format!("{response}{end}")
                 }
                 _ => line.to_owned(),
             });
@@ -72,8 +75,8 @@ pub(crate) fn strip_differences(answer: &mut ComparableResponse, step: &Step) {
     });
 }
 
-fn strip_fields(told: &mut Value, is_wait: bool) {
-    match told {
+fn strip_fields(response: &mut Value, is_wait: bool) {
+    match response {
         Value::Object(fields) => {
             let is_directory = fields.get("dir").is_some();
             fields.retain(|name, _| match name.as_str() {

@@ -2,7 +2,7 @@
 //! only as listed in tests/compat/DIFFERENCES.md, and every listed difference must still occur.
 //!
 //! Each scenario runs on two new servers, so that revisions and indexes are equal from the start. The responses are
-//! written to the target folder (`tmp/compat/`), one file per scenario and server. `COMPAT_ONLY` selects one
+//! written to the target directory (`tmp/compat/`), one file per scenario and server. `COMPAT_ONLY` selects one
 //! scenario. `CLUSTER_OF=etcd` compares etcd with itself, to check the test.
 
 mod bridge;
@@ -105,15 +105,15 @@ fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
     if release != Release::V3_4 {
         allowed.extend(allowed::load("## Allowed differences")?);
     }
-    let against = Baseline { release, bridged: false };
-    let findings = run_all(&scenarios, &allowed, &etcd, &ours, against);
+    let baseline = Baseline { release, bridged: false };
+    let comparison = run_all(&scenarios, &allowed, &etcd, &ours, baseline);
 
-    let mut report = findings.mismatches.join("\n");
-    let unused = allowed::unused(allowed.get(..own).unwrap_or_default(), &findings.allowed_hits);
+    let mut report = comparison.mismatches.join("\n");
+    let unused = allowed::unused(allowed.get(..own).unwrap_or_default(), &comparison.allowed_hits);
     if !unused.is_empty() && only.is_none() && !itself {
         writeln!(report, "listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}")?;
     }
-    let (v2, v3) = (findings.v2_requests, findings.v3_requests);
+    let (v2, v3) = (comparison.v2_requests, comparison.v3_requests);
     if (v2 < V2_REQUESTS_MIN || v3 < V3_REQUESTS_MIN) && only.is_none() {
         writeln!(report, "{v2} requests of v2 and {v3} of v3 are too few")?;
     }
@@ -121,10 +121,10 @@ fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
         "etcd {}: {v2} requests of v2, {v3} of v3 and {} others in {} scenarios: {} differences that are allowed, {} that \
          are not",
         release.version(),
-        findings.other_requests,
+        comparison.other_requests,
         scenarios.len(),
-        findings.allowed_hits.values().sum::<usize>(),
-        findings.mismatches.len()
+        comparison.allowed_hits.values().sum::<usize>(),
+        comparison.mismatches.len()
     );
     anyhow::ensure!(report.is_empty(), "\n{report}");
     Ok(())
@@ -147,28 +147,28 @@ fn run_all(
     allowed: &[AllowedDifference],
     etcd: &Program,
     kvorum: &Program,
-    against: Baseline,
+    baseline: Baseline,
 ) -> Comparison {
     let next = AtomicUsize::new(0);
-    let findings = Mutex::new(Comparison::default());
+    let comparison = Mutex::new(Comparison::default());
     thread::scope(|scope| {
         let work = || {
             while let Some(scenario) = scenarios.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let run = run(scenario, allowed, etcd, kvorum, against);
+                let run = run(scenario, allowed, etcd, kvorum, baseline);
                 let run = run.unwrap_or_else(|error| Comparison {
                     mismatches: vec![format!("{}: {error:#}", scenario.name)],
                     ..Comparison::default()
                 });
-                findings.lock().expect("no worker panics while holding the lock").add(run);
+                comparison.lock().expect("no worker panics while holding the lock").add(run);
             }
         };
         for _ in 0..WORKERS {
             scope.spawn(work);
         }
     });
-    let mut findings = findings.into_inner().expect("no worker panics while holding the lock");
-    findings.mismatches.sort();
-    findings
+    let mut comparison = comparison.into_inner().expect("no worker panics while holding the lock");
+    comparison.mismatches.sort();
+    comparison
 }
 
 fn run(
@@ -176,12 +176,12 @@ fn run(
     allowed: &[AllowedDifference],
     etcd: &Program,
     kvorum: &Program,
-    against: Baseline,
+    baseline: Baseline,
 ) -> anyhow::Result<Comparison> {
-    let Baseline { release, bridged } = against;
+    let Baseline { release, bridged } = baseline;
     let kvorum = if bridged { TestServer::start_bridged(kvorum) } else { TestServer::start(kvorum) };
     let (mut etcd, mut kvorum) = (TestServer::start(etcd)?, kvorum?);
-    let mut findings = Comparison::default();
+    let mut comparison = Comparison::default();
     let mut transcripts = [String::new(), String::new()];
     for step in &scenario.steps {
         let place = format!("{}.txt:{}", scenario.name, step.line);
@@ -191,16 +191,16 @@ fn run(
             bridge::strip_differences(&mut theirs, step);
             bridge::strip_differences(&mut ours, step);
         }
-        let requests = findings.requests_of(&scenario.name);
+        let requests = comparison.requests_of(&scenario.name);
         *requests = requests.saturating_add(1);
         let status = exchange::status_of(&theirs, step);
         let expected = step.expected(release);
         if status != expected {
-            findings
+            comparison
                 .mismatches
                 .push(format!("{place} {}\n  etcd returns {status}, expected {expected}", step.title));
         }
-        compare_step(&mut findings, scenario, step, allowed, (&theirs, &ours))?;
+        compare_step(&mut comparison, scenario, step, allowed, (&theirs, &ours))?;
         for (transcript, answer) in transcripts.iter_mut().zip([&theirs, &ours]) {
             write_answer(transcript, step, answer)?;
         }
@@ -209,11 +209,11 @@ fn run(
     let beside = if bridged { "-bridge" } else { "" };
     save_transcript(scenario, &format!("etcd-{version}{beside}"), &transcripts[0])?;
     save_transcript(scenario, &format!("kvorum-{version}{beside}"), &transcripts[1])?;
-    Ok(findings)
+    Ok(comparison)
 }
 
 fn compare_step(
-    findings: &mut Comparison,
+    comparison: &mut Comparison,
     scenario: &Scenario,
     step: &Step,
     allowed: &[AllowedDifference],
@@ -224,7 +224,7 @@ fn compare_step(
     for (part, etcd, ours) in differences(theirs, ours) {
         match allowed::find(allowed, Difference { request: &request, part, etcd, ours }) {
             Some(row) => {
-                let times = findings.allowed_hits.entry(row).or_default();
+                let times = comparison.allowed_hits.entry(row).or_default();
                 *times = times.saturating_add(1);
             }
             None => write!(
@@ -236,7 +236,7 @@ fn compare_step(
         }
     }
     if !refused.is_empty() {
-        findings.mismatches.push(format!("{}.txt:{} {}{refused}", scenario.name, step.line, step.title));
+        comparison.mismatches.push(format!("{}.txt:{} {}{refused}", scenario.name, step.line, step.title));
     }
     Ok(())
 }
@@ -261,8 +261,8 @@ fn write_answer(transcript: &mut String, step: &Step, answer: &ComparableRespons
 }
 
 fn save_transcript(scenario: &Scenario, server: &str, transcript: &str) -> anyhow::Result<()> {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("compat");
-    fs::create_dir_all(&folder).context("make the folder of transcripts")?;
-    let file = folder.join(format!("{}.{server}.txt", scenario.name));
+    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("compat");
+    fs::create_dir_all(&dir).context("make the directory of transcripts")?;
+    let file = dir.join(format!("{}.{server}.txt", scenario.name));
     fs::write(&file, transcript).with_context(|| format!("write {}", file.display()))
 }

@@ -64,7 +64,7 @@ pub(crate) enum StreamAction {
     /// Opens the stream. The target is the short name of a gRPC method, or an HTTP method and path.
     Open { target: String },
     /// Sends messages.
-    RequestKind,
+    Send,
     /// Receives this number of messages.
     Receive { messages: usize },
     /// Ends the request, and receives until the stream ends.
@@ -108,8 +108,8 @@ pub(crate) struct Scenario {
 }
 
 /// All scenarios, sorted by name.
-pub(crate) fn load_all(folder: &Path) -> anyhow::Result<Vec<Scenario>> {
-    let entries = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+pub(crate) fn load_all(dir: &Path) -> anyhow::Result<Vec<Scenario>> {
+    let entries = fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))?;
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
     files.sort();
@@ -153,7 +153,7 @@ fn parse_first_line(line: usize, text: &str) -> anyhow::Result<Step> {
             let (name, target) = rest.split_once(' ').context("a stream has a name and a target")?;
             stream(name, StreamAction::Open { target: target.to_owned() })
         }
-        Some(("send", name)) => stream(name, StreamAction::RequestKind),
+        Some(("send", name)) => stream(name, StreamAction::Send),
         Some(("receive", rest)) => {
             let (name, messages) = rest.split_once(' ').context("a stream and a number of messages")?;
             stream(name, StreamAction::Receive { messages: messages.parse().context("a number")? })

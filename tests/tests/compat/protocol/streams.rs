@@ -49,7 +49,7 @@ impl Streams {
                 ensure!(self.0.insert(name.to_owned(), stream).is_none(), "{name} is open");
                 answer.add("status", "open");
             }
-            StreamAction::RequestKind => {
+            StreamAction::Send => {
                 self.get(name)?.send(&messages)?;
                 answer.add("status", "open");
             }

@@ -1,4 +1,4 @@
-//! Python clients with three members: the examples from their documentation, in the scripts in this folder.
+//! Python clients with three members: the examples from their documentation, in the scripts in this directory.
 //!
 //! `.ci/prepare test` installs `etcd3`, `etcd3gw` and `python-etcd` in a virtual environment. `CLUSTER_OF=etcd` runs
 //! the scripts with etcd, to check them.
@@ -47,13 +47,13 @@ fn run(script: &str) -> anyhow::Result<()> {
         child.kill().context("kill the script")?;
     }
     let output = child.wait_with_output().context("collect what it printed")?;
-    let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let printed = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     ensure!(
         output.status.success(),
         "{script} exits with {}:\n{}{}",
         output.status,
-        said(&output.stdout),
-        said(&output.stderr)
+        printed(&output.stdout),
+        printed(&output.stderr)
     );
     cluster.done()
 }

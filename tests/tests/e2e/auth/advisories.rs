@@ -65,8 +65,8 @@ fn cve_2018_1098_cross_origin_write_is_refused() -> anyhow::Result<()> {
         let headers = [("Host", host.as_str()), ("Origin", origin)];
         let reply = send(&node, "POST", "/v2/keys/queue", &headers, "value=1")?;
         ensure!(reply.status == 201, "{origin}: {}", reply.body_text());
-        let told = reply.header("access-control-allow-origin");
-        ensure!(told == (origin == known).then_some(known), "{origin}: {told:?}");
+        let response = reply.header("access-control-allow-origin");
+        ensure!(response == (origin == known).then_some(known), "{origin}: {response:?}");
     }
     ensure!(
         send(&node, "POST", "/v2/keys/queue", &[], "value=1")?.status == 201,
@@ -129,12 +129,12 @@ fn cve_2018_1099_host_outside_whitelist_is_refused() -> anyhow::Result<()> {
 #[test]
 fn cve_2020_15115_short_password_logs_a_warning() -> anyhow::Result<()> {
     let mut node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
-    let nobody = User::anonymous(node.address());
-    nobody.json("Auth/UserAdd", &json!({"name": "short", "password": "q7Z"}))?.ok()?;
-    nobody.json("Auth/UserAdd", &json!({"name": "long", "password": "q7Z-q7Z-q7Z"}))?.ok()?;
+    let anonymous = User::anonymous(node.address());
+    anonymous.json("Auth/UserAdd", &json!({"name": "short", "password": "q7Z"}))?.ok()?;
+    anonymous.json("Auth/UserAdd", &json!({"name": "long", "password": "q7Z-q7Z-q7Z"}))?.ok()?;
     let long = "x".repeat(73);
-    let said = nobody.json("Auth/UserAdd", &json!({"name": "longer", "password": long}))?;
-    ensure!(said.text == "bcrypt: password length exceeds 72 bytes", "{said:?}");
+    let result = anonymous.json("Auth/UserAdd", &json!({"name": "longer", "password": long}))?;
+    ensure!(result.text == "bcrypt: password length exceeds 72 bytes", "{result:?}");
     // Log lines are written by another thread, at the latest before the exit.
     node.terminate()?;
     let log = node.log();
@@ -152,11 +152,11 @@ fn ghsa_vjg6_93fv_qv64_passwordless_user_gets_distinct_error() -> anyhow::Result
     enable_auth(node.address(), SECRET, "alice-password")?;
     let root = User::log_in(node.address(), "root", SECRET)?;
     root.json("Auth/UserAdd", &json!({"name": "ben", "options": {"no_password": true}}))?.ok()?;
-    let nobody = User::anonymous(node.address());
-    let said = nobody.json("Auth/Authenticate", &json!({"name": "ben", "password": "x"}))?;
-    ensure!(said.text.contains("no password"), "{said:?}");
-    let said = nobody.json("Auth/Authenticate", &json!({"name": "alice", "password": "x"}))?;
-    ensure!(said.code == 3, "{said:?}");
+    let anonymous = User::anonymous(node.address());
+    let result = anonymous.json("Auth/Authenticate", &json!({"name": "ben", "password": "x"}))?;
+    ensure!(result.text.contains("no password"), "{result:?}");
+    let result = anonymous.json("Auth/Authenticate", &json!({"name": "alice", "password": "x"}))?;
+    ensure!(result.code == 3, "{result:?}");
     node.terminate()?;
     let log = node.log();
     let wrong: Vec<&str> = log.lines().filter(|line| line.contains("a wrong password was given")).collect();
@@ -164,7 +164,7 @@ fn ghsa_vjg6_93fv_qv64_passwordless_user_gets_distinct_error() -> anyhow::Result
     Ok(())
 }
 
-/// etcd wrote the passwords of Authenticate requests to its log of commands.
+/// etcd wrote the passwords of Authenticate requests to its WAL.
 #[test]
 fn ghsa_528j_9r78_wffx_data_dir_contains_no_password() -> anyhow::Result<()> {
     let mut node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
@@ -183,9 +183,9 @@ fn ghsa_528j_9r78_wffx_data_dir_contains_no_password() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Finds a file below this folder that contains these bytes.
-fn find_in_files(folder: &Path, bytes: &[u8], files: &mut usize) -> anyhow::Result<Option<String>> {
-    for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+/// Finds a file below this directory that contains these bytes.
+fn find_in_files(dir: &Path, bytes: &[u8], files: &mut usize) -> anyhow::Result<Option<String>> {
+    for entry in fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         let path = entry?.path();
         if path.is_dir() {
             if let Some(found) = find_in_files(&path, bytes, files)? {

@@ -136,8 +136,8 @@ impl User {
     /// Logs in.
     pub(crate) fn log_in(address: SocketAddr, name: &str, password: &str) -> anyhow::Result<Self> {
         let body = json!({"name": name, "password": password});
-        let said = call_json(address, "Auth/Authenticate", &[], &body)?.ok()?;
-        let token = said["token"].as_str().context("a token")?;
+        let result = call_json(address, "Auth/Authenticate", &[], &body)?.ok()?;
+        let token = result["token"].as_str().context("a token")?;
         Ok(Self { address, token: Some(token.to_owned()) })
     }
 
@@ -172,7 +172,7 @@ impl User {
 /// Creates the users `root` and `alice`, and a role that lets alice read and write keys that start with `a`. Then
 /// enables authentication.
 pub(crate) fn enable_auth(address: SocketAddr, root: &str, alice: &str) -> anyhow::Result<()> {
-    let nobody = User::anonymous(address);
+    let anonymous = User::anonymous(address);
     let permission = json!({"permType": "READWRITE", "key": bytes("a"), "range_end": bytes("b")});
     for (method, body) in [
         ("Auth/UserAdd", json!({"name": "root", "password": root})),
@@ -183,7 +183,7 @@ pub(crate) fn enable_auth(address: SocketAddr, root: &str, alice: &str) -> anyho
         ("Auth/UserGrantRole", json!({"user": "alice", "role": "own"})),
         ("Auth/AuthEnable", json!({})),
     ] {
-        nobody.json(method, &body)?.ok().with_context(|| method.to_owned())?;
+        anonymous.json(method, &body)?.ok().with_context(|| method.to_owned())?;
     }
     Ok(())
 }

@@ -47,30 +47,29 @@ const NOT_IN_ETCD_3_5: &str = "EdDSA";
 /// Number of methods that are tested in parallel.
 const WORKERS: usize = 3;
 
-fn openssl(folder: &Path, arguments: &[&str]) -> anyhow::Result<()> {
-    let output =
-        Command::new("openssl").args(arguments).current_dir(folder).output().context("run openssl")?;
+fn openssl(dir: &Path, arguments: &[&str]) -> anyhow::Result<()> {
+    let output = Command::new("openssl").args(arguments).current_dir(dir).output().context("run openssl")?;
     ensure!(output.status.success(), "openssl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 
 /// Creates the keys `NAME.key` and `NAME.pub`, and returns the flag that uses them.
-fn generate_keys(folder: &Path, name: &str, method: &str) -> anyhow::Result<String> {
+fn generate_keys(dir: &Path, name: &str, method: &str) -> anyhow::Result<String> {
     let make = METHODS.iter().find(|(known, _)| *known == method).context("a method")?.1;
     let (private, public) = (format!("{name}.key"), format!("{name}.pub"));
     let (command, more) = make.split_first().context("a command")?;
-    openssl(folder, &[&[*command, "-out", &private], more].concat())?;
-    let path = |file: &str| folder.join(file).display().to_string();
+    openssl(dir, &[&[*command, "-out", &private], more].concat())?;
+    let path = |file: &str| dir.join(file).display().to_string();
     let mut flag = format!("--auth-token=jwt,priv-key={},sign-method={method},ttl=10m", path(&private));
     if make != HMAC_KEYGEN {
-        openssl(folder, &["pkey", "-in", &private, "-pubout", "-out", &public])?;
+        openssl(dir, &["pkey", "-in", &private, "-pubout", "-out", &public])?;
         flag = format!("{flag},pub-key={}", path(&public));
     }
     Ok(flag)
 }
 
 fn temp_dir() -> anyhow::Result<TempDir> {
-    tempfile::Builder::new().prefix("kvorum-jwt-").tempdir().context("make a folder")
+    tempfile::Builder::new().prefix("kvorum-jwt-").tempdir().context("make a directory")
 }
 
 /// Creates the users at a new member and logs in as alice.
@@ -80,8 +79,8 @@ fn set_up_alice(node: &Node) -> anyhow::Result<User> {
 }
 
 fn check_method(method: &str) -> anyhow::Result<()> {
-    let folder = temp_dir()?;
-    let flag = generate_keys(folder.path(), "own", method)?;
+    let dir = temp_dir()?;
+    let flag = generate_keys(dir.path(), "own", method)?;
     let ours = Node::start(&Program::kvorum()?, &[&flag, "--bcrypt-cost=4"])?;
     let alice = set_up_alice(&ours)?;
     ensure!(alice.put("a")?.code == 0 && alice.put("b")?.code == 7, "{method}: wrong permissions");
@@ -97,8 +96,8 @@ fn check_method(method: &str) -> anyhow::Result<()> {
     let their_alice = set_up_alice(&etcd)?;
     for (user, at) in [(&alice, &etcd), (&their_alice, &ours)] {
         let user = user.on_member(at.address());
-        let said = (user.put("a")?.code, user.put("b")?.code);
-        ensure!(said == (0, 7), "{method}: a token of {:?} at the other server: {said:?}", user.address);
+        let result = (user.put("a")?.code, user.put("b")?.code);
+        ensure!(result == (0, 7), "{method}: a token of {:?} at the other server: {result:?}", user.address);
     }
     Ok(())
 }
@@ -130,12 +129,12 @@ fn tokens_of_every_method_interoperate_with_etcd() {
 }
 
 /// Forged tokens, each with a description.
-fn forge_tokens(folder: &Path, revision: u64) -> anyhow::Result<BTreeMap<&'static str, String>> {
+fn forge_tokens(dir: &Path, revision: u64) -> anyhow::Result<BTreeMap<&'static str, String>> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let claims = |user: &str, exp: u64| json!({"username": user, "revision": revision, "exp": exp});
-    let own = EncodingKey::from_ec_der(&pkcs8(folder, "own")?);
-    let other = EncodingKey::from_ec_der(&pkcs8(folder, "other")?);
-    let public = fs::read(folder.join("own.pub"))?;
+    let own = EncodingKey::from_ec_der(&pkcs8(dir, "own")?);
+    let other = EncodingKey::from_ec_der(&pkcs8(dir, "other")?);
+    let public = fs::read(dir.join("own.pub"))?;
     let sign = |algorithm, claims: &Value, key: &EncodingKey| {
         jsonwebtoken::encode(&Header::new(algorithm), claims, key).context("sign")
     };
@@ -174,17 +173,17 @@ fn forge_tokens(folder: &Path, revision: u64) -> anyhow::Result<BTreeMap<&'stati
     ]))
 }
 
-fn pkcs8(folder: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
+fn pkcs8(dir: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     let (key, out) = (format!("{name}.key"), format!("{name}.pkcs8"));
-    openssl(folder, &["pkcs8", "-topk8", "-nocrypt", "-outform", "DER", "-in", &key, "-out", &out])?;
-    Ok(fs::read(folder.join(out))?)
+    openssl(dir, &["pkcs8", "-topk8", "-nocrypt", "-outform", "DER", "-in", &key, "-out", &out])?;
+    Ok(fs::read(dir.join(out))?)
 }
 
 #[test]
 fn all_members_accept_valid_token_and_refuse_forged_ones() -> anyhow::Result<()> {
-    let folder = temp_dir()?;
-    let flag = generate_keys(folder.path(), "own", "ES256")?;
-    generate_keys(folder.path(), "other", "ES256")?;
+    let dir = temp_dir()?;
+    let flag = generate_keys(dir.path(), "own", "ES256")?;
+    generate_keys(dir.path(), "other", "ES256")?;
     let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&[&flag, "--bcrypt-cost=4"]))?;
     let etcd = Node::start(&Program::release(Release::V3_5)?, &[&flag, "--bcrypt-cost=4"])?;
     set_up_alice(&etcd)?;
@@ -200,26 +199,26 @@ fn all_members_accept_valid_token_and_refuse_forged_ones() -> anyhow::Result<()>
         alice.on_member(*address).get("a")?.ok()?;
         ensure!(alice.on_member(*address).put("b")?.code == 7, "her permissions differ here");
     }
-    for (name, token) in forge_tokens(folder.path(), revision)? {
+    for (name, token) in forge_tokens(dir.path(), revision)? {
         let with = |address| User { address, token: Some(token.clone()) };
         for address in &addresses {
-            let said = with(*address).get("b")?;
-            ensure!((said.code == 0) == (name == "good"), "{name}: {said:?}");
+            let result = with(*address).get("b")?;
+            ensure!((result.code == 0) == (name == "good"), "{name}: {result:?}");
             if name != "good" {
                 ensure!(with(*address).put("b")?.code == 16, "{name}: it writes");
             }
             if !CRASHING_ETCD.contains(&name) {
                 let theirs = with(etcd.address()).get("b")?;
-                let is_same = (said.code, &said.text) == (theirs.code, &theirs.text);
-                ensure!(is_same, "{name}: {said:?}, etcd: {theirs:?}");
+                let is_same = (result.code, &result.text) == (theirs.code, &theirs.text);
+                ensure!(is_same, "{name}: {result:?}, etcd: {theirs:?}");
             }
         }
     }
     // A token contains the auth revision, so it is no longer valid after a change.
     root.json("Auth/RoleAdd", &json!({"name": "new"}))?.ok()?;
     for address in &addresses {
-        let said = alice.on_member(*address).json("KV/Put", &json!({"key": bytes("a")}))?;
-        ensure!(said.text == "etcdserver: revision of auth store is old", "{said:?}");
+        let result = alice.on_member(*address).json("KV/Put", &json!({"key": bytes("a")}))?;
+        ensure!(result.text == "etcdserver: revision of auth store is old", "{result:?}");
         User::log_in(*address, "alice", "alice-password")?.put("a")?.ok()?;
     }
     cluster.done()

@@ -30,7 +30,9 @@ fn check_permissions(cluster: &Cluster, alice: &User, root: &User, when: &str) -
                 User::anonymous(address).get(&format!("a{number}")),
             ];
             seen = asked
-                .map(|said| said.map_or_else(|why| (99, why.to_string()), |said| (said.code, said.text)))
+                .map(|result| {
+                    result.map_or_else(|why| (99, why.to_string()), |result| (result.code, result.text))
+                })
                 .into();
             // Requests fail while there is no leader. A wrongly denied request would stay denied.
             seen.iter().map(|(code, text)| (*code, text.as_str())).eq(expected).then_some(())
@@ -56,7 +58,7 @@ fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<
     cluster.member_mut(leader).kill()?;
     let left = cluster.others(leader);
     let elsewhere = cluster.member(left[0]).address();
-    let found = until(TIMEOUT, || alice.on_member(elsewhere).put("a").ok().filter(|said| said.code == 0));
+    let found = until(TIMEOUT, || alice.on_member(elsewhere).put("a").ok().filter(|result| result.code == 0));
     found.context("her token is not valid after the leader's failure")?;
     ensure!(alice.on_member(elsewhere).put("b")?.code == 7, "she may do more after the leader's failure");
     cluster.restart(leader)?;
@@ -116,10 +118,10 @@ fn check_revoke_cancels_watches(cluster: &Cluster, alice: &User, root: &User) ->
     root.json("Auth/RoleRevokePermission", &own)?.ok()?;
     root.put("a-watched")?.ok()?;
     for stream in &mut streams {
-        let said = next_message(stream)?;
+        let result = next_message(stream)?;
         ensure!(
-            said.contains("\"canceled\":true") && said.contains("permission denied"),
-            "the watch continues: {said}"
+            result.contains("\"canceled\":true") && result.contains("permission denied"),
+            "the watch continues: {result}"
         );
     }
     let permission = json!({"permType": "READWRITE", "key": bytes("a"), "range_end": bytes("b")});
@@ -134,7 +136,7 @@ fn next_message(stream: &mut grpc::Stream) -> anyhow::Result<String> {
     grpc::decode(method.output(), &message.context("the stream ended")?)
 }
 
-/// A new member receives a snapshot, because a founder's log starts after the first writes.
+/// A new member receives a snapshot, because an initial member's log starts after the first writes.
 fn check_new_member(cluster: &mut Cluster, root: &User) -> anyhow::Result<()> {
     let number = cluster.add_process("existing")?;
     let url = cluster.member(number).setup.peer_url();
@@ -155,14 +157,15 @@ fn check_password_change(cluster: &Cluster, alice: &User, root: &User) -> anyhow
     root.json("Auth/UserChangePassword", &json!({"name": "alice", "password": CHANGED}))?.ok()?;
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
-        let gone = until(TIMEOUT, || alice.on_member(address).get("a").ok().filter(|said| said.code == 16));
+        let gone =
+            until(TIMEOUT, || alice.on_member(address).get("a").ok().filter(|result| result.code == 16));
         gone.with_context(|| format!("her old token is still valid at member {number}"))?;
         for wrong in [ALICE, WRONG] {
-            let said = User::anonymous(address)
+            let result = User::anonymous(address)
                 .grpc("Auth/Authenticate", &json!({"name": "alice", "password": wrong}))?;
             ensure!(
-                said.text == "etcdserver: authentication failed, invalid user ID or password",
-                "{said:?}"
+                result.text == "etcdserver: authentication failed, invalid user ID or password",
+                "{result:?}"
             );
         }
         User::log_in(address, "alice", CHANGED)?;

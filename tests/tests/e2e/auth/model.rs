@@ -87,9 +87,9 @@ fn expected_verdict(who: &Identity, need: &Requirement) -> Verdict {
 }
 
 /// The verdict of a response. Errors that are not about permissions count as served.
-pub(crate) fn verdict_of(said: &CallResult) -> Verdict {
+pub(crate) fn verdict_of(result: &CallResult) -> Verdict {
     // Locks and elections return these texts with a different code, as in etcd.
-    match said.text.as_str() {
+    match result.text.as_str() {
         "etcdserver: invalid auth token" => Verdict::BadToken,
         "etcdserver: user name is empty" => Verdict::NoName,
         "etcdserver: permission denied" => Verdict::Denied,
@@ -111,13 +111,13 @@ struct TestMember {
 impl TestMember {
     fn open(cluster: &Cluster) -> anyhow::Result<Self> {
         let address = cluster.member(0).address();
-        let nobody = User::anonymous(address);
-        nobody.json("Auth/UserAdd", &json!({"name": "root", "password": "root"}))?.ok()?;
-        nobody.json("Auth/UserGrantRole", &json!({"user": "root", "role": "root"}))?.ok()?;
+        let anonymous = User::anonymous(address);
+        anonymous.json("Auth/UserAdd", &json!({"name": "root", "password": "root"}))?.ok()?;
+        anonymous.json("Auth/UserGrantRole", &json!({"user": "root", "role": "root"}))?.ok()?;
         for name in USERS {
-            nobody.json("Auth/UserAdd", &json!({"name": name, "password": name}))?.ok()?;
+            anonymous.json("Auth/UserAdd", &json!({"name": name, "password": name}))?.ok()?;
         }
-        nobody.json("Auth/AuthEnable", &json!({}))?.ok()?;
+        anonymous.json("Auth/AuthEnable", &json!({}))?.ok()?;
         let grpc = client::runtime().block_on(grpc::Connection::open(address))?;
         Ok(Self {
             root: User::log_in(address, "root", "root")?,
@@ -148,9 +148,9 @@ impl TestMember {
     fn over_grpc(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
         let known = grpc::method(method).with_context(|| format!("there is no method {method}"))?;
         let message = grpc::encode(known.input(), &body.to_string())?;
-        let (path, proof) = (grpc::method_path(&known), user.auth_headers("token"));
+        let (path, credentials) = (grpc::method_path(&known), user.auth_headers("token"));
         let reply = client::runtime().block_on(async {
-            tokio::time::timeout(TIMEOUT, self.grpc.call(&path, &proof, &message)).await
+            tokio::time::timeout(TIMEOUT, self.grpc.call(&path, &credentials, &message)).await
         })?;
         parse_grpc(method, &reply?)
     }
@@ -201,16 +201,16 @@ impl TestMember {
             self.over_json(&root, "Lease/LeaseRevoke", &json!({"ID": lease}))?;
         }
         for _ in 0..3 {
-            let said = self.as_root("Lease/LeaseGrant", &json!({"TTL": 100_000}))?;
-            let lease: i64 = said["ID"].as_str().context("an id")?.parse()?;
+            let result = self.as_root("Lease/LeaseGrant", &json!({"TTL": 100_000}))?;
+            let lease: i64 = result["ID"].as_str().context("an id")?.parse()?;
             for _ in 0..rng.random_range(0..3) {
                 let put = json!({"key": bytes(&random_name(rng)), "value": bytes("v"), "lease": lease});
                 self.as_root("KV/Put", &put)?;
             }
             self.leases.push(lease);
         }
-        let said = self.as_root("KV/Range", &json!({"key": bytes("a")}))?;
-        self.revision = revision(&said).context("a revision")?;
+        let result = self.as_root("KV/Range", &json!({"key": bytes("a")}))?;
+        self.revision = revision(&result).context("a revision")?;
         Ok(())
     }
 
@@ -218,8 +218,8 @@ impl TestMember {
     fn lease_keys(&mut self, leases: &[i64], write: bool) -> anyhow::Result<Vec<(bool, KeySpan)>> {
         let mut needs = Vec::new();
         for lease in leases {
-            let said = self.as_root("Lease/LeaseTimeToLive", &json!({"ID": lease, "keys": true}))?;
-            for key in said["keys"].as_array().into_iter().flatten() {
+            let result = self.as_root("Lease/LeaseTimeToLive", &json!({"ID": lease, "keys": true}))?;
+            for key in result["keys"].as_array().into_iter().flatten() {
                 let key = decode_base64(key).context("a key")?;
                 needs.push((write, KeySpan { key, end: String::new() }));
             }
@@ -373,37 +373,37 @@ impl TestMember {
         // Streaming responses have another format in JSON, so these methods are called over gRPC.
         let streams =
             ["Lease/LeaseKeepAlive", "KV/RangeStream", "Maintenance/Snapshot"].contains(&call.method);
-        let said = if streams || rng.random_ratio(1, 2) {
+        let result = if streams || rng.random_ratio(1, 2) {
             self.over_grpc(&user, call.method, &call.body)
         } else {
             self.over_json(&user, call.method, &call.body)
         };
-        let story = || format!("{:?} wants {} {}", who.name(), call.method, call.body);
-        let said = said.with_context(story)?;
+        let describe = || format!("{:?} wants {} {}", who.name(), call.method, call.body);
+        let result = result.with_context(describe)?;
         // An invalid request is rejected before permissions are checked, and has no effect.
-        let is_none = said.text.contains("duplicate key given in txn request");
-        let got = if is_none { expected } else { verdict_of(&said) };
-        ensure!(got == expected, "{}: {said:?}, expected is {expected:?}", story());
+        let is_none = result.text.contains("duplicate key given in txn request");
+        let got = if is_none { expected } else { verdict_of(&result) };
+        ensure!(got == expected, "{}: {result:?}, expected is {expected:?}", describe());
         if let Identity::User(known) = &who
             && call.method.starts_with("KV/")
         {
             let mut seen = Vec::new();
-            collect_keys(&said.body, &mut seen);
+            collect_keys(&result.body, &mut seen);
             for key in seen {
                 ensure!(
                     known.permits(false, &key),
                     "{}: the response contains {key:?}: {}",
-                    story(),
-                    said.body
+                    describe(),
+                    result.body
                 );
             }
         }
-        if let Some(now) = revision(&said.body) {
-            let may_rise = i64::from(call.may_write && said.code == 0);
+        if let Some(now) = revision(&result.body) {
+            let may_rise = i64::from(call.may_write && result.code == 0);
             ensure!(
                 (self.revision..=self.revision + may_rise).contains(&now),
                 "{}: the revision went from {} to {now}",
-                story(),
+                describe(),
                 self.revision
             );
             self.revision = now;
@@ -422,8 +422,8 @@ impl TestMember {
             let method = grpc::method("Watch/Watch").context("a method")?;
             let message = grpc::encode(method.input(), &create.to_string())?;
             let first = client::runtime().block_on(async {
-                let (path, proof) = (grpc::method_path(&method), user.auth_headers("token"));
-                let mut stream = grpc::Stream::open(user.address, &path, &proof).await?;
+                let (path, credentials) = (grpc::method_path(&method), user.auth_headers("token"));
+                let mut stream = grpc::Stream::open(user.address, &path, &credentials).await?;
                 stream.send(&message).await?;
                 tokio::time::timeout(TIMEOUT, stream.receive()).await?
             })?;

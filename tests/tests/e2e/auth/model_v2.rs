@@ -114,7 +114,7 @@ impl TestMember {
 
     /// Makes a random request, and checks whether it was denied.
     pub(crate) fn check(&mut self, rng: &mut StdRng) -> anyhow::Result<Verdict> {
-        let (who, role, proof, verdict) = match rng.random_range(0..8) {
+        let (who, role, credentials, verdict) = match rng.random_range(0..8) {
             0 => ("root", None, basic_auth("root", "root"), Verdict::Served),
             1 => ("a stranger", None, basic_auth("ann", "wrong"), Verdict::BadToken),
             2 | 3 => ("a guest", Some(self.guest.clone()), Vec::new(), Verdict::NoName),
@@ -133,7 +133,7 @@ impl TestMember {
         };
         let query = if recursive { "?recursive=true" } else { "" };
         let may = who == "root" || role.as_ref().is_some_and(|role| role.permits(write, recursive, &key));
-        let request = http1::request(method, &format!("/v2/keys{key}{query}"), &proof, body);
+        let request = http1::request(method, &format!("/v2/keys{key}{query}"), &credentials, body);
         let reply = self.connection.request(&request)?;
         ensure!(
             (reply.status != 401) == may,

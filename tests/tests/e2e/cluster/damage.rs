@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Three members with data in their logs. The last one is stopped.
+/// Three members with data in their WALs. The last one is stopped.
 fn start_with_data() -> anyhow::Result<(Cluster, WriteReport)> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
@@ -72,8 +72,8 @@ fn id_of(cluster: &Cluster, number: usize) -> anyhow::Result<u64> {
 }
 
 /// The file with the most non-zero bytes.
-fn largest_file(folder: &Path) -> anyhow::Result<PathBuf> {
-    let files = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+fn largest_file(dir: &Path) -> anyhow::Result<PathBuf> {
+    let files = fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))?;
     let used =
         |path: &PathBuf| fs::read(path).map_or(0, |bytes| bytes.iter().filter(|byte| **byte != 0).count());
     let files = files.filter_map(|file| Some(file.ok()?.path())).filter(|path| path.is_file());
@@ -81,9 +81,9 @@ fn largest_file(folder: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// The largest table file of the database.
-fn largest_sst(folder: &Path) -> anyhow::Result<PathBuf> {
-    let folders = fs::read_dir(folder)?.filter_map(|entry| Some(entry.ok()?.path()));
-    let files = folders.filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
+fn largest_sst(dir: &Path) -> anyhow::Result<PathBuf> {
+    let dirs = fs::read_dir(dir)?.filter_map(|entry| Some(entry.ok()?.path()));
+    let files = dirs.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     let tables =
         files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|end| end == "sst"));
     tables.max_by_key(|path| fs::metadata(path).map_or(0, |file| file.len())).context("a table file")

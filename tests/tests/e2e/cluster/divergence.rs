@@ -14,7 +14,7 @@ use types::{Key, LeaseId, Put};
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Writes a key into the database of a stopped member, bypassing its log.
+/// Writes a key into the database of a stopped member, bypassing Raft.
 fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
     let store = Arc::new(store::Store::open(database, &store::Options::default())?);
     let machine = apply::StateMachine::open(Arc::clone(&store))?;
@@ -48,11 +48,11 @@ fn diverged_member_raises_corrupt_alarm_and_is_rebuilt() -> anyhow::Result<()> {
     cluster.member_mut(2).terminate()?;
     insert_key_offline(&cluster.member(2).data_dir().join("member/db"))?;
     cluster.spawn(2)?;
-    let told = until(TIMEOUT, || {
+    let response = until(TIMEOUT, || {
         let alarms = cluster.etcdctl(&[0], &["alarm", "list"]).ok()?;
         alarms.contains("CORRUPT").then_some(alarms)
     });
-    let alarms = told.with_context(|| format!("no alarm was raised\n{}", cluster.logs()))?;
+    let alarms = response.with_context(|| format!("no alarm was raised\n{}", cluster.logs()))?;
     let id = operator::member_id(&cluster, &[0], &cluster.member(2).setup.name)?;
     ensure!(alarms.contains(&id.to_string()), "{id} is wrong, and not: {alarms}");
     ensure!(alarms.lines().count() == 1, "another member has an alarm too: {alarms}");

@@ -1,6 +1,6 @@
-//! Forged logs with valid checksums, written by an attacker with access to the folder. In etcd, such logs caused a
+//! Forged WALs with valid checksums, written by an attacker with access to the directory. In etcd, such WALs caused a
 //! panic or were accepted (CVE-2020-15112, CVE-2020-15106 and the audit of 2020). Here each one is rejected at the
-//! start with a message that names the problem and its place, and the folder is not changed.
+//! start with a message that names the problem and its place, and the directory is not changed.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +26,7 @@ struct Record {
     claimed_length: Option<u32>,
 }
 
-/// The decoded first segment of a log.
+/// The decoded first segment of a WAL.
 struct Segment {
     crc_seed: u32,
     records: Vec<Record>,
@@ -205,7 +205,7 @@ fn cve_2020_15112_forged_wal_is_refused_with_its_reason() -> anyhow::Result<()> 
         "an entry that is no command",
         &["a log entry does not contain a valid command"],
     )?;
-    // With the original log, the member starts again.
+    // With the original WAL, the member starts again.
     fs::write(&file, &before)?;
     cluster.restart(0)?;
     ensure!(cluster.member(0).client()?.get("k19")?.as_deref() == Some("value"), "a written key is missing");

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 
 use crate::support::make_leader;
 
-/// Enough for the writes below, in the log and in the database.
+/// Enough for the writes below, in the WAL and in the database.
 const DISK_BYTES: u64 = 640 << 20;
 
 /// A timeout that covers an election.

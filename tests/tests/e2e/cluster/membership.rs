@@ -63,8 +63,8 @@ fn dead_member_is_replaced() -> anyhow::Result<()> {
     cluster.member_mut(2).kill()?;
     cluster.member(2).wipe()?;
     writer.wait_more(10)?;
-    let said = operator::remove(&cluster, &[0, 1], id)?;
-    ensure!(said.contains("removed from cluster"), "{said}");
+    let output = operator::remove(&cluster, &[0, 1], id)?;
+    ensure!(output.contains("removed from cluster"), "{output}");
     let new = operator::add_member(&mut cluster, &[0, 1])?;
     writer.wait_more(10)?;
     let report = writer.finish()?;
@@ -86,8 +86,8 @@ fn learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
     let early = early.err().context("a learner that was never started was promoted")?.to_string();
     ensure!(early.contains("can only promote a learner member which is in sync with leader"), "{early}");
     cluster.spawn(learner)?;
-    let said = operator::etcdctl_with_retry(&cluster, &[0, 1, 2], &["member", "promote", &id])?;
-    ensure!(said.contains("promoted in cluster"), "{said}");
+    let output = operator::etcdctl_with_retry(&cluster, &[0, 1, 2], &["member", "promote", &id])?;
+    ensure!(output.contains("promoted in cluster"), "{output}");
     cluster.member_mut(learner).wait_ready()?;
     ensure!(cluster.member(learner).client()?.get("k")?.as_deref() == Some("1"), "it reads");
     cluster.wait_equal(&[0, 1, 2, learner])?;
@@ -99,11 +99,11 @@ fn member_moves_to_another_peer_url() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let id = cluster.member(1).client()?.id()?;
     // Uses the free port of a process that is never started.
-    let lender = cluster.add_process("existing")?;
-    let port = cluster.member(lender).setup.peer_port;
+    let unstarted = cluster.add_process("existing")?;
+    let port = cluster.member(unstarted).setup.peer_port;
     let urls = format!("--peer-urls=http://127.0.0.1:{port}");
-    let said = cluster.etcdctl(&[0], &["member", "update", &format!("{id:x}"), &urls])?;
-    ensure!(said.contains("updated in cluster"), "{said}");
+    let output = cluster.etcdctl(&[0], &["member", "update", &format!("{id:x}"), &urls])?;
+    ensure!(output.contains("updated in cluster"), "{output}");
     cluster.member_mut(1).terminate()?;
     let setup = &mut cluster.member_mut(1).setup;
     (setup.peer_port, setup.advertised_port) = (port, port);
@@ -123,8 +123,8 @@ fn restarted_member_finds_leader_at_its_new_peer_url() -> anyhow::Result<()> {
     cluster.member_mut(2).terminate()?;
     let id = cluster.member(1).client()?.id()?;
     // Uses the free port of a process that is never started.
-    let lender = cluster.add_process("existing")?;
-    let port = cluster.member(lender).setup.peer_port;
+    let unstarted = cluster.add_process("existing")?;
+    let port = cluster.member(unstarted).setup.peer_port;
     let urls = format!("--peer-urls=http://127.0.0.1:{port}");
     operator::etcdctl_with_retry(&cluster, &[0], &["member", "update", &format!("{id:x}"), &urls])?;
     cluster.member_mut(1).terminate()?;
@@ -163,8 +163,8 @@ fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
     let id = format!("{:x}", cluster.member(target).client()?.id()?);
     let elsewhere = cluster.etcdctl(&[target], &["move-leader", &id]);
     ensure!(elsewhere.is_err(), "another member accepted move-leader");
-    let said = cluster.etcdctl(&[old], &["move-leader", &id])?;
-    ensure!(said.contains("Leadership transferred from"), "{said}");
+    let output = cluster.etcdctl(&[old], &["move-leader", &id])?;
+    ensure!(output.contains("Leadership transferred from"), "{output}");
     let moved = until(TIMEOUT, || (cluster.leader() == Some(target)).then_some(()));
     ensure!(moved.is_some(), "the leader is {:?} and not {target}", cluster.leader());
     writer.wait_more(20)?;

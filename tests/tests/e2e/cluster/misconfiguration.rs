@@ -34,9 +34,9 @@ fn duplicate_peer_url_is_refused() -> anyhow::Result<()> {
 #[test]
 fn join_without_member_add_is_refused() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
-    let stranger = cluster.add_process("existing")?;
-    cluster.spawn(stranger)?;
-    expect_exit(&mut cluster, stranger, &["member count is unequal"])?;
+    let outsider = cluster.add_process("existing")?;
+    cluster.spawn(outsider)?;
+    expect_exit(&mut cluster, outsider, &["member count is unequal"])?;
     ensure!(cluster.member(0).is_healthy(), "the cluster is not healthy");
     cluster.done()
 }
@@ -70,7 +70,7 @@ fn data_dir_of_another_cluster_is_refused() -> anyhow::Result<()> {
     copy(&foreign.member(0).data_dir(), &cluster.member(2).data_dir())?;
     cluster.spawn(2)?;
     if is_etcd(&program()?) {
-        // etcd accepts the folder and serves its content, separate from the cluster.
+        // etcd accepts the directory and serves its content, separate from the cluster.
         cluster.member(0).wait_logged(&["cluster ID mismatch"])?;
     } else {
         expect_exit(&mut cluster, 2, &["the data directory belongs to another cluster"])?;
@@ -91,10 +91,10 @@ fn peer_of_another_cluster_is_rejected_and_logged() -> anyhow::Result<()> {
     cluster.member_mut(0).wait_ready()?;
     // If it starts late, it finds a cluster that does not have it.
     cluster.member(2).wait_logged(&["cluster ID mismatch", ALREADY_RUNNING])?;
-    let told =
+    let response =
         |cluster: &Cluster, number: usize| cluster.member(number).log().contains("cluster ID mismatch");
     let both = ::tests::until(std::time::Duration::from_secs(10), || {
-        (told(&cluster, 0) || told(&cluster, 1) || cluster.member(2).log().contains(ALREADY_RUNNING))
+        (response(&cluster, 0) || response(&cluster, 1) || cluster.member(2).log().contains(ALREADY_RUNNING))
             .then_some(())
     });
     ensure!(both.is_some(), "no member logs the connection of a foreign member:\n{}", cluster.logs());

@@ -117,12 +117,12 @@ fn paused_leader_expires_no_renewed_v2_key() -> anyhow::Result<()> {
             // Whatever the old leader proposed when it was resumed is in the log before this write.
             v2_client(&cluster, leader).request_with_retry("PUT", "/after", &[("value", "x")])?;
             for number in 0..3 {
-                let told = v2_client(&cluster, number).request_with_retry(
+                let response = v2_client(&cluster, number).request_with_retry(
                     "GET",
                     &format!("{key}?quorum=true"),
                     &[],
                 )?;
-                ensure!(told.status == 200, "the renewed key has expired: {told:?}");
+                ensure!(response.status == 200, "the renewed key has expired: {response:?}");
             }
             return cluster.done();
         }

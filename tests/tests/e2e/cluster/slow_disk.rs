@@ -26,7 +26,7 @@ fn with_slow_disk() -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// How often the slow member has synced its log.
+/// How often the slow member has synced its WAL.
 fn sync_count(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(json::metric(cluster.member(2).address(), "etcd_disk_wal_fsync_duration_seconds_count", "")? as u64)
 }

@@ -72,24 +72,24 @@ fn write(cluster: &Cluster, leader: usize) -> anyhow::Result<i64> {
 }
 
 fn wait_logged(cluster: &Cluster, number: usize, words: &str) -> anyhow::Result<()> {
-    let said = until(TIMEOUT, || cluster.member(number).log().contains(words).then_some(()));
-    said.with_context(|| format!("{words:?} is not in the log\n{}", cluster.logs()))
+    let output = until(TIMEOUT, || cluster.member(number).log().contains(words).then_some(()));
+    output.with_context(|| format!("{words:?} is not in the log\n{}", cluster.logs()))
 }
 
 /// Checks that an older lease has its key and most of its time, also after the new member became leader, and that a
 /// watch at the new member gets every revision since the first.
 fn check_leases_and_history(cluster: &mut Cluster, newcomer: usize, lease: i64) -> anyhow::Result<()> {
     let revision = i64::try_from(VALUES)? + 2;
-    let told = client::runtime().block_on(watch_revisions(cluster, newcomer, revision))?;
-    ensure!(told == (2..=revision).collect::<Vec<_>>(), "a watch from the beginning got {told:?}");
+    let response = client::runtime().block_on(watch_revisions(cluster, newcomer, revision))?;
+    ensure!(response == (2..=revision).collect::<Vec<_>>(), "a watch from the beginning got {response:?}");
     let time = |cluster: &Cluster| -> anyhow::Result<()> {
         let id = format!("{lease:x}");
-        let said = cluster.etcdctl(&[newcomer], &["lease", "timetolive", &id, "--keys"])?;
+        let output = cluster.etcdctl(&[newcomer], &["lease", "timetolive", &id, "--keys"])?;
         let granted = format!("granted with TTL({TTL}s)");
-        ensure!(said.contains(&granted) && said.contains("leased"), "the lease has changed: {said}");
-        let left = said.split("remaining(").nth(1).and_then(|rest| rest.split("s)").next());
-        let left: i64 = left.with_context(|| said.clone())?.parse()?;
-        ensure!(left > TTL / 2 && left <= TTL, "{left} of {TTL} seconds are left: {said}");
+        ensure!(output.contains(&granted) && output.contains("leased"), "the lease has changed: {output}");
+        let left = output.split("remaining(").nth(1).and_then(|rest| rest.split("s)").next());
+        let left: i64 = left.with_context(|| output.clone())?.parse()?;
+        ensure!(left > TTL / 2 && left <= TTL, "{left} of {TTL} seconds are left: {output}");
         Ok(())
     };
     time(cluster)?;
@@ -115,11 +115,11 @@ async fn watch_revisions(cluster: &Cluster, number: usize, last: i64) -> anyhow:
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(all)) };
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
     let mut stream = WatchClient::new(channel).watch(requests).await?.into_inner();
-    let mut told = Vec::new();
-    while told.last() != Some(&last) {
+    let mut response = Vec::new();
+    while response.last() != Some(&last) {
         let message = stream.message().await?.context("the stream ended")?;
         ensure!(!message.canceled, "canceled: {}", message.cancel_reason);
-        told.extend(message.events.into_iter().filter_map(|event| Some(event.kv?.mod_revision)));
+        response.extend(message.events.into_iter().filter_map(|event| Some(event.kv?.mod_revision)));
     }
-    Ok(told)
+    Ok(response)
 }

@@ -43,9 +43,9 @@ fn prepare_join() -> anyhow::Result<SlowJoin> {
 impl SlowJoin {
     /// Waits until a part of the snapshot is received, but not all of it.
     fn wait_partial(&self) -> anyhow::Result<()> {
-        let folder = self.cluster.member(self.newcomer).data_dir().join("member/snap");
-        let amid = until(TIMEOUT, || (received_bytes(&folder) >= PARTIAL_BYTES).then_some(()));
-        amid.with_context(|| format!("no snapshot arrives\n{}", self.cluster.logs()))?;
+        let dir = self.cluster.member(self.newcomer).data_dir().join("member/snap");
+        let partial = until(TIMEOUT, || (received_bytes(&dir) >= PARTIAL_BYTES).then_some(()));
+        partial.with_context(|| format!("no snapshot arrives\n{}", self.cluster.logs()))?;
         ensure!(!self.log().contains("fetched a snapshot"), "the transfer was not interrupted");
         Ok(())
     }
@@ -70,30 +70,30 @@ impl SlowJoin {
 
 /// Bytes of snapshots received so far.
 fn received_bytes(snap: &Path) -> u64 {
-    let folders = fs::read_dir(snap).into_iter().flatten().flatten();
-    let receiving = folders.filter(|folder| folder.path().extension().is_some_and(|end| end == "recv"));
-    let files = receiving.filter_map(|folder| fs::read_dir(folder.path()).ok()).flatten().flatten();
+    let dirs = fs::read_dir(snap).into_iter().flatten().flatten();
+    let receiving = dirs.filter(|dir| dir.path().extension().is_some_and(|end| end == "recv"));
+    let files = receiving.filter_map(|dir| fs::read_dir(dir.path()).ok()).flatten().flatten();
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
 #[test]
 fn transfer_resumes_after_a_broken_connection() -> anyhow::Result<()> {
-    let mut scene = prepare_join()?;
-    scene.cluster.spawn(scene.newcomer)?;
-    scene.wait_partial()?;
-    scene.cluster.links().set_both(scene.leader, scene.newcomer, Link::Cut);
-    scene.cluster.member(scene.newcomer).wait_logged(&["the transfer of the snapshot was interrupted"])?;
-    scene.cluster.links().set_both(scene.leader, scene.newcomer, Link::Open);
-    scene.finish()
+    let mut join = prepare_join()?;
+    join.cluster.spawn(join.newcomer)?;
+    join.wait_partial()?;
+    join.cluster.links().set_both(join.leader, join.newcomer, Link::Cut);
+    join.cluster.member(join.newcomer).wait_logged(&["the transfer of the snapshot was interrupted"])?;
+    join.cluster.links().set_both(join.leader, join.newcomer, Link::Open);
+    join.finish()
 }
 
 #[test]
 fn transfer_resumes_after_the_receiver_is_killed() -> anyhow::Result<()> {
-    let mut scene = prepare_join()?;
-    scene.cluster.spawn(scene.newcomer)?;
-    scene.wait_partial()?;
-    scene.cluster.member_mut(scene.newcomer).kill()?;
-    scene.cluster.links().set_both(scene.leader, scene.newcomer, Link::Open);
-    scene.cluster.spawn(scene.newcomer)?;
-    scene.finish()
+    let mut join = prepare_join()?;
+    join.cluster.spawn(join.newcomer)?;
+    join.wait_partial()?;
+    join.cluster.member_mut(join.newcomer).kill()?;
+    join.cluster.links().set_both(join.leader, join.newcomer, Link::Open);
+    join.cluster.spawn(join.newcomer)?;
+    join.finish()
 }

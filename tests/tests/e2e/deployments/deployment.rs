@@ -1,6 +1,6 @@
 //! A file in `tests/shapes`: how a user starts etcd, and how that is adapted to run in a test.
 //!
-//! Only addresses, ports and parent folders of paths are replaced.
+//! Only addresses, ports and parent directories of paths are replaced.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ const ADDRESSES: [(&str, &str); 3] =
     [("10.0.1.10", "127.0.0.2"), ("10.0.1.11", "127.0.0.3"), ("10.0.1.12", "127.0.0.4")];
 /// Ports in the files.
 const PORTS: [&str; 5] = ["2379", "2380", "2381", "2382", "4001"];
-/// Folders in the files, and their replacements in the test's folder.
+/// Folders in the files, and their replacements in the test's directory.
 const DIRS: [(&str, &str); 4] =
     [("/etc/", "etc"), ("/var/lib/", "var/lib"), ("/usr/local/bin/", "bin"), ("/usr/bin/", "bin")];
 
@@ -25,7 +25,7 @@ const DIRS: [(&str, &str); 4] =
 pub(crate) struct Deployment {
     certificates: Vec<Vec<String>>,
     files: Vec<(String, String)>,
-    parse_variables: BTreeMap<String, String>,
+    variables: BTreeMap<String, String>,
     /// The shell command that starts each member.
     pub(crate) commands: Vec<String>,
     /// Whether the member must notify the service manager.
@@ -35,25 +35,25 @@ pub(crate) struct Deployment {
 /// The replacements for a test run.
 #[derive(Debug)]
 pub(crate) struct Sandbox {
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     ports: Vec<(String, u16)>,
 }
 
 impl Sandbox {
     /// Finds free ports, and creates links to our program with the names that the files use.
-    pub(crate) fn new(folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn new(dir: &Path) -> anyhow::Result<Self> {
         let mut ports = Vec::new();
         for known in PORTS {
             ports.push((known.to_owned(), ::tests::free_port()?));
         }
-        fs::create_dir_all(folder.join("bin"))?;
+        fs::create_dir_all(dir.join("bin"))?;
         for name in ["etcd", "kvorum"] {
-            symlink(Program::kvorum()?.path, folder.join("bin").join(name))?;
+            symlink(Program::kvorum()?.path, dir.join("bin").join(name))?;
         }
-        Ok(Self { folder: folder.to_owned(), ports })
+        Ok(Self { dir: dir.to_owned(), ports })
     }
 
-    /// Replaces ports, folders and addresses. `own` is the member's own address, used for `127.0.0.1` and
+    /// Replaces ports, directories and addresses. `own` is the member's own address, used for `127.0.0.1` and
     /// `localhost`.
     fn rewrite(&self, text: &str, own: &str) -> String {
         let mut text = text.to_owned();
@@ -61,7 +61,7 @@ impl Sandbox {
             text = text.replace(&format!(":{known}"), &format!(":{port}"));
         }
         for (known, here) in DIRS {
-            text = text.replace(known, &format!("{}/", self.folder.join(here).display()));
+            text = text.replace(known, &format!("{}/", self.dir.join(here).display()));
         }
         text = text.replace("127.0.0.1", own).replace("//localhost", &format!("//{own}"));
         for (known, here) in ADDRESSES {
@@ -86,41 +86,41 @@ impl Deployment {
     pub(crate) fn read(name: &str) -> anyhow::Result<Self> {
         let path = tests::root().join("tests/shapes").join(format!("{name}.txt"));
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let mut shape = Self::default();
+        let mut deployment = Self::default();
         for section in text.split("\n=== ").skip(1) {
             let (head, body) = section.split_once('\n').context("a section has lines")?;
             match head.split_once(' ').unwrap_or((head, "")) {
                 ("certificates", _) => {
                     let words = |line: &str| line.split(' ').map(str::to_owned).collect();
-                    shape.certificates = body.lines().map(words).collect();
+                    deployment.certificates = body.lines().map(words).collect();
                 }
-                ("file", path) => shape.files.push((path.to_owned(), format!("{body}\n"))),
-                ("environment", _) => shape.parse_variables.extend(parse_variables(body)),
-                ("command", _) => shape.commands.push(body.to_owned()),
-                ("unit", _) => shape.parse_unit(body)?,
-                ("manifest", _) => shape.parse_manifest(body)?,
+                ("file", path) => deployment.files.push((path.to_owned(), format!("{body}\n"))),
+                ("environment", _) => deployment.variables.extend(parse_variables(body)),
+                ("command", _) => deployment.commands.push(body.to_owned()),
+                ("unit", _) => deployment.parse_unit(body)?,
+                ("manifest", _) => deployment.parse_manifest(body)?,
                 (other, _) => bail!("{name}: a section {other}"),
             }
         }
-        ensure!(!shape.commands.is_empty(), "{name} starts nothing");
-        Ok(shape)
+        ensure!(!deployment.commands.is_empty(), "{name} starts nothing");
+        Ok(deployment)
     }
 
     /// Our own systemd unit and configuration file, on a machine that also has Red Hat's etcd configuration.
     pub(crate) fn shipped_unit() -> anyhow::Result<Self> {
         let read = |name: &str| fs::read_to_string(tests::root().join("docker/systemd").join(name));
-        let mut shape = Self { files: Self::read("redhat")?.files, ..Self::default() };
-        shape.files.push(("/etc/kvorum/kvorum.conf".to_owned(), read("kvorum.conf")?));
-        shape.parse_unit(&read("kvorum.service")?)?;
-        Ok(shape)
+        let mut deployment = Self { files: Self::read("redhat")?.files, ..Self::default() };
+        deployment.files.push(("/etc/kvorum/kvorum.conf".to_owned(), read("kvorum.conf")?));
+        deployment.parse_unit(&read("kvorum.service")?)?;
+        Ok(deployment)
     }
 
     /// Our own static pod, with the certificates that kubeadm creates.
     pub(crate) fn shipped_pod() -> anyhow::Result<Self> {
-        let mut shape = Self { certificates: Self::read("kubeadm")?.certificates, ..Self::default() };
-        shape
+        let mut deployment = Self { certificates: Self::read("kubeadm")?.certificates, ..Self::default() };
+        deployment
             .parse_manifest(&fs::read_to_string(tests::root().join("docker/kubernetes/static-pod.yaml"))?)?;
-        Ok(shape)
+        Ok(deployment)
     }
 
     /// Finds the command that systemd would run.
@@ -131,13 +131,13 @@ impl Deployment {
             joined.lines().filter_map(value).collect()
         };
         for assignment in values("Environment") {
-            self.parse_variables.extend(parse_variables(&assignment.replace("%H", "host")));
+            self.variables.extend(parse_variables(&assignment.replace("%H", "host")));
         }
         for path in values("EnvironmentFile") {
             // The unit's name is etcd. With a leading dash, the file may be missing.
             let needed = path.trim_start_matches('-').replace("%p", "etcd");
             match self.files.iter().find(|(known, _)| *known == needed) {
-                Some((_, text)) => self.parse_variables.extend(parse_variables(text)),
+                Some((_, text)) => self.variables.extend(parse_variables(text)),
                 None => ensure!(path.starts_with('-'), "{path} does not exist"),
             }
         }
@@ -150,31 +150,31 @@ impl Deployment {
     fn parse_manifest(&mut self, text: &str) -> anyhow::Result<()> {
         let (_, list) = text.split_once("command:\n").context("a manifest has a command")?;
         let words = list.lines().map_while(|line| line.trim().strip_prefix("- "));
-        let filled = |word: &str| {
+        let dataset = |word: &str| {
             let mut word = word.to_owned();
-            for (name, value) in &self.parse_variables {
+            for (name, value) in &self.variables {
                 word = word.replace(&format!("$({name})"), value);
             }
             format!("'{word}'")
         };
-        self.commands.push(words.map(filled).collect::<Vec<_>>().join(" "));
+        self.commands.push(words.map(dataset).collect::<Vec<_>>().join(" "));
         Ok(())
     }
 
     /// Creates the files and certificates.
-    pub(crate) fn create_files(&self, place: &Sandbox) -> anyhow::Result<()> {
-        for folder in ["var/lib/etcd", "var/lib/etcd-wal", "var/lib/kvorum"] {
-            fs::create_dir_all(place.folder.join(folder))?;
+    pub(crate) fn create_files(&self, sandbox: &Sandbox) -> anyhow::Result<()> {
+        for dir in ["var/lib/etcd", "var/lib/etcd-wal", "var/lib/kvorum"] {
+            fs::create_dir_all(sandbox.dir.join(dir))?;
         }
         for (path, text) in &self.files {
-            let path = place.path(path);
-            fs::create_dir_all(path.parent().context("a folder")?)?;
-            fs::write(path, place.rewrite(text, ADDRESSES[0].1))?;
+            let path = sandbox.path(path);
+            fs::create_dir_all(path.parent().context("a directory")?)?;
+            fs::write(path, sandbox.rewrite(text, ADDRESSES[0].1))?;
         }
         let hosts = "127.0.0.1,127.0.0.2,127.0.0.3,127.0.0.4,localhost";
         let made = Command::new(etcdctl::kvorumctl_path()?)
             .args(["tls", "init", "--dir", "certs", "--hosts", hosts])
-            .current_dir(&place.folder)
+            .current_dir(&sandbox.dir)
             .output()?;
         ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         for line in &self.certificates {
@@ -185,9 +185,9 @@ impl Deployment {
                 _ => vec!["peer.pem".to_owned(), "peer-key.pem".to_owned()],
             };
             for (name, path) in names.iter().zip(paths) {
-                let path = place.path(path);
-                fs::create_dir_all(path.parent().context("a folder")?)?;
-                fs::copy(place.folder.join("certs").join(name), path)?;
+                let path = sandbox.path(path);
+                fs::create_dir_all(path.parent().context("a directory")?)?;
+                fs::copy(sandbox.dir.join("certs").join(name), path)?;
             }
         }
         Ok(())
@@ -199,25 +199,25 @@ impl Deployment {
     }
 
     /// The command that starts a member.
-    pub(crate) fn command(&self, place: &Sandbox, number: usize) -> anyhow::Result<Command> {
+    pub(crate) fn command(&self, sandbox: &Sandbox, number: usize) -> anyhow::Result<Command> {
         let (_, own) = ADDRESSES.get(number).context("three members at most")?;
         let line = self.commands.get(number).context("no such member")?;
-        let folder = place.folder.join(format!("member{number}"));
-        fs::create_dir_all(&folder)?;
+        let dir = sandbox.dir.join(format!("member{number}"));
+        fs::create_dir_all(&dir)?;
         let mut command = Command::new("/bin/sh");
-        command.arg("-c").arg(format!("exec {}", place.rewrite(line, own)));
-        command.env_clear().current_dir(folder).stdin(Stdio::null());
+        command.arg("-c").arg(format!("exec {}", sandbox.rewrite(line, own)));
+        command.env_clear().current_dir(dir).stdin(Stdio::null());
         let old = std::env::var("PATH").unwrap_or_default();
-        command.env("PATH", format!("{}:{old}", place.folder.join("bin").display()));
-        command.envs(self.parse_variables.iter().map(|(name, value)| (name, place.rewrite(value, own))));
+        command.env("PATH", format!("{}:{old}", sandbox.dir.join("bin").display()));
+        command.envs(self.variables.iter().map(|(name, value)| (name, sandbox.rewrite(value, own))));
         Ok(command)
     }
 
     /// The client URL of a member.
-    pub(crate) fn url(&self, place: &Sandbox, number: usize) -> String {
+    pub(crate) fn url(&self, sandbox: &Sandbox, number: usize) -> String {
         let scheme = if self.is_secure() { "https" } else { "http" };
         let address = ADDRESSES.get(number).map_or("", |(_, here)| *here);
-        format!("{scheme}://{address}:{}", place.client_port())
+        format!("{scheme}://{address}:{}", sandbox.client_port())
     }
 }
 

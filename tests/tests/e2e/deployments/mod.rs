@@ -38,11 +38,11 @@ impl Member {
     }
 }
 
-fn start(shape: &Deployment, place: &Sandbox, notify: &Path) -> anyhow::Result<Vec<Member>> {
+fn start(deployment: &Deployment, sandbox: &Sandbox, notify: &Path) -> anyhow::Result<Vec<Member>> {
     let mut members = Vec::new();
-    for number in 0..shape.commands.len() {
-        let mut command = shape.command(place, number)?;
-        let log = place.folder.join(format!("log{number}"));
+    for number in 0..deployment.commands.len() {
+        let mut command = deployment.command(sandbox, number)?;
+        let log = sandbox.dir.join(format!("log{number}"));
         let file = File::options().create(true).append(true).open(&log)?;
         command.env("NOTIFY_SOCKET", notify);
         let child = command.stdout(file.try_clone()?).stderr(file).spawn().context("start a shell")?;
@@ -52,11 +52,16 @@ fn start(shape: &Deployment, place: &Sandbox, notify: &Path) -> anyhow::Result<V
 }
 
 /// Runs etcdctl with one member.
-fn etcdctl(shape: &Deployment, place: &Sandbox, number: usize, words: &[&str]) -> anyhow::Result<Output> {
+fn etcdctl(
+    deployment: &Deployment,
+    sandbox: &Sandbox,
+    number: usize,
+    words: &[&str],
+) -> anyhow::Result<Output> {
     let mut command = Command::new(Release::V3_4.program("etcdctl")?);
-    command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &shape.url(place, number)]);
-    if shape.is_secure() {
-        let certs = place.folder.join("certs");
+    command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &deployment.url(sandbox, number)]);
+    if deployment.is_secure() {
+        let certs = sandbox.dir.join("certs");
         for (flag, name) in [("--cacert", "ca.pem"), ("--cert", "client.pem"), ("--key", "client-key.pem")] {
             command.arg(flag).arg(certs.join(name));
         }
@@ -69,23 +74,23 @@ fn check(name: &str) -> anyhow::Result<Vec<String>> {
     run(name, &Deployment::read(name)?)
 }
 
-fn run(name: &str, shape: &Deployment) -> anyhow::Result<Vec<String>> {
+fn run(name: &str, deployment: &Deployment) -> anyhow::Result<Vec<String>> {
     for round in 1.. {
-        let folder = tempfile::Builder::new().prefix("kvorum-shape-").tempdir()?;
-        let place = Sandbox::new(folder.path())?;
-        shape.create_files(&place)?;
-        let notify = folder.path().join("notify");
+        let dir = tempfile::Builder::new().prefix("kvorum-shape-").tempdir()?;
+        let sandbox = Sandbox::new(dir.path())?;
+        deployment.create_files(&sandbox)?;
+        let notify = dir.path().join("notify");
         let manager = UnixDatagram::bind(&notify)?;
         manager.set_read_timeout(Some(TIMEOUT))?;
-        let mut members = start(shape, &place, &notify)?;
+        let mut members = start(deployment, &sandbox, &notify)?;
         let logs = |members: &[Member]| members.iter().map(Member::log).collect::<Vec<_>>();
         let mut ended = false;
         let serving = until(TIMEOUT, || {
             ended = members.iter_mut().any(Member::has_ended);
-            let all = 0..shape.commands.len();
+            let all = 0..deployment.commands.len();
             let healthy = |number| {
-                let told = etcdctl(shape, &place, number, &["endpoint", "health"]);
-                told.is_ok_and(|told| told.status.success())
+                let response = etcdctl(deployment, &sandbox, number, &["endpoint", "health"]);
+                response.is_ok_and(|response| response.status.success())
             };
             (ended || all.into_iter().all(healthy)).then_some(())
         });
@@ -94,18 +99,18 @@ fn run(name: &str, shape: &Deployment) -> anyhow::Result<Vec<String>> {
             continue;
         }
         ensure!(!ended && serving.is_some(), "{name}: not all members are ready:\n{log}");
-        if shape.notifies {
-            let mut heard = [0; 256];
-            while !heard.starts_with(b"READY=1") {
-                manager.recv(&mut heard).context("the service manager was not notified")?;
+        if deployment.notifies {
+            let mut received = [0; 256];
+            while !received.starts_with(b"READY=1") {
+                manager.recv(&mut received).context("the service manager was not notified")?;
             }
         }
-        for number in 0..shape.commands.len() {
+        for number in 0..deployment.commands.len() {
             let value = format!("through {number}");
-            let put = etcdctl(shape, &place, number, &["put", "key", &value])?;
+            let put = etcdctl(deployment, &sandbox, number, &["put", "key", &value])?;
             ensure!(put.status.success(), "{name}: {}", String::from_utf8_lossy(&put.stderr));
-            for reader in 0..shape.commands.len() {
-                let got = etcdctl(shape, &place, reader, &["get", "key", "--print-value-only"])?;
+            for reader in 0..deployment.commands.len() {
+                let got = etcdctl(deployment, &sandbox, reader, &["get", "key", "--print-value-only"])?;
                 ensure!(String::from_utf8_lossy(&got.stdout).trim() == value, "{name}: {got:?}");
             }
         }
@@ -163,8 +168,8 @@ fn yaml_config_files_start_members() -> anyhow::Result<()> {
 #[test]
 fn conflicting_variable_and_flag_only_log_a_warning() -> anyhow::Result<()> {
     let log = check("rke")?.concat();
-    let said = log.lines().filter(|line| line.contains("a setting has two values")).count();
-    ensure!(said == 2, "{said} lines:\n{log}");
+    let output = log.lines().filter(|line| line.contains("a setting has two values")).count();
+    ensure!(output == 2, "{output} lines:\n{log}");
     Ok(())
 }
 
@@ -176,19 +181,19 @@ fn shipped_unit_and_static_pod_start_members() -> anyhow::Result<()> {
 
 #[test]
 fn shipped_unit_passes_systemd_analyze() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let unit = fs::read_to_string(tests::root().join("docker/systemd/kvorum.service"))?;
     let program = Program::kvorum()?.path.display().to_string();
-    let path = folder.path().join("kvorum.service");
+    let path = dir.path().join("kvorum.service");
     fs::write(&path, unit.replace("/usr/bin/kvorum", &program))?;
-    let told = Command::new("systemd-analyze")
+    let response = Command::new("systemd-analyze")
         .args(["verify", "--man=no"])
         .arg(&path)
         .output()
         .context("run systemd-analyze; `make test` installs systemd")?;
     // It may also report problems of other units on this machine.
-    let said = String::from_utf8_lossy(&told.stderr).into_owned();
-    let ours: Vec<&str> = said.lines().filter(|line| line.contains("kvorum.service")).collect();
-    ensure!(told.status.success() && ours.is_empty(), "{said}");
+    let output = String::from_utf8_lossy(&response.stderr).into_owned();
+    let ours: Vec<&str> = output.lines().filter(|line| line.contains("kvorum.service")).collect();
+    ensure!(response.status.success() && ours.is_empty(), "{output}");
     Ok(())
 }

@@ -12,10 +12,10 @@ const INTERRUPTED: i32 = 130;
 /// Runs a command until it prints `marker`, types `keys`, and requires it to exit with `code`. Returns the lines up to
 /// the marker.
 fn on_terminal(command: &str, marker: &str, keys: &str, code: i32) -> anyhow::Result<String> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let mut script = Command::new("script")
         .args(["--quiet", "--return", "--command", &format!("exec {command}"), "/dev/null"])
-        .current_dir(folder.path())
+        .current_dir(dir.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;

@@ -10,8 +10,8 @@ use crate::kvorumctl::{DEAD_URL, TestMember, run_with, stderr, stdout};
 #[test]
 fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
     let member = TestMember::start()?;
-    let folder = tempfile::tempdir()?;
-    let home = folder.path().display().to_string();
+    let dir = tempfile::tempdir()?;
+    let home = dir.path().display().to_string();
     let with = |words: &[&str], more: &[(&str, &str)]| {
         let variables: Vec<(&str, &str)> =
             [("HOME", home.as_str())].into_iter().chain(more.iter().copied()).collect();
@@ -30,7 +30,7 @@ fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
     ])?;
     ensure!(added.status.success() && stdout(&added) == "Context here added\n", "{added:?}");
     at(&["context", "add", "dead", &dead, "--command-timeout=1s"])?;
-    let file = folder.path().join(".config/kvorumctl/contexts.json");
+    let file = dir.path().join(".config/kvorumctl/contexts.json");
     ensure!(fs::metadata(&file)?.mode() & 0o777 == 0o600, "others can access the file");
     ensure!(fs::read_to_string(&file)?.contains("secret"), "the password is not stored");
 

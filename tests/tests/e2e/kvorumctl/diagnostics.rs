@@ -26,9 +26,9 @@ fn doctor_distinguishes_unreachable_down_and_no_quorum() -> anyhow::Result<()> {
         cluster.member_mut(number).setup.flags.push(format!("--advertise-client-urls={advertised}"));
     }
     cluster.start_all()?;
-    let well = wait_output(&url, &["doctor"], "0 down; 1 more can fail")?;
-    ensure!(well.contains("m3: is connected to the cluster, but not reachable from here"), "{well}");
-    ensure!(!well.contains("no majority"), "{well}");
+    let healthy = wait_output(&url, &["doctor"], "0 down; 1 more can fail")?;
+    ensure!(healthy.contains("m3: is connected to the cluster, but not reachable from here"), "{healthy}");
+    ensure!(!healthy.contains("no majority"), "{healthy}");
     wait_output(&url, &["top", "--once"], "m2 unreachable")?;
 
     cluster.member_mut(2).kill()?;

@@ -47,8 +47,8 @@ fn endpoints(cluster: &Cluster, members: &[usize]) -> String {
 
 #[test]
 fn watch_with_password_resumes_after_restart() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let secret = folder.path().join("secret");
+    let dir = tempfile::tempdir()?;
+    let secret = dir.path().join("secret");
     fs::write(&secret, "0123456789abcdef0123456789abcdef")?;
     // Its expiry is rounded down to a second, so a shorter token could expire before its first use.
     let token = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl=4s", secret.display());
@@ -95,8 +95,8 @@ fn learner_endpoint_is_skipped() -> anyhow::Result<()> {
     let both = endpoints(&cluster, &[learner, 0]);
     kvorumctl(&[&both, "put", "k", "1"])?;
     for _ in 0..2 {
-        let said = kvorumctl(&[&both, "get", "k", "--print-value-only"])?;
-        ensure!(said == "1\n", "{said}");
+        let output = kvorumctl(&[&both, "get", "k", "--print-value-only"])?;
+        ensure!(output == "1\n", "{output}");
     }
     let refused = kvorumctl(&[&endpoints(&cluster, &[learner]), "get", "k"]);
     let refused = refused.err().context("a learner answered")?.to_string();

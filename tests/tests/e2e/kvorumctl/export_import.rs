@@ -15,9 +15,9 @@ fn import_restores_exported_keys() -> anyhow::Result<()> {
     for number in 0..450 {
         client.put(&format!("out/{number:04}"), &format!("value {number}"))?;
     }
-    let folder = tempfile::tempdir()?;
-    let path = |name: &str| folder.path().join(name).display().to_string();
-    let bytes = folder.path().join("bytes");
+    let dir = tempfile::tempdir()?;
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let bytes = dir.path().join("bytes");
     fs::write(&bytes, b"\xff\x00\n")?;
     ensure!(
         member.run(&["put", "out/words", "two\nlines \"quoted\""])?.status.success(),
@@ -27,24 +27,24 @@ fn import_restores_exported_keys() -> anyhow::Result<()> {
     let file = path("out.jsonl");
     let done = member.run(&["export", "--prefix", "out/", &file])?;
     ensure!(done.status.success() && stderr(&done).contains("exported 452 keys"), "{done:?}");
-    ensure!(fs::read_dir(folder.path())?.count() == 2, "other files are left behind");
+    ensure!(fs::read_dir(dir.path())?.count() == 2, "other files are left behind");
 
     // Later changes: one key is created, one updated, one deleted.
     client.put("out/more", "x")?;
     client.put("out/0007", "other")?;
     client.delete("out/0008")?;
     let rehearsed = member.run(&["import", "--dry-run", "--delete", &file])?;
-    let said = stdout(&rehearsed);
+    let output = stdout(&rehearsed);
     for line in [
         "~ \"out/0007\"",
         "+ \"out/0008\"",
         "- \"out/more\"",
         "dry run: 1 created, 1 updated, 1 deleted, 450 unchanged",
     ] {
-        ensure!(said.contains(line), "{line} is not in {rehearsed:?}");
+        ensure!(output.contains(line), "{line} is not in {rehearsed:?}");
     }
     ensure!(
-        !said.contains("value") && client.get("out/0007")?.as_deref() == Some("other"),
+        !output.contains("value") && client.get("out/0007")?.as_deref() == Some("other"),
         "a dry run shows values or changes keys"
     );
     let done = member.run(&["import", "--delete", "-w", "json", &file])?;
@@ -112,9 +112,9 @@ fn check_streamed_get(member: &TestMember, client: &Client) -> anyhow::Result<()
     for number in 0..700 {
         client.put(&format!("out/more/{number}"), "x")?;
     }
-    let (whole, pieces) = (["get", "out/", "--prefix"], ["get", "out/", "--prefix", "--stream"]);
+    let (export, pieces) = (["get", "out/", "--prefix"], ["get", "out/", "--prefix", "--stream"]);
     ensure!(
-        stdout(&member.run(&whole)?) == stdout(&member.run(&pieces)?)
+        stdout(&member.run(&export)?) == stdout(&member.run(&pieces)?)
             && member.run(&pieces)?.status.success(),
         "the output differs"
     );
@@ -141,11 +141,11 @@ fn import_refuses_damaged_or_truncated_file() -> anyhow::Result<()> {
     for number in 0..5 {
         client.put(&format!("torn/{number}"), "x")?;
     }
-    let whole = stdout(&member.run(&["export", "--prefix", "torn/"])?);
+    let export = stdout(&member.run(&["export", "--prefix", "torn/"])?);
     client.delete("torn/0")?;
-    let folder = tempfile::tempdir()?;
-    let lines: Vec<&str> = whole.lines().collect();
-    ensure!(lines.len() == 7, "{whole}");
+    let dir = tempfile::tempdir()?;
+    let lines: Vec<&str> = export.lines().collect();
+    ensure!(lines.len() == 7, "{export}");
     let without = |at: usize| -> String {
         lines
             .iter()
@@ -157,33 +157,33 @@ fn import_refuses_damaged_or_truncated_file() -> anyhow::Result<()> {
     };
     let cases = [
         ("its last line is missing", without(6)),
-        ("the line is truncated", whole.get(..whole.len() - 3).context("it is longer")?.to_owned()),
+        ("the line is truncated", export.get(..export.len() - 3).context("it is longer")?.to_owned()),
         ("first line", without(0)),
         ("checksum", without(3)),
-        ("checksum", whole.replace("\"value\":\"x\"", "\"value\":\"y\"")),
-        ("not valid JSON", whole.replace("\"torn/2\"", "torn/2")),
-        ("after the end", format!("{whole}{}\n", lines[1])),
+        ("checksum", export.replace("\"value\":\"x\"", "\"value\":\"y\"")),
+        ("not valid JSON", export.replace("\"torn/2\"", "torn/2")),
+        ("after the end", format!("{export}{}\n", lines[1])),
     ];
     for (reason, text) in cases {
-        let path = folder.path().join("file");
+        let path = dir.path().join("file");
         fs::File::create(&path)?.write_all(text.as_bytes())?;
         let refused = member.run(&["import", &path.display().to_string()])?;
-        let said = stderr(&refused);
-        ensure!(refused.status.code() == Some(3) && said.contains(reason), "{reason}: {refused:?}");
+        let output = stderr(&refused);
+        ensure!(refused.status.code() == Some(3) && output.contains(reason), "{reason}: {refused:?}");
         ensure!(client.get("torn/0")?.is_none(), "{reason}: nothing was imported");
     }
     // What editors and Git do to a file is no damage.
-    let crlf = whole.replace('\n', "\r\n");
+    let crlf = export.replace('\n', "\r\n");
     let utf_16 = format!("\u{feff}{crlf}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let texts = [
         format!("\u{feff}{crlf}\r\n"),
         crlf,
-        whole.replace('\n', "\r"),
-        format!("\n{}", whole.replace('\n', " \n\n")),
-        whole.trim_end().to_owned(),
+        export.replace('\n', "\r"),
+        format!("\n{}", export.replace('\n', " \n\n")),
+        export.trim_end().to_owned(),
     ];
     for text in texts.map(String::into_bytes).into_iter().chain([utf_16]) {
-        let path = folder.path().join("file");
+        let path = dir.path().join("file");
         fs::write(&path, &text)?;
         let imported = member.run(&["import", &path.display().to_string()])?;
         ensure!(imported.status.success() && client.get("torn/0")?.is_some(), "{text:?}: {imported:?}");
@@ -199,13 +199,13 @@ fn edited_export_is_imported_with_the_flag_that_the_error_names() -> anyhow::Res
     for key in ["app/changed", "app/kept", "app/removed", "other"] {
         client.put(key, "old")?;
     }
-    let whole = stdout(&member.run(&["export", "--prefix", "app/"])?);
-    let [head, changed, kept, _, end] = whole.lines().collect::<Vec<_>>()[..] else {
-        anyhow::bail!("{whole}")
+    let export = stdout(&member.run(&["export", "--prefix", "app/"])?);
+    let [head, changed, kept, _, end] = export.lines().collect::<Vec<_>>()[..] else {
+        anyhow::bail!("{export}")
     };
     let changed = changed.replace("old", "new");
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("file").display().to_string();
+    let dir = tempfile::tempdir()?;
+    let path = dir.path().join("file").display().to_string();
     let import = |lines: &[&str], flags: &[&str]| {
         fs::write(&path, lines.join("\n"))?;
         member.run(&[&["import", "--delete", &path], flags].concat())
@@ -229,7 +229,7 @@ fn edited_export_is_imported_with_the_flag_that_the_error_names() -> anyhow::Res
             "{reason}: {refused:?}"
         );
     }
-    let pipe = folder.path().join("pipe").display().to_string();
+    let pipe = dir.path().join("pipe").display().to_string();
     ensure!(std::process::Command::new("mkfifo").arg(&pipe).status()?.success());
     ensure!(stderr(&member.run(&["import", "--delete", &pipe])?).contains("must be a regular file"));
 

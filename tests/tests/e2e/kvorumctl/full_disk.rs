@@ -14,7 +14,7 @@ use crate::kvorumctl::interruptions::spawn_ctl;
 use crate::kvorumctl::{TIMEOUT, TestMember, run_with, stderr};
 use crate::support::file_names;
 
-/// Enough for the first log segments of a member, and little more.
+/// Enough for the first WAL segments of a member, and little more.
 const DISK_BYTES: u64 = 220 << 20;
 /// Number and size of the copied keys.
 const KEYS: usize = 5;
@@ -29,12 +29,12 @@ fn commands_report_full_disk_and_leave_no_files_needs_root() -> anyhow::Result<(
     cluster.start_all()?;
     let target = cluster.member(0).client()?;
     let member = TestMember::start()?;
-    let folder = tempfile::tempdir()?;
-    prepare(&member, folder.path())?;
+    let dir = tempfile::tempdir()?;
+    prepare(&member, dir.path())?;
     disk.fill()?;
-    check_file_commands(&member, folder.path(), disk.dir())?;
+    check_file_commands(&member, dir.path(), disk.dir())?;
     let url = cluster.member(0).setup.client_url();
-    check_write_commands(&member, folder.path(), &target, &url)?;
+    check_write_commands(&member, dir.path(), &target, &url)?;
     check_mirror_waits(&member, &disk, &target, &url)?;
     cluster.member_mut(0).kill()?;
     drop(disk);
@@ -42,13 +42,13 @@ fn commands_report_full_disk_and_leave_no_files_needs_root() -> anyhow::Result<(
     cluster.done()
 }
 
-/// Creates v2 and v3 keys, a snapshot, an export, and the data folder of a stopped member.
-fn prepare(member: &TestMember, folder: &Path) -> anyhow::Result<()> {
+/// Creates v2 and v3 keys, a snapshot, an export, and the data directory of a stopped member.
+fn prepare(member: &TestMember, dir: &Path) -> anyhow::Result<()> {
     let client = member.client()?;
     for number in 0..KEYS {
         client.put(&format!("full/{number}"), &"x".repeat(VALUE_BYTES))?;
     }
-    let at = |name: &str| folder.join(name).display().to_string();
+    let at = |name: &str| dir.join(name).display().to_string();
     let (snapshot, lines, data) = (at("whole.db"), at("whole.jsonl"), at("stopped"));
     for words in [
         &["snapshot", "save", &snapshot][..],
@@ -63,10 +63,10 @@ fn prepare(member: &TestMember, folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Commands that create a file or folder.
-fn check_file_commands(member: &TestMember, folder: &Path, full: &Path) -> anyhow::Result<()> {
+/// Commands that create a file or directory.
+fn check_file_commands(member: &TestMember, dir: &Path, full: &Path) -> anyhow::Result<()> {
     let (at, to) = (
-        |name: &str| folder.join(name).display().to_string(),
+        |name: &str| dir.join(name).display().to_string(),
         |name: &str| full.join(name).display().to_string(),
     );
     let before = file_names(full)?;
@@ -83,9 +83,9 @@ fn check_file_commands(member: &TestMember, folder: &Path, full: &Path) -> anyho
         ),
     ];
     for (words, sentence) in cases {
-        let said = member.run(words)?;
-        let text = stderr(&said);
-        ensure!(!said.status.success() && text.contains(&sentence), "{words:?}: {said:?}");
+        let output = member.run(words)?;
+        let text = stderr(&output);
+        ensure!(!output.status.success() && text.contains(&sentence), "{words:?}: {output:?}");
         ensure!(text.to_lowercase().contains("no space left on device"), "no reason in {words:?}: {text}");
         ensure!(file_names(full)? == before, "{words:?} leaves {:?}", file_names(full)?);
     }
@@ -93,16 +93,11 @@ fn check_file_commands(member: &TestMember, folder: &Path, full: &Path) -> anyho
 }
 
 /// Commands that write to a member with a full disk.
-fn check_write_commands(
-    member: &TestMember,
-    folder: &Path,
-    target: &Client,
-    url: &str,
-) -> anyhow::Result<()> {
+fn check_write_commands(member: &TestMember, dir: &Path, target: &Client, url: &str) -> anyhow::Result<()> {
     let refused = until(TIMEOUT, || target.put("probe", "1").err());
     let refused = refused.context("writes are accepted on a full disk")?;
     ensure!(format!("{refused:#}").contains("database space exceeded"), "{refused:#}");
-    let lines = folder.join("whole.jsonl").display().to_string();
+    let lines = dir.join("whole.jsonl").display().to_string();
     let (to, from) = (format!("--endpoints={url}"), format!("--endpoints={}", member.url()));
     let there = format!("--dest-endpoints={url}");
     for (words, sentence) in [
@@ -110,9 +105,9 @@ fn check_write_commands(
         (&[from.as_str(), "migrate", "--prefix=v2/", there.as_str()], "migrate stopped: 0 keys were written"),
         (&[from.as_str(), "make-mirror", "--prefix=full/", url], "nothing was written or deleted"),
     ] {
-        let said = run_with(&[&["--command-timeout=60s"], words].concat(), &[])?;
-        let text = stderr(&said);
-        ensure!(said.status.code() == Some(1) && text.contains(sentence), "{words:?}: {said:?}");
+        let output = run_with(&[&["--command-timeout=60s"], words].concat(), &[])?;
+        let text = stderr(&output);
+        ensure!(output.status.code() == Some(1) && text.contains(sentence), "{words:?}: {output:?}");
         ensure!(text.starts_with("Error: etcdserver: mvcc: database space exceeded\n"), "{words:?}: {text}");
         ensure!(text.contains("hint: the database is full"), "{words:?}: {text}");
     }
@@ -126,9 +121,9 @@ fn check_mirror_waits(member: &TestMember, disk: &Disk, target: &Client, url: &s
         [from.as_str(), "--command-timeout=60s", "make-mirror", "--prefix=full/", "--position=mirror", url];
     let mut mirror = spawn_ctl(&words)?;
     let mut lines = BufReader::new(mirror.stderr.take().context("it was piped")?).lines();
-    let told = lines.by_ref().map_while(Result::ok).find(|line| line.contains("does not accept writes"));
-    let told = told.context("it does not report that it waits")?;
-    ensure!(told.contains("database space exceeded"), "{told}");
+    let response = lines.by_ref().map_while(Result::ok).find(|line| line.contains("does not accept writes"));
+    let response = response.context("it does not report that it waits")?;
+    ensure!(response.contains("database space exceeded"), "{response}");
     disk.free_space()?;
     let there = until(TIMEOUT, || target.list("full/").ok().filter(|list| list.kvs.len() == KEYS));
     there.context("it does not continue after space was freed")?;

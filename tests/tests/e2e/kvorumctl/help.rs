@@ -15,8 +15,8 @@ fn help_fits_a_terminal_and_lists_every_command() -> anyhow::Result<()> {
     let help = stdout(&run_with(&["--help"], &[])?);
     ensure!(help.contains("Cluster:") && help.contains("Examples:") && !help.contains("More:"), "{help}");
     ensure!(help.lines().all(|line| line.chars().count() <= 80) && !help.contains('\u{1b}'), "{help}");
-    let folder = tempfile::tempdir()?;
-    let pages = folder.path().join("man1");
+    let dir = tempfile::tempdir()?;
+    let pages = dir.path().join("man1");
     let made = run_with(&["man", "--dir", &pages.display().to_string()], &[])?;
     ensure!(made.status.success(), "{made:?}");
     let verbs =
@@ -43,12 +43,12 @@ fn help_fits_a_terminal_and_lists_every_command() -> anyhow::Result<()> {
 
 #[test]
 fn help_lists_every_flag_of_etcds_tools() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let (mut tool, mut variables, mut checked) = (PathBuf::new(), Vec::new(), 0);
     for line in include_str!("flags.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(section) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
             let name = if section == "v2" { "etcdctl" } else { section };
-            tool = folder.path().join(name);
+            tool = dir.path().join(name);
             if !tool.exists() {
                 symlink(kvorumctl()?, &tool)?;
             }

@@ -16,13 +16,13 @@ fn keys_are_counted_below_each_prefix() -> anyhow::Result<()> {
     }
     client.put("/stat/a/1", "123456")?;
     let json = member.run(&["keys", "stat", "--prefix", "/stat/", "-w", "json"])?;
-    let said: Value = serde_json::from_slice(&json.stdout).with_context(|| format!("{json:?}"))?;
-    let groups = said["groups"].as_array().context("groups")?;
+    let output: Value = serde_json::from_slice(&json.stdout).with_context(|| format!("{json:?}"))?;
+    let groups = output["groups"].as_array().context("groups")?;
     let names: Vec<&str> = groups.iter().filter_map(|group| group["prefix"].as_str()).collect();
-    ensure!(names == ["/stat/a/", "/stat/b/", "/stat/c"], "{said}");
+    ensure!(names == ["/stat/a/", "/stat/b/", "/stat/c"], "{output}");
     let first = &groups[0];
-    ensure!((first["keys"] == 2) && (first["valueBytes"] == 7) && (first["versions"] == 3), "{said}");
-    ensure!((said["all"]["keys"] == 4) && (said["all"]["keyBytes"] == 36), "{said}");
+    ensure!((first["keys"] == 2) && (first["valueBytes"] == 7) && (first["versions"] == 3), "{output}");
+    ensure!((output["all"]["keys"] == 4) && (output["all"]["keyBytes"] == 36), "{output}");
     let deeper =
         stdout(&member.run(&["keys", "stat", "--prefix", "/stat/", "--depth", "2", "--limit", "1"])?);
     ensure!(
@@ -42,15 +42,15 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
     three.member(leader).client()?.put("secret-key", "secret-value")?;
     let words = [endpoints.as_str(), "--user=ana:hush", "--command-timeout=20s", "doctor", "-w", "json"];
     // The speed of disks and network depends on the machine.
-    let well = || -> Option<Value> {
+    let healthy = || -> Option<Value> {
         let output = run_with(&words, &[]).ok()?;
-        let said: Value = serde_json::from_slice(&output.stdout).ok()?;
-        let ill = |one: &Value| one["level"] == "bad" && one["area"] != "disk" && one["area"] != "network";
-        let is_well = !said["findings"].as_array()?.iter().any(ill);
-        (is_well && said["members"].as_array()?.len() == 3).then_some(said)
+        let printed: Value = serde_json::from_slice(&output.stdout).ok()?;
+        let bad = |one: &Value| one["level"] == "bad" && one["area"] != "disk" && one["area"] != "network";
+        let is_healthy = !printed["findings"].as_array()?.iter().any(bad);
+        (is_healthy && printed["members"].as_array()?.len() == 3).then_some(printed)
     };
-    let said = until(TIMEOUT, well).context("a healthy cluster is reported as unhealthy")?;
-    let areas: Vec<&str> = said["findings"]
+    let printed = until(TIMEOUT, healthy).context("a healthy cluster is reported as unhealthy")?;
+    let areas: Vec<&str> = printed["findings"]
         .as_array()
         .context("findings")?
         .iter()
@@ -59,24 +59,24 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
     for area in
         ["members", "version", "leader", "alarms", "clock", "reach", "quota", "disk", "process", "config"]
     {
-        ensure!(areas.contains(&area), "{area} is missing: {said}");
+        ensure!(areas.contains(&area), "{area} is missing: {printed}");
     }
     let gone = three.others(leader)[0];
     three.member_mut(gone).kill()?;
-    let ill = run_with(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], &[])?;
-    let text = stdout(&ill);
+    let bad = run_with(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], &[])?;
+    let text = stdout(&bad);
     ensure!(
-        ill.status.code() == Some(1) && text.contains("does not answer") && text.contains("hint: "),
-        "{ill:?}"
+        bad.status.code() == Some(1) && text.contains("does not answer") && text.contains("hint: "),
+        "{bad:?}"
     );
     for secret in ["secret-key", "secret-value", "hush"] {
-        ensure!(!text.contains(secret) && !said.to_string().contains(secret), "{secret}");
+        ensure!(!text.contains(secret) && !printed.to_string().contains(secret), "{secret}");
     }
     let silent = run_with(&["--endpoints", DEAD_URL, "--command-timeout=1s", "doctor"], &[])?;
     ensure!(silent.status.code() == Some(1) && stdout(&silent).starts_with("bad "), "{silent:?}");
     let width = |columns: &[(&str, &str)]| -> anyhow::Result<usize> {
-        let said = stdout(&run_with(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], columns)?);
-        said.lines().map(|line| line.chars().count()).max().context("lines")
+        let printed = stdout(&run_with(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], columns)?);
+        printed.lines().map(|line| line.chars().count()).max().context("lines")
     };
     let (usual, wide) = (width(&[])?, width(&[("COLUMNS", "120")])?);
     ensure!(usual <= 80 && wide > 80 && wide <= 120, "{usual} columns, and {wide} of 120");
@@ -93,7 +93,7 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
     three.done()
 }
 
-/// `member replace` is rejected while the member is running. Afterwards, a member with an empty folder can take its
+/// `member replace` is rejected while the member is running. Afterwards, a member with an empty directory can take its
 /// place.
 fn check_member_replace(three: &mut Cluster, gone: usize, endpoints: &str) -> anyhow::Result<()> {
     let other = three.others(gone)[0];
@@ -103,9 +103,9 @@ fn check_member_replace(three: &mut Cluster, gone: usize, endpoints: &str) -> an
     let alive = replace(&names[1])?;
     ensure!(alive.status.code() == Some(1) && stderr(&alive).contains("still answers"), "{alive:?}");
     let replaced = until(TIMEOUT, || replace(&names[0]).ok().filter(|output| output.status.success()));
-    let said = stdout(&replaced.context("the member was not replaced")?);
-    let cluster = said.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
-    let initial = cluster.with_context(|| said.clone())?.trim_matches('"').to_owned();
+    let printed = stdout(&replaced.context("the member was not replaced")?);
+    let cluster = printed.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
+    let initial = cluster.with_context(|| printed.clone())?.trim_matches('"').to_owned();
     three.member(gone).wipe()?;
     let setup = &mut three.member_mut(gone).setup;
     (setup.initial_cluster, setup.state) = (initial, "existing");
@@ -116,17 +116,20 @@ fn check_member_replace(three: &mut Cluster, gone: usize, endpoints: &str) -> an
 fn top_shows_members_and_rates() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     let once = member.run(&["top", "--once"])?;
-    let said = stdout(&once);
-    ensure!(once.status.success() && said.starts_with("revision ") && said.contains("leader"), "{once:?}");
-    ensure!(!said.contains('\u{1b}'), "colours or cursor movements without a terminal: {said}");
-    ensure!(said.lines().all(|line| line.chars().count() <= 100), "{said}");
-    let json = member.run(&["top", "--once", "-w", "json"])?;
-    let said: Value = serde_json::from_slice(&json.stdout)?;
+    let output = stdout(&once);
     ensure!(
-        said["members"][0]["role"] == "leader" && said["members"][0]["putsPerSecond"].is_number(),
-        "{said}"
+        once.status.success() && output.starts_with("revision ") && output.contains("leader"),
+        "{once:?}"
     );
-    let nobody = run_with(&["--endpoints", DEAD_URL, "--command-timeout=1s", "top", "--once"], &[])?;
-    ensure!(nobody.status.code() == Some(1), "{nobody:?}");
+    ensure!(!output.contains('\u{1b}'), "colours or cursor movements without a terminal: {output}");
+    ensure!(output.lines().all(|line| line.chars().count() <= 100), "{output}");
+    let json = member.run(&["top", "--once", "-w", "json"])?;
+    let output: Value = serde_json::from_slice(&json.stdout)?;
+    ensure!(
+        output["members"][0]["role"] == "leader" && output["members"][0]["putsPerSecond"].is_number(),
+        "{output}"
+    );
+    let unreachable = run_with(&["--endpoints", DEAD_URL, "--command-timeout=1s", "top", "--once"], &[])?;
+    ensure!(unreachable.status.code() == Some(1), "{unreachable:?}");
     member.finish()
 }

@@ -34,8 +34,8 @@ fn interrupt(child: Child) -> anyhow::Result<Output> {
 
 #[test]
 fn ctrl_c_reports_progress_and_leaves_no_files() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let file = |name: &str| folder.path().join(name).display().to_string();
+    let dir = tempfile::tempdir()?;
+    let file = |name: &str| dir.path().join(name).display().to_string();
     let (member, frozen) = (TestMember::start()?, TestMember::start()?);
     let client = frozen.client()?;
     let revision = client.put("stop/a", "1")?;
@@ -52,23 +52,23 @@ fn ctrl_c_reports_progress_and_leaves_no_files() -> anyhow::Result<()> {
     let mut watch = spawn_ctl(&[&endpoints, "watch", "stop/", "--prefix", "--rev=1"])?;
     let mut out = BufReader::new(watch.stdout.take().context("it was piped")?).lines();
     ensure!(out.any(|line| line.is_ok_and(|line| line == "stop/a")), "the event is not shown");
-    let said = interrupt(watch)?;
+    let output = interrupt(watch)?;
     let sentence = format!(
         "watch stopped after 1 event, the last at revision {revision}; continue with --rev={}\n",
         revision + 1
     );
-    ensure!(said.status.code() == Some(130) && stderr(&said) == sentence, "{said:?}");
+    ensure!(output.status.code() == Some(130) && stderr(&output) == sentence, "{output:?}");
     let mut check = spawn_ctl(&[&endpoints, "check", "perf"])?;
     let wrote = || client.list("/etcdctl-check-perf/").ok().filter(|list| list.kvs.len() > 10).map(drop);
     until(TIMEOUT, wrote).context("it writes")?;
     ensure!(check.try_wait()?.is_none(), "it ended too early");
-    let said = interrupt(check)?;
-    let text = stderr(&said);
+    let output = interrupt(check)?;
+    let text = stderr(&output);
     ensure!(
-        said.status.code() == Some(130)
+        output.status.code() == Some(130)
             && text.contains("check stopped after ")
             && text.contains("its keys were deleted"),
-        "{said:?}"
+        "{output:?}"
     );
     ensure!(client.list("/etcdctl-check-perf/")?.kvs.is_empty(), "the keys were not deleted");
 
@@ -91,16 +91,12 @@ fn ctrl_c_reports_progress_and_leaves_no_files() -> anyhow::Result<()> {
         // It handles signals once it is connected. The kernel accepts connections for the paused member.
         until(TIMEOUT, || is_connected(child.id()).then_some(()))
             .with_context(|| format!("{words:?} does not connect"))?;
-        let said = interrupt(child)?;
+        let output = interrupt(child)?;
         ensure!(
-            said.status.code() == Some(status) && stderr(&said).contains(sentence),
-            "{words:?}: {said:?}"
+            output.status.code() == Some(status) && stderr(&output).contains(sentence),
+            "{words:?}: {output:?}"
         );
-        ensure!(
-            file_names(folder.path())? == ["in.jsonl"],
-            "{words:?} leaves {:?}",
-            file_names(folder.path())?
-        );
+        ensure!(file_names(dir.path())? == ["in.jsonl"], "{words:?} leaves {:?}", file_names(dir.path())?);
     }
     frozen.member().resume()?;
     member.finish()?;
@@ -126,8 +122,8 @@ fn is_connected(id: u32) -> bool {
 #[test]
 fn error_names_the_dead_endpoint() -> anyhow::Result<()> {
     let member = TestMember::start()?;
-    let folder = tempfile::tempdir()?;
-    let file = |name: &str| folder.path().join(name).display().to_string();
+    let dir = tempfile::tempdir()?;
+    let file = |name: &str| dir.path().join(name).display().to_string();
     let lines = file("in.jsonl");
     member.client()?.put("stop/a", "1")?;
     ensure!(member.run(&["export", "--prefix=stop/", &lines])?.status.success(), "something to import");
@@ -147,32 +143,28 @@ fn error_names_the_dead_endpoint() -> anyhow::Result<()> {
             .into_iter()
             .chain(words.iter().copied())
             .collect();
-        let said = run_with(&all, &[])?;
-        let text = stderr(&said);
+        let output = run_with(&all, &[])?;
+        let text = stderr(&output);
         ensure!(
-            !said.status.success() && text.contains(sentence) && text.contains(DEAD_URL),
-            "{words:?}: {said:?}"
+            !output.status.success() && text.contains(sentence) && text.contains(DEAD_URL),
+            "{words:?}: {output:?}"
         );
-        ensure!(
-            file_names(folder.path())? == ["in.jsonl"],
-            "{words:?} leaves {:?}",
-            file_names(folder.path())?
-        );
+        ensure!(file_names(dir.path())? == ["in.jsonl"], "{words:?} leaves {:?}", file_names(dir.path())?);
     }
     // The target of a mirror does not exist.
     member.client()?.put("here", "1")?;
     let words = ["--endpoints", &member.url(), "--command-timeout=1s", "make-mirror", DEAD_URL];
-    let said = run_with(&words, &[])?;
-    let text = stderr(&said);
+    let output = run_with(&words, &[])?;
+    let text = stderr(&output);
     ensure!(
-        !said.status.success() && text.contains("nothing was written") && text.contains(DEAD_URL),
-        "{said:?}"
+        !output.status.success() && text.contains("nothing was written") && text.contains(DEAD_URL),
+        "{output:?}"
     );
     // Like etcdctl's, a watch waits for an endpoint. kvorumctl also reports it.
     let mut watch = spawn_ctl(&["--endpoints", DEAD_URL, "watch", "nothing"])?;
     let mut lines = BufReader::new(watch.stderr.take().context("it was piped")?).lines();
-    let told = lines.by_ref().map_while(Result::ok).any(|line| line.starts_with("no member answers"));
-    ensure!(told, "it does not report that it waits");
+    let response = lines.by_ref().map_while(Result::ok).any(|line| line.starts_with("no member answers"));
+    ensure!(response, "it does not report that it waits");
     kill_process(Pid::from_child(&watch), Signal::INT)?;
     let last = lines.map_while(Result::ok).last().unwrap_or_default();
     ensure!(watch.wait()?.code() == Some(130) && last == "watch stopped: no events were received", "{last}");
@@ -188,21 +180,21 @@ fn full_disk_leaves_no_partial_file() -> anyhow::Result<()> {
     for number in 0..5 {
         client.put(&format!("full/{number}"), &large)?;
     }
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     for words in ["export --prefix=full/ file", "snapshot save file"] {
         let line = format!("trap '' XFSZ; ulimit -f 64; exec \"$0\" --endpoints={} {words}", member.url());
-        let said =
-            Command::new("sh").args(["-c", &line]).arg(kvorumctl()?).current_dir(folder.path()).output()?;
-        let text = stderr(&said);
-        ensure!(!said.status.success() && text.contains("File too large"), "{words}: {said:?}");
+        let output =
+            Command::new("sh").args(["-c", &line]).arg(kvorumctl()?).current_dir(dir.path()).output()?;
+        let text = stderr(&output);
+        ensure!(!output.status.success() && text.contains("File too large"), "{words}: {output:?}");
         ensure!(
-            text.contains("nothing") && file_names(folder.path())?.is_empty(),
+            text.contains("nothing") && file_names(dir.path())?.is_empty(),
             "{words}: {text} {:?}",
-            file_names(folder.path())?
+            file_names(dir.path())?
         );
     }
     let line = format!("exec \"$0\" --endpoints={} export --prefix=full/ > /dev/full", member.url());
-    let said = Command::new("sh").args(["-c", &line]).arg(kvorumctl()?).output()?;
-    ensure!(said.status.code() == Some(6) && stderr(&said).contains("No space left"), "{said:?}");
+    let output = Command::new("sh").args(["-c", &line]).arg(kvorumctl()?).output()?;
+    ensure!(output.status.code() == Some(6) && stderr(&output).contains("No space left"), "{output:?}");
     member.finish()
 }

@@ -238,22 +238,17 @@ fn skip_maintenance() -> anyhow::Result<Alerts> {
         "--archive-dir=archive",
         "--log-outputs=stderr,/dev/full",
     ]))?;
-    let folder = cluster.member(0).dir().to_owned();
+    let dir = cluster.member(0).dir().to_owned();
     let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=member -days 5 \
                    -keyout key.pem -out cert.pem";
     ensure!(
-        Command::new("openssl")
-            .args(request.split_whitespace())
-            .current_dir(&folder)
-            .output()?
-            .status
-            .success()
+        Command::new("openssl").args(request.split_whitespace()).current_dir(&dir).output()?.status.success()
     );
     cluster.start_all()?;
     let prometheus = start_prometheus(&cluster)?;
     let mut leaked: VecDeque<_> = (0..270).map(|_| TcpStream::connect(("127.0.0.1", metrics))).collect();
     let fired = expect_alerts(&prometheus, MAINTENANCE_DUE, || {
-        drop(fs::remove_dir_all(folder.join("archive")).and_then(|()| fs::write(folder.join("archive"), "")));
+        drop(fs::remove_dir_all(dir.join("archive")).and_then(|()| fs::write(dir.join("archive"), "")));
         put(&cluster, 0);
         leaked.pop_front();
         leaked.push_back(TcpStream::connect(("127.0.0.1", metrics)));

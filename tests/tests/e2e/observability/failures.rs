@@ -14,11 +14,11 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 fn calls_whose_clients_give_up_are_timed_and_counted_as_failed() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--metrics=extensive"]))?;
     (1..3).try_for_each(|number| cluster.member_mut(number).kill())?;
-    let (address, patience) = (cluster.member(0).address(), Duration::from_secs(1));
+    let (address, timeout) = (cluster.member(0).address(), Duration::from_secs(1));
     let counted = until(TIMEOUT, || {
-        json::call_within(address, "kv/range", &json!({"key": base64("a")}), patience).err()?;
-        ::tests::Client::with_timeout(address, patience).ok()?.put("a", "").err()?;
-        http1::exchange(address, &http1::request("PUT", "/v2/keys/a", &[], Some(b"value=1")), patience)
+        json::call_within(address, "kv/range", &json!({"key": base64("a")}), timeout).err()?;
+        ::tests::Client::with_timeout(address, timeout).ok()?.put("a", "").err()?;
+        http1::exchange(address, &http1::request("PUT", "/v2/keys/a", &[], Some(b"value=1")), timeout)
             .err()?;
         let series = [
             ("grpc_server_handling_seconds_sum", r#"grpc_method="Range""#),

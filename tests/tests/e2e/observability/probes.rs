@@ -48,9 +48,9 @@ fn quorum_loss_fails_readyz_but_not_livez() -> anyhow::Result<()> {
     }
     ensure!(get(address, "/livez/linearizable_read")?.0 == 404, "livez accepts an unknown check");
     check(address, "/livez?exclude=serializable_read&verbose", 200, "ok\n")?;
-    let well = r#"{"health":"true","reason":""}"#;
+    let healthy = r#"{"health":"true","reason":""}"#;
     for path in ["/health", "/health?serializable=true", "/health?serializable=true&exclude=NOSPACE"] {
-        check(address, path, 200, well)?;
+        check(address, path, 200, healthy)?;
     }
     cluster.etcdctl(&[0], &["put", "a", "b"])?;
     for number in [1, 2] {
@@ -61,13 +61,13 @@ fn quorum_loss_fails_readyz_but_not_livez() -> anyhow::Result<()> {
     cluster.member(0).wait_logged(&[" lost leader "])?;
     // The member itself is alive, and a restart would not help.
     check(address, "/livez", 200, "ok\n")?;
-    check(address, "/health?serializable=true", 200, well)?;
+    check(address, "/health?serializable=true", 200, healthy)?;
     let (status, text) = get(address, "/readyz")?;
     // As in etcd, an empty line follows the checks.
     let (before, after) = ("[+]data_corruption ok\n[+]serializable_read ok\n", "\n[+]non_learner ok\n\n");
     let failure = text.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).unwrap_or_default();
-    let is_told = failure.starts_with("[-]linearizable_read failed: etcdserver: ");
-    ensure!(status == 503 && is_told && !failure.contains('\n'), "{status} {text}");
+    let has_reason = failure.starts_with("[-]linearizable_read failed: etcdserver: ");
+    ensure!(status == 503 && has_reason && !failure.contains('\n'), "{status} {text}");
     cluster.member(0).wait_logged(&["Health check error"])?;
     let (_, metrics) = get(address, "/metrics")?;
     for line in [

@@ -47,10 +47,10 @@ impl Prometheus {
     }
 
     fn spawn(targets: &[SocketAddr], rules: &str, interval: &str) -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new().prefix("kvorum-prometheus-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("kvorum-prometheus-").tempdir()?;
         let targets: Vec<String> = targets.iter().map(|target| format!("'{target}'")).collect();
-        fs::write(folder.path().join("alerts.yaml"), rules)?;
-        let config = folder.path().join("prometheus.yaml");
+        fs::write(dir.path().join("alerts.yaml"), rules)?;
+        let config = dir.path().join("prometheus.yaml");
         let text = format!(
             "global: {{scrape_interval: {interval}, evaluation_interval: {interval}}}\nrule_files: [alerts.yaml]\nscrape_configs:\n\
              - job_name: etcd\n  static_configs:\n  - targets: [{}]\n",
@@ -58,17 +58,17 @@ impl Prometheus {
         );
         fs::write(&config, text)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ::tests::free_port()?));
-        let log = fs::File::create(folder.path().join("log"))?;
+        let log = fs::File::create(dir.path().join("log"))?;
         let child = Command::new("prometheus")
             .arg(format!("--config.file={}", config.display()))
-            .arg(format!("--storage.tsdb.path={}", folder.path().join("data").display()))
+            .arg(format!("--storage.tsdb.path={}", dir.path().join("data").display()))
             .arg(format!("--web.listen-address={address}"))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()
             .context("start prometheus; `make test` installs it")?;
-        Ok(Self { child: KillOnDrop(child), address, _folder: folder })
+        Ok(Self { child: KillOnDrop(child), address, _folder: dir })
     }
 
     pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
@@ -122,7 +122,7 @@ fn queried_metrics() -> anyhow::Result<BTreeSet<String>> {
 
 #[test]
 fn alert_rules_pass_promtool_and_are_documented() -> anyhow::Result<()> {
-    let folder = root().join("docker/prometheus");
+    let dir = root().join("docker/prometheus");
     for words in [
         ["check", "rules", "alerts.yaml"],
         ["test", "rules", "alerts_test.yaml"],
@@ -130,12 +130,12 @@ fn alert_rules_pass_promtool_and_are_documented() -> anyhow::Result<()> {
     ] {
         let output = Command::new("promtool")
             .args(words)
-            .current_dir(&folder)
+            .current_dir(&dir)
             .output()
             .context("run promtool; `make test` installs prometheus")?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        let complained = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "promtool {words:?}: {said}{complained}");
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "promtool {words:?}: {printed}{stderr}");
     }
     let read = |path: &str| fs::read_to_string(root().join(path));
     let (rules, cases) =

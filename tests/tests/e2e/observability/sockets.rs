@@ -8,25 +8,25 @@ use ::tests::{Cluster, Program, Release};
 use anyhow::{Context, ensure};
 
 /// Runs this version of etcdctl with an endpoint.
-fn etcdctl(release: Release, folder: &Path, endpoint: &str, words: &[&str]) -> anyhow::Result<String> {
+fn etcdctl(release: Release, dir: &Path, endpoint: &str, words: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(release.program("etcdctl")?)
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoint, "--command-timeout=20s", "--dial-timeout=20s"])
         .args(words)
-        .current_dir(folder)
+        .current_dir(dir)
         .output()
         .context("run etcdctl")?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    ensure!(output.status.success(), "{words:?}: {said}{}", String::from_utf8_lossy(&output.stderr));
-    Ok(said)
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure!(output.status.success(), "{words:?}: {printed}{}", String::from_utf8_lossy(&output.stderr));
+    Ok(printed)
 }
 
 #[test]
 fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    let folder = cluster.member(0).dir().to_owned();
+    let dir = cluster.member(0).dir().to_owned();
     let url = cluster.member(0).setup.client_url();
-    let other = folder.join("other.socket");
+    let other = dir.join("other.socket");
     cluster
         .member_mut(0)
         .setup
@@ -34,17 +34,17 @@ fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
         .push(format!("--listen-client-urls={url},unix://localhost:1234,unix://{}", other.display()));
     cluster.start_all()?;
     // As in etcd, the part after `unix://` is a file in the member's working directory.
-    let socket = folder.join("localhost:1234");
+    let socket = dir.join("localhost:1234");
     ensure!(socket.exists() && other.exists(), "there is no file");
     for release in Release::ALL {
         // Each of these becomes another `:authority`, and only the last one is valid.
         for endpoint in
             [format!("{url}/"), format!("unix://{}", other.display()), "unix://localhost:1234".to_owned()]
         {
-            etcdctl(release, &folder, &endpoint, &["put", "greeting", &endpoint])?;
-            let value = etcdctl(release, &folder, &endpoint, &["get", "greeting", "--print-value-only"])?;
+            etcdctl(release, &dir, &endpoint, &["put", "greeting", &endpoint])?;
+            let value = etcdctl(release, &dir, &endpoint, &["get", "greeting", "--print-value-only"])?;
             ensure!(value.trim() == endpoint, "{value}");
-            etcdctl(release, &folder, &endpoint, &["endpoint", "status"])?;
+            etcdctl(release, &dir, &endpoint, &["endpoint", "status"])?;
         }
     }
     let curl = Command::new("curl")
@@ -53,13 +53,13 @@ fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
         .args(["-X", "PUT", "http://any/v2/keys/message", "-d", "value=hello"])
         .output()
         .context("run curl")?;
-    let said = String::from_utf8_lossy(&curl.stdout);
-    ensure!(said.contains(r#""action":"set""#), "{said}");
+    let output = String::from_utf8_lossy(&curl.stdout);
+    ensure!(output.contains(r#""action":"set""#), "{output}");
     // A socket file that is left after a crash is replaced, and none is left after a clean stop.
     cluster.member_mut(0).kill()?;
     ensure!(socket.exists(), "the socket does not exist after kill -9");
     cluster.restart(0)?;
-    etcdctl(Release::V3_4, &folder, "unix://localhost:1234", &["get", "greeting"])?;
+    etcdctl(Release::V3_4, &dir, "unix://localhost:1234", &["get", "greeting"])?;
     cluster.member_mut(0).terminate()?;
     ensure!(!socket.exists() && !other.exists(), "a file is left behind");
     // A file that is not a socket is not replaced.

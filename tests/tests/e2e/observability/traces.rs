@@ -54,15 +54,15 @@ impl Collector {
     }
 
     fn spans(&self) -> Vec<Span> {
-        let told = self.exports.lock().expect("nobody panics");
-        let resources = told.iter().flat_map(|request| &request.resource_spans);
+        let response = self.exports.lock().expect("nobody panics");
+        let resources = response.iter().flat_map(|request| &request.resource_spans);
         resources.flat_map(|resource| &resource.scope_spans).flat_map(|scope| &scope.spans).cloned().collect()
     }
 
     /// The resource attributes of the exporter.
     fn resource(&self) -> String {
-        let told = self.exports.lock().expect("nobody panics");
-        told.first().map(|request| format!("{:?}", request.resource_spans)).unwrap_or_default()
+        let response = self.exports.lock().expect("nobody panics");
+        response.first().map(|request| format!("{:?}", request.resource_spans)).unwrap_or_default()
     }
 
     /// Waits for the span with this name.

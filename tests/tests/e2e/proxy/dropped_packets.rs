@@ -41,9 +41,9 @@ fn drop_packets(ports: &[u16]) -> anyhow::Result<()> {
 }
 
 fn check_python_etcd() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    run_script(&folder, CERTIFICATES)?;
-    let files = format!("{}/", folder.path().display());
+    let dir = tempfile::tempdir()?;
+    run_script(&dir, CERTIFICATES)?;
+    let files = format!("{}/", dir.path().display());
     let tls = |name: &str| {
         let trusted = format!("--trusted-ca-file={files}ca.pem");
         [format!("--cert-file={files}{name}.pem"), format!("--key-file={files}{name}.key"), trusted]
@@ -76,7 +76,7 @@ fn check_python_etcd() -> anyhow::Result<()> {
     let leader = cluster.member(used);
     drop_packets(&[ports[used], leader.setup.client_port, leader.setup.peer_port])?;
     leader.pause()?;
-    fs::write(script.folder.path().join("off"), "")?;
+    fs::write(script.dir.path().join("off"), "")?;
     let status = until(TIMEOUT * 3, || script.child.0.try_wait().ok()?);
     let output = script.output();
     ensure!(status.is_some_and(|status| status.success()), "{output}\n{}", proxy.process.output());

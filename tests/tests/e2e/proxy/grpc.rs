@@ -28,8 +28,8 @@ fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
         .wait_for("keepalived with TTL(60)")?;
     ensure!(proxy.etcdctl(&["lock", "l", "echo", "locked"])?.contains("locked"));
     ensure!(proxy.etcdctl(&["endpoint", "status"])?.contains(", true, "));
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("snapshot").display().to_string();
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("snapshot").display().to_string();
     proxy.etcdctl(&["snapshot", "save", &file])?;
     ensure!(
         proxy.etcdctl(&["snapshot", "status", &file])?.contains(", 4, "),

@@ -35,19 +35,19 @@ enum ProxyKind {
 /// A process whose output is in a file. It is killed when this is dropped.
 struct ChildProcess {
     child: KillOnDrop,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl ChildProcess {
     fn start(command: &mut Command) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let output = File::create(folder.path().join("output"))?;
-        command.current_dir(folder.path()).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        Ok(Self { child: KillOnDrop(command.spawn()?), folder })
+        let dir = tempfile::tempdir()?;
+        let output = File::create(dir.path().join("output"))?;
+        command.current_dir(dir.path()).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        Ok(Self { child: KillOnDrop(command.spawn()?), dir })
     }
 
     fn output(&self) -> String {
-        fs::read_to_string(self.folder.path().join("output")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("output")).unwrap_or_default()
     }
 
     fn wait_for(&self, text: &str) -> anyhow::Result<()> {

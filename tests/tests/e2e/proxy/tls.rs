@@ -30,17 +30,17 @@ ca -gencrl -out revoked.crl
 
 /// A member that requires certificates on both its ports, and takes their names for users.
 pub(super) struct TlsMember {
-    folder: TempDir,
+    dir: TempDir,
     url: String,
     peer_url: String,
 }
 
 impl TlsMember {
     pub(super) fn start() -> anyhow::Result<(Self, ChildProcess)> {
-        let folder = tempfile::tempdir()?;
-        run_script(&folder, CERTIFICATES)?;
+        let dir = tempfile::tempdir()?;
+        run_script(&dir, CERTIFICATES)?;
         let url = || anyhow::Ok(format!("https://127.0.0.1:{}", free_port()?));
-        let this = Self { folder, url: url()?, peer_url: url()? };
+        let this = Self { dir, url: url()?, peer_url: url()? };
         let mut command = Command::new(Program::kvorum()?.path);
         command.args([
             "--listen-client-urls",
@@ -61,17 +61,17 @@ impl TlsMember {
     }
 
     pub(super) fn file(&self, name: &str) -> String {
-        self.folder.path().join(name).display().to_string()
+        self.dir.path().join(name).display().to_string()
     }
 
     /// The name of the file is the name in the certificate.
     fn socket_url(&self) -> String {
-        format!("unixs://{}", self.folder.path().join("127.0.0.1:1").display())
+        format!("unixs://{}", self.dir.path().join("127.0.0.1:1").display())
     }
 
     fn flags(&self, flags: [&str; 3], name: &str) -> Vec<String> {
         let files = [format!("{name}.pem"), format!("{name}.key"), "ca.pem".to_owned()];
-        let flag = |(flag, file)| format!("--{flag}={}", self.folder.path().join::<String>(file).display());
+        let flag = |(flag, file)| format!("--{flag}={}", self.dir.path().join::<String>(file).display());
         flags.into_iter().zip(files).map(flag).collect()
     }
 
@@ -91,7 +91,7 @@ impl TlsMember {
     /// The output of curl, with the certificate of `root` or without one.
     fn curl(&self, with_certificate: bool, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new("curl");
-        command.current_dir(&self.folder).args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", "ca.pem"]);
+        command.current_dir(&self.dir).args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", "ca.pem"]);
         if with_certificate {
             command.args(["--cert", "root.pem", "--key", "root.key"]);
         }
@@ -101,8 +101,8 @@ impl TlsMember {
     }
 }
 
-pub(super) fn run_script(folder: &TempDir, script: &str) -> anyhow::Result<()> {
-    let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output()?;
+pub(super) fn run_script(dir: &TempDir, script: &str) -> anyhow::Result<()> {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output()?;
     ensure!(output.status.success(), "{output:?}");
     Ok(())
 }
@@ -130,7 +130,7 @@ fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()
     let text = etcdctl::kvorumctl(&[&top[..], &as_strs(&secured.client_flags("root"))].concat())?;
     ensure!(text.contains(r#"user "root""#), "{text}");
     for kind in ["pem", "key"] {
-        let file = |name| secured.folder.path().join(format!("{name}.{kind}"));
+        let file = |name| secured.dir.path().join(format!("{name}.{kind}"));
         fs::copy(file("root"), file("nameless"))?;
     }
     for url in [url, format!("https://{}", unconnected.address)] {
@@ -155,7 +155,7 @@ fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()
 #[test]
 fn proxies_refuse_a_revoked_client_certificate() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
-    run_script(&secured.folder, REVOCATION)?;
+    run_script(&secured.dir, REVOCATION)?;
     let list = vec![format!("--client-crl-file={}", secured.file("revoked.crl"))];
     let listener = [secured.server_flags("", "nameless"), list].concat();
     let flags = [secured.client_flags("nameless"), listener.clone()].concat();
@@ -174,14 +174,14 @@ fn proxies_refuse_a_revoked_client_certificate() -> anyhow::Result<()> {
 
 #[test]
 fn grpc_proxy_generates_a_certificate_and_keeps_it() -> anyhow::Result<()> {
-    let (node, folder) = (start_node()?, tempfile::tempdir()?);
-    let data_dir = format!("--data-dir={}", folder.path().display());
+    let (node, dir) = (start_node()?, tempfile::tempdir()?);
+    let data_dir = format!("--data-dir={}", dir.path().display());
     let mut trusted = None;
     for value in ["first start", "second start"] {
         let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &["--auto-tls", &data_dir])?;
-        let copy = folder.path().join("trusted.pem");
+        let copy = dir.path().join("trusted.pem");
         if trusted.is_none() {
-            fs::copy(folder.path().join("fixtures/proxy/cert.pem"), &copy)?;
+            fs::copy(dir.path().join("fixtures/proxy/cert.pem"), &copy)?;
         }
         let flag = trusted.get_or_insert_with(|| format!("--cacert={}", copy.display()));
         ensure!(etcdctl::run(&format!("https://{}", proxy.address), &[flag, "put", "k", value])? == "OK\n");
@@ -252,7 +252,7 @@ fn cve_2018_16886_v2_proxy_does_not_forward_the_console() -> anyhow::Result<()> 
 fn early_refusal_reaches_a_client_that_is_still_uploading() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     // Larger than the window of a stream, so the upload cannot end unless it is read.
-    std::fs::write(secured.folder.path().join("large"), vec![b'x'; 8 << 20])?;
+    std::fs::write(secured.dir.path().join("large"), vec![b'x'; 8 << 20])?;
     let flags = [secured.client_flags("nameless"), secured.server_flags("", "nameless")].concat();
     let grpc = Proxy::start(ProxyKind::Grpc, std::slice::from_ref(&secured.url), &as_strs(&flags))?;
     let flags = [secured.server_flags("peer-", "member"), vec!["--proxy=readonly".to_owned()]].concat();

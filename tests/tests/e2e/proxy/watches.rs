@@ -349,8 +349,8 @@ fn outage_fails_only_new_and_leader_requiring_watches() -> anyhow::Result<()> {
 fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<()> {
     let mut node = start_node()?;
     let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
-    let folder = tempfile::tempdir()?;
-    let backup = folder.path().join("backup").display().to_string();
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().join("backup").display().to_string();
     etcdctl::kvorumctl(&["--endpoints", &node.url(), "snapshot", "save", &backup])?;
     let [mut old, mut confirmed] =
         [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, prefix_watch(0))?];

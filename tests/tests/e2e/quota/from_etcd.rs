@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const QUOTA_BYTES: i64 = 4 << 20;
 
 fn start_etcd() -> anyhow::Result<Cluster> {
-    let program = Program::release(Release::ALL[Release::ALL.len() - 1])?;
+    let program = Program::release(Release::V3_5)?;
     Cluster::start(&ClusterConfig::new(&program, 1).flags(&[&format!("--quota-backend-bytes={QUOTA_BYTES}")]))
 }
 

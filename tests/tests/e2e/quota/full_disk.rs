@@ -67,7 +67,7 @@ fn member_that_fell_behind_gives_no_outdated_snapshot_needs_root() -> anyhow::Re
     disks[2].fill()?;
     cluster.member(2).wait_logged(&["the disk is full"])?;
     cluster.wait_leader_among(&[0, 1])?;
-    // More than the preallocated log, and than RocksDB keeps in memory unless its flushes are paused.
+    // More than the preallocated WAL, and than RocksDB keeps in memory unless its flushes are paused.
     write(&cluster, 60)?;
     let file = cluster.dir().join("snapshot.db");
     let saved = cluster.etcdctl(&[2], &["snapshot", "save", &file.to_string_lossy()]);
@@ -93,7 +93,7 @@ fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Resu
     cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
     ensure!(client.status()?.db_size < 1 << 20, "the keys still take space");
 
-    // The log goes on through the segment that was removed.
+    // The WAL continues past the segment that was removed.
     disks[0].free_space()?;
     until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;
     let revision = write(&cluster, 45)?;
@@ -121,16 +121,16 @@ fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow:
         });
         is_full.context("the member does not notice")?;
     }
-    // The leader tries to hand over meanwhile, and an attempt can time out.
-    let insist = |arguments: &[&str]| {
+    // The leader tries to transfer leadership meanwhile, and an attempt can time out.
+    let retry = |arguments: &[&str]| {
         until(TIMEOUT, || cluster.etcdctl(&[0, 1, 2], arguments).ok())
             .with_context(|| format!("{arguments:?} fails"))
     };
-    insist(&["del", "--prefix", "k/"])?;
+    retry(&["del", "--prefix", "k/"])?;
     let (revision, _) = cluster.wait_equal(&[0, 1, 2])?;
     cluster.etcdctl(&[0], &["--command-timeout=1m", "compact", "--physical", &revision.to_string()])?;
-    insist(&["--command-timeout=1m", "defrag"])?;
-    insist(&["alarm", "disarm"])?;
+    retry(&["--command-timeout=1m", "defrag"])?;
+    retry(&["alarm", "disarm"])?;
     for number in 0..3 {
         let client = cluster.member(number).client()?;
         until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;

@@ -28,13 +28,13 @@ fn auto_compaction_removes_old_revisions() -> anyhow::Result<()> {
     let old = client.put("a", "1")?.to_string();
     let mut number = 1;
     // An old revision is only compacted when newer ones exist.
-    let forgotten = until(TIMEOUT, || {
+    let compacted = until(TIMEOUT, || {
         number += 1;
         client.put("a", &number.to_string()).ok()?;
         let past = cluster.etcdctl(&[1], &["get", "a", "--rev", &old]);
         past.err().map(|error| error.to_string())
     });
-    let why = forgotten.context("the history was not compacted")?;
+    let why = compacted.context("the history was not compacted")?;
     ensure!(why.contains("required revision has been compacted"), "{why}");
     ensure!(client.get("a")? == Some(number.to_string()), "the newest value is wrong");
     cluster.wait_equal(&[0, 1, 2])?;

@@ -54,14 +54,14 @@ fn fill_to(cluster: &Cluster, bytes: i64) -> anyhow::Result<()> {
 
 /// Reads the current revision as in the documented steps.
 pub(crate) fn revision(cluster: &Cluster) -> anyhow::Result<String> {
-    let said = cluster.etcdctl(&[0], &["get", "/load/0/key", "--keys-only", "--write-out=json"])?;
-    let said: serde_json::Value = serde_json::from_str(&said)?;
-    Ok(said["header"]["revision"].as_i64().context("no revision")?.to_string())
+    let output = cluster.etcdctl(&[0], &["get", "/load/0/key", "--keys-only", "--write-out=json"])?;
+    let output: serde_json::Value = serde_json::from_str(&output)?;
+    Ok(output["header"]["revision"].as_i64().context("no revision")?.to_string())
 }
 
 fn ensure_no_space(cluster: &Cluster, at: usize, arguments: &[&str]) -> anyhow::Result<()> {
     let error = match cluster.etcdctl(&[at], arguments) {
-        Ok(said) => anyhow::bail!("{arguments:?} succeeds at {at}: {said}"),
+        Ok(output) => anyhow::bail!("{arguments:?} succeeds at {at}: {output}"),
         Err(error) => error.to_string(),
     };
     ensure!(error.contains(NO_SPACE), "{arguments:?} at {at}: {error}");
@@ -97,8 +97,8 @@ fn check_recovery(size: usize) -> anyhow::Result<()> {
     }
     for at in &all {
         ensure!(cluster.etcdctl(&[*at], &["alarm", "list"])?.contains("alarm:NOSPACE"), "no alarm at {at}");
-        let told = cluster.etcdctl(&[*at], &["endpoint", "status", "--write-out=json"])?;
-        ensure!(told.contains("alarm:NOSPACE"), "status at {at}: {told}");
+        let response = cluster.etcdctl(&[*at], &["endpoint", "status", "--write-out=json"])?;
+        ensure!(response.contains("alarm:NOSPACE"), "status at {at}: {response}");
         ensure_no_space(&cluster, *at, &["put", "b", "1"])?;
         ensure_no_space(&cluster, *at, &["lease", "grant", "60"])?;
         ensure!(cluster.etcdctl(&[*at], &["get", "/load/1/key"])?.len() > VALUE_BYTES, "reads do not work");

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     let disk = Disk::mount(&cluster.member(0).dir().join("disk"), 600 << 20)?;
-    // The log is elsewhere, because it prepares and removes segments at times of its own.
+    // The WAL is elsewhere, because it prepares and removes segments at times of its own.
     cluster.member_mut(0).setup.flags.extend(["--data-dir=disk/data", "--wal-dir=wal"].map(str::to_owned));
     cluster.start_all()?;
     let (client, mut random) = (cluster.member(0).client()?, StdRng::seed_from_u64(1));
@@ -79,7 +79,7 @@ fn full_v2_keyspace_stops_neither_v3_nor_deletes() -> anyhow::Result<()> {
         );
     }
     let refused = until(TIMEOUT, || {
-        v2.request("POST", "/queue", &[("value", &value)]).ok().filter(|told| told.status != 201)
+        v2.request("POST", "/queue", &[("value", &value)]).ok().filter(|response| response.status != 201)
     });
     let refused = refused.context("v2 has no limit")?;
     ensure!(refused.body.to_string().contains("database space exceeded"), "{refused:?}");
@@ -87,7 +87,9 @@ fn full_v2_keyspace_stops_neither_v3_nor_deletes() -> anyhow::Result<()> {
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty());
     ensure!(v2.request("PUT", "/same", &[("refresh", "true"), ("ttl", "600")])?.status == 200);
     ensure!(v2.request("DELETE", "/queue?recursive=true", &[])?.status == 200);
-    until(TIMEOUT, || v2.request("PUT", "/again", &[("value", "x")]).ok().filter(|told| told.status == 201))
-        .context("v2 stays full")?;
+    until(TIMEOUT, || {
+        v2.request("PUT", "/again", &[("value", "x")]).ok().filter(|response| response.status == 201)
+    })
+    .context("v2 stays full")?;
     cluster.done()
 }

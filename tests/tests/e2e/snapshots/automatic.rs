@@ -18,8 +18,8 @@ use crate::snapshots::state::{ctl, hash};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-fn start(folder: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
-    let place = format!("--archive-dir={}", folder.path().join("kept").display());
+fn start(dir: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
+    let place = format!("--archive-dir={}", dir.path().join("kept").display());
     Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&[&place]).flags(flags))
 }
 
@@ -36,9 +36,9 @@ pub(super) fn wait_archived(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// The files with this extension, sorted by name.
-pub(super) fn files_ending(folder: &Path, end: &str) -> anyhow::Result<Vec<PathBuf>> {
+pub(super) fn files_ending(dir: &Path, end: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         paths.push(entry?.path());
     }
     paths.retain(|path| path.to_string_lossy().ends_with(end));
@@ -48,9 +48,9 @@ pub(super) fn files_ending(folder: &Path, end: &str) -> anyhow::Result<Vec<PathB
 
 #[test]
 fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let kept = folder.path().join("kept");
-    let mut cluster = start(&folder, &["--snapshot-every=1s", "--snapshot-keep=2"])?;
+    let dir = tempfile::tempdir()?;
+    let kept = dir.path().join("kept");
+    let mut cluster = start(&dir, &["--snapshot-every=1s", "--snapshot-keep=2"])?;
     let client = cluster.member(0).client()?;
     let saved = |more: f64| {
         let number = || metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= more);
@@ -60,16 +60,16 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
     for number in 1..5 {
         saved(f64::from(number))?;
     }
-    // A file replaces the folder: the member logs the error, keeps serving, and recovers when it can.
-    let (aside, in_the_way) = (folder.path().join("aside"), folder.path().join("in-the-way"));
+    // A file replaces the directory: the member logs the error, keeps serving, and recovers when it can.
+    let (aside, in_the_way) = (dir.path().join("aside"), dir.path().join("in-the-way"));
     fs::rename(&kept, &aside)?;
     fs::write(&in_the_way, "")?;
-    // The member creates the folder whenever it is missing, so several attempts may be needed.
+    // The member creates the directory whenever it is missing, so several attempts may be needed.
     let blocked = || {
         fs::rename(&in_the_way, &kept)
             .or_else(|_| fs::remove_dir_all(&kept).and(Err(io::ErrorKind::Other.into())))
     };
-    until(TIMEOUT, || blocked().ok()).context("the folder cannot be replaced")?;
+    until(TIMEOUT, || blocked().ok()).context("the directory cannot be replaced")?;
     cluster.member(0).wait_logged(&["cannot write an automatic snapshot"])?;
     let failed = || metric(&cluster, "kvorum_snapshots_failed_total").filter(|failed| *failed >= 1.0);
     until(TIMEOUT, failed).context("the failure is not counted")?;
@@ -78,7 +78,7 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
     let given_back = || {
         fs::rename(&aside, &kept).or_else(|_| fs::remove_dir_all(&kept).and(Err(io::ErrorKind::Other.into())))
     };
-    until(TIMEOUT, || given_back().ok()).context("the folder cannot be restored")?;
+    until(TIMEOUT, || given_back().ok()).context("the directory cannot be restored")?;
     let before = metric(&cluster, "kvorum_snapshots_saved_total").context("a number")?;
     saved(before + 1.0)?;
 
@@ -130,8 +130,8 @@ pub(crate) fn restore_and_start(words: &[&str]) -> anyhow::Result<Cluster> {
 }
 
 /// Checks that a restore with these arguments fails for this reason, and leaves no files behind.
-pub(super) fn ensure_refused(folder: &TempDir, words: &[&str], reason: &str) -> anyhow::Result<()> {
-    let target = folder.path().join("refused").to_string_lossy().into_owned();
+pub(super) fn ensure_refused(dir: &TempDir, words: &[&str], reason: &str) -> anyhow::Result<()> {
+    let target = dir.path().join("refused").to_string_lossy().into_owned();
     let refused = kvorumctl(&[&["snapshot", "restore"], words, &["--data-dir", &target]].concat());
     let refused = refused.err().with_context(|| format!("{words:?} is not refused"))?.to_string();
     ensure!(refused.contains(reason), "{refused}");
@@ -153,9 +153,9 @@ fn time_after_snapshot(cluster: &Cluster) -> anyhow::Result<String> {
 
 #[test]
 fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let kept = folder.path().join("kept");
-    let mut cluster = start(&folder, &["--snapshot-every=1h"])?;
+    let dir = tempfile::tempdir()?;
+    let kept = dir.path().join("kept");
+    let mut cluster = start(&dir, &["--snapshot-every=1h"])?;
     let until_saved = || metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= 1.0);
     until(TIMEOUT, until_saved).context("the first snapshot")?;
     let (mut hashes, mut moments) = (Vec::new(), Vec::new());
@@ -176,11 +176,11 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
     let (last, _) = *hashes.last().context("two rounds")?;
     let between = (moments.first().context("two rounds")?.clone(), hashes[0]);
     let middle = last - 77;
-    let said = ctl(&cluster, &[0], &["endpoint", "hashkv", "-w", "json", &format!("--rev={middle}")])?;
-    let said: serde_json::Value = serde_json::from_str(&said)?;
+    let output = ctl(&cluster, &[0], &["endpoint", "hashkv", "-w", "json", &format!("--rev={middle}")])?;
+    let output: serde_json::Value = serde_json::from_str(&output)?;
     hashes.push((
         middle,
-        said[0]["HashKV"]["hash"].as_u64().and_then(|hash| u32::try_from(hash).ok()).context("a hash")?,
+        output[0]["HashKV"]["hash"].as_u64().and_then(|hash| u32::try_from(hash).ok()).context("a hash")?,
     ));
     cluster.member_mut(0).kill()?;
 
@@ -198,20 +198,20 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
     ensure!(hash(&copy, 0)?.0 == last, "not everything was restored");
     copy.done()?;
     ensure_refused(
-        &folder,
+        &dir,
         &[&archive, &format!("--to-revision={}", last + 1)],
         "the archive ends at revision",
     )?;
-    ensure_refused(&folder, &[&archive, "--to-time=2020-01-01T00:00:00Z"], "no snapshot in")?;
-    ensure_damage_reported(&folder, &kept, &archive)?;
+    ensure_refused(&dir, &[&archive, "--to-time=2020-01-01T00:00:00Z"], "no snapshot in")?;
+    ensure_damage_reported(&dir, &kept, &archive)?;
     cluster.done()
 }
 
 /// The archive contains both what the lost members wrote alone, and what the survivor has written since.
 #[test]
 fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let archive = format!("--archive-dir={}", folder.path().join("kept").display());
+    let dir = tempfile::tempdir()?;
+    let archive = format!("--archive-dir={}", dir.path().join("kept").display());
     let flags = [&archive, "--snapshot-every=1h"];
     let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).flags(&flags))?;
     cluster.member(0).client()?.put("before", "1")?;
@@ -242,22 +242,22 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     cluster.done()
 }
 
-fn ensure_damage_reported(folder: &TempDir, kept: &Path, archive: &str) -> anyhow::Result<()> {
+fn ensure_damage_reported(dir: &TempDir, kept: &Path, archive: &str) -> anyhow::Result<()> {
     let logs = files_ending(kept, ".kvlog")?;
-    let (_, earlier) = logs.split_last().context("a file for each life")?;
+    let (_, earlier) = logs.split_last().context("a file for each run")?;
     // Files before the snapshot are not needed. The file of a whole round is larger than those.
     let bytes = |path: &&PathBuf| path.metadata().map_or(0, |file| file.len());
     let log = earlier.iter().max_by_key(bytes).context("each run of the member has its own files")?;
-    let whole = fs::read(log)?;
-    let mut bad = whole.clone();
+    let intact = fs::read(log)?;
+    let mut bad = intact.clone();
     // A damaged length would look like a truncated file, so change another byte.
     *bad.last_mut().context("a byte")? ^= 1;
     fs::write(log, bad)?;
-    ensure_refused(folder, &[archive], "the archive has a gap: entries")?;
-    ensure_refused(folder, &[archive], "is damaged at byte")?;
+    ensure_refused(dir, &[archive], "the archive has a gap: entries")?;
+    ensure_refused(dir, &[archive], "is damaged at byte")?;
     fs::remove_file(log)?;
-    ensure_refused(folder, &[archive], "the archive has a gap: entries")?;
-    fs::write(log, whole)?;
+    ensure_refused(dir, &[archive], "the archive has a gap: entries")?;
+    fs::write(log, intact)?;
     Ok(())
 }
 
@@ -268,10 +268,10 @@ fn killed_or_failed_restore_leaves_no_partial_data_dir() -> anyhow::Result<()> {
     for number in 0..200 {
         client.put(&format!("key-{number}"), &"x".repeat(20_000))?;
     }
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("whole.db").to_string_lossy().into_owned();
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("whole.db").to_string_lossy().into_owned();
     ctl(&cluster, &[0], &["snapshot", "save", &file])?;
-    let target = folder.path().join("data");
+    let target = dir.path().join("data");
     let words = ["snapshot", "restore", &file, "--data-dir", &target.to_string_lossy()].map(str::to_owned);
 
     // Limits file sizes to 512 KiB, which has the same effect as a full disk.
@@ -280,9 +280,9 @@ fn killed_or_failed_restore_leaves_no_partial_data_dir() -> anyhow::Result<()> {
         .arg(kvorumctl_path()?)
         .args(&words)
         .output()?;
-    let said = String::from_utf8_lossy(&limited.stderr);
-    ensure!(!limited.status.success() && said.contains("File too large"), "{said}");
-    ensure!(!target.exists(), "files were left behind: {said}");
+    let output = String::from_utf8_lossy(&limited.stderr);
+    ensure!(!limited.status.success() && output.contains("File too large"), "{output}");
+    ensure!(!target.exists(), "files were left behind: {output}");
 
     let mut child =
         Command::new(kvorumctl_path()?).args(&words).stderr(Stdio::null()).stdout(Stdio::null()).spawn()?;

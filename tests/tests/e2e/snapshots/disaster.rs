@@ -32,7 +32,7 @@ fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
         cluster.member_mut(number).kill()?;
         cluster.member(number).wipe()?;
         restore(&cluster, number, &file, "after the disaster")?;
-        // The unit file may still have the old token: the one in the data folder takes precedence.
+        // The unit file may still have the old token: the one in the data directory takes precedence.
         ensure!(cluster.member(number).setup.token == "tests");
     }
     cluster.start_all()?;
@@ -96,17 +96,17 @@ fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
     let last = hash(&cluster, 0)?.0;
     cluster.member_mut(0).kill()?;
     cluster.member(0).wipe()?;
-    let (setup, folder) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
+    let (setup, dir) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
     let (name, list) =
         (format!("--name={}", setup.name), format!("--initial-cluster={}", setup.initial_cluster));
     let urls = format!("--initial-advertise-peer-urls={}", setup.peer_url());
-    let folder = format!("--data-dir={}", folder.display());
+    let dir = format!("--data-dir={}", dir.display());
     let file = file.to_string_lossy().into_owned();
-    // The log is on a separate disk, whose file system has the usual folder.
+    // The WAL is on a separate disk, whose file system has the usual directory.
     let log = cluster.dir().join("log");
     std::fs::create_dir_all(log.join("lost+found"))?;
     let log = format!("--wal-dir={}", log.display());
-    let words = ["snapshot", "restore", &file, &name, &list, &urls, &folder, &log];
+    let words = ["snapshot", "restore", &file, &name, &list, &urls, &dir, &log];
     ::tests::etcdctl::kvorumctl(&[&words, &["--bump-revision=1000000", "--mark-compacted"][..]].concat())?;
     cluster.member_mut(0).setup.flags.push(log);
     cluster.restart(0)?;

@@ -37,8 +37,8 @@ fn stop(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     members.iter().try_for_each(|number| cluster.member_mut(*number).terminate().map(drop))
 }
 
-fn read_files(folder: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
-    files_ending(folder, "")?.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
+fn read_files(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    files_ending(dir, "")?.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
 }
 
 fn ensure_unchanged(files: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<()> {
@@ -73,7 +73,7 @@ fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
             running.iter().try_for_each(|number| cluster.member_mut(*number).wait_ready())?;
             cluster.member(0).client()?.put(key, "1")?;
             wait_pruned(&cluster)?;
-            // The second life gets further than the first.
+            // The second run reaches a higher revision than the first.
             for number in 0..key.len() * 2 {
                 cluster.member(0).client()?.put("counter", &number.to_string())?;
             }

@@ -33,13 +33,13 @@ fn v2_request(node: &Node, method: &str, body: Option<&str>) -> anyhow::Result<S
     Ok(http1::exchange(node.address(), &request, TIMEOUT)?.body_text())
 }
 
-fn back_up(node: &Node, folder: &Path) -> anyhow::Result<()> {
+fn back_up(node: &Node, dir: &Path) -> anyhow::Result<()> {
     for (round, api) in APIS.into_iter().enumerate() {
         Client::new(node.address())?.put("round", &round.to_string())?;
         v2_request(node, "PUT", Some(&format!("value={round}")))?;
         let mut backup = Command::new(kvorumctl_path()?);
         backup.env_clear().env("ETCDCTL_API", api).args(["backup", "--data-dir"]).arg(node.data_dir());
-        let output = backup.arg("--backup-dir").arg(folder.join(round.to_string())).output()?;
+        let output = backup.arg("--backup-dir").arg(dir.join(round.to_string())).output()?;
         ensure!(output.status.success(), "{output:?}");
     }
     Ok(())
@@ -48,23 +48,23 @@ fn back_up(node: &Node, folder: &Path) -> anyhow::Result<()> {
 #[test]
 fn backup_of_running_member_has_every_earlier_write() -> anyhow::Result<()> {
     let mut node = Node::start(&Program::kvorum()?, &["--enable-v2=true"])?;
-    let folder = node.data_dir().with_file_name("backups");
+    let dir = node.data_dir().with_file_name("backups");
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         let churning = scope.spawn(|| churn(&node, &is_done));
-        let backed_up = back_up(&node, &folder);
+        let backed_up = back_up(&node, &dir);
         is_done.store(true, Ordering::Relaxed);
         churning.join().expect("it does not panic").and(backed_up)
     })?;
     // A restore must not miss later writes.
     let source = format!("--from-data-dir={}", node.data_dir().display());
-    let target = format!("--data-dir={}", folder.join("restored").display());
+    let target = format!("--data-dir={}", dir.join("restored").display());
     let refused = kvorumctl(&["snapshot", "restore", &source, &target]).err().context("no error")?;
     ensure!(refused.to_string().contains("in use"), "{refused}");
     for round in (0..APIS.len()).map(|round| round.to_string()) {
         node.kill()?;
         fs::remove_dir_all(node.data_dir())?;
-        fs::rename(folder.join(&round), node.data_dir())?;
+        fs::rename(dir.join(&round), node.data_dir())?;
         node.restart()?;
         let found = (Client::new(node.address())?.get("round")?, v2_request(&node, "GET", None)?);
         let has_both =

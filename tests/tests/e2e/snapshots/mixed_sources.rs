@@ -81,7 +81,7 @@ fn ensure_all_serve(sources: &[&RestoreArgs; 3], lease: i64) -> anyhow::Result<(
 
 #[test]
 fn equal_data_at_different_indexes_and_terms_forms_a_cluster() -> anyhow::Result<()> {
-    let newest_etcd = Program::release(Release::ALL[Release::ALL.len() - 1])?;
+    let newest_etcd = Program::release(Release::V3_5)?;
     for program in [Program::kvorum()?, newest_etcd] {
         let mut source = Cluster::start(&ClusterConfig::new(&program, 1))?;
         let lease = fill(&source)?;
@@ -108,8 +108,8 @@ fn directories_of_members_that_stopped_one_by_one_form_a_cluster() -> anyhow::Re
         advance_log(&source)?;
         source.member_mut(1).kill()?;
         source.member_mut(0).kill()?;
-        let folders = [2, 1, 0].map(|number| from_data_dir(&source.member(number).data_dir()));
-        ensure_all_serve(&folders.each_ref(), lease)?;
+        let dirs = [2, 1, 0].map(|number| from_data_dir(&source.member(number).data_dir()));
+        ensure_all_serve(&dirs.each_ref(), lease)?;
     }
     Ok(())
 }

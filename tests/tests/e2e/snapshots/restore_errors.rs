@@ -21,29 +21,29 @@ fn error_of(words: &[&str]) -> anyhow::Result<String> {
 fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
     let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     ctl(&cluster, &[0], &["put", "foo", "bar"])?;
-    let folder = tempfile::tempdir()?;
-    let at = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
+    let dir = tempfile::tempdir()?;
+    let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     ctl(&cluster, &[0], &["snapshot", "save", &at("whole")])?;
-    let whole = fs::read(at("whole"))?;
+    let intact = fs::read(at("whole"))?;
     let write = |name: &str, bytes: &[u8]| fs::write(at(name), bytes);
     let flipped = |place: usize| {
-        let mut bytes = whole.clone();
+        let mut bytes = intact.clone();
         if let Some(byte) = bytes.get_mut(place) {
             *byte ^= 1;
         }
         bytes
     };
-    write("flipped", &flipped(whole.len() / 2))?;
+    write("flipped", &flipped(intact.len() / 2))?;
     write("newer", &[&b"KVORUMAR\x02\0\0\0"[..], &[0; 100]].concat())?;
     write("old-cut", b"KVORUMAR\x01\0\0\0")?;
-    write("sum", &flipped(whole.len() - 1))?;
-    write("cut", &whole[..whole.len() / 2])?;
-    write("longer", &[whole.as_slice(), b"x"].concat())?;
+    write("sum", &flipped(intact.len() - 1))?;
+    write("cut", &intact[..intact.len() / 2])?;
+    write("longer", &[intact.as_slice(), b"x"].concat())?;
     write("short", b"KVO")?;
     write("empty", b"")?;
     write("foreign", &vec![7; 100_000])?;
 
-    let before = file_names(folder.path())?;
+    let before = file_names(dir.path())?;
     for (name, what) in [
         ("flipped", "is damaged: its SHA-256 does not match; use another copy"),
         ("sum", "is damaged: its SHA-256 does not match; use another copy"),
@@ -63,7 +63,7 @@ fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
             ensure!(refused.contains(what) && refused.contains(&at(name)), "{verb} {name}: {refused}");
             ensure!(refused.contains("exit status: 1"), "{verb} {name}: {refused}");
         }
-        ensure!(file_names(folder.path())? == before, "{name} leaves files behind");
+        ensure!(file_names(dir.path())? == before, "{name} leaves files behind");
     }
     cluster.done()
 }
@@ -71,8 +71,8 @@ fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
 #[test]
 fn restore_refuses_non_empty_dirs_and_invalid_flags() -> anyhow::Result<()> {
     let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    let folder = tempfile::tempdir()?;
-    let at = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
+    let dir = tempfile::tempdir()?;
+    let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     ctl(&cluster, &[0], &["snapshot", "save", &at("file")])?;
     let file = at("file");
     let restore = |more: &[&str]| error_of(&[&["snapshot", "restore", &file], more].concat());
@@ -110,7 +110,7 @@ fn restore_refuses_non_empty_dirs_and_invalid_flags() -> anyhow::Result<()> {
         ensure!(file_names(Path::new(&at("data")))?.is_empty(), "{words:?} leaves files behind");
     }
 
-    // An empty folder may already exist, for example as a mount point. The second restore finds it full.
+    // An empty directory may already exist, for example as a mount point. The second restore finds it full.
     kvorumctl(&["snapshot", "restore", &file, &data, "--skip-hash-check"])?;
     ensure!(file_names(Path::new(&at("data")))? == ["member"]);
     ensure!(restore(&[&data])?.contains("not empty"));

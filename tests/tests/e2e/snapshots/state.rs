@@ -61,7 +61,7 @@ pub(crate) fn populate(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
 
 /// Everything that a member shows: v3 keys at several revisions, leases, users, roles, v2 keys with their history.
 pub(crate) fn dump_state(cluster: &Cluster, at: usize) -> anyhow::Result<String> {
-    let mut image = String::new();
+    let mut state = String::new();
     let mut show = |words: &[&str]| -> anyhow::Result<()> {
         let shown = ctl(cluster, &[at], &[&[ROOT], words].concat())?;
         let mut lines: Vec<&str> = shown.lines().filter(|line| !line.contains("member_id")).collect();
@@ -69,7 +69,7 @@ pub(crate) fn dump_state(cluster: &Cluster, at: usize) -> anyhow::Result<String>
             // Leases are listed by expiry, which changes when the member starts.
             lines.sort_unstable();
         }
-        writeln!(image, "{words:?}\n{}", lines.join("\n"))?;
+        writeln!(state, "{words:?}\n{}", lines.join("\n"))?;
         Ok(())
     };
     for revision in REVISIONS.into_iter().filter(|revision| *revision > 50) {
@@ -89,25 +89,25 @@ pub(crate) fn dump_state(cluster: &Cluster, at: usize) -> anyhow::Result<String>
     for target in
         ["/v2/keys/?recursive=true&sorted=true", "/v2/keys/_hidden?recursive=true", "/v2/auth/users"]
     {
-        writeln!(image, "{}", read_v2(address, target)?)?;
+        writeln!(state, "{}", read_v2(address, target)?)?;
     }
     let newest = V2Client::new(&[address], TIMEOUT).request("GET", "/none", &[])?.index;
     // The latest events are about users, and are not reported.
     for since in (newest - 90..newest - 30).step_by(5) {
         writeln!(
-            image,
+            state,
             "{}",
             read_v2(address, &format!("/v2/keys/?recursive=true&wait=true&waitIndex={since}"))?
         )?;
     }
-    Ok(image)
+    Ok(state)
 }
 
 /// The latest revision and its v3 hash.
 pub(crate) fn hash(cluster: &Cluster, at: usize) -> anyhow::Result<(i64, u32)> {
-    let said = ctl(cluster, &[at], &[ROOT, "endpoint", "hashkv", "-w", "json"])?;
-    let said: Value = serde_json::from_str(&said)?;
-    let answer = &said[0]["HashKV"];
+    let output = ctl(cluster, &[at], &[ROOT, "endpoint", "hashkv", "-w", "json"])?;
+    let output: Value = serde_json::from_str(&output)?;
+    let answer = &output[0]["HashKV"];
     let revision = answer["header"]["revision"].as_i64().context("a revision")?;
     Ok((revision, answer["hash"].as_u64().and_then(|hash| u32::try_from(hash).ok()).context("a hash")?))
 }
@@ -124,8 +124,8 @@ pub(crate) fn wait_equal(cluster: &Cluster, members: &[usize]) -> anyhow::Result
 
 /// The ids of the members, according to one of them.
 pub(crate) fn member_ids(cluster: &Cluster, at: usize) -> anyhow::Result<Vec<u64>> {
-    let said: Value = serde_json::from_str(&ctl(cluster, &[at], &[ROOT, "member", "list", "-w", "json"])?)?;
-    let members = said["members"].as_array().context("a list")?;
+    let output: Value = serde_json::from_str(&ctl(cluster, &[at], &[ROOT, "member", "list", "-w", "json"])?)?;
+    let members = output["members"].as_array().context("a list")?;
     Ok(members.iter().filter_map(|member| member["ID"].as_u64()).collect())
 }
 

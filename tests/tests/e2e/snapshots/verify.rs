@@ -1,4 +1,4 @@
-//! `kvorum verify` on data folders of stopped members: intact ones, and copies with a flipped bit in each kind of
+//! `kvorum verify` on data directorys of stopped members: intact ones, and copies with a flipped bit in each kind of
 //! file. Also the recovery steps that it prints.
 
 use std::collections::BTreeMap;
@@ -16,37 +16,37 @@ use types::{ClusterId, Index, MemberId, Revision, Term};
 
 use crate::snapshots::state::{ROOT, ctl, dump_state, hash, populate};
 
-/// The exit status and report of `kvorum verify` for a folder.
-fn verify(folder: &Path) -> anyhow::Result<(i32, Value)> {
+/// The exit status and report of `kvorum verify` for a directory.
+fn verify(dir: &Path) -> anyhow::Result<(i32, Value)> {
     let output = Command::new(Program::kvorum()?.path)
         .env_clear()
         .args(["verify", "--write-out=json", "--data-dir"])
-        .arg(folder)
+        .arg(dir)
         .output()?;
     let status = output.status.code().context("it ends by itself")?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complained = String::from_utf8_lossy(&output.stderr).into_owned();
-    Ok((status, if said.is_empty() { complained.into() } else { serde_json::from_str(&said)? }))
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    Ok((status, if printed.is_empty() { stderr.into() } else { serde_json::from_str(&printed)? }))
 }
 
-/// All files in a folder, by their relative paths.
-fn read_files(folder: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
+/// All files in a directory, by their relative paths.
+fn read_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let mut found = BTreeMap::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(at) = folders.pop() {
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(at) = dirs.pop() {
         for entry in fs::read_dir(at)? {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else {
-                found.insert(path.strip_prefix(folder)?.display().to_string(), fs::read(&path)?);
+                found.insert(path.strip_prefix(dir)?.display().to_string(), fs::read(&path)?);
             }
         }
     }
     Ok(found)
 }
 
-/// A stopped member that was restored from a snapshot, with data of every kind in its database, and more in its log.
+/// A stopped member that was restored from a snapshot, with data of every kind in its database, and more in its WAL.
 fn stopped_member() -> anyhow::Result<(Cluster, String, (i64, u32))> {
     let first = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     populate(&first, 0)?;
@@ -58,34 +58,34 @@ fn stopped_member() -> anyhow::Result<(Cluster, String, (i64, u32))> {
         ctl(&cluster, &[0], &[ROOT, "put", &format!("later-{number}"), "x"])?;
     }
     let (shown, hashed) = (dump_state(&cluster, 0)?, hash(&cluster, 0)?);
-    let (status, said) = verify(&cluster.member(0).data_dir())?;
-    ensure!(status == 2 && said.as_str().is_some_and(|said| said.contains("is in use by")), "{said}");
+    let (status, output) = verify(&cluster.member(0).data_dir())?;
+    ensure!(status == 2 && output.as_str().is_some_and(|output| output.contains("is in use by")), "{output}");
     cluster.member_mut(0).kill()?;
     Ok((cluster, shown, hashed))
 }
 
-/// A copy of a data folder, which a test can damage.
+/// A copy of a data directory, which a test can damage.
 struct DataDirCopy {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl DataDirCopy {
-    fn new(whole: &BTreeMap<String, Vec<u8>>) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
-        for (name, bytes) in whole {
-            let path = folder.path().join(name);
+    fn new(intact: &BTreeMap<String, Vec<u8>>) -> anyhow::Result<Self> {
+        let dir = tempfile::tempdir()?;
+        for (name, bytes) in intact {
+            let path = dir.path().join(name);
             fs::create_dir_all(path.parent().context("below")?)?;
             fs::write(path, bytes)?;
         }
-        Ok(Self { folder })
+        Ok(Self { dir })
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.path().to_owned()
+        self.dir.path().to_owned()
     }
 
     fn flip_bit(&self, name: &str, at: usize) -> anyhow::Result<()> {
-        let path = self.folder.path().join(name);
+        let path = self.dir.path().join(name);
         let mut bytes = fs::read(&path)?;
         *bytes.get_mut(at).with_context(|| format!("{name} has no byte {at}"))? ^= 1;
         Ok(fs::write(path, bytes)?)
@@ -94,29 +94,29 @@ impl DataDirCopy {
 
 /// Checks that the report names this part and file as damaged.
 fn ensure_reported(copy: &DataDirCopy, part: &str, file: &str) -> anyhow::Result<Value> {
-    let (status, said) = verify(&copy.path())?;
-    ensure!(status == 1 && said["whole"] == false, "{file}: {status} {said}");
-    let damages = said["damages"].as_array().context("a list")?;
+    let (status, output) = verify(&copy.path())?;
+    ensure!(status == 1 && output["whole"] == false, "{file}: {status} {output}");
+    let damages = output["damages"].as_array().context("a list")?;
     let is_it = |damage: &Value| {
-        damage["part"] == part && damage["file"].as_str().is_some_and(|told| told.starts_with(file))
+        damage["part"] == part && damage["file"].as_str().is_some_and(|response| response.starts_with(file))
     };
-    ensure!(damages.iter().any(is_it), "{part} {file}: {said}");
-    ensure!(said["waysOut"].as_array().is_some_and(|ways| !ways.is_empty()), "{said}");
-    Ok(said)
+    ensure!(damages.iter().any(is_it), "{part} {file}: {output}");
+    ensure!(output["waysOut"].as_array().is_some_and(|ways| !ways.is_empty()), "{output}");
+    Ok(output)
 }
 
 #[test]
 fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
     let (cluster, ..) = stopped_member()?;
-    let folder = cluster.member(0).data_dir();
-    let whole = read_files(&folder)?;
-    let (status, said) = verify(&folder)?;
-    ensure!(status == 0 && said["whole"] == true, "{said}");
-    ensure!(said["database"]["rows"]["v2"].as_u64() > Some(100), "the v2 tree was not read: {said}");
-    ensure!(said["database"]["rows"]["keys"].as_u64() > Some(60), "and v3: {said}");
-    ensure!(read_files(&folder)? == whole, "verify has changed files");
+    let dir = cluster.member(0).data_dir();
+    let intact = read_files(&dir)?;
+    let (status, output) = verify(&dir)?;
+    ensure!(status == 0 && output["whole"] == true, "{output}");
+    ensure!(output["database"]["rows"]["v2"].as_u64() > Some(100), "the v2 tree was not read: {output}");
+    ensure!(output["database"]["rows"]["keys"].as_u64() > Some(60), "and v3: {output}");
+    ensure!(read_files(&dir)? == intact, "verify has changed files");
 
-    let named = |end: &str| whole.keys().filter(|name| name.ends_with(end)).cloned().collect::<Vec<_>>();
+    let named = |end: &str| intact.keys().filter(|name| name.ends_with(end)).cloned().collect::<Vec<_>>();
     let database =
         named(".sst").first().and_then(|name| name.rsplit_once('/')).context("files")?.0.to_owned();
     let manifest = named("").into_iter().find(|name| name.contains("/MANIFEST-")).context("a manifest")?;
@@ -132,31 +132,31 @@ fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
     for name in named(".sst") {
         cases.push(("database", name.clone(), 10, name));
     }
-    for (part, name, at, told) in cases {
-        let copy = DataDirCopy::new(&whole)?;
+    for (part, name, at, response) in cases {
+        let copy = DataDirCopy::new(&intact)?;
         copy.flip_bit(&name, at)?;
-        ensure_reported(&copy, part, &told)?;
+        ensure_reported(&copy, part, &response)?;
     }
     // Missing files.
-    for (part, name, told) in [
+    for (part, name, response) in [
         ("database", named(".sst")[0].clone(), database.as_str()),
         ("log", "member/wal/00000001.seg".to_owned(), "member/wal"),
         ("log", "member/wal/meta".to_owned(), "member/wal"),
     ] {
-        let copy = DataDirCopy::new(&whole)?;
+        let copy = DataDirCopy::new(&intact)?;
         fs::remove_file(copy.path().join(&name))?;
-        ensure_reported(&copy, part, told)?;
+        ensure_reported(&copy, part, response)?;
     }
-    // A log that does not match the database.
-    let copy = DataDirCopy::new(&whole)?;
+    // A WAL that does not match the database.
+    let copy = DataDirCopy::new(&intact)?;
     fs::remove_dir_all(copy.path().join("member/wal"))?;
     fs::create_dir(copy.path().join("member/wal"))?;
     ensure_reported(&copy, "log", "member/wal")?;
 
-    let (status, said) = verify(&folder.join("nowhere"))?;
+    let (status, output) = verify(&dir.join("nowhere"))?;
     ensure!(
-        status == 2 && said.as_str().is_some_and(|said| said.contains("there is no member data")),
-        "{said}"
+        status == 2 && output.as_str().is_some_and(|output| output.contains("there is no member data")),
+        "{output}"
     );
     cluster.done()
 }
@@ -164,37 +164,37 @@ fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
 #[test]
 fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
     let (cluster, shown, hashed) = stopped_member()?;
-    let folder = cluster.member(0).data_dir();
-    let whole = read_files(&folder)?;
+    let dir = cluster.member(0).data_dir();
+    let intact = read_files(&dir)?;
     let from = |path: &Path| format!("--from-data-dir={}", path.display());
 
-    // An intact folder can be restored directly, and the folder of a stopped member can be backed up.
-    let copy = crate::snapshots::automatic::restore_and_start(&[&from(&folder)])?;
+    // An intact directory can be restored directly, and the directory of a stopped member can be backed up.
+    let copy = crate::snapshots::automatic::restore_and_start(&[&from(&dir)])?;
     ensure!(hash(&copy, 0)? == hashed, "the hash differs");
     ensure!(dump_state(&copy, 0)? == shown, "other data differs");
     copy.done()?;
     let kept = cluster.dir().join("backup");
-    let words = ["backup".to_owned(), format!("--data-dir={}", folder.display())];
+    let words = ["backup".to_owned(), format!("--data-dir={}", dir.display())];
     let words = [&words[0], &words[1], &format!("--backup-dir={}", kept.display())];
     kvorumctl(&words.map(String::as_str))?;
     let refused = kvorumctl(&words.map(String::as_str)).err().context("no error")?.to_string();
     ensure!(refused.contains("not empty"), "{refused}");
-    let (status, said) = verify(&kept)?;
-    ensure!(status == 0 && said["database"]["revision"] == hashed.0, "{said}");
+    let (status, output) = verify(&kept)?;
+    ensure!(status == 0 && output["database"]["revision"] == hashed.0, "{output}");
     let target = kept.display().to_string();
-    let said = kvorumctl(&["migrate", "--data-dir", &target, "--target-version=3.6"])?;
-    ensure!(said.starts_with("nothing to do: "), "{said}");
+    let output = kvorumctl(&["migrate", "--data-dir", &target, "--target-version=3.6"])?;
+    ensure!(output.starts_with("nothing to do: "), "{output}");
 
-    // Damages a log record that is followed by others.
-    let copy = DataDirCopy::new(&whole)?;
-    let log = whole.get("member/wal/00000001.seg").context("a segment")?;
+    // Damages a WAL record that is followed by others.
+    let copy = DataDirCopy::new(&intact)?;
+    let log = intact.get("member/wal/00000001.seg").context("a segment")?;
     let at = log.windows(7).position(|text| text == b"later-9").context("the record of that put")?;
     copy.flip_bit("member/wal/00000001.seg", at)?;
-    let said = ensure_reported(&copy, "log", "member/wal/00000001.seg")?;
-    let way = said["waysOut"].as_array().into_iter().flatten().find_map(|way| {
+    let output = ensure_reported(&copy, "log", "member/wal/00000001.seg")?;
+    let way = output["waysOut"].as_array().into_iter().flatten().find_map(|way| {
         way["command"].as_str().filter(|command| command.contains("--salvage")).map(str::to_owned)
     });
-    let way = way.with_context(|| format!("no recovery step: {said}"))?;
+    let way = way.with_context(|| format!("no recovery step: {output}"))?;
     ensure!(way.contains("--name ") && way.contains("--initial-cluster "), "{way}");
     let target = cluster.dir().join("salvaged").display().to_string();
     let words: Vec<String> = way.replace("NEW-DIR", &target).split(' ').skip(1).map(str::to_owned).collect();
@@ -203,9 +203,9 @@ fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
     let refused = kvorumctl(&without).err().context("the damage is ignored")?.to_string();
     ensure!(refused.contains("kvorum verify") && !Path::new(&target).exists(), "{refused}");
     kvorumctl(&words)?;
-    let (status, said) = verify(Path::new(&target))?;
-    ensure!(status == 0, "{said}");
-    ensure!(said["database"]["revision"] == hashed.0 - 11, "data before the damage is missing: {said}");
+    let (status, output) = verify(Path::new(&target))?;
+    ensure!(status == 0, "{output}");
+    ensure!(output["database"]["revision"] == hashed.0 - 11, "data before the damage is missing: {output}");
     cluster.done()
 }
 
@@ -239,11 +239,11 @@ fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
     let new = at("new.db").display().to_string();
     ctl(&cluster, &[0], &[ROOT, "snapshot", "save", &new])?;
     // Pack the database like the old version.
-    let folder = at("unpacked").display().to_string();
-    kvorumctl(&["snapshot", "restore", &new, "--data-dir", &folder])?;
-    let (_, said) = verify(&at("unpacked"))?;
-    let number = |value: &Value| value.as_u64().with_context(|| format!("a number in {said}"));
-    let database = at("unpacked").join(said["database"]["path"].as_str().context("a path")?);
+    let dir = at("unpacked").display().to_string();
+    kvorumctl(&["snapshot", "restore", &new, "--data-dir", &dir])?;
+    let (_, output) = verify(&at("unpacked"))?;
+    let number = |value: &Value| value.as_u64().with_context(|| format!("a number in {output}"));
+    let database = at("unpacked").join(output["database"]["path"].as_str().context("a path")?);
     for entry in fs::read_dir(&database)? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -255,10 +255,10 @@ fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
         cluster: ClusterId(7),
         member: MemberId(9),
         id: SnapshotId {
-            index: Index(number(&said["database"]["appliedIndex"])?),
-            term: Term(number(&said["database"]["appliedTerm"])?),
+            index: Index(number(&output["database"]["appliedIndex"])?),
+            term: Term(number(&output["database"]["appliedTerm"])?),
         },
-        revision: Revision(number(&said["database"]["revision"])?),
+        revision: Revision(number(&output["database"]["revision"])?),
     };
     let mut writer = snap::ArchiveFiles::take(database)?.pack(head);
     let mut bytes = Vec::new();
@@ -267,10 +267,10 @@ fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
     }
     let old = at("old.db").display().to_string();
     fs::write(&old, bytes)?;
-    let said: Value = serde_json::from_str(&kvorumctl(&["snapshot", "status", &old, "-w", "json"])?)?;
-    ensure!(said["revision"] == hashed.0, "{said}");
-    let said: Value = serde_json::from_str(&kvorumctl(&["hashkv", &old, "-w", "json"])?)?;
-    ensure!(said["hash"] == hashed.1 && said["hashRevision"] == hashed.0, "{said}");
+    let output: Value = serde_json::from_str(&kvorumctl(&["snapshot", "status", &old, "-w", "json"])?)?;
+    ensure!(output["revision"] == hashed.0, "{output}");
+    let output: Value = serde_json::from_str(&kvorumctl(&["hashkv", &old, "-w", "json"])?)?;
+    ensure!(output["hash"] == hashed.1 && output["hashRevision"] == hashed.0, "{output}");
     let copy = crate::snapshots::automatic::restore_and_start(&[&old])?;
     ensure!(hash(&copy, 0)? == hashed, "the hash differs");
     ensure!(dump_state(&copy, 0)? == shown, "other data differs");

@@ -16,7 +16,7 @@ use anyhow::{Context, ensure};
 use super::{TIMEOUT, checksums, copy, start_error};
 
 /// The newest etcd that the tests have.
-pub(super) const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
+pub(super) const NEWEST: Release = Release::V3_5;
 
 /// A value that occurs nowhere else in a database.
 const MARKER: &str = "a value to be changed: ---";
@@ -101,7 +101,7 @@ pub(super) fn ensure_intact(cluster: &Cluster, number: usize) -> anyhow::Result<
 #[test]
 fn kill_at_any_step_loses_nothing_and_etcd_fails_afterwards() -> anyhow::Result<()> {
     for (release, flags) in
-        [(NEWEST, &[][..]), (NEWEST, &["--wal-dir=wal"]), (Release::ALL[0], &["--wal-dir=wal"])]
+        [(NEWEST, &[][..]), (NEWEST, &["--wal-dir=wal"]), (Release::V3_4, &["--wal-dir=wal"])]
     {
         let mut cluster = start_etcd(release, 1, flags)?;
         swap(&mut cluster, &[0])?;
@@ -139,14 +139,14 @@ fn conversion_is_refused_while_etcd_runs_here_or_on_a_peer() -> anyhow::Result<(
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     let data = cluster.member(0).data_dir();
     let output = Program::kvorum()?.run(&[&format!("--data-dir={}", data.display())])?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(said.contains("another process still runs on it: stop etcd on all machines"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(printed.contains("another process still runs on it: stop etcd on all machines"), "{printed}");
 
     swap(&mut cluster, &[0])?;
     let files = checksums(&data)?;
-    let said = start_error(&mut cluster, &[])?.unwrap_or_default();
-    ensure!(said.contains("still runs etcd, and a cluster cannot have both"), "{said}");
-    ensure!(said.contains("If this is a rolling update, stop it now"), "{said}");
+    let printed = start_error(&mut cluster, &[])?.unwrap_or_default();
+    ensure!(printed.contains("still runs etcd, and a cluster cannot have both"), "{printed}");
+    ensure!(printed.contains("If this is a rolling update, stop it now"), "{printed}");
     ensure!(checksums(&data)? == files, "files have changed");
     cluster.done()
 }
@@ -279,15 +279,15 @@ fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
     for (is_linked, flags) in [(false, &[][..]), (false, &["--wal-dir=wal"]), (true, &[])] {
         let mut cluster = start_etcd(NEWEST, 1, flags)?;
         swap(&mut cluster, &[0])?;
-        let (folder, data) = (cluster.member(0).dir().to_owned(), cluster.member(0).data_dir());
-        copy(&data.join("member"), &folder.join("saved"))?;
+        let (dir, data) = (cluster.member(0).dir().to_owned(), cluster.member(0).data_dir());
+        copy(&data.join("member"), &dir.join("saved"))?;
         if is_linked {
-            fs::rename(data.join("member"), folder.join("volume"))?;
-            symlink(folder.join("volume"), data.join("member"))?;
+            fs::rename(data.join("member"), dir.join("volume"))?;
+            symlink(dir.join("volume"), data.join("member"))?;
         }
         for round in 0..3 {
-            let mut before = checksums(&folder)?;
-            // These are the member's own log, and what the operator has put back.
+            let mut before = checksums(&dir)?;
+            // These are the member's own files, and what the operator has put back.
             before.retain(|name, _| {
                 name.components().any(|part| part.as_os_str().to_string_lossy().contains("kvorum"))
                     || name.to_string_lossy().contains("etcd-backup")
@@ -300,16 +300,16 @@ fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
             cluster.restart(0)?;
             ensure!(cluster.member(0).client()?.get("later")?.is_some(), "round {round} has lost a write");
             cluster.member_mut(0).kill()?;
-            let now = checksums(&folder)?;
+            let now = checksums(&dir)?;
             ensure!(round == 0 || !before.is_empty());
             let changed: Vec<_> = before.iter().filter(|(name, sum)| now.get(*name) != Some(sum)).collect();
             ensure!(changed.is_empty(), "round {round} has changed {changed:?}");
             if is_linked {
                 fs::remove_file(data.join("member/snap/db"))?;
-                copy(&folder.join("saved/snap/db"), &data.join("member/snap/db"))?;
+                copy(&dir.join("saved/snap/db"), &data.join("member/snap/db"))?;
             } else {
                 fs::remove_dir_all(data.join("member"))?;
-                copy(&folder.join("saved"), &data.join("member"))?;
+                copy(&dir.join("saved"), &data.join("member"))?;
             }
         }
         cluster.done()?;
@@ -359,8 +359,8 @@ fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::R
     cluster.member_mut(0).kill()?;
     let [data, log] = ["snap/kvorum", "wal/kvorum"].map(|name| member.join(name));
     [&data, &log].into_iter().try_for_each(fs::remove_dir_all)?;
-    let said = start_error(&mut cluster, &[])?.unwrap_or_default();
-    ensure!(said.contains("member/snap/db leads nowhere"), "{said}");
+    let output = start_error(&mut cluster, &[])?.unwrap_or_default();
+    ensure!(output.contains("member/snap/db leads nowhere"), "{output}");
     restore(&snapshot, &[("--data-dir", &data), ("--wal-dir", &log)])?;
     cluster.restart(0)?;
     ensure_intact(&cluster, 0)?;
@@ -378,23 +378,23 @@ fn damaged_wal_of_single_member_is_refused_with_a_remedy() -> anyhow::Result<()>
         fs::File::options().write(true).open(data.join(format!("member/wal/{0:016x}-{0:016x}.wal", 0)))?;
     log.write_all_at(b"damage", 200)?;
     let files = checksums(&data)?;
-    let said = start_error(&mut cluster, &[])?.unwrap_or_default();
-    ensure!(said.contains("the log is damaged") && said.contains("--skip-hash-check"), "{said}");
+    let output = start_error(&mut cluster, &[])?.unwrap_or_default();
+    ensure!(output.contains("the log is damaged") && output.contains("--skip-hash-check"), "{output}");
     ensure!(checksums(&data)? == files, "files have changed");
     cluster.done()
 }
 
 #[test]
 fn default_of_a_package_does_not_hide_etcds_default_directory() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    fs::create_dir_all(folder.path().join("default.etcd/member/snap"))?;
-    fs::write(folder.path().join("default.etcd/member/snap/db"), "")?;
+    let dir = tempfile::tempdir()?;
+    fs::create_dir_all(dir.path().join("default.etcd/member/snap"))?;
+    fs::write(dir.path().join("default.etcd/member/snap/db"), "")?;
     let mut kvorum = Command::new(Program::kvorum()?.path);
     // Without the check, this address ends the start with another error.
     kvorum.arg("--listen-peer-urls=unix:///dev/null/socket").env("KVORUM_DEFAULT_DATA_DIR", "ours");
-    let said = String::from_utf8(kvorum.current_dir(folder.path()).output()?.stderr)?;
-    ensure!(said.contains("there is data of etcd in default.etcd"), "{said}");
-    ensure!(!folder.path().join("ours").exists());
+    let output = String::from_utf8(kvorum.current_dir(dir.path()).output()?.stderr)?;
+    ensure!(output.contains("there is data of etcd in default.etcd"), "{output}");
+    ensure!(!dir.path().join("ours").exists());
     Ok(())
 }
 
@@ -406,8 +406,8 @@ fn linked_database_file_is_refused_with_nothing_changed() -> anyhow::Result<()> 
     fs::rename(data.join("member/snap/db"), &moved)?;
     symlink(&moved, data.join("member/snap/db"))?;
     let files = checksums(&data)?;
-    let said = start_error(&mut cluster, &[])?.unwrap_or_default();
-    ensure!(said.contains("member/snap/db is a link or a mount point"), "{said}");
+    let output = start_error(&mut cluster, &[])?.unwrap_or_default();
+    ensure!(output.contains("member/snap/db is a link or a mount point"), "{output}");
     ensure!(checksums(&data)? == files, "files have changed");
     cluster.done()
 }
@@ -440,7 +440,7 @@ fn one_survivor_starts_with_force_new_cluster() -> anyhow::Result<()> {
 
 #[test]
 fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()> {
-    for (release, tool) in [(Release::ALL[0], "etcdctl"), (NEWEST, "etcdutl")] {
+    for (release, tool) in [(Release::V3_4, "etcdctl"), (NEWEST, "etcdutl")] {
         let source = start_etcd(release, 1, &[])?;
         let snapshot = source.dir().join("snapshot.db").display().to_string();
         source.etcdctl(&[0], &["snapshot", "save", &snapshot])?;
@@ -474,8 +474,8 @@ fn conversion_on_full_disk_changes_nothing_needs_root() -> anyhow::Result<()> {
     copy(&cluster.member(0).data_dir(), &data)?;
     disk.fill()?;
     let (files, flag) = (checksums(&data)?, format!("--data-dir={}", data.display()));
-    let said = start_error(&mut cluster, &[&flag])?.unwrap_or_default();
-    ensure!(said.contains("MiB are free: free some space"), "{said}");
+    let output = start_error(&mut cluster, &[&flag])?.unwrap_or_default();
+    ensure!(output.contains("MiB are free: free some space"), "{output}");
     ensure!(checksums(&data)? == files, "files have changed");
     drop(disk);
     cluster.done()

@@ -18,7 +18,7 @@ struct DirLayout {
     /// The directories in the data directory that are on another disk.
     external_dirs: &'static [&'static str],
     is_mounted: bool,
-    /// `--wal-dir`, relative to the folder of the member.
+    /// `--wal-dir`, relative to the directory of the member.
     wal_dir: Option<&'static str>,
 }
 
@@ -82,19 +82,18 @@ impl DirLayout {
         Ok(disks)
     }
 
-    /// If database and log are both on other disks, deletes all else, as a container loses it.
-    fn delete_outside_volumes(self, folder: &Path, below: &Path) -> anyhow::Result<()> {
+    /// If database and WAL are both on other disks, deletes all else, as a container loses it.
+    fn delete_outside_volumes(self, dir: &Path, below: &Path) -> anyhow::Result<()> {
         if !self.external_dirs.iter().any(|part| Path::new("member/snap").starts_with(part)) {
             return Ok(());
         }
-        for entry in fs::read_dir(folder.join(below))? {
+        for entry in fs::read_dir(dir.join(below))? {
             let name = below.join(entry?.file_name());
             match self.external_dirs.iter().map(Path::new).find(|part| part.starts_with(&name)) {
                 Some(part) if part == name => {}
-                Some(_) => self.delete_outside_volumes(folder, &name)?,
+                Some(_) => self.delete_outside_volumes(dir, &name)?,
                 None => {
-                    fs::remove_file(folder.join(&name))
-                        .or_else(|_| fs::remove_dir_all(folder.join(&name)))?;
+                    fs::remove_file(dir.join(&name)).or_else(|_| fs::remove_dir_all(dir.join(&name)))?;
                 }
             }
         }
@@ -102,7 +101,7 @@ impl DirLayout {
     }
 }
 
-fn damage(member: &Member, placement: DirLayout, fault: MemberFault) -> anyhow::Result<()> {
+fn damage(member: &Member, layout: DirLayout, fault: MemberFault) -> anyhow::Result<()> {
     let overwrite = |path: &Path, range: std::ops::RangeFrom<usize>, length: usize| {
         let mut bytes = fs::read(path)?;
         bytes[range].iter_mut().take(length).for_each(|byte| *byte = 0x55);
@@ -113,11 +112,11 @@ fn damage(member: &Member, placement: DirLayout, fault: MemberFault) -> anyhow::
             overwrite(&member.data_dir().join("member/snap/db"), 8192.., usize::MAX)
         }
         MemberFault::DamagedWal => {
-            overwrite(&placement.wal_path(member).join(format!("{0:016x}-{0:016x}.wal", 0)), 200.., 8)
+            overwrite(&layout.wal_path(member).join(format!("{0:016x}-{0:016x}.wal", 0)), 200.., 8)
         }
         MemberFault::Diverged => diverge(member, "bad"),
         MemberFault::EmptyFirst | MemberFault::EmptySecond | MemberFault::EmptyLast => {
-            fs::remove_dir_all(placement.wal_path(member))?;
+            fs::remove_dir_all(layout.wal_path(member))?;
             member.wipe()
         }
         MemberFault::None | MemberFault::Late | MemberFault::Killed(_) => Ok(()),
@@ -183,19 +182,19 @@ fn start(
 }
 
 /// `is_converter` says whether the bad member has the highest id, with which it wins among equal logs, or the lowest.
-fn check(placement: DirLayout, fault: MemberFault, is_converter: bool) -> anyhow::Result<()> {
-    eprintln!("{placement:?}, {fault:?}, converter: {is_converter}");
-    let flag = placement.wal_dir.map(|wal_dir| format!("--wal-dir={wal_dir}"));
+fn check(layout: DirLayout, fault: MemberFault, is_converter: bool) -> anyhow::Result<()> {
+    eprintln!("{layout:?}, {fault:?}, converter: {is_converter}");
+    let flag = layout.wal_dir.map(|wal_dir| format!("--wal-dir={wal_dir}"));
     let mut cluster = start_etcd(NEWEST, 3, flag.as_deref().as_slice())?;
     let mut order = wait_persisted(&cluster)?;
     if is_converter {
         order.reverse();
     }
     swap(&mut cluster, &[0, 1, 2])?;
-    damage(cluster.member(order[0]), placement, fault)?;
+    damage(cluster.member(order[0]), layout, fault)?;
     let (mut disks, mut etcds_files) = (Vec::new(), Vec::new());
     for member in (0..3).map(|number| cluster.member(number)) {
-        disks.extend(placement.arrange(member)?);
+        disks.extend(layout.arrange(member)?);
         let files = checksums(member.dir())?.into_iter();
         let is_data = |name: &Path| name.ends_with("db") || name.extension().is_some_and(|end| end == "wal");
         etcds_files
@@ -221,10 +220,10 @@ fn check(placement: DirLayout, fault: MemberFault, is_converter: bool) -> anyhow
         cluster.member_mut(number).kill()?;
     }
     for (member, etcds) in (0..3).map(|number| cluster.member(number)).zip(etcds_files) {
-        placement.delete_outside_volumes(&member.data_dir(), Path::new(""))?;
+        layout.delete_outside_volumes(&member.data_dir(), Path::new(""))?;
         let now: BTreeSet<u32> = checksums(member.dir())?.into_values().collect();
         ensure!(etcds.is_subset(&now), "{}: a file of etcd was changed or deleted", member.setup.name);
-        let log = checksums(&placement.wal_path(member))?;
+        let log = checksums(&layout.wal_path(member))?;
         ensure!(
             log.keys().any(|name| name.ends_with("meta")),
             "the new log is not where etcd's was: {log:?}"
@@ -270,7 +269,7 @@ mod every_fault {
     use super::*;
 
     /// `turn` varies which of the killed members are converters.
-    fn check_all(placement: DirLayout, turn: usize) -> anyhow::Result<()> {
+    fn check_all(layout: DirLayout, turn: usize) -> anyhow::Result<()> {
         use MemberFault::{DamagedDatabase, DamagedWal, Diverged, EmptyFirst, EmptyLast, EmptySecond, Late};
         for fault in [
             MemberFault::None,
@@ -282,18 +281,18 @@ mod every_fault {
             EmptyLast,
             Late,
         ] {
-            check(placement, fault, true)?;
+            check(layout, fault, true)?;
         }
         (turn..)
             .zip(FAILPOINTS)
-            .try_for_each(|(turn, at)| check(placement, MemberFault::Killed(at), turn % 2 == 0))
+            .try_for_each(|(turn, at)| check(layout, MemberFault::Killed(at), turn % 2 == 0))
     }
 
     macro_rules! tests {
-        ($($name:ident: $placement:expr, $turn:expr;)*) => {$(
+        ($($name:ident: $layout:expr, $turn:expr;)*) => {$(
             #[test]
             fn $name() -> anyhow::Result<()> {
-                check_all($placement, $turn)
+                check_all($layout, $turn)
             }
         )*};
     }

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 
 use super::{TIMEOUT, checksums, copy, prepare_single, start_error};
 
-/// Keys per run of the member. Three runs fill the log's first segment, and leave table files.
+/// Keys per run of the member. Three runs fill the WAL's first segment, and leave table files.
 const KEYS: usize = 10;
 const RUNS: usize = 3;
 /// The end of every value, by which the last record is found.
@@ -61,11 +61,11 @@ fn value(number: usize) -> String {
 /// Writes keys in several runs. Leaves the data in `intact`, and a copy from before the last run in `older`.
 fn write_history(is_killed: bool) -> anyhow::Result<Cluster> {
     let mut cluster = prepare_single()?;
-    let (data, folder) = (cluster.member(0).data_dir(), cluster.dir().to_owned());
+    let (data, dir) = (cluster.member(0).data_dir(), cluster.dir().to_owned());
     for run in 0..RUNS {
         let is_last = run == RUNS - 1;
         if is_last {
-            copy(&data, &folder.join("older"))?;
+            copy(&data, &dir.join("older"))?;
         }
         cluster.start_all()?;
         V2Client::new(&[cluster.member(0).address()], TIMEOUT).request_with_retry(
@@ -84,7 +84,7 @@ fn write_history(is_killed: bool) -> anyhow::Result<Cluster> {
             cluster.member_mut(0).terminate()?;
         }
     }
-    fs::rename(data, folder.join("intact"))?;
+    fs::rename(data, dir.join("intact"))?;
     Ok(cluster)
 }
 

@@ -28,9 +28,9 @@ fn ensure_key_survives(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<
 #[test]
 fn copy_never_writes_to_the_wal_of_its_original() -> anyhow::Result<()> {
     let mut cluster = stopped_with_wal_dir()?;
-    let folder = cluster.member(0).dir().to_owned();
-    copy(&folder.join("live"), &folder.join("copy"))?;
-    let before = checksums(&folder.join("live"))?;
+    let dir = cluster.member(0).dir().to_owned();
+    copy(&dir.join("live"), &dir.join("copy"))?;
+    let before = checksums(&dir.join("live"))?;
     for flags in [&["--data-dir=copy/data"][..], &["--data-dir=copy/data", "--wal-dir=live/wal"]] {
         let cause = start_error(&mut cluster, flags)?.context("the copy serves")?;
         ensure!(cause.contains("it is a copy of"), "{cause}");
@@ -38,7 +38,7 @@ fn copy_never_writes_to_the_wal_of_its_original() -> anyhow::Result<()> {
     ensure_key_survives(&mut cluster, &["--data-dir=copy/data", "--wal-dir=copy/wal"])?;
     cluster.member(0).client()?.delete("precious")?;
     cluster.member_mut(0).terminate()?;
-    ensure!(checksums(&folder.join("live"))? == before, "the original was changed");
+    ensure!(checksums(&dir.join("live"))? == before, "the original was changed");
     ensure_key_survives(&mut cluster, &ORIGINAL)?;
     cluster.done()
 }
@@ -46,13 +46,13 @@ fn copy_never_writes_to_the_wal_of_its_original() -> anyhow::Result<()> {
 #[test]
 fn moved_directories_start_together_or_one_at_a_time() -> anyhow::Result<()> {
     let mut cluster = stopped_with_wal_dir()?;
-    let folder = cluster.member(0).dir().to_owned();
+    let dir = cluster.member(0).dir().to_owned();
     for (source, target, flags) in [
         ("live", "new", ["--data-dir=new/data", "--wal-dir=new/wal"]),
         ("new/data", "data2", ["--data-dir=data2", "--wal-dir=new/wal"]),
         ("new/wal", "wal2", ["--data-dir=data2", "--wal-dir=wal2"]),
     ] {
-        fs::rename(folder.join(source), folder.join(target))?;
+        fs::rename(dir.join(source), dir.join(target))?;
         ensure_key_survives(&mut cluster, &flags)?;
         cluster.member_mut(0).kill()?;
     }
@@ -62,14 +62,14 @@ fn moved_directories_start_together_or_one_at_a_time() -> anyhow::Result<()> {
 #[test]
 fn start_refuses_unmounted_wal_or_data_dir() -> anyhow::Result<()> {
     let mut cluster = stopped_with_wal_dir()?;
-    let folder = cluster.member(0).dir().to_owned();
+    let dir = cluster.member(0).dir().to_owned();
     for (disk, text) in [("live/wal", "mount its disk"), ("live/data", "is not empty")] {
-        fs::rename(folder.join(disk), folder.join("unmounted"))?;
-        fs::create_dir(folder.join(disk))?;
+        fs::rename(dir.join(disk), dir.join("unmounted"))?;
+        fs::create_dir(dir.join(disk))?;
         let cause = start_error(&mut cluster, &ORIGINAL)?.context("it serves")?;
         ensure!(cause.contains(text), "{cause}");
-        fs::remove_dir_all(folder.join(disk))?;
-        fs::rename(folder.join("unmounted"), folder.join(disk))?;
+        fs::remove_dir_all(dir.join(disk))?;
+        fs::rename(dir.join("unmounted"), dir.join(disk))?;
     }
     ensure_key_survives(&mut cluster, &ORIGINAL)?;
     cluster.done()

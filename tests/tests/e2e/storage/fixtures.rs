@@ -1,4 +1,4 @@
-//! What released versions wrote still opens whole. `tests/fixtures/README.md` describes the files.
+//! What released versions wrote still opens intact. `tests/fixtures/README.md` describes the files.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -20,22 +20,17 @@ const FULL_FIXTURES: [&str; 2] = ["format-2-ac9e4cb", "format-3"];
 /// Where the conversions have ended.
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
-/// Unpacks a fixture into `folder`. `options` are for tar.
-fn unpack(fixture: &str, folder: &Path, options: &[&str]) -> anyhow::Result<()> {
+/// Unpacks a fixture into `dir`. `options` are for tar.
+fn unpack(fixture: &str, dir: &Path, options: &[&str]) -> anyhow::Result<()> {
     let archive = root().join(format!("tests/fixtures/{fixture}.tar.gz"));
     let mut tar = Command::new("tar");
     ensure!(
-        tar.args(["--no-same-owner", "-xzf"])
-            .arg(archive)
-            .args(options)
-            .current_dir(folder)
-            .status()?
-            .success()
+        tar.args(["--no-same-owner", "-xzf"]).arg(archive).args(options).current_dir(dir).status()?.success()
     );
     Ok(())
 }
 
-/// A member that is not started yet, with the files of a fixture in its folder.
+/// A member that is not started yet, with the files of a fixture in its directory.
 fn prepare_fixture(fixture: &str) -> anyhow::Result<Cluster> {
     let cluster = prepare_single()?;
     unpack(fixture, cluster.member(0).dir(), &[])?;
@@ -67,7 +62,7 @@ fn check(cluster: &Cluster, number: usize, last: Option<&str>) -> anyhow::Result
     Ok(())
 }
 
-/// Checks the data that the [`SMALL_FIXTURES`] fixtures lack.
+/// Checks the data that [`SMALL_FIXTURES`] lack.
 fn check_full_data(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     let (ctl, address) =
         (|words: &[&str]| cluster.etcdctl(&[number], words), cluster.member(number).address());
@@ -101,8 +96,8 @@ fn restore(cluster: &Cluster, source: &[&str], into: &str) -> anyhow::Result<()>
 fn files_of_every_format_open_intact() -> anyhow::Result<()> {
     for fixture in SMALL_FIXTURES.into_iter().chain(FULL_FIXTURES) {
         let mut cluster = prepare_fixture(fixture)?;
-        let folder = cluster.member(0).dir().to_owned();
-        let path = |name: &str| folder.join(name).display().to_string();
+        let dir = cluster.member(0).dir().to_owned();
+        let path = |name: &str| dir.join(name).display().to_string();
         restore(&cluster, &[&path("snapshot.db")], "from-snapshot")?;
         restore(&cluster, &["--archive-dir", &path("archive")], "from-archive")?;
         for (flags, last) in [
@@ -163,8 +158,8 @@ fn restored_forced_bridged_and_auth_data_dirs_open_intact() -> anyhow::Result<()
 fn automatic_snapshots_of_every_format_continue_with_their_archive() -> anyhow::Result<()> {
     for fixture in FULL_FIXTURES {
         let mut cluster = prepare_fixture(fixture)?;
-        let folder = cluster.member(0).dir().to_owned();
-        let (snapshots, archive) = (folder.join("scheduled-snapshots"), folder.join("scheduled-archive"));
+        let dir = cluster.member(0).dir().to_owned();
+        let (snapshots, archive) = (dir.join("scheduled-snapshots"), dir.join("scheduled-archive"));
         let names: Vec<_> = checksums(&snapshots)?.into_keys().collect();
         ensure!(names.len() > 1, "{names:?}");
         for name in names {
@@ -220,11 +215,11 @@ fn single_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()
     for (layout, flags) in [("plain", &[][..]), ("wal-dir", &["--wal-dir=wal"])] {
         for step in CONVERSION_STEPS {
             let mut cluster = prepare_single()?;
-            let (folder, case) = (cluster.member(0).dir(), format!("{layout}-{step}"));
-            // The links to the log must lead to where it is now.
-            let relink = format!("--transform=s,^/srv/{case},{},RH", folder.display());
+            let (dir, case) = (cluster.member(0).dir(), format!("{layout}-{step}"));
+            // The links to the WAL must lead to where it is now.
+            let relink = format!("--transform=s,^/srv/{case},{},RH", dir.display());
             let unwrap = format!("--transform=s,^{case},.,S");
-            unpack("conversions-ac9e4cb", folder, &["--absolute-names", &relink, &unwrap, &case])?;
+            unpack("conversions-ac9e4cb", dir, &["--absolute-names", &relink, &unwrap, &case])?;
             for _ in 0..2 {
                 start_and_check(&mut cluster, flags, Some("write")).context(case.clone())?;
                 check_full_data(&cluster, 0)?;
@@ -241,15 +236,15 @@ fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()>
     for step in CONVERSION_STEPS {
         let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
         for number in 0..3 {
-            let folder = cluster.member(number).dir();
+            let dir = cluster.member(number).dir();
             unpack(
                 "conversions-ac9e4cb",
-                folder,
+                dir,
                 &["--strip-components=1", &format!("three-{step}/m{number}")],
             )?;
             for other in cluster.others(number) {
                 let socket = format!("m{other}:2380");
-                symlink(cluster.member(other).dir().join(&socket), folder.join(&socket))?;
+                symlink(cluster.member(other).dir().join(&socket), dir.join(&socket))?;
             }
             cluster.member_mut(number).setup.flags = vec![
                 format!("--name=m{number}"),

@@ -48,10 +48,10 @@ fn copy(source: &Path, target: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The checksums of all files below `folder`, by their relative paths.
-fn checksums(folder: &Path) -> anyhow::Result<BTreeMap<PathBuf, u32>> {
+/// The checksums of all files below `dir`, by their relative paths.
+fn checksums(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, u32>> {
     let mut found = BTreeMap::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = PathBuf::from(entry.file_name());
         if entry.path().is_dir() {

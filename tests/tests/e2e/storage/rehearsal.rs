@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{TIMEOUT, checksums, copy};
 
-const NEWEST: Release = Release::ALL[Release::ALL.len() - 1];
+const NEWEST: Release = Release::V3_5;
 const READY: &str = "Verdict: READY";
 const LIKE_ETCD: &str = "like etcd's HashKV";
 
@@ -47,8 +47,8 @@ fn rehearse_on(cluster: &Cluster, number: usize) -> anyhow::Result<Command> {
     rehearsal::command(cluster.member(number).pid(), &scratch_dir(cluster))
 }
 
-fn list_dir(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
+fn list_dir(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
 }
 
 #[test]
@@ -80,9 +80,9 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
         let report = expect(&mut rehearse_on(&cluster, 1)?, 0, &expected)?;
         ensure!(client.status()?.raft_index == index, "something has entered etcd's log");
         ensure!(files()? == before, "etcd's files have changed");
-        let [folder] = &list_dir(&scratch_dir(&cluster))?[..] else { panic!("not one folder") };
-        ensure!(folder.metadata()?.permissions().mode() & 0o777 == 0o700);
-        ensure!(list_dir(folder)? == [folder.join("data")], "{:?}", list_dir(folder));
+        let [dir] = &list_dir(&scratch_dir(&cluster))?[..] else { panic!("not one directory") };
+        ensure!(dir.metadata()?.permissions().mode() & 0o777 == 0o700);
+        ensure!(list_dir(dir)? == [dir.join("data")], "{:?}", list_dir(dir));
 
         let stray = cluster.dir().join("backups");
         let trial = TrialServer::start(&report, &[("ETCD_SNAPSHOT_DIR", &stray.display().to_string())])?;
@@ -330,17 +330,17 @@ fn variables_files_sockets_and_listeners_on_all_addresses_are_understood() -> an
     let setup = &mut cluster.member_mut(0).setup;
     setup.flags.push(format!("--listen-client-urls={},{all},unix://etcd.sock:0", setup.client_url()));
     cluster.start_all()?;
-    let folder = cluster.member(0).dir();
+    let dir = cluster.member(0).dir();
 
     let mut command = rehearsal::without_flags(&scratch_dir(&cluster))?;
     command.env("ETCD_DATA_DIR", cluster.member(0).data_dir()).env("ETCD_NAME", "m1");
     command.env("ETCD_LISTEN_CLIENT_URLS", &all).env("ETCD_ADVERTISE_CLIENT_URLS", &all);
     expect(&mut command, 0, &[&all.replace("0.0.0.0", "127.0.0.1"), "0 keys", READY])?;
 
-    fs::write(folder.join("etcd.yml"), "name: m1\ndata-dir: data\nlisten-client-urls: unix://etcd.sock:0\n")?;
+    fs::write(dir.join("etcd.yml"), "name: m1\ndata-dir: data\nlisten-client-urls: unix://etcd.sock:0\n")?;
     let mut command = rehearsal::without_flags(&scratch_dir(&cluster))?;
     expect(
-        command.args(["--config-file", "etcd.yml"]).current_dir(folder),
+        command.args(["--config-file", "etcd.yml"]).current_dir(dir),
         0,
         &["at unix://etcd.sock:0", READY],
     )?;

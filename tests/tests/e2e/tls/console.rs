@@ -13,22 +13,22 @@ const NOT_LISTED: &str = "only if --ui-cert-users lists";
 const OWN_PAGE: &str = "Sec-Fetch-Site: same-origin";
 
 /// The head and the body of the response.
-fn curl_with_head(shop: &Pki, name: &str, headers: &[&str], request: &[&str]) -> anyhow::Result<String> {
+fn curl_with_head(pki: &Pki, name: &str, headers: &[&str], request: &[&str]) -> anyhow::Result<String> {
     let headers = headers.iter().flat_map(|header| ["-H", header]);
     let arguments: Vec<&str> = headers.chain(["-i"]).chain(request.iter().copied()).collect();
-    Ok(curl(shop, Some(name), &arguments)?.body)
+    Ok(curl(pki, Some(name), &arguments)?.body)
 }
 
 #[test]
 fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     for name in ["ana", "root"] {
-        shop.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
+        pki.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
     let flags = ["--bcrypt-cost=4", "--ui-cert-users=client, ana,*", "--cors=https://app.example"];
-    let member = start_single(&Program::kvorum()?, &shop, &flags)?;
+    let member = start_single(&Program::kvorum()?, &pki, &flags)?;
     let url = member.https_url();
-    create_users(|words| etcdctl(&shop, Release::V3_4, &url, words).map(drop))?;
+    create_users(|words| etcdctl(&pki, Release::V3_4, &url, words).map(drop))?;
     let own = format!("Origin: {url}");
     // The keys are "key-" and "other".
     for (name, header, path, key, expected) in [
@@ -45,7 +45,7 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
         ("root", &own, "kv/range", "a2V5LQ==", NOT_LISTED),
     ] {
         let request = [&format!("{url}/ui/api/v3/{path}"), "-d", &format!(r#"{{"key":"{key}"}}"#)];
-        let answer = curl_with_head(&shop, name, &[header], &request)?;
+        let answer = curl_with_head(&pki, name, &[header], &request)?;
         ensure!(answer.contains(expected), "{name} {header} {path}: {answer}");
     }
     Ok(())
@@ -53,16 +53,16 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
 
 #[test]
 fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    shop.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
-    let member = start_single(&Program::kvorum()?, &shop, &["--bcrypt-cost=4"])?;
+    let pki = standard_pki()?;
+    pki.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
+    let member = start_single(&Program::kvorum()?, &pki, &["--bcrypt-cost=4"])?;
     let url = member.https_url();
     let call = |path: &str, header: &str, body: &str| {
         let target = format!("{url}/ui/api/v3/{path}");
-        anyhow::Ok(curl(&shop, Some("root"), &["-H", OWN_PAGE, "-H", header, &target, "-d", body])?.body)
+        anyhow::Ok(curl(&pki, Some("root"), &["-H", OWN_PAGE, "-H", header, &target, "-d", body])?.body)
     };
     ensure!(call("kv/range", "X: y", r#"{"key":"YQ=="}"#)?.contains("revision"), "without authentication");
-    create_users(|words| etcdctl(&shop, Release::V3_4, &url, words).map(drop))?;
+    create_users(|words| etcdctl(&pki, Release::V3_4, &url, words).map(drop))?;
     for path in ["kv/range", "auth/user/list", "watch", "maintenance/snapshot", "cluster/reports"] {
         let answer = call(path, "X: y", "{}")?;
         ensure!(answer.contains(NOT_LISTED), "{path}: {answer}");
@@ -71,7 +71,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
         let answer = call("auth/user/list", header, "{}")?;
         ensure!(answer.contains("\"code\"") && !answer.contains("\"users\""), "{header}: {answer}");
     }
-    let session = curl_with_head(&shop, "root", &[], &[&format!("{url}/ui/api/session")])?;
+    let session = curl_with_head(&pki, "root", &[], &[&format!("{url}/ui/api/session")])?;
     ensure!(session.contains(r#""certificate":null"#) && session.contains(r#""unlistedCertificate":"root""#));
 
     let login = call("auth/authenticate", "X: y", r#"{"name":"ana","password":"word"}"#)?;
@@ -81,7 +81,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
     ensure!(call("auth/user/list", &token, "{}")?.contains("permission denied"));
 
     // `/v2` itself takes the name, as in etcd.
-    let v2 = |request: &[&str]| curl_with_head(&shop, "root", &[OWN_PAGE], request);
+    let v2 = |request: &[&str]| curl_with_head(&pki, "root", &[OWN_PAGE], request);
     v2(&["-XPUT", &format!("{url}/v2/auth/users/root"), "-d", r#"{"user":"root","password":"secret"}"#])?;
     v2(&["-XPUT", &format!("{url}/v2/auth/enable")])?;
     ensure!(v2(&[&format!("{url}/v2/auth/users")])?.contains(r#""user":"root""#));
@@ -92,13 +92,13 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
 
 #[test]
 fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     let metrics = format!("https://127.0.0.1:{}", free_port()?);
     // Certificates are required, but name no users.
     let flags = ["--client-cert-auth=false", "--cors=*,https://app.example"];
     let member = start_single(
         &Program::kvorum()?,
-        &shop,
+        &pki,
         &[&flags[..], &[&format!("--listen-metrics-urls={metrics}")]].concat(),
     )?;
     let at = |path: &str| format!("{}{path}", member.https_url());
@@ -121,7 +121,7 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     ];
     let send_all = |headers: &[&str], is_refused: bool| {
         for (options, url) in &requests {
-            let answer = curl_with_head(&shop, "client", headers, &[options, &[url.as_str()][..]].concat())?;
+            let answer = curl_with_head(&pki, "client", headers, &[options, &[url.as_str()][..]].concat())?;
             ensure!(answer.starts_with("HTTP/"), "{headers:?} {url}: {answer}");
             ensure!(answer.contains(CORS_ERROR) == is_refused, "{headers:?} {url}: {answer}");
         }
@@ -131,9 +131,9 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     send_all(&["Origin: null"], true)?;
     send_all(&["Sec-Fetch-Site: same-site"], true)?;
     send_all(&[&format!("Origin: {}", member.url())], true)?;
-    ensure!(!curl_with_head(&shop, "client", &[], &[&at("/v2/keys/")])?.contains("queue"));
+    ensure!(!curl_with_head(&pki, "client", &[], &[&at("/v2/keys/")])?.contains("queue"));
     ensure!(
-        !curl_with_head(&shop, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?
+        !curl_with_head(&pki, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?
             .contains("kvs")
     );
 
@@ -144,7 +144,7 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     send_all(&["Sec-Fetch-Mode: cors"], false)?;
     let link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate", "Accept: text/html"];
     ensure!(
-        curl_with_head(&shop, "client", &link, &["-L", &at("/")])?.contains("main.js"),
+        curl_with_head(&pki, "client", &link, &["-L", &at("/")])?.contains("main.js"),
         "a link opens the console"
     );
     Ok(())

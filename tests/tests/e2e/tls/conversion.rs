@@ -15,9 +15,9 @@ use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
 /// A client of one member, as the user root.
-fn root_client(shop: &Pki, member: &Node) -> anyhow::Result<Client> {
-    let pair = Some((shop.path("client.pem"), shop.path("client-key.pem")));
-    let files = TlsFiles { cacert: Some(shop.path("ca.pem")), pair, blindly: false, server_name: None };
+fn root_client(pki: &Pki, member: &Node) -> anyhow::Result<Client> {
+    let pair = Some((pki.path("client.pem"), pki.path("client-key.pem")));
+    let files = TlsFiles { cacert: Some(pki.path("ca.pem")), pair, blindly: false, server_name: None };
     let _runtime = tests::client::runtime().enter();
     Ok(Client::new(Config {
         endpoints: vec![Endpoint::parse(&member.https_url())?],
@@ -38,10 +38,10 @@ fn cluster_identity(client: &Client) -> anyhow::Result<String> {
     Ok(format!("{:?} {:?}", list.header.map(|header| header.cluster_id), list.members))
 }
 
-/// Writes through the first two members, and kills the last one, and later the others. Returns the acknowledged keys with
-/// their revisions.
-fn kill_under_load(shop: &Pki, members: &mut [Node]) -> anyhow::Result<Vec<(String, i64)>> {
-    let clients = [root_client(shop, &members[0])?, root_client(shop, &members[1])?];
+/// Writes through the first two members, and kills the last one, and later the others. Returns the acknowledged keys
+/// with their revisions.
+fn kill_under_load(pki: &Pki, members: &mut [Node]) -> anyhow::Result<Vec<(String, i64)>> {
+    let clients = [root_client(pki, &members[0])?, root_client(pki, &members[1])?];
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let write = |writer: usize| {
         let keys = (0..).map(|number| format!("load/{writer}/{number}"));
@@ -70,14 +70,13 @@ fn kill_under_load(shop: &Pki, members: &mut [Node]) -> anyhow::Result<Vec<(Stri
 }
 
 fn check_swap(release: Release) -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    // Snapshots of the v2 tree are made and the log is cut while the test runs.
+    let pki = standard_pki()?;
+    // Snapshots of the v2 tree are made and the WAL is truncated while the test runs.
     let mut members =
-        start_three(&Program::release(release)?, &shop, &["--bcrypt-cost=4", "--snapshot-count=100"])?;
-    fill(&shop, &members)?;
-    let (before, ids) =
-        (dump_state(&shop, &members[0])?, cluster_identity(&root_client(&shop, &members[0])?)?);
-    let acknowledged = kill_under_load(&shop, &mut members)?;
+        start_three(&Program::release(release)?, &pki, &["--bcrypt-cost=4", "--snapshot-count=100"])?;
+    fill(&pki, &members)?;
+    let (before, ids) = (dump_state(&pki, &members[0])?, cluster_identity(&root_client(&pki, &members[0])?)?);
+    let acknowledged = kill_under_load(&pki, &mut members)?;
 
     for member in members.iter_mut().rev() {
         member.program = Program::kvorum()?;
@@ -85,8 +84,8 @@ fn check_swap(release: Release) -> anyhow::Result<()> {
     }
     let mut hashes = Vec::new();
     for member in &members {
-        wait_healthy(&shop, member)?;
-        let client = root_client(&shop, member)?;
+        wait_healthy(&pki, member)?;
+        let client = root_client(&pki, member)?;
         ensure!(cluster_identity(&client)? == ids, "{} instead of {ids}", cluster_identity(&client)?);
         let load = RangeRequest { key: "load/".into(), range_end: "load0".into(), ..Default::default() };
         let found = call(&client, load)?.kvs;
@@ -96,7 +95,7 @@ fn check_swap(release: Release) -> anyhow::Result<()> {
         }
         let hash = call(&client, HashKvRequest::default())?;
         hashes.push((hash.header.map(|header| header.revision), hash.hash));
-        let after = dump_state(&shop, member)?;
+        let after = dump_state(&pki, member)?;
         // "bG9hZC" is "load/" in base64.
         let after: Vec<&str> =
             after.lines().filter(|line| !line.contains("load/") && !line.contains("bG9hZC")).collect();

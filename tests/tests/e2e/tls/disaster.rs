@@ -17,46 +17,46 @@ use crate::tls::serving::standard_pki;
 const ROOT: &str = "--user=root:secret";
 
 /// Runs kvorumctl with the certificate `client` and these members.
-fn ctl(shop: &Pki, members: &[Node], words: &[&str]) -> anyhow::Result<String> {
+fn ctl(pki: &Pki, members: &[Node], words: &[&str]) -> anyhow::Result<String> {
     let urls: Vec<String> = members.iter().map(Node::https_url).collect();
     let flags = [
         format!("--endpoints={}", urls.join(",")),
-        format!("--cacert={}", shop.arg("ca.pem")),
-        format!("--cert={}", shop.arg("client.pem")),
-        format!("--key={}", shop.arg("client-key.pem")),
+        format!("--cacert={}", pki.arg("ca.pem")),
+        format!("--cert={}", pki.arg("client.pem")),
+        format!("--key={}", pki.arg("client-key.pem")),
         "--command-timeout=30s".to_owned(),
     ];
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     kvorumctl(&[&flags, words].concat())
 }
 
-fn v2_put(shop: &Pki, member: &Node, key: &str, form: &str) -> anyhow::Result<()> {
+fn v2_put(pki: &Pki, member: &Node, key: &str, form: &str) -> anyhow::Result<()> {
     let url = format!("{}/v2/keys/{key}", member.https_url());
-    let put = curl(shop, Some("client"), &["-X", "PUT", &url, "-d", form])?;
+    let put = curl(pki, Some("client"), &["-X", "PUT", &url, "-d", form])?;
     ensure!(put.body.contains("\"action\""), "{key}: {put:?}");
     Ok(())
 }
 
-pub(super) fn fill(shop: &Pki, members: &[Node]) -> anyhow::Result<()> {
+pub(super) fn fill(pki: &Pki, members: &[Node]) -> anyhow::Result<()> {
     for number in 0..30 {
-        ctl(shop, members, &["put", &format!("key-{}", number % 10), &format!("value {number}")])?;
+        ctl(pki, members, &["put", &format!("key-{}", number % 10), &format!("value {number}")])?;
     }
     for number in 0..3 {
-        let granted = ctl(shop, members, &["lease", "grant", &(5000 + number).to_string()])?;
+        let granted = ctl(pki, members, &["lease", "grant", &(5000 + number).to_string()])?;
         let id = granted.split_whitespace().nth(1).context("an id")?;
-        ctl(shop, members, &["put", &format!("leased-{number}"), "x", "--lease", id])?;
+        ctl(pki, members, &["put", &format!("leased-{number}"), "x", "--lease", id])?;
     }
-    ctl(shop, members, &["del", "key-3"])?;
+    ctl(pki, members, &["del", "key-3"])?;
     for number in 0..20 {
-        v2_put(shop, &members[number % 3], &format!("tree/{}/{number}", number % 4), "value=x&ttl=7200")?;
+        v2_put(pki, &members[number % 3], &format!("tree/{}/{number}", number % 4), "value=x&ttl=7200")?;
     }
-    etcdctl::create_users(|words| ctl(shop, members, words).map(drop))
+    etcdctl::create_users(|words| ctl(pki, members, words).map(drop))
 }
 
 /// Everything that a member shows, at the latest and at an old revision.
-pub(super) fn dump_state(shop: &Pki, member: &Node) -> anyhow::Result<String> {
+pub(super) fn dump_state(pki: &Pki, member: &Node) -> anyhow::Result<String> {
     let at = std::slice::from_ref(member);
-    let mut image = String::new();
+    let mut state = String::new();
     for words in [
         &["get", "", "--prefix", "-w", "jsonl"][..],
         &["get", "", "--prefix", "-w", "jsonl", "--rev=15"],
@@ -65,18 +65,18 @@ pub(super) fn dump_state(shop: &Pki, member: &Node) -> anyhow::Result<String> {
         &["user", "get", "ana", "--detail"],
         &["role", "get", "reader"],
     ] {
-        let shown = ctl(shop, at, &[&[ROOT], words].concat())?;
+        let shown = ctl(pki, at, &[&[ROOT], words].concat())?;
         let mut lines: Vec<&str> = shown.lines().collect();
         if words[0] == "lease" {
             // Leases are listed by expiry, which changes when the member starts.
             lines.sort_unstable();
         }
-        writeln!(image, "{words:?}\n{}", lines.join("\n"))?;
+        writeln!(state, "{words:?}\n{}", lines.join("\n"))?;
     }
     let tree = format!("{}/v2/keys/?recursive=true&sorted=true", member.https_url());
-    let tree: Value = serde_json::from_str(&curl(shop, Some("client"), &[&tree])?.body)?;
-    image.push_str(&without_ttl(tree).to_string());
-    Ok(image)
+    let tree: Value = serde_json::from_str(&curl(pki, Some("client"), &[&tree])?.body)?;
+    state.push_str(&without_ttl(tree).to_string());
+    Ok(state)
 }
 
 /// Removes the remaining TTL, which depends on the clock.
@@ -92,13 +92,13 @@ fn without_ttl(mut tree: Value) -> Value {
     tree
 }
 
-fn revision(shop: &Pki, members: &[Node]) -> anyhow::Result<i64> {
-    let said: Value = serde_json::from_str(&ctl(shop, members, &[ROOT, "get", "none", "-w", "json"])?)?;
-    said["header"]["revision"].as_i64().context("a revision")
+fn revision(pki: &Pki, members: &[Node]) -> anyhow::Result<i64> {
+    let output: Value = serde_json::from_str(&ctl(pki, members, &[ROOT, "get", "none", "-w", "json"])?)?;
+    output["header"]["revision"].as_i64().context("a revision")
 }
 
 /// Stops all members, deletes their data, restores each with the arguments `words`, and starts them again.
-fn wipe_and_restore(shop: &Pki, members: &mut [Node], token: &str, words: &[&str]) -> anyhow::Result<()> {
+fn wipe_and_restore(pki: &Pki, members: &mut [Node], token: &str, words: &[&str]) -> anyhow::Result<()> {
     for member in members.iter_mut().filter(|member| member.pid().is_some()) {
         member.terminate()?;
     }
@@ -123,18 +123,18 @@ fn wipe_and_restore(shop: &Pki, members: &mut [Node], token: &str, words: &[&str
     for member in &mut *members {
         member.spawn()?;
     }
-    members.iter().try_for_each(|member| wait_healthy(shop, member))
+    members.iter().try_for_each(|member| wait_healthy(pki, member))
 }
 
-fn ensure_state(shop: &Pki, members: &[Node], expected: &str) -> anyhow::Result<()> {
+fn ensure_state(pki: &Pki, members: &[Node], expected: &str) -> anyhow::Result<()> {
     for member in members {
-        let found = dump_state(shop, member)?;
+        let found = dump_state(pki, member)?;
         let difference = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
         ensure!(found == expected, "{}: {difference:?}", member.name);
         let at = std::slice::from_ref(member);
-        ensure!(ctl(shop, at, &["--user=ana:word", "get", "key-1"])?.starts_with("key-1\n"));
+        ensure!(ctl(pki, at, &["--user=ana:word", "get", "key-1"])?.starts_with("key-1\n"));
         for words in [&["get", "key-1"][..], &["--user=ana:word", "put", "key-1", "x"]] {
-            ensure!(ctl(shop, at, words).is_err(), "{words:?} is allowed");
+            ensure!(ctl(pki, at, words).is_err(), "{words:?} is allowed");
         }
     }
     Ok(())
@@ -142,23 +142,23 @@ fn ensure_state(shop: &Pki, members: &[Node], expected: &str) -> anyhow::Result<
 
 #[test]
 fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    let mut members = start_three(&Program::kvorum()?, &shop, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
-    fill(&shop, &members)?;
-    let saved_at = revision(&shop, &members)?;
-    let saved = dump_state(&shop, &members[1])?;
-    let file = shop.arg("backup.db");
-    ctl(&shop, &members[1..2], &[ROOT, "snapshot", "save", &file])?;
+    let pki = standard_pki()?;
+    let mut members = start_three(&Program::kvorum()?, &pki, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
+    fill(&pki, &members)?;
+    let saved_at = revision(&pki, &members)?;
+    let saved = dump_state(&pki, &members[1])?;
+    let file = pki.arg("backup.db");
+    ctl(&pki, &members[1..2], &[ROOT, "snapshot", "save", &file])?;
 
     for number in 0..10 {
-        ctl(&shop, &members, &[ROOT, "put", &format!("later-{number}"), "x"])?;
-        v2_put(&shop, &members[0], &format!("later/{number}"), "value=x")?;
+        ctl(&pki, &members, &[ROOT, "put", &format!("later-{number}"), "x"])?;
+        v2_put(&pki, &members[0], &format!("later/{number}"), "value=x")?;
     }
-    ctl(&shop, &members, &[ROOT, "put", "last", "x"])?;
-    let later_at = revision(&shop, &members)?;
-    let later = dump_state(&shop, &members[2])?;
+    ctl(&pki, &members, &[ROOT, "put", "last", "x"])?;
+    let later_at = revision(&pki, &members)?;
+    let later = dump_state(&pki, &members[2])?;
     for number in 0..5 {
-        ctl(&shop, &members, &[ROOT, "put", &format!("too-late-{number}"), "x"])?;
+        ctl(&pki, &members, &[ROOT, "put", &format!("too-late-{number}"), "x"])?;
     }
     for member in &mut members {
         member.terminate()?;
@@ -167,37 +167,37 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
     let archive = members[0].dir().join("kept");
     fs::rename(members[0].dir().join("archive"), &archive)?;
 
-    wipe_and_restore(&shop, &mut members, "first", &[&file])?;
-    ensure_state(&shop, &members, &saved)?;
-    ensure!(revision(&shop, &members)? == saved_at, "the revision is not that of the snapshot");
+    wipe_and_restore(&pki, &mut members, "first", &[&file])?;
+    ensure_state(&pki, &members, &saved)?;
+    ensure!(revision(&pki, &members)? == saved_at, "the revision is not that of the snapshot");
 
-    restore_to_revision(&shop, &mut members, &archive, later_at)?;
-    ensure_state(&shop, &members, &later)?;
-    ensure!(revision(&shop, &members)? == later_at, "the revision is not the requested one");
-    ctl(&shop, &members, &[ROOT, "put", "last", "since"])?;
+    restore_to_revision(&pki, &mut members, &archive, later_at)?;
+    ensure_state(&pki, &members, &later)?;
+    ensure!(revision(&pki, &members)? == later_at, "the revision is not the requested one");
+    ctl(&pki, &members, &[ROOT, "put", "last", "since"])?;
 
     // Watches at old revisions must fail, so that clients start again.
     let archive = format!("--archive-dir={}", archive.display());
     let words = [&archive, "--bump-revision=1000", "--mark-compacted"];
-    wipe_and_restore(&shop, &mut members, "third", &words)?;
+    wipe_and_restore(&pki, &mut members, "third", &words)?;
     for since in [saved_at, later_at, later_at + 100] {
-        let watch = ctl(&shop, &members, &[ROOT, "watch", "key-1", &format!("--rev={since}")]);
-        let told = watch.err().context("a watch at an old revision continues")?.to_string();
-        ensure!(told.contains("required revision has been compacted"), "{told}");
+        let watch = ctl(&pki, &members, &[ROOT, "watch", "key-1", &format!("--rev={since}")]);
+        let response = watch.err().context("a watch at an old revision continues")?.to_string();
+        ensure!(response.contains("required revision has been compacted"), "{response}");
     }
-    let all = ctl(&shop, &members, &[ROOT, "get", "too-late", "--prefix", "--keys-only"])?;
+    let all = ctl(&pki, &members, &[ROOT, "get", "too-late", "--prefix", "--keys-only"])?;
     ensure!(all.matches("too-late-").count() == 5, "the last writes are not in the archive: {all}");
     Ok(())
 }
 
 /// Restores from the archive of a single member. A revision after its end is rejected.
-fn restore_to_revision(shop: &Pki, members: &mut [Node], archive: &Path, later: i64) -> anyhow::Result<()> {
+fn restore_to_revision(pki: &Pki, members: &mut [Node], archive: &Path, later: i64) -> anyhow::Result<()> {
     let archive = format!("--archive-dir={}", archive.display());
-    let target = shop.arg("nothing");
+    let target = pki.arg("nothing");
     let far = format!("--to-revision={}", later + 1000);
     let refused = kvorumctl(&["snapshot", "restore", &archive, &far, "--data-dir", &target]);
     let refused = refused.err().context("a revision after the end is accepted")?.to_string();
     ensure!(refused.contains(&format!("the archive ends at revision {}", later + 5)), "{refused}");
     ensure!(!Path::new(&target).exists(), "files were left behind");
-    wipe_and_restore(shop, members, "second", &[&archive, &format!("--to-revision={later}")])
+    wipe_and_restore(pki, members, "second", &[&archive, &format!("--to-revision={later}")])
 }

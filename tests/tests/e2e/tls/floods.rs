@@ -16,15 +16,15 @@ const HALF_OPEN: usize = 3000;
 
 #[test]
 fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     // The members inherit this limit.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
-    let members = start_three(&Program::kvorum()?, &shop, &[])?;
+    let members = start_three(&Program::kvorum()?, &pki, &[])?;
     let target = &members[0];
     let terms = |member: &Node| -> anyhow::Result<String> {
         let body = curl(
-            &shop,
+            &pki,
             Some("client"),
             &["-X", "POST", &format!("{}/v3/maintenance/status", member.https_url()), "-d", "{}"],
         )?
@@ -43,19 +43,18 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
         open.push(TcpStream::connect(("127.0.0.1", target.client_port)).context("a half-open connection")?);
     }
     for _ in 0..5 {
-        let answer =
-            curl(&shop, Some("client"), &[&format!("{}/v2/keys/x?quorum=true", target.https_url())])?;
+        let answer = curl(&pki, Some("client"), &[&format!("{}/v2/keys/x?quorum=true", target.https_url())])?;
         ensure!(answer.code == 0, "{answer:?}");
     }
-    etcdctl(&shop, Release::V3_4, &target.https_url(), &["put", "under", "fire"])?;
+    etcdctl(&pki, Release::V3_4, &target.https_url(), &["put", "under", "fire"])?;
     ensure!(terms(target)? == before, "there was an election");
     let counted = |outcome: &str| {
         let family = format!(r#"kvorum_tls_handshakes_total{{listener="client",outcome="{outcome}"}}"#);
-        let metrics = metrics(&shop, target).unwrap_or_default();
+        let metrics = metrics(&pki, target).unwrap_or_default();
         let value = metrics.lines().find_map(|line| line.strip_prefix(&family)?.trim().parse::<f64>().ok());
         value.unwrap_or_default() as usize
     };
-    // The requests were served because room was made for them, and not because the handshakes timed out.
+    // The requests were served because other handshakes were evicted, and not because the handshakes timed out.
     let crowded = || (counted("crowded") >= HALF_OPEN - 2048 - 100).then_some(());
     ensure!(until(TIMEOUT, crowded).is_some(), "only {} were closed to make room", counted("crowded"));
     // The remaining ones are closed when they time out.
@@ -66,6 +65,6 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
     Ok(())
 }
 
-fn metrics(shop: &Pki, member: &Node) -> anyhow::Result<String> {
-    Ok(curl(shop, Some("client"), &[&format!("{}/metrics", member.https_url())])?.body)
+fn metrics(pki: &Pki, member: &Node) -> anyhow::Result<String> {
+    Ok(curl(pki, Some("client"), &[&format!("{}/metrics", member.https_url())])?.body)
 }

@@ -11,11 +11,11 @@ use crate::tls::member::{
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
-fn sign_bad_certificates(shop: &Pki) -> anyhow::Result<()> {
-    shop.sign("other", "alien", "client", &[""], KeyType::Ecdsa)?;
-    shop.sign("ca", "late", "short", &[""], KeyType::Ecdsa)?;
-    shop.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
-    shop.revoke("revoked")
+fn sign_bad_certificates(pki: &Pki) -> anyhow::Result<()> {
+    pki.sign("other", "alien", "client", &[""], KeyType::Ecdsa)?;
+    pki.sign("ca", "late", "short", &[""], KeyType::Ecdsa)?;
+    pki.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
+    pki.revoke("revoked")
 }
 
 /// The certificate, and the texts in our log. Their beginnings are etcd's.
@@ -39,19 +39,19 @@ const REFUSED_CLIENTS: [(Option<&str>, &[&str]); 5] = [
     (Some("revoked"), &["transport: certificate serial", "revoked by", "crl.der", "CN=revoked"]),
 ];
 
-fn get_version(shop: &Pki, member: &Node, who: Option<&str>) -> anyhow::Result<CurlOutput> {
-    curl(shop, who, &[&format!("{}/version", member.https_url())])
+fn get_version(pki: &Pki, member: &Node, who: Option<&str>) -> anyhow::Result<CurlOutput> {
+    curl(pki, who, &[&format!("{}/version", member.https_url())])
 }
 
 #[test]
 fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    sign_bad_certificates(&shop)?;
-    let crl = ["--client-crl-file", &shop.arg("crl.der")];
-    let ours = start_single(&Program::kvorum()?, &shop, &crl)?;
-    let theirs = start_single(&Program::etcd()?, &shop, &crl)?;
+    let pki = standard_pki()?;
+    sign_bad_certificates(&pki)?;
+    let crl = ["--client-crl-file", &pki.arg("crl.der")];
+    let ours = start_single(&Program::kvorum()?, &pki, &crl)?;
+    let theirs = start_single(&Program::etcd()?, &pki, &crl)?;
     for (who, words) in REFUSED_CLIENTS {
-        let (here, there) = (get_version(&shop, &ours, who)?, get_version(&shop, &theirs, who)?);
+        let (here, there) = (get_version(&pki, &ours, who)?, get_version(&pki, &theirs, who)?);
         // curl can notice the closed connection in HTTP/2 frames (16), in a truncated response (18), while it writes
         // (55) or when it reads (56), depending on timing.
         let is_cut_off =
@@ -62,24 +62,24 @@ fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
         theirs.wait_log_line(&["rejected connection"])?;
     }
     // etcdctl sends no certificate if the server does not accept its CA.
-    ensure!(etcdctl(&shop, Release::V3_4, &ours.https_url(), &["get", "x"]).is_ok());
+    ensure!(etcdctl(&pki, Release::V3_4, &ours.https_url(), &["get", "x"]).is_ok());
 
     // A client that does not trust our CA, one without TLS, and one with an old TLS version.
     let url = format!("{}/version", ours.https_url());
-    let other = shop.arg("other.pem");
-    let unbelieving = |member: &Node| {
-        curl(&shop, Some("client"), &["--cacert", &other, &format!("{}/version", member.https_url())])
+    let other = pki.arg("other.pem");
+    let distrusting = |member: &Node| {
+        curl(&pki, Some("client"), &["--cacert", &other, &format!("{}/version", member.https_url())])
     };
-    ensure!(unbelieving(&ours)?.code == 60 && unbelieving(&theirs)?.code == 60);
+    ensure!(distrusting(&ours)?.code == 60 && distrusting(&theirs)?.code == 60);
     ours.wait_log_line(&["rejected connection", "remote error: tls: unknown certificate authority"])?;
-    let plain = |member: &Node| curl(&shop, None, &[&member.url()]);
+    let plain = |member: &Node| curl(&pki, None, &[&member.url()]);
     ensure!((plain(&ours)?.code, plain(&theirs)?.code) == (52, 52));
     ours.wait_log_line(&["rejected connection", "tls: first record does not look like a TLS handshake"])?;
-    ensure!(curl(&shop, Some("client"), &["--tls-max", "1.1", &url])?.code == 35);
+    ensure!(curl(&pki, Some("client"), &["--tls-max", "1.1", &url])?.code == 35);
     // curl itself detects a host name that is missing in the server's certificate.
     let elsewhere = format!("https://node3:{}/version", ours.client_port);
     let resolve = format!("node3:{}:127.0.0.1", ours.client_port);
-    ensure!(curl(&shop, Some("client"), &["--resolve", &resolve, &elsewhere])?.code == 60);
+    ensure!(curl(&pki, Some("client"), &["--resolve", &resolve, &elsewhere])?.code == 60);
     Ok(())
 }
 
@@ -93,27 +93,27 @@ fn clients_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
 }
 
 fn check_allowed_name(rule: [&str; 2], reason: &str) -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    shop.sign("ca", "friend", "client", &["friend.example"], KeyType::Ecdsa)?;
-    let member = spawn_single(&Program::kvorum()?, &shop, &rule)?;
+    let pki = standard_pki()?;
+    pki.sign("ca", "friend", "client", &["friend.example"], KeyType::Ecdsa)?;
+    let member = spawn_single(&Program::kvorum()?, &pki, &rule)?;
     let url = format!("{}/health", member.https_url());
-    let healthy = || curl(&shop, Some("friend"), &[&url]).ok().filter(|answer| answer.body.contains("true"));
+    let healthy = || curl(&pki, Some("friend"), &[&url]).ok().filter(|answer| answer.body.contains("true"));
     ensure!(until(TIMEOUT, healthy).is_some(), "{}", member.log());
-    ensure!(get_version(&shop, &member, Some("client"))?.code != 0);
+    ensure!(get_version(&pki, &member, Some("client"))?.code != 0);
     member.wait_log_line(&["client certificate authentication failed: ", reason, "CN=client"])?;
     Ok(())
 }
 
 #[test]
 fn peer_name_mismatch_logs_the_names_in_the_certificate() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     // b's certificate is valid for another address than the one a connects to.
-    shop.sign("ca", "elsewhere", "peer", &["10.0.0.1", "node1"], KeyType::Ecdsa)?;
+    pki.sign("ca", "elsewhere", "peer", &["10.0.0.1", "node1"], KeyType::Ecdsa)?;
     let program = Program::kvorum()?;
     let member = |name: &str, certificate: &str| {
         let (cert, key) =
-            (shop.arg(&format!("{certificate}.pem")), shop.arg(&format!("{certificate}-key.pem")));
-        prepare(&program, &shop, name, &["--peer-cert-file", &cert, "--peer-key-file", &key])
+            (pki.arg(&format!("{certificate}.pem")), pki.arg(&format!("{certificate}-key.pem")));
+        prepare(&program, &pki, name, &["--peer-cert-file", &cert, "--peer-key-file", &key])
     };
     let mut members = [member("a", "peer")?, member("b", "elsewhere")?];
     spawn_cluster(&mut members, "https")?;
@@ -130,9 +130,9 @@ fn peer_name_mismatch_logs_the_names_in_the_certificate() -> anyhow::Result<()> 
 
 #[test]
 fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     let suite = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384";
-    for (flags, welcome, refused) in [
+    for (flags, accepted, refused) in [
         (&["--tls-min-version=TLS1.3"][..], &["--tlsv1.3"][..], &[&["--tls-max", "1.2"][..]][..]),
         (
             &["--tls-max-version=TLS1.2", suite],
@@ -140,12 +140,12 @@ fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<(
             &[&["--ciphers", "ECDHE-ECDSA-AES128-GCM-SHA256"], &["--tlsv1.3"]],
         ),
     ] {
-        let member = start_single(&Program::kvorum()?, &shop, flags)?;
+        let member = start_single(&Program::kvorum()?, &pki, flags)?;
         let asked = |more: &[&str]| {
             let url = format!("{}/version", member.https_url());
-            curl(&shop, Some("client"), &[more, &[&url]].concat())
+            curl(&pki, Some("client"), &[more, &[&url]].concat())
         };
-        let answer = asked(welcome)?;
+        let answer = asked(accepted)?;
         ensure!(answer.code == 0 && answer.body.contains("etcdserver"), "{flags:?}: {answer:?}");
         for more in refused {
             ensure!(asked(more)?.code == 35, "{flags:?}: {more:?} is accepted");
@@ -158,15 +158,15 @@ fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<(
 #[test]
 fn world_readable_key_logs_a_warning() -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
-    let shop = standard_pki()?;
-    fs::set_permissions(shop.path("server-key.pem"), fs::Permissions::from_mode(0o644))?;
-    let member = start_single(&Program::kvorum()?, &shop, &[])?;
+    let pki = standard_pki()?;
+    fs::set_permissions(pki.path("server-key.pem"), fs::Permissions::from_mode(0o644))?;
+    let member = start_single(&Program::kvorum()?, &pki, &[])?;
     member.wait_log_line(&[
         "all users of this machine can read this private key",
         "server-key.pem",
         "0644",
     ])?;
     let mode = fs::metadata(member.data_dir())?.permissions().mode();
-    ensure!(mode & 0o777 == 0o700, "the data folder has {mode:o}");
+    ensure!(mode & 0o777 == 0o700, "the data directory has {mode:o}");
     Ok(())
 }

@@ -10,9 +10,9 @@ use anyhow::{Context, ensure};
 
 use crate::tls::member::{TIMEOUT, spawn_cluster};
 
-fn init(folder: &Path, more: &[&str]) -> anyhow::Result<Output> {
+fn init(dir: &Path, more: &[&str]) -> anyhow::Result<Output> {
     let words = [&["tls", "init", "--dir", "certs"][..], more].concat();
-    Command::new(etcdctl::kvorumctl_path()?).args(words).current_dir(folder).output().context("run kvorumctl")
+    Command::new(etcdctl::kvorumctl_path()?).args(words).current_dir(dir).output().context("run kvorumctl")
 }
 
 /// The arguments after `program` in a printed line.
@@ -23,12 +23,12 @@ fn printed_args(text: &str, program: &str) -> anyhow::Result<Vec<String>> {
 
 #[test]
 fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let made = init(folder.path(), &["--hosts", "127.0.0.1,node1.example"])?;
+    let dir = tempfile::tempdir()?;
+    let made = init(dir.path(), &["--hosts", "127.0.0.1,node1.example"])?;
     let text = String::from_utf8(made.stdout)?;
     ensure!(made.status.success(), "{text}{}", String::from_utf8_lossy(&made.stderr));
     for key in ["ca", "server", "peer", "client"] {
-        let mode = fs::metadata(folder.path().join(format!("certs/{key}-key.pem")))?.permissions().mode();
+        let mode = fs::metadata(dir.path().join(format!("certs/{key}-key.pem")))?.permissions().mode();
         ensure!(mode & 0o777 == 0o600, "{key}: {mode:o}");
     }
     let flags = printed_args(&text, "kvorum")?;
@@ -51,8 +51,8 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
         };
         let words = printed_args(&text, "curl")?;
         let healthy = || {
-            let told = call(Path::new("curl"), &words).ok()?;
-            String::from_utf8_lossy(&told.stdout).contains("\"true\"").then_some(())
+            let response = call(Path::new("curl"), &words).ok()?;
+            String::from_utf8_lossy(&response.stdout).contains("\"true\"").then_some(())
         };
         ensure!(until(TIMEOUT, healthy).is_some(), "{} is not ready:\n{}", member.name, member.log());
         for (program, name) in [
@@ -60,10 +60,14 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
             (Release::V3_5.program("etcdctl")?, "etcdctl"),
             (etcdctl::kvorumctl_path()?, "kvorumctl"),
         ] {
-            let told = call(&program, &printed_args(&text, name)?)?;
-            let said =
-                String::from_utf8_lossy(&told.stdout).into_owned() + &String::from_utf8_lossy(&told.stderr);
-            ensure!(told.status.success() && said.contains("is healthy"), "{}: {said}", program.display());
+            let response = call(&program, &printed_args(&text, name)?)?;
+            let output = String::from_utf8_lossy(&response.stdout).into_owned()
+                + &String::from_utf8_lossy(&response.stderr);
+            ensure!(
+                response.status.success() && output.contains("is healthy"),
+                "{}: {output}",
+                program.display()
+            );
         }
         let alone =
             Command::new("curl").args(["-sk", &format!("https://127.0.0.1{port}/health")]).output()?;
@@ -72,9 +76,9 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
             let files = ["--cert", &format!("certs/{name}.pem"), "--key", &format!("certs/{name}-key.pem")];
             let url = format!("https://127.0.0.1:{}/members", member.peer_port);
             let mut curl = Command::new("curl");
-            let told =
-                curl.args(["-fsk", "--http1.1", &url]).args(files).current_dir(folder.path()).output()?;
-            ensure!(told.status.success() == is_accepted, "{name}.pem on the peer port: {told:?}");
+            let response =
+                curl.args(["-fsk", "--http1.1", &url]).args(files).current_dir(dir.path()).output()?;
+            ensure!(response.status.success() == is_accepted, "{name}.pem on the peer port: {response:?}");
         }
     }
     Ok(())
@@ -82,27 +86,27 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
 
 #[test]
 fn tls_init_overwrites_no_file() -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let certs = folder.path().join("certs");
+    let dir = tempfile::tempdir()?;
+    let certs = dir.path().join("certs");
     let read = |name: &str| fs::read(certs.join(name)).with_context(|| name.to_owned());
     let refused = |made: Output, words: &str| -> anyhow::Result<()> {
-        let said = String::from_utf8_lossy(&made.stderr).into_owned();
-        ensure!(!made.status.success() && said.contains(words), "{said} without {words}");
+        let output = String::from_utf8_lossy(&made.stderr).into_owned();
+        ensure!(!made.status.success() && output.contains(words), "{output} without {words}");
         Ok(())
     };
     for host in ["https://10.0.0.1", "10.0.0.1:2379", ""] {
-        refused(init(folder.path(), &["--hosts", host])?, "is not a host name or IP address")?;
+        refused(init(dir.path(), &["--hosts", host])?, "is not a host name or IP address")?;
     }
-    refused(init(folder.path(), &["--hosts", "10.0.0.1", "--client", "peer"])?, "on their peer port")?;
+    refused(init(dir.path(), &["--hosts", "10.0.0.1", "--client", "peer"])?, "on their peer port")?;
     ensure!(!certs.exists(), "files were created");
-    ensure!(init(folder.path(), &["--hosts", "10.0.0.1"])?.status.success());
+    ensure!(init(dir.path(), &["--hosts", "10.0.0.1"])?.status.success());
     let names = ["ca.pem", "ca-key.pem", "server.pem", "server-key.pem", "peer.pem", "client-key.pem"];
     let before = names.map(read).into_iter().collect::<anyhow::Result<Vec<_>>>()?;
     // Run it again for other hosts: existing files are kept, and missing ones are created with the existing CA.
     fs::remove_file(certs.join("client.pem"))?;
-    refused(init(folder.path(), &["--hosts", "10.0.0.2"])?, "client.pem")?;
+    refused(init(dir.path(), &["--hosts", "10.0.0.2"])?, "client.pem")?;
     fs::rename(certs.join("client-key.pem"), certs.join("old"))?;
-    let made = init(folder.path(), &["--hosts", "10.0.0.2"])?;
+    let made = init(dir.path(), &["--hosts", "10.0.0.2"])?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     ensure!(String::from_utf8_lossy(&made.stdout).matches("kept ").count() == 3);
     for (name, bytes) in names.iter().zip(&before).filter(|(name, _)| !name.starts_with("client")) {
@@ -119,5 +123,5 @@ fn tls_init_overwrites_no_file() -> anyhow::Result<()> {
     let request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=other", "-days", "9"];
     let files = ["-keyout", "ca-key.pem", "-out", "ca.pem"];
     ensure!(Command::new("openssl").args(request).args(files).current_dir(&certs).output()?.status.success());
-    refused(init(folder.path(), &["--hosts", "10.0.0.2"])?, "was created by another tool")
+    refused(init(dir.path(), &["--hosts", "10.0.0.2"])?, "was created by another tool")
 }

@@ -1,4 +1,5 @@
-//! Less common listeners and certificates that etcd accepts: Unix sockets with TLS, one port for http and https, X.509 v1.
+//! Less common listeners and certificates that etcd accepts: Unix sockets with TLS, one port for http and https, X.509
+//! v1.
 
 use std::fs;
 
@@ -12,18 +13,18 @@ use crate::tls::serving::standard_pki;
 
 #[test]
 fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    let secure = start_single(&Program::kvorum()?, &shop, &[])?;
-    let mut mixed = prepare(&Program::kvorum()?, &shop, "mixed", &[])?;
+    let pki = standard_pki()?;
+    let secure = start_single(&Program::kvorum()?, &pki, &[])?;
+    let mut mixed = prepare(&Program::kvorum()?, &pki, "mixed", &[])?;
     let both = format!("--listen-client-urls={},http://{}", mixed.https_url(), mixed.address());
     mixed.flags.push(both);
     mixed.spawn()?;
-    wait_healthy(&shop, &mixed)?;
+    wait_healthy(&pki, &mixed)?;
     let put = |member: &Node| kvorumctl(&["--endpoints", &member.url(), "put", "k", "v"]);
     ensure!(put(&mixed)? == "OK\n");
     ensure!(put(&secure).is_err(), "a port for https alone serves http");
     ensure!(
-        curl(&shop, None, &[&format!("{}/health", mixed.https_url())])?.code != 0,
+        curl(&pki, None, &[&format!("{}/health", mixed.https_url())])?.code != 0,
         "https needs no certificate"
     );
     Ok(())
@@ -31,7 +32,7 @@ fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()
 
 #[test]
 fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     let mut members = Vec::new();
     for (name, own, other) in [("a", "localhost:1", "localhost:2"), ("b", "localhost:2", "localhost:1")] {
         let more = [
@@ -41,45 +42,42 @@ fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
             "--peer-client-cert-auth".to_owned(),
         ];
         let mut member = Node::new(&Program::kvorum()?, name, |client, _| {
-            let listen =
-                format!("--listen-client-urls=https://127.0.0.1:{client},unixs://{}", shop.arg(name));
-            [client_flags(&shop, client), peer_files(&shop), more.to_vec(), vec![listen]].concat()
+            let listen = format!("--listen-client-urls=https://127.0.0.1:{client},unixs://{}", pki.arg(name));
+            [client_flags(&pki, client), peer_files(&pki), more.to_vec(), vec![listen]].concat()
         })?;
         // The sockets of members are in the working directory, which these two do not share.
-        std::os::unix::fs::symlink(shop.path(other), member.dir().join(other))?;
-        std::os::unix::fs::symlink(member.dir().join(own), shop.path(own))?;
+        std::os::unix::fs::symlink(pki.path(other), member.dir().join(other))?;
+        std::os::unix::fs::symlink(member.dir().join(own), pki.path(own))?;
         member.spawn()?;
         members.push(member);
     }
-    members.iter().try_for_each(|member| wait_healthy(&shop, member))?;
-    let (socket, url) = (shop.arg("b"), "https://localhost/v2/keys/k");
+    members.iter().try_for_each(|member| wait_healthy(&pki, member))?;
+    let (socket, url) = (pki.arg("b"), "https://localhost/v2/keys/k");
     let put = ["--unix-socket", &socket, "-X", "PUT", url, "-d", "value=v"];
-    ensure!(curl(&shop, None, &put)?.code != 0, "the socket needs no certificate");
-    ensure!(curl(&shop, Some("client"), &put)?.body.contains("\"set\""));
+    ensure!(curl(&pki, None, &put)?.code != 0, "the socket needs no certificate");
+    ensure!(curl(&pki, Some("client"), &put)?.body.contains("\"set\""));
     let url = format!("{}/v2/keys/k", members[0].https_url());
     let is_there =
-        || curl(&shop, Some("client"), &[&url]).ok().filter(|got| got.body.contains("\"value\":\"v\""));
+        || curl(&pki, Some("client"), &[&url]).ok().filter(|got| got.body.contains("\"value\":\"v\""));
     until(TIMEOUT, is_there).map(drop).context("the other member lacks the key")
 }
 
 /// Signs the key of `client` again as `name`, in a certificate without extensions.
-fn sign_v1(shop: &Pki, name: &str, authority: &str, days: &str) -> anyhow::Result<()> {
+fn sign_v1(pki: &Pki, name: &str, authority: &str, days: &str) -> anyhow::Result<()> {
     let (ca, key, out) = (format!("{authority}.pem"), format!("{authority}-key.pem"), format!("{name}.pem"));
-    fs::copy(shop.path("client-key.pem"), shop.path(&format!("{name}-key.pem")))?;
-    shop.openssl(&["req", "-new", "-key", "client-key.pem", "-subj", "/CN=client", "-out", "v1.csr"])?;
-    shop.openssl(&[
-        "x509", "-req", "-in", "v1.csr", "-CA", &ca, "-CAkey", &key, "-days", days, "-out", &out,
-    ])?;
-    ensure!(shop.openssl(&["x509", "-noout", "-text", "-in", &out])?.contains("Version: 1"));
+    fs::copy(pki.path("client-key.pem"), pki.path(&format!("{name}-key.pem")))?;
+    pki.openssl(&["req", "-new", "-key", "client-key.pem", "-subj", "/CN=client", "-out", "v1.csr"])?;
+    pki.openssl(&["x509", "-req", "-in", "v1.csr", "-CA", &ca, "-CAkey", &key, "-days", days, "-out", &out])?;
+    ensure!(pki.openssl(&["x509", "-noout", "-text", "-in", &out])?.contains("Version: 1"));
     Ok(())
 }
 
 #[test]
 fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     let forge = ["req", "-x509", "-key", "other-key.pem", "-subj", "/CN=My own CA", "-out", "forged.pem"];
-    shop.openssl(&forge)?;
-    fs::copy(shop.path("other-key.pem"), shop.path("forged-key.pem"))?;
+    pki.openssl(&forge)?;
+    fs::copy(pki.path("other-key.pem"), pki.path("forged-key.pem"))?;
     let cases = [
         ("valid", "ca", "1"),
         ("expired", "ca", "-1"),
@@ -88,21 +86,21 @@ fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
         ("signed-by-a-leaf", "server", "1"),
         ("revoked", "ca", "1"),
     ];
-    cases.iter().try_for_each(|(name, authority, days)| sign_v1(&shop, name, authority, days))?;
-    shop.revoke("revoked")?;
+    cases.iter().try_for_each(|(name, authority, days)| sign_v1(&pki, name, authority, days))?;
+    pki.revoke("revoked")?;
     // As Notepad saves it.
     fs::write(
-        shop.path("saved.pem"),
-        format!("\u{feff}{}", fs::read_to_string(shop.path("ca.pem"))?.replace('\n', "\r\n")),
+        pki.path("saved.pem"),
+        format!("\u{feff}{}", fs::read_to_string(pki.path("ca.pem"))?.replace('\n', "\r\n")),
     )?;
     // As `>` of PowerShell saves it.
-    let list = format!("\u{feff}{}", shop.openssl(&["crl", "-inform", "DER", "-in", "crl.der"])?);
-    fs::write(shop.path("saved.crl"), list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())?;
-    let crl = format!("--client-crl-file={}", shop.arg("saved.crl"));
-    let ca = format!("--trusted-ca-file={}", shop.arg("saved.pem"));
-    let member = start_single(&Program::kvorum()?, &shop, &[&crl, &ca])?;
+    let list = format!("\u{feff}{}", pki.openssl(&["crl", "-inform", "DER", "-in", "crl.der"])?);
+    fs::write(pki.path("saved.crl"), list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())?;
+    let crl = format!("--client-crl-file={}", pki.arg("saved.crl"));
+    let ca = format!("--trusted-ca-file={}", pki.arg("saved.pem"));
+    let member = start_single(&Program::kvorum()?, &pki, &[&crl, &ca])?;
     for (name, ..) in cases {
-        let answer = curl(&shop, Some(name), &[&format!("{}/health", member.https_url())])?;
+        let answer = curl(&pki, Some(name), &[&format!("{}/health", member.https_url())])?;
         ensure!(answer.body.contains("\"true\"") == (name == "valid"), "{name}: {answer:?}");
     }
     Ok(())

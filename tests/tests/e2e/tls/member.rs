@@ -21,33 +21,33 @@ pub(crate) struct CurlOutput {
 
 /// Creates a member that requires certificates of the PKI on both ports, without starting it. `more` are additional
 /// flags.
-pub(crate) fn prepare(program: &Program, shop: &Pki, name: &str, more: &[&str]) -> anyhow::Result<Node> {
+pub(crate) fn prepare(program: &Program, pki: &Pki, name: &str, more: &[&str]) -> anyhow::Result<Node> {
     Node::new(program, name, |client, peer| {
         let more = more.iter().map(ToString::to_string).collect();
-        [client_flags(shop, client), peer_flags(shop, peer), more].concat()
+        [client_flags(pki, client), peer_flags(pki, peer), more].concat()
     })
 }
 
 /// Starts a cluster of one such member, without waiting for it.
-pub(crate) fn spawn_single(program: &Program, shop: &Pki, more: &[&str]) -> anyhow::Result<Node> {
-    let mut member = prepare(program, shop, "single", more)?;
+pub(crate) fn spawn_single(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Node> {
+    let mut member = prepare(program, pki, "single", more)?;
     spawn_cluster(slice::from_mut(&mut member), "https")?;
     Ok(member)
 }
 
 /// Like [`spawn_single`], and waits until it is healthy.
-pub(crate) fn start_single(program: &Program, shop: &Pki, more: &[&str]) -> anyhow::Result<Node> {
-    let member = spawn_single(program, shop, more)?;
-    wait_healthy(shop, &member)?;
+pub(crate) fn start_single(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Node> {
+    let member = spawn_single(program, pki, more)?;
+    wait_healthy(pki, &member)?;
     Ok(member)
 }
 
 /// Starts a cluster of three such members, and waits until they are healthy.
-pub(crate) fn start_three(program: &Program, shop: &Pki, more: &[&str]) -> anyhow::Result<Vec<Node>> {
-    let members = ["a", "b", "c"].into_iter().map(|name| prepare(program, shop, name, more));
+pub(crate) fn start_three(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Vec<Node>> {
+    let members = ["a", "b", "c"].into_iter().map(|name| prepare(program, pki, name, more));
     let mut members = members.collect::<anyhow::Result<Vec<_>>>()?;
     spawn_cluster(&mut members, "https")?;
-    members.iter().try_for_each(|member| wait_healthy(shop, member))?;
+    members.iter().try_for_each(|member| wait_healthy(pki, member))?;
     Ok(members)
 }
 
@@ -65,60 +65,60 @@ pub(crate) fn spawn_cluster(members: &mut [Node], scheme: &str) -> anyhow::Resul
 }
 
 /// Flags for HTTPS with required client certificates.
-pub(crate) fn client_flags(shop: &Pki, port: u16) -> Vec<String> {
+pub(crate) fn client_flags(pki: &Pki, port: u16) -> Vec<String> {
     let url = format!("https://127.0.0.1:{port}");
     let words = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--client-cert-auth"];
     let mut flags: Vec<String> = words.map(str::to_owned).to_vec();
     flags.extend(file_flags(
-        shop,
+        pki,
         [("cert-file", "server.pem"), ("key-file", "server-key.pem"), ("trusted-ca-file", "ca.pem")],
     ));
     flags
 }
 
 /// Flags for HTTPS between members.
-pub(crate) fn peer_flags(shop: &Pki, port: u16) -> Vec<String> {
+pub(crate) fn peer_flags(pki: &Pki, port: u16) -> Vec<String> {
     let url = format!("https://127.0.0.1:{port}");
     let words =
         ["--listen-peer-urls", &url, "--initial-advertise-peer-urls", &url, "--peer-client-cert-auth"];
     let mut flags: Vec<String> = words.map(str::to_owned).to_vec();
-    flags.extend(peer_files(shop));
+    flags.extend(peer_files(pki));
     flags
 }
 
 /// Flags for the certificates between members.
-pub(crate) fn peer_files(shop: &Pki) -> Vec<String> {
+pub(crate) fn peer_files(pki: &Pki) -> Vec<String> {
     let named = [
         ("peer-cert-file", "peer.pem"),
         ("peer-key-file", "peer-key.pem"),
         ("peer-trusted-ca-file", "ca.pem"),
     ];
-    file_flags(shop, named)
+    file_flags(pki, named)
 }
 
-fn file_flags<const N: usize>(shop: &Pki, named: [(&str, &str); N]) -> Vec<String> {
-    named.into_iter().flat_map(|(flag, file)| [format!("--{flag}"), shop.arg(file)]).collect()
+fn file_flags<const N: usize>(pki: &Pki, named: [(&str, &str); N]) -> Vec<String> {
+    named.into_iter().flat_map(|(flag, file)| [format!("--{flag}"), pki.arg(file)]).collect()
 }
 
 /// Waits until it is healthy for a client with the certificate `client`.
-pub(crate) fn wait_healthy(shop: &Pki, member: &Node) -> anyhow::Result<()> {
+pub(crate) fn wait_healthy(pki: &Pki, member: &Node) -> anyhow::Result<()> {
     let url = format!("{}/health", member.https_url());
     let healthy =
-        || curl(shop, Some("client"), &[&url]).ok().filter(|answer| answer.body.contains("\"true\""));
+        || curl(pki, Some("client"), &[&url]).ok().filter(|answer| answer.body.contains("\"true\""));
     let found = until(TIMEOUT, healthy);
     found.map(drop).with_context(|| format!("{} is not ready:\n{}", member.name, member.log()))
 }
 
 /// Runs curl with the trusted CA and the certificate of this name.
-pub(crate) fn curl(shop: &Pki, certificate: Option<&str>, arguments: &[&str]) -> anyhow::Result<CurlOutput> {
+pub(crate) fn curl(pki: &Pki, certificate: Option<&str>, arguments: &[&str]) -> anyhow::Result<CurlOutput> {
     let mut command = Command::new("curl");
-    command.args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", &shop.arg("ca.pem")]);
+    command.args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", &pki.arg("ca.pem")]);
     if let Some(name) = certificate {
         command.args([
             "--cert",
-            &shop.arg(&format!("{name}.pem")),
+            &pki.arg(&format!("{name}.pem")),
             "--key",
-            &shop.arg(&format!("{name}-key.pem")),
+            &pki.arg(&format!("{name}-key.pem")),
         ]);
     }
     let Output { status, stdout, .. } = command.args(arguments).stdin(Stdio::null()).output()?;
@@ -127,26 +127,26 @@ pub(crate) fn curl(shop: &Pki, certificate: Option<&str>, arguments: &[&str]) ->
 
 /// Runs etcdctl with the trusted CA and the certificate `client`.
 pub(crate) fn etcdctl(
-    shop: &Pki,
+    pki: &Pki,
     release: Release,
     endpoints: &str,
     arguments: &[&str],
 ) -> anyhow::Result<String> {
-    let (fine, said) = etcdctl_as(shop, "client", release, endpoints, arguments)?;
-    ensure!(fine, "etcdctl {arguments:?} fails: {said}");
-    Ok(said)
+    let (success, output) = etcdctl_as(pki, "client", release, endpoints, arguments)?;
+    ensure!(success, "etcdctl {arguments:?} fails: {output}");
+    Ok(output)
 }
 
 /// Runs etcdctl with the trusted CA and the certificate of this name. Returns whether it succeeded, and its output.
 pub(crate) fn etcdctl_as(
-    shop: &Pki,
+    pki: &Pki,
     name: &str,
     release: Release,
     endpoints: &str,
     arguments: &[&str],
 ) -> anyhow::Result<(bool, String)> {
-    let (cert, key) = (shop.arg(&format!("{name}.pem")), shop.arg(&format!("{name}-key.pem")));
-    let ca = shop.arg("ca.pem");
+    let (cert, key) = (pki.arg(&format!("{name}.pem")), pki.arg(&format!("{name}-key.pem")));
+    let ca = pki.arg("ca.pem");
     let output = Command::new(release.program("etcdctl")?)
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoints, "--cacert", &ca, "--cert", &cert, "--key", &key])
@@ -154,7 +154,7 @@ pub(crate) fn etcdctl_as(
         .args(arguments)
         .stdin(Stdio::null())
         .output()?;
-    let said =
+    let printed =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    Ok((output.status.success(), said))
+    Ok((output.status.success(), printed))
 }

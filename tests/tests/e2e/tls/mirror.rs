@@ -1,30 +1,31 @@
 //! A mirror to a cluster with another CA, another certificate and another user than the source. The user may write
 //! only the mirrored keys.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
 use ::tests::{Node, Program, until};
 use anyhow::{Context, ensure};
 
+use crate::support::KillOnDrop;
 use crate::tls::member::{TIMEOUT, start_single};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
-/// The flags for a shop's certificates. `begin` is the prefix of the flags' names.
-fn tls_flags(shop: &Pki, begin: &str) -> [String; 3] {
+/// The flags for a PKI's certificates. `begin` is the prefix of the flags' names.
+fn tls_flags(pki: &Pki, begin: &str) -> [String; 3] {
     let files = [("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client-key.pem")];
-    files.map(|(flag, file)| format!("--{begin}{flag}={}", shop.arg(file)))
+    files.map(|(flag, file)| format!("--{begin}{flag}={}", pki.arg(file)))
 }
 
-fn ctl(shop: &Pki, member: &Node, words: &[&str]) -> anyhow::Result<String> {
-    let (files, url) = (tls_flags(shop, ""), format!("--endpoints={}", member.https_url()));
+fn ctl(pki: &Pki, member: &Node, words: &[&str]) -> anyhow::Result<String> {
+    let (files, url) = (tls_flags(pki, ""), format!("--endpoints={}", member.https_url()));
     let flags = [url.as_str(), &files[0], &files[1], &files[2], "--command-timeout=30s"];
     kvorumctl(&[&flags, words].concat())
 }
 
 /// Creates users, grants `mirror_command` this permission for these prefixes, and enables authentication.
-fn enable_auth(shop: &Pki, member: &Node, may: &str, prefixes: &[&str]) -> anyhow::Result<()> {
+fn enable_auth(pki: &Pki, member: &Node, may: &str, prefixes: &[&str]) -> anyhow::Result<()> {
     for words in [
         &["user", "add", "root:secret"][..],
         &["user", "grant-role", "root", "root"],
@@ -32,40 +33,29 @@ fn enable_auth(shop: &Pki, member: &Node, may: &str, prefixes: &[&str]) -> anyho
         &["role", "add", "copier"],
         &["user", "grant-role", "mirror", "copier"],
     ] {
-        ctl(shop, member, words)?;
+        ctl(pki, member, words)?;
     }
     for prefix in prefixes {
-        ctl(shop, member, &["role", "grant-permission", "copier", may, prefix, "--prefix"])?;
+        ctl(pki, member, &["role", "grant-permission", "copier", may, prefix, "--prefix"])?;
     }
-    ctl(shop, member, &["auth", "enable"]).map(drop)
+    ctl(pki, member, &["auth", "enable"]).map(drop)
 }
 
 /// The command for a mirror, or for `--verify`.
 fn mirror_command(
-    shops: [&Pki; 2],
+    pkis: [&Pki; 2],
     members: [&Node; 2],
     password: &str,
     more: &[&str],
 ) -> anyhow::Result<Command> {
     let mut command = Command::new(kvorumctl_path()?);
-    command.env_clear().arg(format!("--endpoints={}", members[0].https_url())).args(tls_flags(shops[0], ""));
+    command.env_clear().arg(format!("--endpoints={}", members[0].https_url())).args(tls_flags(pkis[0], ""));
     command.arg("--user=mirror:word").arg("--command-timeout=30s").arg("make-mirror");
     command.args(["--prefix=app/", "--dest-prefix=copy/", "--position=mirror/app"]);
-    command
-        .args(tls_flags(shops[1], "dest-"))
-        .args(["--dest-insecure-transport=false", "--dest-user=mirror"]);
+    command.args(tls_flags(pkis[1], "dest-")).args(["--dest-insecure-transport=false", "--dest-user=mirror"]);
     command.arg(format!("--dest-password={password}")).args(more).arg(members[1].https_url());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     Ok(command)
-}
-
-/// A process that is killed when this is dropped.
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        drop(self.0.kill().and_then(|()| self.0.wait()));
-    }
 }
 
 #[test]
@@ -79,17 +69,17 @@ fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> 
     ctl(&there, &target, &["put", "copy/stray", "goes"])?;
     enable_auth(&here, &source, "read", &["app/"])?;
     enable_auth(&there, &target, "readwrite", &["copy/", "mirror/"])?;
-    let (shops, members) = ([&here, &there], [&source, &target]);
+    let (pkis, members) = ([&here, &there], [&source, &target]);
 
     // With the wrong CA or password, nothing is written and the reason is reported.
-    for (shops, password, reason) in
-        [([&here, &here], "word", "certificate"), (shops, "wrong", "authentication failed")]
+    for (pkis, password, reason) in
+        [([&here, &here], "word", "certificate"), (pkis, "wrong", "authentication failed")]
     {
-        let said = mirror_command(shops, members, password, &["--verify"])?.output()?;
-        let text = String::from_utf8_lossy(&said.stderr);
-        ensure!(!said.status.success() && text.contains(reason), "{reason}: {text}");
+        let output = mirror_command(pkis, members, password, &["--verify"])?.output()?;
+        let text = String::from_utf8_lossy(&output.stderr);
+        ensure!(!output.status.success() && text.contains(reason), "{reason}: {text}");
     }
-    let running = KillOnDrop(mirror_command(shops, members, "word", &[])?.spawn()?);
+    let running = KillOnDrop(mirror_command(pkis, members, "word", &[])?.spawn()?);
     let root = "--user=root:secret";
     let get = |key: &str| ctl(&there, &target, &[root, "get", key, "--print-value-only"]).unwrap_or_default();
     until(TIMEOUT, || (get("copy/29") == "before\n").then_some(())).context("the copy")?;
@@ -98,8 +88,8 @@ fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> 
     until(TIMEOUT, || (get("copy/0") == "after\n" && get("copy/1").is_empty()).then_some(()))
         .context("a later write")?;
     ensure!(get("copy/stray").is_empty(), "a key that the source does not have was not deleted");
-    let said = mirror_command(shops, members, "word", &["--verify"])?.output()?;
-    ensure!(said.status.success(), "{said:?}");
+    let output = mirror_command(pkis, members, "word", &["--verify"])?.output()?;
+    ensure!(output.status.success(), "{output:?}");
     drop(running);
     Ok(())
 }

@@ -12,12 +12,12 @@ use crate::tls::serving::standard_pki;
 
 #[test]
 fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    shop.sign("ca", "friend", "peer", &["127.0.0.1", "n1.cluster.example"], KeyType::Ecdsa)?;
-    shop.sign("ca", "kin", "peer", &["127.0.0.1", "*.cluster.example"], KeyType::Ecdsa)?;
-    shop.sign("ca", "stranger", "peer", &["127.0.0.1", "n1.elsewhere.example"], KeyType::Ecdsa)?;
+    let pki = standard_pki()?;
+    pki.sign("ca", "friend", "peer", &["127.0.0.1", "n1.cluster.example"], KeyType::Ecdsa)?;
+    pki.sign("ca", "kin", "peer", &["127.0.0.1", "*.cluster.example"], KeyType::Ecdsa)?;
+    pki.sign("ca", "stranger", "peer", &["127.0.0.1", "n1.elsewhere.example"], KeyType::Ecdsa)?;
     let skip = "--experimental-peer-skip-client-san-verification";
-    for (rule, welcome, refused, reason) in [
+    for (rule, accepted, refused, reason) in [
         ([skip, "--peer-cert-allowed-cn", "peer,friend"], &["peer", "friend"][..], "stranger", "CN=stranger"),
         (
             [skip, "--peer-cert-allowed-hostname", "n1.cluster.example"],
@@ -26,10 +26,10 @@ fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
             "it must be valid for n1.cluster.example",
         ),
     ] {
-        let member = start_single(&Program::kvorum()?, &shop, &rule)?;
+        let member = start_single(&Program::kvorum()?, &pki, &rule)?;
         let asked =
-            |who: &str| curl(&shop, Some(who), &[&format!("https://127.0.0.1:{}/version", member.peer_port)]);
-        for who in welcome {
+            |who: &str| curl(&pki, Some(who), &[&format!("https://127.0.0.1:{}/version", member.peer_port)]);
+        for who in accepted {
             let answer = asked(who)?;
             ensure!(answer.code == 0 && answer.body.contains("etcdserver"), "{rule:?}, {who}: {answer:?}");
         }
@@ -42,18 +42,18 @@ fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
 
 #[test]
 fn wildcard_certificate_works_and_near_expiry_is_logged() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     let request = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
     let names = ["-subj", "/CN=wild", "-addext", "subjectAltName=DNS:*.cluster.example", "-days", "9"];
     let files = ["-keyout", "wild-key.pem", "-out", "wild.pem"];
-    shop.openssl(&[&request[..], &names, &files].concat())?;
-    let (cert, key) = (shop.arg("wild.pem"), shop.arg("wild-key.pem"));
-    let member = spawn_single(&Program::kvorum()?, &shop, &["--cert-file", &cert, "--key-file", &key])?;
+    pki.openssl(&[&request[..], &names, &files].concat())?;
+    let (cert, key) = (pki.arg("wild.pem"), pki.arg("wild-key.pem"));
+    let member = spawn_single(&Program::kvorum()?, &pki, &["--cert-file", &cert, "--key-file", &key])?;
     member.wait_log_line(&["a certificate expires soon", "wild.pem", "days-left"])?;
     let called = |host: &str| {
         let resolve = format!("{host}:{}:127.0.0.1", member.client_port);
         let url = format!("https://{host}:{}/health", member.client_port);
-        curl(&shop, Some("client"), &["--cacert", &cert, "--resolve", &resolve, &url])
+        curl(&pki, Some("client"), &["--cacert", &cert, "--resolve", &resolve, &url])
     };
     let healthy = || called("n1.cluster.example").ok().filter(|answer| answer.body.contains("true"));
     ensure!(until(TIMEOUT, healthy).is_some(), "{}", member.log());
@@ -66,14 +66,14 @@ fn wildcard_certificate_works_and_near_expiry_is_logged() -> anyhow::Result<()> 
 
 #[test]
 fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     let (plain, over_tls) = (::tests::free_port()?, ::tests::free_port()?);
     let urls = format!("http://127.0.0.1:{plain},https://127.0.0.1:{over_tls}");
-    let member = start_single(&Program::kvorum()?, &shop, &["--listen-metrics-urls", &urls])?;
-    member.wait_log_line(&["TLS is set up", &format!(r#""cert-file":"{}""#, shop.arg("server.pem"))])?;
+    let member = start_single(&Program::kvorum()?, &pki, &["--listen-metrics-urls", &urls])?;
+    member.wait_log_line(&["TLS is set up", &format!(r#""cert-file":"{}""#, pki.arg("server.pem"))])?;
     let warning = |line: &str| line.contains("scheme is HTTP") && line.contains(&format!(":{plain}"));
     ensure!(!member.log().lines().any(warning), "{}", member.log());
-    let get = |who: Option<&str>, url: String| curl(&shop, who, &["-w", " %{http_code}", &url]);
+    let get = |who: Option<&str>, url: String| curl(&pki, who, &["-w", " %{http_code}", &url]);
     for (path, status) in [
         ("/health", "200"),
         ("/metrics", "200"),
@@ -91,16 +91,16 @@ fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
     // Health checks of containers also support HTTPS.
     let asked = |more: &[&str]| {
         let endpoint = format!("--endpoint=https://127.0.0.1:{}", member.client_port);
-        let ca = format!("--cacert={}", shop.arg("ca.pem"));
+        let ca = format!("--cacert={}", pki.arg("ca.pem"));
         Command::new(Program::kvorum()?.path)
             .args(["health", &endpoint, &ca])
             .args(more)
             .output()
             .map_err(anyhow::Error::from)
     };
-    let (cert, key) = (shop.arg("client.pem"), shop.arg("client-key.pem"));
-    let told = asked(&["--cert", &cert, "--key", &key])?;
-    ensure!(told.status.success(), "{}", String::from_utf8_lossy(&told.stderr));
+    let (cert, key) = (pki.arg("client.pem"), pki.arg("client-key.pem"));
+    let response = asked(&["--cert", &cert, "--key", &key])?;
+    ensure!(response.status.success(), "{}", String::from_utf8_lossy(&response.stderr));
     ensure!(asked(&[])?.status.code() == Some(1));
     Ok(())
 }

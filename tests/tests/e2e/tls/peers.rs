@@ -11,50 +11,50 @@ use crate::tls::member::{TIMEOUT, curl, prepare, spawn_cluster, start_single, wa
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
-fn metric_sum(shop: &Pki, member: &Node, series: &str) -> Option<f64> {
-    let metrics = curl(shop, Some("client"), &[&format!("{}/metrics", member.https_url())]).ok()?.body;
+fn metric_sum(pki: &Pki, member: &Node, series: &str) -> Option<f64> {
+    let metrics = curl(pki, Some("client"), &[&format!("{}/metrics", member.https_url())]).ok()?.body;
     let lines = metrics.lines().filter(|line| line.starts_with(series));
     lines.map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
 }
 
 #[test]
 fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    shop.sign("ca", "doomed", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
-    shop.sign("ca", "unused", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
-    shop.revoke("unused")?;
-    let flag = |flag: &str, file: &str| format!("--peer-{flag}-file={}", shop.arg(file));
+    let pki = standard_pki()?;
+    pki.sign("ca", "doomed", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
+    pki.sign("ca", "unused", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
+    pki.revoke("unused")?;
+    let flag = |flag: &str, file: &str| format!("--peer-{flag}-file={}", pki.arg(file));
     let (program, crl) = (Program::kvorum()?, flag("crl", "crl.der"));
     let mut members = [
-        prepare(&program, &shop, "a", &[&crl])?,
-        prepare(&program, &shop, "b", &[&crl])?,
+        prepare(&program, &pki, "a", &[&crl])?,
+        prepare(&program, &pki, "b", &[&crl])?,
         // It does not know of its revocation.
-        prepare(&program, &shop, "c", &[&flag("cert", "doomed.pem"), &flag("key", "doomed-key.pem")])?,
+        prepare(&program, &pki, "c", &[&flag("cert", "doomed.pem"), &flag("key", "doomed-key.pem")])?,
     ];
     spawn_cluster(&mut members, "https")?;
-    members.iter().try_for_each(|member| wait_healthy(&shop, member))?;
-    shop.revoke("doomed")?;
+    members.iter().try_for_each(|member| wait_healthy(&pki, member))?;
+    pki.revoke("doomed")?;
     for (member, active) in members.iter().zip([1, 1, 0]) {
         let is_cut =
-            || (metric_sum(&shop, member, "etcd_network_active_peers")? as u64 == active).then_some(());
+            || (metric_sum(&pki, member, "etcd_network_active_peers")? as u64 == active).then_some(());
         until(TIMEOUT, is_cut).with_context(|| format!("still connected:\n{}", member.log()))?;
     }
     members[0].wait_log_line(&["peer became inactive", "revoked by"])?;
     let key = |member: &Node| format!("{}/v2/keys/later", member.https_url());
-    let put = || curl(&shop, Some("client"), &["-XPUT", &key(&members[0])]).ok();
+    let put = || curl(&pki, Some("client"), &["-XPUT", &key(&members[0])]).ok();
     until(TIMEOUT, || put().filter(|answer| answer.body.contains("modifiedIndex"))).context("no write")?;
-    let got = curl(&shop, Some("client"), &[&key(&members[2])])?;
+    let got = curl(&pki, Some("client"), &[&key(&members[2])])?;
     ensure!(got.body.contains("Key not found"), "{got:?}");
     Ok(())
 }
 
 #[test]
 fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    let member = start_single(&Program::kvorum()?, &shop, &[])?;
+    let pki = standard_pki()?;
+    let member = start_single(&Program::kvorum()?, &pki, &[])?;
     let series = r#"kvorum_tls_certificate_not_after_seconds{listener="peer",file="cert"}"#;
-    let before = metric_sum(&shop, &member, series).filter(|end| *end > 0.0).context("no expiry")?;
-    shop.openssl(&[
+    let before = metric_sum(&pki, &member, series).filter(|end| *end > 0.0).context("no expiry")?;
+    pki.openssl(&[
         "req",
         "-x509",
         "-key",
@@ -66,31 +66,31 @@ fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<
         "-out",
         "new.pem",
     ])?;
-    shop.replace("new.pem", "peer.pem")?;
-    until(TIMEOUT, || metric_sum(&shop, &member, series).filter(|end| *end > before))
+    pki.replace("new.pem", "peer.pem")?;
+    until(TIMEOUT, || metric_sum(&pki, &member, series).filter(|end| *end > before))
         .context("the old expiry stays")?;
     Ok(())
 }
 
 #[test]
 fn wildcard_may_cover_any_name_of_the_callers_address_needs_root() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    shop.sign("ca", "covering", "peer", &["*.peers.test"], KeyType::Ecdsa)?;
-    shop.sign("ca", "foreign", "peer", &["*.others.test"], KeyType::Ecdsa)?;
-    fs::write(shop.path("hosts"), "127.0.0.1 m1.clients.test\n127.0.0.1 m1.peers.test\n")?;
+    let pki = standard_pki()?;
+    pki.sign("ca", "covering", "peer", &["*.peers.test"], KeyType::Ecdsa)?;
+    pki.sign("ca", "foreign", "peer", &["*.others.test"], KeyType::Ecdsa)?;
+    fs::write(pki.path("hosts"), "127.0.0.1 m1.clients.test\n127.0.0.1 m1.peers.test\n")?;
     let mut program = Program::kvorum()?;
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/hosts && exec \"$0\" \"$@\"' {} \"$@\"\n",
-        shop.arg("hosts"),
+        pki.arg("hosts"),
         program.path.display()
     );
-    program.path = shop.path("with-hosts");
+    program.path = pki.path("with-hosts");
     fs::write(&program.path, script)?;
     fs::set_permissions(&program.path, fs::Permissions::from_mode(0o755))?;
-    let member = start_single(&program, &shop, &[])?;
+    let member = start_single(&program, &pki, &[])?;
     let url = format!("https://127.0.0.1:{}/version", member.peer_port);
     let is_served =
-        |name| curl(&shop, Some(name), &[&url]).is_ok_and(|answer| answer.body.contains("etcdserver"));
+        |name| curl(&pki, Some(name), &[&url]).is_ok_and(|answer| answer.body.contains("etcdserver"));
     assert_eq!((is_served("covering"), is_served("foreign")), (true, false));
     Ok(())
 }

@@ -24,25 +24,25 @@ pub(crate) enum KeyType {
     Ecdsa,
 }
 
-/// A folder with CAs and certificates.
+/// A directory with CAs and certificates.
 #[derive(Debug)]
 pub(crate) struct Pki {
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Pki {
     /// Creates two CAs: `ca`, and `other`, which the members do not trust initially.
     pub(crate) fn new() -> anyhow::Result<Self> {
-        let shop = Self { folder: tempfile::Builder::new().prefix("kvorum-tls-").tempdir()? };
-        fs::write(shop.path("ca-config.json"), PROFILES)?;
-        shop.create_ca("ca", "My own CA", KeyType::Rsa)?;
-        shop.create_ca("other", "Another CA", KeyType::Ecdsa)?;
-        Ok(shop)
+        let pki = Self { dir: tempfile::Builder::new().prefix("kvorum-tls-").tempdir()? };
+        fs::write(pki.path("ca-config.json"), PROFILES)?;
+        pki.create_ca("ca", "My own CA", KeyType::Rsa)?;
+        pki.create_ca("other", "Another CA", KeyType::Ecdsa)?;
+        Ok(pki)
     }
 
     /// The path of a file.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// The path of a file as a command-line argument.
@@ -89,9 +89,9 @@ impl Pki {
         Ok(fs::rename(self.path("draft"), self.path(target))?)
     }
 
-    /// Runs openssl in the folder.
+    /// Runs openssl in the directory.
     pub(crate) fn openssl(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        run(Command::new("openssl").args(arguments).current_dir(self.folder.path()))
+        run(Command::new("openssl").args(arguments).current_dir(self.dir.path()))
     }
 
     fn create_ca(&self, name: &str, common_name: &str, key: KeyType) -> anyhow::Result<()> {
@@ -102,16 +102,14 @@ impl Pki {
     }
 
     fn cfssl(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        run(Command::new("cfssl").args(arguments).current_dir(self.folder.path()))
+        run(Command::new("cfssl").args(arguments).current_dir(self.dir.path()))
             .context("`make test` installs golang-cfssl")
     }
 
     /// Runs `cfssljson -bare`.
     fn write_pem_files(&self, name: &str, made: &str) -> anyhow::Result<()> {
         fs::write(self.path("made.json"), made)?;
-        run(Command::new("cfssljson")
-            .args(["-f", "made.json", "-bare", name])
-            .current_dir(self.folder.path()))?;
+        run(Command::new("cfssljson").args(["-f", "made.json", "-bare", name]).current_dir(self.dir.path()))?;
         ensure!(self.path(&format!("{name}.pem")).is_file(), "no certificate for {name}");
         Ok(())
     }
@@ -126,8 +124,8 @@ fn key_json(key: KeyType) -> &'static str {
 
 fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("run {command:?}"))?;
-    let complained = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} fails: {complained}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} fails: {stderr}");
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

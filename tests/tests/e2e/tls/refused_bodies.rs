@@ -19,11 +19,11 @@ const ROUNDS: usize = 4;
 
 #[test]
 fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    let member = start_single(&Program::kvorum()?, &shop, &[])?;
-    fs::write(shop.path("body"), vec![b'x'; BODY_BYTES])?;
-    fs::write(shop.path("huge"), vec![b'x'; TOO_MANY_BYTES])?;
-    let (body, huge) = (format!("@{}", shop.arg("body")), format!("@{}", shop.arg("huge")));
+    let pki = standard_pki()?;
+    let member = start_single(&Program::kvorum()?, &pki, &[])?;
+    fs::write(pki.path("body"), vec![b'x'; BODY_BYTES])?;
+    fs::write(pki.path("huge"), vec![b'x'; TOO_MANY_BYTES])?;
+    let (body, huge) = (format!("@{}", pki.arg("body")), format!("@{}", pki.arg("huge")));
     let json = "Content-Type: application/json";
     let table = [
         ("POST", "/v3/nothing", &body, "", "404"),
@@ -49,7 +49,7 @@ fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
                 let url = member.https_url() + path;
                 let words = ["-X", method, version, "-o", "/dev/null", "-w", "%{http_code}", "--data-binary"];
                 let words = [&words[..], &[body, "-H", header, &url]].concat();
-                let answer = curl(&shop, Some("client"), &words)?;
+                let answer = curl(&pki, Some("client"), &words)?;
                 ensure!(
                     answer.code == 0 && answer.body == status,
                     "{method} {path} {version}: {answer:?}, expected {status}"

@@ -10,12 +10,12 @@ use crate::tls::serving::standard_pki;
 
 #[test]
 fn rehearsal_finds_a_client_certificate_and_the_copy_requires_one() -> anyhow::Result<()> {
-    let (shop, scratch) = (standard_pki()?, tempfile::tempdir()?);
-    shop.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
-    shop.sign("other", "foreign", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
+    let (pki, scratch) = (standard_pki()?, tempfile::tempdir()?);
+    pki.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
+    pki.sign("other", "foreign", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     for release in Release::ALL {
-        let members = start_three(&Program::release(release)?, &shop, &["--bcrypt-cost=4"])?;
-        let ctl = |words: &[&str]| etcdctl(&shop, release, &members[0].https_url(), words).map(drop);
+        let members = start_three(&Program::release(release)?, &pki, &["--bcrypt-cost=4"])?;
+        let ctl = |words: &[&str]| etcdctl(&pki, release, &members[0].https_url(), words).map(drop);
         let beside = || rehearsal::command(members[0].pid(), scratch.path());
         ctl(&["put", "key-1", "secret"])?;
 
@@ -24,23 +24,23 @@ fn rehearsal_finds_a_client_certificate_and_the_copy_requires_one() -> anyhow::R
             TrialServer::start(&expect(&mut beside()?, 0, &["on a, b, c", "Kvorum reaches b, c"])?, &[])?;
         ensure!(trial.read("")?.trim() == "key-1");
         ensure!(
-            curl(&shop, None, &[&format!("{}/health", trial.url()?)])?.code != 0,
+            curl(&pki, None, &[&format!("{}/health", trial.url()?)])?.code != 0,
             "the copy is open to all"
         );
         trial.delete()?;
 
-        let missing = format!("--key-file={}", shop.arg("missing.pem"));
+        let missing = format!("--key-file={}", pki.arg("missing.pem"));
         expect(beside()?.arg(missing), 1, &["FAILED flags", "missing.pem"])?;
-        let (cert, key) = (shop.arg("foreign.pem"), shop.arg("foreign-key.pem"));
+        let (cert, key) = (pki.arg("foreign.pem"), pki.arg("foreign-key.pem"));
         expect(beside()?.args(["--cert", &cert, "--key", &key]), 2, &["cannot connect to etcd"])?;
-        let other = format!("--peer-trusted-ca-file={}", shop.arg("other.pem"));
+        let other = format!("--peer-trusted-ca-file={}", pki.arg("other.pem"));
         expect(beside()?.arg(other), 1, &["FAILED peers Kvorum cannot reach b"])?;
 
         ::tests::etcdctl::create_users(ctl)?;
         for wrong in ["--user=", "--user=ana:word", "--user=root:wrong"] {
             expect(beside()?.arg(wrong), 2, &["etcd's user root is needed"])?;
         }
-        let (cert, key) = (shop.arg("root.pem"), shop.arg("root-key.pem"));
+        let (cert, key) = (pki.arg("root.pem"), pki.arg("root-key.pem"));
         expect(beside()?.args(["--cert", &cert, "--key", &key]), 0, &["on a, b, c"])?;
         let report =
             expect(beside()?.arg("--user=root").env("ETCDCTL_PASSWORD", "secret"), 0, &["on a, b, c"])?;

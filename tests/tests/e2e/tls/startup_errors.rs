@@ -10,9 +10,9 @@ use crate::tls::serving::standard_pki;
 
 #[test]
 fn invalid_tls_settings_fail_the_start_with_a_reason() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    fs::write(shop.path("empty.pem"), "nothing\n")?;
-    let file = |name: &str| shop.arg(name);
+    let pki = standard_pki()?;
+    fs::write(pki.path("empty.pem"), "nothing\n")?;
+    let file = |name: &str| pki.arg(name);
     let (cert, key, ca) = (file("server.pem"), file("server-key.pem"), file("ca.pem"));
     let (other_key, empty, none) = (file("client-key.pem"), file("empty.pem"), file("none.pem"));
     let pair = ["--cert-file", &cert, "--key-file", &key];
@@ -49,8 +49,8 @@ fn invalid_tls_settings_fail_the_start_with_a_reason() -> anyhow::Result<()> {
         ),
     ];
     let program = Program::kvorum()?;
-    let folder = tempfile::tempdir()?;
-    let data = folder.path().join("data").display().to_string();
+    let dir = tempfile::tempdir()?;
+    let data = dir.path().join("data").display().to_string();
     for (flags, expect) in table {
         let url = "https://127.0.0.1:1";
         let usual = [
@@ -65,10 +65,10 @@ fn invalid_tls_settings_fail_the_start_with_a_reason() -> anyhow::Result<()> {
         ];
         let usual: Vec<&str> = usual.into_iter().chain(flags.iter().copied()).collect();
         let output = program.run(&usual)?;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(
-            output.status.code() == Some(1) && said.contains(expect),
-            "{flags:?}: {} {said}",
+            output.status.code() == Some(1) && printed.contains(expect),
+            "{flags:?}: {} {printed}",
             output.status
         );
     }

@@ -9,7 +9,7 @@ use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
 /// Creates the users root and alice, for certificates with these names. alice may write keys that start with `a`.
-fn create_users(shop: &Pki, member: &Node) -> anyhow::Result<()> {
+fn create_users(pki: &Pki, member: &Node) -> anyhow::Result<()> {
     let commands: [&[&str]; 8] = [
         &["user", "add", "root:root-password"],
         &["user", "grant-role", "root", "root"],
@@ -21,8 +21,8 @@ fn create_users(shop: &Pki, member: &Node) -> anyhow::Result<()> {
         &["auth", "enable"],
     ];
     for command in commands {
-        let said = etcdctl_as(shop, "client", Release::V3_5, &member.https_url(), command)?;
-        ensure!(said.0, "{command:?}: {}", said.1);
+        let output = etcdctl_as(pki, "client", Release::V3_5, &member.https_url(), command)?;
+        ensure!(output.0, "{command:?}: {}", output.1);
     }
     Ok(())
 }
@@ -31,18 +31,18 @@ fn create_users(shop: &Pki, member: &Node) -> anyhow::Result<()> {
 /// that certificate.
 #[test]
 fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     for name in ["root", "alice"] {
-        shop.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
+        pki.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
     let programs = [Program::kvorum()?, Program::release(Release::V3_5)?];
-    let mut told = Vec::new();
+    let mut response = Vec::new();
     for program in &programs {
-        let member = start_single(program, &shop, &[])?;
-        create_users(&shop, &member)?;
+        let member = start_single(program, &pki, &[])?;
+        create_users(&pki, &member)?;
         let as_user = |name: &str, command: &[&str]| {
-            etcdctl_as(&shop, name, Release::V3_5, &member.https_url(), command)
-                .map(|(fine, said)| (fine, said.contains("permission denied")))
+            etcdctl_as(&pki, name, Release::V3_5, &member.https_url(), command)
+                .map(|(success, output)| (success, output.contains("permission denied")))
         };
         let seen = [
             as_user("alice", &["put", "a1", "v"])?,
@@ -60,21 +60,21 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
         let body = r#"{"key": "Yg==", "value": "eA=="}"#;
         let mut answers = Vec::new();
         for extra in [&[][..], &["-H", "Grpc-Metadata-Grpcgateway-Accept: x"]] {
-            let answer = curl(&shop, Some("root"), &[extra, &["--http2", &url, "-d", body]].concat())?;
+            let answer = curl(&pki, Some("root"), &[extra, &["--http2", &url, "-d", body]].concat())?;
             ensure!(!answer.body.contains("revision"), "JSON accepts root's certificate: {answer:?}");
             answers.push(answer.body);
         }
         let kept = etcdctl_as(
-            &shop,
+            &pki,
             "root",
             Release::V3_5,
             &member.https_url(),
             &["get", "b", "--print-value-only"],
         )?;
         ensure!(kept == (true, "v\n".to_owned()), "{kept:?}");
-        told.push(answers);
+        response.push(answers);
     }
-    let [ours, theirs] = told.as_slice() else { anyhow::bail!("two programs") };
+    let [ours, theirs] = response.as_slice() else { anyhow::bail!("two programs") };
     ensure!(ours.first() == theirs.first(), "{ours:?}, etcd: {theirs:?}");
     Ok(())
 }
@@ -82,21 +82,21 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
 /// GHSA-3wh4-j44w-pg92: the CRL must be used by every listener, not only by the first.
 #[test]
 fn ghsa_3wh4_j44w_pg92_every_listener_enforces_the_crl() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
-    shop.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
-    shop.sign("ca", "neighbour", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
-    shop.revoke("revoked")?;
-    let crl = shop.arg("crl.der");
+    let pki = standard_pki()?;
+    pki.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
+    pki.sign("ca", "neighbour", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
+    pki.revoke("revoked")?;
+    let crl = pki.arg("crl.der");
     let flags = ["--client-crl-file", &crl, "--peer-crl-file", &crl];
-    let mut member = prepare(&Program::kvorum()?, &shop, "single", &flags)?;
+    let mut member = prepare(&Program::kvorum()?, &pki, "single", &flags)?;
     let listen =
         format!("--listen-client-urls={},https://127.0.0.2:{}", member.https_url(), member.client_port);
     member.flags.push(listen);
     member.spawn()?;
-    wait_healthy(&shop, &member)?;
+    wait_healthy(&pki, &member)?;
     let insecure = |who: &str, host: &str, port: u16| {
         // The server's certificate is not valid for this address, which is not tested here.
-        curl(&shop, Some(who), &["-k", &format!("https://{host}:{port}/version")])
+        curl(&pki, Some(who), &["-k", &format!("https://{host}:{port}/version")])
     };
     for host in ["127.0.0.1", "127.0.0.2"] {
         let (good, bad) =
@@ -109,7 +109,7 @@ fn ghsa_3wh4_j44w_pg92_every_listener_enforces_the_crl() -> anyhow::Result<()> {
     );
     ensure!(good.code == 0 && bad.code != 0 && bad.body.is_empty(), "between members: {good:?} {bad:?}");
     // The client may have exited before the log line is written.
-    let told = until(TIMEOUT, || (member.log().matches("revoked by").count() >= 3).then_some(()));
-    ensure!(told.is_some(), "fewer than three refusals in the log");
+    let response = until(TIMEOUT, || (member.log().matches("revoked by").count() >= 3).then_some(()));
+    ensure!(response.is_some(), "fewer than three refusals in the log");
     Ok(())
 }

@@ -13,14 +13,14 @@ use crate::tls::serving::standard_pki;
 const ROOT: &str = "Authorization: Basic cm9vdDpwdw==";
 const WRONG: &str = "Authorization: Basic YW5uOndyb25n";
 
-fn v2_put(shop: &Pki, member: &Node, path: &str, body: &str) -> anyhow::Result<CurlOutput> {
+fn v2_put(pki: &Pki, member: &Node, path: &str, body: &str) -> anyhow::Result<CurlOutput> {
     let url = format!("{}/v2/{path}", member.https_url());
-    curl(shop, Some("client"), &["-w", " %{http_code}", "-X", "PUT", &url, "-d", body])
+    curl(pki, Some("client"), &["-w", " %{http_code}", "-X", "PUT", &url, "-d", body])
 }
 
 /// The responses to clients with these certificates.
-fn collect_responses(shop: &Pki, program: &Program) -> anyhow::Result<Vec<(String, String)>> {
-    let member = start_single(program, shop, &[])?;
+fn collect_responses(pki: &Pki, program: &Program) -> anyhow::Result<Vec<(String, String)>> {
+    let member = start_single(program, pki, &[])?;
     for (path, body) in [
         ("keys/own/a", "value=1"),
         ("keys/other", "value=1"),
@@ -30,10 +30,13 @@ fn collect_responses(shop: &Pki, program: &Program) -> anyhow::Result<Vec<(Strin
         ("auth/users/ann", r#"{"user":"ann","password":"pw","roles":["own"]}"#),
         ("auth/enable", ""),
     ] {
-        let told = v2_put(shop, &member, path, body)?;
-        ensure!([" 200", " 201"].iter().any(|status| told.body.ends_with(status)), "{path}: {told:?}");
+        let response = v2_put(pki, &member, path, body)?;
+        ensure!(
+            [" 200", " 201"].iter().any(|status| response.body.ends_with(status)),
+            "{path}: {response:?}"
+        );
     }
-    let mut told = Vec::new();
+    let mut response = Vec::new();
     for certificate in ["client", "ann", "root"] {
         for header in [None, Some(ROOT), Some(WRONG)] {
             for (method, path) in [
@@ -48,28 +51,28 @@ fn collect_responses(shop: &Pki, program: &Program) -> anyhow::Result<Vec<(Strin
                 let url = format!("{}/v2/{path}", member.https_url());
                 let mut arguments = vec!["-w", " %{http_code}", "-X", method, &url];
                 arguments.extend(header.into_iter().flat_map(|header| ["-H", header]));
-                let answer = curl(shop, Some(certificate), &arguments)?;
-                told.push((format!("{certificate} {header:?} {method} {path}"), answer.body));
+                let answer = curl(pki, Some(certificate), &arguments)?;
+                response.push((format!("{certificate} {header:?} {method} {path}"), answer.body));
             }
         }
     }
-    Ok(told)
+    Ok(response)
 }
 
 #[test]
 fn common_name_identifies_a_v2_user_as_in_etcd() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     for name in ["ann", "root"] {
-        shop.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
+        pki.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
-    let ours = collect_responses(&shop, &Program::kvorum()?)?;
-    let theirs = collect_responses(&shop, &Program::etcd()?)?;
+    let ours = collect_responses(&pki, &Program::kvorum()?)?;
+    let theirs = collect_responses(&pki, &Program::etcd()?)?;
     for (ours, theirs) in ours.iter().zip(&theirs) {
         ensure!(ours == theirs, "{ours:?}, expected {theirs:?}");
     }
     let status = |request: &str| {
         let found = ours.iter().find(|(asked, _)| asked == request);
-        found.map(|(_, told)| told.rsplit(' ').next().unwrap_or_default().to_owned())
+        found.map(|(_, response)| response.rsplit(' ').next().unwrap_or_default().to_owned())
     };
     ensure!(status("ann None PUT keys/own/b?value=2").as_deref() == Some("200"), "{ours:?}");
     ensure!(status("ann None GET keys/other").as_deref() == Some("401"), "{ours:?}");
@@ -82,27 +85,27 @@ fn common_name_identifies_a_v2_user_as_in_etcd() -> anyhow::Result<()> {
 
 #[test]
 fn v2_tree_is_migrated_over_https() -> anyhow::Result<()> {
-    let shop = standard_pki()?;
+    let pki = standard_pki()?;
     let (source, target) =
-        (start_single(&Program::etcd()?, &shop, &[])?, start_single(&Program::kvorum()?, &shop, &[])?);
+        (start_single(&Program::etcd()?, &pki, &[])?, start_single(&Program::kvorum()?, &pki, &[])?);
     for (path, body) in [("keys/a/b", "value=1"), ("keys/c", "value=2&ttl=600"), ("keys/d", "dir=true")] {
-        v2_put(&shop, &source, path, body)?;
+        v2_put(&pki, &source, path, body)?;
     }
     let program = Program::kvorum()?.path.with_file_name("kvorumctl");
     ensure!(program.is_file(), "there is no {}; run `make test`, which builds it first", program.display());
     let output = Command::new(program)
-        .args(["--endpoints", &source.https_url(), "--cacert", &shop.arg("ca.pem")])
-        .args(["--cert", &shop.arg("client.pem"), "--key", &shop.arg("client-key.pem")])
+        .args(["--endpoints", &source.https_url(), "--cacert", &pki.arg("ca.pem")])
+        .args(["--cert", &pki.arg("client.pem"), "--key", &pki.arg("client-key.pem")])
         .args(["migrate", "--prefix=/v2/", "--dest-endpoints", &target.https_url()])
         .stdin(Stdio::null())
         .output()?;
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    ensure!(output.status.success() && said.contains("verified 3 keys"), "{said}");
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    ensure!(output.status.success() && printed.contains("verified 3 keys"), "{printed}");
     // The key is /v2/a/b.
     let url = format!("{}/v3/kv/range", target.https_url());
     let value = || {
-        let told = curl(&shop, Some("client"), &[&url, "-d", r#"{"key":"L3YyL2EvYg=="}"#]).ok()?;
-        told.body.contains(r#""value":"MQ==""#).then_some(())
+        let response = curl(&pki, Some("client"), &[&url, "-d", r#"{"key":"L3YyL2EvYg=="}"#]).ok()?;
+        response.body.contains(r#""value":"MQ==""#).then_some(())
     };
-    until(TIMEOUT, value).with_context(|| format!("the key is missing: {said}"))
+    until(TIMEOUT, value).with_context(|| format!("the key is missing: {printed}"))
 }

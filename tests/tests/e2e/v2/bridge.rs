@@ -53,84 +53,92 @@ fn v2_and_v3_see_the_same_data_through_failures() -> anyhow::Result<()> {
         Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true", BRIDGE]))?;
     let leader = cluster.wait_leader()?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
-    let mut stage = BridgedCluster { cluster, addresses };
-    check_values(&stage)?;
-    check_watches(&stage)?;
-    check_concurrent_cas(&stage)?;
-    check_ttls(&stage)?;
-    let before = stage.v2(0).request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?;
-    check_leader_failure(&mut stage, leader)?;
-    let since = stage.v2(0).request_with_retry("GET", "/kept?quorum=true", &[])?.modified_index();
-    stage.cluster.start_all()?;
-    stage.cluster.wait_leader()?;
+    let mut bridged = BridgedCluster { cluster, addresses };
+    check_values(&bridged)?;
+    check_watches(&bridged)?;
+    check_concurrent_cas(&bridged)?;
+    check_ttls(&bridged)?;
+    let before = bridged.v2(0).request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?;
+    check_leader_failure(&mut bridged, leader)?;
+    let since = bridged.v2(0).request_with_retry("GET", "/kept?quorum=true", &[])?.modified_index();
+    bridged.cluster.start_all()?;
+    bridged.cluster.wait_leader()?;
     for member in 0..3 {
-        let mut client = stage.v2(member);
+        let mut client = bridged.v2(member);
         let after = client.request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?;
         for (key, value, index) in before.nodes() {
             ensure!(after.nodes().contains(&(key.clone(), value, index)), "{key} is lost: {after:?}");
         }
-        let told = client.request_with_retry("GET", &format!("/kept?wait=true&waitIndex={since}"), &[])?;
-        ensure!(told.body["action"] == "create" && told.modified_index() == since, "{told:?}");
+        let response =
+            client.request_with_retry("GET", &format!("/kept?wait=true&waitIndex={since}"), &[])?;
+        ensure!(response.body["action"] == "create" && response.modified_index() == since, "{response:?}");
     }
-    stage.cluster.wait_equal(&[0, 1, 2])?;
-    ensure!(!stage.cluster.logs().contains("different values of --v2-bridge-prefix"), "the prefixes differ");
-    stage.cluster.done()
+    bridged.cluster.wait_equal(&[0, 1, 2])?;
+    ensure!(
+        !bridged.cluster.logs().contains("different values of --v2-bridge-prefix"),
+        "the prefixes differ"
+    );
+    bridged.cluster.done()
 }
 
-fn check_values(stage: &BridgedCluster) -> anyhow::Result<()> {
-    let (mut v2, v3) = (stage.v2(0), stage.v3(1)?);
-    let told = v2.request_with_retry("PUT", "/app/config", &[("value", "one")])?;
-    ensure!(told.status == 201 && told.index == told.modified_index(), "{told:?}");
+fn check_values(bridged: &BridgedCluster) -> anyhow::Result<()> {
+    let (mut v2, v3) = (bridged.v2(0), bridged.v3(1)?);
+    let response = v2.request_with_retry("PUT", "/app/config", &[("value", "one")])?;
+    ensure!(response.status == 201 && response.index == response.modified_index(), "{response:?}");
     ensure!(v3.get("/reg/app/config")?.as_deref() == Some("one"));
     let revision = v3.put("/reg/app/config", "two")?;
-    let told = stage.v2(2).request_with_retry("GET", "/app/config?quorum=true", &[])?;
-    ensure!(told.node("value") == "two" && told.modified_index() == u64::try_from(revision)?, "{told:?}");
+    let response = bridged.v2(2).request_with_retry("GET", "/app/config?quorum=true", &[])?;
+    ensure!(
+        response.node("value") == "two" && response.modified_index() == u64::try_from(revision)?,
+        "{response:?}"
+    );
     v3.put("/reg/app/deep/er", "x")?;
-    let told = stage.v2(2).request_with_retry("GET", "/app?quorum=true&sorted=true", &[])?;
-    let names: Vec<String> = told.nodes().into_iter().map(|(key, ..)| key).collect();
-    ensure!(names == ["/app/config", "/app/deep"], "{told:?}");
-    let told = v2.request_with_retry("DELETE", "/app?recursive=true", &[])?;
-    ensure!(told.body["action"] == "delete" && told.node("dir") == true, "{told:?}");
+    let response = bridged.v2(2).request_with_retry("GET", "/app?quorum=true&sorted=true", &[])?;
+    let names: Vec<String> = response.nodes().into_iter().map(|(key, ..)| key).collect();
+    ensure!(names == ["/app/config", "/app/deep"], "{response:?}");
+    let response = v2.request_with_retry("DELETE", "/app?recursive=true", &[])?;
+    ensure!(response.body["action"] == "delete" && response.node("dir") == true, "{response:?}");
     ensure!(v3.list("/reg/app/")?.count == 0, "v3 still has the key");
-    let told = v2.request_with_retry("POST", "/queue", &[("value", "job")])?;
-    ensure!(told.node("key") == format!("/queue/{:020}", told.index).as_str(), "{told:?}");
+    let response = v2.request_with_retry("POST", "/queue", &[("value", "job")])?;
+    ensure!(response.node("key") == format!("/queue/{:020}", response.index).as_str(), "{response:?}");
     v3.put("/elsewhere", "x")?;
     ensure!(v2.request_with_retry("GET", "/elsewhere?quorum=true", &[])?.error_code() == 100);
     Ok(())
 }
 
-fn check_watches(stage: &BridgedCluster) -> anyhow::Result<()> {
-    let (mut v2, v3) = (stage.v2(0), stage.v3(1)?);
+fn check_watches(bridged: &BridgedCluster) -> anyhow::Result<()> {
+    let (mut v2, v3) = (bridged.v2(0), bridged.v3(1)?);
     let index = v2.request_with_retry("GET", "/?quorum=true", &[])?.index;
     v3.put("/reg/w/a", "v3")?;
     v2.request_with_retry("PUT", "/w/a", &[("value", "v2")])?;
     v2.request_with_retry("PUT", "/w/b", &[("value", "new"), ("prevExist", "false")])?;
     v3.delete("/reg/w/a")?;
-    let mut told = Vec::new();
+    let mut response = Vec::new();
     let mut next = index + 1;
     for _ in 0..4 {
-        let event = stage.v2(2).request_with_retry(
+        let event = bridged.v2(2).request_with_retry(
             "GET",
             &format!("/w?wait=true&recursive=true&waitIndex={next}"),
             &[],
         )?;
         next = event.modified_index() + 1;
-        told.push((event.body["action"].as_str().unwrap_or_default().to_owned(), event.node("key").clone()));
+        response
+            .push((event.body["action"].as_str().unwrap_or_default().to_owned(), event.node("key").clone()));
     }
     let expect = [("set", "/w/a"), ("set", "/w/a"), ("create", "/w/b"), ("delete", "/w/a")];
-    ensure!(told == expect.map(|(action, key)| (action.to_owned(), key.into())), "{told:?}");
+    ensure!(response == expect.map(|(action, key)| (action.to_owned(), key.into())), "{response:?}");
     // A v3 watch gets the same four events in the same order.
-    let seen = watch_events(stage.addresses[1], "/reg/w/", i64::try_from(index + 1)?, 4)?;
+    let seen = watch_events(bridged.addresses[1], "/reg/w/", i64::try_from(index + 1)?, 4)?;
     let expect = ["put /reg/w/a v3", "put /reg/w/a v2", "put /reg/w/b new", "delete /reg/w/a "];
     ensure!(seen == expect, "{seen:?}");
     // Wait for new events at other members than the writer's.
-    let live = stage.spawn_wait(2, "/live?wait=true&recursive=true");
+    let live = bridged.spawn_wait(2, "/live?wait=true&recursive=true");
     // The wait may start after the first put, so the put is repeated.
-    let heard = until(TIMEOUT, || {
+    let received = until(TIMEOUT, || {
         v3.put("/reg/live/x", "now").ok()?;
         live.is_finished().then_some(())
     });
-    ensure!(heard.is_some(), "the wait gets no event");
+    ensure!(received.is_some(), "the wait gets no event");
     let event = live.join().expect("it reports")?;
     ensure!(event.body["action"] == "set" && event.node("key") == "/live/x", "{event:?}");
     Ok(())
@@ -168,37 +176,37 @@ fn watch_events(address: SocketAddr, prefix: &str, start: i64, count: usize) -> 
 }
 
 /// Both sides increment the same counter with compare-and-swap. No increment may be lost.
-fn check_concurrent_cas(stage: &BridgedCluster) -> anyhow::Result<()> {
-    stage.v2(0).request_with_retry("PUT", "/counter", &[("value", "0")])?;
+fn check_concurrent_cas(bridged: &BridgedCluster) -> anyhow::Result<()> {
+    bridged.v2(0).request_with_retry("PUT", "/counter", &[("value", "0")])?;
     thread::scope(|scope| -> anyhow::Result<()> {
-        let v2 = (0..2).map(|member| scope.spawn(move || count_in_v2(stage, member))).collect::<Vec<_>>();
-        let v3 = (1..3).map(|member| scope.spawn(move || count_in_v3(stage, member))).collect::<Vec<_>>();
+        let v2 = (0..2).map(|member| scope.spawn(move || count_in_v2(bridged, member))).collect::<Vec<_>>();
+        let v3 = (1..3).map(|member| scope.spawn(move || count_in_v3(bridged, member))).collect::<Vec<_>>();
         v2.into_iter().chain(v3).try_for_each(|counter| counter.join().expect("it reports"))
     })?;
-    let told = stage.v2(0).request_with_retry("GET", "/counter?quorum=true", &[])?;
-    ensure!(told.node("value") == (4 * ROUNDS).to_string().as_str(), "{told:?}");
+    let response = bridged.v2(0).request_with_retry("GET", "/counter?quorum=true", &[])?;
+    ensure!(response.node("value") == (4 * ROUNDS).to_string().as_str(), "{response:?}");
     Ok(())
 }
 
-fn count_in_v2(stage: &BridgedCluster, member: usize) -> anyhow::Result<()> {
-    let mut client = stage.v2(member);
+fn count_in_v2(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
+    let mut client = bridged.v2(member);
     let mut done = 0;
     while done < ROUNDS {
         let now = client.request("GET", "/counter?quorum=true", &[])?;
         let number: usize = now.node("value").as_str().context("a value")?.parse()?;
         let (next, index) = ((number + 1).to_string(), now.modified_index().to_string());
-        let told = client.request("PUT", "/counter", &[("value", &next), ("prevIndex", &index)])?;
-        match told.error_code() {
+        let response = client.request("PUT", "/counter", &[("value", &next), ("prevIndex", &index)])?;
+        match response.error_code() {
             0 => done += 1,
             101 => {}
-            _ => anyhow::bail!("{told:?}"),
+            _ => anyhow::bail!("{response:?}"),
         }
     }
     Ok(())
 }
 
-fn count_in_v3(stage: &BridgedCluster, member: usize) -> anyhow::Result<()> {
-    let mut client = KvClient::new(channel(stage.addresses[member], TIMEOUT)?);
+fn count_in_v3(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
+    let mut client = KvClient::new(channel(bridged.addresses[member], TIMEOUT)?);
     let key = bytes::Bytes::from_static(b"/reg/counter");
     runtime().block_on(async {
         let mut done = 0;
@@ -226,16 +234,16 @@ fn count_in_v3(stage: &BridgedCluster, member: usize) -> anyhow::Result<()> {
     })
 }
 
-fn check_ttls(stage: &BridgedCluster) -> anyhow::Result<()> {
-    let (mut v2, v3) = (stage.v2(1), stage.v3(2)?);
+fn check_ttls(bridged: &BridgedCluster) -> anyhow::Result<()> {
+    let (mut v2, v3) = (bridged.v2(1), bridged.v3(2)?);
     let began = Instant::now();
-    let told = v2.request_with_retry("PUT", "/t/soon", &[("value", "x"), ("ttl", "2")])?;
-    ensure!(told.node("ttl") == 2 && told.node("expiration").is_string(), "{told:?}");
-    let index = told.modified_index();
+    let response = v2.request_with_retry("PUT", "/t/soon", &[("value", "x"), ("ttl", "2")])?;
+    ensure!(response.node("ttl") == 2 && response.node("expiration").is_string(), "{response:?}");
+    let index = response.modified_index();
     let kv = v3.list("/reg/t/")?.kvs.into_iter().next().context("the key")?;
     ensure!(kv.lease != 0, "the key has no lease in v3");
-    let told = v2.request_with_retry("PUT", "/t/soon", &[("refresh", "true"), ("ttl", "3")])?;
-    ensure!(told.body["prevNode"]["value"] == "x" && told.node("ttl") == 3, "{told:?}");
+    let response = v2.request_with_retry("PUT", "/t/soon", &[("refresh", "true"), ("ttl", "3")])?;
+    ensure!(response.body["prevNode"]["value"] == "x" && response.node("ttl") == 3, "{response:?}");
     v2.request_with_retry("PUT", "/t/dir", &[("dir", "true"), ("ttl", "3")])?;
     v3.put("/reg/t/dir/inside", "y")?;
     let mut waits = Vec::new();
@@ -246,43 +254,48 @@ fn check_ttls(stage: &BridgedCluster) -> anyhow::Result<()> {
         } else {
             v2.request_with_retry("GET", &format!("{path}?quorum=true"), &[])?.modified_index() + 1
         };
-        waits.push(stage.spawn_wait(member, &format!("{path}?wait=true&waitIndex={next}")));
+        waits.push(bridged.spawn_wait(member, &format!("{path}?wait=true&waitIndex={next}")));
     }
-    let told: anyhow::Result<Vec<V2Response>> =
+    let response: anyhow::Result<Vec<V2Response>> =
         waits.into_iter().map(|wait| wait.join().expect("it reports")).collect();
-    let told = told?;
+    let response = response?;
     ensure!(began.elapsed() > Duration::from_millis(2_900), "it expired after {:?}", began.elapsed());
-    let heard: Vec<_> =
-        told.iter().map(|told| (told.body["action"].clone(), told.node("key").clone())).collect();
-    ensure!(heard == [("expire".into(), "/t/soon".into()), ("expire".into(), "/t/dir".into())], "{told:?}");
+    let received: Vec<_> = response
+        .iter()
+        .map(|response| (response.body["action"].clone(), response.node("key").clone()))
+        .collect();
+    ensure!(
+        received == [("expire".into(), "/t/soon".into()), ("expire".into(), "/t/dir".into())],
+        "{response:?}"
+    );
     ensure!(v3.get("/reg/t/soon")?.is_none() && v3.get("/reg/t/dir/inside")?.is_none());
     // The directory is kept, as in v2.
     ensure!(v2.request_with_retry("GET", "/t?quorum=true", &[])?.node("dir") == true);
     let lease = v3.grant(600)?;
     v3.put_leased("/reg/t/leased", lease)?;
-    let told = v2.request_with_retry("GET", "/t/leased?quorum=true", &[])?;
-    ensure!(told.node("ttl") == 600, "{told:?}");
+    let response = v2.request_with_retry("GET", "/t/leased?quorum=true", &[])?;
+    ensure!(response.node("ttl") == 600, "{response:?}");
     Ok(())
 }
 
-fn check_leader_failure(stage: &mut BridgedCluster, leader: usize) -> anyhow::Result<()> {
-    let others = stage.cluster.others(leader);
-    let mut client = stage.v2(others[0]);
+fn check_leader_failure(bridged: &mut BridgedCluster, leader: usize) -> anyhow::Result<()> {
+    let others = bridged.cluster.others(leader);
+    let mut client = bridged.v2(others[0]);
     let began = Instant::now();
     client.request_with_retry("PUT", "/k/short", &[("value", "x"), ("ttl", "4")])?;
     let long = client.request_with_retry("PUT", "/k/long", &[("value", "x"), ("ttl", "3600")])?;
     client.request_with_retry("PUT", "/kept", &[("value", "x"), ("prevExist", "false")])?;
-    stage.cluster.member_mut(leader).kill()?;
-    stage.cluster.wait_leader_among(&others)?;
+    bridged.cluster.member_mut(leader).kill()?;
+    bridged.cluster.wait_leader_among(&others)?;
     let gone = until(TIMEOUT, || {
         (client.request("GET", "/k/short", &[]).ok()?.error_code() == 100).then(|| began.elapsed())
     });
     let gone = gone.context("it stays")?;
     ensure!(gone >= Duration::from_millis(3_900), "it expired after {gone:?}");
     // v2 uses absolute times, so the new leader does not restart the TTL.
-    let told = client.request_with_retry("GET", "/k/long?quorum=true", &[])?;
-    ensure!(told.node("expiration") == long.node("expiration"), "{long:?} {told:?}");
-    ensure!(told.node("ttl").as_i64().is_some_and(|ttl| (3_500..=3_600).contains(&ttl)), "{told:?}");
+    let response = client.request_with_retry("GET", "/k/long?quorum=true", &[])?;
+    ensure!(response.node("expiration") == long.node("expiration"), "{long:?} {response:?}");
+    ensure!(response.node("ttl").as_i64().is_some_and(|ttl| (3_500..=3_600).contains(&ttl)), "{response:?}");
     Ok(())
 }
 
@@ -297,8 +310,8 @@ fn differing_bridge_prefixes_warn_and_keep_state_equal() -> anyhow::Result<()> {
     client(&cluster, 0).request_with_retry("PUT", "/a", &[("value", "bridged"), ("ttl", "600")])?;
     client(&cluster, 1).request_with_retry("PUT", "/a", &[("value", "own")])?;
     let value = |cluster: &Cluster, member: usize| {
-        let told = client(cluster, member).request_with_retry("GET", "/a?quorum=true", &[])?;
-        anyhow::Ok(told.node("value").as_str().unwrap_or_default().to_owned())
+        let response = client(cluster, member).request_with_retry("GET", "/a?quorum=true", &[])?;
+        anyhow::Ok(response.node("value").as_str().unwrap_or_default().to_owned())
     };
     ensure!(value(&cluster, 0)? == "bridged" && value(&cluster, 1)? == "own");
     cluster.wait_equal(&[0, 1])?;
@@ -325,20 +338,20 @@ fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
     let [one, other] = cluster.others(leader)[..] else { anyhow::bail!("three members") };
     cluster.member_mut(other).kill()?;
-    let mut stage = BridgedCluster { cluster, addresses };
-    let mut client = V2Client::new(&[stage.addresses[one]], TIMEOUT);
+    let mut bridged = BridgedCluster { cluster, addresses };
+    let mut client = V2Client::new(&[bridged.addresses[one]], TIMEOUT);
     let since = client.request_with_retry("PUT", "/a/file", &[("value", "1")])?.modified_index();
     client.request_with_retry("PUT", "/a/file", &[("value", "2"), ("prevIndex", &since.to_string())])?;
     client.request_with_retry("PUT", "/leased", &[("value", "x"), ("ttl", "3600")])?;
     client.request_with_retry("PUT", "/dir", &[("dir", "true"), ("ttl", "3600")])?;
     client.request_with_retry("PUT", "/dir/inside", &[("value", "y")])?;
     client.request_with_retry("POST", "/queue", &[("value", "job")])?;
-    let v3 = stage.v3(one)?;
+    let v3 = bridged.v3(one)?;
     v3.put("/reg/from/v3", "z")?;
     // These keys are outside of the prefix.
-    write_until_truncated(&stage.cluster, [one, leader])?;
+    write_until_truncated(&bridged.cluster, [one, leader])?;
     let read = |member: usize| {
-        let mut client = V2Client::new(&[stage.addresses[member]], TIMEOUT);
+        let mut client = V2Client::new(&[bridged.addresses[member]], TIMEOUT);
         let top = client.request_with_retry("GET", "/", &[])?;
         let mut seen = Vec::new();
         for path in ["/a/file", "/from/v3", "/queue?recursive=true"] {
@@ -348,27 +361,27 @@ fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
     };
     let expected = read(one)?;
     ensure!(expected.2[1]["node"]["value"] == "z", "{expected:?}");
-    stage.cluster.restart(other)?;
+    bridged.cluster.restart(other)?;
     let same = until(TIMEOUT, || read(other).ok().filter(|seen| *seen == expected));
     same.with_context(|| format!("it returns {:?}, expected {expected:?}", read(other)))?;
-    stage.cluster.member(other).wait_logged(&["installed a snapshot"])?;
+    bridged.cluster.member(other).wait_logged(&["installed a snapshot"])?;
     // The snapshot contains the history too, and the member gets changes from both sides.
-    let told = V2Client::new(&[stage.addresses[other]], TIMEOUT).request_with_retry(
+    let response = V2Client::new(&[bridged.addresses[other]], TIMEOUT).request_with_retry(
         "GET",
         &format!("/a?recursive=true&wait=true&waitIndex={}", since + 1),
         &[],
     )?;
-    ensure!(told.body["action"] == "compareAndSwap" && told.node("value") == "2", "{told:?}");
+    ensure!(response.body["action"] == "compareAndSwap" && response.node("value") == "2", "{response:?}");
     let waiting =
-        stage.spawn_wait(other, &format!("/from?recursive=true&wait=true&waitIndex={}", expected.0 + 1));
-    stage.v3(other)?.put("/reg/from/v3", "again")?;
-    let told = waiting.join().expect("the thread does not panic")?;
-    ensure!(told.node("value") == "again", "{told:?}");
-    let ttl = V2Client::new(&[stage.addresses[other]], TIMEOUT)
+        bridged.spawn_wait(other, &format!("/from?recursive=true&wait=true&waitIndex={}", expected.0 + 1));
+    bridged.v3(other)?.put("/reg/from/v3", "again")?;
+    let response = waiting.join().expect("the thread does not panic")?;
+    ensure!(response.node("value") == "again", "{response:?}");
+    let ttl = V2Client::new(&[bridged.addresses[other]], TIMEOUT)
         .request_with_retry("GET", "/leased?quorum=true", &[])?
         .node("ttl")
         .as_i64();
     ensure!(ttl.is_some_and(|ttl| (3_400..=3_600).contains(&ttl)), "{ttl:?}");
-    stage.cluster.wait_equal(&[0, 1, 2])?;
-    stage.cluster.done()
+    bridged.cluster.wait_equal(&[0, 1, 2])?;
+    bridged.cluster.done()
 }

@@ -55,10 +55,10 @@ fn now() -> anyhow::Result<Duration> {
     Ok(SystemTime::now().duration_since(UNIX_EPOCH)?)
 }
 
-/// Writes `count` nodes below `folder` that all expire at about the time `end`. Returns the last expiration.
+/// Writes `count` nodes below `dir` that all expire at about the time `end`. Returns the last expiration.
 fn write_all(
     addresses: &[SocketAddr],
-    folder: &str,
+    dir: &str,
     count: usize,
     end: Option<Duration>,
 ) -> anyhow::Result<Duration> {
@@ -66,15 +66,16 @@ fn write_all(
         let mut client = V2Client::new(addresses, TIMEOUT).starting_at(writer);
         let mut last = Duration::ZERO;
         for number in (writer..count).step_by(WRITERS) {
-            let path = format!("/{folder}/{}/{number}", number % 100);
+            let path = format!("/{dir}/{}/{number}", number % 100);
             let Some(end) = end else {
                 client.request("PUT", &path, &[("value", "x")])?;
                 continue;
             };
             let left = end.saturating_sub(now()?).as_secs_f64().round().max(1.0).to_string();
-            let told = client.request("PUT", &path, &[("value", "x"), ("ttl", &left)])?;
-            ensure!(told.status == 201, "{told:?}");
-            last = last.max(parse_expiration(told.node("expiration").as_str().context("an expiration")?)?);
+            let response = client.request("PUT", &path, &[("value", "x"), ("ttl", &left)])?;
+            ensure!(response.status == 201, "{response:?}");
+            last =
+                last.max(parse_expiration(response.node("expiration").as_str().context("an expiration")?)?);
         }
         Ok(last)
     };
@@ -90,9 +91,9 @@ fn write_all(
 fn write_expiring_nodes(addresses: &[SocketAddr]) -> anyhow::Result<Duration> {
     let began = Instant::now();
     write_all(addresses, "pilots", CALIBRATION_NODES, None)?;
-    let pilots = began.elapsed();
-    for slack in TIME_FACTORS {
-        let writing = pilots * (NODES / CALIBRATION_NODES) as u32 * slack;
+    let calibration = began.elapsed();
+    for factor in TIME_FACTORS {
+        let writing = calibration * (NODES / CALIBRATION_NODES) as u32 * factor;
         let last = write_all(addresses, "crowd", NODES, Some(now()? + writing + LEAD_TIME))?;
         if last.saturating_sub(now()?) > Duration::from_secs(1) {
             return Ok(last);
@@ -145,12 +146,12 @@ fn mass_expiry_reaches_all_members_at_length() -> anyhow::Result<()> {
     let left: Vec<(u64, Value)> = addresses
         .iter()
         .map(|address| {
-            let told = V2Client::new(&[*address], TIMEOUT).request(
+            let response = V2Client::new(&[*address], TIMEOUT).request(
                 "GET",
                 "/crowd?recursive=true&sorted=true",
                 &[],
             )?;
-            Ok((told.index, told.body))
+            Ok((response.index, response.body))
         })
         .collect::<anyhow::Result<_>>()?;
     ensure!(left.iter().all(|member| *member == left[0] && member.0 == end), "the members differ");
@@ -165,11 +166,11 @@ fn ttls_keep_running_through_leader_changes_and_restarts() -> anyhow::Result<()>
     let mut client = V2Client::new(&addresses, TIMEOUT);
     let began = Instant::now();
     for (path, ttl) in [("/soon/a", "4"), ("/later/b", "9"), ("/never/c", "3600")] {
-        let told = client.request("PUT", path, &[("value", "x"), ("ttl", ttl)])?;
-        ensure!(told.status == 201, "{told:?}");
+        let response = client.request("PUT", path, &[("value", "x"), ("ttl", ttl)])?;
+        ensure!(response.status == 201, "{response:?}");
     }
-    let told = client.request("PUT", "/dir", &[("dir", "true"), ("ttl", "9")])?;
-    ensure!(told.status == 201, "{told:?}");
+    let response = client.request("PUT", "/dir", &[("dir", "true"), ("ttl", "9")])?;
+    ensure!(response.status == 201, "{response:?}");
     client.request_with_retry("PUT", "/dir/inside", &[("value", "x")])?;
     cluster.member_mut(leader).kill()?;
     let others = cluster.others(leader);
@@ -189,8 +190,11 @@ fn ttls_keep_running_through_leader_changes_and_restarts() -> anyhow::Result<()>
     let mut waits: Vec<V2Client> =
         addresses.iter().map(|address| V2Client::new(&[*address], TIMEOUT)).collect();
     for client in &mut waits {
-        let told = client.request_with_retry("GET", "/never/c?quorum=true", &[])?;
-        ensure!(told.node("ttl").as_i64().is_some_and(|ttl| (3_500..=3_600).contains(&ttl)), "{told:?}");
+        let response = client.request_with_retry("GET", "/never/c?quorum=true", &[])?;
+        ensure!(
+            response.node("ttl").as_i64().is_some_and(|ttl| (3_500..=3_600).contains(&ttl)),
+            "{response:?}"
+        );
         for path in ["/later/b", "/dir"] {
             let gone =
                 until(TIMEOUT, || (client.request("GET", path, &[]).ok()?.error_code() == 100).then_some(()));
@@ -200,8 +204,8 @@ fn ttls_keep_running_through_leader_changes_and_restarts() -> anyhow::Result<()>
             );
         }
         // Past events must still be available, also after restarts and leader changes.
-        let told = client.request_with_retry("GET", "/dir/inside?wait=true&waitIndex=9", &[])?;
-        ensure!(told.body["action"] == "expire" && told.node("key") == "/dir", "{told:?}");
+        let response = client.request_with_retry("GET", "/dir/inside?wait=true&waitIndex=9", &[])?;
+        ensure!(response.body["action"] == "expire" && response.node("key") == "/dir", "{response:?}");
     }
     cluster.done()
 }

@@ -48,8 +48,8 @@ fn fill(address: SocketAddr) -> anyhow::Result<V2Client> {
         ("/going/inside", &[("value", "y")]),
         ("/_hidden/x", &[("value", "h")]),
     ] {
-        let told = client.request_with_retry("PUT", path, form)?;
-        ensure!(told.status == 201, "{told:?}");
+        let response = client.request_with_retry("PUT", path, form)?;
+        ensure!(response.status == 201, "{response:?}");
     }
     Ok(client)
 }
@@ -62,9 +62,10 @@ fn read_tree(client: &mut V2Client) -> anyhow::Result<Value> {
         }
         node["nodes"].as_array_mut().into_iter().flatten().for_each(strip_metadata);
     }
-    let mut told = client.request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?.body;
-    strip_metadata(&mut told["node"]);
-    Ok(told["node"].take())
+    let mut response =
+        client.request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?.body;
+    strip_metadata(&mut response["node"]);
+    Ok(response["node"].take())
 }
 
 #[test]

@@ -49,55 +49,58 @@ fn produce(
     counts: &JobCounters,
 ) -> anyhow::Result<JobHistory> {
     let mut client = V2Client::new(addresses, TIMEOUT).starting_at(producer);
-    let mut ledger = JobHistory::default();
+    let mut history = JobHistory::default();
     let mut attempt = 0_usize;
-    while ledger.produced.len() < jobs / PRODUCERS {
-        let room = || {
+    while history.produced.len() < jobs / PRODUCERS {
+        let has_capacity = || {
             let (made, taken) =
                 (counts.produced.load(Ordering::Relaxed), counts.taken.load(Ordering::Relaxed));
             (made < taken.saturating_add(DEPTH_MAX)).then_some(())
         };
         // After this time without consumers, the queue may grow.
-        let _ = until(Duration::from_secs(5), room);
+        let _ = until(Duration::from_secs(5), has_capacity);
         let value = format!("{producer}-{attempt}");
         attempt = attempt.wrapping_add(1);
         match client.request("POST", "/queue", &[("value", &value)]) {
-            Ok(told) if told.status == 201 => {
+            Ok(response) if response.status == 201 => {
                 counts.produced.fetch_add(1, Ordering::Relaxed);
-                ledger.produced.push((told.node("key").as_str().context("a key")?.to_owned(), value));
+                history.produced.push((response.node("key").as_str().context("a key")?.to_owned(), value));
             }
-            Ok(told) if told.status < 500 => anyhow::bail!("{told:?}"),
+            Ok(response) if response.status < 500 => anyhow::bail!("{response:?}"),
             _ => {
-                ledger.unanswered_posts.insert(value);
+                history.unanswered_posts.insert(value);
             }
         }
     }
-    Ok(ledger)
+    Ok(history)
 }
 
 fn consume(addresses: &[SocketAddr], consumer: usize, counts: &JobCounters) -> anyhow::Result<JobHistory> {
     let mut client = V2Client::new(addresses, TIMEOUT).starting_at(consumer);
-    let mut ledger = JobHistory::default();
+    let mut history = JobHistory::default();
     loop {
         let over = counts.stop.load(Ordering::Acquire);
         let Ok(listed) = client.request("GET", "/queue?sorted=true&quorum=true", &[]) else { continue };
         let jobs = listed.nodes();
         if jobs.is_empty() && over && (listed.status == 200 || listed.error_code() == 100) {
-            return Ok(ledger);
+            return Ok(history);
         }
         // Take the first job that no other consumer was faster with, then read the list again.
         for (key, value, index) in jobs {
             match client.request("DELETE", &format!("{key}?prevIndex={index}"), &[]) {
-                Ok(told) if told.status == 200 => {
+                Ok(response) if response.status == 200 => {
                     counts.taken.fetch_add(1, Ordering::Relaxed);
-                    ledger.taken.insert(told.modified_index(), (key, value));
+                    history.taken.insert(response.modified_index(), (key, value));
                     break;
                 }
-                Ok(told) if told.status < 500 => {
-                    ensure!(told.error_code() == 100, "expected that another consumer took it: {told:?}");
+                Ok(response) if response.status < 500 => {
+                    ensure!(
+                        response.error_code() == 100,
+                        "expected that another consumer took it: {response:?}"
+                    );
                 }
                 _ => {
-                    ledger.unanswered_deletes.insert(key);
+                    history.unanswered_deletes.insert(key);
                     break;
                 }
             }
@@ -120,7 +123,7 @@ fn run_queue(jobs: usize) -> anyhow::Result<()> {
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let counts = JobCounters::default();
-    let ledger = thread::scope(|scope| -> anyhow::Result<JobHistory> {
+    let history = thread::scope(|scope| -> anyhow::Result<JobHistory> {
         let (addresses, counts) = (&addresses, &counts);
         let producers: Vec<_> = (0..PRODUCERS)
             .map(|number| scope.spawn(move || produce(addresses, number, jobs, counts)))
@@ -130,15 +133,15 @@ fn run_queue(jobs: usize) -> anyhow::Result<()> {
         let half =
             until(Duration::from_mins(5), || (counts.taken.load(Ordering::Relaxed) > jobs / 2).then_some(()));
         cluster.member_mut(leader).kill()?;
-        let mut ledger = JobHistory::default();
+        let mut history = JobHistory::default();
         let mut failed = half.is_none().then(|| anyhow::anyhow!("half of the jobs were not taken in time"));
         for producer in producers {
             match producer.join().expect("a producer does not panic") {
                 Ok(of_one) => {
                     let keys: Vec<&String> = of_one.produced.iter().map(|(key, _)| key).collect();
                     ensure!(keys.is_sorted(), "the jobs of one producer are not in its order");
-                    ledger.produced.extend(of_one.produced);
-                    ledger.unanswered_posts.extend(of_one.unanswered_posts);
+                    history.produced.extend(of_one.produced);
+                    history.unanswered_posts.extend(of_one.unanswered_posts);
                 }
                 Err(error) => failed = Some(error),
             }
@@ -147,43 +150,43 @@ fn run_queue(jobs: usize) -> anyhow::Result<()> {
         for consumer in consumers {
             match consumer.join().expect("a consumer does not panic") {
                 Ok(of_one) => {
-                    let before = ledger.taken.len().saturating_add(of_one.taken.len());
-                    ledger.taken.extend(of_one.taken);
-                    ensure!(ledger.taken.len() == before, "two deletes had the same index");
-                    ledger.unanswered_deletes.extend(of_one.unanswered_deletes);
+                    let before = history.taken.len().saturating_add(of_one.taken.len());
+                    history.taken.extend(of_one.taken);
+                    ensure!(history.taken.len() == before, "two deletes had the same index");
+                    history.unanswered_deletes.extend(of_one.unanswered_deletes);
                 }
                 Err(error) => failed = Some(error),
             }
         }
-        failed.map_or(Ok(ledger), Err)
+        failed.map_or(Ok(history), Err)
     })?;
-    check(&ledger, jobs)?;
+    check(&history, jobs)?;
     cluster.done()
 }
 
-fn check(ledger: &JobHistory, jobs: usize) -> anyhow::Result<()> {
-    ensure!(ledger.produced.len() == jobs, "{} jobs were made", ledger.produced.len());
-    let keys: Vec<&String> = ledger.taken.values().map(|(key, _)| key).collect();
+fn check(history: &JobHistory, jobs: usize) -> anyhow::Result<()> {
+    ensure!(history.produced.len() == jobs, "{} jobs were made", history.produced.len());
+    let keys: Vec<&String> = history.taken.values().map(|(key, _)| key).collect();
     ensure!(keys.is_sorted_by(|one, other| one < other), "jobs were taken out of order, or twice");
-    let taken: BTreeMap<&String, &String> = ledger.taken.values().map(|(key, value)| (key, value)).collect();
-    for (key, value) in &ledger.produced {
+    let taken: BTreeMap<&String, &String> = history.taken.values().map(|(key, value)| (key, value)).collect();
+    for (key, value) in &history.produced {
         match taken.get(key) {
             Some(found) => ensure!(*found == value, "{key} held {found} instead of {value}"),
-            None => ensure!(ledger.unanswered_deletes.contains(key), "{key} was created, but never taken"),
+            None => ensure!(history.unanswered_deletes.contains(key), "{key} was created, but never taken"),
         }
     }
-    let made: BTreeSet<&String> = ledger.produced.iter().map(|(_, value)| value).collect();
+    let made: BTreeSet<&String> = history.produced.iter().map(|(_, value)| value).collect();
     for value in taken.values() {
         ensure!(
-            made.contains(*value) || ledger.unanswered_posts.contains(*value),
+            made.contains(*value) || history.unanswered_posts.contains(*value),
             "{value} was never created"
         );
     }
     eprintln!(
         "{} jobs taken in order; {} posts and {} deletes got no response when the leader died",
         taken.len(),
-        ledger.unanswered_posts.len(),
-        ledger.unanswered_deletes.len()
+        history.unanswered_posts.len(),
+        history.unanswered_deletes.len()
     );
     Ok(())
 }

@@ -37,7 +37,7 @@ struct SharedProgress {
 type Leases = BTreeMap<String, String>;
 
 /// Leases a free subnet for this node, and renews it until the end. Returns the subnet.
-fn lease_subnet(addresses: &[SocketAddr], node: usize, stage: &SharedProgress) -> anyhow::Result<String> {
+fn lease_subnet(addresses: &[SocketAddr], node: usize, shared: &SharedProgress) -> anyhow::Result<String> {
     let mut client = V2Client::new(addresses, TIMEOUT).starting_at(node);
     let name = format!("node-{node}");
     let (subnet, mut index) = loop {
@@ -48,8 +48,8 @@ fn lease_subnet(addresses: &[SocketAddr], node: usize, stage: &SharedProgress) -
         )?);
         if let Some((subnet, _)) = taken.iter().find(|(_, owner)| **owner == name) {
             // The lease was created, but the response was lost.
-            let told = client.request_with_retry("GET", &format!("{subnet}?quorum=true"), &[])?;
-            break (subnet.clone(), told.modified_index());
+            let response = client.request_with_retry("GET", &format!("{subnet}?quorum=true"), &[])?;
+            break (subnet.clone(), response.modified_index());
         }
         // All nodes try the first free subnets, to cause conflicts.
         let free = (0..NODES).map(|number| format!("{SUBNETS}/10.{number}.0.0-24"));
@@ -57,29 +57,29 @@ fn lease_subnet(addresses: &[SocketAddr], node: usize, stage: &SharedProgress) -
         let subnet = free.unwrap_or_else(|| format!("{SUBNETS}/10.{}.0.0-24", node % 8));
         let form = [("value", name.as_str()), ("ttl", LEASE_TTL), ("prevExist", "false")];
         match client.request("PUT", &subnet, &form) {
-            Ok(told) if told.status == 201 => break (subnet, told.modified_index()),
-            Ok(told) if told.error_code() == 105 => {}
-            Ok(told) if told.status < 500 => bail!("{told:?}"),
+            Ok(response) if response.status == 201 => break (subnet, response.modified_index()),
+            Ok(response) if response.error_code() == 105 => {}
+            Ok(response) if response.status < 500 => bail!("{response:?}"),
             _ => {}
         }
     };
-    stage.leased.fetch_add(1, Ordering::Relaxed);
-    while !stage.stop.load(Ordering::Acquire) {
+    shared.leased.fetch_add(1, Ordering::Relaxed);
+    while !shared.stop.load(Ordering::Acquire) {
         let form = [("value", name.as_str()), ("ttl", LEASE_TTL)];
         match client.request("PUT", &format!("{subnet}?prevIndex={index}"), &form) {
-            Ok(told) if told.status == 200 => index = told.modified_index(),
-            Ok(told) if told.status < 500 && told.error_code() != 101 => bail!("{told:?}"),
+            Ok(response) if response.status == 200 => index = response.modified_index(),
+            Ok(response) if response.status < 500 && response.error_code() != 101 => bail!("{response:?}"),
             // An earlier request without a response may have renewed it.
             _ => {
-                let told = client.request_with_retry("GET", &format!("{subnet}?quorum=true"), &[])?;
+                let response = client.request_with_retry("GET", &format!("{subnet}?quorum=true"), &[])?;
                 ensure!(
-                    told.node("value") == name.as_str(),
-                    "{subnet} of {name} has another owner: {told:?}"
+                    response.node("value") == name.as_str(),
+                    "{subnet} of {name} has another owner: {response:?}"
                 );
-                index = told.modified_index();
+                index = response.modified_index();
             }
         }
-        stage.renewed.fetch_add(1, Ordering::Relaxed);
+        shared.renewed.fetch_add(1, Ordering::Relaxed);
         // Reason to sleep: leases are renewed periodically.
         thread::sleep(Duration::from_millis(500));
     }
@@ -90,7 +90,7 @@ fn lease_subnet(addresses: &[SocketAddr], node: usize, stage: &SharedProgress) -
 fn follow_leases(
     addresses: &[SocketAddr],
     node: usize,
-    stage: &SharedProgress,
+    shared: &SharedProgress,
 ) -> anyhow::Result<(Leases, usize)> {
     // A wait can take long, and fails when its member is killed.
     let mut client = V2Client::new(addresses, Duration::from_secs(3)).starting_at(node);
@@ -99,24 +99,24 @@ fn follow_leases(
     let mut next = 0;
     loop {
         if next == 0 {
-            let told =
+            let response =
                 client.request_with_retry("GET", &format!("{SUBNETS}?recursive=true&quorum=true"), &[])?;
-            (known, next) = (leases_of(&told), told.index.saturating_add(1));
+            (known, next) = (leases_of(&response), response.index.saturating_add(1));
             lists = lists.wrapping_add(1);
             if node.is_multiple_of(20) {
                 // Reason to sleep: this node is slow, so that it misses events of the limited history.
                 thread::sleep(Duration::from_secs(4));
             }
         }
-        let last = stage.last_index.load(Ordering::Acquire) as u64;
+        let last = shared.last_index.load(Ordering::Acquire) as u64;
         if last != 0 && next > last {
             return Ok((known, lists));
         }
         match client.request("GET", &format!("{SUBNETS}?wait=true&recursive=true&waitIndex={next}"), &[]) {
-            Ok(told) if told.error_code() == 401 => next = 0,
-            Ok(told) if told.status == 200 && told.body != Value::Null => {
-                next = told.modified_index().saturating_add(1);
-                apply_event(&mut known, &told)?;
+            Ok(response) if response.error_code() == 401 => next = 0,
+            Ok(response) if response.status == 200 && response.body != Value::Null => {
+                next = response.modified_index().saturating_add(1);
+                apply_event(&mut known, &response)?;
             }
             // A timeout or a lost connection: repeat the wait at another member.
             _ => {}
@@ -124,21 +124,21 @@ fn follow_leases(
     }
 }
 
-fn apply_event(known: &mut Leases, told: &V2Response) -> anyhow::Result<()> {
-    let key = told.node("key").as_str().context("a key")?.to_owned();
-    match told.body["action"].as_str() {
+fn apply_event(known: &mut Leases, response: &V2Response) -> anyhow::Result<()> {
+    let key = response.node("key").as_str().context("a key")?.to_owned();
+    match response.body["action"].as_str() {
         Some("delete" | "expire" | "compareAndDelete") => {
             known.remove(&key);
         }
         _ => {
-            known.insert(key, told.node("value").as_str().unwrap_or_default().to_owned());
+            known.insert(key, response.node("value").as_str().unwrap_or_default().to_owned());
         }
     }
     Ok(())
 }
 
-fn leases_of(told: &V2Response) -> Leases {
-    told.nodes().into_iter().map(|(key, value, _)| (key, value)).collect()
+fn leases_of(response: &V2Response) -> Leases {
+    response.nodes().into_iter().map(|(key, value, _)| (key, value)).collect()
 }
 
 #[test]
@@ -149,28 +149,28 @@ fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()
     let mut client = V2Client::new(&addresses, TIMEOUT);
     client.request_with_retry("PUT", NETWORK, &[("value", "10.0.0.0%2F8")])?;
     client.request_with_retry("PUT", SUBNETS, &[("dir", "true")])?;
-    let stage = SharedProgress::default();
+    let shared = SharedProgress::default();
     let (subnets, views) = thread::scope(|scope| -> anyhow::Result<_> {
-        let (addresses, stage) = (&addresses, &stage);
+        let (addresses, shared) = (&addresses, &shared);
         let followers: Vec<_> =
-            (0..NODES).map(|node| scope.spawn(move || follow_leases(addresses, node, stage))).collect();
+            (0..NODES).map(|node| scope.spawn(move || follow_leases(addresses, node, shared))).collect();
         let nodes: Vec<_> =
-            (0..NODES).map(|node| scope.spawn(move || lease_subnet(addresses, node, stage))).collect();
+            (0..NODES).map(|node| scope.spawn(move || lease_subnet(addresses, node, shared))).collect();
         let many = |count: &AtomicUsize, least: usize| {
             until(Duration::from_secs(200), || (count.load(Ordering::Relaxed) >= least).then_some(()))
         };
-        let half = many(&stage.leased, NODES / 2);
+        let half = many(&shared.leased, NODES / 2);
         cluster.member_mut(leader).kill()?;
-        let all = many(&stage.leased, NODES);
+        let all = many(&shared.leased, NODES);
         // More renewals than events in the history.
-        let renewed = many(&stage.renewed, stage.renewed.load(Ordering::Relaxed).saturating_add(1_500));
-        stage.stop.store(true, Ordering::Release);
+        let renewed = many(&shared.renewed, shared.renewed.load(Ordering::Relaxed).saturating_add(1_500));
+        shared.stop.store(true, Ordering::Release);
         let subnets = nodes.into_iter().map(|node| node.join().expect("a node does not panic"));
         let subnets: anyhow::Result<Vec<String>> = subnets.collect();
         let ended = client.request_with_retry("PUT", &format!("{SUBNETS}/end"), &[("value", "end")]);
         // Followers must stop even after an error.
         let last = ended.as_ref().map_or(1, V2Response::modified_index);
-        stage.last_index.store(usize::try_from(last)?, Ordering::Release);
+        shared.last_index.store(usize::try_from(last)?, Ordering::Release);
         let views = followers.into_iter().map(|follower| follower.join().expect("a follower does not panic"));
         let views: anyhow::Result<Vec<(Leases, usize)>> = views.collect();
         ended?;
@@ -190,6 +190,6 @@ fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()
         ensure!(*view == now, "node {node} missed something");
     }
     let again = views.iter().filter(|(_, lists)| *lists > 1).count();
-    eprintln!("{NODES} nodes, {} renewals; {again} listed again", stage.renewed.load(Ordering::Relaxed));
+    eprintln!("{NODES} nodes, {} renewals; {again} listed again", shared.renewed.load(Ordering::Relaxed));
     cluster.done()
 }

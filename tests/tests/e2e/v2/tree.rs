@@ -31,8 +31,8 @@ const EVENTS_STEP: usize = 7;
 fn populate(addresses: &[SocketAddr]) -> anyhow::Result<()> {
     let mut client = V2Client::new(addresses, TIMEOUT);
     let mut write = |method: &str, path: &str, form: &[(&str, &str)]| -> anyhow::Result<()> {
-        let told = client.request_with_retry(method, path, form)?;
-        ensure!(told.status < 300, "{method} {path}: {told:?}");
+        let response = client.request_with_retry(method, path, form)?;
+        ensure!(response.status < 300, "{method} {path}: {response:?}");
         Ok(())
     };
     for number in 0..400 {
@@ -69,25 +69,25 @@ fn read(address: SocketAddr, target: &str) -> anyhow::Result<String> {
 
 /// Everything that a member shows of the tree and its history.
 fn dump_state(address: SocketAddr) -> anyhow::Result<String> {
-    let mut image = String::new();
+    let mut state = String::new();
     for target in READS {
-        writeln!(image, "{}", read(address, target)?)?;
+        writeln!(state, "{}", read(address, target)?)?;
     }
     let index = V2Client::new(&[address], TIMEOUT).request("GET", "/none", &[])?.index;
     let oldest = index.saturating_sub(999);
     // The event before the oldest one is no longer available. The latest event is always read.
     for since in (oldest.saturating_sub(1)..=index).rev().step_by(EVENTS_STEP) {
-        writeln!(image, "{}", read(address, &format!("{}wait=true&waitIndex={since}", WAITS[0]))?)?;
+        writeln!(state, "{}", read(address, &format!("{}wait=true&waitIndex={since}", WAITS[0]))?)?;
     }
-    let forgotten = read(address, &format!("{}wait=true&waitIndex={}", WAITS[0], oldest.saturating_sub(1)))?;
-    ensure!(forgotten.contains(" 400 ") && forgotten.contains("\"errorCode\":401"), "{forgotten}");
+    let compacted = read(address, &format!("{}wait=true&waitIndex={}", WAITS[0], oldest.saturating_sub(1)))?;
+    ensure!(compacted.contains(" 400 ") && compacted.contains("\"errorCode\":401"), "{compacted}");
     let hidden = read(address, &format!("{}wait=true&waitIndex={oldest}", WAITS[1]))?;
     ensure!(hidden.contains("/_hidden/c"), "{hidden}");
-    writeln!(image, "{forgotten}\n{hidden}")?;
-    Ok(image)
+    writeln!(state, "{compacted}\n{hidden}")?;
+    Ok(state)
 }
 
-/// Waits until a member shows the expected image; otherwise reports the difference.
+/// Waits until a member shows the expected state; otherwise reports the difference.
 fn wait_state(address: SocketAddr, expected: &str, after: &str) -> anyhow::Result<()> {
     let mut last = Ok(String::new());
     let same = until(TIMEOUT, || {
@@ -110,7 +110,7 @@ fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<
     let addresses: Vec<SocketAddr> =
         (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
     let [one, other] = cluster.others(leader)[..] else { anyhow::bail!("three members") };
-    // This member gets everything as a snapshot, because the others release the log that it needs.
+    // This member gets everything as a snapshot, because the others truncate the log entries that it needs.
     cluster.member_mut(other).kill()?;
     populate(&[addresses[leader], addresses[one]])?;
     write_until_truncated(&cluster, [one, leader])?;
@@ -156,10 +156,10 @@ fn restored_snapshot_has_the_tree_and_its_history() -> anyhow::Result<()> {
     operator::restore(&cluster, 0, &file, "tests")?;
     cluster.restart(0)?;
     wait_state(address, &expected, "a restore")?;
-    let told = V2Client::new(&[address], TIMEOUT).request("POST", "/queue", &[("value", "next")])?;
+    let response = V2Client::new(&[address], TIMEOUT).request("POST", "/queue", &[("value", "next")])?;
     ensure!(
-        told.status == 201 && expected.contains(&format!(" {} ", told.index.saturating_sub(1))),
-        "{told:?}"
+        response.status == 201 && expected.contains(&format!(" {} ", response.index.saturating_sub(1))),
+        "{response:?}"
     );
     cluster.done()
 }

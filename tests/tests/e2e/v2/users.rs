@@ -76,7 +76,7 @@ fn permissions_are_equal_on_all_members_after_failures() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--snapshot-count=10"]))?;
     let leader = cluster.wait_leader()?;
     let [one, other] = cluster.others(leader)[..] else { anyhow::bail!("three members") };
-    // This member gets everything as a snapshot, because the others release the log that it needs.
+    // This member gets everything as a snapshot, because the others truncate the log entries that it needs.
     cluster.member_mut(other).kill()?;
     create_users(cluster.member(one).address())?;
     write_until_truncated(&cluster, [one, leader])?;

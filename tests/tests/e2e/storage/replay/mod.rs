@@ -122,7 +122,7 @@ fn ensure_keys_survive(mut cluster: Cluster, mut api: JsonClient) -> anyhow::Res
 fn nested_put_that_etcd_acknowledged_under_nospace_is_kept() -> anyhow::Result<()> {
     for release in Release::ALL {
         let (cluster, mut api) = start_etcd(release, &["--quota-backend-bytes=1000000"])?;
-        // It is refused before the log, and raises the alarm.
+        // It is refused before it is proposed, and raises the alarm.
         let refused =
             api.v3("kv/put", &json!({"key": base64("large"), "value": base64(&"x".repeat(1_100_000))}))?;
         ensure!(refused.to_string().contains("space exceeded"), "{refused}");

@@ -17,7 +17,8 @@ const V2_PATHS: [&str; 7] = ["a", "b", "dir", "dir/a", "dir/b/c", "queue", "_hid
 
 pub(super) struct Workload {
     pub(super) random: StdRng,
-    /// Leaves out what makes etcd's own members differ after a crash: alarms, and leases that are used before their grant.
+    /// Leaves out what makes etcd's own members differ after a crash: alarms, and leases that are used before their
+    /// grant.
     is_crash_safe: bool,
     revision: i64,
     v2_index: i64,
