@@ -78,23 +78,23 @@ impl Member {
             Change::Add(member) => {
                 let id = member.id;
                 let change = if member.learner {
-                    consensus::Change::AddLearner(id)
+                    consensus::MemberChange::AddLearner(id)
                 } else {
-                    consensus::Change::AddVoter(id)
+                    consensus::MemberChange::AddVoter(id)
                 };
                 (Command::AddMember(member), ProposalKind::Change(change))
             }
             Change::Promote(id) => {
-                (Command::PromoteMember(id), ProposalKind::Change(consensus::Change::Promote(id)))
+                (Command::PromoteMember(id), ProposalKind::Change(consensus::MemberChange::Promote(id)))
             }
             Change::Remove(id) => {
-                (Command::RemoveMember(id), ProposalKind::Change(consensus::Change::Remove(id)))
+                (Command::RemoveMember(id), ProposalKind::Change(consensus::MemberChange::Remove(id)))
             }
             Change::Update { id, peer_urls } => {
                 (Command::UpdateMember { id, peer_urls }, ProposalKind::Normal)
             }
         };
-        if matches!(kind, ProposalKind::Change(consensus::Change::Remove(id)) if id == self.id) {
+        if matches!(kind, ProposalKind::Change(consensus::MemberChange::Remove(id)) if id == self.id) {
             // The others then need not detect that their leader is gone.
             self.step_down().await;
         }

@@ -3,7 +3,7 @@
 
 use apply::{AppliedBatch, Entry, StateMachine};
 use command::{Command, Outcome, decode_commands};
-use consensus::{Change, CommittedEntry, Proposal, ProposalKind, ReadyReads};
+use consensus::{CommittedEntry, MemberChange, Proposal, ProposalKind, ReadyReads};
 use rand::RngExt as _;
 use stdx::error_chain;
 use types::v2::{Expiry, Timestamp, Write};
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// The state machine has accepted a change of the membership.
-    fn on_change_applied(&mut self, node: usize, index: u64, change: Change) -> CheckResult {
+    fn on_change_applied(&mut self, node: usize, index: u64, change: MemberChange) -> CheckResult {
         self.trace.log(self.now, || format!("{node}    applied {change:?} at {index}"));
         self.checks.membership.check_change(index, change)?;
         let ignores = self.planted == Some(PlantedBug::IgnoreChange) && node == 0;
@@ -99,7 +99,7 @@ impl World {
             return Ok(());
         }
         process.replica.change_applied(change);
-        if change == Change::Remove(id) {
+        if change == MemberChange::Remove(id) {
             self.members[node].leaving = true;
         }
         self.on_member_added(change);

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use command::Command;
-use consensus::{Change, Proposal, ProposalKind};
+use consensus::{MemberChange, Proposal, ProposalKind};
 use rand::RngExt as _;
 use types::{AlarmKind, MemberId, MemberRecord};
 use wal::sim::Loss;
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    fn random_change(&mut self) -> Option<(Command, Change)> {
+    fn random_change(&mut self) -> Option<(Command, MemberChange)> {
         let set = self.checks.membership.newest();
         let voters: Vec<MemberId> = set.voters.iter().copied().collect();
         let all: Vec<MemberId> = set.voters.iter().chain(&set.learners).copied().collect();
@@ -216,24 +216,24 @@ impl World {
                 self.members.iter().position(|member| member.state == MemberState::Unused)?
             };
             let id = member_id(node);
-            let change = if learner { Change::AddLearner(id) } else { Change::AddVoter(id) };
+            let change = if learner { MemberChange::AddLearner(id) } else { MemberChange::AddVoter(id) };
             return Some((Command::AddMember(member_record(node, learner)), change));
         }
         if drawn < 7 {
             let id = pick(&mut self.rng, if set.learners.is_empty() { &voters } else { &all });
             let id = set.learners.first().copied().unwrap_or(id);
-            return Some((Command::PromoteMember(id), Change::Promote(id)));
+            return Some((Command::PromoteMember(id), MemberChange::Promote(id)));
         }
         if voters.len() < 3 && !self.rng.random_bool(0.15) {
             return None;
         }
         let id = pick(&mut self.rng, &all);
-        Some((Command::RemoveMember(id), Change::Remove(id)))
+        Some((Command::RemoveMember(id), MemberChange::Remove(id)))
     }
 
     /// A member was added: it can be started now, and gets the current member list.
-    pub(crate) fn on_member_added(&mut self, change: Change) {
-        let (Change::AddVoter(id) | Change::AddLearner(id)) = change else { return };
+    pub(crate) fn on_member_added(&mut self, change: MemberChange) {
+        let (MemberChange::AddVoter(id) | MemberChange::AddLearner(id)) = change else { return };
         let node = node_index(id);
         if self.members[node].state != MemberState::Unused {
             return;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use command::{Command, Outcome};
-use consensus::Change;
+use consensus::MemberChange;
 
 use super::{CheckResult, Violation, require};
 
@@ -18,7 +18,7 @@ pub(crate) struct Entry {
     /// Its bytes.
     pub(crate) data: Bytes,
     /// The requested change of the membership.
-    pub(crate) change: Option<Change>,
+    pub(crate) change: Option<MemberChange>,
     /// Its commands.
     pub(crate) commands: Vec<Command>,
     /// Their outcomes, once a member has applied them.

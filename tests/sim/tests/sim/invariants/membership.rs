@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consensus::{Change, ReplicaStatus};
+use consensus::{MemberChange, ReplicaStatus};
 use types::MemberId;
 
 use super::{CheckResult, require};
@@ -49,7 +49,7 @@ impl MembershipChecker {
     }
 
     /// The state machine accepted a change in the entry at `index`.
-    pub(crate) fn check_change(&mut self, index: u64, change: Change) -> CheckResult {
+    pub(crate) fn check_change(&mut self, index: u64, change: MemberChange) -> CheckResult {
         if self.history.contains_key(&index) {
             return Ok(());
         }
@@ -59,10 +59,10 @@ impl MembershipChecker {
             format!("entry {index} adds member {id} again, which was removed")
         })?;
         let legal = match change {
-            Change::AddVoter(_) => !set.learners.contains(&id) && set.voters.insert(id),
-            Change::AddLearner(_) => !set.voters.contains(&id) && set.learners.insert(id),
-            Change::Promote(_) => set.learners.remove(&id) && set.voters.insert(id),
-            Change::Remove(_) => {
+            MemberChange::AddVoter(_) => !set.learners.contains(&id) && set.voters.insert(id),
+            MemberChange::AddLearner(_) => !set.voters.contains(&id) && set.learners.insert(id),
+            MemberChange::Promote(_) => set.learners.remove(&id) && set.voters.insert(id),
+            MemberChange::Remove(_) => {
                 set.removed.insert(id);
                 set.voters.remove(&id) | set.learners.remove(&id)
             }
