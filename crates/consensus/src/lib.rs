@@ -23,6 +23,7 @@ mod replica;
 mod snapshot;
 mod status;
 mod storage;
+mod sync;
 
 #[doc(hidden)]
 pub use deprecated::*;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use crate::sync::{Condvar, Mutex, Stopwatch};
 
 /// The number of spin-loop hints between two checks of the queue, so that the checks do not slow down the senders.
 const SPINS_PER_POLL: u32 = 64;
@@ -102,7 +102,7 @@ impl<T> Mailbox<T> {
     /// Polls for items for up to `span` without sleeping, and returns whether there are any. Waking a sleeping thread
     /// is slow, so polling pays off if an item is likely to arrive within that time.
     pub fn spin_wait(&self, span: Duration) -> bool {
-        let began = Instant::now();
+        let began = Stopwatch::now();
         while self.is_empty() {
             if began.elapsed() >= span {
                 return false;

@@ -15,6 +15,7 @@ use super::*;
 use crate::driver::QueueError;
 
 mod cluster;
+mod interleavings;
 mod lagging;
 mod random_faults;
 mod sim_cluster;

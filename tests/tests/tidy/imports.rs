@@ -6,7 +6,7 @@ use crate::tree::{Finding, Source};
 const ORDERS: [(&str, &str); 5] = [
     (
         "crates/server/src/",
-        "config metrics state storage auth lease watch raft node tasks backup member service bootstrap",
+        "config metrics state storage auth lease watch raft node tasks backup member service bootstrap deprecated",
     ),
     (
         "gateway/src/",
@@ -15,7 +15,7 @@ const ORDERS: [(&str, &str); 5] = [
     ),
     (
         "crates/consensus/src/",
-        "logger mailbox proposal snapshot status message entry_context storage replica driver deprecated",
+        "logger sync mailbox proposal snapshot status message entry_context storage replica driver deprecated",
     ),
     ("crates/kvorum/src/", "flags config runtime proxy demo commands deprecated"),
     (

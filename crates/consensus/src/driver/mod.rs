@@ -6,11 +6,9 @@ pub(crate) mod wal_writer;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use types::{Index, MemberId};
 use wal::{AppendError, Wal};
 
@@ -24,6 +22,7 @@ use crate::snapshot::{SnapshotMeta, SnapshotOffer};
 use crate::status::{RaftState, ReplicaStatus};
 use crate::storage::LogError;
 use crate::storage::fetch::EntryFetch;
+use crate::sync::{JoinHandle, Mutex, ThreadBuilder};
 
 /// The configuration of a driver.
 #[derive(Clone, Copy, Debug)]
@@ -224,7 +223,7 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
         run: impl FnOnce(&Mailbox<T>, &Stepper<W, R>) + Send + 'static,
     ) -> std::io::Result<()> {
         let (mailbox, stepper) = (Arc::clone(mailbox), Arc::clone(&self.stepper));
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || run(&mailbox, &stepper))?;
+        let thread = ThreadBuilder::new().name(name.to_owned()).spawn(move || run(&mailbox, &stepper))?;
         self.threads.lock().push(thread);
         Ok(())
     }

@@ -12,7 +12,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
 use stdx::panic_text;
 use types::{Index, MemberId};
 
@@ -25,6 +24,7 @@ use crate::replica::{Append, Output, Replica};
 use crate::snapshot::SnapshotOffer;
 use crate::status::{RaftState, ReplicaStatus};
 use crate::storage::fetch::{EntryFetch, FetchedEntries};
+use crate::sync::Mutex;
 
 /// An event for the replica.
 pub(crate) enum Input<W, R> {
@@ -60,8 +60,9 @@ pub(crate) struct Stepper<W, R> {
 
 /// The maximum size of queued messages from peers. More are dropped, like on an unreliable network.
 const RECEIVED_BYTES_MAX: usize = 64 << 20;
-/// The maximum number of steps that one thread does when other threads keep adding events.
-const STEPS_MAX: usize = 8;
+/// The maximum number of steps that one thread does when other threads keep adding events. Lower in this crate's
+/// tests, so that their interleavings reach it.
+const STEPS_MAX: usize = if cfg!(test) { 2 } else { 8 };
 
 /// The remaining work after some steps.
 #[derive(Default)]

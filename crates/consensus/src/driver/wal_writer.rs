@@ -1,7 +1,7 @@
 //! Writes the WAL: everything that was queued during the last sync is written together, with one sync.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use stdx::panic_text;
 use types::Index;
@@ -12,6 +12,7 @@ use crate::driver::stepper::Stepper;
 use crate::mailbox::Mailbox;
 use crate::replica::Append;
 use crate::snapshot::SnapshotMeta;
+use crate::sync::Stopwatch;
 
 /// A job for the WAL.
 pub(crate) enum WalJob {
@@ -85,7 +86,7 @@ impl AdaptiveSpinner {
             return;
         }
         self.skipped = 0;
-        let began = Instant::now();
+        let began = Stopwatch::now();
         let value = if jobs.spin_wait(POLL_TIME_MAX) { POLL_HIT_CREDIT } else { Duration::ZERO };
         let limit = nanoseconds(POLL_CREDIT_MAX);
         let gain = nanoseconds(value) - nanoseconds(began.elapsed());

@@ -1,0 +1,155 @@
+//! The driver with all its threads, in the interleavings that `shuttle` chooses.
+//!
+//! After the first tick there is none that could make up for a lost wake-up. So a request that is overlooked blocks its
+//! client for ever, and shuttle reports a deadlock.
+
+use shuttle::rand::{Rng as _, thread_rng};
+use shuttle::thread;
+
+use super::*;
+use crate::sync::explore;
+
+/// The most requests that a client has in flight.
+const BURST_MAX: usize = 6;
+
+/// A mailbox that gets one item for each answered request of a client.
+type Ticket = Arc<Mailbox<()>>;
+
+/// Like the server's applier, it answers only when the driver tells it to apply.
+struct LazySink {
+    inboxes: Arc<[Mailbox<Envelope>; 3]>,
+    unapplied: Mailbox<Ticket>,
+}
+
+impl LazySink {
+    fn queue(&self, tickets: impl Iterator<Item = Ticket>) {
+        tickets.for_each(|ticket| self.unapplied.put(ticket).expect("open"));
+    }
+}
+
+impl Sink<Ticket, Ticket> for LazySink {
+    fn messages(&self, messages: Vec<Envelope>) {
+        for message in messages {
+            // It is closed at the end of the test.
+            let _ = self.inboxes[message.to.0 as usize - 1].put(message);
+        }
+    }
+
+    fn committed(&self, entries: Vec<CommittedEntry<Ticket>>) {
+        self.queue(entries.into_iter().flat_map(|entry| entry.tickets).map(|(_, ticket)| ticket));
+    }
+
+    fn readable(&self, reads: Vec<ReadyReads<Ticket>>) {
+        self.queue(reads.into_iter().flat_map(|read| read.tickets));
+    }
+
+    fn wake_applier(&self) {
+        let mut tickets = Vec::new();
+        self.unapplied.take_now(&mut tickets);
+        for ticket in tickets {
+            ticket.put(()).expect("open");
+        }
+    }
+
+    fn apply_here(&self) {
+        self.wake_applier();
+    }
+
+    fn refused(&self, tickets: Vec<(Ticket, ProposeError)>) {
+        panic!("a proposal was refused: {:?}", tickets[0].1);
+    }
+
+    fn offer(&self, offer: SnapshotOffer) {
+        panic!("no member lags, but got {offer:?}");
+    }
+
+    fn install(&self, _snapshot: &SnapshotMeta) -> Result<(), String> {
+        Err("there are no snapshots".to_owned())
+    }
+
+    fn failed(&self, error: DriverError) {
+        panic!("{error}");
+    }
+}
+
+/// Starts the member `id`. The first one campaigns.
+fn start(id: u64, voters: u64, sink: LazySink) -> Driver<Ticket, Ticket> {
+    let identity = Identity { cluster: 1, member: id, salt: 3 };
+    let wal_config = wal::Config { background: false, segment_bytes: 8192, ..wal::Config::new(identity) };
+    let (mut wal, _) = Wal::open(Arc::new(SimDisk::default()), &wal_config).expect("the WAL opens");
+    let hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
+    wal.reset_to(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("the disk works");
+    let voter_ids = (1..=voters).map(MemberId).collect();
+    let config = ReplicaConfig { member: MemberId(id), voters: voter_ids, ..config(BOOTSTRAP_INDEX) };
+    let mut replica = Replica::new(&config, wal.reader(), hard_state, Arc::new(NoSnapshots)).expect("starts");
+    if id == 1 && voters > 1 {
+        replica.node.campaign().expect("a voter");
+    }
+    let config = DriverConfig { tick: Duration::from_hours(1), waiting_max: 1024 };
+    let applied = Arc::new(AtomicU64::new(BOOTSTRAP_INDEX));
+    Driver::start(config, replica, wal, |_| Arc::new(sink), applied).expect("threads start")
+}
+
+/// Sends `count` requests, and waits for all answers.
+fn request(driver: &Driver<Ticket, Ticket>, count: usize, is_read: impl Fn() -> bool) {
+    let ticket = Ticket::default();
+    for _ in 0..count {
+        let must_step = if is_read() {
+            driver.queue_read(Arc::clone(&ticket))
+        } else {
+            driver.queue_proposal(Bytes::from_static(b"put"), ProposalKind::Normal, Arc::clone(&ticket))
+        };
+        if must_step.expect("queued") {
+            driver.step();
+        }
+    }
+    let mut answered = 0;
+    while answered < count {
+        let mut answers = Vec::new();
+        ticket.take(&mut answers, None);
+        answered += answers.len();
+    }
+    assert_eq!(answered, count);
+}
+
+/// Runs three clients and a status call at once.
+fn check_requests_are_answered(voters: u64, runs: usize) {
+    explore(runs, move || {
+        let inboxes = Arc::<[Mailbox<Envelope>; 3]>::default();
+        let sink = || LazySink { inboxes: Arc::clone(&inboxes), unapplied: Mailbox::new() };
+        let drivers: Vec<_> = (1..=voters).map(|id| start(id, voters, sink())).collect();
+        thread::scope(|scope| {
+            for (driver, inbox) in drivers.iter().zip(inboxes.iter()) {
+                scope.spawn(move || {
+                    let mut messages = Vec::new();
+                    while inbox.take(&mut messages, None) {
+                        driver.replica_handle().receive(std::mem::take(&mut messages));
+                    }
+                });
+            }
+            // After this, there is a leader.
+            request(&drivers[0], 1, || false);
+            let any_driver = || &drivers[thread_rng().gen_range(0..drivers.len())];
+            let burst_max = if thread_rng().gen_bool(0.5) { 1 } else { BURST_MAX };
+            let clients = [0.0, 0.5, 1.0].map(|read_share| {
+                let (driver, count) = (any_driver(), thread_rng().gen_range(1..=burst_max));
+                scope.spawn(move || request(driver, count, || thread_rng().gen_bool(read_share)))
+            });
+            any_driver().status();
+            for client in clients {
+                client.join().expect("no panic");
+            }
+            inboxes.iter().for_each(Mailbox::close);
+        });
+    });
+}
+
+#[test]
+fn single_voter_loses_no_wake_up() {
+    check_requests_are_answered(1, 1000);
+}
+
+#[test]
+fn three_voters_lose_no_wake_up() {
+    check_requests_are_answered(3, 300);
+}
