@@ -96,7 +96,6 @@ async fn mass_lease_expiry_does_not_block_writes() {
     grants.join_all().await;
     let count = || member.node.state.load().leases.len();
     assert_eq!(count(), LEASES as usize);
-    // The benchmark `expiry` measures how much the writes are delayed.
     let began = Instant::now();
     while count() > 0 {
         assert!(began.elapsed() < TIMEOUT, "{} never expire", count());
