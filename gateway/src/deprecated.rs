@@ -6,10 +6,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
 use crate::codec::grpc_frame::Encoding;
-use crate::{Connection, CorsConfig, Gateway};
+use crate::context::Connection;
+use crate::cors::CorsConfig;
+use crate::server::Gateway;
 
 #[deprecated(note = "use `CorsConfig`")]
-pub type Browsers = crate::CorsConfig;
+pub type Browsers = CorsConfig;
 
 #[doc(hidden)]
 impl CorsConfig {

@@ -63,8 +63,10 @@ fn every_name_in_the_design_docs_exists() {
     let (root, sources) = (::tests::root(), read_tree().sources);
     let decisions = std::fs::read_dir(root.join("docs/decisions")).expect("it can be listed");
     let decisions = decisions.map(|entry| entry.expect("an entry").path());
+    let mut findings = Vec::new();
     for path in decisions.chain(["docs/ARCHITECTURE.md", "docs/FORMATS.md"].map(|path| root.join(path))) {
         let text = std::fs::read_to_string(&path).expect("it can be read");
-        assert_no_findings(&names::findings(&Source { path: path.display().to_string(), text }, &sources));
+        findings.extend(names::findings(&Source { path: path.display().to_string(), text }, &sources));
     }
+    assert_no_findings(&findings);
 }

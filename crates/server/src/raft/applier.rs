@@ -439,7 +439,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     fn apply_here(&self) {
         // The holder of the lock checks the queue again after releasing it.
         if let Some(mut apply_state) = self.apply_state.try_lock() {
-            // This thread also serves clients. Under load, new entries might arrive without end: the rest is for the
+            // This thread also writes the WAL. Under load, new entries might arrive without end: the rest is for the
             // thread `apply`.
             self.apply_queued(&mut apply_state);
             drop(apply_state);
