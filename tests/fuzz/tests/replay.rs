@@ -22,8 +22,8 @@ fn corpus_dir() -> PathBuf {
 }
 
 fn inputs(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
-    let folder = corpus_dir().join(target.name);
-    let listed = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let dir = corpus_dir().join(target.name);
+    let listed = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut inputs: Vec<_> = listed
         .map(|entry| entry.expect("it is listed").path())
         .map(|path| (path.clone(), fs::read(path).expect("it is a file")))
@@ -60,8 +60,8 @@ fn fuzz_corpus_causes_no_panic() {
         for (path, input) in inputs(target) {
             for variant in variants(&input) {
                 let panics = PANICS.load(Ordering::Relaxed);
-                let borne = panic::catch_unwind(AssertUnwindSafe(|| target.run(&variant))).is_ok();
-                if !borne || PANICS.load(Ordering::Relaxed) != panics {
+                let passed = panic::catch_unwind(AssertUnwindSafe(|| target.run(&variant))).is_ok();
+                if !passed || PANICS.load(Ordering::Relaxed) != panics {
                     failed.push(format!("{}: {}", path.display(), variant.escape_ascii()));
                     break;
                 }
@@ -80,8 +80,8 @@ fn corpus_is_small_and_has_a_dir_for_each_target() {
         bytes += inputs.iter().map(|(_, input)| input.len() as u64).sum::<u64>();
     }
     assert!(bytes <= CORPUS_BYTES_MAX, "the corpus has {bytes} bytes");
-    let folders = fs::read_dir(corpus_dir()).expect("it is there").count();
-    assert_eq!(folders, TARGETS.len(), "the number of folders differs from the number of targets");
+    let dirs = fs::read_dir(corpus_dir()).expect("it is there").count();
+    assert_eq!(dirs, TARGETS.len(), "the number of directories differs from the number of targets");
 }
 
 /// Found by `basic`: each rejected v2 request looked up its counter, whose help text used memory until the metrics
@@ -99,7 +99,7 @@ fn check_unscraped_metrics_do_not_leak() {
 
 /// Not a separate test, because memory and panics are counted for the whole process.
 fn check_failures_are_detected() {
-    let target = |act| Target::new("test", 1 << 20, act);
+    let target = |decode| Target::new("test", 1 << 20, decode);
     target(|_| drop(std::hint::black_box(vec![1_u8; 2_000_000]))).run(b"");
     let greedy = target(|_| drop(std::hint::black_box(vec![1_u8; 2_100_000])));
     assert!(panic::catch_unwind(|| greedy.run(b"")).is_err(), "too much memory is not detected");
