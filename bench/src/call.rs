@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::wire::http2::Http2;
+use crate::wire::http2::Http2Codec;
 use crate::wire::{UnaryCodec as _, WireError, grpc, protobuf as pb};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -20,21 +20,21 @@ const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 /// A connection that calls one method.
 pub(crate) struct UnaryClient {
     socket: TcpStream,
-    codec: Http2,
+    codec: Http2Codec,
     input: BytesMut,
 }
 
 impl UnaryClient {
     /// Connects to `authority`, a `host:port`, for range requests.
     pub(crate) async fn connect(authority: &str) -> Result<Self> {
-        Self::connect_for(authority, RANGE).await
+        Self::connect_for_method(authority, RANGE).await
     }
 
     /// Connects to `authority` for requests of `method`.
-    pub(crate) async fn connect_for(authority: &str, method: &'static str) -> Result<Self> {
+    pub(crate) async fn connect_for_method(authority: &str, method: &'static str) -> Result<Self> {
         let socket = TcpStream::connect(authority).await?;
         socket.set_nodelay(true)?;
-        let codec = Http2::new(authority, method, 1, usize::MAX);
+        let codec = Http2Codec::new(authority, method, 1, usize::MAX);
         Ok(Self { socket, codec, input: BytesMut::new() })
     }
 
@@ -71,15 +71,16 @@ impl UnaryClient {
     }
 
     /// The number of keys from `k` to `l`, and the revision: a serializable read.
-    pub(crate) async fn count_keys(&mut self) -> Result<Census> {
+    pub(crate) async fn count_keys(&mut self) -> Result<KeyspaceState> {
         let mut request = Vec::new();
         pb::put_bytes(&mut request, 1, b"k");
         pb::put_bytes(&mut request, 2, b"l");
         pb::put_number(&mut request, 7, 1);
         pb::put_number(&mut request, 9, 1);
         let response = self.call(&request).await?;
-        let revision = pb::messages(&response, 1).next().map_or(0, |header| pb::number(header, 3));
-        Ok(Census { keys: pb::number(&response, 4), revision })
+        let revision =
+            pb::message_fields(&response, 1).next().map_or(0, |header| pb::number_field(header, 3));
+        Ok(KeyspaceState { keys: pb::number_field(&response, 4), revision })
     }
 
     /// Whether a linearizable read finds `key`. With an empty `key`, it only checks that the server responds.
@@ -87,13 +88,13 @@ impl UnaryClient {
         let mut request = Vec::new();
         pb::put_bytes(&mut request, 1, if key.is_empty() { b"probe" } else { key });
         let response = self.call(&request).await?;
-        Ok(key.is_empty() || pb::messages(&response, 2).next().is_some())
+        Ok(key.is_empty() || pb::message_fields(&response, 2).next().is_some())
     }
 }
 
 /// The state of a server's keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Census {
+pub(crate) struct KeyspaceState {
     /// Number of the benchmark's keys.
     pub(crate) keys: u64,
     /// The revision of the whole keyspace.
@@ -102,7 +103,7 @@ pub(crate) struct Census {
 
 /// The status of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Status {
+pub(crate) struct MemberStatus {
     /// Its id.
     pub(crate) member: u64,
     /// The id of its leader; zero if it has none.
@@ -113,15 +114,15 @@ pub(crate) struct Status {
 
 /// Reads the size in bytes of the database of the member at `authority`.
 pub(crate) async fn database_bytes(authority: &str) -> Result<u64> {
-    let response = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
-    Ok(pb::number(&response, 3))
+    let response = UnaryClient::connect_for_method(authority, STATUS).await?.call(b"").await?;
+    Ok(pb::number_field(&response, 3))
 }
 
 /// Reads the status of the member at `authority`.
-pub(crate) async fn status(authority: &str) -> Result<Status> {
-    let response = UnaryClient::connect_for(authority, STATUS).await?.call(b"").await?;
-    let member = pb::messages(&response, 1).next().map_or(0, |header| pb::number(header, 2));
-    Ok(Status { member, leader: pb::number(&response, 4), term: pb::number(&response, 6) })
+pub(crate) async fn member_status(authority: &str) -> Result<MemberStatus> {
+    let response = UnaryClient::connect_for_method(authority, STATUS).await?.call(b"").await?;
+    let member = pb::message_fields(&response, 1).next().map_or(0, |header| pb::number_field(header, 2));
+    Ok(MemberStatus { member, leader: pb::number_field(&response, 4), term: pb::number_field(&response, 6) })
 }
 
 /// Adds a learner with `peer_url` through the member at `authority`; returns its id.
@@ -129,15 +130,15 @@ pub(crate) async fn add_learner(authority: &str, peer_url: &str) -> Result<u64> 
     let mut request = Vec::new();
     pb::put_bytes(&mut request, 1, peer_url.as_bytes());
     pb::put_number(&mut request, 2, 1);
-    let response = UnaryClient::connect_for(authority, MEMBER_ADD).await?.call(&request).await?;
-    let id = pb::messages(&response, 2).next().map_or(0, |member| pb::number(member, 1));
+    let response = UnaryClient::connect_for_method(authority, MEMBER_ADD).await?.call(&request).await?;
+    let id = pb::message_fields(&response, 2).next().map_or(0, |member| pb::number_field(member, 1));
     ensure!(id != 0, "the response contains no member id");
     Ok(id)
 }
 
 /// Promotes the learner `id` to a voting member, which the leader rejects until it has caught up.
-pub(crate) async fn promote(authority: &str, id: u64) -> Result<()> {
+pub(crate) async fn promote_learner(authority: &str, id: u64) -> Result<()> {
     let mut request = Vec::new();
     pb::put_number(&mut request, 1, id);
-    UnaryClient::connect_for(authority, MEMBER_PROMOTE).await?.call(&request).await.map(drop)
+    UnaryClient::connect_for_method(authority, MEMBER_PROMOTE).await?.call(&request).await.map(drop)
 }

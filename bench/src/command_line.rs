@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::compare::{ProxySettings, SYSTEM_NAMES, Settings, Suite, SwapSettings, load_names};
+use crate::compare::{DowntimeSettings, ProxySettings, SYSTEM_NAMES, Settings, Suite, load_names};
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
-use crate::stream::{Fanout, SCENARIOS, Target};
+use crate::stream::{Fanout, SCENARIOS, TargetServer};
 use crate::workload::{LoadKind, WorkloadSpec};
 
 /// A command with its settings.
@@ -28,7 +28,7 @@ pub(crate) enum BenchCommand {
         /// The scenario.
         scenario: Fanout,
         /// The server.
-        target: Target,
+        target: TargetServer,
         /// All counts are divided by this.
         scale: u64,
         /// The file for the result; standard output if `None`.
@@ -39,7 +39,7 @@ pub(crate) enum BenchCommand {
     /// A comparison of gRPC proxies.
     Proxy(ProxySettings),
     /// The pause of a swap from etcd.
-    Swap(SwapSettings),
+    Swap(DowntimeSettings),
 }
 
 /// Parses the command line. Help and errors exit the process.
@@ -55,7 +55,7 @@ pub(crate) fn parse() -> Result<BenchCommand> {
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
             rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(1),
         })),
-        Some(("swap", matches)) => Ok(BenchCommand::Swap(SwapSettings {
+        Some(("swap", matches)) => Ok(BenchCommand::Swap(DowntimeSettings {
             systems: comma_list(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
             disk: matches.get_one::<String>("dir").map(PathBuf::from).unwrap_or_default(),
@@ -179,7 +179,7 @@ fn parse_stream(matches: &ArgMatches) -> Result<BenchCommand> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
     let scenario =
         word("scenario").and_then(|name| Fanout::from_name(&name)).context("an unknown scenario")?;
-    let target = Target {
+    let target = TargetServer {
         authority: word("endpoint").unwrap_or_default(),
         pid: matches.get_one::<u32>("server-pid").copied().context("--server-pid is required")?,
     };
@@ -245,7 +245,7 @@ fn check_workload(spec: &WorkloadSpec) -> Result<()> {
     ensure!(spec.value_bytes <= 48 << 10, "--value-size must be at most 48 KiB");
     ensure!((1..=20_000).contains(&spec.clients), "--clients must be 1 to 20000");
     ensure!(
-        spec.kind != LoadKind::Fill || spec.fits_fill(),
+        spec.kind != LoadKind::Fill || spec.fill_txn_fits_buffer(),
         "a fill writes 128 keys per request, which must be smaller than 64 KiB: use smaller values"
     );
     Ok(())

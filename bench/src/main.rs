@@ -38,21 +38,21 @@ fn start(command: BenchCommand) -> Result<ExitCode> {
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for signals")?;
         // Dropping the future stops all servers that it started, and deletes their directories.
         tokio::select! {
-            done = dispatch(command) => done,
+            done = run_command(command) => done,
             _ = interrupt.recv() => anyhow::bail!("interrupted"),
             _ = terminate.recv() => anyhow::bail!("terminated"),
         }
     })
 }
 
-async fn dispatch(command: BenchCommand) -> Result<ExitCode> {
+async fn run_command(command: BenchCommand) -> Result<ExitCode> {
     match command {
         BenchCommand::Load { plan, prepare, out } => {
             if prepare {
-                load::prepare(&plan.workload, false).await?;
+                load::prefill_keys(&plan.workload, false).await?;
             }
             let report = load::run(&plan).await?;
-            publish(&serde_json::to_string_pretty(&report)?, out.as_deref())?;
+            write_result(&serde_json::to_string_pretty(&report)?, out.as_deref())?;
             if report.failures > 0 {
                 eprintln!("bench: {} calls failed: {:?}", report.failures, report.failure_texts);
                 return Ok(ExitCode::FAILURE);
@@ -61,7 +61,7 @@ async fn dispatch(command: BenchCommand) -> Result<ExitCode> {
         }
         BenchCommand::Stream { scenario, target, scale, out } => {
             let figures = scenario.measure(&target, scale).await?;
-            publish(&serde_json::to_string_pretty(&figures)?, out.as_deref())?;
+            write_result(&serde_json::to_string_pretty(&figures)?, out.as_deref())?;
             Ok(ExitCode::SUCCESS)
         }
         BenchCommand::Compare(settings) => compare::run(&settings).await,
@@ -71,9 +71,9 @@ async fn dispatch(command: BenchCommand) -> Result<ExitCode> {
 }
 
 /// Prints a result, or writes it to the file `out`.
-fn publish(text: &str, out: Option<&str>) -> Result<()> {
+fn write_result(text: &str, out: Option<&str>) -> Result<()> {
     let Some(path) = out else {
-        output::line(text);
+        output::print_line(text);
         return Ok(());
     };
     std::fs::write(path, format!("{text}\n")).with_context(|| format!("cannot write {path}"))

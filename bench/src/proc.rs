@@ -72,7 +72,7 @@ impl CpuClock {
     pub(crate) fn since(&self, earlier: &Self) -> Duration {
         let before = |id| earlier.threads.get(id).copied().unwrap_or_default();
         let living: Duration = self.threads.iter().map(|(id, time)| time.saturating_sub(before(id))).sum();
-        living.max(self.tick_time.saturating_sub(earlier.tick_time).saturating_sub(ticks(2)))
+        living.max(self.tick_time.saturating_sub(earlier.tick_time).saturating_sub(ticks_to_duration(2)))
     }
 }
 
@@ -91,17 +91,17 @@ pub(crate) fn memory(pid: u32) -> Result<Memory> {
 }
 
 /// Resets the peak memory of `pid` to its current memory.
-pub(crate) fn reset_peak(pid: u32) -> Result<()> {
+pub(crate) fn reset_peak_memory(pid: u32) -> Result<()> {
     fs::write(format!("/proc/{pid}/clear_refs"), "5").context("cannot reset the server's peak memory")
 }
 
 /// The total CPU time of the machine, without idle time and waiting for disks.
-pub(crate) fn machine_busy() -> Result<Duration> {
+pub(crate) fn machine_cpu_time() -> Result<Duration> {
     let text = fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
-    parse_busy(&text).context("cannot parse /proc/stat")
+    parse_machine_cpu_time(&text).context("cannot parse /proc/stat")
 }
 
-fn ticks(count: u64) -> Duration {
+fn ticks_to_duration(count: u64) -> Duration {
     Duration::from_millis(count * (1000 / TICKS_PER_SECOND))
 }
 
@@ -111,7 +111,7 @@ fn parse_stat(text: &str) -> Option<Duration> {
     let mut fields = rest.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
-    Some(ticks(user + system))
+    Some(ticks_to_duration(user + system))
 }
 
 fn parse_status(text: &str) -> Memory {
@@ -127,12 +127,12 @@ fn parse_status(text: &str) -> Memory {
     }
 }
 
-fn parse_busy(text: &str) -> Option<Duration> {
+fn parse_machine_cpu_time(text: &str) -> Option<Duration> {
     // The fields are user, nice, system, idle, iowait, irq, softirq, steal. Guest time is part of user time.
     let line = text.lines().next()?.strip_prefix("cpu ")?;
     let fields: Vec<u64> = line.split_ascii_whitespace().map_while(|field| field.parse().ok()).collect();
     let [user, nice, system, _idle, _wait, irq, softirq, ..] = fields[..] else { return None };
-    Some(ticks(user + nice + system + irq + softirq))
+    Some(ticks_to_duration(user + nice + system + irq + softirq))
 }
 
 #[cfg(test)]
@@ -171,8 +171,8 @@ mod tests {
     #[test]
     fn busy_time_excludes_idle_and_iowait() {
         let text = "cpu  100 0 50 9999 777 5 45 3 0 0\ncpu0 1 2 3\n";
-        assert_eq!(parse_busy(text), Some(Duration::from_secs(2)));
-        assert_eq!(parse_busy("intr 1 2"), None);
+        assert_eq!(parse_machine_cpu_time(text), Some(Duration::from_secs(2)));
+        assert_eq!(parse_machine_cpu_time("intr 1 2"), None);
     }
 
     #[test]
@@ -180,6 +180,6 @@ mod tests {
         let pid = std::process::id();
         assert!(cpu_time(pid).is_ok());
         assert!(memory(pid).expect("it is running").rss_kib > 0);
-        assert!(machine_busy().is_ok());
+        assert!(machine_cpu_time().is_ok());
     }
 }

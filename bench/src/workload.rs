@@ -20,7 +20,7 @@ const PAGE_KEYS: u64 = 500;
 const POOL_BYTES: usize = 4 << 20;
 
 /// Monotonic time in nanoseconds since an arbitrary moment of this process.
-pub(crate) fn stamp_ns() -> u64 {
+pub(crate) fn monotonic_ns() -> u64 {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     ORIGIN.elapsed().as_nanos() as u64
 }
@@ -30,7 +30,7 @@ pub(crate) fn stamp_ns() -> u64 {
 pub(crate) enum LoadKind {
     /// Puts a random key over gRPC.
     Put,
-    /// The same with the time of the request at the beginning of the value: see [`stamp_ns`].
+    /// The same with the time of the request at the beginning of the value: see [`monotonic_ns`].
     StampedPut,
     /// Linearizable read of one existing key.
     Get,
@@ -162,7 +162,7 @@ pub(crate) struct WorkloadSpec {
 
 impl WorkloadSpec {
     /// Whether a transaction of a [`LoadKind::Fill`] fits into the 64 KiB that the generator can send at once.
-    pub(crate) fn fits_fill(&self) -> bool {
+    pub(crate) fn fill_txn_fits_buffer(&self) -> bool {
         (self.value_bytes + self.key_bytes + 32) * (TXN_OPS as usize) < 64 << 10
     }
 
@@ -176,7 +176,7 @@ pub(crate) struct Rng(pub(crate) u64);
 
 impl Rng {
     /// A number from zero to `end`, exclusive.
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
+    pub(crate) fn next_below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -214,7 +214,7 @@ impl Workload {
         let mut rng = Rng(spec.seed);
         let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let pool = (0..POOL_BYTES + spec.value_bytes * 2).map(|_| {
-            let at = rng.below(if spec.kind.method().is_some() { 256 } else { 64 });
+            let at = rng.next_below(if spec.kind.method().is_some() { 256 } else { 64 });
             if spec.kind.method().is_some() { at as u8 } else { alphabet[at as usize] }
         });
         let pool = pool.collect();
@@ -230,20 +230,20 @@ impl Workload {
         let mut operations = 1;
         match self.spec.kind {
             LoadKind::Put => {
-                let at = self.rng.below(self.spec.keys);
+                let at = self.rng.next_below(self.spec.keys);
                 self.encode_put(at, out);
             }
             LoadKind::StampedPut => {
-                let at = self.rng.below(self.spec.keys);
+                let at = self.rng.next_below(self.spec.keys);
                 self.encode_put(at, out);
                 // The value is the last field, so its position is calculated from the end.
                 let value = out.len() - self.spec.value_bytes;
                 if let Some(head) = out[value..].first_chunk_mut() {
-                    *head = stamp_ns().to_be_bytes();
+                    *head = monotonic_ns().to_be_bytes();
                 }
             }
             LoadKind::Get | LoadKind::GetSerializable => {
-                let at = self.rng.below(self.spec.keys);
+                let at = self.rng.next_below(self.spec.keys);
                 self.set_key(b'k', at);
                 pb::put_bytes(out, 1, &self.key);
                 if self.spec.kind == LoadKind::GetSerializable {
@@ -291,11 +291,11 @@ impl Workload {
                 self.next_key += operations;
             }
             LoadKind::JsonPut | LoadKind::JsonRange => {
-                let at = self.rng.below(self.spec.keys);
+                let at = self.rng.next_below(self.spec.keys);
                 self.encode_json(at, out);
             }
             LoadKind::V2Put | LoadKind::V2PutTtl | LoadKind::V2Get => {
-                let at = self.rng.below(self.spec.keys);
+                let at = self.rng.next_below(self.spec.keys);
                 self.encode_v2(at, out);
             }
             LoadKind::V2Cas => self.encode_v2_cas(client, out),
@@ -332,13 +332,14 @@ impl Workload {
         let state = &mut self.clients[client];
         if self.spec.kind == LoadKind::V2Cas {
             // The node comes before the previous node.
-            state.version = number_after(body, b"\"modifiedIndex\":").ok_or("the response has no index")?;
+            state.version =
+                parse_number_after(body, b"\"modifiedIndex\":").ok_or("the response has no index")?;
             return Ok(state.operations);
         }
         if matches!(self.spec.kind, LoadKind::Cas | LoadKind::Fill) {
             let message = grpc::unframe(body).ok_or("the response is not one gRPC message")?;
             let knew = std::mem::replace(&mut state.knows_version, true);
-            if pb::number(message, 2) != u64::from(true) {
+            if pb::number_field(message, 2) != u64::from(true) {
                 state.version = read_version(message);
                 // The key may exist from an earlier run, so the first call only reads its version.
                 return if knew { Err("the transaction's comparison was false") } else { Ok(0) };
@@ -361,7 +362,7 @@ impl Workload {
     /// The first key and the end of a random page.
     fn random_page(&mut self) -> (Vec<u8>, Vec<u8>) {
         let count = self.spec.page_keys();
-        let at = self.rng.below(self.spec.keys - count + 1);
+        let at = self.rng.next_below(self.spec.keys - count + 1);
         self.set_key(b'k', at);
         let first = self.key.clone();
         // The key after the last one may not fit into the digits.
@@ -374,7 +375,7 @@ impl Workload {
     }
 
     fn random_value(&mut self) -> &[u8] {
-        let at = self.rng.below(POOL_BYTES as u64) as usize;
+        let at = self.rng.next_below(POOL_BYTES as u64) as usize;
         &self.pool[at..at + self.spec.value_bytes]
     }
 
@@ -409,7 +410,7 @@ impl Workload {
         BASE64.encode_string(&self.key, &mut self.text);
         let path = if self.spec.kind == LoadKind::JsonPut {
             self.text.push_str("\",\"value\":\"");
-            let at = self.rng.below(POOL_BYTES as u64) as usize;
+            let at = self.rng.next_below(POOL_BYTES as u64) as usize;
             let letters = &self.pool[at..at + self.spec.value_bytes / 3 * 4];
             // The pool uses the URL-safe alphabet, which the JSON API does not have to support.
             self.text.extend(letters.iter().map(|&letter| match letter {
@@ -465,7 +466,7 @@ impl Workload {
 }
 
 /// The number after the first occurrence of `name`.
-fn number_after(text: &[u8], name: &[u8]) -> Option<u64> {
+fn parse_number_after(text: &[u8], name: &[u8]) -> Option<u64> {
     let at = text.windows(name.len()).position(|window| window == name)? + name.len();
     let rest = text.get(at..)?;
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -483,9 +484,10 @@ fn put_operation(out: &mut Vec<u8>, branch: u32, kind: u32, request: &[u8]) {
 
 /// The version in the response to a transaction that only read one key; zero if it does not exist.
 fn read_version(response: &[u8]) -> u64 {
-    let range = pb::messages(response, 3).next().and_then(|operation| pb::messages(operation, 1).next());
-    let pair = range.and_then(|range| pb::messages(range, 2).next());
-    pair.map_or(0, |pair| pb::number(pair, 4))
+    let range =
+        pb::message_fields(response, 3).next().and_then(|operation| pb::message_fields(operation, 1).next());
+    let pair = range.and_then(|range| pb::message_fields(range, 2).next());
+    pair.map_or(0, |pair| pb::number_field(pair, 4))
 }
 
 fn push_body(out: &mut Vec<u8>, kind: &str, body: &[u8]) {
@@ -499,7 +501,7 @@ fn push_body(out: &mut Vec<u8>, kind: &str, body: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::protobuf::{messages, number};
+    use crate::wire::protobuf::{message_fields, number_field};
 
     fn workload(kind: LoadKind, keys: u64) -> Workload {
         let endpoints = vec!["127.0.0.1:1".to_owned()];
@@ -529,7 +531,7 @@ mod tests {
             pb::put_number(&mut pair, 4, version);
             message.extend_from_slice(&wrap(3, &wrap(1, &wrap(2, &pair))));
         }
-        let mut body = grpc::prefix(message.len() as u32).to_vec();
+        let mut body = grpc::message_prefix(message.len() as u32).to_vec();
         body.extend_from_slice(&message);
         body
     }
@@ -544,9 +546,10 @@ mod tests {
                 break;
             }
             sizes.push(operations);
-            for operation in messages(&out, 2) {
-                let put = messages(operation, 2).next().expect("a put");
-                let [key, value] = [1, 2].map(|field| messages(put, field).next().expect("both are there"));
+            for operation in message_fields(&out, 2) {
+                let put = message_fields(operation, 2).next().expect("a put");
+                let [key, value] =
+                    [1, 2].map(|field| message_fields(put, field).next().expect("both are there"));
                 assert_eq!((key.len(), value.len()), (8, 256));
                 keys.push(key.to_vec());
             }
@@ -563,8 +566,9 @@ mod tests {
         let mut bounds = std::collections::BTreeSet::new();
         for _ in 0..50 {
             page.request(0, &mut out);
-            bounds
-                .insert([1, 2].map(|field| messages(&out, field).next().expect("a bound").to_vec()).concat());
+            bounds.insert(
+                [1, 2].map(|field| message_fields(&out, field).next().expect("a bound").to_vec()).concat(),
+            );
         }
         assert_eq!(Vec::from_iter(bounds), [b"k0000000k0000499\0", b"k0000001k0000500\0"]);
         assert!(page.check_response(0, b"", 499 * 264).is_err());
@@ -576,9 +580,9 @@ mod tests {
         let compared = |cas: &mut Workload| {
             let mut out = Vec::new();
             cas.request(1, &mut out);
-            let compare = messages(&out, 1).next().expect("one comparison").to_vec();
-            assert_eq!(messages(&compare, 3).next(), Some(&b"c0000001"[..]));
-            number(&compare, 4)
+            let compare = message_fields(&out, 1).next().expect("one comparison").to_vec();
+            assert_eq!(message_fields(&compare, 3).next(), Some(&b"c0000001"[..]));
+            number_field(&compare, 4)
         };
         assert_eq!(compared(&mut cas), 0);
         assert_eq!(cas.check_response(1, &txn_response(false, 7), 0), Ok(0), "left over from an earlier run");

@@ -36,7 +36,7 @@ enum AllowList {
 }
 
 impl CorsConfig {
-    /// The text of the response to a request that [`Self::misuses_certificate`].
+    /// The text of the response to a request that [`Self::is_cross_origin_cert_use`].
     pub const CERTIFICATE_MISUSED: &str = "kvorum: a page of another origin may not use a client certificate, unless \
                                            --cors names that origin; * does not count";
 
@@ -63,7 +63,7 @@ impl CorsConfig {
 
     /// Whether a request must be refused if its connection has a client certificate: a browser sends its certificate
     /// for every page, and this page is neither the server's own nor of an origin that is listed by name.
-    pub fn misuses_certificate<B>(&self, request: &Request<B>) -> bool {
+    pub fn is_cross_origin_cert_use<B>(&self, request: &Request<B>) -> bool {
         let headers = request.headers();
         let origin = headers.get(ORIGIN).filter(|origin| !origin.is_empty());
         let is_other_page = match (headers.get(FETCH_SITE), origin) {
@@ -77,19 +77,19 @@ impl CorsConfig {
             (Some(site), None) => site != "none",
             (None, None) => false,
         };
-        is_other_page && !self.lists_origin(headers)
+        is_other_page && !self.is_origin_listed(headers)
     }
 
     /// For a proxy: removes the headers that name the page of a request, if its origin is listed. A member then does not
     /// refuse it for the proxy's certificate.
-    pub fn remove_named_origin(&self, headers: &mut HeaderMap) {
-        if self.lists_origin(headers) {
+    pub fn strip_listed_origin(&self, headers: &mut HeaderMap) {
+        if self.is_origin_listed(headers) {
             headers.remove(ORIGIN);
             headers.remove(FETCH_SITE);
         }
     }
 
-    fn lists_origin(&self, headers: &HeaderMap) -> bool {
+    fn is_origin_listed(&self, headers: &HeaderMap) -> bool {
         let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok());
         origin.is_some_and(|origin| self.named_origins.contains(origin))
     }
@@ -221,7 +221,7 @@ mod tests {
                 }
             }
             let request = request.body(()).expect("a request");
-            assert_eq!(cors.misuses_certificate(&request), is_refused, "{site:?} {origin:?}");
+            assert_eq!(cors.is_cross_origin_cert_use(&request), is_refused, "{site:?} {origin:?}");
         }
     }
 

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use crate::codec::grpc_frame::Encoding;
 use crate::context::Connection;
 use crate::cors::CorsConfig;
+use crate::limits::Limits;
 use crate::server::Gateway;
 
 #[deprecated(note = "use `CorsConfig`")]
@@ -72,4 +73,12 @@ pub(crate) mod wire {
     }
     #[deprecated(note = "use `AuthorityFixer`")]
     pub type Lenient<S> = crate::conn::authority::AuthorityFixer<S>;
+}
+
+#[doc(hidden)]
+impl Limits {
+    #[deprecated(note = "use `metrics_connections_max`")]
+    pub fn monitors_max(&self) -> usize {
+        self.metrics_connections_max()
+    }
 }

@@ -14,7 +14,7 @@ macro_rules! calls {
             pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// The call at a gRPC path.
-            pub(crate) fn at_path(path: &str) -> Option<Self> {
+            pub(crate) fn from_grpc_path(path: &str) -> Option<Self> {
                 match path {
                     $(concat!("/", $service, "/", $method) => Some(Self::$name),)*
                     _ => None,
@@ -36,7 +36,7 @@ macro_rules! calls {
             }
 
             /// The call at a JSON path, without the version prefix.
-            pub(crate) fn at_json_path(path: &str) -> Option<Self> {
+            pub(crate) fn from_json_path(path: &str) -> Option<Self> {
                 match path {
                     $($($path => Some(Self::$name),)*)*
                     _ => None,
@@ -112,11 +112,11 @@ impl Rpc {
 
     /// Whether there can be several responses.
     pub(crate) fn is_streaming(self) -> bool {
-        matches!(self, Self::RangeStream | Self::Snapshot) || self.is_endless()
+        matches!(self, Self::RangeStream | Self::Snapshot) || self.is_long_lived_stream()
     }
 
     /// Whether the call only ends when the client or the member ends it.
-    pub(crate) fn is_endless(self) -> bool {
+    pub(crate) fn is_long_lived_stream(self) -> bool {
         matches!(
             self,
             Self::Watch
@@ -137,10 +137,10 @@ mod tests {
     fn rpc_lookup_by_path_and_index_is_consistent() {
         for (number, rpc) in Rpc::ALL.iter().copied().enumerate() {
             let (service, method) = rpc.names();
-            assert_eq!(Rpc::at_path(&format!("/{service}/{method}")), Some(rpc));
+            assert_eq!(Rpc::from_grpc_path(&format!("/{service}/{method}")), Some(rpc));
             assert_eq!(rpc as usize, number);
             for path in rpc.json_paths() {
-                assert_eq!(Rpc::at_json_path(path), Some(rpc));
+                assert_eq!(Rpc::from_json_path(path), Some(rpc));
             }
         }
     }

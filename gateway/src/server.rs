@@ -27,7 +27,7 @@ use tracing::{debug, warn};
 
 use crate::body::request::RequestBody;
 use crate::body::{Body, text};
-use crate::conn::activity::{Activity, CloseReason, MonitoredSocket};
+use crate::conn::activity::{CloseReason, ConnectionActivity, MonitoredSocket};
 use crate::conn::authority::AuthorityFixer;
 use crate::conn::listener::{AcceptedSocket, Listener};
 use crate::conn::startup;
@@ -93,11 +93,11 @@ impl Gateway {
     ) -> Self {
         let gateway =
             Self::without_member(member.limits().request_bytes_max, registry, limits, cors, workers);
-        gateway.attach(member);
+        gateway.attach_member(member);
         gateway
     }
 
-    /// Like [`Self::new`], for a member that does not exist yet. Until [`Self::attach`], it only answers probes.
+    /// Like [`Self::new`], for a member that does not exist yet. Until [`Self::attach_member`], it only answers probes.
     pub fn without_member(
         request_bytes_max: usize,
         registry: &Registry,
@@ -123,7 +123,7 @@ impl Gateway {
         Self {
             shared: Arc::new(shared),
             connection_limit: Arc::default(),
-            server: server(&limits),
+            server: connection_builder(&limits),
             workers: workers.into(),
             is_monitor: false,
             is_json_disabled: false,
@@ -135,7 +135,7 @@ impl Gateway {
     }
 
     /// Gives this gateway and its copies their member. Only the first one counts.
-    pub fn attach(&self, member: Arc<dyn Member>) {
+    pub fn attach_member(&self, member: Arc<dyn Member>) {
         self.shared.member.0.get_or_init(|| member);
     }
 
@@ -178,7 +178,7 @@ impl Gateway {
 
     /// Lets `/metrics` show the queues of the gateway for `clients` instead of this one's.
     #[must_use]
-    pub fn with_metrics_of(self, clients: &Self) -> Self {
+    pub fn with_client_queue_metrics(self, clients: &Self) -> Self {
         self.shared.monitored.get_or_init(|| Arc::clone(&clients.shared.scheduler));
         self
     }
@@ -207,7 +207,7 @@ impl Gateway {
                 tokio::select! {
                     biased;
                     () = connection => {}
-                    () = cut.begun() => {}
+                    () = cut.wait_begun() => {}
                 }
             };
             match workers.next() {
@@ -238,7 +238,7 @@ impl Gateway {
         let GatewayState { limits, metrics, registry, .. } = &*self.shared;
         let limit = self.connection_limit.get_or_init(|| {
             let (kind, connections_max) = if self.is_monitor {
-                ("metrics", limits.monitors_max())
+                ("metrics", limits.metrics_connections_max())
             } else {
                 ("client", limits.connections_max)
             };
@@ -248,7 +248,7 @@ impl Gateway {
         loop {
             match listener.accept().await {
                 // The runtime that serves the connection registers it again.
-                Ok(Ok(stream)) => return (stream, limit.count_open(permit)),
+                Ok(Ok(stream)) => return (stream, limit.track_open_connection(permit)),
                 Ok(Err(error)) => debug!(%error, "the connection was closed immediately"),
                 Err(error) => {
                     warn!(%error, "cannot accept a connection");
@@ -326,7 +326,7 @@ impl Gateway {
     {
         let session = shutdown.token().run_until_cancelled(handshake).await.flatten();
         let Some(Session { stream, peer_name }) = session else { return };
-        let revoked = tls.revoked(&stream);
+        let revoked = tls.wait_revoked(&stream);
         let has_certificate = stream.get_ref().1.peer_certificates().is_some();
         let connection = Connection { peer_name, has_certificate, is_encrypted: true, ..plain };
         tokio::select! {
@@ -360,7 +360,7 @@ impl Gateway {
         let Some(received) = self.wait_until_ready(&mut stream, &shutdown).await else { return };
         let limits = self.shared.limits;
         let account = self.shared.scheduler.open_account(connection.address);
-        let activity = Arc::new(Activity::new(Arc::clone(&self.shared.call_limit), account));
+        let activity = Arc::new(ConnectionActivity::new(Arc::clone(&self.shared.call_limit), account));
         connection.activity = Some(Arc::clone(&activity));
         let requests_shutdown = shutdown.clone();
         let io = TokioIo::new(AuthorityFixer::new(MonitoredSocket::new(
@@ -371,7 +371,7 @@ impl Gateway {
         )));
         let service = service_fn(|request: Request<Incoming>| {
             let (shared, shutdown) = (Arc::clone(&self.shared), requests_shutdown.clone());
-            let call = activity.begin_call(head_bytes(&request));
+            let call = activity.begin_call(request_head_size(&request));
             let connection = connection.clone();
             let tracer = if connection.is_monitor { None } else { self.tracer.clone() };
             let scheduled = admission::Request::new(Arc::clone(&activity.account));
@@ -380,12 +380,12 @@ impl Gateway {
                     shared.metrics.limits.calls.increment(1);
                     router::too_many_requests(&request)
                 } else if let Some(tracer) = &tracer {
-                    Box::pin(traced(tracer, &shared, request, &connection, &shutdown)).await
+                    Box::pin(dispatch_traced(tracer, &shared, request, &connection, &shutdown)).await
                 } else {
                     dispatch(&shared, request, &connection, &shutdown).await
                 };
                 response.body_mut().count_sent(&shared, &scheduled);
-                response.body_mut().hold_call(call);
+                response.body_mut().attach_call_guard(call);
                 Ok::<_, Infallible>(response)
             })
         });
@@ -415,11 +415,11 @@ impl Gateway {
                         debug!("closing an idle connection");
                     }
                 },
-                () = activity.account.closed() => {
+                () = activity.account.wait_closed() => {
                     self.shared.metrics.limits.evicted.increment(1);
                     debug!("closing a connection that does not receive its responses, because others need the memory");
                 }
-                () = shutdown.begun(), if !is_draining => {
+                () = shutdown.wait_begun(), if !is_draining => {
                     is_draining = true;
                     serving.as_mut().graceful_shutdown();
                     continue;
@@ -432,7 +432,7 @@ impl Gateway {
             let session = Box::pin(admission::Request::new(Arc::clone(&activity.account)).scope(session));
             tokio::select! {
                 () = session => {}
-                () = activity.account.closed() => self.shared.metrics.limits.evicted.increment(1),
+                () = activity.account.wait_closed() => self.shared.metrics.limits.evicted.increment(1),
             }
         }
     }
@@ -454,7 +454,7 @@ async fn starts_without_tls(stream: &TcpStream, shutdown: &Shutdown) -> bool {
 }
 
 /// The memory for the head of a request, roughly.
-fn head_bytes<B>(request: &Request<B>) -> usize {
+fn request_head_size<B>(request: &Request<B>) -> usize {
     const FIELD_OVERHEAD_BYTES: usize = 100;
     let uri = request.uri();
     let target = uri.authority().map_or(0, |host| host.as_str().len())
@@ -475,14 +475,14 @@ fn is_http2_abuse(error: &(dyn Error + 'static)) -> bool {
     false
 }
 
-fn server(limits: &Limits) -> auto::Builder<TokioExecutor> {
+fn connection_builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
     // hyper does not accept smaller buffers.
     const BUFFER_BYTES_MIN: usize = 8 * 1024;
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
         .http1()
         .timer(TokioTimer::new())
-        // `Activity` has separate timeouts for request heads and idle connections; hyper has only one for both.
+        // `ConnectionActivity` has separate timeouts for request heads and idle connections; hyper has only one for both.
         .header_read_timeout(None)
         // `MonitoredSocket` notices clients that have disconnected.
         .half_close(true)
@@ -503,7 +503,7 @@ fn server(limits: &Limits) -> auto::Builder<TokioExecutor> {
 }
 
 /// Answers a request within a tracing span, if it is sampled.
-async fn traced(
+async fn dispatch_traced(
     tracer: &Tracer,
     shared: &Arc<GatewayState>,
     request: Request<Incoming>,
@@ -511,7 +511,7 @@ async fn traced(
     shutdown: &Shutdown,
 ) -> Response<Body> {
     let parent = request.headers().get("traceparent").and_then(|parent| parent.to_str().ok());
-    let Some(mut trace) = tracer.request(&span_name(&request), parent) else {
+    let Some(mut trace) = tracer.start_request_span(&span_name(&request), parent) else {
         return dispatch(shared, request, connection, shutdown).await;
     };
     let response = trace.run(dispatch(shared, request, connection, shutdown)).await;
@@ -524,7 +524,8 @@ fn span_name<B>(request: &Request<B>) -> String {
     let path = request.uri().path().trim_start_matches('/');
     if grpc::is_grpc_request(request.headers()) {
         // The naming convention of OpenTelemetry.
-        return Rpc::at_path(request.uri().path()).map_or_else(|| "unknown".to_owned(), |_| path.to_owned());
+        return Rpc::from_grpc_path(request.uri().path())
+            .map_or_else(|| "unknown".to_owned(), |_| path.to_owned());
     }
     let parts_max = if path.starts_with("v3") { 3 } else { 2 };
     let parts: Vec<&str> = path.split('/').take(parts_max).collect();
@@ -538,7 +539,7 @@ fn respond_after_body(
     response: Response<Body>,
 ) -> BoxFuture<'_, Response<Body>> {
     let has_length = hyper::body::Body::size_hint(request.body()).exact().is_some();
-    let upload = has_length.then(|| RequestBody::split(request).1);
+    let upload = has_length.then(|| RequestBody::split_request(request).1);
     Box::pin(async move {
         if let Some(upload) = upload {
             upload.discard(&shared.limits).await;
@@ -570,14 +571,14 @@ fn dispatch<'a>(
         return respond_after_body(shared, request, response);
     }
     if is_grpc {
-        if connection.has_certificate && shared.cors.misuses_certificate(&request) {
+        if connection.has_certificate && shared.cors.is_cross_origin_cert_use(&request) {
             let error = RpcError::new(Code::PermissionDenied, CorsConfig::CERTIFICATE_MISUSED);
             return respond_after_body(shared, request, grpc::error_response(&error));
         }
         grpc::handle(shared, request, connection, shutdown)
     } else {
         Box::pin(async move {
-            let (request, mut upload) = RequestBody::split(request);
+            let (request, mut upload) = RequestBody::split_request(request);
             let response = router::handle(shared, request, &mut upload, connection, shutdown).await;
             upload.discard(&shared.limits).await;
             response

@@ -32,7 +32,7 @@ impl Shutdown {
     /// A cheap way to wait for tasks that are polled often, and mostly for other reasons.
     pub(crate) fn signal(&self) -> ShutdownSignal {
         let begins = Box::pin(self.token.clone().cancelled_owned());
-        ShutdownSignal { begins, begun: Arc::clone(&self.begun), waker: None }
+        ShutdownSignal { begins, wait_begun: Arc::clone(&self.begun), waker: None }
     }
 }
 
@@ -40,20 +40,20 @@ impl Shutdown {
 #[derive(Debug)]
 pub(crate) struct ShutdownSignal {
     begins: Pin<Box<WaitForCancellationFutureOwned>>,
-    begun: Arc<AtomicBool>,
+    wait_begun: Arc<AtomicBool>,
     /// The waker that is called when the shutdown begins.
     waker: Option<Waker>,
 }
 
 impl ShutdownSignal {
     /// Waits until the shutdown has begun.
-    pub(crate) async fn begun(&mut self) {
+    pub(crate) async fn wait_begun(&mut self) {
         poll_fn(|cx| self.poll(cx)).await;
     }
 
     /// Ready when the shutdown has begun.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.begun.load(Ordering::Acquire) {
+        if self.wait_begun.load(Ordering::Acquire) {
             return Poll::Ready(());
         }
         if self.waker.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {

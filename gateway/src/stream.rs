@@ -110,7 +110,7 @@ pub(crate) struct ResponseWriter {
     chunks_bytes: usize,
     /// The number and size of responses that are not counted yet, because all connections share the counters.
     uncounted: (u64, u64),
-    flushes: u64,
+    flush_count: u64,
     pending_output: PendingOutput,
 }
 
@@ -136,7 +136,7 @@ impl ResponseWriter {
             chunks,
             chunks_bytes: 0,
             uncounted: (0, 0),
-            flushes: 0,
+            flush_count: 0,
             pending_output,
         }
     }
@@ -194,7 +194,7 @@ impl ResponseWriter {
 
     /// Writes a response whose largest field is given separately: `bytes`, with the number `field`. If possible, it is
     /// not copied; otherwise `whole` inserts it into the response.
-    pub(crate) fn write_with_field<A: Message>(
+    pub(crate) fn write_with_large_field<A: Message>(
         &mut self,
         mut answer: A,
         field: u32,
@@ -250,8 +250,8 @@ impl ResponseWriter {
     }
 
     /// How often data was sent so far.
-    pub(crate) fn flushes(&self) -> u64 {
-        self.flushes
+    pub(crate) fn flush_count(&self) -> u64 {
+        self.flush_count
     }
 
     /// Sends the collected data, and waits until the connection has taken it.
@@ -261,10 +261,10 @@ impl ResponseWriter {
             return;
         }
         let (answers, bytes) = mem::take(&mut self.uncounted);
-        self.shared.metrics.count_sent(self.shared.metrics.call(self.rpc), answers, bytes);
+        self.shared.metrics.count_sent(self.shared.metrics.for_rpc(self.rpc), answers, bytes);
         self.request.iter().for_each(|request| request.count_sent(bytes as usize));
         self.chunks_bytes = 0;
-        self.flushes += 1;
+        self.flush_count += 1;
         // The pending output is empty, or this would not be polled. Its memory is reused for later responses.
         mem::swap(&mut *self.pending_output.lock(), &mut self.chunks);
         // The task that polls this call checks that output after each poll, and polls again when it is empty.
@@ -297,7 +297,7 @@ impl std::fmt::Debug for StreamBody {
 
 /// When the head of a response is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SendHead {
+pub(crate) enum HeaderTiming {
     /// As soon as the call has started.
     Immediately,
     /// With the first response, so that the head can report an error that occurs before it.
@@ -313,10 +313,10 @@ impl StreamBody {
     ) -> Self {
         let counter = CallCounter::start(&call.shared, call.rpc);
         let pending_output = Arc::clone(&call.responses.pending_output);
-        let charge = call.responses.charge.sibling(0);
+        let charge = call.responses.charge.new_on_same_account(0);
         let json = matches!(call.responses.format, ResponseFormat::Json(_));
         let time_left = call.metadata.time_left();
-        let shutdown = call.rpc.is_endless().then(|| shutdown.signal());
+        let shutdown = call.rpc.is_long_lived_stream().then(|| shutdown.signal());
         let future = begin(call);
         let future: CallFuture = match time_left {
             None => future,
@@ -338,9 +338,9 @@ impl StreamBody {
 
     /// Runs the call until the head of its response can be sent. Fails if the call failed before its first response, so
     /// that the head can report the error.
-    pub(crate) async fn start(&mut self, head: SendHead) -> Result<(), RpcError> {
-        poll_fn(|cx| match self.poll_work(cx) {
-            Poll::Pending if head == SendHead::Immediately => Poll::Ready(()),
+    pub(crate) async fn start(&mut self, head: HeaderTiming) -> Result<(), RpcError> {
+        poll_fn(|cx| match self.poll_output(cx) {
+            Poll::Pending if head == HeaderTiming::Immediately => Poll::Ready(()),
             poll => poll,
         })
         .await;
@@ -359,7 +359,7 @@ impl StreamBody {
     }
 
     /// Ready when there is data to send, or the call has ended.
-    fn poll_work(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_output(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.has_output() {
             return Poll::Ready(());
         }
@@ -411,20 +411,20 @@ struct CallCounter {
 
 impl CallCounter {
     fn start(shared: &Arc<GatewayState>, rpc: Rpc) -> Self {
-        shared.metrics.call(rpc).count_started();
+        shared.metrics.for_rpc(rpc).count_started();
         Self { shared: Arc::clone(shared), rpc, code: Code::Canceled as usize }
     }
 }
 
 impl Drop for CallCounter {
     fn drop(&mut self) {
-        self.shared.metrics.call(self.rpc).count_handled(self.code);
+        self.shared.metrics.for_rpc(self.rpc).count_handled(self.code);
     }
 }
 
 impl BodyStream for StreamBody {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, TruncatedError>>> {
-        if self.poll_work(cx).is_pending() {
+        if self.poll_output(cx).is_pending() {
             return Poll::Pending;
         }
         let chunk = self.pending_output.lock().pop_front();
@@ -439,7 +439,7 @@ impl BodyStream for StreamBody {
         self.future.is_none() && self.outcome.is_none() && self.pending_output.lock().is_empty()
     }
 
-    fn hold_call(&mut self, guard: activity::CallGuard) {
+    fn attach_call_guard(&mut self, guard: activity::CallGuard) {
         self.guard = Some(guard);
     }
 }

@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// Writes a key attached to a lease.
-    pub fn put_leased(&self, key: &str, lease: i64) -> anyhow::Result<()> {
+    pub fn put_with_lease(&self, key: &str, lease: i64) -> anyhow::Result<()> {
         let request = PutRequest { key: key.to_owned().into(), lease, ..PutRequest::default() };
         RUNTIME.block_on(KvClient::new(self.channel.clone()).put(request))?;
         Ok(())

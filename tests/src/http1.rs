@@ -148,7 +148,7 @@ impl LineStream {
             let mut reply = Reply { status_line: read_line(&mut self.reader)?, ..Reply::default() };
             reply.status = parse_status(&reply.status_line)?;
             reply.headers = read_headers(&mut self.reader)?;
-            if let Framing::Length(length) = framing(&reply, false)? {
+            if let Framing::Length(length) = body_framing(&reply, false)? {
                 let reader: &mut BufReader<TcpStream> = &mut self.reader;
                 reader.take(length).read_to_end(&mut self.pending)?;
                 self.ended = true;
@@ -173,7 +173,7 @@ impl LineStream {
     }
 
     /// Receives a line within this time, not counting the head. `None` if nothing arrives, not even the end.
-    pub fn receive_within(&mut self, time: Duration) -> io::Result<Option<String>> {
+    pub fn receive_with_timeout(&mut self, time: Duration) -> io::Result<Option<String>> {
         let stream = self.reader.get_ref();
         let timeout = stream.read_timeout()?;
         stream.set_read_timeout(Some(time))?;
@@ -209,16 +209,16 @@ impl LineStream {
 fn read_chunk(reader: &mut impl BufRead, body: &mut Vec<u8>) -> io::Result<bool> {
     let size = read_line(reader)?;
     let size = size.split(';').next().unwrap_or_default();
-    let size = u64::from_str_radix(size, 16).map_err(|_| invalid("an invalid chunk size"))?;
+    let size = u64::from_str_radix(size, 16).map_err(|_| invalid_data_error("an invalid chunk size"))?;
     if size == 0 {
         return Ok(false);
     }
     if size > BODY_BYTES_MAX {
-        return Err(invalid("a chunk that is too large"));
+        return Err(invalid_data_error("a chunk that is too large"));
     }
     let read = reader.by_ref().take(size).read_to_end(body)?;
     if read as u64 != size || !read_line(reader)?.is_empty() {
-        return Err(invalid("a chunk that ends early"));
+        return Err(invalid_data_error("a chunk that ends early"));
     }
     Ok(true)
 }
@@ -234,13 +234,13 @@ pub(crate) fn read_reply(reader: &mut impl BufRead, head_only: bool) -> io::Resu
             break;
         }
     }
-    match framing(&reply, head_only)? {
+    match body_framing(&reply, head_only)? {
         Framing::Nothing => {}
         Framing::Length(length) => {
             let mut body = Vec::new();
             reader.take(length).read_to_end(&mut body)?;
             if body.len() as u64 != length {
-                return Err(invalid("the body ends early"));
+                return Err(invalid_data_error("the body ends early"));
             }
             reply.body = body;
         }
@@ -252,7 +252,7 @@ pub(crate) fn read_reply(reader: &mut impl BufRead, head_only: bool) -> io::Resu
     Ok(reply)
 }
 
-fn framing(reply: &Reply, head_only: bool) -> io::Result<Framing> {
+fn body_framing(reply: &Reply, head_only: bool) -> io::Result<Framing> {
     if head_only || reply.status == 204 || reply.status == 304 {
         return Ok(Framing::Nothing);
     }
@@ -263,7 +263,7 @@ fn framing(reply: &Reply, head_only: bool) -> io::Result<Framing> {
         None => Ok(Framing::UntilClosed),
         Some(text) => match text.parse() {
             Ok(length) if length <= BODY_BYTES_MAX => Ok(Framing::Length(length)),
-            _ => Err(invalid("an invalid content length")),
+            _ => Err(invalid_data_error("an invalid content length")),
         },
     }
 }
@@ -283,7 +283,8 @@ fn read_headers(reader: &mut impl BufRead) -> io::Result<Headers> {
         if line.is_empty() {
             return Ok(fields);
         }
-        let (name, value) = line.split_once(':').ok_or_else(|| invalid("a header without a colon"))?;
+        let (name, value) =
+            line.split_once(':').ok_or_else(|| invalid_data_error("a header without a colon"))?;
         fields.push((name.to_owned(), value.trim().to_owned()));
     }
 }
@@ -299,14 +300,14 @@ fn read_line(reader: &mut impl BufRead) -> io::Result<String> {
 
 fn parse_status(line: &str) -> io::Result<u16> {
     let code = line.split(' ').nth(1).and_then(|code| code.parse().ok());
-    code.ok_or_else(|| invalid("a first line without a status"))
+    code.ok_or_else(|| invalid_data_error("a first line without a status"))
 }
 
 fn find_header<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
     fields.iter().find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 
-fn invalid(what: &'static str) -> io::Error {
+fn invalid_data_error(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 

@@ -74,12 +74,12 @@ impl Connection {
 
     /// Calls a method of the service `KV`. On a runtime with one thread, calls are sent in the order of their starts.
     pub fn start(&self, method: &str, request: &impl Message) -> Call {
-        Call { response: self.send(method, Body::new(Full::new(framed(request)))), rest: None }
+        Call { response: self.send(method, Body::new(Full::new(grpc_frame(request)))), rest: None }
     }
 
     /// Starts `count` equal calls, and withholds the last byte of each request until its response is read.
-    pub fn start_incomplete(&self, method: &str, request: &impl Message, count: usize) -> Vec<Call> {
-        let mut most = framed(request);
+    pub fn start_incomplete_calls(&self, method: &str, request: &impl Message, count: usize) -> Vec<Call> {
+        let mut most = grpc_frame(request);
         let last = most.split_off(most.len() - 1);
         let start = |_| {
             let (sender, rest) = mpsc::channel(1);
@@ -162,7 +162,7 @@ impl Drop for Call {
     }
 }
 
-fn framed(message: &impl Message) -> Bytes {
+fn grpc_frame(message: &impl Message) -> Bytes {
     frame(&message.encode_to_vec()).expect("a request below 4 GiB")
 }
 

@@ -22,11 +22,11 @@ pub fn send(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Lin
 
 /// Calls `/v3/<path>`, and fails unless it succeeds.
 pub fn call(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Value> {
-    call_within(address, path, body, TIMEOUT)
+    call_with_timeout(address, path, body, TIMEOUT)
 }
 
 /// Like [`call`], and gives up after `timeout`.
-pub fn call_within(
+pub fn call_with_timeout(
     address: SocketAddr,
     path: &str,
     body: &Value,
@@ -39,11 +39,16 @@ pub fn call_within(
 
 /// The sum of the series of a metric whose labels contain `label`. Fails if there is none.
 pub fn metric(address: SocketAddr, name: &str, label: &str) -> anyhow::Result<f64> {
-    metric_at(address, "/metrics", name, label)
+    metric_at_path(address, "/metrics", name, label)
 }
 
 /// Like [`metric`], on another page.
-pub(crate) fn metric_at(address: SocketAddr, path: &str, name: &str, label: &str) -> anyhow::Result<f64> {
+pub(crate) fn metric_at_path(
+    address: SocketAddr,
+    path: &str,
+    name: &str,
+    label: &str,
+) -> anyhow::Result<f64> {
     let text = http1::exchange(address, &http1::request("GET", path, &[], None), TIMEOUT)?.body_text();
     let series = text.lines().filter_map(|line| line.rsplit_once(' '));
     let series =

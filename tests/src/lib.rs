@@ -11,10 +11,10 @@ mod process;
 mod transport;
 mod wait;
 
-pub mod allowed;
-pub mod answer;
+pub mod allowed_differences;
 pub mod client;
 pub mod cluster;
+pub mod comparable_response;
 pub mod disk;
 pub mod etcdctl;
 pub mod grpc;
@@ -41,7 +41,7 @@ pub use wait::until;
 use std::path::PathBuf;
 
 /// The root of the repository. It is read when a test runs, because checkouts share their test programs.
-pub fn root() -> PathBuf {
+pub fn repository_root() -> PathBuf {
     let mut path = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests"));
     path.pop();
     path

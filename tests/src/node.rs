@@ -18,7 +18,7 @@ const STARTS_MAX: usize = 3;
 
 /// Whether a program is Kvorum or etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flavor {
+pub enum ServerKind {
     /// Kvorum.
     Kvorum,
     /// etcd.
@@ -63,7 +63,7 @@ pub struct Program {
     /// Its path.
     pub path: PathBuf,
     /// Whether it is Kvorum or etcd.
-    pub flavor: Flavor,
+    pub flavor: ServerKind,
 }
 
 impl Program {
@@ -76,7 +76,7 @@ impl Program {
             test.parent().and_then(Path::parent).context("the target directory")?.join("kvorum")
         };
         ensure!(path.is_file(), "there is no {}; run `make test`, which builds it first", path.display());
-        Ok(Self { path, flavor: Flavor::Kvorum })
+        Ok(Self { path, flavor: ServerKind::Kvorum })
     }
 
     /// etcd 3.4.23 from Debian, unless `ETCD_BINARY` names another one.
@@ -87,14 +87,14 @@ impl Program {
             "there is no {}; run `make test`, which installs etcd-server",
             path.display()
         );
-        Ok(Self { path, flavor: Flavor::Etcd })
+        Ok(Self { path, flavor: ServerKind::Etcd })
     }
 
     /// This version of etcd.
-    pub fn release(release: Release) -> anyhow::Result<Self> {
+    pub fn etcd_release(release: Release) -> anyhow::Result<Self> {
         match release {
             Release::V3_4 => Self::etcd(),
-            Release::V3_5 => Ok(Self { path: release.program("etcd")?, flavor: Flavor::Etcd }),
+            Release::V3_5 => Ok(Self { path: release.program("etcd")?, flavor: ServerKind::Etcd }),
         }
     }
 
@@ -150,7 +150,7 @@ impl Node {
         name: &str,
         flags: impl FnOnce(u16, u16) -> Vec<String>,
     ) -> anyhow::Result<Self> {
-        let (client_port, peer_port) = port::free_pair().context("find free ports")?;
+        let (client_port, peer_port) = port::free_port_pair().context("find free ports")?;
         let dir = tempfile::Builder::new().prefix("kvorum-test-").tempdir().context("make a directory")?;
         let process = Process::new(name, program.clone(), dir.path().to_owned());
         Ok(Self { client_port, peer_port, flags: flags(client_port, peer_port), process, _dir: dir })

@@ -35,11 +35,11 @@ pub fn register_member(cluster: &mut Cluster, at: &[usize], more: &[&str]) -> an
 
 /// Replaces a dead member: removes it, deletes its data, and adds it again with the same name and URLs. Starts it
 /// without waiting.
-pub fn replace(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
-    let others = cluster.others(number);
+pub fn replace_member(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
+    let others = cluster.other_members(number);
     let name = cluster.member(number).setup.name.clone();
     let id = member_id(cluster, &others, &name)?;
-    remove(cluster, &others, id)?;
+    remove_member(cluster, &others, id)?;
     cluster.member(number).wipe()?;
     let peer_urls = format!("--peer-urls={}", cluster.member(number).setup.peer_url());
     let output = etcdctl_with_retry(cluster, &others, &["member", "add", &name, &peer_urls])?;
@@ -50,7 +50,7 @@ pub fn replace(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
 }
 
 /// Runs `snapshot restore` for this member.
-pub fn restore(cluster: &Cluster, number: usize, file: &Path, token: &str) -> anyhow::Result<()> {
+pub fn restore_snapshot(cluster: &Cluster, number: usize, file: &Path, token: &str) -> anyhow::Result<()> {
     let member = cluster.member(number);
     let (setup, dir) = (&member.setup, member.data_dir());
     crate::etcdctl::kvorumctl(&[
@@ -77,7 +77,7 @@ pub fn member_id(cluster: &Cluster, at: &[usize], name: &str) -> anyhow::Result<
 }
 
 /// Removes a member, through one of `at`.
-pub fn remove(cluster: &Cluster, at: &[usize], id: u64) -> anyhow::Result<String> {
+pub fn remove_member(cluster: &Cluster, at: &[usize], id: u64) -> anyhow::Result<String> {
     etcdctl_with_retry(cluster, at, &["member", "remove", &format!("{id:x}")])
 }
 

@@ -50,6 +50,6 @@ pub fn free_port() -> io::Result<u16> {
 }
 
 /// Two free ports.
-pub(crate) fn free_pair() -> io::Result<(u16, u16)> {
+pub(crate) fn free_port_pair() -> io::Result<(u16, u16)> {
     Ok((free_port()?, free_port()?))
 }

@@ -13,7 +13,7 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::http1;
-use crate::node::{Flavor, Program};
+use crate::node::{Program, ServerKind};
 use crate::wait::{TIMEOUT, until};
 
 /// A Kvorum or etcd process. [`crate::Node`] and [`crate::cluster::Member`] add ports and flags to it.
@@ -39,7 +39,7 @@ impl Process {
     }
 
     /// Whether it is Kvorum or etcd.
-    pub fn flavor(&self) -> Flavor {
+    pub fn flavor(&self) -> ServerKind {
         self.program.flavor
     }
 
@@ -63,7 +63,7 @@ impl Process {
         let log = File::options().create(true).append(true).open(self.log_path()).context("open the log")?;
         let mut command = Command::new(&self.program.path);
         command.args(["--name", &self.name, "--data-dir", "data", "--enable-v2=true"]);
-        if self.program.flavor == Flavor::Etcd {
+        if self.program.flavor == ServerKind::Etcd {
             command.args(["--logger=zap", "--log-outputs=stderr"]);
         }
         let child = command
@@ -168,7 +168,7 @@ impl Process {
     }
 
     /// Waits until the log contains one of these texts. Quotes may be escaped in the log.
-    pub fn wait_logged(&self, words: &[&str]) -> anyhow::Result<()> {
+    pub fn wait_log_text(&self, words: &[&str]) -> anyhow::Result<()> {
         let found = until(TIMEOUT, || {
             let log = self.log().replace("\\\"", "\"");
             words.iter().any(|word| log.contains(word)).then_some(())

@@ -48,13 +48,13 @@ pub fn wait_idle(member: SocketAddr) -> anyhow::Result<()> {
     let mut busy = Ok(BTreeMap::new());
     // It is shorter than the time after which a member ends stalled transfers.
     let idle = until(Duration::from_secs(25), || {
-        busy = busy_series(member);
+        busy = non_idle_metrics(member);
         busy.as_ref().is_ok_and(BTreeMap::is_empty).then_some(())
     });
     idle.with_context(|| format!("{member} has no clients, but these series are not 0: {busy:?}"))
 }
 
-fn busy_series(member: SocketAddr) -> anyhow::Result<BTreeMap<String, String>> {
+fn non_idle_metrics(member: SocketAddr) -> anyhow::Result<BTreeMap<String, String>> {
     let text = http1::exchange(member, &http1::request("GET", "/metrics", &[], None), TIMEOUT)?.body_text();
     let name = |metric: &str, queue: &str| format!("kvorum_queue_{metric}{{queue=\"{queue}\"}}");
     let expected = ALL.iter().flat_map(|queue| [name("used", queue), name("length", queue)]);

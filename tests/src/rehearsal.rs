@@ -13,13 +13,13 @@ use crate::wait::{TIMEOUT, until};
 pub fn command(etcd: Option<u32>, scratch: &Path) -> anyhow::Result<Command> {
     let process = format!("/proc/{}", etcd.context("etcd does not run")?);
     let words = fs::read_to_string(format!("{process}/cmdline"))?;
-    let mut command = without_flags(scratch)?;
+    let mut command = bare_command(scratch)?;
     command.args(words.split_terminator('\0')).current_dir(format!("{process}/cwd"));
     Ok(command)
 }
 
 /// The command, with nothing but its scratch directory.
-pub fn without_flags(scratch: &Path) -> anyhow::Result<Command> {
+pub fn bare_command(scratch: &Path) -> anyhow::Result<Command> {
     fs::create_dir_all(scratch)?;
     let mut command = Command::new(Program::kvorum()?.path);
     command.env_clear().stdin(Stdio::null()).arg("rehearse").arg("--scratch-dir").arg(scratch);
@@ -28,7 +28,7 @@ pub fn without_flags(scratch: &Path) -> anyhow::Result<Command> {
 
 /// Runs the command, and returns its report. It must end with `status`, and its lines must contain `expected`, in which
 /// one space stands for several.
-pub fn expect(command: &mut Command, status: i32, expected: &[&str]) -> anyhow::Result<String> {
+pub fn expect_report(command: &mut Command, status: i32, expected: &[&str]) -> anyhow::Result<String> {
     let output = command.output()?;
     let (report, progress) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
     ensure!(
@@ -53,7 +53,7 @@ pub struct TrialServer {
 impl TrialServer {
     /// Starts the copy in a shell with these variables.
     pub fn start(report: &str, variables: &[(&str, &str)]) -> anyhow::Result<Self> {
-        let mut shell = shell(&format!("exec {}", line_after(report, "To try the copy")?));
+        let mut shell = shell_command(&format!("exec {}", line_after(report, "To try the copy")?));
         let child = shell.envs(variables.iter().copied()).stderr(Stdio::null()).spawn()?;
         Ok(Self { child, report: report.to_owned() })
     }
@@ -67,7 +67,8 @@ impl TrialServer {
     /// Repeats the report's command that reads from the copy, with `more` at its end, until it succeeds.
     pub fn read(&self, more: &str) -> anyhow::Result<String> {
         let line = format!("{} {more}", line_after(&self.report, "To read from it")?);
-        let output = until(TIMEOUT, || shell(&line).output().ok().filter(|output| output.status.success()));
+        let output =
+            until(TIMEOUT, || shell_command(&line).output().ok().filter(|output| output.status.success()));
         Ok(String::from_utf8(output.with_context(|| format!("`{line}` fails:\n{}", self.report))?.stdout)?)
     }
 
@@ -75,7 +76,7 @@ impl TrialServer {
     pub fn delete(self) -> anyhow::Result<()> {
         let line = line_after(&self.report, "Delete it")?.to_owned();
         drop(self);
-        ensure!(shell(&line).status()?.success(), "`{line}` fails");
+        ensure!(shell_command(&line).status()?.success(), "`{line}` fails");
         Ok(())
     }
 }
@@ -94,7 +95,7 @@ fn line_after<'a>(report: &'a str, text: &str) -> anyhow::Result<&'a str> {
         .with_context(|| format!("no {text:?} in\n{report}"))
 }
 
-fn shell(line: &str) -> Command {
+fn shell_command(line: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", line]).current_dir("/").stdin(Stdio::null());
     command

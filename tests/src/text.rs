@@ -38,7 +38,7 @@ pub fn unescape(text: &str) -> anyhow::Result<Vec<u8>> {
 
 /// Replaces `${repeat:TEXT:TIMES}` by TEXT, repeated TIMES times. A colon or closing brace in TEXT is written as
 /// `\x3a`, `\x7d`.
-pub fn expand(text: &str) -> anyhow::Result<String> {
+pub fn expand_repeats(text: &str) -> anyhow::Result<String> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("${") {
@@ -56,7 +56,7 @@ pub fn expand(text: &str) -> anyhow::Result<String> {
     Ok(expanded)
 }
 
-/// Replaces each `${NAME}` by its value, which can differ between servers. Other notations are left for [`expand`].
+/// Replaces each `${NAME}` by its value, which can differ between servers. Other notations are left for [`expand_repeats`].
 pub fn substitute(text: &str, values: &BTreeMap<impl AsRef<str>, String>) -> String {
     let mut text = text.to_owned();
     for (name, value) in values {
@@ -70,7 +70,7 @@ pub fn encode_bytes(text: &str) -> anyhow::Result<String> {
     let mut encoded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("b\"") {
-        let end = closing_quote(after).context("b\" without a closing quote")?;
+        let end = find_closing_quote(after).context("b\" without a closing quote")?;
         let (inside, after) = after.split_at(end);
         encoded.push_str(before);
         encoded.push('"');
@@ -82,7 +82,7 @@ pub fn encode_bytes(text: &str) -> anyhow::Result<String> {
     Ok(encoded)
 }
 
-fn closing_quote(text: &str) -> Option<usize> {
+fn find_closing_quote(text: &str) -> Option<usize> {
     let mut escaped = false;
     for (at, char) in text.char_indices() {
         match char {
@@ -118,7 +118,7 @@ fn matches<'a>(pattern: &'a str, text: &'a str, bound: &BTreeMap<char, &'a str>)
         return text.is_empty();
     }
     if let Some(rest) = tail.strip_prefix('*') {
-        return splits(text).any(|(_, after)| matches(rest, after, bound));
+        return split_points(text).any(|(_, after)| matches(rest, after, bound));
     }
     let mut chars = tail.chars();
     let (Some('<'), Some(name @ 'A'..='Z'), Some('>')) = (chars.next(), chars.next(), chars.next()) else {
@@ -133,7 +133,7 @@ fn matches<'a>(pattern: &'a str, text: &'a str, bound: &BTreeMap<char, &'a str>)
     if let Some(value) = bound.get(&name) {
         return text.strip_prefix(value).is_some_and(|after| matches(rest, after, bound));
     }
-    splits(text).any(|(value, after)| {
+    split_points(text).any(|(value, after)| {
         let mut bound = bound.clone();
         bound.insert(name, value);
         matches(rest, after, &bound)
@@ -141,7 +141,7 @@ fn matches<'a>(pattern: &'a str, text: &'a str, bound: &BTreeMap<char, &'a str>)
 }
 
 /// All positions where `text` can be split, up to the border of a pair.
-fn splits(text: &str) -> impl Iterator<Item = (&str, &str)> {
+fn split_points(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let end = text.find(SEPARATOR).unwrap_or(text.len());
     text.char_indices()
         .map(|(at, _)| at)
@@ -158,9 +158,9 @@ mod tests {
     fn escapes_repeats_and_base64_are_expanded() {
         assert_eq!(unescape(r"a\x00\n\\").expect("well-formed"), b"a\0\n\\");
         assert!(unescape(r"\q").is_err() && unescape(r"\x0").is_err() && unescape("\\").is_err());
-        assert_eq!(expand("a${repeat:xy:3}b").expect("well-formed"), "axyxyxyb");
-        assert_eq!(expand(r"${repeat:{\x3a\x7d:2}").expect("well-formed"), "{:}{:}");
-        assert!(expand("${repeat:x:99999999999}").is_err() && expand("${x}").is_err());
+        assert_eq!(expand_repeats("a${repeat:xy:3}b").expect("well-formed"), "axyxyxyb");
+        assert_eq!(expand_repeats(r"${repeat:{\x3a\x7d:2}").expect("well-formed"), "{:}{:}");
+        assert!(expand_repeats("${repeat:x:99999999999}").is_err() && expand_repeats("${x}").is_err());
         assert_eq!(
             encode_bytes(r#"{"key": b"foo", "v": b"\""}"#).expect("well-formed"),
             r#"{"key": "Zm9v", "v": "Ig=="}"#

@@ -35,7 +35,7 @@ pub struct Transport(Protocol);
 #[derive(Clone, Debug)]
 enum Protocol {
     Grpc(Channel),
-    JsonClient(Box<JsonClient>),
+    Json(Box<JsonClient>),
 }
 
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl Transport {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let client = Client::builder(TokioExecutor::new()).build(connector);
-        Self(Protocol::JsonClient(Box::new(JsonClient { client, address, timeout })))
+        Self(Protocol::Json(Box::new(JsonClient { client, address, timeout })))
     }
 }
 
@@ -68,7 +68,7 @@ impl Service<Request<Body>> for Transport {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StdError>> {
         match &mut self.0 {
             Protocol::Grpc(channel) => channel.poll_ready(context).map_err(Into::into),
-            Protocol::JsonClient(_) => Poll::Ready(Ok(())),
+            Protocol::Json(_) => Poll::Ready(Ok(())),
         }
     }
 
@@ -78,7 +78,7 @@ impl Service<Request<Body>> for Transport {
                 let response = channel.call(request);
                 Box::pin(async { Ok(response.await?) })
             }
-            Protocol::JsonClient(json) => {
+            Protocol::Json(json) => {
                 let json = json.clone();
                 Box::pin(async move { Ok(tokio::time::timeout(json.timeout, json.call(request)).await??) })
             }
@@ -92,7 +92,8 @@ impl JsonClient {
         let frame = request.into_body().frame().await.context("no message")??;
         let message = frame.data_ref().and_then(|data| data.get(PREFIX_BYTES..)).context("no message")?;
         let body = Full::from(grpc::decode(method.input(), message)?);
-        let request = Request::post(format!("http://{}/v3/{}", self.address, path(&method)?)).body(body)?;
+        let request =
+            Request::post(format!("http://{}/v3/{}", self.address, json_api_path(&method)?)).body(body)?;
         let response = self.client.request(request).await?;
         let status = response.status();
         ensure!(status == 200, "{status}: {:?}", response.into_body().collect().await?.to_bytes());
@@ -100,7 +101,7 @@ impl JsonClient {
         let is_stream = method.is_server_streaming();
         let translation = async move {
             let result = tokio::select! {
-                result = translate(&method, response.into_body(), &messages) => result,
+                result = forward_json_as_grpc(&method, response.into_body(), &messages) => result,
                 () = messages.closed() => return,
             };
             let mut trailers = HeaderMap::from_iter([(tonic::Status::GRPC_STATUS, HeaderValue::from(0))]);
@@ -116,7 +117,7 @@ impl JsonClient {
 }
 
 /// Passes on each line of a stream, or the whole body otherwise, as a gRPC message.
-async fn translate(
+async fn forward_json_as_grpc(
     method: &MethodDescriptor,
     mut body: Incoming,
     messages: &mpsc::Sender<Frame<Bytes>>,
@@ -140,7 +141,7 @@ async fn translate(
     Ok(())
 }
 
-fn path(method: &MethodDescriptor) -> anyhow::Result<&'static str> {
+fn json_api_path(method: &MethodDescriptor) -> anyhow::Result<&'static str> {
     Ok(match method.name() {
         "Range" => "kv/range",
         "Put" => "kv/put",

@@ -38,7 +38,7 @@ impl V2Client {
 
     /// Starts with another member.
     #[must_use]
-    pub fn starting_at(mut self, at: usize) -> Self {
+    pub fn with_first_member(mut self, at: usize) -> Self {
         self.current = at;
         self
     }
@@ -114,21 +114,23 @@ impl V2Response {
     pub fn nodes(&self) -> Vec<(String, String, u64)> {
         let nodes = self.body["node"]["nodes"].as_array().into_iter().flatten();
         let text = |node: &Value, field: &str| node[field].as_str().unwrap_or_default().to_owned();
-        nodes.map(|node| (text(node, "key"), text(node, "value"), number(&node["modifiedIndex"]))).collect()
+        nodes
+            .map(|node| (text(node, "key"), text(node, "value"), u64_or_zero(&node["modifiedIndex"])))
+            .collect()
     }
 
     /// The modified index of the event's node.
     pub fn modified_index(&self) -> u64 {
-        number(self.node("modifiedIndex"))
+        u64_or_zero(self.node("modifiedIndex"))
     }
 
     /// The error code; 0 if there is no error.
     pub fn error_code(&self) -> u64 {
-        number(&self.body["errorCode"])
+        u64_or_zero(&self.body["errorCode"])
     }
 }
 
-fn number(value: &Value) -> u64 {
+fn u64_or_zero(value: &Value) -> u64 {
     value.as_u64().unwrap_or_default()
 }
 

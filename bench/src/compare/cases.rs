@@ -4,7 +4,7 @@ use crate::workload::{LoadKind, WorkloadSpec};
 
 /// Where the clients of a cluster connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Routing {
+pub(super) enum ClientTarget {
     /// All to the leader, or to the single server.
     Leader,
     /// Distributed over all members, like etcd's client. A single client uses a follower.
@@ -23,7 +23,7 @@ pub(super) struct LoadCase {
     /// Size of a value in bytes.
     pub(super) value_bytes: usize,
     /// Where the clients connect; `None` for single servers.
-    pub(super) routing: Option<Routing>,
+    pub(super) routing: Option<ClientTarget>,
 }
 
 impl LoadCase {
@@ -33,7 +33,7 @@ impl LoadCase {
     }
 
     /// A measurement of a cluster.
-    pub(super) const fn for_cluster(kind: LoadKind, clients: usize, routing: Routing) -> Self {
+    pub(super) const fn for_cluster(kind: LoadKind, clients: usize, routing: ClientTarget) -> Self {
         Self { routing: Some(routing), ..Self::new(kind, clients) }
     }
 
@@ -47,9 +47,9 @@ impl LoadCase {
     pub(super) fn label(&self) -> String {
         let routing = match (self.routing, self.clients) {
             (None, _) => "",
-            (Some(Routing::Leader), _) => " at the leader",
-            (Some(Routing::Spread), 1) => " at a follower",
-            (Some(Routing::Spread), _) => " spread",
+            (Some(ClientTarget::Leader), _) => " at the leader",
+            (Some(ClientTarget::Spread), 1) => " at a follower",
+            (Some(ClientTarget::Spread), _) => " spread",
         };
         let plural = if self.clients == 1 { "" } else { "s" };
         format!("{}, {} client{plural}{routing}", self.kind.name(), self.clients)
@@ -57,7 +57,7 @@ impl LoadCase {
 }
 
 /// Measurements that share a data directory.
-pub(super) struct Group {
+pub(super) struct CaseGroup {
     /// The name on the command line.
     pub(super) name: &'static str,
     /// Reads of prepared keys come first.
@@ -68,8 +68,8 @@ pub(super) struct Group {
 pub(super) const MILLION: &str = "million";
 
 /// All other groups.
-pub(super) const GROUPS: [Group; 5] = [
-    Group {
+pub(super) const GROUPS: [CaseGroup; 5] = [
+    CaseGroup {
         name: "put",
         cases: &[
             LoadCase::new(LoadKind::Put, 1),
@@ -79,7 +79,7 @@ pub(super) const GROUPS: [Group; 5] = [
             LoadCase::new(LoadKind::Put, 1000),
         ],
     },
-    Group {
+    CaseGroup {
         name: "read",
         cases: &[
             LoadCase::new(LoadKind::Get, 64),
@@ -89,13 +89,13 @@ pub(super) const GROUPS: [Group; 5] = [
             LoadCase::new(LoadKind::Range, 4),
         ],
     },
-    Group { name: "txn", cases: &[LoadCase::new(LoadKind::Cas, 64)] },
-    Group {
+    CaseGroup { name: "txn", cases: &[LoadCase::new(LoadKind::Cas, 64)] },
+    CaseGroup {
         name: "json",
         cases: &[LoadCase::new(LoadKind::JsonRange, 64), LoadCase::new(LoadKind::JsonPut, 64)],
     },
     // v2 keeps everything in memory, and etcd copies it into each snapshot. A thousand keys is a typical number.
-    Group {
+    CaseGroup {
         name: "v2",
         cases: &[
             LoadCase { keys: 1000, ..LoadCase::new(LoadKind::V2Get, 64) },
@@ -110,23 +110,23 @@ pub(super) const GROUPS: [Group; 5] = [
 pub(super) const JOIN: &str = "join";
 
 /// All other groups of clusters.
-pub(super) const CLUSTER_GROUPS: [Group; 2] = [
-    Group {
+pub(super) const CLUSTER_GROUPS: [CaseGroup; 2] = [
+    CaseGroup {
         name: "put",
         cases: &[
-            LoadCase::for_cluster(LoadKind::Put, 1, Routing::Leader),
-            LoadCase::for_cluster(LoadKind::Put, 1, Routing::Spread),
-            LoadCase::for_cluster(LoadKind::Put, 64, Routing::Leader),
-            LoadCase::for_cluster(LoadKind::Put, 64, Routing::Spread),
-            LoadCase::for_cluster(LoadKind::Put, 1000, Routing::Leader),
-            LoadCase::for_cluster(LoadKind::Put, 1000, Routing::Spread),
+            LoadCase::for_cluster(LoadKind::Put, 1, ClientTarget::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 1, ClientTarget::Spread),
+            LoadCase::for_cluster(LoadKind::Put, 64, ClientTarget::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 64, ClientTarget::Spread),
+            LoadCase::for_cluster(LoadKind::Put, 1000, ClientTarget::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 1000, ClientTarget::Spread),
         ],
     },
-    Group {
+    CaseGroup {
         name: "read",
         cases: &[
-            LoadCase::for_cluster(LoadKind::Get, 64, Routing::Leader),
-            LoadCase::for_cluster(LoadKind::Get, 64, Routing::Spread),
+            LoadCase::for_cluster(LoadKind::Get, 64, ClientTarget::Leader),
+            LoadCase::for_cluster(LoadKind::Get, 64, ClientTarget::Spread),
         ],
     },
 ];

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use tokio::time::sleep;
 
-use super::cases::{LoadCase, Routing};
+use super::cases::{ClientTarget, LoadCase};
 use super::certificates::Certificates;
 use super::server::{InitialCluster, MemberConfig, Server};
-use super::systems::System;
-use crate::call::{self, Status};
-use crate::load::{self, CONNECTIONS, EndCondition, LoadPlan, Report};
+use super::systems::ServerProgram;
+use crate::call::{self, MemberStatus};
+use crate::load::{self, CONNECTIONS, EndCondition, LoadPlan, LoadReport};
 use crate::proc::Memory;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,16 +34,16 @@ pub(super) struct Leader {
 
 impl Cluster {
     /// Starts `count` members of `system` in `dir`, and waits until all are ready.
-    pub(super) async fn start(system: &System, dir: &Path, count: usize) -> Result<Self> {
+    pub(super) async fn start(system: &ServerProgram, dir: &Path, count: usize) -> Result<Self> {
         if count == 1 {
             return Ok(Self { servers: vec![Server::start(system, dir).await?] });
         }
-        Self::start_with(system, dir, count, None).await
+        Self::start_with_certificates(system, dir, count, None).await
     }
 
     /// The same, with mutual TLS for clients and peers if there are `certificates`.
-    pub(super) async fn start_with(
-        system: &System,
+    pub(super) async fn start_with_certificates(
+        system: &ServerProgram,
         dir: &Path,
         count: usize,
         certificates: Option<&Certificates>,
@@ -63,7 +63,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    async fn wait_ready(&mut self, system: &System) -> Result<()> {
+    async fn wait_ready(&mut self, system: &ServerProgram) -> Result<()> {
         for server in &mut self.servers {
             server.wait_ready(system).await?;
         }
@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Restarts all members after `stop`, and waits until they are ready.
-    pub(super) async fn restart(&mut self, system: &System) -> Result<()> {
+    pub(super) async fn restart(&mut self, system: &ServerProgram) -> Result<()> {
         for server in &mut self.servers {
             server.relaunch(system)?;
         }
@@ -95,7 +95,7 @@ impl Cluster {
         loop {
             let mut statuses = Vec::new();
             for server in &self.servers {
-                statuses.push(call::status(&server.authority()).await?);
+                statuses.push(call::member_status(&server.client_address()).await?);
             }
             if let Some(leader) = agreed_leader(&statuses) {
                 return Ok(leader);
@@ -111,13 +111,13 @@ impl Cluster {
     }
 
     /// The addresses for clients. Spread clients start with a follower, so that a single client uses a follower.
-    pub(super) fn endpoints(&self, routing: Routing, leader: usize) -> Vec<String> {
+    pub(super) fn endpoints(&self, routing: ClientTarget, leader: usize) -> Vec<String> {
         let count = self.servers.len();
         let chosen = match routing {
-            Routing::Leader => leader..leader + 1,
-            Routing::Spread => leader + 1..leader + 1 + count,
+            ClientTarget::Leader => leader..leader + 1,
+            ClientTarget::Spread => leader + 1..leader + 1 + count,
         };
-        chosen.map(|at| self.servers[at % count].authority()).collect()
+        chosen.map(|at| self.servers[at % count].client_address()).collect()
     }
 
     /// Runs one measurement. Returns its result, and the number of terms that passed meanwhile.
@@ -127,9 +127,9 @@ impl Cluster {
         seed: u64,
         warm_up: Duration,
         measured: Duration,
-    ) -> Result<(Report, u64)> {
+    ) -> Result<(LoadReport, u64)> {
         let leader = self.leader().await?;
-        let endpoints = self.endpoints(case.routing.unwrap_or(Routing::Leader), leader.index);
+        let endpoints = self.endpoints(case.routing.unwrap_or(ClientTarget::Leader), leader.index);
         let plan = LoadPlan {
             connections: CONNECTIONS.next_multiple_of(endpoints.len()),
             workload: case.workload(seed, endpoints),
@@ -159,7 +159,7 @@ impl Cluster {
 }
 
 /// The leader, if all members report the same one in the same term.
-fn agreed_leader(statuses: &[Status]) -> Option<Leader> {
+fn agreed_leader(statuses: &[MemberStatus]) -> Option<Leader> {
     let first = statuses.first()?;
     let same = statuses.iter().all(|status| (status.leader, status.term) == (first.leader, first.term));
     let index = statuses.iter().position(|status| status.member == first.leader)?;
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn leader_needs_agreement_of_all_members_in_one_term() {
-        let status = |member, leader, term| Status { member, leader, term };
+        let status = |member, leader, term| MemberStatus { member, leader, term };
         let all = [status(7, 8, 2), status(8, 8, 2), status(9, 8, 2)];
         assert_eq!(agreed_leader(&all), Some(Leader { index: 1, term: 2 }));
         assert_eq!(agreed_leader(&[all[0], all[1], status(9, 8, 3)]), None);

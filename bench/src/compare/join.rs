@@ -11,13 +11,13 @@ use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::cases::Routing;
+use super::cases::ClientTarget;
 use super::cluster::Cluster;
 use super::prefill::Prefill;
 use super::server::{MemberConfig, Server};
-use super::systems::System;
-use crate::call::{self, Census, UnaryClient};
-use crate::load::Report;
+use super::systems::ServerProgram;
+use crate::call::{self, KeyspaceState, UnaryClient};
+use crate::load::LoadReport;
 use crate::proc::{self, Memory};
 use crate::workload::LoadKind;
 
@@ -39,7 +39,7 @@ pub(super) struct JoinResult {
     /// Number of keys.
     pub(super) keys: u64,
     /// Results of writing the keys.
-    pub(super) fill: Report,
+    pub(super) fill: LoadReport,
     /// The leader's disk usage before the member is added.
     pub(super) leader_disk_bytes: u64,
     /// Time from the start of the new process until it has all keys and the leader's revision.
@@ -60,7 +60,7 @@ pub(super) struct JoinResult {
 
 /// Measures how a member joins a cluster of `members` others with `keys` keys.
 pub(super) async fn measure(
-    system: &System,
+    system: &ServerProgram,
     medium: &str,
     dir: &Path,
     (members, keys): (usize, u64),
@@ -70,7 +70,7 @@ pub(super) async fn measure(
     let fill = fill(&cluster, keys, show_progress).await?;
     sleep(SETTLE_TIME).await;
     let leader = &cluster.servers()[cluster.leader().await?.index];
-    let authority = leader.authority();
+    let authority = leader.client_address();
     let expect = UnaryClient::connect(&authority).await?.count_keys().await?;
     ensure!(expect.keys == keys, "the leader has {} keys, not {keys}", expect.keys);
     let leader_disk_bytes = leader.disk_bytes()?;
@@ -85,7 +85,9 @@ pub(super) async fn measure(
     let caught_up = begin.elapsed();
     let others_cpu = cpu_time(&cluster)?.saturating_sub(before);
     let newcomer_cpu = proc::cpu_time(newcomer.pid())?;
-    retry(RECONFIG_TIMEOUT, async || call::promote(&authority, id).await).await.context("promotion fails")?;
+    retry(RECONFIG_TIMEOUT, async || call::promote_learner(&authority, id).await)
+        .await
+        .context("promotion fails")?;
     let voter = begin.elapsed();
     // Wait until a linearizable read at the new member finds the last key.
     newcomer.wait_for_key(format!("k{:07}", keys - 1).as_bytes()).await?;
@@ -108,8 +110,8 @@ pub(super) async fn measure(
     Ok(join)
 }
 
-async fn fill(cluster: &Cluster, keys: u64, show_progress: bool) -> Result<Report> {
-    let endpoints = cluster.endpoints(Routing::Leader, cluster.leader().await?.index);
+async fn fill(cluster: &Cluster, keys: u64, show_progress: bool) -> Result<LoadReport> {
+    let endpoints = cluster.endpoints(ClientTarget::Leader, cluster.leader().await?.index);
     let server_pids = cluster.pids();
     Prefill { kind: LoadKind::FillEach, keys, clients: CLIENTS, endpoints, server_pids, show_progress }
         .run()
@@ -128,13 +130,13 @@ async fn retry<T>(wait_max: Duration, ask: impl AsyncFn() -> Result<T>) -> Resul
     }
 }
 
-async fn wait_for_catch_up(newcomer: &mut Server, expect: Census) -> Result<()> {
+async fn wait_for_catch_up(newcomer: &mut Server, expect: KeyspaceState) -> Result<()> {
     let begin = Instant::now();
     let mut client = None;
     let mut last = None;
     loop {
         if client.is_none() {
-            client = UnaryClient::connect(&newcomer.authority()).await.ok();
+            client = UnaryClient::connect(&newcomer.client_address()).await.ok();
         }
         if let Some(connected) = &mut client {
             match connected.count_keys().await {

@@ -6,16 +6,16 @@
 mod cases;
 mod certificates;
 mod cluster;
+mod conversion_downtime;
 mod join;
 mod machine;
-mod million;
+mod many_keys;
 mod prefill;
 mod proxy;
 mod server;
 mod settings;
 mod streams;
 mod suite;
-mod swap;
 mod systems;
 mod table;
 
@@ -26,16 +26,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 
 use self::cluster::Cluster;
+pub(crate) use self::conversion_downtime::{DowntimeSettings, run as run_swap};
 use self::join::JoinResult;
-use self::million::MillionResult;
+use self::many_keys::ManyKeysResult;
 pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
-pub(crate) use self::swap::{SwapSettings, run as run_swap};
 
-use self::cases::{Group, Routing};
+use self::cases::{CaseGroup, ClientTarget};
 pub(crate) use self::settings::{Settings, Suite};
 pub(crate) use self::suite::load_names;
 pub(crate) use self::systems::SYSTEM_NAMES;
-use self::systems::System;
+use self::systems::ServerProgram;
 use self::table::{Results, Sample};
 use crate::load::{self};
 use crate::output;
@@ -63,11 +63,12 @@ fn check_settings(settings: &Settings) -> Result<()> {
 /// An estimate in seconds, which is printed at the start.
 fn estimate_seconds(settings: &Settings) -> u64 {
     let (groups, many) = settings.groups();
-    let wanted = groups.iter().filter(|group| settings.is_selected(group.name));
+    let wanted = groups.iter().filter(|group| settings.is_group_selected(group.name));
     let case = (settings.duration + WARM_UP).as_secs_f64() + 0.5;
     // Starting, filling and restarting a server takes some seconds per group.
     let round: f64 = wanted.map(|group| 5.0 + settings.cases(group).count() as f64 * case).sum();
-    let million = if settings.is_selected(many) { 20.0 + settings.million as f64 / 25_000.0 } else { 0.0 };
+    let million =
+        if settings.is_group_selected(many) { 20.0 + settings.million as f64 / 25_000.0 } else { 0.0 };
     let each = round * settings.rounds as f64 + million;
     let all = each * settings.systems.len() as f64 * settings.media.len() as f64;
     all as u64 + streams::estimate_seconds(settings)
@@ -94,28 +95,32 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
     };
     if let Some(suite) = settings.suite {
         suite::measure(suite, settings, &systems, &mut results).await;
-        return publish(settings, &results);
+        return write_results(settings, &results);
     }
     let minutes = estimate_seconds(settings).div_ceil(60);
     eprintln!("bench: comparing {}: about {minutes} minutes", settings.systems.join(", "));
     for medium in &settings.media {
         measure_groups(settings, &systems, medium, &mut results).await;
         let (_, many) = settings.groups();
-        if settings.is_selected(many) {
-            measure_million(settings, &systems, medium, &mut results).await;
+        if settings.is_group_selected(many) {
+            measure_many_keys(settings, &systems, medium, &mut results).await;
         }
     }
-    if settings.members == 1 && settings.is_selected(streams::GROUP) {
+    if settings.members == 1 && settings.is_group_selected(streams::GROUP) {
         streams::measure(settings, &systems, &mut results).await;
     }
-    publish(settings, &results)
+    write_results(settings, &results)
 }
 
 /// Measures every round of every group. If a server fails in one group, it is still measured in the others.
-async fn measure_groups(settings: &Settings, systems: &[System], medium: &str, results: &mut Results) {
+async fn measure_groups(settings: &Settings, systems: &[ServerProgram], medium: &str, results: &mut Results) {
     for round in 1..=settings.rounds {
-        let wanted =
-            settings.groups().0.iter().enumerate().filter(|(_, group)| settings.is_selected(group.name));
+        let wanted = settings
+            .groups()
+            .0
+            .iter()
+            .enumerate()
+            .filter(|(_, group)| settings.is_group_selected(group.name));
         for (at, group) in wanted {
             for turn in cases::system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
@@ -128,11 +133,18 @@ async fn measure_groups(settings: &Settings, systems: &[System], medium: &str, r
     }
 }
 
-async fn measure_million(settings: &Settings, systems: &[System], medium: &str, results: &mut Results) {
+async fn measure_many_keys(
+    settings: &Settings,
+    systems: &[ServerProgram],
+    medium: &str,
+    results: &mut Results,
+) {
     for system in systems {
         eprintln!("bench: {medium}, {} keys, {}", settings.million, system.name);
         let done = if settings.members == 1 {
-            measure_keys(settings, system, medium).await.map(|found| results.million.push(found))
+            measure_many_keys_of_system(settings, system, medium)
+                .await
+                .map(|found| results.million.push(found))
         } else {
             measure_join(settings, system, medium).await.map(|found| results.joins.push(found))
         };
@@ -142,13 +154,17 @@ async fn measure_million(settings: &Settings, systems: &[System], medium: &str, 
     }
 }
 
-async fn measure_keys(settings: &Settings, system: &System, medium: &str) -> Result<MillionResult> {
+async fn measure_many_keys_of_system(
+    settings: &Settings,
+    system: &ServerProgram,
+    medium: &str,
+) -> Result<ManyKeysResult> {
     let dir = settings.temp_dir(medium)?;
     let show_progress = std::io::stderr().is_terminal();
-    million::measure(system, medium, dir.path(), settings.million, show_progress).await
+    many_keys::measure(system, medium, dir.path(), settings.million, show_progress).await
 }
 
-async fn measure_join(settings: &Settings, system: &System, medium: &str) -> Result<JoinResult> {
+async fn measure_join(settings: &Settings, system: &ServerProgram, medium: &str) -> Result<JoinResult> {
     let dir = settings.temp_dir(medium)?;
     let show_progress = std::io::stderr().is_terminal();
     join::measure(system, medium, dir.path(), (settings.members, settings.million), show_progress).await
@@ -156,17 +172,18 @@ async fn measure_join(settings: &Settings, system: &System, medium: &str) -> Res
 
 async fn measure_group(
     settings: &Settings,
-    system: &System,
+    system: &ServerProgram,
     medium: &str,
     round: u64,
-    group: &Group,
+    group: &CaseGroup,
 ) -> Result<Vec<Sample>> {
     // Dropped last: the servers must have exited before their directory is deleted.
     let dir = settings.temp_dir(medium)?;
     let mut cluster = Cluster::start(system, dir.path(), settings.members).await?;
     if let Some(reader) = group.cases.iter().find(|case| case.kind.prerequisite().is_some()) {
         let leader = cluster.leader().await?.index;
-        load::prepare(&reader.workload(round, cluster.endpoints(Routing::Leader, leader)), false).await?;
+        load::prefill_keys(&reader.workload(round, cluster.endpoints(ClientTarget::Leader, leader)), false)
+            .await?;
         // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
         // Without a restart, this effect of our preparation would be measured instead of the reads.
         cluster.stop().await?;
@@ -194,9 +211,9 @@ async fn measure_group(
 }
 
 /// Prints the tables, and writes the result files.
-fn publish(settings: &Settings, results: &Results) -> Result<ExitCode> {
-    let markdown = results.markdown(suite::render);
-    output::line(&markdown);
+fn write_results(settings: &Settings, results: &Results) -> Result<ExitCode> {
+    let markdown = results.to_markdown(suite::render);
+    output::print_line(&markdown);
     std::fs::create_dir_all(&settings.results).context("cannot create the folder for results")?;
     for (extension, text) in [("md", markdown), ("json", serde_json::to_string_pretty(results)? + "\n")] {
         let path = settings.results.join(format!("{}.{extension}", settings.profile));

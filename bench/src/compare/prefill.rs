@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::load::{self, LoadPlan, Report};
+use crate::load::{self, LoadPlan, LoadReport};
 use crate::workload::{LoadKind, WorkloadSpec};
 
 /// Size of a value. Keys have eight bytes.
@@ -26,7 +26,7 @@ pub(super) struct Prefill {
 
 impl Prefill {
     /// Writes all keys.
-    pub(super) async fn run(self) -> Result<Report> {
+    pub(super) async fn run(self) -> Result<LoadReport> {
         let spec = WorkloadSpec {
             kind: self.kind,
             keys: self.keys,

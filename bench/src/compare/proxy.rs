@@ -9,12 +9,12 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::time::{sleep, timeout};
 
 use super::server::Server;
-use super::systems::{self, System};
+use super::systems::{self, ServerProgram};
 use super::table::format_spread;
 use crate::call::UnaryClient;
 use crate::load::{self, EndCondition, LoadPlan};
 use crate::output;
-use crate::stream::{Figure, Goal, Target, proxy_watch};
+use crate::stream::{Goal, Measurement, TargetServer, proxy_watch};
 use crate::workload::{LoadKind, WorkloadSpec};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ impl Drop for ProxyProcess {
 pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
     let systems = systems::find(&settings.systems, settings.kvorum.as_deref())?;
     let versions: Vec<&str> = systems.iter().map(|system| system.version.as_str()).collect();
-    output::line(&format!(
+    output::print_line(&format!(
         "| load | figure | {} |\n|{}",
         versions.join(" | "),
         "---|".repeat(systems.len() + 2)
@@ -60,7 +60,7 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
         (ProxyLoad::Watches { own_streams: false }, "100 streams"),
         (ProxyLoad::Watches { own_streams: true }, "10,000 streams"),
     ] {
-        let mut runs: Vec<Vec<Vec<Figure>>> = vec![Vec::new(); systems.len()];
+        let mut runs: Vec<Vec<Vec<Measurement>>> = vec![Vec::new(); systems.len()];
         for round in 0..settings.rounds as usize {
             for turn in 0..systems.len() {
                 let at = (round + turn) % systems.len();
@@ -69,23 +69,23 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
             }
         }
         for (row, figure) in runs[0][0].iter().enumerate() {
-            let cell = |rounds: &Vec<Vec<Figure>>| {
+            let cell = |rounds: &Vec<Vec<Measurement>>| {
                 let values: Vec<f64> = rounds.iter().map(|figures| figures[row].value).collect();
                 format_spread(&values)
             };
             let cells: Vec<String> = runs.iter().map(cell).collect();
-            output::line(&format!("| {name} | {} | {} |", figure.name, cells.join(" | ")));
+            output::print_line(&format!("| {name} | {} | {} |", figure.name, cells.join(" | ")));
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(proxy: &System, member: &System, load: ProxyLoad) -> Result<Vec<Figure>> {
+async fn measure(proxy: &ServerProgram, member: &ServerProgram, load: ProxyLoad) -> Result<Vec<Measurement>> {
     let dir = tempfile::tempdir_in(super::settings::TMPFS)?;
     let member = Server::start(member, dir.path()).await?;
     let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let mut command = std::process::Command::new(&proxy.program);
-    command.args(["grpc-proxy", "start", "--endpoints", &member.authority()]);
+    command.args(["grpc-proxy", "start", "--endpoints", &member.client_address()]);
     command.args(["--listen-addr", &authority, "--advertise-client-url", &authority]);
     let process = ProxyProcess(
         command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?,
@@ -96,16 +96,16 @@ async fn measure(proxy: &System, member: &System, load: ProxyLoad) -> Result<Vec
         }
     };
     timeout(READY_TIMEOUT, ready).await.context("it does not start")?;
-    let target = Target { authority, pid: process.0.id() };
+    let target = TargetServer { authority, pid: process.0.id() };
     match load {
         ProxyLoad::Calls => measure_calls(&target).await,
         ProxyLoad::Watches { own_streams } => {
-            proxy_watch::measure(&target, &member.authority(), own_streams).await
+            proxy_watch::measure(&target, &member.client_address(), own_streams).await
         }
     }
 }
 
-async fn measure_calls(proxy: &Target) -> Result<Vec<Figure>> {
+async fn measure_calls(proxy: &TargetServer) -> Result<Vec<Measurement>> {
     let mut figures = Vec::new();
     for kind in [LoadKind::Put, LoadKind::Get] {
         let endpoints = vec![proxy.authority.clone()];
@@ -118,14 +118,14 @@ async fn measure_calls(proxy: &Target) -> Result<Vec<Figure>> {
             seed: 0,
             endpoints,
         };
-        load::prepare(&spec, false).await?;
+        load::prefill_keys(&spec, false).await?;
         let until =
             EndCondition::Elapsed { warm_up: Duration::from_millis(500), measured: Duration::from_secs(2) };
         let report =
             load::run(&LoadPlan { until, server_pids: vec![proxy.pid], ..LoadPlan::new(spec) }).await?;
         ensure!(report.failures == 0, "calls have failed: {:?}", report.failure_texts);
         let cpu_us = report.server_cpu_us.context("the proxy's CPU time is not known")?;
-        figures.push(Figure::new(&format!("proxy CPU per {}, µs", kind.name()), cpu_us, Goal::Less));
+        figures.push(Measurement::new(&format!("proxy CPU per {}, µs", kind.name()), cpu_us, Goal::Less));
     }
     Ok(figures)
 }

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::certificates::Certificates;
-use super::systems::System;
+use super::systems::ServerProgram;
 use crate::call::UnaryClient;
 use crate::proc::{self, Memory};
 
@@ -96,7 +96,7 @@ pub(super) struct Server {
 impl Server {
     /// Starts `system` as a single server on free ports, with its data and log in `dir`, and waits until it is
     /// ready.
-    pub(super) async fn start(system: &System, dir: &Path) -> Result<Self> {
+    pub(super) async fn start(system: &ServerProgram, dir: &Path) -> Result<Self> {
         let config = MemberConfig::new("bench", dir, None)?;
         let mut server = Self::launch(system, &config, &InitialCluster::new(std::slice::from_ref(&config)))?;
         server.wait_ready(system).await?;
@@ -105,7 +105,7 @@ impl Server {
 
     /// Starts the process of one member without waiting.
     pub(super) fn launch(
-        system: &System,
+        system: &ServerProgram,
         config: &MemberConfig,
         initial_cluster: &InitialCluster,
     ) -> Result<Self> {
@@ -114,19 +114,19 @@ impl Server {
     }
 
     /// Waits until a linearizable read succeeds.
-    pub(super) async fn wait_ready(&mut self, system: &System) -> Result<()> {
+    pub(super) async fn wait_ready(&mut self, system: &ServerProgram) -> Result<()> {
         self.wait_for_key(b"").await.with_context(|| format!("{} did not start", system.name))
     }
 
     /// Restarts the process after `stop` or `kill` without waiting.
-    pub(super) fn relaunch(&mut self, system: &System) -> Result<()> {
+    pub(super) fn relaunch(&mut self, system: &ServerProgram) -> Result<()> {
         self.child = spawn(system, &self.config, &self.initial_cluster)?;
         Ok(())
     }
 
     /// Restarts the server after `stop` or `kill`. Returns the time from the start of the process until a
     /// linearizable read finds `key`.
-    pub(super) async fn restart(&mut self, system: &System, key: &[u8]) -> Result<Duration> {
+    pub(super) async fn restart(&mut self, system: &ServerProgram, key: &[u8]) -> Result<Duration> {
         let begin = Instant::now();
         self.relaunch(system)?;
         self.wait_for_key(key).await.with_context(|| format!("{} did not start again", system.name))?;
@@ -135,7 +135,7 @@ impl Server {
 
     /// Waits until a linearizable read finds `key`.
     pub(super) async fn wait_for_key(&mut self, key: &[u8]) -> Result<()> {
-        let authority = self.authority();
+        let authority = self.client_address();
         let begin = Instant::now();
         loop {
             let found = async { UnaryClient::connect(&authority).await?.has_key(key).await }.await;
@@ -194,12 +194,12 @@ impl Server {
     }
 
     /// The address for clients.
-    pub(super) fn authority(&self) -> String {
+    pub(super) fn client_address(&self) -> String {
         format!("127.0.0.1:{}", self.config.client_port)
     }
 
     /// The address for TLS clients, if it has one.
-    pub(super) fn tls_authority(&self) -> Option<String> {
+    pub(super) fn tls_client_address(&self) -> Option<String> {
         self.config.tls.as_ref().map(|(port, _)| format!("127.0.0.1:{port}"))
     }
 
@@ -259,7 +259,7 @@ pub(super) async fn wait_until_idle(servers: &[Server]) -> Result<()> {
     Ok(())
 }
 
-fn spawn(system: &System, config: &MemberConfig, initial_cluster: &InitialCluster) -> Result<Child> {
+fn spawn(system: &ServerProgram, config: &MemberConfig, initial_cluster: &InitialCluster) -> Result<Child> {
     let log = File::options().create(true).append(true).open(config.dir.join("log"))?;
     let plain = format!("http://127.0.0.1:{}", config.client_port);
     let (client, tls_flags) = match &config.tls {

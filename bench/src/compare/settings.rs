@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::cases::{CLUSTER_GROUPS, GROUPS, Group, JOIN, LoadCase, MILLION, Routing};
+use super::cases::{CLUSTER_GROUPS, CaseGroup, ClientTarget, GROUPS, JOIN, LoadCase, MILLION};
 
 pub(super) const TMPFS: &str = "/dev/shm";
 
@@ -81,22 +81,22 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn is_selected(&self, group: &str) -> bool {
+    pub(super) fn is_group_selected(&self, group: &str) -> bool {
         self.groups.is_empty() || self.groups.iter().any(|name| name == group)
     }
 
     /// The groups of measurements, and the name of the one with many keys.
-    pub(super) fn groups(&self) -> (&'static [Group], &'static str) {
+    pub(super) fn groups(&self) -> (&'static [CaseGroup], &'static str) {
         if self.members == 1 { (&GROUPS, MILLION) } else { (&CLUSTER_GROUPS, JOIN) }
     }
 
     /// The selected measurements of `group`.
-    pub(super) fn cases(&self, group: &Group) -> impl Iterator<Item = &'static LoadCase> {
+    pub(super) fn cases(&self, group: &CaseGroup) -> impl Iterator<Item = &'static LoadCase> {
         let wants = |routing| {
             let name = match routing {
                 None => return true,
-                Some(Routing::Leader) => "leader",
-                Some(Routing::Spread) => "spread",
+                Some(ClientTarget::Leader) => "leader",
+                Some(ClientTarget::Spread) => "spread",
             };
             self.routings.is_empty() || self.routings.iter().any(|wanted| wanted == name)
         };
@@ -112,7 +112,7 @@ impl Settings {
     }
 
     /// The only medium of a suite.
-    pub(super) fn medium(&self) -> &str {
+    pub(super) fn storage_medium(&self) -> &str {
         self.media.first().map_or("disk", String::as_str)
     }
 }

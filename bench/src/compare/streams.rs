@@ -9,9 +9,9 @@ use anyhow::Result;
 use super::cases;
 use super::server::Server;
 use super::settings::Settings;
-use super::systems::System;
+use super::systems::ServerProgram;
 use super::table::{Results, ScenarioRun, TextTable, format_ratio, format_spread, median};
-use crate::stream::{Fanout, Figure, SCENARIOS, Target};
+use crate::stream::{Fanout, Measurement, SCENARIOS, TargetServer};
 
 /// The name of the scenarios in `--only`.
 pub(super) const GROUP: &str = "watch";
@@ -20,14 +20,14 @@ const SCENARIO_SECONDS: u64 = 10;
 
 /// An estimate in seconds.
 pub(super) fn estimate_seconds(settings: &Settings) -> u64 {
-    if settings.members > 1 || !settings.is_selected(GROUP) {
+    if settings.members > 1 || !settings.is_group_selected(GROUP) {
         return 0;
     }
     SCENARIOS.len() as u64 * SCENARIO_SECONDS * settings.rounds * settings.systems.len() as u64
 }
 
 /// Runs every round of every scenario.
-pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
+pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
     let Some(medium) = settings.media.first() else { return };
     for round in 1..=settings.rounds {
         for (at, (name, scenario)) in SCENARIOS.into_iter().enumerate() {
@@ -51,11 +51,16 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
     }
 }
 
-async fn run(settings: &Settings, system: &System, medium: &str, scenario: Fanout) -> Result<Vec<Figure>> {
+async fn run(
+    settings: &Settings,
+    system: &ServerProgram,
+    medium: &str,
+    scenario: Fanout,
+) -> Result<Vec<Measurement>> {
     // Dropped last: the server must have exited before its directory is deleted.
     let dir = settings.temp_dir(medium)?;
     let mut server = Server::start(system, dir.path()).await?;
-    let target = Target { authority: server.authority(), pid: server.pid() };
+    let target = TargetServer { authority: server.client_address(), pid: server.pid() };
     let figures = scenario.measure(&target, settings.scale).await;
     // If the server has exited, its log explains the error better than the broken connection.
     server.check_alive()?;
@@ -90,8 +95,10 @@ pub(super) fn render(results: &Results, heading: &str, out: &mut String) {
 
 fn add_rows(results: &Results, first: &ScenarioRun, systems: &[&str], grid: &mut TextTable) {
     for (at, figure) in first.figures.iter().enumerate() {
-        let rounds: Vec<Vec<f64>> =
-            systems.iter().map(|system| results.values(&first.scenario, system, &figure.name)).collect();
+        let rounds: Vec<Vec<f64>> = systems
+            .iter()
+            .map(|system| results.measured_values(&first.scenario, system, &figure.name))
+            .collect();
         let values: Vec<Option<f64>> =
             rounds.iter().map(|values| (!values.is_empty()).then(|| median(values))).collect();
         let mut row = vec![if at == 0 { first.title.clone() } else { String::new() }, figure.name.clone()];
@@ -103,7 +110,7 @@ fn add_rows(results: &Results, first: &ScenarioRun, systems: &[&str], grid: &mut
             _ => "-".to_owned(),
         }));
         let against = others.first().copied().flatten();
-        let reached = ours.and_then(|ours| Figure::is_reached(ours, figure.wanted, against));
+        let reached = ours.and_then(|ours| Measurement::meets_goal(ours, figure.wanted, against));
         row.push(figure.wanted.text());
         row.push(reached.map_or("", |reached| if reached { "yes" } else { "no" }).to_owned());
         grid.rows.push(row);

@@ -14,7 +14,7 @@ pub(crate) const SYSTEM_NAMES: &str =
 
 /// One server program.
 #[derive(Clone, Debug)]
-pub(super) struct System {
+pub(super) struct ServerProgram {
     /// The name on the command line and in tables.
     pub(super) name: String,
     /// Its flavour and version, such as `etcd 3.5.30`.
@@ -26,7 +26,7 @@ pub(super) struct System {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Flavour {
+enum ServerKind {
     Etcd,
     Kvorum,
 }
@@ -34,7 +34,7 @@ enum Flavour {
 /// What a program reports with `--version`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Version {
-    flavour: Flavour,
+    flavour: ServerKind,
     text: String,
 }
 
@@ -48,7 +48,7 @@ impl Version {
 
     /// Kvorum also prints the version of etcd that it is compatible with, so its own line is searched first.
     fn parse(output: &str) -> Option<Self> {
-        [(Flavour::Kvorum, "Kvorum Version:"), (Flavour::Etcd, "etcd Version:")].into_iter().find_map(
+        [(ServerKind::Kvorum, "Kvorum Version:"), (ServerKind::Etcd, "etcd Version:")].into_iter().find_map(
             |(flavour, label)| {
                 let text = output.lines().find_map(|line| line.strip_prefix(label))?;
                 Some(Self { flavour, text: text.trim().to_owned() })
@@ -60,11 +60,11 @@ impl Version {
         self.text.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
     }
 
-    fn flags(&self) -> Vec<String> {
-        let quota = if self.flavour == Flavour::Kvorum { "-1" } else { QUOTA_BYTES };
+    fn server_flags(&self) -> Vec<String> {
+        let quota = if self.flavour == ServerKind::Kvorum { "-1" } else { QUOTA_BYTES };
         let mut flags = vec![format!("--quota-backend-bytes={quota}")];
         // etcd 3.6 has no v2 API, and refuses the flag.
-        if self.flavour == Flavour::Kvorum || self.numbers() < vec![3, 6] {
+        if self.flavour == ServerKind::Kvorum || self.numbers() < vec![3, 6] {
             flags.push("--enable-v2=true".to_owned());
         }
         flags
@@ -72,11 +72,11 @@ impl Version {
 }
 
 /// Finds the program of each entry of `--systems`, and downloads etcd if there is none.
-pub(super) fn find(entries: &[String], kvorum: Option<&Path>) -> Result<Vec<System>> {
+pub(super) fn find(entries: &[String], kvorum: Option<&Path>) -> Result<Vec<ServerProgram>> {
     ensure!(!entries.is_empty(), "--systems is empty");
-    let mut systems: Vec<System> = Vec::new();
+    let mut systems: Vec<ServerProgram> = Vec::new();
     for entry in entries {
-        let system = find_one(entry, kvorum)?;
+        let system = find_program(entry, kvorum)?;
         ensure!(
             systems.iter().all(|other| other.name != system.name),
             "--systems names {} twice",
@@ -87,7 +87,7 @@ pub(super) fn find(entries: &[String], kvorum: Option<&Path>) -> Result<Vec<Syst
     Ok(systems)
 }
 
-fn find_one(entry: &str, kvorum: Option<&Path>) -> Result<System> {
+fn find_program(entry: &str, kvorum: Option<&Path>) -> Result<ServerProgram> {
     let (name, program) = match (entry.split_once('='), entry) {
         (Some((name, path)), _) if !name.is_empty() => (name, PathBuf::from(path)),
         (_, "kvorum") => (entry, kvorum_program(kvorum)?),
@@ -97,9 +97,9 @@ fn find_one(entry: &str, kvorum: Option<&Path>) -> Result<System> {
         _ => bail!("unknown system {entry}: use {SYSTEM_NAMES}"),
     };
     let found = Version::query(&program)?;
-    let flavour = if found.flavour == Flavour::Kvorum { "Kvorum" } else { "etcd" };
+    let flavour = if found.flavour == ServerKind::Kvorum { "Kvorum" } else { "etcd" };
     let version = format!("{flavour} {}", found.text);
-    Ok(System { name: name.to_owned(), version, program, flags: found.flags() })
+    Ok(ServerProgram { name: name.to_owned(), version, program, flags: found.server_flags() })
 }
 
 fn kvorum_program(given: Option<&Path>) -> Result<PathBuf> {
@@ -138,7 +138,7 @@ fn newest_etcd(series: &[u64]) -> Option<PathBuf> {
     let programs = unpacked.chain(std::env::split_paths(&path)).map(|dir| dir.join("etcd"));
     let versions = programs.filter_map(|program| {
         // Kvorum can be installed under the name etcd.
-        let version = Version::query(&program).ok().filter(|version| version.flavour == Flavour::Etcd)?;
+        let version = Version::query(&program).ok().filter(|version| version.flavour == ServerKind::Etcd)?;
         Some((version.numbers(), program))
     });
     versions.filter(|(numbers, _)| numbers.starts_with(series)).max().map(|(_, program)| program)
@@ -160,13 +160,13 @@ fn download_etcd() -> Result<PathBuf> {
     let program = dir.join("usr/bin/etcd");
     if !program.is_file() {
         std::fs::create_dir_all(&dir)?;
-        let download = || run("apt-get", &["download", "etcd-server"], &dir);
+        let download = || run_command("apt-get", &["download", "etcd-server"], &dir);
         if download().is_err() {
-            run("apt-get", &["update"], &dir)?;
+            run_command("apt-get", &["update"], &dir)?;
             download()?;
         }
         let package = find_by_suffix(&dir, ".deb").context("apt-get has not downloaded a package")?;
-        run("dpkg-deb", &["-x", &package, "."], &dir)?;
+        run_command("dpkg-deb", &["-x", &package, "."], &dir)?;
     }
     Ok(program)
 }
@@ -177,7 +177,7 @@ fn find_by_suffix(dir: &Path, ending: &str) -> Option<String> {
     names.filter(|name| name.ends_with(ending)).max()
 }
 
-fn run(program: &str, arguments: &[&str], dir: &Path) -> Result<()> {
+fn run_command(program: &str, arguments: &[&str], dir: &Path) -> Result<()> {
     eprintln!("bench: {program} {}", arguments.join(" "));
     // Its output goes to stderr, because standard output is for the result.
     let status = Command::new(program)
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn kvorum_is_recognized_although_it_prints_an_etcd_version() {
         let version = Version::parse("etcd Version: 3.7.1\nKvorum Version: 0.2.0\n").expect("a version");
-        assert_eq!(version, Version { flavour: Flavour::Kvorum, text: "0.2.0".to_owned() });
+        assert_eq!(version, Version { flavour: ServerKind::Kvorum, text: "0.2.0".to_owned() });
         assert_eq!(Version::parse("true (GNU coreutils) 9.1\n"), None);
     }
 
@@ -206,7 +206,7 @@ mod tests {
     fn etcd_gets_the_v2_flag_only_before_3_6() {
         let has_v2 = |text: &str| {
             let version = Version::parse(&format!("etcd Version: {text}\n")).expect("a version");
-            version.flags().iter().any(|flag| flag.contains("v2"))
+            version.server_flags().iter().any(|flag| flag.contains("v2"))
         };
         assert_eq!(["3.4.23", "3.5.30", "3.6.0-rc.1", "3.10.0"].map(has_v2), [true, true, false, false]);
     }

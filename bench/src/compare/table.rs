@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::join::JoinResult;
 use super::machine::MachineInfo;
-use super::million::MillionResult;
+use super::many_keys::ManyKeysResult;
 use super::settings::{Settings, Suite};
-use super::systems::System;
-use crate::load::Report;
+use super::systems::ServerProgram;
+use crate::load::LoadReport;
 use crate::proc::Memory;
-use crate::stream::Figure;
+use crate::stream::Measurement;
 
 /// The result of a single measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub(super) struct Sample {
     /// The round, counted from one.
     pub(super) round: u64,
     /// The result of the load generator.
-    pub(super) report: Report,
+    pub(super) report: LoadReport,
     /// The total memory of all servers after the measurement.
     pub(super) memory: Memory,
     /// Number of terms that passed during the measurement, that is, how many times the leader was lost.
@@ -46,7 +46,7 @@ pub(super) struct ScenarioRun {
     /// The round, counted from one.
     pub(super) round: u64,
     /// The measured figures.
-    pub(super) figures: Vec<Figure>,
+    pub(super) figures: Vec<Measurement>,
     /// What figures cannot say, such as the text of an error.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) notes: Vec<String>,
@@ -56,13 +56,13 @@ impl ScenarioRun {
     /// The result of a scenario in a suite.
     pub(super) fn new(
         settings: &Settings,
-        system: &System,
+        system: &ServerProgram,
         round: u64,
         title: &str,
-        figures: Vec<Figure>,
+        figures: Vec<Measurement>,
     ) -> Self {
         Self {
-            medium: settings.medium().to_owned(),
+            medium: settings.storage_medium().to_owned(),
             scenario: title.to_owned(),
             title: title.to_owned(),
             system: system.name.clone(),
@@ -95,7 +95,7 @@ pub(super) struct Results {
     /// All measurements of all rounds.
     pub(super) samples: Vec<Sample>,
     /// Results with many keys, measured once.
-    pub(super) million: Vec<MillionResult>,
+    pub(super) million: Vec<ManyKeysResult>,
     /// Results of a member joining a cluster with many keys, measured once.
     pub(super) joins: Vec<JoinResult>,
     /// The results of all streaming scenarios.
@@ -163,9 +163,9 @@ impl Row {
             p99_us: over(|sample| sample.report.latency_us.p99),
             p999_us: over(|sample| sample.report.latency_us.p999),
             cpu_us: over(|sample| sample.report.server_cpu_us.unwrap_or(0.0)),
-            rss_mib: over(|sample| mib(sample.memory.rss_kib)),
-            anon_mib: over(|sample| mib(sample.memory.anon_kib)),
-            peak_mib: over(|sample| mib(sample.memory.peak_kib)),
+            rss_mib: over(|sample| kib_to_mib(sample.memory.rss_kib)),
+            anon_mib: over(|sample| kib_to_mib(sample.memory.anon_kib)),
+            peak_mib: over(|sample| kib_to_mib(sample.memory.peak_kib)),
             client_us: over(|sample| sample.report.client_cpu_us),
             foreign: over(|sample| sample.report.foreign_cpu.unwrap_or(0.0)),
             failures: samples.iter().map(|sample| sample.report.failures).sum(),
@@ -174,7 +174,7 @@ impl Row {
 }
 
 /// Converts KiB to MiB.
-pub(super) fn mib(kib: u64) -> f64 {
+pub(super) fn kib_to_mib(kib: u64) -> f64 {
     kib as f64 / 1024.0
 }
 
@@ -225,7 +225,7 @@ impl Results {
         &mut self,
         medium: &str,
         group: &str,
-        system: &System,
+        system: &ServerProgram,
         error: &anyhow::Error,
     ) {
         let text = format!("{}, {group} on {medium}: {error:#}", system.name);
@@ -234,7 +234,7 @@ impl Results {
     }
 
     /// The whole report as Markdown. `render_scenarios` appends the tables of the suite or of the streams.
-    pub(super) fn markdown(&self, render_scenarios: fn(&Self, &mut String)) -> String {
+    pub(super) fn to_markdown(&self, render_scenarios: fn(&Self, &mut String)) -> String {
         let mut out = String::new();
         let MachineInfo { cores, processor, memory_mib, kernel, disk } = &self.machine;
         let _ = writeln!(
@@ -250,8 +250,8 @@ impl Results {
         out.push('\n');
         for medium in ["tmpfs", "disk"] {
             self.render_cases(medium, &mut out);
-            self.million(medium, &mut out);
-            self.joins(medium, &mut out);
+            self.render_many_keys(medium, &mut out);
+            self.render_joins(medium, &mut out);
         }
         render_scenarios(self, &mut out);
         for sample in self.samples.iter().filter(|sample| sample.elections > 0) {
@@ -280,7 +280,7 @@ impl Results {
     }
 
     /// The values of a figure in all rounds.
-    pub(super) fn values(&self, scenario: &str, system: &str, figure: &str) -> Vec<f64> {
+    pub(super) fn measured_values(&self, scenario: &str, system: &str, figure: &str) -> Vec<f64> {
         let runs = self.flows.iter().filter(|run| run.scenario == scenario && run.system == system);
         let figures = runs.flat_map(|run| &run.figures);
         figures.filter(|found| found.name == figure).map(|found| found.value).collect()
@@ -327,17 +327,17 @@ impl Results {
                 .iter()
                 .filter_map(|(name, _)| Some((name.as_str(), self.row(medium, label, name)?)))
                 .collect();
-            grid.rows.extend(found.iter().map(|(name, row)| cells(label, name, row)));
+            grid.rows.extend(found.iter().map(|(name, row)| row_cells(label, name, row)));
             if let Some(((ours, our_row), others)) = found.split_first() {
                 grid.rows.extend(
-                    others.iter().map(|(name, row)| ratios(&format!("{ours} / {name}"), our_row, row)),
+                    others.iter().map(|(name, row)| ratio_cells(&format!("{ours} / {name}"), our_row, row)),
                 );
             }
         }
         grid.render(out);
     }
 
-    fn joins(&self, medium: &str, out: &mut String) {
+    fn render_joins(&self, medium: &str, out: &mut String) {
         let found: Vec<&JoinResult> = self.joins.iter().filter(|join| join.medium == medium).collect();
         let Some(first) = found.first() else { return };
         let _ =
@@ -356,7 +356,8 @@ impl Results {
             "peak MiB leader",
             "its disk",
         ];
-        let named = |name: &str| found.iter().find(|join| join.system == name).map(|join| join_numbers(join));
+        let named =
+            |name: &str| found.iter().find(|join| join.system == name).map(|join| join_result_numbers(join));
         let ordered: Vec<(&str, [f64; 10])> =
             self.systems.iter().filter_map(|(name, _)| Some((name.as_str(), named(name)?))).collect();
         let row = |what: &str, system: &str, numbers: Vec<String>| {
@@ -375,8 +376,8 @@ impl Results {
         grid.render(out);
     }
 
-    fn million(&self, medium: &str, out: &mut String) {
-        let found: Vec<&MillionResult> =
+    fn render_many_keys(&self, medium: &str, out: &mut String) {
+        let found: Vec<&ManyKeysResult> =
             self.million.iter().filter(|million| million.medium == medium).collect();
         let Some(first) = found.first() else { return };
         let _ = writeln!(out, "### {} keys of 8 bytes with 256-byte values, on {medium}\n", first.keys);
@@ -401,20 +402,20 @@ impl Results {
             ]),
             rows: Vec::new(),
         };
-        let ordered: Vec<&MillionResult> = self
+        let ordered: Vec<&ManyKeysResult> = self
             .systems
             .iter()
             .filter_map(|(name, _)| found.iter().copied().find(|million| million.system == *name))
             .collect();
         for million in &ordered {
             let mut row = vec!["keys".to_owned(), million.system.clone()];
-            row.extend(million_numbers(million).map(format_number));
+            row.extend(many_keys_numbers(million).map(format_number));
             grid.rows.push(row);
         }
         if let Some((ours, others)) = ordered.split_first() {
             for other in others {
                 let mut row = vec![String::new(), format!("{} / {}", ours.system, other.system)];
-                let pairs = million_numbers(ours).into_iter().zip(million_numbers(other));
+                let pairs = many_keys_numbers(ours).into_iter().zip(many_keys_numbers(other));
                 row.extend(pairs.map(|(ours, other)| format_ratio(ours, other)));
                 grid.rows.push(row);
             }
@@ -423,7 +424,7 @@ impl Results {
     }
 }
 
-fn join_numbers(join: &JoinResult) -> [f64; 10] {
+fn join_result_numbers(join: &JoinResult) -> [f64; 10] {
     let mib_of = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     [
         join.fill.throughput,
@@ -432,14 +433,14 @@ fn join_numbers(join: &JoinResult) -> [f64; 10] {
         join.voter_seconds,
         join.others_cpu_seconds,
         join.newcomer_cpu_seconds,
-        mib(join.newcomer.peak_kib),
+        kib_to_mib(join.newcomer.peak_kib),
         mib_of(join.newcomer_disk_bytes),
-        mib(join.leader.peak_kib),
+        kib_to_mib(join.leader.peak_kib),
         mib_of(join.leader_disk_bytes),
     ]
 }
 
-fn cells(label: &str, name: &str, row: &Row) -> Vec<String> {
+fn row_cells(label: &str, name: &str, row: &Row) -> Vec<String> {
     vec![
         label.to_owned(),
         name.to_owned(),
@@ -457,7 +458,7 @@ fn cells(label: &str, name: &str, row: &Row) -> Vec<String> {
     ]
 }
 
-fn ratios(name: &str, ours: &Row, other: &Row) -> Vec<String> {
+fn ratio_cells(name: &str, ours: &Row, other: &Row) -> Vec<String> {
     vec![
         String::new(),
         name.to_owned(),
@@ -475,17 +476,17 @@ fn ratios(name: &str, ours: &Row, other: &Row) -> Vec<String> {
     ]
 }
 
-fn million_numbers(million: &MillionResult) -> [f64; 14] {
-    let MillionResult { fill, memory, memory_restarted, walk, .. } = million;
+fn many_keys_numbers(million: &ManyKeysResult) -> [f64; 14] {
+    let ManyKeysResult { fill, memory, memory_restarted, walk, .. } = million;
     [
         fill.throughput,
         fill.server_cpu_us.unwrap_or(0.0),
-        mib(memory.rss_kib),
-        mib(memory.anon_kib),
-        mib(memory.peak_kib),
+        kib_to_mib(memory.rss_kib),
+        kib_to_mib(memory.anon_kib),
+        kib_to_mib(memory.peak_kib),
         million.disk_bytes as f64 / f64::from(1 << 20),
         million.restart_seconds,
-        mib(memory_restarted.rss_kib),
+        kib_to_mib(memory_restarted.rss_kib),
         million.crash_seconds,
         walk.first_ms,
         walk.middle_ms,

@@ -8,7 +8,7 @@ use crate::load::Latency;
 use crate::stream::Goal;
 
 fn sample(system: &str, round: u64, throughput: f64, cpu: f64) -> Sample {
-    let report = Report {
+    let report = LoadReport {
         workload: "put".into(),
         clients: 64,
         connections: 8,
@@ -93,7 +93,7 @@ fn row_has_column_medians_and_sum_of_failures() {
 #[test]
 fn report_has_aligned_rows_and_ratios() {
     let text = results(vec![sample("etcd34", 0, 10_000.0, 50.0), sample("kvorum", 0, 30_000.0, 12.5)])
-        .markdown(suite::render);
+        .to_markdown(suite::render);
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).skip(2).collect();
     let expect = [
         "| put, 64 clients | kvorum          | 30000 |   0.50 |   2.00 |     3.00 |             12.5 |    2.00 |  1.00 |  4.00 |      2.00 |    25% |      0 |",
@@ -112,9 +112,9 @@ fn scenario_run(system: &str, events: f64, bytes: f64) -> ScenarioRun {
         system: system.into(),
         round: 1,
         figures: vec![
-            Figure::new("events per CPU s", events, Goal::Times(3.0)),
-            Figure::new("bytes", bytes, Goal::Part(2.0)),
-            Figure::new("seconds", 1.0, Goal::Less),
+            Measurement::new("events per CPU s", events, Goal::Times(3.0)),
+            Measurement::new("bytes", bytes, Goal::Part(2.0)),
+            Measurement::new("seconds", 1.0, Goal::Less),
         ],
     }
 }
@@ -123,7 +123,7 @@ fn scenario_run(system: &str, events: f64, bytes: f64) -> ScenarioRun {
 fn scenario_table_shows_goals_beside_results() {
     let mut results = results(Vec::new());
     results.flows = vec![scenario_run("etcd34", 100.0, 300.0), scenario_run("kvorum", 250.0, 150.0)];
-    let text = results.markdown(suite::render);
+    let text = results.to_markdown(suite::render);
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).skip(2).collect();
     let expect = [
         "| many watches | events per CPU s |   250 |   100 | 2.50x | >= 3x  |      no |",
@@ -139,5 +139,5 @@ fn scenario_table_shows_goals_beside_results() {
 
 #[test]
 fn empty_results_render_no_table() {
-    assert!(!results(Vec::new()).markdown(suite::render).contains('|'));
+    assert!(!results(Vec::new()).to_markdown(suite::render).contains('|'));
 }

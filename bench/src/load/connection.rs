@@ -44,7 +44,7 @@ impl Timer {
             .map_err(|error| WireError(format!("the kernel timer failed: {error}")))
     }
 
-    async fn fired(&self) {
+    async fn wait_fired(&self) {
         if let Ok(mut guard) = self.0.readable().await {
             guard.clear_ready();
         }
@@ -110,7 +110,7 @@ impl<W: UnaryCodec> Connection<W> {
         let mut input = BytesMut::with_capacity(READ_BYTES);
         loop {
             let now = Instant::now();
-            self.start_due(now)?;
+            self.start_due_calls(now)?;
             let output = self.codec.output();
             while !output.is_empty() {
                 match writer.try_write(output) {
@@ -126,12 +126,12 @@ impl<W: UnaryCodec> Connection<W> {
             input.reserve(READ_BYTES);
             let mut read = None;
             if let Some((_, timer)) = &self.schedule {
-                self.arm(now)?;
+                self.arm_timer(now)?;
                 tokio::select! {
                     biased;
                     got = reader.read_buf(&mut input) => read = Some(got),
                     _ = writer.writable(), if blocked => {}
-                    () = timer.fired() => {}
+                    () = timer.wait_fired() => {}
                 }
             } else if blocked {
                 tokio::select! {
@@ -159,18 +159,18 @@ impl<W: UnaryCodec> Connection<W> {
         self.exhausted || (self.run.stopped.get() && caught_up)
     }
 
-    fn arm(&self, now: Instant) -> Result<(), WireError> {
+    fn arm_timer(&self, now: Instant) -> Result<(), WireError> {
         let Some((schedule, timer)) = &self.schedule else { return Ok(()) };
         // If all clients are busy, a response comes first, and the timer only checks for the end.
         let wait = if self.idle.is_empty() {
             POLL_INTERVAL_MAX
         } else {
-            schedule.next().saturating_duration_since(now)
+            schedule.next_due_time().saturating_duration_since(now)
         };
         timer.arm(wait.min(POLL_INTERVAL_MAX))
     }
 
-    fn start_due(&mut self, now: Instant) -> Result<(), WireError> {
+    fn start_due_calls(&mut self, now: Instant) -> Result<(), WireError> {
         while let Some(&slot) = self.idle.last() {
             if self.exhausted {
                 return Ok(());
@@ -180,7 +180,7 @@ impl<W: UnaryCodec> Connection<W> {
                 None => now,
                 Some((schedule, _)) => {
                     // Calls that were due before the end are still executed and counted.
-                    match schedule.take(self.run.end.get().map_or(now, |end| end.min(now))) {
+                    match schedule.take_due(self.run.end.get().map_or(now, |end| end.min(now))) {
                         Some(intended) => intended,
                         None => return Ok(()),
                     }

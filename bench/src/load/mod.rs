@@ -26,8 +26,8 @@ use self::connection::Connection;
 use self::schedule::Schedule;
 pub(crate) use self::stats::{CallStats, Latency};
 use crate::proc;
-use crate::wire::http1::Http1;
-use crate::wire::http2::Http2;
+use crate::wire::http1::Http1Codec;
+use crate::wire::http2::Http2Codec;
 use crate::workload::{LoadKind, Workload, WorkloadSpec};
 
 /// Timeout for running calls at the end of a run.
@@ -88,7 +88,7 @@ impl LoadPlan {
 
 /// The results of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct LoadReport {
     /// The name of the workload.
     pub(crate) workload: String,
     /// Number of concurrent clients.
@@ -152,7 +152,7 @@ impl CpuUsage {
             at: Instant::now(),
             client: proc::cpu_time(std::process::id())?,
             server: (!server_pids.is_empty()).then_some(server),
-            machine: proc::machine_busy()?,
+            machine: proc::machine_cpu_time()?,
         })
     }
 }
@@ -160,7 +160,7 @@ impl CpuUsage {
 /// Runs `plan` on this thread.
 ///
 /// An unreachable server is an error. Failed calls are counted in the report.
-pub(crate) async fn run(plan: &LoadPlan) -> Result<Report> {
+pub(crate) async fn run(plan: &LoadPlan) -> Result<LoadReport> {
     let limit = match plan.until {
         EndCondition::Calls(calls) => calls,
         EndCondition::Elapsed { .. } | EndCondition::Stopped(_) => u64::MAX,
@@ -178,7 +178,7 @@ pub(crate) async fn run(plan: &LoadPlan) -> Result<Report> {
     LocalSet::new().run_until(drive_run(plan, &run)).await
 }
 
-async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<Report> {
+async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<LoadReport> {
     let mut tasks = JoinSet::new();
     let connections = start_connections(plan, run, &mut tasks).await?;
     let mut progress = JoinSet::new();
@@ -194,20 +194,20 @@ async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<Report> {
     let after = match &plan.until {
         EndCondition::Elapsed { measured, .. } => {
             sleep(*measured).await;
-            finish(plan, run)?
+            stop_measuring(plan, run)?
         }
         EndCondition::Calls(_) => {
-            join(run, &mut tasks).await;
-            finish(plan, run)?
+            join_connections(run, &mut tasks).await;
+            stop_measuring(plan, run)?
         }
         EndCondition::Stopped(stopped) => {
             while !stopped.load(Ordering::Relaxed) {
                 sleep(POLL_INTERVAL).await;
             }
-            finish(plan, run)?
+            stop_measuring(plan, run)?
         }
     };
-    if timeout(DRAIN_TIMEOUT, join(run, &mut tasks)).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, join_connections(run, &mut tasks)).await.is_err() {
         tasks.shutdown().await;
         let text = format!("no response {} s after the end of the run", DRAIN_TIMEOUT.as_secs());
         run.tally.borrow_mut().add_failure(&text, run.in_flight.get());
@@ -216,10 +216,10 @@ async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<Report> {
         // Keep the last progress line.
         eprintln!();
     }
-    Ok(report(plan, run, connections, &before, &after))
+    Ok(build_report(plan, run, connections, &before, &after))
 }
 
-fn finish(plan: &LoadPlan, run: &RunState) -> Result<CpuUsage> {
+fn stop_measuring(plan: &LoadPlan, run: &RunState) -> Result<CpuUsage> {
     let after = CpuUsage::now(&plan.server_pids)?;
     run.end.set(Some(after.at));
     run.measuring.set(false);
@@ -249,10 +249,10 @@ async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, tasks: &mut Join
         });
         let shared = Rc::clone(run);
         if let Some(method) = kind.method() {
-            let codec = Http2::new(authority, method, slots, BODY_KEPT_BYTES_MAX);
+            let codec = Http2Codec::new(authority, method, slots, BODY_KEPT_BYTES_MAX);
             tasks.spawn_local(Connection::new(shared, codec, first_client, slots, schedule)?.drive(socket));
         } else {
-            let codec = Http1::new(BODY_KEPT_BYTES_MAX);
+            let codec = Http1Codec::new(BODY_KEPT_BYTES_MAX);
             tasks.spawn_local(Connection::new(shared, codec, first_client, slots, schedule)?.drive(socket));
         }
         first_client += slots;
@@ -260,7 +260,7 @@ async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, tasks: &mut Join
     Ok(connections)
 }
 
-async fn join(run: &RunState, tasks: &mut JoinSet<()>) {
+async fn join_connections(run: &RunState, tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             run.tally.borrow_mut().add_failure(&format!("a connection's task ended: {error}"), 1);
@@ -276,7 +276,7 @@ async fn print_progress(kind: LoadKind, run: Rc<RunState>) {
     let mut last = Instant::now();
     loop {
         seconds.tick().await;
-        let second = run.tally.borrow_mut().take_second();
+        let second = run.tally.borrow_mut().take_last_second();
         let elapsed = last.elapsed().as_secs_f64();
         last = Instant::now();
         let line = format!(
@@ -293,16 +293,16 @@ async fn print_progress(kind: LoadKind, run: Rc<RunState>) {
     }
 }
 
-fn report(
+fn build_report(
     plan: &LoadPlan,
     run: &RunState,
     connections: usize,
     before: &CpuUsage,
     after: &CpuUsage,
-) -> Report {
+) -> LoadReport {
     let stats = run.tally.borrow();
     let (failures, failure_texts) = stats.failures();
-    let operations = stats.operations();
+    let operations = stats.operation_count();
     let elapsed = after.at - before.at;
     let per_operation = |time: Duration| time.as_secs_f64() * 1e6 / operations.max(1) as f64;
     let client = after.client.saturating_sub(before.client);
@@ -313,14 +313,14 @@ fn report(
             after.machine.saturating_sub(before.machine).saturating_sub(server).saturating_sub(client);
         others.as_secs_f64() / elapsed.as_secs_f64().max(1e-9) / cores as f64
     });
-    Report {
+    LoadReport {
         workload: plan.workload.kind.name().to_owned(),
         clients: plan.workload.clients,
         connections,
         rate: plan.rate,
         seconds: elapsed.as_secs_f64(),
         operations,
-        calls: stats.requests(),
+        calls: stats.request_count(),
         throughput: operations as f64 / elapsed.as_secs_f64().max(1e-9),
         latency_us: stats.latency(),
         client_cpu_us: per_operation(client),
@@ -332,9 +332,10 @@ fn report(
 }
 
 /// Writes the keys that the workload `shape` reads, if any.
-pub(crate) async fn prepare(workload: &WorkloadSpec, show_progress: bool) -> Result<()> {
+pub(crate) async fn prefill_keys(workload: &WorkloadSpec, show_progress: bool) -> Result<()> {
     let Some(kind) = workload.kind.prerequisite() else { return Ok(()) };
-    let kind = if kind == LoadKind::Fill && !workload.fits_fill() { LoadKind::FillEach } else { kind };
+    let kind =
+        if kind == LoadKind::Fill && !workload.fill_txn_fits_buffer() { LoadKind::FillEach } else { kind };
     let workload =
         WorkloadSpec { kind, clients: if kind == LoadKind::Fill { 8 } else { 64 }, ..workload.clone() };
     let until = EndCondition::Calls(u64::MAX);

@@ -23,13 +23,13 @@ impl Schedule {
 
     /// The time when the next operation is due. It is calculated from the origin, so that rounding errors do not add
     /// up.
-    pub(crate) fn next(&self) -> Instant {
+    pub(crate) fn next_due_time(&self) -> Instant {
         self.origin + Duration::from_nanos((self.issued as f64 * self.interval_ns) as u64)
     }
 
     /// Takes the next operation if it is due at `now`; returns the time when it was due.
-    pub(crate) fn take(&mut self, now: Instant) -> Option<Instant> {
-        let next = self.next();
+    pub(crate) fn take_due(&mut self, now: Instant) -> Option<Instant> {
+        let next = self.next_due_time();
         (next <= now).then(|| {
             self.issued += 1;
             next
@@ -52,20 +52,20 @@ mod tests {
     fn operations_start_at_the_rate_and_never_early() {
         let origin = Instant::now();
         let mut schedule = Schedule::new(origin, 1000.0);
-        assert_eq!(schedule.take(origin), Some(origin));
-        assert_eq!(schedule.take(origin + Duration::from_micros(999)), None);
+        assert_eq!(schedule.take_due(origin), Some(origin));
+        assert_eq!(schedule.take_due(origin + Duration::from_micros(999)), None);
         let second = origin + Duration::from_millis(1);
-        assert_eq!(schedule.take(second), Some(second));
-        assert_eq!(schedule.next(), origin + Duration::from_millis(2));
+        assert_eq!(schedule.take_due(second), Some(second));
+        assert_eq!(schedule.next_due_time(), origin + Duration::from_millis(2));
     }
 
     #[test]
-    fn stall_counts_for_every_delayed_operation() {
+    fn stall_adds_latency_to_every_delayed_operation() {
         let origin = Instant::now();
         let mut schedule = Schedule::new(origin, 1000.0);
         // The only client is blocked for 100 ms, then responses arrive immediately.
         let resumed = origin + Duration::from_millis(100);
-        let waited: Vec<u128> = std::iter::from_fn(|| schedule.take(resumed))
+        let waited: Vec<u128> = std::iter::from_fn(|| schedule.take_due(resumed))
             .map(|start| (resumed - start).as_millis())
             .collect();
         assert_eq!(waited, (0..=100).rev().collect::<Vec<u128>>());
@@ -77,7 +77,7 @@ mod tests {
         let mut schedule = Schedule::new(origin, 10.0);
         let until = origin + Duration::from_secs(1);
         assert_eq!(schedule.due_count(until), 10);
-        assert!(schedule.take(origin).is_some());
+        assert!(schedule.take_due(origin).is_some());
         assert_eq!(schedule.due_count(until), 9);
         assert_eq!(schedule.due_count(origin), 0);
     }
@@ -87,6 +87,6 @@ mod tests {
         let origin = Instant::now();
         let mut schedule = Schedule::new(origin, 3.0);
         let end = origin + Duration::from_secs(1000);
-        assert_eq!(std::iter::from_fn(|| schedule.take(end)).count(), 3001);
+        assert_eq!(std::iter::from_fn(|| schedule.take_due(end)).count(), 3001);
     }
 }

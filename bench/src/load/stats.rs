@@ -49,14 +49,14 @@ impl Latency {
 pub(crate) struct CallStats {
     total: Histogram<u64>,
     last_second: Histogram<u64>,
-    operations: u64,
+    operation_count: u64,
     operations_second: u64,
     failures: u64,
     error_texts: BTreeMap<String, u64>,
 }
 
 /// The last second, for the progress line.
-pub(crate) struct SecondStats {
+pub(crate) struct LastSecondStats {
     /// Successful operations.
     pub(crate) operations: u64,
     /// Their latency.
@@ -75,7 +75,7 @@ impl CallStats {
         Self {
             total: histogram(),
             last_second: histogram(),
-            operations: 0,
+            operation_count: 0,
             operations_second: 0,
             failures: 0,
             error_texts: BTreeMap::new(),
@@ -91,7 +91,7 @@ impl CallStats {
         self.operations_second += operations;
         if measured {
             self.total.saturating_record(ns);
-            self.operations += operations;
+            self.operation_count += operations;
         }
     }
 
@@ -106,10 +106,10 @@ impl CallStats {
     }
 
     /// Returns the counts since the last call of this function.
-    pub(crate) fn take_second(&mut self) -> SecondStats {
+    pub(crate) fn take_last_second(&mut self) -> LastSecondStats {
         let latency = Latency::from_histogram(&self.last_second);
         self.last_second.reset();
-        SecondStats {
+        LastSecondStats {
             operations: std::mem::take(&mut self.operations_second),
             latency,
             failures: self.failures,
@@ -117,12 +117,12 @@ impl CallStats {
     }
 
     /// The number of measured operations.
-    pub(crate) fn operations(&self) -> u64 {
-        self.operations
+    pub(crate) fn operation_count(&self) -> u64 {
+        self.operation_count
     }
 
     /// The number of measured calls.
-    pub(crate) fn requests(&self) -> u64 {
+    pub(crate) fn request_count(&self) -> u64 {
         self.total.len()
     }
 
@@ -146,12 +146,12 @@ mod tests {
         let mut stats = CallStats::new();
         stats.add_success(Duration::from_millis(500), 1, false);
         stats.add_success(Duration::from_micros(100), 128, true);
-        assert_eq!((stats.operations(), stats.requests()), (128, 1));
+        assert_eq!((stats.operation_count(), stats.request_count()), (128, 1));
         assert!((stats.latency().max - 100.0).abs() < 1.0);
-        let second = stats.take_second();
+        let second = stats.take_last_second();
         assert_eq!(second.operations, 129);
         assert!(second.latency.max > 499_000.0);
-        assert_eq!(stats.take_second().operations, 0);
+        assert_eq!(stats.take_last_second().operations, 0);
     }
 
     #[test]

@@ -59,7 +59,7 @@ fn plan(authority: String, until: EndCondition, rate: Option<f64>) -> LoadPlan {
     LoadPlan { workload, connections: 8, rate, until, show_progress: false, server_pids: Vec::new() }
 }
 
-fn run_blocking(plan: &LoadPlan) -> Report {
+fn run_blocking(plan: &LoadPlan) -> LoadReport {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(run(plan)).expect("the server is there")
 }

@@ -56,14 +56,14 @@ impl Progress {
     pub(super) async fn wait(&self, what: &str, max: Duration, done: impl Fn(&Self) -> bool) -> Result<()> {
         let begin = Instant::now();
         while !done(self) {
-            self.check()?;
+            self.check_connections()?;
             if begin.elapsed() > max {
                 let (created, received) = (self.created.get(), self.events.get());
                 bail!("{what}: missing after {} s; {created} watches, {received} events", max.as_secs());
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.check()
+        self.check_connections()
     }
 
     /// Waits until `count` events have arrived, and checks that there are not more.
@@ -74,7 +74,7 @@ impl Progress {
     }
 
     /// Returns an error if one of the connections is broken.
-    fn check(&self) -> Result<()> {
+    fn check_connections(&self) -> Result<()> {
         self.error.borrow().as_ref().map_or(Ok(()), |text| Err(anyhow!("{text}")))
     }
 

@@ -7,11 +7,11 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
 use super::connection::Progress;
-use super::figure::{Figure, Goal};
-use super::meter::{BackgroundPuts, CpuMeter, Target};
+use super::measurement::{Goal, Measurement};
+use super::meter::{BackgroundPuts, CpuMeter, TargetServer};
 use super::watch::{self, WatchLayout};
 use crate::call::UnaryClient;
-use crate::load::Report;
+use crate::load::LoadReport;
 
 const WARM_UP: Duration = Duration::from_secs(1);
 const DURATION: Duration = Duration::from_secs(4);
@@ -31,10 +31,10 @@ pub(crate) const EVENT_P99: &str = "put to event p99 ms";
 /// The scenarios with their names on the command line.
 pub(crate) const SCENARIOS: [(&str, Fanout); 5] = [
     ("watch-one", Fanout::ONE_KEY),
-    ("watch-one-streams", Fanout::ONE_KEY.on_own_streams()),
+    ("watch-one-streams", Fanout::ONE_KEY.with_stream_per_watch()),
     ("watch-each", Fanout::OWN_KEYS),
     ("watch-each-calm", Fanout::OWN_KEYS_LOW_RATE),
-    ("watch-each-streams", Fanout::OWN_KEYS.on_own_streams()),
+    ("watch-each-streams", Fanout::OWN_KEYS.with_stream_per_watch()),
 ];
 
 /// A scenario: the distribution of keys, watches and streams.
@@ -61,7 +61,7 @@ impl Fanout {
     }
 
     /// The same with one stream per watch.
-    const fn on_own_streams(self) -> Self {
+    const fn with_stream_per_watch(self) -> Self {
         Self { own_streams: true, ..self }
     }
 
@@ -87,11 +87,11 @@ impl Fanout {
     }
 
     /// Runs the scenario. `scale` divides the counts.
-    pub(crate) async fn measure(self, target: &Target, scale: u64) -> Result<Vec<Figure>> {
-        LocalSet::new().run_until(self.measure_local(target, scale)).await
+    pub(crate) async fn measure(self, target: &TargetServer, scale: u64) -> Result<Vec<Measurement>> {
+        LocalSet::new().run_until(self.measure_in_local_set(target, scale)).await
     }
 
-    async fn measure_local(self, target: &Target, scale: u64) -> Result<Vec<Figure>> {
+    async fn measure_in_local_set(self, target: &TargetServer, scale: u64) -> Result<Vec<Measurement>> {
         let layout = self.layout(scale);
         let keys = if self.own_keys { layout.count() } else { 1 };
         let fan = layout.count() / keys;
@@ -108,27 +108,27 @@ impl Fanout {
         let messages = progress.messages.get() - before.1;
         let delay = progress.delay_ns.borrow();
         let mut figures = vec![
-            Figure::new(EVENTS_PER_CPU_SECOND, used.per_server_second(events), Goal::Times(3.0)),
-            Figure::new(EVENTS_PER_SECOND, events as f64 / used.seconds, Goal::More),
-            Figure::new("events per message", events as f64 / messages.max(1) as f64, Goal::More),
-            Figure::new("put to event p50 ms", delay.value_at_quantile(0.5) as f64 / 1e6, Goal::Less),
-            Figure::new(EVENT_P99, delay.value_at_quantile(0.99) as f64 / 1e6, Goal::Less),
-            Figure::new("put p99 ms", puts.latency_us.p99 / 1000.0, Goal::Less),
+            Measurement::new(EVENTS_PER_CPU_SECOND, used.per_server_cpu_second(events), Goal::Times(3.0)),
+            Measurement::new(EVENTS_PER_SECOND, events as f64 / used.seconds, Goal::More),
+            Measurement::new("events per message", events as f64 / messages.max(1) as f64, Goal::More),
+            Measurement::new("put to event p50 ms", delay.value_at_quantile(0.5) as f64 / 1e6, Goal::Less),
+            Measurement::new(EVENT_P99, delay.value_at_quantile(0.99) as f64 / 1e6, Goal::Less),
+            Measurement::new("put p99 ms", puts.latency_us.p99 / 1000.0, Goal::Less),
         ];
-        figures.extend(used.figures());
+        figures.extend(used.measurements());
         Ok(figures)
     }
 }
 
 /// Sends puts for the time `span`, then waits until `fan` watches have received each of them.
 async fn put_and_drain(
-    target: &Target,
+    target: &TargetServer,
     per_second: u64,
     keys: u64,
     span: Duration,
     fan: u64,
     progress: &Progress,
-) -> Result<Report> {
+) -> Result<LoadReport> {
     let mut client = UnaryClient::connect(&target.authority).await?;
     let (received, before) = (progress.events.get(), client.count_keys().await?.revision);
     let puts = BackgroundPuts::start(target, per_second, keys);

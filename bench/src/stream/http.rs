@@ -5,7 +5,7 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::wire::http1::Http1;
+use crate::wire::http1::Http1Codec;
 use crate::wire::{CallResult, UnaryCodec as _, WireError};
 
 const READ_BYTES: usize = 16 << 10;
@@ -16,7 +16,7 @@ const BODY_BYTES_MAX: usize = 4096;
 pub(crate) struct HttpConnection {
     socket: TcpStream,
     host: String,
-    codec: Http1,
+    codec: Http1Codec,
     input: BytesMut,
 }
 
@@ -28,7 +28,7 @@ impl HttpConnection {
         Ok(Self {
             socket,
             host: authority.to_owned(),
-            codec: Http1::new(BODY_BYTES_MAX),
+            codec: Http1Codec::new(BODY_BYTES_MAX),
             input: BytesMut::new(),
         })
     }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use tokio::sync::oneshot;
 
-use super::figure::{Figure, Goal};
-use crate::load::{self, EndCondition, LoadPlan, Report};
+use super::measurement::{Goal, Measurement};
+use crate::load::{self, EndCondition, LoadPlan, LoadReport};
 use crate::proc;
 use crate::workload::{LoadKind, WorkloadSpec};
 
@@ -17,7 +17,7 @@ pub(crate) const OTHER_CPU: &str = "others, % of the machine";
 
 /// The server under load.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub(crate) struct TargetServer {
     /// Its `host:port`.
     pub(crate) authority: String,
     /// Its process id.
@@ -47,17 +47,17 @@ pub(crate) struct CpuUsage {
 
 impl CpuMeter {
     /// Starts the measurement.
-    pub(super) fn start(target: &Target) -> Result<Self> {
-        Self::start_for(vec![target.pid])
+    pub(super) fn start(target: &TargetServer) -> Result<Self> {
+        Self::start_for_pids(vec![target.pid])
     }
 
     /// Starts the measurement of several servers, whose times are added up.
-    pub(crate) fn start_for(pids: Vec<u32>) -> Result<Self> {
+    pub(crate) fn start_for_pids(pids: Vec<u32>) -> Result<Self> {
         Ok(Self {
             at: Instant::now(),
             server: cpu_time(&pids)?,
             client: proc::cpu_time(std::process::id())?,
-            machine: proc::machine_busy()?,
+            machine: proc::machine_cpu_time()?,
             pids,
         })
     }
@@ -67,7 +67,7 @@ impl CpuMeter {
         let seconds = self.at.elapsed().as_secs_f64();
         let server = cpu_time(&self.pids)?.saturating_sub(self.server);
         let client = proc::cpu_time(std::process::id())?.saturating_sub(self.client);
-        let machine = proc::machine_busy()?.saturating_sub(self.machine);
+        let machine = proc::machine_cpu_time()?.saturating_sub(self.machine);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let others = machine.saturating_sub(server).saturating_sub(client).as_secs_f64();
         Ok(CpuUsage {
@@ -85,16 +85,16 @@ fn cpu_time(pids: &[u32]) -> Result<Duration> {
 
 impl CpuUsage {
     /// The figures that every scenario shows.
-    pub(crate) fn figures(&self) -> [Figure; 3] {
+    pub(crate) fn measurements(&self) -> [Measurement; 3] {
         [
-            Figure::new("server CPU s", self.server_s, Goal::Less),
-            Figure::new("generator CPU s", self.client_s, Goal::Less),
-            Figure::new(OTHER_CPU, self.others * 100.0, Goal::Less),
+            Measurement::new("server CPU s", self.server_s, Goal::Less),
+            Measurement::new("generator CPU s", self.client_s, Goal::Less),
+            Measurement::new(OTHER_CPU, self.others * 100.0, Goal::Less),
         ]
     }
 
     /// `count` per CPU second of the server. The kernel measures CPU time in steps of 10 ms.
-    pub(super) fn per_server_second(&self, count: u64) -> f64 {
+    pub(super) fn per_server_cpu_second(&self, count: u64) -> f64 {
         count as f64 / self.server_s.max(0.01)
     }
 }
@@ -102,12 +102,12 @@ impl CpuUsage {
 /// A load of puts from a separate thread, so that the work of this thread does not affect their latency.
 pub(super) struct BackgroundPuts {
     stopped: Arc<AtomicBool>,
-    report: oneshot::Receiver<Result<Report>>,
+    report: oneshot::Receiver<Result<LoadReport>>,
 }
 
 impl BackgroundPuts {
     /// Starts an open loop on `keys` keys that runs until `stop`.
-    pub(super) fn start(target: &Target, per_second: u64, keys: u64) -> Self {
+    pub(super) fn start(target: &TargetServer, per_second: u64, keys: u64) -> Self {
         let stopped = Arc::new(AtomicBool::new(false));
         let workload = WorkloadSpec {
             kind: LoadKind::StampedPut,
@@ -137,7 +137,7 @@ impl BackgroundPuts {
     }
 
     /// Stops the load, and waits for the last responses.
-    pub(super) async fn stop(mut self) -> Result<Report> {
+    pub(super) async fn stop(mut self) -> Result<LoadReport> {
         self.stopped.store(true, Ordering::Relaxed);
         let report = (&mut self.report).await.context("the concurrent load ended without a report")??;
         ensure!(report.failures == 0, "concurrent puts failed: {:?}", report.failure_texts);

@@ -8,8 +8,8 @@ use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
 use super::connection::Progress;
-use super::figure::{Figure, Goal};
-use super::meter::{CpuMeter, Target};
+use super::measurement::{Goal, Measurement};
+use super::meter::{CpuMeter, TargetServer};
 use super::watch::{self, WatchLayout};
 use crate::call::UnaryClient;
 use crate::proc;
@@ -24,7 +24,11 @@ const VALUE_BYTES: usize = 256;
 const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Creates the watches at `proxy`, each on its own stream or on one stream per connection, and writes at `member`.
-pub(crate) async fn measure(proxy: &Target, member: &str, own_streams: bool) -> Result<Vec<Figure>> {
+pub(crate) async fn measure(
+    proxy: &TargetServer,
+    member: &str,
+    own_streams: bool,
+) -> Result<Vec<Measurement>> {
     let (streams, watches) =
         if own_streams { (WATCHES / CONNECTIONS, 1) } else { (1, WATCHES / CONNECTIONS) };
     let layout = WatchLayout { connections: CONNECTIONS, streams, watches };
@@ -33,7 +37,7 @@ pub(crate) async fn measure(proxy: &Target, member: &str, own_streams: bool) -> 
         let meter = CpuMeter::start(proxy)?;
         watch::create(&proxy.authority, layout, 0, &progress, &mut tasks).await?;
         let creation = meter.usage()?;
-        let mut client = UnaryClient::connect_for(member, "/etcdserverpb.KV/Put").await?;
+        let mut client = UnaryClient::connect_for_method(member, "/etcdserverpb.KV/Put").await?;
         let (meter, mut pace) = (CpuMeter::start(proxy)?, tokio::time::interval(PUT_INTERVAL));
         for number in 1..=PUTS {
             pace.tick().await;
@@ -46,10 +50,10 @@ pub(crate) async fn measure(proxy: &Target, member: &str, own_streams: bool) -> 
         }
         let events = meter.usage()?;
         Ok(vec![
-            Figure::new("watches at the member", watcher_count(member).await?, Goal::Less),
-            Figure::new("CPU µs per event", events.server_s * 1e6 / (PUTS * WATCHES) as f64, Goal::Less),
-            Figure::new("CPU µs per creation", creation.server_s * 1e6 / WATCHES as f64, Goal::Less),
-            Figure::new("peak RSS MiB", proc::memory(proxy.pid)?.peak_kib as f64 / 1024.0, Goal::Less),
+            Measurement::new("watches at the member", watcher_count(member).await?, Goal::Less),
+            Measurement::new("CPU µs per event", events.server_s * 1e6 / (PUTS * WATCHES) as f64, Goal::Less),
+            Measurement::new("CPU µs per creation", creation.server_s * 1e6 / WATCHES as f64, Goal::Less),
+            Measurement::new("peak RSS MiB", proc::memory(proxy.pid)?.peak_kib as f64 / 1024.0, Goal::Less),
         ])
     };
     LocalSet::new().run_until(measuring).await

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use super::connection::{MessageHandler, Progress, StreamConnection};
 use crate::wire::duplex::{StreamCodec, StreamNumber};
 use crate::wire::{WireError, protobuf as pb};
-use crate::workload::stamp_ns;
+use crate::workload::monotonic_ns;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Timeout for the creation of all watches.
@@ -106,7 +106,7 @@ impl Watch {
     }
 
     /// Checks that an event matches the watch and is in order: each one only once, and never after a later one.
-    fn accept(&mut self, key: &[u8], revision: u64) -> Result<(), WireError> {
+    fn check_event(&mut self, key: &[u8], revision: u64) -> Result<(), WireError> {
         let fits = if self.is_range { key.starts_with(b"l") } else { key == self.key };
         // Events of one revision are ordered by key or operation, with each key only once.
         let fresh = revision > self.last_revision
@@ -156,7 +156,7 @@ impl MessageHandler for WatchReceiver {
             }
         }
         if canceled {
-            let reason = pb::messages(message, 6).next().unwrap_or_default();
+            let reason = pb::message_fields(message, 6).next().unwrap_or_default();
             return Err(WireError(format!("watch {id} was canceled: {}", reason.escape_ascii())));
         }
         if created {
@@ -182,7 +182,7 @@ impl MessageHandler for WatchReceiver {
 
 impl Progress {
     fn record_event(&self, watch: &mut Watch, event: &[u8]) -> Result<(), WireError> {
-        let pair = pb::messages(event, 2).next().unwrap_or_default();
+        let pair = pb::message_fields(event, 2).next().unwrap_or_default();
         let (mut key, mut revision, mut value) = (&[][..], 0, &[][..]);
         for field in pb::Fields::new(pair) {
             match field {
@@ -192,11 +192,11 @@ impl Progress {
                 _ => {}
             }
         }
-        watch.accept(key, revision)?;
+        watch.check_event(key, revision)?;
         if self.records_delays.get()
             && let Some(stamp) = value.first_chunk()
         {
-            let delay = stamp_ns().saturating_sub(u64::from_be_bytes(*stamp));
+            let delay = monotonic_ns().saturating_sub(u64::from_be_bytes(*stamp));
             self.delay_ns.borrow_mut().saturating_record(delay);
         }
         Ok(())

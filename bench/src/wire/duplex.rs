@@ -14,8 +14,8 @@ use bytes::{Buf as _, BufMut as _, BytesMut};
 use super::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, Frame, GOAWAY, HEADERS,
     INITIAL_WINDOW_SIZE, MAX_CONCURRENT_STREAMS, MAX_FRAME_SIZE, PING, PUSH_PROMISE, RST_STREAM, SETTINGS,
-    WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, protocol_error, window_update,
-    write_frame_head, write_preface,
+    WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, protocol_error, write_frame_head,
+    write_preface, write_window_update,
 };
 use super::{WireError, grpc, hpack};
 
@@ -101,7 +101,7 @@ impl StreamCodec {
         if stream.unsent.is_empty() {
             self.waiting.push_back(number);
         }
-        stream.unsent.put_slice(&grpc::prefix(message.len() as u32));
+        stream.unsent.put_slice(&grpc::message_prefix(message.len() as u32));
         stream.unsent.put_slice(message);
         self.flush();
     }
@@ -119,7 +119,7 @@ impl StreamCodec {
     ) -> Result<(), WireError> {
         let mut at = 0;
         while let Some(frame) = Frame::parse(input.get(at..).unwrap_or_default())? {
-            self.handle(&frame, listen)?;
+            self.handle_frame(&frame, listen)?;
             at += frame.encoded_len();
         }
         input.advance(at);
@@ -149,7 +149,7 @@ impl StreamCodec {
         }
     }
 
-    fn handle(
+    fn handle_frame(
         &mut self,
         frame: &Frame<'_>,
         listen: &mut impl FnMut(StreamEvent<'_>) -> Result<(), WireError>,
@@ -160,8 +160,9 @@ impl StreamCodec {
                 return Err(protocol_error("a header block in parts"));
             }
             HEADERS if frame.flags & END_STREAM != 0 => {
-                let block =
-                    frame.unpadded().ok_or_else(|| protocol_error("bad padding of a HEADERS frame"))?;
+                let block = frame
+                    .unpadded_payload()
+                    .ok_or_else(|| protocol_error("bad padding of a HEADERS frame"))?;
                 let found = hpack::decode_trailers(block)
                     .ok_or_else(|| protocol_error("a header block cannot be read"))?;
                 let failure = match found.status.as_deref() {
@@ -172,13 +173,13 @@ impl StreamCodec {
                     }
                     None => Some("the stream has no gRPC status".into()),
                 };
-                self.end(frame.stream, failure, listen)?;
+                self.end_stream(frame.stream, failure, listen)?;
             }
             CONTINUATION => return Err(protocol_error("an unexpected CONTINUATION frame")),
             RST_STREAM => {
                 let code = be32(frame.payload);
                 let text = format!("stream reset by the server, code {code}");
-                self.end(frame.stream, Some(text), listen)?;
+                self.end_stream(frame.stream, Some(text), listen)?;
             }
             SETTINGS if frame.flags & ACK == 0 => self.on_settings(frame),
             PING if frame.flags & ACK == 0 => {
@@ -233,16 +234,16 @@ impl StreamCodec {
         let bytes = frame.payload.len() as u32;
         self.received_unreported += bytes;
         if self.received_unreported > REPORT_BYTES {
-            window_update(&mut self.output, 0, self.received_unreported);
+            write_window_update(&mut self.output, 0, self.received_unreported);
             self.received_unreported = 0;
         }
-        let data = frame.unpadded().ok_or_else(|| protocol_error("bad padding of a DATA frame"))?;
+        let data = frame.unpadded_payload().ok_or_else(|| protocol_error("bad padding of a DATA frame"))?;
         let number = stream_number(frame.stream).ok_or_else(|| protocol_error("data without a stream"))?;
         let stream =
             self.streams.get_mut(number).ok_or_else(|| protocol_error("data on an unknown stream"))?;
         stream.received_unreported += bytes;
         if stream.received_unreported > REPORT_BYTES {
-            window_update(&mut self.output, frame.stream, stream.received_unreported);
+            write_window_update(&mut self.output, frame.stream, stream.received_unreported);
             stream.received_unreported = 0;
         }
         if stream.partial.is_empty() {
@@ -255,12 +256,12 @@ impl StreamCodec {
             stream.partial.advance(used);
         }
         if frame.flags & END_STREAM != 0 {
-            self.end(frame.stream, Some("the stream has no gRPC trailers".into()), listen)?;
+            self.end_stream(frame.stream, Some("the stream has no gRPC trailers".into()), listen)?;
         }
         Ok(())
     }
 
-    fn end(
+    fn end_stream(
         &mut self,
         id: u32,
         failure: Option<String>,
@@ -336,11 +337,11 @@ mod tests {
         out
     }
 
-    fn framed(message: &[u8]) -> Vec<u8> {
-        [&grpc::prefix(message.len() as u32)[..], message].concat()
+    fn grpc_frame(message: &[u8]) -> Vec<u8> {
+        [&grpc::message_prefix(message.len() as u32)[..], message].concat()
     }
 
-    fn connection(streams: usize) -> StreamCodec {
+    fn codec_with_streams(streams: usize) -> StreamCodec {
         let mut duplex = StreamCodec::new("127.0.0.1:2379");
         for _ in 0..streams {
             duplex.open("/etcdserverpb.Watch/Watch");
@@ -367,12 +368,12 @@ mod tests {
 
     #[test]
     fn messages_are_decoded_across_any_frame_split() {
-        let body = [framed(b"one"), framed(b""), framed(b"three")].concat();
+        let body = [grpc_frame(b"one"), grpc_frame(b""), grpc_frame(b"three")].concat();
         for cut in 0..body.len() {
             let mut input = frame(HEADERS, END_HEADERS, 3, &[0x88]);
             input.extend_from_slice(&frame(DATA, 0, 3, &body[..cut]));
             input.extend_from_slice(&frame(DATA, 0, 3, &body[cut..]));
-            let received = receive_all(&mut connection(2), &mut input).expect("well formed");
+            let received = receive_all(&mut codec_with_streams(2), &mut input).expect("well formed");
             assert_eq!(received, ["1: one", "1: ", "1: three"]);
             assert!(input.is_empty());
         }
@@ -380,7 +381,7 @@ mod tests {
 
     #[test]
     fn stream_end_is_reported_once_with_reason() {
-        let mut duplex = connection(2);
+        let mut duplex = codec_with_streams(2);
         let mut input = frame(RST_STREAM, 0, 3, &7u32.to_be_bytes());
         input.extend_from_slice(&frame(RST_STREAM, 0, 3, &7u32.to_be_bytes()));
         let trailers = b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x0bno%20leader";
@@ -394,7 +395,7 @@ mod tests {
 
     #[test]
     fn messages_wait_for_both_windows_and_keep_their_order() {
-        let mut duplex = connection(2);
+        let mut duplex = codec_with_streams(2);
         let sent = |duplex: &mut StreamCodec| {
             let mut bytes = 0;
             while let Some(frame) = Frame::parse(&duplex.output).expect("well formed") {
@@ -430,7 +431,7 @@ mod tests {
             ("compressed", frame(DATA, 0, 1, b"\x01\0\0\0\0")),
         ];
         for (name, mut input) in cases {
-            assert!(receive_all(&mut connection(1), &mut input).is_err(), "{name}");
+            assert!(receive_all(&mut codec_with_streams(1), &mut input).is_err(), "{name}");
         }
     }
 }

@@ -83,7 +83,7 @@ impl<'a> Frame<'a> {
     }
 
     /// The payload without padding and priority.
-    pub(super) fn unpadded(&self) -> Option<&'a [u8]> {
+    pub(super) fn unpadded_payload(&self) -> Option<&'a [u8]> {
         let mut payload = self.payload;
         if self.flags & PADDED != 0 {
             let (&padding, rest) = payload.split_first()?;
@@ -118,11 +118,11 @@ pub(super) fn write_preface(output: &mut BytesMut) {
         output.put_u16(id);
         output.put_u32(value);
     }
-    window_update(output, 0, WINDOW_BYTES_MAX - WINDOW_BYTES_INITIAL);
+    write_window_update(output, 0, WINDOW_BYTES_MAX - WINDOW_BYTES_INITIAL);
 }
 
 /// Extends the window of `stream` by `bytes`; stream zero is the whole connection.
-pub(super) fn window_update(output: &mut BytesMut, stream: u32, bytes: u32) {
+pub(super) fn write_window_update(output: &mut BytesMut, stream: u32, bytes: u32) {
     write_frame_head(output, 4, WINDOW_UPDATE, 0, stream);
     output.put_u32(bytes);
 }

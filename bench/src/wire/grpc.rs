@@ -4,7 +4,7 @@
 pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// The prefix of an uncompressed message of `len` bytes.
-pub(crate) fn prefix(len: u32) -> [u8; PREFIX_BYTES] {
+pub(crate) fn message_prefix(len: u32) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = len.to_be_bytes();
     [0, a, b, c, d]
 }
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn unframe_accepts_exactly_one_message() {
-        let mut body = prefix(3).to_vec();
+        let mut body = message_prefix(3).to_vec();
         assert_eq!(unframe(&body), None, "a prefix without a message is accepted");
         body.extend_from_slice(b"abc");
         assert_eq!(unframe(&body), Some(&b"abc"[..]));

@@ -101,7 +101,7 @@ fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
         let bit = bytes.get(at / 8)? >> (7 - at % 8) & 1;
         code = code << 1 | u32::from(bit);
         bits += 1;
-        if let Some(symbol) = symbol(&symbols, code, bits) {
+        if let Some(symbol) = huffman_symbol(&symbols, code, bits) {
             out.push(symbol);
             (code, bits) = (0, 0);
         }
@@ -114,7 +114,7 @@ fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The symbol with the canonical code `code` of `bits` bits.
-fn symbol(sorted: &[(u8, u8)], code: u32, bits: u8) -> Option<u8> {
+fn huffman_symbol(sorted: &[(u8, u8)], code: u32, bits: u8) -> Option<u8> {
     let (mut next, mut width) = (0u32, sorted.first()?.0);
     for &(len, symbol) in sorted {
         next <<= len - width;

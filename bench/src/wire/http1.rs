@@ -22,7 +22,7 @@ enum ParseState {
 }
 
 /// One HTTP/1.1 connection.
-pub(crate) struct Http1 {
+pub(crate) struct Http1Codec {
     output: BytesMut,
     state: ParseState,
     status: u16,
@@ -31,7 +31,7 @@ pub(crate) struct Http1 {
     body_kept_max: usize,
 }
 
-impl Http1 {
+impl Http1Codec {
     /// Creates an idle connection that keeps `body_kept_max` bytes of each response.
     pub(crate) fn new(body_kept_max: usize) -> Self {
         Self {
@@ -86,7 +86,7 @@ impl Http1 {
     fn step(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<bool, WireError> {
         match self.state {
             ParseState::Head => {
-                let Some(len) = find(input, b"\r\n\r\n") else {
+                let Some(len) = find_bytes(input, b"\r\n\r\n") else {
                     if input.len() > HEAD_BYTES_MAX {
                         return Err(protocol_error("the response headers are too long"));
                     }
@@ -148,7 +148,7 @@ impl Http1 {
     }
 }
 
-impl UnaryCodec for Http1 {
+impl UnaryCodec for Http1Codec {
     fn start(&mut self, _slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
         self.body.clear();
         self.body_bytes = 0;
@@ -174,13 +174,13 @@ fn protocol_error(text: &str) -> WireError {
     WireError(text.into())
 }
 
-fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
+fn find_bytes(haystack: &[u8], needle: &[u8]) -> Option<usize> {
     haystack.windows(needle.len()).position(|window| window == needle)
 }
 
 /// Removes one line from the input, and returns it without its end.
 fn take_line(input: &mut BytesMut) -> Option<BytesMut> {
-    let len = find(input, b"\r\n")?;
+    let len = find_bytes(input, b"\r\n")?;
     let line = input.split_to(len);
     input.advance(2);
     Some(line)
@@ -192,7 +192,7 @@ mod tests {
 
     fn assert_parses(text: &str, body: &str, failure: Option<&str>) {
         for cut in 0..text.len() {
-            let mut http1 = Http1::new(1024);
+            let mut http1 = Http1Codec::new(1024);
             http1.start(0, b"GET / HTTP/1.1\r\n\r\n").expect("always");
             let (mut input, mut finished) = (BytesMut::from(&text.as_bytes()[..cut]), Vec::new());
             http1.receive(&mut input, &mut finished).expect("well formed");
@@ -233,7 +233,7 @@ mod tests {
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
         ] {
             let mut input = BytesMut::from(text);
-            assert!(Http1::new(16).receive(&mut input, &mut Vec::new()).is_err(), "{text:?}");
+            assert!(Http1Codec::new(16).receive(&mut input, &mut Vec::new()).is_err(), "{text:?}");
         }
     }
 }

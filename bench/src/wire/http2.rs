@@ -16,7 +16,7 @@ use super::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, Frame, GOAWAY, HEADER_TABLE_SIZE,
     HEADERS, INITIAL_WINDOW_SIZE, MAX_CONCURRENT_STREAMS, MAX_FRAME_SIZE, PING, PUSH_PROMISE, RST_STREAM,
     SETTINGS, StreamHasher, WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, protocol_error,
-    window_update, write_frame_head, write_preface,
+    write_frame_head, write_preface, write_window_update,
 };
 use super::{CallResult, ClientIndex, UnaryCodec, WireError, grpc, hpack};
 
@@ -31,7 +31,7 @@ struct Call {
 }
 
 /// One HTTP/2 connection that calls one gRPC method.
-pub(crate) struct Http2 {
+pub(crate) struct Http2Codec {
     output: BytesMut,
     first_block: Vec<u8>,
     next_stream: u32,
@@ -50,7 +50,7 @@ pub(crate) struct Http2 {
     ok_trailers: Vec<u8>,
 }
 
-impl Http2 {
+impl Http2Codec {
     /// Creates a connection to `authority` that is shared by `slots` clients, for the method `path`, for example
     /// `/etcdserverpb.KV/Put`. It keeps `body_kept_max` bytes of each response.
     pub(crate) fn new(authority: &str, path: &str, slots: usize, body_kept_max: usize) -> Self {
@@ -58,7 +58,7 @@ impl Http2 {
         write_preface(&mut output);
         Self {
             output,
-            first_block: first_block(authority, path),
+            first_block: first_header_block(authority, path),
             next_stream: 1,
             streams: HashMap::default(),
             calls: (0..slots).map(|_| Call::default()).collect(),
@@ -87,7 +87,7 @@ impl Http2 {
         let (head, mut rest) = message.split_at(message.len().min(capacity));
         let flags = if rest.is_empty() { END_STREAM } else { 0 };
         write_frame_head(&mut self.output, grpc::PREFIX_BYTES + head.len(), DATA, flags, stream);
-        self.output.put_slice(&grpc::prefix(message.len() as u32));
+        self.output.put_slice(&grpc::message_prefix(message.len() as u32));
         self.output.put_slice(head);
         while !rest.is_empty() {
             let (part, later) = rest.split_at(rest.len().min(self.peer_frame_max));
@@ -98,7 +98,7 @@ impl Http2 {
         }
     }
 
-    fn send_parked(&mut self) {
+    fn send_queued(&mut self) {
         while let Some((_, message)) = self.parked.front() {
             if self.send_window < (grpc::PREFIX_BYTES + message.len()) as i64 {
                 return;
@@ -109,15 +109,16 @@ impl Http2 {
         }
     }
 
-    fn handle(&mut self, frame: &Frame<'_>, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
+    fn handle_frame(&mut self, frame: &Frame<'_>, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
         if self.partial.is_some() && frame.kind != CONTINUATION {
             return Err(protocol_error("a header block was interrupted"));
         }
         match frame.kind {
             DATA => self.on_data(frame, finished)?,
             HEADERS => {
-                let block =
-                    frame.unpadded().ok_or_else(|| protocol_error("bad padding of a HEADERS frame"))?;
+                let block = frame
+                    .unpadded_payload()
+                    .ok_or_else(|| protocol_error("bad padding of a HEADERS frame"))?;
                 let end = frame.flags & END_STREAM != 0;
                 if frame.flags & END_HEADERS == 0 {
                     self.partial = Some((frame.stream, end, block.to_vec()));
@@ -148,7 +149,7 @@ impl Http2 {
             GOAWAY => return Err(frame.goaway_error()),
             WINDOW_UPDATE if frame.stream == 0 => {
                 self.send_window += i64::from(be32(frame.payload) & WINDOW_BYTES_MAX);
-                self.send_parked();
+                self.send_queued();
             }
             PUSH_PROMISE => return Err(protocol_error("the server sent a PUSH_PROMISE frame")),
             _ => {}
@@ -159,10 +160,10 @@ impl Http2 {
     fn on_data(&mut self, frame: &Frame<'_>, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
         self.received_unreported += frame.payload.len() as u32;
         if self.received_unreported > WINDOW_BYTES_MAX / 4 {
-            window_update(&mut self.output, 0, self.received_unreported);
+            write_window_update(&mut self.output, 0, self.received_unreported);
             self.received_unreported = 0;
         }
-        let data = frame.unpadded().ok_or_else(|| protocol_error("bad padding of a DATA frame"))?;
+        let data = frame.unpadded_payload().ok_or_else(|| protocol_error("bad padding of a DATA frame"))?;
         if let Some(call) = self.streams.get(&frame.stream).and_then(|&slot| self.calls.get_mut(slot)) {
             call.body_bytes += data.len();
             let capacity = self.body_kept_max.saturating_sub(call.body.len());
@@ -228,7 +229,7 @@ impl Http2 {
     }
 }
 
-impl UnaryCodec for Http2 {
+impl UnaryCodec for Http2Codec {
     fn start(&mut self, slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
         let bytes = grpc::PREFIX_BYTES + message.len();
         if bytes > self.peer_stream_window as usize {
@@ -254,7 +255,7 @@ impl UnaryCodec for Http2 {
     fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
         let mut at = 0;
         while let Some(frame) = Frame::parse(input.get(at..).unwrap_or_default())? {
-            self.handle(&frame, finished)?;
+            self.handle_frame(&frame, finished)?;
             at += frame.encoded_len();
         }
         input.advance(at);
@@ -271,7 +272,7 @@ impl UnaryCodec for Http2 {
 }
 
 /// POST over HTTP, and five fields that are added to the server's table, in the order that `send` relies on.
-fn first_block(authority: &str, path: &str) -> Vec<u8> {
+fn first_header_block(authority: &str, path: &str) -> Vec<u8> {
     // The indexes of `:path`, `:authority`, `content-type` and `user-agent` in the static table.
     const NAMED: u8 = 0x40;
     let mut block = vec![0x83, 0x86];
@@ -303,7 +304,7 @@ mod tests {
         out
     }
 
-    fn frames(out: &BytesMut) -> Vec<(u8, u8, u32, usize)> {
+    fn parse_frames(out: &BytesMut) -> Vec<(u8, u8, u32, usize)> {
         let mut found = Vec::new();
         let mut at = 0;
         while at < out.len() {
@@ -314,15 +315,15 @@ mod tests {
         found
     }
 
-    fn connection(slots: usize) -> Http2 {
-        let mut http2 = Http2::new("127.0.0.1:2379", "/etcdserverpb.KV/Put", slots, 64);
+    fn codec_with_slots(slots: usize) -> Http2Codec {
+        let mut http2 = Http2Codec::new("127.0.0.1:2379", "/etcdserverpb.KV/Put", slots, 64);
         http2.output.clear();
         http2
     }
 
     fn response_frames(body: &[u8], stream: u32) -> BytesMut {
         let mut input = frame(HEADERS, END_HEADERS, stream, &[0x88]);
-        let mut data = grpc::prefix(body.len() as u32).to_vec();
+        let mut data = grpc::message_prefix(body.len() as u32).to_vec();
         data.extend_from_slice(body);
         input.extend_from_slice(&frame(DATA, 0, stream, &data));
         input.extend_from_slice(&frame(HEADERS, END_HEADERS | END_STREAM, stream, OK_TRAILERS));
@@ -333,7 +334,7 @@ mod tests {
     fn response_is_decoded_across_any_split() {
         let whole = response_frames(b"abc", 1);
         for cut in 0..whole.len() {
-            let mut http2 = connection(1);
+            let mut http2 = codec_with_slots(1);
             http2.start(0, b"request").expect("it fits");
             let (mut input, mut finished) = (BytesMut::from(&whole[..cut]), Vec::new());
             http2.receive(&mut input, &mut finished).expect("well formed");
@@ -348,7 +349,7 @@ mod tests {
 
     #[test]
     fn nonzero_status_fails_with_its_message() {
-        let mut http2 = connection(1);
+        let mut http2 = codec_with_slots(1);
         http2.start(0, b"").expect("it fits");
         let trailers = b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x0bno%20leader";
         let mut input = frame(HEADERS, END_HEADERS | END_STREAM, 1, &trailers[..trailers.len()]);
@@ -359,7 +360,7 @@ mod tests {
 
     #[test]
     fn missing_trailers_or_reset_fail_the_call() {
-        let mut http2 = connection(2);
+        let mut http2 = codec_with_slots(2);
         http2.start(0, b"").expect("it fits");
         http2.start(1, b"").expect("it fits");
         let mut input = frame(DATA, END_STREAM, 1, b"<html>");
@@ -372,12 +373,12 @@ mod tests {
 
     #[test]
     fn requests_wait_for_the_window_and_go_in_order() {
-        let mut http2 = connection(3);
+        let mut http2 = codec_with_slots(3);
         let message = vec![7u8; 30_000];
         for slot in 0..3 {
             http2.start(slot, &message).expect("it fits");
         }
-        let sent = frames(&http2.output);
+        let sent = parse_frames(&http2.output);
         assert_eq!(sent.iter().filter(|frame| frame.0 == HEADERS).count(), 2);
         assert_eq!(http2.parked.len(), 1);
         let data: usize = sent.iter().filter(|frame| frame.0 == DATA).map(|frame| frame.3).sum();
@@ -386,17 +387,17 @@ mod tests {
 
         let mut input = frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
         http2.receive(&mut input, &mut Vec::new()).expect("well formed");
-        let last = frames(&http2.output).pop().expect("frames were sent");
+        let last = parse_frames(&http2.output).pop().expect("frames were sent");
         assert_eq!((last.0, last.1, last.2), (DATA, END_STREAM, 5));
     }
 
     #[test]
     fn settings_and_pings_are_acknowledged() {
-        let mut http2 = connection(1);
+        let mut http2 = codec_with_slots(1);
         let mut input = frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0]);
         input.extend_from_slice(&frame(PING, 0, 0, b"12345678"));
         http2.receive(&mut input, &mut Vec::new()).expect("well formed");
-        assert_eq!(frames(&http2.output), [(SETTINGS, ACK, 0, 0), (PING, ACK, 0, 8)]);
+        assert_eq!(parse_frames(&http2.output), [(SETTINGS, ACK, 0, 0), (PING, ACK, 0, 8)]);
         assert_eq!(http2.peer_stream_window, 65_536);
     }
 
@@ -409,7 +410,7 @@ mod tests {
             ("not HTTP/2", BytesMut::from(&b"HTTP/1.1 400 Bad Request\r\n"[..])),
         ];
         for (name, mut input) in cases {
-            assert!(connection(2).receive(&mut input, &mut Vec::new()).is_err(), "{name}");
+            assert!(codec_with_slots(2).receive(&mut input, &mut Vec::new()).is_err(), "{name}");
         }
     }
 }

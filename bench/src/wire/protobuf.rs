@@ -84,7 +84,7 @@ impl<'a> Iterator for Fields<'a> {
 }
 
 /// The last number in `field`; zero if it is missing.
-pub(crate) fn number(message: &[u8], field: u32) -> u64 {
+pub(crate) fn number_field(message: &[u8], field: u32) -> u64 {
     let numbers = Fields::new(message).filter_map(|(at, value)| match value {
         Value::Number(number) if at == field => Some(number),
         _ => None,
@@ -93,7 +93,7 @@ pub(crate) fn number(message: &[u8], field: u32) -> u64 {
 }
 
 /// All length-delimited values in `field`, in order.
-pub(crate) fn messages(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn message_fields(message: &[u8], field: u32) -> impl Iterator<Item = &[u8]> {
     Fields::new(message).filter_map(move |(at, value)| match value {
         Value::Bytes(bytes) if at == field => Some(bytes),
         _ => None,
@@ -112,10 +112,10 @@ mod tests {
         put_number(&mut out, 4, u64::MAX);
         assert_eq!(&out[..5], b"\x0a\x03key");
         assert_eq!(&out[5..8], b"\x18\xac\x02");
-        assert_eq!(messages(&out, 1).collect::<Vec<_>>(), [b"key"]);
-        assert_eq!(number(&out, 3), 300);
-        assert_eq!(number(&out, 4), u64::MAX);
-        assert_eq!(number(&out, 9), 0);
+        assert_eq!(message_fields(&out, 1).collect::<Vec<_>>(), [b"key"]);
+        assert_eq!(number_field(&out, 3), 300);
+        assert_eq!(number_field(&out, 4), u64::MAX);
+        assert_eq!(number_field(&out, 9), 0);
     }
 
     #[test]

@@ -27,7 +27,7 @@ const CHUNK_OVERHEAD_BYTES: usize = 384;
 
 /// The accounts of all connections.
 pub(crate) struct Backlog {
-    ledger: Mutex<Ledger>,
+    ledger: Mutex<AccountTable>,
     /// A copy of the ledger's steps that can be read without its lock.
     steps: AtomicUsize,
     bytes_max: usize,
@@ -36,7 +36,7 @@ pub(crate) struct Backlog {
 }
 
 #[derive(Default)]
-struct Ledger {
+struct AccountTable {
     steps: usize,
     /// The open accounts with at least one step, by their steps and their number.
     accounts: BTreeMap<(usize, u64), Weak<MemoryAccount>>,
@@ -129,7 +129,7 @@ impl MemoryAccount {
     }
 
     /// Ready when the connection must be closed, because others need the memory that it holds. Only for one task.
-    pub async fn closed(&self) {
+    pub async fn wait_closed(&self) {
         poll_fn(|cx| {
             let mut waker = self.waker.lock();
             if self.is_closed() {
@@ -177,7 +177,7 @@ impl MemoryCharge {
 
     /// A further charge on the same account.
     #[must_use]
-    pub fn sibling(&self, bytes: usize) -> Self {
+    pub fn new_on_same_account(&self, bytes: usize) -> Self {
         let mut another = Self { account: self.account.clone(), bytes: 0 };
         another.resize(bytes);
         another
@@ -185,11 +185,14 @@ impl MemoryCharge {
 
     /// Counts `chunk` on the same account until its last reference is dropped.
     pub fn track_chunk(&self, chunk: Bytes) -> Bytes {
-        Bytes::from_owner(ChargedChunk { _charge: self.sibling(chunk.len() + CHUNK_OVERHEAD_BYTES), chunk })
+        Bytes::from_owner(ChargedChunk {
+            _charge: self.new_on_same_account(chunk.len() + CHUNK_OVERHEAD_BYTES),
+            chunk,
+        })
     }
 
     /// Whether its connection holds half of the limit, so that it should refuse what it still can.
-    pub fn is_excessive(&self) -> bool {
+    pub fn holds_half_of_limit(&self) -> bool {
         let is_excessive = |account: &Arc<MemoryAccount>| {
             account.bytes.load(Ordering::Relaxed) > account.scheduler.backlog.bytes_max / 2
         };
@@ -239,11 +242,11 @@ mod tests {
     #[test]
     fn exceeding_limit_closes_largest_account() {
         let scheduler = scheduler(10);
-        let mut charges =
-            [3, 5, 2].map(|steps| scheduler.open_account(None).new_charge().sibling(steps * STEP_BYTES));
+        let mut charges = [3, 5, 2]
+            .map(|steps| scheduler.open_account(None).new_charge().new_on_same_account(steps * STEP_BYTES));
         assert_eq!(charges.each_ref().map(MemoryCharge::is_closed), [false; 3]);
         charges[2].resize(3 * STEP_BYTES);
-        let late = charges[1].sibling(5 * STEP_BYTES);
+        let late = charges[1].new_on_same_account(5 * STEP_BYTES);
         assert_eq!(charges.each_ref().map(MemoryCharge::is_closed), [false, true, false]);
         drop((charges, late));
         let ledger = scheduler.backlog.ledger.lock();
@@ -262,9 +265,10 @@ mod tests {
 
     #[test]
     fn account_survives_one_oversized_response_but_not_three() {
-        let first = scheduler(10).open_account(None).new_charge().sibling(100 * STEP_BYTES);
+        let first = scheduler(10).open_account(None).new_charge().new_on_same_account(100 * STEP_BYTES);
         assert!(!first.is_closed());
-        let _more = [first.sibling(100 * STEP_BYTES), first.sibling(100 * STEP_BYTES)];
+        let _more =
+            [first.new_on_same_account(100 * STEP_BYTES), first.new_on_same_account(100 * STEP_BYTES)];
         assert!(first.is_closed());
     }
 }

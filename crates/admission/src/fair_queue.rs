@@ -26,7 +26,7 @@ const CONNECTION_FACTOR: usize = 1;
 pub(crate) struct FairQueue<W> {
     capacity: usize,
     queued_max: usize,
-    total: Load,
+    total: FlowUsage,
     clients: HashMap<Client, ClientQueue<W>>,
     /// The clients with waiters.
     turns: WfqSchedule<Client>,
@@ -35,7 +35,7 @@ pub(crate) struct FairQueue<W> {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Load {
+struct FlowUsage {
     /// The part of the capacity that is held.
     used: usize,
     /// The memory of the waiters, in bytes.
@@ -43,7 +43,7 @@ struct Load {
 }
 
 struct ClientQueue<W> {
-    load: Load,
+    load: FlowUsage,
     turn: Option<WfqSlot>,
     connections: FxHashMap<u64, ConnectionQueue<W>>,
     /// The connections with waiters.
@@ -51,7 +51,7 @@ struct ClientQueue<W> {
 }
 
 struct ConnectionQueue<W> {
-    load: Load,
+    load: FlowUsage,
     turn: Option<WfqSlot>,
     waiters: BTreeMap<u64, Waiter<W>>,
 }
@@ -87,14 +87,14 @@ fn exceeded_limit(capacity: usize, held: [usize; 3], amount: usize) -> Option<Ex
 impl<W> FairQueue<W> {
     pub(crate) fn new(capacity: usize, queued_max: usize) -> Self {
         let (clients, turns) = (HashMap::new(), WfqSchedule::new());
-        Self { capacity, queued_max, total: Load::default(), clients, turns, counter: 0 }
+        Self { capacity, queued_max, total: FlowUsage::default(), clients, turns, counter: 0 }
     }
 
     pub(crate) fn capacity(&self) -> usize {
         self.capacity
     }
 
-    pub(crate) fn used(&self) -> usize {
+    pub(crate) fn used_capacity(&self) -> usize {
         self.total.used
     }
 
@@ -104,8 +104,8 @@ impl<W> FairQueue<W> {
     }
 
     /// Gives `amount` to the flow, if that needs no waiting and overtakes nobody.
-    pub(crate) fn try_take(&mut self, flow: &Flow, amount: usize) -> bool {
-        let is_overtaking = !self.turns.is_empty() && self.is_overtaking(flow);
+    pub(crate) fn try_acquire(&mut self, flow: &Flow, amount: usize) -> bool {
+        let is_overtaking = !self.turns.is_empty() && self.would_overtake_waiter(flow);
         let capacity = self.capacity;
         self.update_flow(flow, |loads, _| {
             let fits = !is_overtaking
@@ -184,7 +184,7 @@ impl<W> FairQueue<W> {
     }
 
     /// Whether another request waits for what a new request of this flow would take.
-    fn is_overtaking(&self, flow: &Flow) -> bool {
+    fn would_overtake_waiter(&self, flow: &Flow) -> bool {
         let own = self.clients.get(&flow.client).is_some_and(|client| {
             client.connections.get(&flow.connection).is_some_and(|connection| connection.turn.is_some())
                 || self.next_connection(client).is_some()
@@ -196,16 +196,16 @@ impl<W> FairQueue<W> {
     fn update_flow<T>(
         &mut self,
         flow: &Flow,
-        change: impl FnOnce([&mut Load; 3], &mut BTreeMap<u64, Waiter<W>>) -> T,
+        change: impl FnOnce([&mut FlowUsage; 3], &mut BTreeMap<u64, Waiter<W>>) -> T,
     ) -> T {
         let client = self.clients.entry(flow.client.clone()).or_insert_with(|| ClientQueue {
-            load: Load::default(),
+            load: FlowUsage::default(),
             turn: None,
             connections: FxHashMap::default(),
             turns: WfqSchedule::new(),
         });
         let connection = client.connections.entry(flow.connection).or_insert_with(|| ConnectionQueue {
-            load: Load::default(),
+            load: FlowUsage::default(),
             turn: None,
             waiters: BTreeMap::new(),
         });

@@ -26,5 +26,5 @@ pub use backlog::{MemoryAccount, MemoryCharge};
 pub use client::Client;
 pub use pool::{Permit, QueueFull};
 pub use request::Request;
-pub use scheduler::{Config, Queue, Scheduler, limit_counter};
+pub use scheduler::{Config, Queue, Scheduler, rejection_counter};
 pub use usage::{KeyPrefix, TopUsage, Usage};

@@ -85,7 +85,7 @@ impl PoolState {
         let oldest = self.waiters.first_key_value().map_or(Duration::ZERO, |(_, since)| since.elapsed());
         QueueStats {
             capacity: self.queue.capacity(),
-            used: self.queue.used(),
+            used: self.queue.used_capacity(),
             length: self.waiters.len(),
             oldest,
         }
@@ -118,7 +118,7 @@ impl PermitPool {
 
     /// A permit, if that needs no waiting.
     pub(crate) fn try_acquire(self: &Arc<Self>, flow: Flow, amount: usize) -> Option<Permit> {
-        let is_taken = self.state.lock().queue.try_take(&flow, amount);
+        let is_taken = self.state.lock().queue.try_acquire(&flow, amount);
         is_taken.then(|| Permit { pool: Arc::clone(self), flow, amount, waiter: None, record_progress: None })
     }
 

@@ -129,11 +129,11 @@ impl Request {
     /// Waits for `amount` of a queue's capacity.
     pub async fn acquire(&self, queue: Queue, amount: usize) -> Result<Permit, QueueFull> {
         // The message, and its decoded or encoded form.
-        self.acquire_holding(queue, amount, |received| 2 * received).await
+        self.acquire_with_held_memory(queue, amount, |received| 2 * received).await
     }
 
     /// Like [`Self::acquire`]. `held` gives the memory that the request holds while it waits, from the bytes received.
-    pub async fn acquire_holding(
+    pub async fn acquire_with_held_memory(
         &self,
         queue: Queue,
         amount: usize,
@@ -171,12 +171,12 @@ impl Request {
     }
 
     /// Waits for memory for a response of up to `bytes`, in place of what was reserved.
-    pub async fn reserve(&self, bytes: usize) -> Result<(), QueueFull> {
-        self.reserve_in(Queue::for_response(bytes), bytes).await
+    pub async fn reserve_memory(&self, bytes: usize) -> Result<(), QueueFull> {
+        self.reserve_in_queue(Queue::for_response(bytes), bytes).await
     }
 
-    /// Like [`Self::reserve`], in another queue than that for its size.
-    pub async fn reserve_in(&self, queue: Option<Queue>, bytes: usize) -> Result<(), QueueFull> {
+    /// Like [`Self::reserve_memory`], in another queue than that for its size.
+    pub async fn reserve_in_queue(&self, queue: Option<Queue>, bytes: usize) -> Result<(), QueueFull> {
         drop(self.take_reservation());
         if let Some(queue) = queue.filter(|_| !self.state.lock().is_blocking) {
             let permit = self.acquire(queue, bytes).await?;
@@ -186,7 +186,7 @@ impl Request {
     }
 
     /// Reserves memory for a response that has been built, unless there is a reservation. False if it would have to wait.
-    pub fn try_reserve(&self, bytes: usize) -> bool {
+    pub fn try_reserve_memory(&self, bytes: usize) -> bool {
         let Some(queue) = Queue::for_response(bytes) else { return true };
         let flow = self.flow();
         let mut state = self.state.lock();

@@ -90,7 +90,7 @@ impl Queue {
     }
 
     /// The queue for a thread that handles this many bytes.
-    pub fn for_work(bytes: usize) -> Self {
+    pub fn for_blocking_work(bytes: usize) -> Self {
         if bytes <= Self::MEDIUM_RESPONSE_BYTES_MAX { Self::Reads } else { Self::Scans }
     }
 }
@@ -124,7 +124,7 @@ impl Default for Config {
 }
 
 /// The counter of the requests and connections that `limit` has refused, here or in the gateway.
-pub fn limit_counter(registry: &Registry, limit: &str) -> Counter {
+pub fn rejection_counter(registry: &Registry, limit: &str) -> Counter {
     let help = "Requests rejected and connections closed because of a limit of the gateway, by limit.";
     registry.counter("kvorum_gateway_limits_total", help, &[("limit", limit)])
 }
@@ -163,10 +163,10 @@ impl Scheduler {
                 FairQueue::new(capacity, queued_max),
                 config.stall_timeout,
                 waits,
-                limit_counter(registry, limit),
+                rejection_counter(registry, limit),
             )
         });
-        let backlog = Backlog::new(config.backlog_bytes, limit_counter(registry, "backlog-bytes"));
+        let backlog = Backlog::new(config.backlog_bytes, rejection_counter(registry, "backlog-bytes"));
         Arc::new(Self { pools, backlog, usage: UsageTable::new(), registry: registry.clone() })
     }
 

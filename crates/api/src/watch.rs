@@ -87,9 +87,9 @@ mod tests {
     use super::*;
 
     /// Implements the trait with the method names of earlier releases.
-    struct EarlierStream;
+    struct DeprecatedApiStream;
 
-    impl WatchStream for EarlierStream {
+    impl WatchStream for DeprecatedApiStream {
         fn create(&mut self, _: WatchSpec) {}
 
         fn cancel(&mut self, _: WatchId) {}
@@ -107,6 +107,6 @@ mod tests {
 
     #[test]
     fn next_buffered_reaches_an_implementation_of_the_deprecated_method() {
-        assert_eq!(EarlierStream.next_buffered().map(|reply| reply.id), Some(WatchId(7)));
+        assert_eq!(DeprecatedApiStream.next_buffered().map(|reply| reply.id), Some(WatchId(7)));
     }
 }

@@ -48,9 +48,9 @@ pub fn authorize(
 /// Checks whether a transaction may be executed: both branches, whichever of them will run.
 // The depth is limited, because that of transactions is.
 pub fn authorize_txn(permissions: &Permissions, leases: &Leases, txn: &Txn) -> Result<(), AuthOpError> {
-    txn.compare.iter().try_for_each(|compare| permissions.read(&compare.range))?;
+    txn.compare.iter().try_for_each(|compare| permissions.check_read(&compare.range))?;
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
-        TxnOp::Range(query) => permissions.read(&query.range),
+        TxnOp::Range(query) => permissions.check_read(&query.range),
         TxnOp::Put(put) => authorize_put(permissions, leases, put),
         TxnOp::Delete(delete) => authorize_delete(permissions, delete),
         TxnOp::Txn(inner) => authorize_txn(permissions, leases, inner),
@@ -59,17 +59,19 @@ pub fn authorize_txn(permissions: &Permissions, leases: &Leases, txn: &Txn) -> R
 
 fn authorize_put(permissions: &Permissions, leases: &Leases, put: &Put) -> Result<(), AuthOpError> {
     let range = || KeyRange::single(put.key.clone());
-    permissions.write(&range())?;
+    permissions.check_write(&range())?;
     // When the lease ends, all its keys are deleted. So the user must be allowed to write all of them.
-    if put.lease != LeaseId::NONE && !leases.all_keys(put.lease, |key| permissions.writes(key)) {
+    if put.lease != LeaseId::NONE
+        && !leases.all_lease_keys_match(put.lease, |key| permissions.can_write_key(key))
+    {
         return Err(AuthOpError::Denied);
     }
-    if put.prev_kv { permissions.read(&range()) } else { Ok(()) }
+    if put.prev_kv { permissions.check_read(&range()) } else { Ok(()) }
 }
 
 fn authorize_delete(permissions: &Permissions, delete: &DeleteRange) -> Result<(), AuthOpError> {
-    permissions.write(&delete.range)?;
-    if delete.prev_kv { permissions.read(&delete.range) } else { Ok(()) }
+    permissions.check_write(&delete.range)?;
+    if delete.prev_kv { permissions.check_read(&delete.range) } else { Ok(()) }
 }
 
 fn authorize_revoke(auth: &Auth, leases: &Leases, author: &Author, id: LeaseId) -> Result<(), AuthOpError> {
@@ -77,5 +79,9 @@ fn authorize_revoke(auth: &Auth, leases: &Leases, author: &Author, id: LeaseId) 
         return Ok(());
     }
     let permissions = auth.authorize(author)?;
-    if leases.all_keys(id, |key| permissions.writes(key)) { Ok(()) } else { Err(AuthOpError::Denied) }
+    if leases.all_lease_keys_match(id, |key| permissions.can_write_key(key)) {
+        Ok(())
+    } else {
+        Err(AuthOpError::Denied)
+    }
 }

@@ -39,11 +39,13 @@ pub(crate) fn hash_rows(
     lease_time: LeaseTtlHashing,
     pause: &mut dyn FnMut() -> bool,
 ) -> Result<Option<u32>, ReadError> {
-    let Some(mut hash) = mvcc::hash_stored(snapshot, HASH_STEP_BYTES, pause)? else { return Ok(None) };
+    let Some(mut hash) = mvcc::hash_stored_keyspace(snapshot, HASH_STEP_BYTES, pause)? else {
+        return Ok(None);
+    };
     let nodes = Span { lower: Some(b"/".to_vec()), upper: None };
     let mut unpaused = 0;
     for (family, span) in [(Family::V2, nodes), (Family::Meta, Span::default())] {
-        let mut cursor = snapshot.scan_once(family, &span);
+        let mut cursor = snapshot.scan_uncached(family, &span);
         while let Some((key, value)) = cursor.row() {
             if !key.starts_with(b"mvcc/") && !key.starts_with(b"apply/") {
                 // These rows end with their own CRC-32C, which would cancel half of the bits of this one.

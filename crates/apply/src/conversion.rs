@@ -47,8 +47,8 @@ impl ConversionMark {
     }
 
     /// Whether `member` has yet to publish itself. A row that cannot be read counts as absent.
-    pub fn is_awaited(store: &Store, member: MemberId) -> bool {
-        store.get(Family::Meta, &awaited_row(member)).is_ok_and(|row| row.is_some())
+    pub fn is_member_unpublished(store: &Store, member: MemberId) -> bool {
+        store.get(Family::Meta, &unpublished_member_key(member)).is_ok_and(|row| row.is_some())
     }
 
     /// Adds the rows to `batch`.
@@ -58,11 +58,11 @@ impl ConversionMark {
             batch.put(Family::Meta, ID_ROW, &id.to_be_bytes());
         }
         for member in &self.awaited {
-            batch.put(Family::Meta, &awaited_row(*member), &[]);
+            batch.put(Family::Meta, &unpublished_member_key(*member), &[]);
         }
     }
 }
 
-pub(crate) fn awaited_row(member: MemberId) -> Vec<u8> {
+pub(crate) fn unpublished_member_key(member: MemberId) -> Vec<u8> {
     [AWAITED_PREFIX, &member.0.to_be_bytes()].concat()
 }

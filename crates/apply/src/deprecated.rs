@@ -5,14 +5,14 @@ use std::sync::Arc;
 use auth::{Auth, Permissions};
 use command::Command;
 use lease::Leases;
-use mvcc::{IndexPart, KeyInventory, LoadedIndexPart};
+use mvcc::{IndexPart, KeyIndexLoader, LoadedIndexPart};
 use store::Store;
 use types::{AuthOpError, Author, MemberId, MemberRecord, Txn};
 
 use crate::{ForceNewClusterError, OpenError, RestoreClusterError, StateMachine};
 
-#[deprecated(note = "use `KeyInventory`")]
-pub type Inventory = KeyInventory;
+#[deprecated(note = "use `KeyIndexLoader`")]
+pub type Inventory = KeyIndexLoader;
 #[deprecated(note = "use `LoadedIndexPart`")]
 pub type ReadPart = LoadedIndexPart;
 #[deprecated(note = "use `ForceNewClusterError`")]
@@ -44,7 +44,7 @@ impl StateMachine {
     #[deprecated(note = "use `open_with`")]
     pub fn open_by(
         store: Arc<Store>,
-        inventory: Option<KeyInventory>,
+        inventory: Option<KeyIndexLoader>,
         parts_max: usize,
         read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, mvcc::OpenError>>,
     ) -> Result<Self, OpenError> {
@@ -63,5 +63,10 @@ impl StateMachine {
         leap: Option<u64>,
     ) -> Result<(), RestoreClusterError> {
         self.restore_cluster(members, leap)
+    }
+
+    #[deprecated(note = "use `command_labels`")]
+    pub fn labels(&self) -> &[Option<&'static str>] {
+        self.command_labels()
     }
 }

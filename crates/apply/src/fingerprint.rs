@@ -34,9 +34,9 @@ impl Fingerprint {
     pub(crate) fn from_members(members: &[MemberRecord]) -> Self {
         let mut ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
         ids.sort_unstable();
-        let mut digest = Digest(0);
+        let mut digest = FingerprintHasher(0);
         for id in ids {
-            digest.number(id.0);
+            digest.add_number(id.0);
         }
         Self(digest.0)
     }
@@ -44,25 +44,25 @@ impl Fingerprint {
     /// The value after the data was given to a new cluster with these members, skipping `leap` revisions.
     #[must_use]
     pub(crate) fn after_restore(self, members: &[MemberRecord], leap: Option<u64>) -> Self {
-        let mut digest = Digest(self.0);
-        digest.number(Self::from_members(members).0);
-        digest.number(leap.unwrap_or(0));
+        let mut digest = FingerprintHasher(self.0);
+        digest.add_number(Self::from_members(members).0);
+        digest.add_number(leap.unwrap_or(0));
         Self(digest.0)
     }
 
     /// The value after one more entry with these outcomes and changes of v3 keys.
     #[must_use]
     pub(crate) fn after_entry(self, entry: &Entry, outcomes: &[Outcome], changes: &[Change]) -> Self {
-        let mut digest = Digest(self.0);
-        digest.number(entry.index.0);
-        digest.number(entry.term.0);
-        digest.bytes(&entry.data);
+        let mut digest = FingerprintHasher(self.0);
+        digest.add_number(entry.index.0);
+        digest.add_number(entry.term.0);
+        digest.add_bytes(&entry.data);
         for outcome in outcomes {
-            digest.outcome(outcome);
+            digest.add_outcome(outcome);
         }
         for change in changes {
-            digest.number(change.replaced().0);
-            digest.number(change.version());
+            digest.add_number(change.prev_revision().0);
+            digest.add_number(change.version());
         }
         Self(digest.0)
     }
@@ -106,11 +106,11 @@ impl Fingerprints {
     }
 }
 
-struct Digest(u64);
+struct FingerprintHasher(u64);
 
-impl Digest {
+impl FingerprintHasher {
     /// For a given number, this is a bijection of the chain; for a given chain, it is one of the number.
-    fn number(&mut self, number: u64) {
+    fn add_number(&mut self, number: u64) {
         const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
         const OFFSET: u64 = 0xd1b5_4a32_d192_ed03;
         let mut mixed = (self.0 ^ number).wrapping_add(OFFSET).wrapping_mul(ODD);
@@ -119,189 +119,189 @@ impl Digest {
         self.0 = mixed ^ (mixed >> 29);
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
-        self.number((bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(bytes)));
+    fn add_bytes(&mut self, bytes: &[u8]) {
+        self.add_number((bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(bytes)));
     }
 
-    fn outcome(&mut self, outcome: &Outcome) {
-        self.number(outcome.revision.0);
+    fn add_outcome(&mut self, outcome: &Outcome) {
+        self.add_number(outcome.revision.0);
         match &outcome.result {
-            Ok(effect) => self.effect(effect),
-            Err(refused) => self.number(0x100 + error_code(*refused)),
+            Ok(effect) => self.add_effect(effect),
+            Err(refused) => self.add_number(0x100 + error_code(*refused)),
         }
     }
 
-    fn effect(&mut self, effect: &Effect) {
+    fn add_effect(&mut self, effect: &Effect) {
         match effect {
-            Effect::Put(_) => self.number(1),
+            Effect::Put(_) => self.add_number(1),
             Effect::DeleteRange(reply) => {
-                self.number(2);
-                self.number(reply.deleted);
+                self.add_number(2);
+                self.add_number(reply.deleted);
             }
             Effect::Txn(reply) => {
-                self.number(3);
-                self.txn(reply);
+                self.add_number(3);
+                self.add_txn_reply(reply);
             }
-            Effect::Compact => self.number(4),
+            Effect::Compact => self.add_number(4),
             Effect::V2(result) => {
-                self.number(5);
-                self.v2(result);
+                self.add_number(5);
+                self.add_v2_result(result);
             }
             Effect::Bridged(BridgedWrite { prefix, result, granted, ended }) => {
-                self.number(12);
-                self.bytes(prefix);
+                self.add_number(12);
+                self.add_bytes(prefix);
                 match result {
-                    Ok(event) => self.event(event),
-                    Err(refusal) => self.v2_error(refusal),
+                    Ok(event) => self.add_v2_event(event),
+                    Err(refusal) => self.add_v2_error(refusal),
                 }
                 if let Some(granted) = granted {
-                    self.lease(granted.id, granted.born, granted.ttl);
-                    self.number(granted.deadline.0 as u64);
+                    self.add_lease(granted.id, granted.born, granted.ttl);
+                    self.add_number(granted.deadline.0 as u64);
                 }
                 for (id, born) in ended {
-                    self.lease(*id, *born, 0);
+                    self.add_lease(*id, *born, 0);
                 }
             }
-            Effect::SetMember => self.number(6),
+            Effect::SetMember => self.add_number(6),
             Effect::Members(members) => {
-                self.number(7);
+                self.add_number(7);
                 for member in members {
-                    self.member(member);
+                    self.add_member(member);
                 }
             }
             Effect::Alarms(alarms) => {
-                self.number(8);
+                self.add_number(8);
                 for alarm in alarms {
-                    self.alarm(*alarm);
+                    self.add_alarm(*alarm);
                 }
             }
             Effect::Granted { id, ttl, born } => {
-                self.number(9);
-                self.lease(*id, *born, *ttl);
+                self.add_number(9);
+                self.add_lease(*id, *born, *ttl);
             }
             Effect::Revoked(leases) => {
-                self.number(10);
+                self.add_number(10);
                 for (id, born) in leases {
-                    self.lease(*id, *born, 0);
+                    self.add_lease(*id, *born, 0);
                 }
             }
             Effect::Checkpointed(leases) => {
-                self.number(11);
+                self.add_number(11);
                 for lease in leases {
-                    self.lease(lease.id, lease.born, lease.remaining);
+                    self.add_lease(lease.id, lease.born, lease.remaining);
                 }
             }
             Effect::Auth(done) => {
-                self.number(21);
-                self.auth(done);
+                self.add_number(21);
+                self.add_auth_outcome(done);
             }
             Effect::V2Auth(result) => {
-                self.number(20);
-                self.v2_auth(result);
+                self.add_number(20);
+                self.add_v2_auth_result(result);
             }
         }
     }
 
     // The depth is limited, because that of transactions is.
-    fn txn(&mut self, reply: &TxnReply) {
-        self.number((reply.responses.len() as u64) << 1 | u64::from(reply.succeeded));
+    fn add_txn_reply(&mut self, reply: &TxnReply) {
+        self.add_number((reply.responses.len() as u64) << 1 | u64::from(reply.succeeded));
         for response in &reply.responses {
-            self.number(response.revision.0);
+            self.add_number(response.revision.0);
             match &response.reply {
                 OpReply::Range(_) | OpReply::Put(_) => {}
-                OpReply::Delete(reply) => self.number(reply.deleted),
-                OpReply::Txn(reply) => self.txn(reply),
+                OpReply::Delete(reply) => self.add_number(reply.deleted),
+                OpReply::Txn(reply) => self.add_txn_reply(reply),
             }
         }
     }
 
-    fn v2(&mut self, result: &Result<Vec<Arc<v2::Event>>, v2::V2Error>) {
+    fn add_v2_result(&mut self, result: &Result<Vec<Arc<v2::Event>>, v2::V2Error>) {
         match result {
             Ok(events) => {
-                self.number(events.len() as u64);
+                self.add_number(events.len() as u64);
                 for event in events {
-                    self.event(event);
+                    self.add_v2_event(event);
                 }
             }
-            Err(refusal) => self.v2_error(refusal),
+            Err(refusal) => self.add_v2_error(refusal),
         }
     }
 
-    fn auth(&mut self, done: &AuthOutcome) {
+    fn add_auth_outcome(&mut self, done: &AuthOutcome) {
         match done {
-            AuthOutcome::Changed => self.number(1),
+            AuthOutcome::Changed => self.add_number(1),
             AuthOutcome::Ended { user } => {
-                self.number(2);
-                self.bytes(user.as_bytes());
+                self.add_number(2);
+                self.add_bytes(user.as_bytes());
             }
-            AuthOutcome::Disabled => self.number(3),
+            AuthOutcome::Disabled => self.add_number(3),
             AuthOutcome::Token { user, token, .. } => {
-                self.number(4);
-                self.bytes(user.as_bytes());
-                self.bytes(token.as_bytes());
+                self.add_number(4);
+                self.add_bytes(user.as_bytes());
+                self.add_bytes(token.as_bytes());
             }
         }
     }
 
-    fn v2_auth(&mut self, result: &Result<ChangeResult, V2AuthError>) {
+    fn add_v2_auth_result(&mut self, result: &Result<ChangeResult, V2AuthError>) {
         match result {
             Ok(ChangeResult::User { user, created }) => {
-                self.number(1 + u64::from(*created));
-                self.bytes(user.name.as_bytes());
-                user.roles.iter().flatten().for_each(|role| self.bytes(role.as_bytes()));
+                self.add_number(1 + u64::from(*created));
+                self.add_bytes(user.name.as_bytes());
+                user.roles.iter().flatten().for_each(|role| self.add_bytes(role.as_bytes()));
             }
             Ok(ChangeResult::Role(role)) => {
-                self.number(3);
-                self.bytes(role.name.as_bytes());
+                self.add_number(3);
+                self.add_bytes(role.name.as_bytes());
                 let patterns = role.rights.read.iter().chain(&role.rights.write).flatten();
-                patterns.for_each(|pattern| self.bytes(pattern.as_bytes()));
+                patterns.for_each(|pattern| self.add_bytes(pattern.as_bytes()));
             }
-            Ok(ChangeResult::Done) => self.number(4),
+            Ok(ChangeResult::Done) => self.add_number(4),
             Err(refusal) => {
-                self.number(0x100);
-                self.bytes(refusal.to_string().as_bytes());
+                self.add_number(0x100);
+                self.add_bytes(refusal.to_string().as_bytes());
             }
         }
     }
 
-    fn event(&mut self, event: &v2::Event) {
-        self.number(event.index);
-        self.bytes(event.action.as_str().as_bytes());
-        self.node(&event.node);
-        event.prev_node.iter().for_each(|node| self.node(node));
+    fn add_v2_event(&mut self, event: &v2::Event) {
+        self.add_number(event.index);
+        self.add_bytes(event.action.as_str().as_bytes());
+        self.add_v2_node(&event.node);
+        event.prev_node.iter().for_each(|node| self.add_v2_node(node));
     }
 
-    fn v2_error(&mut self, refusal: &v2::V2Error) {
-        self.number(0x100 + u64::from(refusal.code));
-        self.number(refusal.index);
+    fn add_v2_error(&mut self, refusal: &v2::V2Error) {
+        self.add_number(0x100 + u64::from(refusal.code));
+        self.add_number(refusal.index);
     }
 
     // The remaining time is omitted, because it follows from the expiration time.
-    fn node(&mut self, node: &v2::Node) {
-        self.bytes(node.key.as_bytes());
-        self.bytes(node.value.as_deref().unwrap_or_default());
-        self.number(u64::from(node.dir));
-        self.number(node.expiration.map_or(0, |time| time.0 as u64));
-        self.number(node.modified_index);
-        self.number(node.created_index);
+    fn add_v2_node(&mut self, node: &v2::Node) {
+        self.add_bytes(node.key.as_bytes());
+        self.add_bytes(node.value.as_deref().unwrap_or_default());
+        self.add_number(u64::from(node.dir));
+        self.add_number(node.expiration.map_or(0, |time| time.0 as u64));
+        self.add_number(node.modified_index);
+        self.add_number(node.created_index);
     }
 
     // Names are omitted: initial members found by DNS know each other by other names until the real ones are published.
-    fn member(&mut self, member: &MemberRecord) {
-        self.number(member.id.0);
-        self.number(u64::from(member.learner));
-        member.peer_urls.iter().for_each(|url| self.bytes(url.as_bytes()));
+    fn add_member(&mut self, member: &MemberRecord) {
+        self.add_number(member.id.0);
+        self.add_number(u64::from(member.learner));
+        member.peer_urls.iter().for_each(|url| self.add_bytes(url.as_bytes()));
     }
 
-    fn lease(&mut self, id: LeaseId, born: Index, seconds: i64) {
-        self.number(id.0 as u64);
-        self.number(born.0);
-        self.number(seconds as u64);
+    fn add_lease(&mut self, id: LeaseId, born: Index, seconds: i64) {
+        self.add_number(id.0 as u64);
+        self.add_number(born.0);
+        self.add_number(seconds as u64);
     }
 
-    fn alarm(&mut self, alarm: Alarm) {
-        self.number(alarm.member.0);
-        self.bytes(alarm.kind.to_string().as_bytes());
+    fn add_alarm(&mut self, alarm: Alarm) {
+        self.add_number(alarm.member.0);
+        self.add_bytes(alarm.kind.to_string().as_bytes());
     }
 }
 
@@ -351,7 +351,7 @@ mod tests {
 
     use super::*;
 
-    fn put(revision: u64) -> Outcome {
+    fn put_outcome(revision: u64) -> Outcome {
         let result = Ok(Effect::Put(PutReply::default()));
         Outcome { revision: Revision(revision), result, lacks_rows: false }
     }
@@ -363,14 +363,14 @@ mod tests {
     #[test]
     fn fingerprint_divergence_persists() {
         let start = Fingerprint(7);
-        let good = start.after_entry(&entry(9, 2, b"data"), &[put(4)], &[]);
-        let refused = Outcome { result: Err(CommandError::Compacted), ..put(4) };
+        let good = start.after_entry(&entry(9, 2, b"data"), &[put_outcome(4)], &[]);
+        let refused = Outcome { result: Err(CommandError::Compacted), ..put_outcome(4) };
         let others = [
-            Fingerprint(8).after_entry(&entry(9, 2, b"data"), &[put(4)], &[]),
-            start.after_entry(&entry(10, 2, b"data"), &[put(4)], &[]),
-            start.after_entry(&entry(9, 3, b"data"), &[put(4)], &[]),
-            start.after_entry(&entry(9, 2, b"dat\0"), &[put(4)], &[]),
-            start.after_entry(&entry(9, 2, b"data"), &[put(5)], &[]),
+            Fingerprint(8).after_entry(&entry(9, 2, b"data"), &[put_outcome(4)], &[]),
+            start.after_entry(&entry(10, 2, b"data"), &[put_outcome(4)], &[]),
+            start.after_entry(&entry(9, 3, b"data"), &[put_outcome(4)], &[]),
+            start.after_entry(&entry(9, 2, b"dat\0"), &[put_outcome(4)], &[]),
+            start.after_entry(&entry(9, 2, b"data"), &[put_outcome(5)], &[]),
             start.after_entry(&entry(9, 2, b"data"), &[], &[]),
             start.after_entry(&entry(9, 2, b"data"), &[refused], &[]),
         ];
@@ -378,7 +378,8 @@ mod tests {
             assert_ne!(good, other);
             let mut chains = (good, other);
             for index in 10..1000 {
-                let next = |chain: Fingerprint| chain.after_entry(&entry(index, 2, b""), &[put(index)], &[]);
+                let next =
+                    |chain: Fingerprint| chain.after_entry(&entry(index, 2, b""), &[put_outcome(index)], &[]);
                 chains = (next(chains.0), next(chains.1));
                 assert_ne!(chains.0, chains.1, "equal again at {index}");
             }
@@ -397,7 +398,7 @@ mod tests {
         };
         let start = Fingerprint::from_members(&[member(3), member(1)]);
         assert_eq!(start, Fingerprint::from_members(&[member(1), member(3)]));
-        let next = start.after_entry(&entry(2, 2, b"abc"), &[put(2)], &[]);
+        let next = start.after_entry(&entry(2, 2, b"abc"), &[put_outcome(2)], &[]);
         assert_eq!((start.0, next.0), (GOLDEN_START, GOLDEN_NEXT));
     }
 

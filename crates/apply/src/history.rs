@@ -1,17 +1,17 @@
-//! The id of the cluster's history, as stored in the database: see [`History`].
+//! The id of the cluster's history, as stored in the database: see [`ClusterHistory`].
 
 use store::{Batch, Family, Store, StoreError};
-use types::{HISTORY_LEVEL, HISTORY_ROW, History, HistoryId, Index};
+use types::{ClusterHistory, HISTORY_LEVEL, HISTORY_ROW, HistoryId, Index};
 
 use crate::StateMachine;
 
 /// The history, once the cluster has given it an id.
-pub fn history(store: &Store) -> Result<Option<History>, StoreError> {
-    Ok(store.get(Family::Meta, HISTORY_ROW)?.and_then(|row| History::decode(&row)))
+pub fn history(store: &Store) -> Result<Option<ClusterHistory>, StoreError> {
+    Ok(store.get(Family::Meta, HISTORY_ROW)?.and_then(|row| ClusterHistory::decode(&row)))
 }
 
 /// Raises the level, and records the id. The first one counts: a leader may propose one while another is uncommitted.
-pub(crate) fn set_id(
+pub(crate) fn set_history_id(
     store: &Store,
     id: HistoryId,
     index: Index,
@@ -19,7 +19,7 @@ pub(crate) fn set_id(
 ) -> Result<(), StoreError> {
     crate::level::raise(store, HISTORY_LEVEL, batch)?;
     if history(store)?.is_none() {
-        batch.put(Family::Meta, HISTORY_ROW, &History::new(id, index, None).encode());
+        batch.put(Family::Meta, HISTORY_ROW, &ClusterHistory::new(id, index, None).encode());
     }
     Ok(())
 }
@@ -29,7 +29,11 @@ impl StateMachine {
     /// to [become the only one](Self::forsake_others), which also makes it durable.
     pub fn fork_history(&mut self, id: HistoryId, parent: HistoryId) -> Result<(), StoreError> {
         let mut batch = self.store.batch();
-        batch.put(Family::Meta, HISTORY_ROW, &History::new(id, self.position.index, Some(parent)).encode());
+        batch.put(
+            Family::Meta,
+            HISTORY_ROW,
+            &ClusterHistory::new(id, self.position.index, Some(parent)).encode(),
+        );
         self.store.write(batch)
     }
 }

@@ -46,9 +46,9 @@ pub use error::{ApplyError, ForceNewClusterError, OpenError, RestoreClusterError
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
 pub use history::history;
 pub use level::cluster_level;
-pub use mvcc::{IndexPart, KeyInventory, LoadedIndexPart};
+pub use mvcc::{IndexPart, KeyIndexLoader, LoadedIndexPart};
 pub use position::{Position, PositionError};
-pub use rebase::restore_hash;
+pub use rebase::restored_data_hash;
 
 /// A committed entry of the log.
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ pub struct StateMachine {
     fingerprint: Fingerprint,
     fingerprints: Arc<Fingerprints>,
     is_hash_due: bool,
-    labels: Vec<Option<&'static str>>,
+    command_labels: Vec<Option<&'static str>>,
 }
 
 impl StateMachine {
@@ -109,10 +109,10 @@ impl StateMachine {
     }
 
     /// Like [`Self::open`], with the index of keys from an inventory, or in up to `parts_max` parts, which `read` can
-    /// read with as many threads: see [`Mvcc::open_with`].
+    /// read with as many threads: see [`Mvcc::open_with_index_loader`].
     pub fn open_with(
         store: Arc<Store>,
-        inventory: Option<KeyInventory>,
+        inventory: Option<KeyIndexLoader>,
         parts_max: usize,
         read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, mvcc::OpenError>>,
     ) -> Result<Self, OpenError> {
@@ -125,7 +125,7 @@ impl StateMachine {
             fingerprint,
             fingerprints,
             is_hash_due: false,
-            labels: Vec::new(),
+            command_labels: Vec::new(),
             mvcc: Arc::new(mvcc),
             leases: Arc::new(leases),
             v2: Arc::new(V2Store::open(&store).map_err(OpenError::V2)?),
@@ -174,7 +174,7 @@ impl StateMachine {
         if self.position == Position::default() {
             return Err(RestoreClusterError::Empty);
         }
-        let mut writer = self.mvcc.begin();
+        let mut writer = self.mvcc.begin_write();
         if let Some(leap) = leap {
             let revision = writer.revision();
             writer.bump_revision(leap).map_err(|_| RestoreClusterError::Leap { revision, leap })?;
@@ -244,8 +244,8 @@ impl StateMachine {
     }
 
     /// The [`Command::label`] for each outcome of the last run.
-    pub fn labels(&self) -> &[Option<&'static str>] {
-        &self.labels
+    pub fn command_labels(&self) -> &[Option<&'static str>] {
+        &self.command_labels
     }
 
     /// The underlying database.
@@ -259,14 +259,14 @@ impl StateMachine {
         &mut self,
         run: impl IntoIterator<Item = &'e Entry>,
     ) -> Result<AppliedBatch, ApplyError> {
-        self.apply_until(run, None)
+        self.apply_until_revision(run, None)
     }
 
     /// Applies all entries, in several batches if necessary, up to the command that brings the v3 keyspace to revision
     /// `end`. For callers that need no outcomes.
     pub fn replay(&mut self, mut entries: &[Entry], end: Option<Revision>) -> Result<(), ApplyError> {
         while !entries.is_empty() && end.is_none_or(|end| self.mvcc.revision() < end) {
-            let applied = self.apply_until(entries, end)?.outcomes.len();
+            let applied = self.apply_until_revision(entries, end)?.outcomes.len();
             entries = entries.get(applied..).unwrap_or_default();
         }
         Ok(())
@@ -274,20 +274,20 @@ impl StateMachine {
 
     /// Like [`Self::apply`], up to the command that brings the v3 keyspace to revision `end`. The rest of the run is
     /// ignored, even within an entry, so a member of a running cluster must not use this.
-    fn apply_until<'e>(
+    fn apply_until_revision<'e>(
         &mut self,
         run: impl IntoIterator<Item = &'e Entry>,
         end: Option<Revision>,
     ) -> Result<AppliedBatch, ApplyError> {
         let mut batch = self.store.batch();
-        let mut writer = self.mvcc.begin();
+        let mut writer = self.mvcc.begin_write();
         let mut position = self.position;
         let mut outcomes = Vec::new();
         let mut fingerprint = self.fingerprint;
         let mut fingerprints = Vec::new();
         let (mut rows_bytes, mut values_bytes) = (0, 0);
         let mut is_hash_due = false;
-        self.labels.clear();
+        self.command_labels.clear();
         for entry in run {
             let is_full =
                 rows_bytes >= RUN_ROWS_BYTES_MAX || values_bytes + batch.bytes() >= RUN_BATCH_BYTES_MAX;
@@ -319,16 +319,16 @@ impl StateMachine {
                 }
                 let EntryItem::Command(authored) = step else {
                     is_hash_due = true;
-                    self.labels.push(None);
-                    done.push(executor.apply_control(&step, &self.store, &mut batch)?);
+                    self.command_labels.push(None);
+                    done.push(executor.apply_control_item(&step, &self.store, &mut batch)?);
                     continue;
                 };
-                self.labels.push(authored.command.label());
+                self.command_labels.push(authored.command.label());
                 let is_awaited = entry.awaited.binary_search(&number).is_ok();
                 let rows_max = if is_awaited { rows_left.clamp(ROWS_BYTES_MIN, ROWS_BYTES_MAX) } else { 0 };
-                executor.writer.limit_rows(rows_max);
+                executor.writer.limit_response_bytes(rows_max);
                 let outcome = executor.apply(authored, &mut batch);
-                rows_left = rows_left.saturating_sub(rows_max - executor.writer.rows_left());
+                rows_left = rows_left.saturating_sub(rows_max - executor.writer.response_bytes_left());
                 done.push(outcome.map_err(|source| ApplyError::Mvcc { index: entry.index, source })?);
             }
             rows_bytes += ENTRY_ROWS_BYTES_MAX - rows_left;
@@ -343,7 +343,7 @@ impl StateMachine {
         position.stage(fingerprint, &mut batch);
         self.store.write(batch)?;
         let changes = writer.publish();
-        self.leases.clear_ended();
+        self.leases.drop_revoked();
         (self.position, self.fingerprint, self.is_hash_due) = (position, fingerprint, is_hash_due);
         self.fingerprints.extend(position.index, &fingerprints);
         Ok(AppliedBatch { outcomes, changes })
@@ -353,17 +353,18 @@ impl StateMachine {
 /// Opens the keyspace, and the leases with their attached keys.
 fn open_keyspace(
     store: &Arc<Store>,
-    inventory: Option<KeyInventory>,
+    inventory: Option<KeyIndexLoader>,
     parts_max: usize,
     read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, mvcc::OpenError>>,
 ) -> Result<(Mvcc, Leases), OpenError> {
     let leases = Leases::open(store).map_err(OpenError::Leases)?;
     let mut attached = Ok(());
-    let mvcc = Mvcc::open_with(Arc::clone(store), inventory, parts_max, read, &mut |lease, key| {
-        if attached.is_ok() {
-            attached = leases.attach_on_open(lease, key);
-        }
-    });
+    let mvcc =
+        Mvcc::open_with_index_loader(Arc::clone(store), inventory, parts_max, read, &mut |lease, key| {
+            if attached.is_ok() {
+                attached = leases.attach_recovered_key(lease, key);
+            }
+        });
     attached.map_err(OpenError::Leases)?;
     Ok((mvcc.map_err(OpenError::Mvcc)?, leases))
 }
@@ -393,14 +394,14 @@ impl<'w> CommandExecutor<'_, 'w> {
             Err(why) => Err(CommandError::Auth(why)),
             Ok(()) => self.execute(command, batch)?,
         };
-        for LeaseMove { key, source, target } in self.writer.take_moves() {
-            self.leases.apply_move(&key, source, target);
+        for LeaseMove { key, source, target } in self.writer.take_lease_moves() {
+            self.leases.apply_key_move(&key, source, target);
         }
-        Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_lacks_rows() })
+        Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_rows_omitted_flag() })
     }
 
     /// Executes an item that is not a command.
-    fn apply_control(
+    fn apply_control_item(
         &self,
         step: &EntryItem,
         store: &Store,
@@ -409,7 +410,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         match step {
             EntryItem::RaiseLevel(level) => level::raise(store, *level, batch)?,
             EntryItem::CheckHash => {}
-            EntryItem::NameHistory(id) => history::set_id(store, *id, self.index, batch)?,
+            EntryItem::NameHistory(id) => history::set_history_id(store, *id, self.index, batch)?,
             _ => {
                 return Err(ApplyError::Entry {
                     index: self.index,
@@ -430,16 +431,16 @@ impl<'w> CommandExecutor<'_, 'w> {
             Command::Put(put) if put.lease.is_some() && !self.leases.contains(put.lease) => {
                 Err(CommandError::LeaseNotFound)
             }
-            Command::Put(put) => split_fatal(self.writer.put(&put))?.map(Effect::Put),
+            Command::Put(put) => split_storage_error(self.writer.put(&put))?.map(Effect::Put),
             Command::DeleteRange(delete) => {
-                split_fatal(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
+                split_storage_error(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
             }
             Command::Txn(txn) => {
                 let exists = |lease| self.leases.contains(lease);
-                split_fatal(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
+                split_storage_error(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
             }
             Command::Compact(revision) => {
-                split_fatal(self.writer.compact(revision))?.map(|()| Effect::Compact)
+                split_storage_error(self.writer.compact(revision))?.map(|()| Effect::Compact)
             }
             Command::V2 { write, now } => Ok(Effect::V2(self.v2.apply(&write, now, batch))),
             Command::V2Auth(change) => {
@@ -448,12 +449,14 @@ impl<'w> CommandExecutor<'_, 'w> {
                 Ok(Effect::V2Auth(verdict.result))
             }
             Command::BridgedV2 { prefix, write, now, lease } => {
-                self.write_bridged(prefix, &write, now, lease, batch)?
+                self.apply_bridged_v2_write(prefix, &write, now, lease, batch)?
             }
-            Command::ExpireBridged { prefix, leases } => self.expire_bridged(prefix, &leases, batch)?,
+            Command::ExpireBridged { prefix, leases } => {
+                self.expire_bridged_v2_keys(prefix, &leases, batch)?
+            }
             Command::SetMember(member) => {
                 let done = self.members.apply_attributes(&member, batch);
-                batch.delete(store::Family::Meta, &conversion::awaited_row(member.id));
+                batch.delete(store::Family::Meta, &conversion::unpublished_member_key(member.id));
                 done.map(|()| Effect::SetMember).map_err(CommandError::Member)
             }
             Command::AddMember(member) => self.change_members(&Change::Add(member), batch),
@@ -472,8 +475,8 @@ impl<'w> CommandExecutor<'_, 'w> {
                 let done = self.alarms.apply_alarm(raise, Alarm { member, kind }, batch);
                 Ok(Effect::Alarms(done.into_iter().collect()))
             }
-            Command::GrantLease { id, ttl } => self.grant(id, ttl, batch),
-            Command::RevokeLeases(leases) => self.revoke(&leases, batch),
+            Command::GrantLease { id, ttl } => self.grant_lease(id, ttl, batch),
+            Command::RevokeLeases(leases) => self.revoke_leases(&leases, batch),
             Command::CheckpointLeases(mut leases) => {
                 leases.retain(|lease| {
                     self.leases.apply_checkpoint(lease.id, lease.born, lease.remaining, batch).is_ok()
@@ -486,7 +489,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         })
     }
 
-    fn grant(&self, id: LeaseId, ttl: i64, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
+    fn grant_lease(&self, id: LeaseId, ttl: i64, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
         let born = self.index;
         self.leases
             .apply_grant(id, LeaseInfo { ttl, remaining: 0, born, deadline: None }, batch)
@@ -494,7 +497,11 @@ impl<'w> CommandExecutor<'_, 'w> {
         Ok(Effect::Granted { id, ttl, born })
     }
 
-    fn revoke(&mut self, leases: &[Revocation], batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
+    fn revoke_leases(
+        &mut self,
+        leases: &[Revocation],
+        batch: &mut Batch<'_>,
+    ) -> Result<Effect, CommandError> {
         let mut revoked = Vec::new();
         for lease in leases {
             let Ok((born, keys)) = self.leases.apply_revoke(lease.id, lease.born, batch) else { continue };
@@ -504,7 +511,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) }
     }
 
-    fn write_bridged(
+    fn apply_bridged_v2_write(
         &mut self,
         prefix: Bytes,
         write: &v2::Write,
@@ -513,7 +520,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         batch: &mut Batch<'_>,
     ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         let layout = Layout::new(prefix);
-        let mut context = self.context(&layout, batch);
+        let mut context = self.bridge_context(&layout, batch);
         let WriteOutcome { result, granted, ended } = match bridge::apply(&mut context, write, now, lease) {
             Ok(written) => written,
             Err(bridge::ApplyError::Lease(why)) => return Ok(Err(lease_error(why))),
@@ -530,14 +537,14 @@ impl<'w> CommandExecutor<'_, 'w> {
         Ok(Ok(Effect::Bridged(BridgedWrite { prefix, result, granted, ended })))
     }
 
-    fn expire_bridged(
+    fn expire_bridged_v2_keys(
         &mut self,
         prefix: Bytes,
         leases: &[Revocation],
         batch: &mut Batch<'_>,
     ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         let layout = Layout::new(prefix);
-        let mut context = self.context(&layout, batch);
+        let mut context = self.bridge_context(&layout, batch);
         let mut revoked = Vec::new();
         for lease in leases {
             revoked.append(&mut bridge::expire(&mut context, lease.id, lease.born)?);
@@ -545,7 +552,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         Ok(if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) })
     }
 
-    fn context<'r, 'b, 's>(
+    fn bridge_context<'r, 'b, 's>(
         &'r mut self,
         layout: &'r Layout,
         batch: &'b mut Batch<'s>,
@@ -594,7 +601,9 @@ fn lease_error(why: lease::LeaseError) -> CommandError {
 }
 
 // A rejected request is an outcome. Any other error stops the member.
-fn split_fatal<T>(result: Result<T, mvcc::WriteError>) -> Result<Result<T, CommandError>, mvcc::WriteError> {
+fn split_storage_error<T>(
+    result: Result<T, mvcc::WriteError>,
+) -> Result<Result<T, CommandError>, mvcc::WriteError> {
     match result {
         Ok(done) => Ok(Ok(done)),
         Err(mvcc::WriteError::Refused(why)) => Ok(Err(match why {

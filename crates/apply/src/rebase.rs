@@ -3,7 +3,7 @@
 //! Each member is restored by itself, perhaps from a snapshot of its own. Raft takes equal positions for equal states, and
 //! cannot repair a member whose state is ahead of the leader's log.
 //!
-//! INVARIANT: members that were restored from equal data have the same position, fingerprint and [`restore_hash`],
+//! INVARIANT: members that were restored from equal data have the same position, fingerprint and [`restored_data_hash`],
 //! wherever in the old log their data was taken. For different data, the hash differs.
 
 use mvcc::ReadError;
@@ -15,7 +15,7 @@ use crate::{Fingerprint, Position, StateMachine};
 const ROW: &[u8] = b"apply/restored";
 
 /// Identifies the data that the cluster was restored from. Zero if it was not restored.
-pub fn restore_hash(store: &Store) -> Result<u64, StoreError> {
+pub fn restored_data_hash(store: &Store) -> Result<u64, StoreError> {
     let row = store.get(Family::Meta, ROW)?;
     Ok(row.and_then(|row| Some(u64::from_be_bytes(*row.first_chunk()?))).unwrap_or(0))
 }

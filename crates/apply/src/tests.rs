@@ -21,7 +21,7 @@ fn member(id: u64, name: &str) -> MemberRecord {
     MemberRecord { id: MemberId(id), name: name.into(), peer_urls, client_urls: vec![], learner: false }
 }
 
-fn bootstrapped(path: &str, options: &Options) -> StateMachine {
+fn bootstrapped_machine(path: &str, options: &Options) -> StateMachine {
     let mut machine = open(path, options);
     let beginning = Position { index: Index(1), term: Term(1) };
     machine.bootstrap(beginning, &[member(1, "a"), member(2, "b")]).expect("bootstrap");
@@ -78,7 +78,8 @@ fn fingerprint_is_independent_of_batching_and_survives_restart() {
         put(true),
         put(true),
     ];
-    let (mut at_once, mut one_by_one) = (bootstrapped("/at-once", &options), bootstrapped("/one", &other));
+    let (mut at_once, mut one_by_one) =
+        (bootstrapped_machine("/at-once", &options), bootstrapped_machine("/one", &other));
     apply(&mut at_once, &commands);
     for entry in entries(1, &commands) {
         one_by_one.apply([&entry]).expect("well-formed");
@@ -101,7 +102,7 @@ fn fingerprint_is_independent_of_batching_and_survives_restart() {
 #[test]
 fn lost_write_changes_fingerprint_once_its_key_is_written() {
     let (options, other) = (Options::in_memory(), Options::in_memory());
-    let (mut good, mut bad) = (bootstrapped("/good", &options), bootstrapped("/bad", &other));
+    let (mut good, mut bad) = (bootstrapped_machine("/good", &options), bootstrapped_machine("/bad", &other));
     apply(&mut good, &[put(false)]);
     apply(&mut bad, &[put(false)]);
     assert_eq!(good.fingerprints().newest(), bad.fingerprints().newest());
@@ -132,9 +133,10 @@ fn all_rows() -> TxnOp {
 
 /// Only the member that a client has asked needs the rows of the response.
 #[test]
-fn only_awaited_commands_read_rows_and_fingerprints_agree() {
+fn response_rows_are_read_only_for_waiting_clients_and_fingerprints_agree() {
     let (options, other) = (Options::in_memory(), Options::in_memory());
-    let (mut asked, mut follower) = (bootstrapped("/asked", &options), bootstrapped("/follower", &other));
+    let (mut asked, mut follower) =
+        (bootstrapped_machine("/asked", &options), bootstrapped_machine("/follower", &other));
     let Command::Put(a_put) = put(true) else { unreachable!("it is a put") };
     let delete = DeleteRange { range: KeyRange::all(), prev_kv: true };
     let nested = TxnOp::Txn(Txn { success: vec![all_rows()], ..Txn::default() });
@@ -169,7 +171,7 @@ fn only_awaited_commands_read_rows_and_fingerprints_agree() {
 #[test]
 fn batch_with_large_changes_ends_early() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped("/copies", &options);
+    let mut machine = bootstrapped_machine("/copies", &options);
     let Command::Put(a_put) = put(false) else { unreachable!("it is a put") };
     let value = vec![0; RUN_BATCH_BYTES_MAX / 4].into();
     apply(&mut machine, &[Command::Put(Put { value, ..a_put.clone() })]);
@@ -183,7 +185,7 @@ fn batch_with_large_changes_ends_early() {
 #[test]
 fn batch_with_large_responses_ends_early() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped("/large", &options);
+    let mut machine = bootstrapped_machine("/large", &options);
     let Command::Put(a_put) = put(false) else { unreachable!("it is a put") };
     let large = Put { key: key("large"), value: vec![0; RUN_ROWS_BYTES_MAX / 2].into(), ..a_put.clone() };
     apply(&mut machine, &[Command::Put(large)]);
@@ -201,7 +203,7 @@ fn batch_with_large_responses_ends_early() {
 #[test]
 fn nospace_alarm_refuses_puts_but_not_deletes() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped("/no-room", &options);
+    let mut machine = bootstrapped_machine("/no-room", &options);
     let branch = |op: TxnOp| Command::Txn(Txn { failure: vec![op], ..Txn::default() });
     let Command::Put(a_put) = put(false) else { unreachable!("it is a put") };
     let nested = TxnOp::Txn(Txn { success: vec![TxnOp::Put(a_put.clone())], ..Txn::default() });
@@ -221,7 +223,7 @@ fn nospace_alarm_refuses_puts_but_not_deletes() {
 #[test]
 fn removed_member_cannot_publish_or_rejoin() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped("/removed", &options);
+    let mut machine = bootstrapped_machine("/removed", &options);
     let removed = Err(CommandError::Member(MembershipError::Removed));
     let published = MemberRecord { client_urls: vec!["http://b:2379".into()], ..member(2, "b") };
     let done = apply(
@@ -247,9 +249,9 @@ fn removed_member_cannot_publish_or_rejoin() {
 }
 
 #[test]
-fn only_oversized_response_in_an_entry_lacks_rows() {
+fn rows_are_omitted_only_from_the_oversized_response() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped("/rows", &options);
+    let mut machine = bootstrapped_machine("/rows", &options);
     let Command::Put(small) = put(false) else { unreachable!("it is a put") };
     apply(&mut machine, &[Command::Put(Put { value: vec![7; 100 << 10].into(), ..small })]);
     let reading = |count| txn(vec![all_rows(); count]).encode();

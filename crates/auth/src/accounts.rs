@@ -43,7 +43,7 @@ impl Accounts {
         self.revision + 1
     }
 
-    pub(crate) fn may_enable(&self) -> Result<(), AuthOpError> {
+    pub(crate) fn check_root_user(&self) -> Result<(), AuthOpError> {
         match self.users.get(ROOT) {
             None => Err(AuthOpError::RootUserMissing),
             Some(root) if !root.is_root() => Err(AuthOpError::RootRoleMissing),
@@ -165,7 +165,7 @@ impl Accounts {
             || user.roles.iter().filter_map(|role| self.roles.get(role)).flat_map(|role| &role.permissions);
         let ranges = |without: Access| -> Ranges {
             let allowed = permissions().filter(|permission| permission.access != without);
-            let allowed: Vec<KeyRange> = allowed.filter_map(range).collect();
+            let allowed: Vec<KeyRange> = allowed.filter_map(permission_range).collect();
             Ranges::new(allowed.iter())
         };
         let (read, write) = (ranges(Access::Write), ranges(Access::Read));
@@ -173,13 +173,13 @@ impl Accounts {
     }
 }
 
-fn range(permission: &Permission) -> Option<KeyRange> {
+fn permission_range(permission: &Permission) -> Option<KeyRange> {
     Some(KeyRange::from_wire(Key::new(permission.key.clone())?, permission.range_end.clone()))
 }
 
 /// Whether the permission's range contains a key.
 fn is_valid_range(permission: &Permission) -> bool {
-    range(permission).is_some_and(|range| match &range.end {
+    permission_range(permission).is_some_and(|range| match &range.end {
         RangeEnd::Before(end) => range.start < *end,
         RangeEnd::Single | RangeEnd::Unbounded => true,
     })

@@ -1,5 +1,6 @@
 //! Names of earlier releases.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use types::{AuthOpError, Author, Identity, KeyRange};
@@ -12,9 +13,9 @@ pub type Simple = SimpleTokens;
 
 #[doc(hidden)]
 impl Auth {
-    #[deprecated(note = "use `enabled_revision`")]
+    #[deprecated(note = "use `revision_if_enabled`")]
     pub fn stamp(&self) -> Option<u64> {
-        self.enabled_revision()
+        self.revision_if_enabled()
     }
 
     #[deprecated(note = "use `authorize`")]
@@ -32,9 +33,19 @@ impl Auth {
         self.require_user(author)
     }
 
-    #[deprecated(note = "use `is_still_valid`")]
+    #[deprecated(note = "use `is_identity_valid`")]
     pub fn still_proves(&self, identity: &Identity) -> bool {
-        self.is_still_valid(identity)
+        self.is_identity_valid(identity)
+    }
+
+    #[deprecated(note = "use `password_hash`")]
+    pub fn hash_of(&self, user: &str) -> Result<(Option<Arc<str>>, u64), AuthOpError> {
+        self.password_hash(user)
+    }
+
+    #[deprecated(note = "use `user_roles`")]
+    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, AuthOpError> {
+        self.user_roles(user)
     }
 }
 
@@ -61,5 +72,28 @@ impl SimpleTokens {
     #[deprecated(note = "use `clear`")]
     pub fn forget_all(&self) {
         self.clear();
+    }
+}
+
+#[doc(hidden)]
+impl Permissions {
+    #[deprecated(note = "use `check_read`")]
+    pub fn read(&self, range: &KeyRange) -> Result<(), AuthOpError> {
+        self.check_read(range)
+    }
+
+    #[deprecated(note = "use `check_write`")]
+    pub fn write(&self, range: &KeyRange) -> Result<(), AuthOpError> {
+        self.check_write(range)
+    }
+
+    #[deprecated(note = "use `can_read_key`")]
+    pub fn reads(&self, key: &[u8]) -> bool {
+        self.can_read_key(key)
+    }
+
+    #[deprecated(note = "use `can_write_key`")]
+    pub fn writes(&self, key: &[u8]) -> bool {
+        self.can_write_key(key)
     }
 }

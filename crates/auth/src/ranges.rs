@@ -19,13 +19,13 @@ struct Span {
 impl Ranges {
     /// The set of all keys in these ranges.
     pub fn new<'a>(ranges: impl Iterator<Item = &'a KeyRange>) -> Self {
-        let mut spans: Vec<Span> = ranges.filter(|range| !range.is_empty()).map(span).collect();
+        let mut spans: Vec<Span> = ranges.filter(|range| !range.is_empty()).map(range_to_span).collect();
         spans.sort_by(|a, b| a.start.cmp(&b.start));
         let mut merged: Vec<Span> = Vec::with_capacity(spans.len());
         for span in spans {
             match merged.last_mut() {
                 Some(last) if last.end.as_ref().is_none_or(|end| span.start <= *end) => {
-                    last.end = later_end(last.end.take(), span.end);
+                    last.end = max_range_end(last.end.take(), span.end);
                 }
                 _ => merged.push(span),
             }
@@ -35,7 +35,7 @@ impl Ranges {
 
     /// Whether it contains every key of `range`. If `range` is empty, it must contain the first key.
     pub fn cover(&self, range: &KeyRange) -> bool {
-        let start = first_key(&range.start);
+        let start = normalize_start_key(&range.start);
         let after = self.0.partition_point(|span| span.start.as_ref() <= start);
         let Some(span) = after.checked_sub(1).and_then(|at| self.0.get(at)) else { return false };
         let Some(end) = &span.end else { return true };
@@ -57,11 +57,11 @@ impl Ranges {
 /// The first possible key.
 const FIRST_KEY: &[u8] = b"\0";
 
-fn first_key(start: &[u8]) -> &[u8] {
+fn normalize_start_key(start: &[u8]) -> &[u8] {
     if start.is_empty() { FIRST_KEY } else { start }
 }
 
-fn span(range: &KeyRange) -> Span {
+fn range_to_span(range: &KeyRange) -> Span {
     let start = if range.start.is_empty() { Bytes::from_static(FIRST_KEY) } else { range.start.clone() };
     let end = match &range.end {
         RangeEnd::Single => Some([&range.start[..], b"\0"].concat().into()),
@@ -71,6 +71,6 @@ fn span(range: &KeyRange) -> Span {
     Span { start, end }
 }
 
-fn later_end(a: Option<Bytes>, b: Option<Bytes>) -> Option<Bytes> {
+fn max_range_end(a: Option<Bytes>, b: Option<Bytes>) -> Option<Bytes> {
     Some(a?.max(b?))
 }

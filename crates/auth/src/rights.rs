@@ -30,22 +30,22 @@ pub enum Permissions {
 
 impl Permissions {
     /// Whether `range` may be read.
-    pub fn read(&self, range: &KeyRange) -> Result<(), AuthOpError> {
+    pub fn check_read(&self, range: &KeyRange) -> Result<(), AuthOpError> {
         self.check_range(range, |rights| &rights.read)
     }
 
     /// Whether `range` may be written.
-    pub fn write(&self, range: &KeyRange) -> Result<(), AuthOpError> {
+    pub fn check_write(&self, range: &KeyRange) -> Result<(), AuthOpError> {
         self.check_range(range, |rights| &rights.write)
     }
 
     /// Whether a key may be read.
-    pub fn reads(&self, key: &[u8]) -> bool {
+    pub fn can_read_key(&self, key: &[u8]) -> bool {
         matches!(self, Self::All) || matches!(self, Self::Some(rights) if rights.read.contains(key))
     }
 
     /// Whether a key may be written.
-    pub fn writes(&self, key: &[u8]) -> bool {
+    pub fn can_write_key(&self, key: &[u8]) -> bool {
         matches!(self, Self::All) || matches!(self, Self::Some(rights) if rights.write.contains(key))
     }
 

@@ -82,7 +82,7 @@ impl Auth {
     }
 
     /// Changes whenever an earlier [`Permissions`] may have become invalid; `None` while authentication is disabled.
-    pub fn enabled_revision(&self) -> Option<u64> {
+    pub fn revision_if_enabled(&self) -> Option<u64> {
         self.is_enabled().then(|| self.revision())
     }
 
@@ -142,7 +142,7 @@ impl Auth {
     }
 
     /// Whether an authentication is still valid. It is not if the user has been deleted since, or has a new password.
-    pub fn is_still_valid(&self, identity: &Identity) -> bool {
+    pub fn is_identity_valid(&self, identity: &Identity) -> bool {
         match self.rights(&identity.user) {
             Some(rights) => identity.revision >= rights.since,
             None => identity.revision >= self.revision(),
@@ -162,7 +162,7 @@ impl Auth {
     }
 
     /// The roles of a user, sorted.
-    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, AuthOpError> {
+    pub fn user_roles(&self, user: &str) -> Result<Vec<String>, AuthOpError> {
         Ok(self.accounts.read().user(user)?.roles.iter().cloned().collect())
     }
 
@@ -189,7 +189,7 @@ impl Auth {
     }
 
     /// The password hash of a user and the current revision. The hash is `None` if the user has no password.
-    pub fn hash_of(&self, user: &str) -> Result<(Option<Arc<str>>, u64), AuthOpError> {
+    pub fn password_hash(&self, user: &str) -> Result<(Option<Arc<str>>, u64), AuthOpError> {
         let accounts = self.accounts.read();
         if !accounts.enabled {
             return Err(AuthOpError::NotEnabled);
@@ -293,7 +293,7 @@ impl Auth {
 /// Enabling authentication changes no permissions, so it does not increase the revision.
 fn enable(accounts: &mut Accounts, batch: &mut Batch<'_>) -> Result<AuthOutcome, AuthOpError> {
     if !accounts.enabled {
-        accounts.may_enable()?;
+        accounts.check_root_user()?;
         accounts.enabled = true;
         stage_state(accounts, batch);
     }

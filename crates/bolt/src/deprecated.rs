@@ -1,6 +1,8 @@
 //! Names of earlier releases.
 
-use crate::{BoltError, ReadAt, Reader};
+use std::io::Sink;
+
+use crate::{BoltError, ReadAt, Reader, Writer};
 
 #[deprecated(note = "use `ReadAt`")]
 pub use crate::ReadAt as Seek;
@@ -12,5 +14,18 @@ impl<S: ReadAt> Reader<S> {
     #[deprecated(note = "use `bucket_names`")]
     pub fn names(&self) -> Result<Vec<Vec<u8>>, BoltError> {
         self.bucket_names()
+    }
+
+    #[deprecated(note = "use `last_txid`")]
+    pub fn transaction(&self) -> u64 {
+        self.last_txid()
+    }
+}
+
+#[doc(hidden)]
+impl Writer<Sink> {
+    #[deprecated(note = "use `for_measuring`")]
+    pub fn measure() -> Self {
+        Self::for_measuring()
     }
 }

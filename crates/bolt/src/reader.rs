@@ -93,7 +93,7 @@ impl<S: ReadAt> Reader<S> {
 
     /// The last transaction that wrote to the file. Files written by [`crate::Writer`] have
     /// [`crate::FileLayout::TRANSACTION`].
-    pub fn transaction(&self) -> u64 {
+    pub fn last_txid(&self) -> u64 {
         self.meta.transaction
     }
 

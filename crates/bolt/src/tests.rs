@@ -20,7 +20,7 @@ fn write_buckets<W: std::io::Write>(mut writer: Writer<W>, buckets: &Buckets) ->
 }
 
 fn encode_file(buckets: &Buckets) -> Vec<u8> {
-    let (_, measured) = write_buckets(Writer::measure(), buckets);
+    let (_, measured) = write_buckets(Writer::for_measuring(), buckets);
     let (bytes, again) = write_buckets(Writer::begin(Vec::new(), measured).expect("begun"), buckets);
     assert_eq!((measured, bytes.len() as u64), (again, measured.bytes()));
     bytes
@@ -66,14 +66,14 @@ fn buckets_round_trip() {
 
 #[test]
 fn writer_refuses_unsorted_or_changed_input() {
-    let mut writer = Writer::measure();
+    let mut writer = Writer::for_measuring();
     assert!(matches!(writer.put(b"a", b""), Err(WriteError::Homeless)));
     writer.bucket(b"b").expect("the first");
     writer.put(b"b", b"").expect("the first");
     assert!(matches!(writer.put(b"a", b""), Err(WriteError::Order(_))));
     writer.bucket(b"a").expect("names are checked when a bucket ends");
     assert!(matches!(writer.finish(), Err(WriteError::Order(_))));
-    let (_, measured) = write_buckets(Writer::measure(), &sample_buckets());
+    let (_, measured) = write_buckets(Writer::for_measuring(), &sample_buckets());
     let mut writer = Writer::begin(Vec::new(), measured).expect("begun");
     writer.bucket(b"other").expect("the first");
     assert!(matches!(writer.finish(), Err(WriteError::Changed)));

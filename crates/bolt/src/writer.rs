@@ -63,7 +63,7 @@ pub struct Writer<W> {
 
 impl Writer<Sink> {
     /// Starts the first pass.
-    pub fn measure() -> Self {
+    pub fn for_measuring() -> Self {
         Self { sink: io::sink(), next: 2, expected: None, bucket: None, buckets: TreeBuilder::default() }
     }
 }
@@ -72,7 +72,7 @@ impl<W: Write> Writer<W> {
     /// Starts the second pass, which must write the same data again, to `sink`.
     pub fn begin(mut sink: W, measured: FileLayout) -> Result<Self, WriteError> {
         for number in 0..2 {
-            let mut page = header(number, META, 0, 0);
+            let mut page = page_header(number, META, 0, 0);
             let meta = Meta {
                 page_bytes: PAGE_BYTES,
                 root: measured.root,
@@ -138,7 +138,7 @@ impl<W: Write> PageWriter<'_, W> {
         let pages = whole / PAGE_BYTES as usize;
         let number = *self.next;
         let overflow = u32::try_from(pages - 1).map_err(|_| WriteError::Length(length))?;
-        self.sink.write_all(&header(number, kind, count, overflow))?;
+        self.sink.write_all(&page_header(number, kind, count, overflow))?;
         self.sink.write_all(body)?;
         self.sink.write_all(ZEROS.get(..whole - length).unwrap_or_default())?;
         *self.next += pages as u64;
@@ -146,7 +146,7 @@ impl<W: Write> PageWriter<'_, W> {
     }
 }
 
-fn header(number: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
+fn page_header(number: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
     let mut page = Vec::with_capacity(HEADER_BYTES);
     page.extend_from_slice(&number.to_le_bytes());
     page.extend_from_slice(&kind.to_le_bytes());

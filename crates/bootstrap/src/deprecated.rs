@@ -44,3 +44,8 @@ pub fn check_neighbours(neighbours: &[ReachablePeer], own: ClusterId) -> Result<
 pub async fn registered(url: &str, proxy: Option<&str>) -> Result<String, DiscoveryError> {
     crate::discovered_members(url, proxy).await
 }
+
+#[deprecated(note = "use `validate_params`")]
+pub fn check(params: &BootstrapParams) -> Result<(), BootstrapError> {
+    crate::validate_params(params)
+}

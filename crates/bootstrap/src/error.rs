@@ -87,7 +87,7 @@ pub enum BootstrapError {
 
 impl BootstrapError {
     /// An invalid list of initial members, with hints for common mistakes.
-    pub(crate) fn list(error: InitialClusterError, name: &str, list: &str) -> Self {
+    pub(crate) fn invalid_initial_cluster(error: InitialClusterError, name: &str, list: &str) -> Self {
         let twice = list.split(',').filter(|pair| pair.split('=').next() == Some(name)).count();
         let hint = match &error {
             InitialClusterError::LocalName(_) => {

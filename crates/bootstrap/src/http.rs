@@ -77,8 +77,8 @@ async fn request(
 ) -> Result<HttpResponse, String> {
     let (host, authority) =
         (service.url.host().unwrap_or_default(), service.url.authority().map(ToString::to_string));
-    let origin = address_of(&service.url);
-    let address = service.proxy.as_ref().map_or_else(|| origin.clone(), address_of);
+    let origin = host_and_port(&service.url);
+    let address = service.proxy.as_ref().map_or_else(|| origin.clone(), host_and_port);
     let unreachable = |error: &dyn std::fmt::Display| format!("connect to {address}: {error}");
     let stream = dial::connect(&address).await.map_err(|error| unreachable(&error))?;
     let request = Request::builder()
@@ -117,7 +117,7 @@ async fn request(
 }
 
 /// `host:port` of a URL.
-fn address_of(url: &Uri) -> String {
+fn host_and_port(url: &Uri) -> String {
     let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 });
     format!("{}:{port}", url.host().unwrap_or_default())
 }

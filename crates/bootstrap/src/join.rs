@@ -40,7 +40,7 @@ pub(crate) async fn join(
 
 /// A single attempt, without validation of the list.
 #[cfg(test)]
-pub(crate) async fn try_join_list(
+pub(crate) async fn try_join_from_list(
     params: &BootstrapParams,
     list: &str,
 ) -> Result<BootstrapConfig, BootstrapError> {
@@ -71,7 +71,7 @@ async fn try_join(
         let known: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
         let mut aligned = records.clone();
         for url in aligned.iter_mut().flat_map(|member| &mut member.peer_urls) {
-            if let Some(same) = crate::peer_urls::find_equivalent(url, &known).await {
+            if let Some(same) = crate::peer_urls::find_equivalent_url(url, &known).await {
                 url.clone_from(same);
             }
         }

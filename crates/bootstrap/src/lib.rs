@@ -92,7 +92,7 @@ pub struct BootstrapConfig {
 }
 
 /// Checks everything that can be checked without requests to other members.
-pub fn check(params: &BootstrapParams) -> Result<(), BootstrapError> {
+pub fn validate_params(params: &BootstrapParams) -> Result<(), BootstrapError> {
     match &params.source {
         ClusterSource::Alone => single_member_cluster(params).map(drop),
         ClusterSource::List(list) => parse_initial_cluster(params, list).map(drop),
@@ -111,7 +111,7 @@ pub async fn create_or_join_with_proxy(
     params: &BootstrapParams,
     proxy: Option<&str>,
 ) -> Result<BootstrapConfig, BootstrapError> {
-    check(params)?;
+    validate_params(params)?;
     let cluster = match &params.source {
         ClusterSource::Discovery(url) => return discovery::register_and_wait(params, url, proxy).await,
         ClusterSource::Alone => single_member_cluster(params)?,
@@ -137,7 +137,7 @@ pub fn config_from_flags(params: &BootstrapParams) -> BootstrapConfig {
 
 /// Parses a list of members, and checks that it matches this member's own settings.
 pub fn parse_initial_cluster(params: &BootstrapParams, list: &str) -> Result<InitialCluster, BootstrapError> {
-    let refused = |error| BootstrapError::list(error, &params.name, list);
+    let refused = |error| BootstrapError::invalid_initial_cluster(error, &params.name, list);
     let cluster = InitialCluster::parse(list).map_err(refused)?;
     let checked = if params.joins {
         // As in etcd: its URLs are already in the member list of the cluster.
@@ -230,7 +230,7 @@ pub async fn other_peer_urls(params: &BootstrapParams) -> Vec<String> {
 pub async fn own_id(params: &BootstrapParams, members: &[MemberRecord]) -> Option<MemberId> {
     let known: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
     for url in own_urls(params) {
-        if let Some(same) = peer_urls::find_equivalent(&url, &known).await {
+        if let Some(same) = peer_urls::find_equivalent_url(&url, &known).await {
             return members.iter().find(|member| member.peer_urls.contains(same)).map(|member| member.id);
         }
     }

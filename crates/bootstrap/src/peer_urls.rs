@@ -12,7 +12,7 @@ pub async fn align_own_urls(params: &mut BootstrapParams) {
         cluster.peer_urls(&params.name).into_iter().flatten().map(ToString::to_string).collect();
     for url in &mut params.peer_urls {
         if let Some(Ok(same)) =
-            find_equivalent(url.as_str(), &listed).await.map(|same| MemberUrl::parse(same))
+            find_equivalent_url(url.as_str(), &listed).await.map(|same| MemberUrl::parse(same))
         {
             *url = same;
         }
@@ -20,7 +20,7 @@ pub async fn align_own_urls(params: &mut BootstrapParams) {
 }
 
 /// The one of `candidates` that is `url`, or else one with the same scheme and port, and an address in common.
-pub(crate) async fn find_equivalent<'a>(url: &str, candidates: &'a [String]) -> Option<&'a String> {
+pub(crate) async fn find_equivalent_url<'a>(url: &str, candidates: &'a [String]) -> Option<&'a String> {
     if let Some(same) = candidates.iter().find(|candidate| *candidate == url) {
         return Some(same);
     }
@@ -29,8 +29,8 @@ pub(crate) async fn find_equivalent<'a>(url: &str, candidates: &'a [String]) -> 
     for candidate in candidates {
         let Ok(other) = MemberUrl::parse(candidate) else { continue };
         if other.scheme() == url.scheme() && port(&other) == port(&url) {
-            let these = dial::addresses_of(url.host()).await.ok()?;
-            let those = dial::addresses_of(other.host()).await.unwrap_or_default();
+            let these = dial::resolve_host(url.host()).await.ok()?;
+            let those = dial::resolve_host(other.host()).await.unwrap_or_default();
             if these.iter().any(|address| those.contains(address)) {
                 return Some(candidate);
             }

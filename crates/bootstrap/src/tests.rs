@@ -131,10 +131,11 @@ async fn failed_join_reports_the_error_of_each_url() {
     let alone = BootstrapParams { joins: true, ..params(OWN_URL, ClusterSource::Alone) };
     let records = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; ";
     assert_eq!(
-        error_text(join::try_join_list(&alone, "b=http://127.0.0.1:2").await),
+        error_text(join::try_join_from_list(&alone, "b=http://127.0.0.1:2").await),
         format!("{records}--initial-cluster contains only this member: add the other members")
     );
-    let text = error_text(join::try_join_list(&alone, "a=http://127.0.0.1:1,b=http://127.0.0.1:2").await);
+    let text =
+        error_text(join::try_join_from_list(&alone, "a=http://127.0.0.1:1,b=http://127.0.0.1:2").await);
     assert!(
         text.starts_with(&format!("{records}http://127.0.0.1:1: ")) && text.contains("refused"),
         "{text}"

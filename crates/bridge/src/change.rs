@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use lease::{LeaseInfo, Leases, TTL_MAX_SECONDS};
-use mvcc::{Edit, LeaseMove, Note, WriteError, Writer};
+use mvcc::{ChangeTag, KeyEdit, LeaseMove, WriteError, Writer};
 use store::Batch;
 use types::v2::{
     Action, Condition, Event, Expiry, Node as V2Node, PATH_DEPTH_MAX, Path, Timestamp, V2Error, Write, code,
 };
 use types::{Index, KeyRange, KeyValue, LeaseId, Revision};
 
-use crate::layout::{Layout, NodePath, depth, is_below, parent};
-use crate::note::EventHint;
-use crate::tree::{KeySource, Lookup, Node, Tree, TreeError, expiration_and_ttl};
+use crate::event_hint::EventHint;
+use crate::layout::{Layout, NodePath, depth, is_descendant, parent};
+use crate::tree::{KeySource, LookupResult, Node, Tree, TreeError, expiration_and_ttl};
 use crate::{GrantedLease, RevokedLease};
 
 /// Why a write failed. The member must stop, except after a lease error.
@@ -55,10 +55,10 @@ struct WritePlan {
     node: V2Node,
     prev_node: Option<V2Node>,
     /// Keys to remove, and leases whose keys are replaced or removed.
-    removed: Vec<Edit>,
+    removed: Vec<KeyEdit>,
     leases: Vec<LeaseId>,
     /// The key of the written node, its value and its note.
-    put: Option<(Bytes, Bytes, Note)>,
+    put: Option<(Bytes, Bytes, ChangeTag)>,
     /// The marker of the parent directory, if the write leaves it empty.
     marker_if_emptied: Option<Bytes>,
     expiry: Expiry,
@@ -66,13 +66,18 @@ struct WritePlan {
 }
 
 /// The state as seen by the writer, including unpublished changes.
-pub(crate) struct WriterSource<'a, 'w>(pub(crate) &'a Writer<'w>);
+pub(crate) struct WriterKeySource<'a, 'w>(pub(crate) &'a Writer<'w>);
 
-impl KeySource for WriterSource<'_, '_> {
+impl KeySource for WriterKeySource<'_, '_> {
     type Error = WriteError;
 
-    fn first(&self, range: &KeyRange, limit: usize, keys_only: bool) -> Result<Vec<KeyValue>, WriteError> {
-        self.0.first(range, limit, keys_only)
+    fn read_range(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        keys_only: bool,
+    ) -> Result<Vec<KeyValue>, WriteError> {
+        self.0.first_kvs(range, limit, keys_only)
     }
 
     fn revision(&self) -> Revision {
@@ -88,7 +93,7 @@ pub fn apply(
     now: Timestamp,
     lease: LeaseId,
 ) -> Result<WriteOutcome, ApplyError> {
-    let source = WriterSource(&*context.writer);
+    let source = WriterKeySource(&*context.writer);
     let planner = WritePlanner(Tree::new(context.layout, &source, context.leases, now));
     let mut plan = match planner.plan(write) {
         Ok(plan) => plan,
@@ -97,26 +102,26 @@ pub fn apply(
         }
         Err(TreeError::Failed(error)) => return Err(ApplyError::Keyspace(error)),
     };
-    let granted = context.grant(plan.expiry, now, lease).map_err(ApplyError::Lease)?;
+    let granted = context.grant_ttl_lease(plan.expiry, now, lease).map_err(ApplyError::Lease)?;
     let id = granted.map_or(LeaseId::NONE, |granted| granted.id);
     (plan.node.expiration, plan.node.ttl) = expiration_and_ttl(id, context.leases, now);
     let mut edits = plan.removed;
-    edits.extend(plan.put.map(|(key, value, note)| Edit { key, content: Some((value, id)), note }));
+    edits.extend(plan.put.map(|(key, value, note)| KeyEdit { key, content: Some((value, id)), note }));
     edits.extend(plan.marker_if_emptied.map(empty_dir_marker));
-    let ended = context.edit(edits, &plan.leases);
+    let ended = context.apply_edits(edits, &plan.leases);
     let WritePlan { action, node, prev_node, refresh, .. } = plan;
     let event = Event { action, node, prev_node, index: context.writer.revision().0, refresh };
     Ok(WriteOutcome { result: Ok(event), granted, ended })
 }
 
 /// Creates the marker that keeps an empty directory, since v2 directories do not vanish with their last node.
-pub(crate) fn empty_dir_marker(key: Bytes) -> Edit {
-    Edit { key, content: Some((Bytes::new(), LeaseId::NONE)), note: EventHint::Silent.note() }
+pub(crate) fn empty_dir_marker(key: Bytes) -> KeyEdit {
+    KeyEdit { key, content: Some((Bytes::new(), LeaseId::NONE)), note: EventHint::Silent.to_note() }
 }
 
 impl WriteContext<'_, '_, '_, '_> {
     /// Grants the lease for the TTL of a node.
-    fn grant(
+    fn grant_ttl_lease(
         &mut self,
         expiry: Expiry,
         now: Timestamp,
@@ -136,10 +141,10 @@ impl WriteContext<'_, '_, '_, '_> {
     }
 
     /// Makes changes. Revokes those of the `leases` that were granted by v2 writes and are no longer used by any key.
-    pub(crate) fn edit(&mut self, edits: Vec<Edit>, leases: &[LeaseId]) -> Vec<RevokedLease> {
-        self.writer.edit(edits);
-        for LeaseMove { key, source, target } in self.writer.take_moves() {
-            self.leases.apply_move(&key, source, target);
+    pub(crate) fn apply_edits(&mut self, edits: Vec<KeyEdit>, leases: &[LeaseId]) -> Vec<RevokedLease> {
+        self.writer.apply_edits(edits);
+        for LeaseMove { key, source, target } in self.writer.take_lease_moves() {
+            self.leases.apply_key_move(&key, source, target);
         }
         let mut ended = Vec::new();
         for id in leases {
@@ -183,16 +188,16 @@ impl<S: KeySource> WritePlanner<'_, S> {
                 self.create(&NewNode { path, value, dir: *dir, expiry: *expiry })
             }
             Write::Update { path, value, expiry, refresh } => {
-                self.refuse_root(path)?;
-                let node = self.0.require(path)?;
+                self.check_not_root(path)?;
+                let node = self.0.require_node(path)?;
                 if matches!(node, Node::Directory(_)) && !value.is_empty() {
-                    return Err(self.0.refuse(code::NOT_A_FILE, path.as_str()));
+                    return Err(self.0.v2_error(code::NOT_A_FILE, path.as_str()));
                 }
                 let update = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
                 Ok(self.replace(Action::Update, &update, &node))
             }
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
-                self.refuse_root(path)?;
+                self.check_not_root(path)?;
                 let node = Node::File(self.check_condition(path, condition)?);
                 let update = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
                 Ok(self.replace(Action::CompareAndSwap, &update, &node))
@@ -203,19 +208,25 @@ impl<S: KeySource> WritePlanner<'_, S> {
                 self.remove(Action::CompareAndDelete, path, &Node::File(file))
             }
             // Unreachable: the log contains no such write for this tree.
-            Write::Expire { .. } => Err(self.0.refuse(code::ROOT_IS_READ_ONLY, "/")),
+            Write::Expire { .. } => Err(self.0.v2_error(code::ROOT_IS_READ_ONLY, "/")),
         }
     }
 
     fn set(&self, new: &NewNode<'_>, refresh: bool) -> Result<WritePlan, TreeError<S::Error>> {
         let path = new.path;
-        self.refuse_root(path)?;
+        self.check_not_root(path)?;
         let before = match self.0.find(path).map_err(TreeError::Failed)? {
-            Lookup::Node(Node::Directory(_)) => return Err(self.0.refuse(code::NOT_A_FILE, path.as_str())),
-            Lookup::Node(Node::File(file)) => Some(file),
-            Lookup::Absent(_) if !refresh => None,
-            Lookup::Absent(absent) => return Err(self.0.refuse(code::KEY_NOT_FOUND, absent.as_str())),
-            Lookup::NotDirectory(file) => return Err(self.0.refuse(code::NOT_A_DIRECTORY, file.as_str())),
+            LookupResult::Node(Node::Directory(_)) => {
+                return Err(self.0.v2_error(code::NOT_A_FILE, path.as_str()));
+            }
+            LookupResult::Node(Node::File(file)) => Some(file),
+            LookupResult::Absent(_) if !refresh => None,
+            LookupResult::Absent(absent) => {
+                return Err(self.0.v2_error(code::KEY_NOT_FOUND, absent.as_str()));
+            }
+            LookupResult::NotDirectory(file) => {
+                return Err(self.0.v2_error(code::NOT_A_DIRECTORY, file.as_str()));
+            }
         };
         let value = before.as_ref().filter(|_| refresh).map_or(new.value, |file| &file.value).clone();
         let mut plan =
@@ -225,23 +236,23 @@ impl<S: KeySource> WritePlanner<'_, S> {
     }
 
     fn create(&self, new: &NewNode<'_>) -> Result<WritePlan, TreeError<S::Error>> {
-        self.refuse_root(new.path)?;
+        self.check_not_root(new.path)?;
         match self.0.find(new.path).map_err(TreeError::Failed)? {
-            Lookup::Node(_) => Err(self.0.refuse(code::KEY_EXISTS, new.path.as_str())),
-            Lookup::Absent(_) => self.create_node(Action::Create, new, None, false),
-            Lookup::NotDirectory(file) => Err(self.0.refuse(code::NOT_A_DIRECTORY, file.as_str())),
+            LookupResult::Node(_) => Err(self.0.v2_error(code::KEY_EXISTS, new.path.as_str())),
+            LookupResult::Absent(_) => self.create_node(Action::Create, new, None, false),
+            LookupResult::NotDirectory(file) => Err(self.0.v2_error(code::NOT_A_DIRECTORY, file.as_str())),
         }
     }
 
     fn delete(&self, path: &Path, dir: bool, recursive: bool) -> Result<WritePlan, TreeError<S::Error>> {
-        self.refuse_root(path)?;
-        let node = self.0.require(path)?;
+        self.check_not_root(path)?;
+        let node = self.0.require_node(path)?;
         if let Node::Directory(directory) = &node {
             if !dir && !recursive {
-                return Err(self.0.refuse(code::NOT_A_FILE, path.as_str()));
+                return Err(self.0.v2_error(code::NOT_A_FILE, path.as_str()));
             }
             if directory.has_children && !recursive {
-                return Err(self.0.refuse(code::DIRECTORY_NOT_EMPTY, path.as_str()));
+                return Err(self.0.v2_error(code::DIRECTORY_NOT_EMPTY, path.as_str()));
             }
         }
         self.remove(Action::Delete, path, &node)
@@ -258,10 +269,10 @@ impl<S: KeySource> WritePlanner<'_, S> {
         let path = new.path;
         if depth(path) > PATH_DEPTH_MAX {
             let cause = format!("the path has more than {PATH_DEPTH_MAX} levels");
-            return Err(self.0.refuse(code::INVALID_FIELD, cause));
+            return Err(self.0.v2_error(code::INVALID_FIELD, cause));
         }
         let layout = self.0.layout;
-        let key = if new.dir { layout.marker(path) } else { layout.file(path) };
+        let key = if new.dir { layout.dir_marker_key(path) } else { layout.file_key(path) };
         let value = if new.dir { Bytes::new() } else { new.value.clone() };
         // A replaced file keeps its key, and so its create revision.
         let created = before.filter(|_| !new.dir).map_or(self.next_revision(), |file| file.create_revision);
@@ -274,10 +285,10 @@ impl<S: KeySource> WritePlanner<'_, S> {
             ..V2Node::default()
         };
         let hint = if refresh { EventHint::Silent } else { EventHint::Node(action) };
-        let file = before.filter(|_| new.dir).map(|file| Edit {
+        let file = before.filter(|_| new.dir).map(|file| KeyEdit {
             key: file.key.clone(),
             content: None,
-            note: EventHint::Silent.note(),
+            note: EventHint::Silent.to_note(),
         });
         Ok(WritePlan {
             action,
@@ -285,9 +296,9 @@ impl<S: KeySource> WritePlanner<'_, S> {
             prev_node: None,
             removed: file.into_iter().collect(),
             leases: before.map(|file| file.lease).into_iter().collect(),
-            put: Some((key, value, hint.note())),
+            put: Some((key, value, hint.to_note())),
             marker_if_emptied: None,
-            expiry: new.expiry.or_never(),
+            expiry: new.expiry.never_if_before_2000(),
             refresh,
         })
     }
@@ -306,7 +317,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
             Node::Directory(directory) => {
                 let marker = directory.marker.as_ref();
                 let value = marker.map(|marker| marker.value.clone()).unwrap_or_default();
-                (self.0.layout.marker(path), value, marker.map(|marker| marker.lease))
+                (self.0.layout.dir_marker_key(path), value, marker.map(|marker| marker.lease))
             }
         };
         let after = V2Node {
@@ -320,7 +331,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
             prev_node: Some(before),
             removed: Vec::new(),
             leases: lease.into_iter().collect(),
-            put: Some((key, value, hint.note())),
+            put: Some((key, value, hint.to_note())),
             marker_if_emptied: None,
             expiry,
             refresh,
@@ -345,7 +356,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
             removed: removal.edits,
             leases: removal.leases,
             put: None,
-            marker_if_emptied: marker_if_emptied(&self.0, path).map_err(TreeError::Failed)?,
+            marker_if_emptied: marker_for_emptied_parent(&self.0, path).map_err(TreeError::Failed)?,
             expiry: Expiry::Never,
             refresh: false,
         })
@@ -353,11 +364,11 @@ impl<S: KeySource> WritePlanner<'_, S> {
 
     /// The file at `path`, if `condition` holds for it.
     fn check_condition(&self, path: &Path, condition: &Condition) -> Result<KeyValue, TreeError<S::Error>> {
-        let Node::File(file) = self.0.require(path)? else {
+        let Node::File(file) = self.0.require_node(path)? else {
             // etcd stores client keys under an internal prefix and strips it from the cause, which leaves nothing of
             // the root.
             let cause = if path.is_root() { "" } else { path.as_str() };
-            return Err(self.0.refuse(code::NOT_A_FILE, cause));
+            return Err(self.0.v2_error(code::NOT_A_FILE, cause));
         };
         let mut causes = Vec::new();
         if let Some(expected) = condition.prev_value.as_ref().filter(|expected| **expected != file.value) {
@@ -367,11 +378,15 @@ impl<S: KeySource> WritePlanner<'_, S> {
         if let Some(expected) = condition.prev_index.filter(|expected| *expected != file.mod_revision.0) {
             causes.push(format!("[{expected} != {}]", file.mod_revision));
         }
-        if causes.is_empty() { Ok(file) } else { Err(self.0.refuse(code::COMPARE_FAILED, causes.join(" "))) }
+        if causes.is_empty() {
+            Ok(file)
+        } else {
+            Err(self.0.v2_error(code::COMPARE_FAILED, causes.join(" ")))
+        }
     }
 
-    fn refuse_root(&self, path: &Path) -> Result<(), TreeError<S::Error>> {
-        if path.is_root() { Err(self.0.refuse(code::ROOT_IS_READ_ONLY, "/")) } else { Ok(()) }
+    fn check_not_root(&self, path: &Path) -> Result<(), TreeError<S::Error>> {
+        if path.is_root() { Err(self.0.v2_error(code::ROOT_IS_READ_ONLY, "/")) } else { Ok(()) }
     }
 
     /// The revision that the write will create.
@@ -381,8 +396,8 @@ impl<S: KeySource> WritePlanner<'_, S> {
 }
 
 /// The changes that remove a node, and the leases of its keys.
-pub(crate) struct Removal {
-    pub(crate) edits: Vec<Edit>,
+pub(crate) struct RemovalPlan {
+    pub(crate) edits: Vec<KeyEdit>,
     pub(crate) leases: Vec<LeaseId>,
 }
 
@@ -392,18 +407,18 @@ pub(crate) fn plan_removal<S: KeySource>(
     action: Action,
     path: &Path,
     node: &Node,
-) -> Result<Removal, S::Error> {
+) -> Result<RemovalPlan, S::Error> {
     let (removed, hint) = match node {
         Node::File(file) => (vec![file.clone()], EventHint::Node(action)),
-        Node::Directory(_) => (tree.contents(path)?, EventHint::Directory(action, depth(path))),
+        Node::Directory(_) => (tree.descendant_keys(path)?, EventHint::Directory(action, depth(path))),
     };
     let leases = removed.iter().map(|kv| kv.lease).filter(|lease| lease.is_some()).collect();
-    let edits = removed.into_iter().map(|kv| Edit { key: kv.key, content: None, note: hint.note() });
-    Ok(Removal { edits: edits.collect(), leases })
+    let edits = removed.into_iter().map(|kv| KeyEdit { key: kv.key, content: None, note: hint.to_note() });
+    Ok(RemovalPlan { edits: edits.collect(), leases })
 }
 
 /// The marker that the parent directory needs if removing `path` leaves it empty.
-pub(crate) fn marker_if_emptied<S: KeySource>(
+pub(crate) fn marker_for_emptied_parent<S: KeySource>(
     tree: &Tree<'_, S>,
     path: &Path,
 ) -> Result<Option<Bytes>, S::Error> {
@@ -411,7 +426,7 @@ pub(crate) fn marker_if_emptied<S: KeySource>(
     if directory.is_root() {
         return Ok(None);
     }
-    let mut stays = |place: &NodePath| place.path != *path && !is_below(&place.path, path);
-    let stays = tree.has_any(&tree.layout.below(&directory), &mut stays)?;
-    Ok((!stays).then(|| tree.layout.marker(&directory)))
+    let mut stays = |place: &NodePath| place.path != *path && !is_descendant(&place.path, path);
+    let stays = tree.has_matching_node(&tree.layout.directory_range(&directory), &mut stays)?;
+    Ok((!stays).then(|| tree.layout.dir_marker_key(&directory)))
 }

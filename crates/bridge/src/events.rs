@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lease::Leases;
-use mvcc::{Change, Changes, Mvcc, Note, ReadError};
+use mvcc::{Change, ChangeTag, Changes, Mvcc, ReadError};
 use types::v2::{Action, Event, Node as V2Node, Path, Timestamp, V2Error, code};
 use types::{EventKind, KeyValue, Revision};
 
-use crate::layout::{Layout, NodePath, is_below, truncate_path};
-use crate::note::EventHint;
+use crate::event_hint::EventHint;
+use crate::layout::{Layout, NodePath, is_descendant, truncate_path};
 use crate::tree::{Directory, directory_node, file_node};
 
 /// The limits of one read of the history, in changes and bytes. The last revision is completed, unless it deletes a range.
@@ -37,7 +37,7 @@ pub struct EventBuilder<'a> {
 
 /// A part of the event history, filtered for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PastEvents {
+pub struct EventHistoryChunk {
     /// The matching events, in order.
     pub events: Vec<Arc<Event>>,
     /// The index at which to continue.
@@ -94,12 +94,12 @@ impl EventBuilder<'_> {
         told: usize,
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
-    ) -> Result<Result<PastEvents, V2Error>, ReadError> {
+    ) -> Result<Result<EventHistoryChunk, V2Error>, ReadError> {
         Ok(self.read(since, 0, told, events_max, wanted, |_| false)?.map(|(past, _)| past))
     }
 
     /// Like [`Self::seek`], at a cost that does not depend on the size of a revision. `told` counts from the change
-    /// number `first` at `since`, and [`PastEvents::told`] from the number that is returned.
+    /// number `first` at `since`, and [`EventHistoryChunk::told`] from the number that is returned.
     pub fn seek_from(
         &self,
         since: u64,
@@ -107,10 +107,10 @@ impl EventBuilder<'_> {
         told: usize,
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
-    ) -> Result<Result<(PastEvents, u32), V2Error>, ReadError> {
+    ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
         // The changes of a v2 write share one event.
         let is_plain_delete =
-            |change: &Change| change.kind() == EventKind::Delete && change.note() == Note::default();
+            |change: &Change| change.kind() == EventKind::Delete && change.note() == ChangeTag::default();
         self.read(since, first, told, events_max, wanted, is_plain_delete)
     }
 
@@ -122,11 +122,16 @@ impl EventBuilder<'_> {
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
         may_stop: fn(&Change) -> bool,
-    ) -> Result<Result<(PastEvents, u32), V2Error>, ReadError> {
+    ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
         let index = self.mvcc.revision().0;
         let read = || {
-            let (chunk, next_first) =
-                self.mvcc.change_keys(Revision(since), first, SEEK_CHANGES_MAX, SEEK_BYTES_MAX, may_stop)?;
+            let (chunk, next_first) = self.mvcc.changes_without_values(
+                Revision(since),
+                first,
+                SEEK_CHANGES_MAX,
+                SEEK_BYTES_MAX,
+                may_stop,
+            )?;
             let (mut events, mut bytes, mut skipped) = (Vec::new(), 0, told);
             for changes in chunk.list.chunk_by(same_revision) {
                 let at = changes.first().map_or(since, |change| change.revision().0);
@@ -138,7 +143,7 @@ impl EventBuilder<'_> {
                     if at == since && skipped > 0 {
                         skipped -= 1;
                     } else if events.len() >= events_max || bytes >= SEEK_BYTES_MAX {
-                        return Ok((PastEvents { events, next: at, told: number, index }, first));
+                        return Ok((EventHistoryChunk { events, next: at, told: number, index }, first));
                     } else {
                         let event = self.finish(draft)?;
                         bytes += event.value_bytes();
@@ -148,14 +153,16 @@ impl EventBuilder<'_> {
             }
             let next = chunk.until.0 + 1;
             Ok((
-                PastEvents { events, next, told: if next == since { skipped } else { 0 }, index },
+                EventHistoryChunk { events, next, told: if next == since { skipped } else { 0 }, index },
                 next_first,
             ))
         };
         match read() {
             Err(ReadError::Compacted) => {
-                let cause =
-                    format!("the requested history has been cleared [{}/{since}]", self.mvcc.compacted().0);
+                let cause = format!(
+                    "the requested history has been cleared [{}/{since}]",
+                    self.mvcc.compacted_revision().0
+                );
                 Ok(Err(V2Error { code: code::HISTORY_CLEARED, cause, index }))
             }
             read => read.map(Ok),
@@ -168,8 +175,9 @@ impl EventBuilder<'_> {
             change.kind() == EventKind::Put
                 && self.layout.parse_key(change.key()).is_some_and(|place| place.marker)
         };
-        let whole =
-            |change: &Change| Ok(self.mvcc.change_keys(change.revision(), 0, 1, 1, |_| false)?.0.list);
+        let whole = |change: &Change| {
+            Ok(self.mvcc.changes_without_values(change.revision(), 0, 1, 1, |_| false)?.0.list)
+        };
         part.iter().find(writes_marker).map(whole).transpose()
     }
 
@@ -214,7 +222,7 @@ impl EventBuilder<'_> {
         let written = changes.iter().filter(|change| change.kind() == EventKind::Put);
         written
             .filter_map(|change| self.layout.parse_key(change.key()))
-            .any(|place| is_below(&place.path, directory))
+            .any(|place| is_descendant(&place.path, directory))
     }
 
     fn put_event<'c>(
@@ -242,14 +250,14 @@ impl EventBuilder<'_> {
     fn finish(&self, draft: PartialEvent<'_>) -> Result<Event, ReadError> {
         let PartialEvent { mut event, change, path, marker, replaces } = draft;
         if !change.is_loaded() {
-            let change = self.mvcc.load(change)?;
+            let change = self.mvcc.load_value(change)?;
             event.node =
                 self.response_node(&path, marker, change.to_kv(Bytes::new(), change.value().clone()));
         }
         if !replaces {
             return Ok(event);
         }
-        if let Some(before) = self.mvcc.previous(change)? {
+        if let Some(before) = self.mvcc.prev_kv(change)? {
             if change.kind() == EventKind::Delete {
                 event.node.created_index = before.create_revision.0;
             }

@@ -7,14 +7,16 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use lease::Leases;
-use mvcc::{Edit, WriteError};
+use mvcc::{KeyEdit, WriteError};
 use types::v2::{Action, Timestamp};
 use types::{Index, Key, KeyRange, LeaseId};
 
 use crate::RevokedLease;
-use crate::change::{WriteContext, WriterSource, empty_dir_marker, marker_if_emptied, plan_removal};
+use crate::change::{
+    WriteContext, WriterKeySource, empty_dir_marker, marker_for_emptied_parent, plan_removal,
+};
+use crate::event_hint::EventHint;
 use crate::layout::Layout;
-use crate::note::EventHint;
 use crate::tree::{Directory, KeySource, Node, Tree};
 
 /// Ends a lease and removes its keys, which creates at most one revision. If `born` is set, the lease must have been
@@ -28,20 +30,20 @@ pub fn expire(
     let Ok((born, keys)) = context.leases.apply_revoke(id, born, context.batch) else {
         return Ok(Vec::new());
     };
-    let source = WriterSource(&*context.writer);
+    let source = WriterKeySource(&*context.writer);
     let mut removed = ExpiryPlan { seen: BTreeSet::new(), edits: Vec::new(), leases: Vec::new() };
     for key in &keys {
         let is_of_v2 = info.deadline.is_some();
         removed.add(context.layout, context.leases, &source, key, is_of_v2)?;
     }
-    let mut ended = context.edit(removed.edits, &removed.leases);
+    let mut ended = context.apply_edits(removed.edits, &removed.leases);
     ended.insert(0, (id, born));
     Ok(ended)
 }
 
 struct ExpiryPlan {
     seen: BTreeSet<Bytes>,
-    edits: Vec<Edit>,
+    edits: Vec<KeyEdit>,
     leases: Vec<LeaseId>,
 }
 
@@ -56,12 +58,13 @@ impl ExpiryPlan {
         is_of_v2: bool,
     ) -> Result<(), WriteError> {
         let Some(place) = layout.parse_key(key).filter(|_| is_of_v2) else {
-            self.push(Edit { key: key.clone(), content: None, note: EventHint::Plain.note() });
+            self.push(KeyEdit { key: key.clone(), content: None, note: EventHint::Plain.to_note() });
             return Ok(());
         };
         let tree = Tree::new(layout, source, leases, Timestamp::default());
         let name = Key::new(key.clone()).map(KeyRange::single);
-        let file = name.map(|name| source.first(&name, 1, false)).transpose()?.and_then(|mut kvs| kvs.pop());
+        let file =
+            name.map(|name| source.read_range(&name, 1, false)).transpose()?.and_then(|mut kvs| kvs.pop());
         let node = match file {
             Some(file) if !place.marker => Node::File(file),
             _ => Node::Directory(Directory::default()),
@@ -69,14 +72,14 @@ impl ExpiryPlan {
         let removal = plan_removal(&tree, Action::Expire, &place.path, &node)?;
         self.leases.extend(removal.leases);
         removal.edits.into_iter().for_each(|edit| self.push(edit));
-        if let Some(marker) = marker_if_emptied(&tree, &place.path)? {
+        if let Some(marker) = marker_for_emptied_parent(&tree, &place.path)? {
             self.push(empty_dir_marker(marker));
         }
         Ok(())
     }
 
     // If a v3 client attached the lease to further keys, a key can be reached twice.
-    fn push(&mut self, edit: Edit) {
+    fn push(&mut self, edit: KeyEdit) {
         if self.seen.insert(edit.key.clone()) {
             self.edits.push(edit);
         }

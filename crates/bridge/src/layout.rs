@@ -33,28 +33,28 @@ impl Layout {
     }
 
     /// The key of a file. The path must not be the root.
-    pub fn file(&self, path: &Path) -> Bytes {
+    pub fn file_key(&self, path: &Path) -> Bytes {
         self.key(path, b"")
     }
 
     /// The key that marks a directory. The path must not be the root.
-    pub fn marker(&self, path: &Path) -> Bytes {
+    pub fn dir_marker_key(&self, path: &Path) -> Bytes {
         self.key(path, b"/")
     }
 
     /// The range of all keys in a directory, including its marker.
-    pub fn below(&self, path: &Path) -> KeyRange {
+    pub fn directory_range(&self, path: &Path) -> KeyRange {
         if path.is_root() {
             let end = prefix_end(&self.prefix).map_or(RangeEnd::Unbounded, RangeEnd::Before);
             return KeyRange { start: self.prefix.clone(), end };
         }
         // `0` is the character after the slash.
-        KeyRange { start: self.marker(path), end: RangeEnd::Before(self.key(path, b"0")) }
+        KeyRange { start: self.dir_marker_key(path), end: RangeEnd::Before(self.key(path, b"0")) }
     }
 
     /// The range of the single key of a file. The path must not be the root.
     pub(crate) fn file_range(&self, path: &Path) -> KeyRange {
-        let key = Key::new(self.file(path)).expect("the path of a file is not empty");
+        let key = Key::new(self.file_key(path)).expect("the path of a file is not empty");
         KeyRange::single(key)
     }
 
@@ -110,7 +110,7 @@ pub(crate) fn depth(path: &Path) -> usize {
 }
 
 /// Whether `path` is below `above`.
-pub(crate) fn is_below(path: &Path, above: &Path) -> bool {
+pub(crate) fn is_descendant(path: &Path, above: &Path) -> bool {
     above.is_root() && !path.is_root()
         || path.as_str().strip_prefix(above.as_str()).is_some_and(|rest| rest.starts_with('/'))
 }
@@ -147,14 +147,16 @@ mod tests {
         check(format!("/p/{}", vec!["a"; PATH_DEPTH_MAX + 1].join("/")).as_bytes(), None);
         let path = Path::clean("/a/b");
         assert_eq!(
-            (layout.file(&path).as_ref(), layout.marker(&path).as_ref()),
+            (layout.file_key(&path).as_ref(), layout.dir_marker_key(&path).as_ref()),
             (&b"/p/a/b"[..], &b"/p/a/b/"[..])
         );
     }
 
     #[test]
     fn directory_maps_to_a_key_range() {
-        let range = |prefix: &'static [u8], path: &str| Layout::new(prefix.into()).below(&Path::clean(path));
+        let range = |prefix: &'static [u8], path: &str| {
+            Layout::new(prefix.into()).directory_range(&Path::clean(path))
+        };
         let root = range(b"/p/", "/");
         assert!(
             root.contains(b"/p/a")
@@ -180,6 +182,9 @@ mod tests {
         assert_eq!(ancestors, ["/a", "/a/b"]);
         assert_eq!((parent(&path).as_str(), parent(&Path::clean("/a")).as_str()), ("/a/b", "/"));
         assert_eq!((truncate_path(&path, 2).as_str(), depth(&path)), ("/a/b", 3));
-        assert!(is_below(&path, &Path::clean("/a")) && !is_below(&Path::clean("/ab"), &Path::clean("/a")));
+        assert!(
+            is_descendant(&path, &Path::clean("/a"))
+                && !is_descendant(&Path::clean("/ab"), &Path::clean("/a"))
+        );
     }
 }

@@ -10,10 +10,10 @@
 mod change;
 #[doc(hidden)]
 mod deprecated;
+mod event_hint;
 mod events;
 mod expire;
 mod layout;
-mod note;
 mod read;
 mod tree;
 
@@ -23,7 +23,7 @@ use types::{Index, LeaseId};
 pub use change::{ApplyError, WriteContext, WriteOutcome, apply};
 #[doc(hidden)]
 pub use deprecated::*;
-pub use events::{EventBuilder, PastEvents, SEEK_CHANGES_MAX};
+pub use events::{EventBuilder, EventHistoryChunk, SEEK_CHANGES_MAX};
 pub use expire::expire;
 pub use layout::Layout;
 pub use read::{get, get_file, is_empty};

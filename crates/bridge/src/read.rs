@@ -14,25 +14,30 @@ use crate::tree::{KeySource, Node, Tree, TreeError, file_node};
 const TRIES_MAX: usize = 8;
 
 /// The published state at one revision.
-struct PublishedSource<'a> {
+struct PublishedKeySource<'a> {
     mvcc: &'a Mvcc,
     at: Revision,
     /// The bytes that may still be read with values. Lookups of keys alone keep nothing.
     bytes_left: Cell<usize>,
 }
 
-impl<'a> PublishedSource<'a> {
+impl<'a> PublishedKeySource<'a> {
     fn new(mvcc: &'a Mvcc, bytes_max: usize) -> Self {
         Self { mvcc, at: mvcc.revision(), bytes_left: Cell::new(bytes_max) }
     }
 }
 
-impl KeySource for PublishedSource<'_> {
+impl KeySource for PublishedKeySource<'_> {
     type Error = ReadError;
 
-    fn first(&self, range: &KeyRange, limit: usize, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {
+    fn read_range(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        keys_only: bool,
+    ) -> Result<Vec<KeyValue>, ReadError> {
         let left = self.bytes_left.get();
-        let kvs = self.mvcc.first(range, self.at, limit, keys_only, left)?;
+        let kvs = self.mvcc.first_kvs(range, self.at, limit, keys_only, left)?;
         if !keys_only {
             let bytes = kvs.iter().map(|kv| size_of::<KeyValue>() + kv.key.len() + kv.value.len()).sum();
             self.bytes_left.set(left.saturating_sub(bytes));
@@ -58,7 +63,7 @@ pub fn get_file(
     }
     let (index, reply) = mvcc.range(&RangeQuery::new(layout.file_range(path)))?;
     let Some(file) = reply.kvs.first() else { return Ok(None) };
-    let count = RangeQuery { count_only: true, ..RangeQuery::new(layout.below(path)) };
+    let count = RangeQuery { count_only: true, ..RangeQuery::new(layout.directory_range(path)) };
     let (after, below) = mvcc.range(&count)?;
     let node = file_node(path, file, leases, now);
     // Checked afterwards, since the lease may be dropped at any time.
@@ -81,9 +86,9 @@ pub fn get(
 ) -> Result<Result<Event, V2Error>, ReadError> {
     let mut tries = 1;
     loop {
-        let source = PublishedSource::new(mvcc, bytes_max);
+        let source = PublishedKeySource::new(mvcc, bytes_max);
         let tree = Tree::new(layout, &source, leases, now);
-        match get_from(&tree, get) {
+        match get_from_tree(&tree, get) {
             Ok(_) if tree.is_outdated.get() && tries < TRIES_MAX => tries += 1,
             Ok(event) => return Ok(Ok(event)),
             Err(TreeError::Refused(refusal)) => return Ok(Err(refusal)),
@@ -93,8 +98,8 @@ pub fn get(
     }
 }
 
-fn get_from<S: KeySource>(tree: &Tree<'_, S>, get: &Get) -> Result<Event, TreeError<S::Error>> {
-    let node = tree.require(&get.path)?;
+fn get_from_tree<S: KeySource>(tree: &Tree<'_, S>, get: &Get) -> Result<Event, TreeError<S::Error>> {
+    let node = tree.require_node(&get.path)?;
     let mut response = tree.response_node(&get.path, &node);
     if matches!(node, Node::Directory(_)) {
         response.nodes = tree.list(&get.path, get.recursive).map_err(TreeError::Failed)?;
@@ -108,7 +113,7 @@ fn get_event(node: types::v2::Node, index: Revision) -> Event {
 
 /// Whether the tree has no visible nodes.
 pub fn is_empty(layout: &Layout, mvcc: &Mvcc, leases: &Leases) -> Result<bool, ReadError> {
-    let source = PublishedSource::new(mvcc, usize::MAX);
+    let source = PublishedKeySource::new(mvcc, usize::MAX);
     let tree = Tree::new(layout, &source, leases, Timestamp::default());
-    Ok(!tree.has_any(&layout.below(&Path::clean("/")), &mut |_| true)?)
+    Ok(!tree.has_matching_node(&layout.directory_range(&Path::clean("/")), &mut |_| true)?)
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lease::Leases;
-use mvcc::{Edit, Mvcc, Note};
+use mvcc::{ChangeTag, KeyEdit, Mvcc};
 use store::{Options, Store};
 use types::v2::{Event, Expiry, Get, Path, Timestamp, V2Error, Write};
 use types::{Index, KeyRange, LeaseId, RangeQuery};
@@ -38,10 +38,10 @@ impl Fixture {
         fixture
     }
 
-    fn in_context<T>(&mut self, work: impl FnOnce(&mut WriteContext<'_, '_, '_, '_>) -> T) -> T {
+    fn with_write_context<T>(&mut self, work: impl FnOnce(&mut WriteContext<'_, '_, '_, '_>) -> T) -> T {
         self.index.0 += 1;
         let mut batch = self.store.batch();
-        let mut writer = self.mvcc.begin();
+        let mut writer = self.mvcc.begin_write();
         let mut context = WriteContext {
             layout: &self.layout,
             writer: &mut writer,
@@ -58,7 +58,7 @@ impl Fixture {
 
     fn write(&mut self, write: &Write, now: Timestamp) -> Result<Event, V2Error> {
         let lease = LeaseId(1000);
-        self.in_context(|context| apply(context, write, now, lease).expect("applied").result)
+        self.with_write_context(|context| apply(context, write, now, lease).expect("applied").result)
     }
 
     /// Ends the v2 leases that have expired, in order of expiration.
@@ -69,20 +69,20 @@ impl Fixture {
                 Some((at, self.leases.keys(id), id))
             });
             let Some((_, _, id)) = due.min() else { return };
-            let ended = self.in_context(|context| expire(context, id, None).expect("expired"));
+            let ended = self.with_write_context(|context| expire(context, id, None).expect("expired"));
             assert!(ended.iter().any(|(ended, _)| *ended == id));
         }
     }
 
     /// Writes or deletes a key like a v3 client.
-    fn edit(&mut self, key: &[u8], value: Option<&str>) {
+    fn write_v3_key(&mut self, key: &[u8], value: Option<&str>) {
         let content = value.map(|value| (Bytes::copy_from_slice(value.as_bytes()), LeaseId::NONE));
-        let edit = Edit { key: Bytes::copy_from_slice(key), content, note: Note::default() };
-        self.in_context(|context| drop(context.edit(vec![edit], &[])));
+        let edit = KeyEdit { key: Bytes::copy_from_slice(key), content, note: ChangeTag::default() };
+        self.with_write_context(|context| drop(context.apply_edits(vec![edit], &[])));
     }
 
     fn put(&mut self, key: &str, value: &str) {
-        self.edit(key.as_bytes(), Some(value));
+        self.write_v3_key(key.as_bytes(), Some(value));
     }
 
     fn get(&self, path: &str, recursive: bool, now: Timestamp) -> Result<Event, V2Error> {
@@ -142,14 +142,14 @@ fn old_ttl_stays_visible_until_the_write_is_published() {
         path: Path::clean("/file"),
         value: Bytes::new(),
         dir: false,
-        expiry: Expiry::after(NOW, seconds),
+        expiry: Expiry::from_ttl(NOW, seconds),
         refresh: false,
     };
     let mut fixture = Fixture::new();
     fixture.write(&until(10), NOW).expect("written");
     let ttl = |fixture: &Fixture| fixture.get("/file", false, NOW).expect("found").node.ttl;
     let mut batch = fixture.store.batch();
-    let mut writer = fixture.mvcc.begin();
+    let mut writer = fixture.mvcc.begin_write();
     let mut context = WriteContext {
         layout: &fixture.layout,
         writer: &mut writer,
@@ -162,7 +162,7 @@ fn old_ttl_stays_visible_until_the_write_is_published() {
     writer.stage(&mut batch);
     fixture.store.write(batch).expect("written");
     writer.publish();
-    fixture.leases.clear_ended();
+    fixture.leases.drop_revoked();
     assert_eq!(ttl(&fixture), 20);
 }
 

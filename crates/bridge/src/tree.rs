@@ -22,7 +22,12 @@ const PAGE_KEYS_FIRST: usize = 4;
 pub(crate) trait KeySource {
     type Error;
     /// The first pairs of a range.
-    fn first(&self, range: &KeyRange, limit: usize, keys_only: bool) -> Result<Vec<KeyValue>, Self::Error>;
+    fn read_range(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+        keys_only: bool,
+    ) -> Result<Vec<KeyValue>, Self::Error>;
     /// The revision of the data.
     fn revision(&self) -> Revision;
 }
@@ -53,7 +58,7 @@ pub(crate) struct Directory {
 }
 
 /// The result of a lookup.
-pub(crate) enum Lookup {
+pub(crate) enum LookupResult {
     Node(Node),
     /// The first node on the path that does not exist.
     Absent(Path),
@@ -77,32 +82,36 @@ impl<'a, S: KeySource> Tree<'a, S> {
         Self { layout, source, leases, now, is_outdated: Cell::new(false) }
     }
 
-    pub(crate) fn find(&self, path: &Path) -> Result<Lookup, S::Error> {
+    pub(crate) fn find(&self, path: &Path) -> Result<LookupResult, S::Error> {
         if let Some(directory) = self.directory(path)? {
-            return Ok(Lookup::Node(Node::Directory(directory)));
+            return Ok(LookupResult::Node(Node::Directory(directory)));
         }
         if let Some(file) = self.file(path)? {
-            return Ok(Lookup::Node(Node::File(file)));
+            return Ok(LookupResult::Node(Node::File(file)));
         }
         for above in ancestors(path) {
             if self.directory(&above)?.is_none() {
                 let is_file = self.file(&above)?.is_some();
-                return Ok(if is_file { Lookup::NotDirectory(above) } else { Lookup::Absent(above) });
+                return Ok(if is_file {
+                    LookupResult::NotDirectory(above)
+                } else {
+                    LookupResult::Absent(above)
+                });
             }
         }
-        Ok(Lookup::Absent(path.clone()))
+        Ok(LookupResult::Absent(path.clone()))
     }
 
     /// Like [`Tree::find`], but converts a failed lookup into the error for the client.
-    pub(crate) fn require(&self, path: &Path) -> Result<Node, TreeError<S::Error>> {
+    pub(crate) fn require_node(&self, path: &Path) -> Result<Node, TreeError<S::Error>> {
         match self.find(path).map_err(TreeError::Failed)? {
-            Lookup::Node(node) => Ok(node),
-            Lookup::Absent(absent) => Err(self.refuse(code::KEY_NOT_FOUND, absent.as_str())),
-            Lookup::NotDirectory(file) => Err(self.refuse(code::NOT_A_DIRECTORY, file.as_str())),
+            LookupResult::Node(node) => Ok(node),
+            LookupResult::Absent(absent) => Err(self.v2_error(code::KEY_NOT_FOUND, absent.as_str())),
+            LookupResult::NotDirectory(file) => Err(self.v2_error(code::NOT_A_DIRECTORY, file.as_str())),
         }
     }
 
-    pub(crate) fn refuse(&self, code: u16, cause: impl Into<String>) -> TreeError<S::Error> {
+    pub(crate) fn v2_error(&self, code: u16, cause: impl Into<String>) -> TreeError<S::Error> {
         TreeError::Refused(V2Error { code, cause: cause.into(), index: self.source.revision().0 })
     }
 
@@ -136,7 +145,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
     /// The visible children of a directory; with `recursive`, the whole visible subtree.
     pub(crate) fn list(&self, path: &Path, recursive: bool) -> Result<Vec<V2Node>, S::Error> {
         let mut root = ListingNode::default();
-        let mut range = self.layout.below(path);
+        let mut range = self.layout.directory_range(path);
         loop {
             let mut skip_to = None;
             let mut steps = 0;
@@ -173,7 +182,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
             })?;
             match skip_to {
                 Some(child) if !ended => {
-                    let RangeEnd::Before(past) = self.layout.below(&child).end else { break };
+                    let RangeEnd::Before(past) = self.layout.directory_range(&child).end else { break };
                     range.start = past;
                 }
                 _ => break,
@@ -186,11 +195,11 @@ impl<'a, S: KeySource> Tree<'a, S> {
     /// The directory at a path, if there is one. Reads only its first keys.
     fn directory(&self, path: &Path) -> Result<Option<Directory>, S::Error> {
         if path.is_root() {
-            let has_children = self.has_any(&self.layout.below(path), &mut |_| true)?;
+            let has_children = self.has_matching_node(&self.layout.directory_range(path), &mut |_| true)?;
             return Ok(Some(Directory { has_children, ..Directory::default() }));
         }
         let mut found: Option<Directory> = None;
-        self.walk(&self.layout.below(path), true, &mut |place, kv| {
+        self.walk(&self.layout.directory_range(path), true, &mut |place, kv| {
             let directory =
                 found.get_or_insert_with(|| Directory { since: kv.create_revision, ..Directory::default() });
             if place.marker && place.path == *path {
@@ -207,11 +216,11 @@ impl<'a, S: KeySource> Tree<'a, S> {
         if path.is_root() {
             return Ok(None);
         }
-        Ok(self.source.first(&self.layout.file_range(path), 1, false)?.pop())
+        Ok(self.source.read_range(&self.layout.file_range(path), 1, false)?.pop())
     }
 
     /// Whether a range contains a node for which `wanted` is true.
-    pub(crate) fn has_any(
+    pub(crate) fn has_matching_node(
         &self,
         range: &KeyRange,
         wanted: &mut dyn FnMut(&NodePath) -> bool,
@@ -225,9 +234,9 @@ impl<'a, S: KeySource> Tree<'a, S> {
     }
 
     /// The keys of all visible nodes in a directory, in order and without values. They are removed with the directory.
-    pub(crate) fn contents(&self, path: &Path) -> Result<Vec<KeyValue>, S::Error> {
+    pub(crate) fn descendant_keys(&self, path: &Path) -> Result<Vec<KeyValue>, S::Error> {
         let mut all = Vec::new();
-        self.walk(&self.layout.below(path), true, &mut |place, kv| {
+        self.walk(&self.layout.directory_range(path), true, &mut |place, kv| {
             all.push((place, kv));
             ControlFlow::Continue(())
         })?;
@@ -255,7 +264,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
     ) -> Result<bool, S::Error> {
         let (mut range, mut limit) = (range.clone(), PAGE_KEYS_FIRST);
         loop {
-            let kvs = self.source.first(&range, limit, keys_only)?;
+            let kvs = self.source.read_range(&range, limit, keys_only)?;
             let is_last = kvs.len() < limit;
             let mut last = None;
             for kv in kvs {

@@ -67,13 +67,13 @@ pub enum CursorError {
 }
 
 impl EntryCursor {
-    /// Like [`Self::in_history`], for files that name no history.
+    /// Like [`Self::for_history`], for files that name no history.
     pub fn new(folder: &Path, cluster: ClusterId, after: Index, term: Term) -> Result<Self, CursorError> {
-        Self::in_history(folder, cluster, None, after, term)
+        Self::for_history(folder, cluster, None, after, term)
     }
 
     /// Iterates over the entries of `cluster` and `history` in `folder` that come after the entry `after` with this term.
-    pub fn in_history(
+    pub fn for_history(
         folder: &Path,
         cluster: ClusterId,
         history: Option<HistoryId>,
@@ -104,7 +104,7 @@ impl EntryCursor {
     pub fn next_chunk(&mut self) -> Result<Option<Chunk>, CursorError> {
         loop {
             let Some(reader) = &mut self.file else {
-                if self.open_next()? {
+                if self.open_next_file()? {
                     continue;
                 }
                 return Ok(None);
@@ -168,7 +168,7 @@ impl EntryCursor {
     }
 
     /// Opens the next file that may have the next entries. Returns false if there is none.
-    fn open_next(&mut self) -> Result<bool, CursorError> {
+    fn open_next_file(&mut self) -> Result<bool, CursorError> {
         let Some(file) = self.files.pop_front() else {
             // A truncated last file is a normal end: its writer was stopped.
             return match self.last_error.take() {

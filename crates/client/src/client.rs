@@ -172,7 +172,7 @@ impl Client {
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
         let mut retries = RetryState::default();
         loop {
-            let target = self.next_target();
+            let target = self.next_endpoint();
             let sent = AtomicBool::new(false);
             let attempt = async {
                 let connection = target.connection(&self.config).await.map_err(AttemptError::NotSent)?;
@@ -256,7 +256,7 @@ impl Client {
 
     /// Whether the token was refused, and a new one can be requested.
     pub(crate) fn renews_token_after(&self, status: &Status) -> bool {
-        self.config.credentials.is_some() && token::is_stale(status)
+        self.config.credentials.is_some() && token::is_token_error(status)
     }
 
     /// Whether the request was refused because this endpoint is a learner, while another one may be a voter.
@@ -275,7 +275,7 @@ impl Client {
     }
 
     /// Round robin over the endpoints.
-    fn next_target(&self) -> &Arc<EndpointConnection> {
+    fn next_endpoint(&self) -> &Arc<EndpointConnection> {
         let turn = self.next_index.fetch_add(1, Ordering::Relaxed);
         let count = self.targets.len().max(1);
         self.targets.get(turn % count).expect("a client has at least one endpoint")

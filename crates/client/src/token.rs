@@ -55,6 +55,6 @@ pub(crate) fn is_auth_disabled(status: &Status) -> bool {
 }
 
 /// Whether the token was rejected or is missing, and the request itself was not rejected.
-pub(crate) fn is_stale(status: &Status) -> bool {
+pub(crate) fn is_token_error(status: &Status) -> bool {
     status.code() == Code::Unauthenticated || [OLD_REVISION, INVALID, NO_USER].contains(&status.message())
 }

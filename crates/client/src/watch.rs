@@ -48,16 +48,16 @@ pub struct WatchProgress(RequestQueue);
 impl Watch {
     /// Starts a watch.
     pub fn open(client: &Client, create: WatchCreateRequest) -> Self {
-        Self::spawn(client, create, ResumeAfter::All)
+        Self::spawn(client, create, ResumePolicy::All)
     }
 
     /// Starts a watch that resumes after the last event and ignores progress responses for that. Members of etcd before
     /// 3.5.8 may send a progress response before earlier events.
     pub fn open_ignoring_progress(client: &Client, create: WatchCreateRequest) -> Self {
-        Self::spawn(client, create, ResumeAfter::Events)
+        Self::spawn(client, create, ResumePolicy::Events)
     }
 
-    fn spawn(client: &Client, create: WatchCreateRequest, resume_after: ResumeAfter) -> Self {
+    fn spawn(client: &Client, create: WatchCreateRequest, resume_after: ResumePolicy) -> Self {
         let (sender, responses) = mpsc::channel(RESPONSES_MAX);
         let requests = RequestQueue::default();
         let connected = Arc::new(AtomicBool::new(false));
@@ -110,7 +110,7 @@ struct StreamState {
 
 /// Which responses determine where a new stream starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ResumeAfter {
+enum ResumePolicy {
     /// Events and progress responses.
     All,
     Events,
@@ -119,7 +119,7 @@ enum ResumeAfter {
 async fn run(
     client: Client,
     mut create: WatchCreateRequest,
-    resume_after: ResumeAfter,
+    resume_after: ResumePolicy,
     shared: StreamState,
     answers: mpsc::Sender<Result<WatchResponse, ClientError>>,
 ) {
@@ -156,7 +156,7 @@ enum StreamEnd {
 async fn deliver_responses(
     stream: &mut Streaming<WatchResponse>,
     create: &mut WatchCreateRequest,
-    resume_after: ResumeAfter,
+    resume_after: ResumePolicy,
     answers: &mpsc::Sender<Result<WatchResponse, ClientError>>,
 ) -> StreamEnd {
     loop {
@@ -170,7 +170,7 @@ async fn deliver_responses(
                 _ => return StreamEnd::Broken,
             },
         };
-        let is_trusted = resume_after == ResumeAfter::All || answer.created || !answer.events.is_empty();
+        let is_trusted = resume_after == ResumePolicy::All || answer.created || !answer.events.is_empty();
         if let Some(next) = next_revision(create, &answer).filter(|_| is_trusted) {
             create.start_revision = next;
         }

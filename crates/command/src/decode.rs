@@ -11,8 +11,9 @@ use types::{
 };
 
 use crate::record::{
-    CheckpointRow, CommandRecord, CompareRecord, DeleteRangeRecord, MemberRow, Operation, PutRecord,
-    QueryRecord, RangeRow, RevocationRow, TargetRecord, TxnOpRecord, TxnOperation, TxnRecord, V2Record,
+    CheckpointRow, CommandRecord, CompareRecord, CompareTargetRecord, DeleteRangeRecord, MemberRow,
+    Operation, PutRecord, QueryRecord, RangeRow, RevocationRow, TxnOpRecord, TxnOperation, TxnRecord,
+    V2Record,
 };
 use crate::{AuthoredCommand, Checkpoint, Command, EntryItem, Revocation, auth, v2auth};
 
@@ -180,11 +181,11 @@ fn compare(record: CompareRecord) -> Result<Compare, DecodeError> {
         _ => return Err(DecodeError::Unknown("compare result")),
     };
     let target = match record.target.ok_or(DecodeError::Unknown("compare target"))? {
-        TargetRecord::Version(version) => CompareTarget::Version(version),
-        TargetRecord::Create(revision) => CompareTarget::Create(revision),
-        TargetRecord::Mod(revision) => CompareTarget::Mod(revision),
-        TargetRecord::Value(value) => CompareTarget::Value(value),
-        TargetRecord::Lease(lease) => CompareTarget::Lease(lease),
+        CompareTargetRecord::Version(version) => CompareTarget::Version(version),
+        CompareTargetRecord::Create(revision) => CompareTarget::Create(revision),
+        CompareTargetRecord::Mod(revision) => CompareTarget::Mod(revision),
+        CompareTargetRecord::Value(value) => CompareTarget::Value(value),
+        CompareTargetRecord::Lease(lease) => CompareTarget::Lease(lease),
     };
     Ok(Compare { range: range(record.range)?, result, target })
 }

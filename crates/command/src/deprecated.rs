@@ -1,6 +1,7 @@
 //! Names of earlier releases.
 
 use bytes::Bytes;
+use types::Author;
 
 use crate::{AuthoredCommand, Command, DecodeError, EntryItem};
 
@@ -30,3 +31,11 @@ pub fn decode_steps(data: Bytes) -> Result<Vec<EntryItem>, DecodeError> {
 
 #[deprecated(note = "use `CommandError`")]
 pub use crate::CommandError as Refused;
+
+#[doc(hidden)]
+impl Command {
+    #[deprecated(note = "use `encode_with_author`")]
+    pub fn encode_by(&self, author: &Author) -> Bytes {
+        self.encode_with_author(author)
+    }
+}

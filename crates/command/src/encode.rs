@@ -9,28 +9,28 @@ use types::{
 };
 
 use crate::record::{
-    AlarmRow, CheckpointRow, CheckpointsRow, CommandRecord, CompareRecord, DeleteRangeRecord, GrantRow,
-    MemberRow, Operation, PutRecord, QueryRecord, RangeRow, RevocationRow, RevocationsRow, TargetRecord,
-    TxnOpRecord, TxnOperation, TxnRecord, UpdateMemberRow, V2Record,
+    AlarmRow, CheckpointRow, CheckpointsRow, CommandRecord, CompareRecord, CompareTargetRecord,
+    DeleteRangeRecord, GrantRow, MemberRow, Operation, PutRecord, QueryRecord, RangeRow, RevocationRow,
+    RevocationsRow, TxnOpRecord, TxnOperation, TxnRecord, UpdateMemberRow, V2Record,
 };
 use crate::{Checkpoint, Command, Revocation, auth, v2auth};
 
 /// Encodes [`crate::EntryItem::RaiseLevel`], preceded by its length.
 pub fn encode_level(level: u32) -> Bytes {
-    encode_step(Operation::RaiseLevel(level))
+    encode_control_item(Operation::RaiseLevel(level))
 }
 
 /// Encodes [`crate::EntryItem::CheckHash`], preceded by its length.
 pub fn encode_hash_check() -> Bytes {
-    encode_step(Operation::CheckHash(true))
+    encode_control_item(Operation::CheckHash(true))
 }
 
 /// Encodes [`crate::EntryItem::NameHistory`], preceded by its length.
 pub fn encode_history(id: types::HistoryId) -> Bytes {
-    encode_step(Operation::NameHistory(id.0))
+    encode_control_item(Operation::NameHistory(id.0))
 }
 
-fn encode_step(operation: Operation) -> Bytes {
+fn encode_control_item(operation: Operation) -> Bytes {
     let record = CommandRecord { operation: Some(operation), internal: true, ..CommandRecord::default() };
     record.encode_length_delimited_to_vec().into()
 }
@@ -71,7 +71,7 @@ pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
     };
     let mut record = CommandRecord {
         operation: Some(operation),
-        copies: rewritten_values(command),
+        copies: count_rewritten_values(command),
         ..CommandRecord::default()
     };
     match author {
@@ -85,10 +85,10 @@ pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
 }
 
 /// The number of stored values that a command writes again, at most.
-fn rewritten_values(command: &Command) -> u32 {
+fn count_rewritten_values(command: &Command) -> u32 {
     match command {
         Command::Put(put) => u32::from(put.ignore_value),
-        Command::Txn(txn) => rewritten_values_in(txn),
+        Command::Txn(txn) => count_rewritten_txn_values(txn),
         Command::V2 { write, .. } | Command::BridgedV2 { write, .. } => match write {
             Write::Set { refresh, .. }
             | Write::Update { refresh, .. }
@@ -99,10 +99,10 @@ fn rewritten_values(command: &Command) -> u32 {
     }
 }
 
-fn rewritten_values_in(txn: &Txn) -> u32 {
+fn count_rewritten_txn_values(txn: &Txn) -> u32 {
     let of = |op: &TxnOp| match op {
         TxnOp::Put(put) => u32::from(put.ignore_value),
-        TxnOp::Txn(txn) => rewritten_values_in(txn),
+        TxnOp::Txn(txn) => count_rewritten_txn_values(txn),
         TxnOp::Range(_) | TxnOp::Delete(_) => 0,
     };
     txn.success.iter().chain(&txn.failure).map(of).fold(0, u32::saturating_add)
@@ -160,11 +160,11 @@ fn compare_record(compare: &Compare) -> CompareRecord {
         CompareResult::NotEqual => 3,
     };
     let target = match &compare.target {
-        CompareTarget::Version(version) => TargetRecord::Version(*version),
-        CompareTarget::Create(revision) => TargetRecord::Create(*revision),
-        CompareTarget::Mod(revision) => TargetRecord::Mod(*revision),
-        CompareTarget::Value(value) => TargetRecord::Value(value.clone()),
-        CompareTarget::Lease(lease) => TargetRecord::Lease(*lease),
+        CompareTarget::Version(version) => CompareTargetRecord::Version(*version),
+        CompareTarget::Create(revision) => CompareTargetRecord::Create(*revision),
+        CompareTarget::Mod(revision) => CompareTargetRecord::Mod(*revision),
+        CompareTarget::Value(value) => CompareTargetRecord::Value(value.clone()),
+        CompareTarget::Lease(lease) => CompareTargetRecord::Lease(*lease),
     };
     CompareRecord { range: Some(range_row(&compare.range)), result, target: Some(target) }
 }

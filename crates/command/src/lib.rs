@@ -169,11 +169,11 @@ pub fn weight(encoded: &[u8]) -> usize {
 impl Command {
     /// Encodes the command without an author, preceded by its length.
     pub fn encode(&self) -> Bytes {
-        self.encode_by(&Author::Nobody)
+        self.encode_with_author(&Author::Nobody)
     }
 
     /// Encodes the command with an author, preceded by its length.
-    pub fn encode_by(&self, author: &Author) -> Bytes {
+    pub fn encode_with_author(&self, author: &Author) -> Bytes {
         encode::encode(self, author)
     }
 }

@@ -116,12 +116,12 @@ pub(crate) struct CompareRecord {
     pub(crate) range: Option<RangeRow>,
     #[prost(uint32, tag = "2")]
     pub(crate) result: u32,
-    #[prost(oneof = "TargetRecord", tags = "3, 4, 5, 6, 7")]
-    pub(crate) target: Option<TargetRecord>,
+    #[prost(oneof = "CompareTargetRecord", tags = "3, 4, 5, 6, 7")]
+    pub(crate) target: Option<CompareTargetRecord>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum TargetRecord {
+pub(crate) enum CompareTargetRecord {
     #[prost(sint64, tag = "3")]
     Version(i64),
     #[prost(sint64, tag = "4")]
@@ -319,13 +319,13 @@ pub(crate) struct V2AuthRecord {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RightsRow {
     #[prost(message, optional, tag = "1")]
-    pub(crate) read: Option<TextsRow>,
+    pub(crate) read: Option<StringListRow>,
     #[prost(message, optional, tag = "2")]
-    pub(crate) write: Option<TextsRow>,
+    pub(crate) write: Option<StringListRow>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct TextsRow {
+pub(crate) struct StringListRow {
     #[prost(string, repeated, tag = "1")]
     pub(crate) texts: Vec<String>,
 }

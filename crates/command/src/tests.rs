@@ -149,7 +149,7 @@ fn command_that_rewrites_stored_values_weighs_more() {
         ignore_lease: false,
     };
     let copies = |command: &Command, author: &Author| {
-        let encoded = command.encode_by(author);
+        let encoded = command.encode_with_author(author);
         (weight(&encoded) - encoded.len()) / COPY_BYTES
     };
     let [light, heavy] = [false, true].map(|copied| TxnOp::Put(put(copied)));
@@ -187,7 +187,10 @@ fn author_round_trips_with_its_command() {
     ];
     for (command, author) in samples().into_iter().zip(authors.into_iter().cycle()) {
         let authored = AuthoredCommand { author: author.clone(), command };
-        assert_eq!(decode_authored(authored.command.encode_by(&author)).expect("decodes"), [authored]);
+        assert_eq!(
+            decode_authored(authored.command.encode_with_author(&author)).expect("decodes"),
+            [authored]
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 use types::v2auth::{Change, Rights, Role};
 
 use crate::DecodeError;
-use crate::record::{RightsRow, TextsRow, V2AuthRecord};
+use crate::record::{RightsRow, StringListRow, V2AuthRecord};
 
 pub(crate) fn to_record(change: &Change) -> V2AuthRecord {
     let of = |kind, name: &str| V2AuthRecord { kind, name: name.to_owned(), ..V2AuthRecord::default() };
@@ -42,8 +42,12 @@ pub(crate) fn from_record(record: V2AuthRecord) -> Result<Change, DecodeError> {
         2 => Change::CreateUser { name, hash, roles: grant_roles },
         3 => Change::UpdateUser { name, hash, grant: grant_roles, revoke: revoke_roles },
         4 => Change::DeleteUser(name),
-        5 => Change::CreateRole(Role { name, rights: grant.map(rights).unwrap_or_default() }),
-        6 => Change::UpdateRole { name, grant: grant.map(rights), revoke: revoke.map(rights) },
+        5 => Change::CreateRole(Role { name, rights: grant.map(rights_from_row).unwrap_or_default() }),
+        6 => Change::UpdateRole {
+            name,
+            grant: grant.map(rights_from_row),
+            revoke: revoke.map(rights_from_row),
+        },
         7 => Change::DeleteRole(name),
         8 => Change::Enable,
         9 => Change::Disable,
@@ -52,10 +56,10 @@ pub(crate) fn from_record(record: V2AuthRecord) -> Result<Change, DecodeError> {
 }
 
 fn rights_row(rights: &Rights) -> RightsRow {
-    let texts = |list: &Option<Vec<String>>| list.clone().map(|texts| TextsRow { texts });
+    let texts = |list: &Option<Vec<String>>| list.clone().map(|texts| StringListRow { texts });
     RightsRow { read: texts(&rights.read), write: texts(&rights.write) }
 }
 
-fn rights(row: RightsRow) -> Rights {
+fn rights_from_row(row: RightsRow) -> Rights {
     Rights { read: row.read.map(|row| row.texts), write: row.write.map(|row| row.texts) }
 }

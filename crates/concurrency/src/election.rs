@@ -7,7 +7,7 @@ use bytes::Bytes;
 use types::{CompareTarget, Key, KeyValue, LeaseId, Revision, Txn};
 
 use crate::error::strip_code;
-use crate::{claim, session};
+use crate::{queue_entry, session};
 
 /// The key that makes its owner the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub async fn campaign(
     lease: LeaseId,
     value: Bytes,
 ) -> Result<CampaignReply, ApiError> {
-    let owner = claim::acquire(member, &name, lease, Some(value)).await.map_err(strip_code)?;
+    let owner = queue_entry::acquire(member, &name, lease, Some(value)).await.map_err(strip_code)?;
     let owner = owner.ok_or_else(|| strip_code(ApiError::NotElected))?;
     let leader =
         LeaderKey { name, key: owner.key.as_bytes().clone(), rev: owner.created, lease: owner.lease };
@@ -54,8 +54,8 @@ pub async fn proclaim(
 ) -> Result<Header, ApiError> {
     let key = Key::new(leader.key.clone()).ok_or_else(|| strip_code(ApiError::EmptyKey))?;
     let txn = Txn {
-        compare: vec![claim::compare_equal(&key, CompareTarget::Create(leader.rev.to_wire()))],
-        success: vec![claim::put_op(&key, value, leader.lease)],
+        compare: vec![queue_entry::compare_equal(&key, CompareTarget::Create(leader.rev.to_wire()))],
+        success: vec![queue_entry::put_op(&key, value, leader.lease)],
         failure: Vec::new(),
     };
     let reply = member.txn(txn, false).await.map_err(strip_code)?;
@@ -75,7 +75,7 @@ pub async fn leader(member: &Arc<dyn Member>, name: Bytes) -> Result<(Header, Ke
 /// Gives up the leadership. Succeeds also if it was already lost.
 pub async fn resign(member: &Arc<dyn Member>, leader: &LeaderKey) -> Result<Header, ApiError> {
     let key = Key::new(leader.key.clone()).ok_or_else(|| strip_code(ApiError::EmptyKey))?;
-    let removal = claim::delete_if_txn(&key, CompareTarget::Create(leader.rev.to_wire()));
+    let removal = queue_entry::conditional_delete_txn(&key, CompareTarget::Create(leader.rev.to_wire()));
     let reply = member.txn(removal, false).await.map_err(strip_code)?;
     Ok(reply.header)
 }

@@ -7,12 +7,12 @@
 //! This crate has no state. A call that fails or is dropped withdraws its key, unless its member stops: then the client
 //! can repeat it, and keeps its place.
 
-mod claim;
 mod deprecated;
 mod election;
 mod error;
 mod lock;
 mod observe;
+mod queue_entry;
 mod session;
 mod wait;
 

@@ -6,8 +6,8 @@ use api::{ApiError, Header, Member};
 use bytes::Bytes;
 use types::{DeleteRange, Key, KeyRange, LeaseId};
 
-use crate::claim;
 use crate::error::strip_code;
+use crate::queue_entry;
 
 /// An acquired lock. It is held as long as its key exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct LockReply {
 /// Locking again with the same lease has no effect. Fails with [`ApiError::SessionExpired`] if the lease ends while
 /// waiting.
 pub async fn lock(member: &Arc<dyn Member>, name: Bytes, lease: LeaseId) -> Result<LockReply, ApiError> {
-    let owner = claim::acquire(member, &name, lease, None).await.map_err(strip_code)?;
+    let owner = queue_entry::acquire(member, &name, lease, None).await.map_err(strip_code)?;
     let owner = owner.ok_or_else(|| strip_code(ApiError::SessionExpired))?;
     Ok(LockReply { header: owner.acquired, key: owner.key.as_bytes().clone() })
 }

@@ -76,7 +76,7 @@ impl Observer {
     /// Reports a leader and watches its key from a revision on.
     fn watch_leader(&mut self, header: Header, kv: KeyValue, start: types::Revision) -> Result<(), ApiError> {
         let mut stream = self.member.watch(false)?;
-        stream.create(wait::watch_spec(wait::single_key(&kv.key), start));
+        stream.create(wait::watch_spec(wait::single_key_range(&kv.key), start));
         self.state = ObserveState::Leader(stream);
         self.pending.push_back((header, kv));
         Ok(())

@@ -58,9 +58,9 @@ async fn lock_is_granted_in_request_order() {
     assert_eq!(first.key, "job/a1");
     assert_eq!(lock(&member, name(), A).await.expect("held by the same lease").key, first.key);
     let second = spawn_lock(&member, B);
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     let third = spawn_lock(&member, C);
-    fake.until_watches(2).await;
+    fake.wait_for_watches(2).await;
     assert_eq!(fake.keys(), ["job/-c3=", "job/a1=", "job/b2="]);
     unlock(&member, first.key).await.expect("unlocked");
     let second = with_timeout(second).await.expect("no panic").expect("free now");
@@ -91,11 +91,11 @@ async fn lease_expiry_ends_lock_wait() {
     let (fake, member) = member().await;
     lock(&member, name(), A).await.expect("free");
     let waiting = spawn_lock(&member, B);
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     fake.expire_lease(B);
     assert_eq!(with_timeout(waiting).await.expect("no panic"), Err(ApiError::SessionExpired));
     let waiting = spawn_lock(&member, C);
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     fake.expire_lease(A);
     with_timeout(waiting).await.expect("no panic").expect("the owner's lease has ended");
 }
@@ -105,9 +105,9 @@ async fn cancelled_waiter_withdraws_its_key() {
     let (fake, member) = member().await;
     lock(&member, name(), A).await.expect("free");
     let waiting = spawn_lock(&member, B);
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     waiting.abort();
-    with_timeout(fake.until_keys(|keys| keys == ["job/a1="])).await;
+    with_timeout(fake.wait_for_keys(|keys| keys == ["job/a1="])).await;
 }
 
 #[tokio::test]
@@ -115,9 +115,9 @@ async fn cancelled_retry_keeps_earlier_call_queued() {
     let (fake, member) = member().await;
     lock(&member, name(), A).await.expect("free");
     let first = spawn_lock(&member, B);
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     let second = spawn_lock(&member, B);
-    fake.until_watches(2).await;
+    fake.wait_for_watches(2).await;
     second.abort();
     let _ = second.await;
     // The first call finds that its key was withdrawn, and queues up again.
@@ -139,9 +139,9 @@ async fn lock_cancelled_during_write_leaves_no_key() {
     waiting.abort();
     let _ = waiting.await;
     fake.txn_permits.add_permits(1);
-    with_timeout(fake.until_keys(|keys| keys == ["job/a1=", "job/b2="])).await;
+    with_timeout(fake.wait_for_keys(|keys| keys == ["job/a1=", "job/b2="])).await;
     fake.txn_permits.add_permits(1);
-    with_timeout(fake.until_keys(|keys| keys == ["job/b2="])).await;
+    with_timeout(fake.wait_for_keys(|keys| keys == ["job/b2="])).await;
 }
 
 #[tokio::test]
@@ -155,9 +155,9 @@ async fn cancelled_lock_with_implicit_lease_leaves_no_key() {
     waiting.abort();
     let _ = waiting.await;
     fake.txn_permits.add_permits(1);
-    with_timeout(fake.until_keys(|keys| keys == ["job/77="])).await;
+    with_timeout(fake.wait_for_keys(|keys| keys == ["job/77="])).await;
     fake.txn_permits.add_permits(1);
-    with_timeout(fake.until_keys(<[String]>::is_empty)).await;
+    with_timeout(fake.wait_for_keys(<[String]>::is_empty)).await;
 }
 
 #[tokio::test]
@@ -188,19 +188,19 @@ async fn cancelled_waiter_withdraws_even_after_becoming_owner() {
         if calls == 2 {
             lock(&member, name(), C).await.expect("free");
             let key = crate::session::waiter_key(&name(), B);
-            let success = vec![crate::claim::put_op(&key, Bytes::new(), B)];
+            let success = vec![crate::queue_entry::put_op(&key, Bytes::new(), B)];
             let txn = types::Txn { compare: Vec::new(), success, failure: Vec::new() };
             member.txn(txn, false).await.expect("written");
         }
         let waiting = spawn_lock(&member, B);
-        fake.until_watches(1).await;
+        fake.wait_for_watches(1).await;
         fake.txn_permits.forget_permits(usize::MAX);
         waiting.abort();
         let _ = waiting.await;
         fake.expire_lease(if calls == 1 { A } else { C });
         assert_eq!(fake.keys(), ["job/b2="]);
         fake.txn_permits.add_permits(1);
-        with_timeout(fake.until_keys(<[String]>::is_empty)).await;
+        with_timeout(fake.wait_for_keys(<[String]>::is_empty)).await;
     }
 }
 
@@ -209,9 +209,9 @@ async fn late_withdrawal_spares_the_lock_of_a_repeated_call() {
     let (fake, member) = member().await;
     lock(&member, name(), A).await.expect("free");
     let first = spawn_lock(&member, B);
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     let second = spawn_lock(&member, B);
-    fake.until_watches(2).await;
+    fake.wait_for_watches(2).await;
     first.abort();
     fake.expire_lease(A);
     with_timeout(second).await.expect("no panic").expect("free now");
@@ -226,7 +226,7 @@ async fn lock_wait_survives_compaction() {
     let (fake, member) = member().await;
     let held = lock(&member, name(), A).await.expect("free");
     let waiting = spawn_lock(&member, B);
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     member.lease_grant(LeaseId(9), 1).await.expect("granted");
     unlock(&member, held.key).await.expect("unlocked");
     fake.compact();
@@ -241,7 +241,7 @@ async fn election_has_one_leader_at_a_time() {
     assert_eq!(won.leader.key, "job/a1");
     let theirs = Arc::clone(&member);
     let second = spawn(async move { campaign(&theirs, name(), B, value("two")).await });
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     assert_eq!(leader(&member, name()).await.expect("a leader").1.value, "one");
     proclaim(&member, &won.leader, value("still one")).await.expect("it is leader");
     assert_eq!(fake.keys(), ["job/a1=still one", "job/b2=two"]);
@@ -261,7 +261,7 @@ async fn campaign_fails_when_its_lease_expires() {
     campaign(&member, name(), A, value("one")).await.expect("free");
     let theirs = Arc::clone(&member);
     let second = spawn(async move { campaign(&theirs, name(), B, value("two")).await });
-    fake.until_watches(1).await;
+    fake.wait_for_watches(1).await;
     fake.expire_lease(B);
     assert_eq!(with_timeout(second).await.expect("no panic"), Err(ApiError::NotElected));
 }
@@ -279,7 +279,7 @@ async fn observer_receives_every_leader_and_value() {
     assert_eq!(with_timeout(observer.next()).await.expect("a leader").1.value, "two");
     let theirs = Arc::clone(&member);
     let second = spawn(async move { campaign(&theirs, name(), B, value("three")).await });
-    fake.until_keys(|keys| keys.len() == 2).await;
+    fake.wait_for_keys(|keys| keys.len() == 2).await;
     resign(&member, &one.leader).await.expect("resigned");
     assert_eq!(with_timeout(observer.next()).await.expect("a leader").1.value, "three");
     with_timeout(second).await.expect("no panic").expect("free now");

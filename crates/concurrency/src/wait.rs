@@ -14,7 +14,7 @@ const OWN_WATCH: WatchId = WatchId(2);
 
 /// Waits until no key under `name` is older than `own`, which was created at `created`, and returns it. `None` if it
 /// was deleted first, because its lease ended or a client removed it. Sets `is_rewritten` if it is written meanwhile.
-pub(crate) async fn until_oldest(
+pub(crate) async fn wait_until_oldest_key(
     member: &Arc<dyn Member>,
     name: &[u8],
     own: &Bytes,
@@ -31,17 +31,17 @@ pub(crate) async fn until_oldest(
     };
     loop {
         let found = member.range(older.clone(), Consistency::Linearizable).await?;
-        let current = member.range(RangeQuery::new(single_key(own)), Consistency::Linearizable).await?;
+        let current = member.range(RangeQuery::new(single_key_range(own)), Consistency::Linearizable).await?;
         let kv = current.body.kvs.into_iter().find(|kv| kv.create_revision == created);
         let Some(kv) = kv else { return Ok(None) };
         *is_rewritten |= kv.version > 1;
         let Some(last) = found.body.kvs.first() else { return Ok(Some((current.header, kv))) };
-        until_deleted(member, &last.key, own, found.header.revision.next(), is_rewritten).await?;
+        wait_until_deleted(member, &last.key, own, found.header.revision.next(), is_rewritten).await?;
     }
 }
 
 /// Waits until one of the two keys is deleted, or that is unknown because the events were compacted.
-async fn until_deleted(
+async fn wait_until_deleted(
     member: &Arc<dyn Member>,
     older: &Bytes,
     own: &Bytes,
@@ -52,9 +52,9 @@ async fn until_deleted(
     stream.create(WatchSpec {
         without_puts: true,
         id: Some(PREDECESSOR_WATCH),
-        ..watch_spec(single_key(older), start)
+        ..watch_spec(single_key_range(older), start)
     });
-    stream.create(WatchSpec { id: Some(OWN_WATCH), ..watch_spec(single_key(own), start) });
+    stream.create(WatchSpec { id: Some(OWN_WATCH), ..watch_spec(single_key_range(own), start) });
     loop {
         let reply = stream.next().await?;
         *is_rewritten |= has_event(&reply, EventKind::Put);
@@ -106,6 +106,6 @@ pub(crate) fn watch_spec(range: KeyRange, start: Revision) -> WatchSpec {
 }
 
 /// The range of a single key, which must not be empty.
-pub(crate) fn single_key(key: &Bytes) -> KeyRange {
+pub(crate) fn single_key_range(key: &Bytes) -> KeyRange {
     KeyRange { start: key.clone(), end: types::RangeEnd::Single }
 }

@@ -5,17 +5,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use types::MemberId;
+use types::{Index, MemberId};
 use wal::{Batch, Wal};
 
 use crate::driver::{Driver, DriverError, QueueError, ReplicaHandle};
 use crate::mailbox::{Closed, Mailbox};
 use crate::message::{Envelope, PeerChannel};
 use crate::proposal::ProposalKind;
-use crate::replica::{Append, Replica};
+use crate::replica::{Replica, WalAppend};
 use crate::snapshot::SnapshotMeta;
 use crate::status::RaftState;
 use crate::storage::LogError;
+use crate::{EntryFetch, FetchedEntries, MemberChange, Output};
 
 #[deprecated(note = "use `DriverError` and `QueueError`")]
 pub use crate::driver::{DriverError as Failure, QueueError as Refused};
@@ -28,7 +29,7 @@ pub use crate::proposal::{MemberChange as Change, ProposalKind as Kind, ProposeE
 pub fn write_down(
     wal: &mut Wal,
     batch: &mut Batch,
-    appends: impl Iterator<Item = Append>,
+    appends: impl Iterator<Item = WalAppend>,
     install: impl FnMut(&SnapshotMeta) -> Result<(), String>,
 ) -> Result<Option<u64>, DriverError> {
     crate::driver::wal_writer::persist(wal, batch, appends, install)
@@ -88,6 +89,11 @@ impl<T> Mailbox<T> {
     pub fn look_out(&self, span: Duration) -> bool {
         self.spin_wait(span)
     }
+
+    #[deprecated(note = "use `try_take`")]
+    pub fn take_now(&self, items: &mut Vec<T>) -> bool {
+        self.try_take(items)
+    }
 }
 
 #[doc(hidden)]
@@ -136,6 +142,46 @@ impl<W, R> Replica<W, R> {
     pub fn standing(&self) -> RaftState {
         self.raft_state()
     }
+
+    #[deprecated(note = "use `report_applied`")]
+    pub fn applied(&mut self, index: Index) {
+        self.report_applied(index);
+    }
+
+    #[deprecated(note = "use `report_persisted`")]
+    pub fn persisted(&mut self, number: u64) {
+        self.report_persisted(number);
+    }
+
+    #[deprecated(note = "use `report_unreachable`")]
+    pub fn unreachable(&mut self, member: MemberId) {
+        self.report_unreachable(member);
+    }
+
+    #[deprecated(note = "use `apply_conf_change`")]
+    pub fn change_applied(&mut self, change: MemberChange) {
+        self.apply_conf_change(change);
+    }
+
+    #[deprecated(note = "use `next_output`")]
+    pub fn output(&mut self) -> Option<Output<W, R>> {
+        self.next_output()
+    }
+
+    #[deprecated(note = "use `set_abandonment_check`")]
+    pub fn withdraw_if(&mut self, is_abandoned: fn(&W) -> bool) {
+        self.set_abandonment_check(is_abandoned);
+    }
+
+    #[deprecated(note = "use `on_entries_fetched`")]
+    pub fn fetched(&mut self, fetched: FetchedEntries) {
+        self.on_entries_fetched(fetched);
+    }
+
+    #[deprecated(note = "use `take_entry_fetches`")]
+    pub fn fetches(&mut self) -> Vec<EntryFetch> {
+        self.take_entry_fetches()
+    }
 }
 
 #[doc(hidden)]
@@ -154,6 +200,11 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
     pub fn transfer(&self, member: MemberId) {
         self.transfer_leadership(member);
     }
+
+    #[deprecated(note = "use `release_wal_entries`")]
+    pub fn release(&self, index: Index) {
+        self.release_wal_entries(index);
+    }
 }
 
 #[doc(hidden)]
@@ -166,5 +217,38 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
     #[deprecated(note = "use `broadcast_heartbeat`")]
     pub fn reach_out(&self) {
         self.broadcast_heartbeat();
+    }
+
+    #[deprecated(note = "use `report_unreachable`")]
+    pub fn unreachable(&self, member: MemberId) {
+        self.report_unreachable(member);
+    }
+
+    #[deprecated(note = "use `apply_conf_change`")]
+    pub fn change_applied(&self, change: MemberChange) {
+        self.apply_conf_change(change);
+    }
+}
+
+#[deprecated(note = "use `WalAppend`")]
+pub type Append = crate::WalAppend;
+#[deprecated(note = "use `entry_commands`")]
+pub fn commands_in(entry: wal::Entry) -> bytes::Bytes {
+    crate::entry_commands(entry)
+}
+
+#[doc(hidden)]
+impl SnapshotMeta {
+    #[deprecated(note = "use `has_member`")]
+    pub fn has(&self, member: MemberId) -> bool {
+        self.has_member(member)
+    }
+}
+
+#[doc(hidden)]
+impl WalAppend {
+    #[deprecated(note = "use `add_to_batch`")]
+    pub fn write_into(&self, batch: &mut wal::Batch) {
+        self.add_to_batch(batch);
     }
 }

@@ -17,7 +17,7 @@ const RUN_BYTES: usize = 32;
 
 /// Consecutive proposals in an entry that were forwarded by the same member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ForwardedRun {
+pub(crate) struct ForwardedProposalRange {
     /// The member that forwarded them.
     pub(crate) origin: u64,
     /// The nonce of that member's process.
@@ -30,7 +30,7 @@ pub(crate) struct ForwardedRun {
     pub(crate) count: u32,
 }
 
-impl ForwardedRun {
+impl ForwardedProposalRange {
     fn write(self, out: &mut Vec<u8>) {
         out.put_u64(self.origin);
         out.put_u64(self.nonce);
@@ -51,7 +51,7 @@ impl ForwardedRun {
 }
 
 /// Encodes the context of an ordinary entry.
-pub(crate) fn encode(runs: &[ForwardedRun]) -> Vec<u8> {
+pub(crate) fn encode(runs: &[ForwardedProposalRange]) -> Vec<u8> {
     let mut context = Vec::with_capacity(runs.len() * RUN_BYTES);
     for run in runs {
         run.write(&mut context);
@@ -63,7 +63,7 @@ pub(crate) fn encode(runs: &[ForwardedRun]) -> Vec<u8> {
 pub(crate) fn encode_conf_change(
     command: &[u8],
     change: MemberChange,
-    run: Option<ForwardedRun>,
+    run: Option<ForwardedProposalRange>,
 ) -> (Vec<u8>, ConfChange) {
     let mut context = Vec::with_capacity(1 + RUN_BYTES + command.len());
     context.put_u8(u8::from(run.is_some()));
@@ -75,16 +75,16 @@ pub(crate) fn encode_conf_change(
 }
 
 /// Decodes an entry: its commands, the membership change that it requests, and its runs.
-pub(crate) fn read(entry: Entry) -> (Bytes, Option<MemberChange>, Vec<ForwardedRun>) {
+pub(crate) fn read(entry: Entry) -> (Bytes, Option<MemberChange>, Vec<ForwardedProposalRange>) {
     let mut context = entry.context.clone();
     match entry.get_entry_type() {
         EntryType::EntryNormal => {
-            let runs = std::iter::from_fn(|| ForwardedRun::read(&mut context)).collect();
+            let runs = std::iter::from_fn(|| ForwardedProposalRange::read(&mut context)).collect();
             (entry.data, None, runs)
         }
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
             let tagged = context.has_remaining() && context.get_u8() == 1;
-            let run = if tagged { ForwardedRun::read(&mut context) } else { None };
+            let run = if tagged { ForwardedProposalRange::read(&mut context) } else { None };
             let change = ConfChange::parse_from_bytes(&entry.data).ok().and_then(|change| from_raft(&change));
             (context, change, run.into_iter().collect())
         }

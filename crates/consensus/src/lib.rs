@@ -32,11 +32,11 @@ pub use driver::{Driver, DriverConfig, DriverError, QueueError, ReplicaHandle, S
 pub use mailbox::{Closed, Mailbox};
 pub use message::{DecodeError, Envelope, PeerChannel};
 pub use proposal::{CommittedEntry, MemberChange, Proposal, ProposalKind, ProposeError, ReadyReads};
-pub use replica::{Append, Output, Replica, ReplicaConfig};
+pub use replica::{Output, Replica, ReplicaConfig, WalAppend};
 pub use snapshot::{NoSnapshots, SnapshotMeta, SnapshotOffer, SnapshotSource};
 pub use status::{Membership, PeerProgress, PeerState, RaftState, ReplicaStatus, Role};
 pub use storage::fetch::{EntryFetch, FetchedEntries};
-pub use storage::{LogError, commands_in};
+pub use storage::{LogError, entry_commands};
 
 /// The first index and term in the log of a new cluster. No election has this term, so the first leader has term 2, as
 /// in etcd.

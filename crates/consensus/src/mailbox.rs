@@ -72,19 +72,19 @@ impl<T> Mailbox<T> {
     /// Waits until there are items, the mailbox is closed, or the deadline has passed. Returns `false` if the mailbox
     /// is closed and empty.
     pub fn wait(&self, deadline: Option<Instant>) -> bool {
-        self.wait_then(deadline, |state| !state.closed || !state.items.is_empty())
+        self.with_state_when_ready(deadline, |state| !state.closed || !state.items.is_empty())
     }
 
     /// Like [`Mailbox::wait`], and moves all items to `items`, which must be empty.
     pub fn take(&self, items: &mut Vec<T>, deadline: Option<Instant>) -> bool {
-        self.wait_then(deadline, |state| {
+        self.with_state_when_ready(deadline, |state| {
             std::mem::swap(&mut state.items, items);
             !state.closed || !items.is_empty()
         })
     }
 
     /// Moves all items to `items`, which must be empty, without waiting. Returns whether there were any.
-    pub fn take_now(&self, items: &mut Vec<T>) -> bool {
+    pub fn try_take(&self, items: &mut Vec<T>) -> bool {
         std::mem::swap(&mut self.state.lock().items, items);
         !items.is_empty()
     }
@@ -114,7 +114,7 @@ impl<T> Mailbox<T> {
         true
     }
 
-    fn wait_then<A>(&self, deadline: Option<Instant>, act: impl FnOnce(&mut State<T>) -> A) -> A {
+    fn with_state_when_ready<A>(&self, deadline: Option<Instant>, act: impl FnOnce(&mut State<T>) -> A) -> A {
         let mut state = self.state.lock();
         while state.items.is_empty() && !state.closed {
             state.asleep = true;

@@ -34,14 +34,14 @@ pub struct Envelope {
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
     Raft(Message),
-    Forward(Forward),
+    Forward(ForwardedProposals),
     ForwardRefused(ForwardRefused),
     SnapshotFailed { index: u64 },
 }
 
 /// Proposals for the leader of `term`. All other members ignore them.
 #[derive(Clone, Debug)]
-pub(crate) struct Forward {
+pub(crate) struct ForwardedProposals {
     pub(crate) term: u64,
     pub(crate) nonce: u64,
     pub(crate) first: u64,
@@ -140,7 +140,7 @@ impl Envelope {
                 out.put_u64(forward.first);
                 out.put_u32(forward.proposals.len() as u32);
                 for (change, data) in &forward.proposals {
-                    put_change(&mut out, *change);
+                    encode_member_change(&mut out, *change);
                     out.put_u32(data.len() as u32);
                     out.extend_from_slice(data);
                 }
@@ -253,7 +253,7 @@ fn is_peer_message(kind: MessageType) -> bool {
     }
 }
 
-fn put_change(out: &mut BytesMut, change: Option<MemberChange>) {
+fn encode_member_change(out: &mut BytesMut, change: Option<MemberChange>) {
     let number = match change {
         None => return out.put_u8(0),
         Some(MemberChange::AddVoter(_)) => 1,
@@ -266,7 +266,7 @@ fn put_change(out: &mut BytesMut, change: Option<MemberChange>) {
 }
 
 #[allow(clippy::option_option, reason = "`None` is an error, `Some(None)` is no change")]
-fn read_change(bytes: &mut Bytes) -> Option<Option<MemberChange>> {
+fn decode_member_change(bytes: &mut Bytes) -> Option<Option<MemberChange>> {
     let number = bytes.try_get_u8().ok()?;
     if number == 0 {
         return Some(None);
@@ -281,7 +281,7 @@ fn read_change(bytes: &mut Bytes) -> Option<Option<MemberChange>> {
     }))
 }
 
-fn read_forward(bytes: &mut Bytes) -> Option<Forward> {
+fn read_forward(bytes: &mut Bytes) -> Option<ForwardedProposals> {
     let term = bytes.try_get_u64().ok()?;
     let nonce = bytes.try_get_u64().ok()?;
     let first = bytes.try_get_u64().ok()?;
@@ -289,7 +289,7 @@ fn read_forward(bytes: &mut Bytes) -> Option<Forward> {
     // Each proposal needs at least five bytes, so a wrong count cannot cause a large allocation.
     let mut proposals = Vec::with_capacity(count.min(bytes.len() / 5));
     for _ in 0..count {
-        let change = read_change(bytes)?;
+        let change = decode_member_change(bytes)?;
         let length = bytes.try_get_u32().ok()? as usize;
         if length > bytes.len() {
             return None;
@@ -297,7 +297,7 @@ fn read_forward(bytes: &mut Bytes) -> Option<Forward> {
         proposals.push((change, bytes.split_to(length)));
     }
     first.checked_add(count as u64)?;
-    bytes.is_empty().then_some(Forward { term, nonce, first, proposals })
+    bytes.is_empty().then_some(ForwardedProposals { term, nonce, first, proposals })
 }
 
 fn read_forward_refused(bytes: &mut Bytes) -> Option<ForwardRefused> {
@@ -319,7 +319,7 @@ fn read_forward_refused(bytes: &mut Bytes) -> Option<ForwardRefused> {
 }
 
 /// The encoding of a proposal's kind. Internal proposals are never forwarded.
-pub(crate) fn conf_change_of(kind: ProposalKind) -> Option<MemberChange> {
+pub(crate) fn to_member_change(kind: ProposalKind) -> Option<MemberChange> {
     match kind {
         ProposalKind::Change(change) => Some(change),
         ProposalKind::Normal | ProposalKind::Chore(Term(_)) => None,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{Index, MemberId, Term};
 
-/// A membership change. It takes effect when [`crate::Replica::change_applied`] is called.
+/// A membership change. It takes effect when [`crate::Replica::apply_conf_change`] is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     /// Adds a new member as a voter.

@@ -47,15 +47,15 @@ impl SnapshotSource for NoSnapshots {
 
 impl SnapshotMeta {
     /// Whether the member belongs to the cluster at the time of the snapshot.
-    pub fn has(&self, member: MemberId) -> bool {
+    pub fn has_member(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.learners.contains(&member)
     }
 
     /// Whether raft accepts it for this member: the member is included, there are no duplicates, and there is a voter.
-    pub(crate) fn is_valid_for(&self, member: MemberId) -> bool {
+    pub(crate) fn is_valid_for_member(&self, member: MemberId) -> bool {
         let mut all: Vec<_> = self.voters.iter().chain(&self.learners).collect();
         all.sort_unstable();
-        self.has(member) && !self.voters.is_empty() && all.windows(2).all(|pair| pair[0] != pair[1])
+        self.has_member(member) && !self.voters.is_empty() && all.windows(2).all(|pair| pair[0] != pair[1])
     }
 
     pub(crate) fn to_raft(&self) -> Snapshot {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use types::{Index, MemberId, Term};
-use wal::sim::{Loss, SimDisk};
+use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{Batch, Durability, HardState, Identity, Wal};
 
 use super::*;
@@ -16,7 +16,7 @@ use crate::driver::QueueError;
 
 mod cluster;
 mod interleavings;
-mod lagging;
+mod lagging_follower;
 mod random_faults;
 mod sim_cluster;
 mod threads;
@@ -30,7 +30,7 @@ fn open(disk: &SimDisk) -> (Wal, HardState) {
     let mut hard_state = recovered.hard_state;
     if recovered.last_index < BOOTSTRAP_INDEX {
         hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
-        wal.reset_to(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("the log begins");
+        wal.reset_to_snapshot(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("the log begins");
     }
     (wal, hard_state)
 }
@@ -69,7 +69,7 @@ fn propose(replica: &mut TestReplica, proposals: &[(&'static str, &'static str)]
 /// Does the work of all outputs. Returns the committed entries and released reads as text.
 fn drain_outputs(replica: &mut TestReplica, wal: &mut Wal) -> Vec<String> {
     let mut events = Vec::new();
-    while let Some(output) = replica.output() {
+    while let Some(output) = replica.next_output() {
         for entry in output.committed {
             let data = String::from_utf8_lossy(&entry.data).into_owned();
             let tickets: Vec<_> = entry.tickets.iter().map(|(_, ticket)| ticket).collect();
@@ -80,15 +80,15 @@ fn drain_outputs(replica: &mut TestReplica, wal: &mut Wal) -> Vec<String> {
         }
         if let Some(append) = output.append {
             write(wal, &append);
-            replica.persisted(append.number);
+            replica.report_persisted(append.number);
         }
     }
     events
 }
 
-fn write(wal: &mut Wal, append: &Append) {
+fn write(wal: &mut Wal, append: &WalAppend) {
     let mut batch = Batch::new();
-    append.write_into(&mut batch);
+    append.add_to_batch(&mut batch);
     wal.append(&mut batch, Durability::Synced).expect("the disk works");
 }
 
@@ -122,18 +122,18 @@ fn entry_commits_only_after_it_is_persisted() {
     let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
     drain_outputs(&mut replica, &mut wal);
     propose(&mut replica, &[("a", "1")]);
-    let first = replica.output().expect("work").append.expect("entries to write");
+    let first = replica.next_output().expect("work").append.expect("entries to write");
     propose(&mut replica, &[("b", "2")]);
-    let output = replica.output().expect("work");
+    let output = replica.next_output().expect("work");
     assert!(output.committed.is_empty());
     let second = output.append.expect("entries to write");
     write(&mut wal, &first);
     write(&mut wal, &second);
-    replica.persisted(first.number);
-    let committed = replica.output().expect("work").committed;
+    replica.report_persisted(first.number);
+    let committed = replica.next_output().expect("work").committed;
     assert_eq!(committed.iter().map(|entry| entry.index.0).collect::<Vec<_>>(), [3]);
-    replica.persisted(second.number);
-    let committed = replica.output().expect("work").committed;
+    replica.report_persisted(second.number);
+    let committed = replica.next_output().expect("work").committed;
     assert_eq!(committed.iter().map(|entry| entry.index.0).collect::<Vec<_>>(), [4]);
 }
 
@@ -148,7 +148,7 @@ fn reads_add_no_entries_or_ready_records() {
         assert_eq!(drain_outputs(&mut replica, &mut wal), ["read at 2 [\"r\"]"]);
     }
     assert_eq!(wal.last_index(), last_index);
-    assert!(replica.unconfirmed_readies() <= 1, "raft's records of pending work must not accumulate");
+    assert!(replica.unconfirmed_ready_count() <= 1, "raft's records of pending work must not accumulate");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn committed_entries_are_replayed_after_crash() {
     drain_outputs(&mut replica_before, &mut wal);
     drop((replica_before, wal));
 
-    let (mut wal, hard_state) = open(&disk.power_loss(Loss::All));
+    let (mut wal, hard_state) = open(&disk.power_loss(PowerLossPolicy::All));
     let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
     // The state machine had nothing on disk, so all entries are delivered again, without tickets.
     assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []", "3@2 a []", "4@3  []"]);
@@ -249,7 +249,7 @@ fn start_driver_with_tick(
 }
 
 /// Steps the replica if the result of queueing a request asks for it.
-fn step_if_asked<T: Send + 'static>(
+fn step_if_needed<T: Send + 'static>(
     driver: &Driver<T, T>,
     queued: Result<bool, QueueError>,
 ) -> Result<(), QueueError> {
@@ -260,14 +260,14 @@ fn step_if_asked<T: Send + 'static>(
 }
 
 fn put<T: Send + 'static>(driver: &Driver<T, T>, ticket: T) -> Result<(), QueueError> {
-    step_if_asked(driver, driver.queue_proposal(Bytes::from_static(b"put"), ProposalKind::Normal, ticket))
+    step_if_needed(driver, driver.queue_proposal(Bytes::from_static(b"put"), ProposalKind::Normal, ticket))
 }
 
 #[test]
 fn driver_commits_reads_and_stops() {
     let (driver, sink) = start_driver(&SimDisk::default());
     put(&driver, "write").expect("taken");
-    step_if_asked(&driver, driver.queue_read("read")).expect("taken");
+    step_if_needed(&driver, driver.queue_read("read")).expect("taken");
     sink.wait("the write and the read", |events| {
         events.committed == ["write"] && events.released == ["read"]
     });
@@ -302,7 +302,7 @@ fn concurrent_requests_are_answered_without_ticks() {
                 for number in 0..each {
                     loop {
                         let taken = if number % 3 == 0 {
-                            step_if_asked(&driver, driver.queue_read("read"))
+                            step_if_needed(&driver, driver.queue_read("read"))
                         } else {
                             put(&driver, "write")
                         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::lookup::addresses_of;
+use crate::lookup::resolve_host;
 
 /// The head start of an address before the next one is tried as well.
 const HEAD_START_MAX: Duration = Duration::from_millis(250);
@@ -31,7 +31,7 @@ pub async fn connect_from(local: Option<IpAddr>, authority: &str) -> io::Result<
     if host.contains('%') {
         return TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
     }
-    happy_eyeballs(local, addresses_of(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+    happy_eyeballs(local, resolve_host(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
         .await
 }
 

@@ -5,7 +5,11 @@
 
 mod cache;
 mod connect;
+#[doc(hidden)]
+mod deprecated;
 mod lookup;
 
 pub use connect::{connect, connect_from};
-pub use lookup::{addresses_of, names_of, prefetch};
+#[doc(hidden)]
+pub use deprecated::*;
+pub use lookup::{prefetch, resolve_host, reverse_lookup};

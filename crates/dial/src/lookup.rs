@@ -19,7 +19,7 @@ static ADDRESSES: Cache<String, Vec<IpAddr>> = Cache::new();
 static NAMES: Cache<IpAddr, Vec<String>> = Cache::new();
 
 /// The addresses of a host, in the order that the system prefers. An IPv6 address may be in brackets.
-pub async fn addresses_of(host: &str) -> io::Result<Vec<IpAddr>> {
+pub async fn resolve_host(host: &str) -> io::Result<Vec<IpAddr>> {
     if let Ok(address) = host.trim_matches(['[', ']']).parse() {
         return Ok(vec![address]);
     }
@@ -31,11 +31,11 @@ pub async fn addresses_of(host: &str) -> io::Result<Vec<IpAddr>> {
 /// Looks up a host before a connection attempt whose time limit is meant for the host, and not for the name server.
 pub async fn prefetch(host: &str) {
     // The attempt reports the error.
-    drop(tokio::time::timeout(PREFETCH_TIME_MAX, addresses_of(host)).await);
+    drop(tokio::time::timeout(PREFETCH_TIME_MAX, resolve_host(host)).await);
 }
 
 /// All names of an address, in lower case and without a final dot.
-pub async fn names_of(address: IpAddr) -> Vec<String> {
+pub async fn reverse_lookup(address: IpAddr) -> Vec<String> {
     let lookup = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         // The C library knows all sources of names, but returns only the first name.

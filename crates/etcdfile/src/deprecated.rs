@@ -29,7 +29,7 @@ pub use crate::ExportError as OutgoError;
 pub fn head(file: &Reader<impl ReadAt>) -> Result<Option<SnapshotHeader>, BoltError> {
     crate::read_header(file)
 }
-#[deprecated(note = "use `import_kvorum`")]
+#[deprecated(note = "use `import_bucket`")]
 pub fn take_sealed(file: &Reader<impl ReadAt>, store: &Store) -> Result<(), ImportError> {
-    crate::import_kvorum(file, store)
+    crate::import_bucket(file, store)
 }

@@ -55,7 +55,7 @@ pub fn write<W: Write>(
 pub fn write_with_history<W: Write>(
     store: &Store,
     head: &SnapshotHeader,
-    history: Option<types::History>,
+    history: Option<types::ClusterHistory>,
     mut file: Writer<W>,
 ) -> Result<(W, bolt::FileLayout), ExportError> {
     // Buckets are ordered by name.
@@ -129,7 +129,7 @@ fn write_auth<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), Expor
 fn write_history<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), ExportError> {
     file.bucket(buckets::KEY)?;
     let mut row = Vec::new();
-    let done = mvcc::each_version(store, &mut |version| {
+    let done = mvcc::for_each_version(store, &mut |version| {
         row.clear();
         let stamp = EtcdRevision { main: version.main as i64, sub: i64::from(version.sub) };
         let key = revision::encode(stamp, version.held.is_none());
@@ -190,7 +190,7 @@ fn write_members<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), Ex
         }
         file.put(name.as_bytes(), object.to_string().as_bytes())?;
     }
-    let mut removed: Vec<String> = members.removed().iter().map(|id| format!("{:x}", id.0)).collect();
+    let mut removed: Vec<String> = members.removed_ids().iter().map(|id| format!("{:x}", id.0)).collect();
     removed.sort_unstable();
     file.bucket(buckets::MEMBERS_REMOVED)?;
     removed.iter().try_for_each(|name| file.put(name.as_bytes(), b"removed"))?;

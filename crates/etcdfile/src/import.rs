@@ -149,7 +149,7 @@ pub(crate) fn import_keys(
             return Err(row_error("key", row));
         }
         let value_offset =
-            rows.value_offset().zip(offset_in(&message, &pair.value)).map(|(row, value)| row + value);
+            rows.value_offset().zip(field_offset(&message, &pair.value)).map(|(row, value)| row + value);
         let held = VersionData { create, version, lease: pair.lease, value: &pair.value };
         import.add(
             &Version { main, sub, key: &pair.key, held: (!is_tombstone).then_some(held) },
@@ -161,7 +161,7 @@ pub(crate) fn import_keys(
 }
 
 /// Where a field begins in the message from which it was decoded, unless decoding has copied it.
-fn offset_in(message: &Bytes, field: &Bytes) -> Option<u64> {
+fn field_offset(message: &Bytes, field: &Bytes) -> Option<u64> {
     let offset = field.as_ptr().addr().checked_sub(message.as_ptr().addr())?;
     (offset + field.len() <= message.len()).then_some(offset as u64)
 }
@@ -345,7 +345,7 @@ mod tests {
             file.bucket(buckets::META).expect("written");
             file.finish().expect("written")
         }
-        let (_, measured) = write(Writer::measure(), changes);
+        let (_, measured) = write(Writer::for_measuring(), changes);
         write(Writer::begin(Vec::new(), measured).expect("written"), changes).0
     }
 
@@ -377,11 +377,11 @@ mod tests {
             let file = Reader::open(file_with_changes(&changes)).expect("a database");
             let store = Store::open(Path::new("/shape"), &Options::in_memory()).expect("opens");
             import_etcd(&file, &store).expect("imported");
-            let (counted, physical) = (store.counted_bytes(), store.size_bytes());
+            let (counted, physical) = (store.db_size_bytes(), store.size_bytes());
             assert!(counted <= file.bytes(), "{shape:?}: {counted} of {} bytes", file.bytes());
             assert!(physical <= 4 * counted, "{shape:?}: {physical} bytes count as {counted}");
             let mut found = Vec::new();
-            let visited = mvcc::each_version::<()>(&store, &mut |version| {
+            let visited = mvcc::for_each_version::<()>(&store, &mut |version| {
                 found.push((version.key.to_vec(), version.held.map(|held| held.value.to_vec())));
                 std::ops::ControlFlow::Continue(())
             });
@@ -391,7 +391,7 @@ mod tests {
 
     #[test]
     fn bumped_revision_is_imported_without_a_key() {
-        let (_, measured) = write(Writer::measure());
+        let (_, measured) = write(Writer::for_measuring());
         let (bytes, _) = write(Writer::begin(Vec::new(), measured).expect("written"));
         let store = Store::open(Path::new("/raised"), &Options::in_memory()).expect("opens");
         let taken = import_etcd(&Reader::open(bytes).expect("a database"), &store).expect("imported");

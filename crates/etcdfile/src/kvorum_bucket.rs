@@ -5,7 +5,7 @@
 use bolt::{BoltError, FileLayout, ReadAt, Reader, Row, Writer};
 use snap::{SnapshotHeader, SnapshotId};
 use store::{Direction, Family, Span, Store};
-use types::{ClusterId, History, Index, MemberId, Revision, Term};
+use types::{ClusterHistory, ClusterId, Index, MemberId, Revision, Term};
 
 use crate::import::{BatchWriter, ImportError, import_keys};
 use crate::{ExportError, buckets};
@@ -53,7 +53,7 @@ pub(crate) fn write<W: std::io::Write>(
 /// The header of a file created by this crate, or `None` for any other file and if the file has been changed since. A
 /// header of another format is an error: read as one of etcd's, the file would lose what only this bucket has.
 pub fn read_header(file: &Reader<impl ReadAt>) -> Result<Option<SnapshotHeader>, BoltError> {
-    if file.transaction() != FileLayout::TRANSACTION {
+    if file.last_txid() != FileLayout::TRANSACTION {
         return Ok(None);
     }
     let Some(mut rows) = file.bucket(buckets::KVORUM)? else { return Ok(None) };
@@ -66,16 +66,16 @@ pub fn read_header(file: &Reader<impl ReadAt>) -> Result<Option<SnapshotHeader>,
 }
 
 /// The history that a file with a [`head`] belongs to. Versions before 0.3 did not record it.
-pub fn read_history(file: &Reader<impl ReadAt>) -> Result<Option<History>, BoltError> {
+pub fn read_history(file: &Reader<impl ReadAt>) -> Result<Option<ClusterHistory>, BoltError> {
     let Some(mut rows) = file.bucket(buckets::KVORUM_HISTORY)? else { return Ok(None) };
     rows.next_row()?
-        .and_then(|row| History::decode(row.value))
+        .and_then(|row| ClusterHistory::decode(row.value))
         .map(Some)
         .ok_or_else(|| newer_format_error("format"))
 }
 
 /// Restores a file with a [`head`] into an empty store, durably. The restored rows are identical to the original ones.
-pub fn import_kvorum(file: &Reader<impl ReadAt>, store: &Store) -> Result<(), ImportError> {
+pub fn import_bucket(file: &Reader<impl ReadAt>, store: &Store) -> Result<(), ImportError> {
     let mut batches = BatchWriter::new(store);
     let mut rows = file.bucket(buckets::KVORUM)?.ok_or(ImportError::Missing("kvorum"))?;
     while let Some(Row { key, value, .. }) = rows.next_row()? {
@@ -88,7 +88,8 @@ pub fn import_kvorum(file: &Reader<impl ReadAt>, store: &Store) -> Result<(), Im
     }
     batches.finish()?;
     let read_at = |offset, into: &mut [u8]| Ok(file.read_at(offset, into)?);
-    mvcc::BulkImporter::new(store, &read_at).versions_only(|import| import_keys(file, import).map(drop))?;
+    mvcc::BulkImporter::new(store, &read_at)
+        .import_versions_only(|import| import_keys(file, import).map(drop))?;
     store.flush()?;
     Ok(())
 }

@@ -22,4 +22,4 @@ pub use digest::{Digest, digest, storage_version};
 pub use export::{ExportError, write, write_with_history};
 pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};
 pub use import::{ImportError, ImportReport, cluster_version, consistent_index, import_etcd};
-pub use kvorum_bucket::{import_kvorum, read_header, read_history};
+pub use kvorum_bucket::{import_bucket, read_header, read_history};

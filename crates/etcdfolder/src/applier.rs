@@ -19,7 +19,7 @@ use crate::version::Version;
 
 /// What etcd did with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum EtcdOutcome {
     Executed,
     Refused,
     /// Some patch releases execute it, and others do not.
@@ -85,7 +85,7 @@ impl Applier {
         command: &Command,
         author: &Author,
         version: Version,
-    ) -> Verdict {
+    ) -> EtcdOutcome {
         let is_refused = match command {
             Command::Put(_) | Command::GrantLease { .. } => self.chain.corrupt || self.chain.capped,
             // Nested puts are refused only since 3.5.33, 3.6.14 and 3.7.1. Executing them loses no acknowledged write,
@@ -98,15 +98,15 @@ impl Applier {
             _ => false,
         };
         if is_refused {
-            return Verdict::Refused;
+            return EtcdOutcome::Refused;
         }
         if !self.chain.auth {
-            return Verdict::Executed;
+            return EtcdOutcome::Executed;
         }
         match is_permitted(&self.auth, machine.leases(), command, author, version) {
-            Some(true) => Verdict::Executed,
-            Some(false) => Verdict::Refused,
-            None => Verdict::DependsOnRelease,
+            Some(true) => EtcdOutcome::Executed,
+            Some(false) => EtcdOutcome::Refused,
+            None => EtcdOutcome::DependsOnRelease,
         }
     }
 
@@ -153,7 +153,7 @@ impl Applier {
         let mut batch = store.batch();
         if let AuthChange::GrantPermission { role, permission } = &change
             && let Ok(mut permissions) = self.auth.permissions(role)
-            && is_granted_again(&permissions, permission)
+            && keeps_earlier_permission(&permissions, permission)
         {
             permissions.push(permission.clone());
             auth::stage_role(RoleRecord { name: role.clone(), permissions }, &mut batch);
@@ -172,7 +172,7 @@ fn has_alarm(alarms: &BTreeSet<Alarm>, kind: AlarmKind) -> bool {
 }
 
 /// Whether etcd keeps the earlier permission for the same range: it only replaces the first one with the same key.
-fn is_granted_again(permissions: &[Permission], new: &Permission) -> bool {
+fn keeps_earlier_permission(permissions: &[Permission], new: &Permission) -> bool {
     let mut same_key = permissions.iter().filter(|old| old.key == new.key);
     same_key.position(|old| old.range_end == new.range_end).is_some_and(|at| at > 0)
 }
@@ -181,8 +181,8 @@ fn is_granted_again(permissions: &[Permission], new: &Permission) -> bool {
 pub(crate) fn changes_keys(machine: &StateMachine, command: &Command) -> Result<bool, DirImportError> {
     let leases = machine.leases();
     // It is never published.
-    let mut writer = machine.mvcc().begin();
-    writer.limit_rows(0);
+    let mut writer = machine.mvcc().begin_write();
+    writer.limit_response_bytes(0);
     let done = match command {
         Command::Put(put) if !put.lease.is_some() || leases.contains(put.lease) => writer.put(put).map(drop),
         Command::DeleteRange(delete) => writer.delete_range(delete).map(drop),

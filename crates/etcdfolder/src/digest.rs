@@ -11,8 +11,8 @@ use sha2::{Digest as _, Sha256};
 use types::Permission;
 
 use crate::DirImportError;
-use crate::users::Users;
 use crate::v2_tree::to_utf8_like_go;
+use crate::v2_users::V2AuthTree;
 
 /// Each member raises the TTL of a lease to 1.5 times its own election timeout, which is at most 50 s. Shorter TTLs than
 /// this, in seconds, count as equal.
@@ -48,18 +48,18 @@ impl Digest {
     pub(crate) fn compute(
         machine: &StateMachine,
         auth: &Auth,
-        users: &Users,
+        users: &V2AuthTree,
     ) -> Result<Self, DirImportError> {
         let (mvcc, store) = (machine.mvcc(), machine.store());
         // This includes the lease of each key.
-        let hash = mvcc::hash_readable(&store.snapshot())
+        let hash = mvcc::hash_visible_versions(&store.snapshot())
             .map_err(|error| ApplyError::Mvcc { index: machine.position().index, source: error.into() })?;
         let mut leases = Hasher::default();
         for (id, terms) in machine.leases().list() {
             leases.add_item(&[&id.0.to_be_bytes(), &terms.ttl.max(LEASE_TTL_FLOOR).to_be_bytes()]);
         }
         let mut v2 = Hasher::default();
-        v2store::each_node(store, &mut |path, expiration, value| {
+        v2store::for_each_node(store, &mut |path, expiration, value| {
             let expiration = expiration.map_or(0, |at| at.0).to_be_bytes();
             let text = to_utf8_like_go(value.unwrap_or_default());
             v2.add_item(&[path.as_bytes(), &expiration, &[u8::from(value.is_some())], text.as_bytes()]);
@@ -71,7 +71,7 @@ impl Digest {
         }
         Ok(Self {
             revision: mvcc.revision().0,
-            compacted: mvcc.compacted().0,
+            compacted: mvcc.compacted_revision().0,
             keys: CountAndHash { count: mvcc.key_count(), hash },
             leases: leases.finish(),
             auth: hash_auth(auth),

@@ -15,14 +15,14 @@ use types::v2::{Get, Timestamp, Write};
 use types::{Author, Index, Term};
 use v2auth::V2Auth;
 
-use crate::applier::{Applier, Verdict, changes_keys};
+use crate::applier::{Applier, EtcdOutcome, changes_keys};
 use crate::data_dir::EtcdDataDir;
 use crate::digest::Digest;
 use crate::log::{EtcdWal, WalError};
 use crate::messages::{Entry, InternalRequest};
 use crate::request::{self, Request, V2Effect};
 use crate::summary::Membership;
-use crate::users::Users;
+use crate::v2_users::V2AuthTree;
 use crate::version::Version;
 use crate::{DirImportError, snapshot, v2_tree};
 
@@ -55,7 +55,7 @@ pub fn import_dir(folder: &EtcdDataDir, store: &Arc<Store>) -> Result<Position, 
 pub struct Import {
     machine: StateMachine,
     applier: Applier,
-    users: Users,
+    users: V2AuthTree,
     membership: Membership,
     wal: EtcdWal,
     /// The index of the entry before the first one of `wal`.
@@ -80,7 +80,7 @@ impl Import {
         let taken = etcdfile::import_etcd(&database, store)?;
         // The database has a term since 3.5, also while the cluster still has an older version.
         let by_term = if taken.term == Term::default() { Version::default() } else { Version::V3_5 };
-        let mut users = Users::default();
+        let mut users = V2AuthTree::default();
         let mut batch = store.batch();
         v2_tree::stage(&found.json, &mut users, &mut batch)?;
         store.write(batch)?;
@@ -106,7 +106,7 @@ impl Import {
         }
         import.machine.bootstrap(position, &[])?;
         if import.version() < Version::V3_5 {
-            import.advance(import.last_in_database()?)?;
+            import.replay_until(import.last_index_in_database()?)?;
         }
         Ok(import)
     }
@@ -117,7 +117,7 @@ impl Import {
     }
 
     /// Replays the WAL up to the entry `to`, or to its end if that comes first.
-    pub fn advance(&mut self, to: Index) -> Result<(), DirImportError> {
+    pub fn replay_until(&mut self, to: Index) -> Result<(), DirImportError> {
         while self.position().index < to
             && let Some(entry) = self.entry_after(self.position().index)?
         {
@@ -138,7 +138,7 @@ impl Import {
 
     /// Replays the rest of the WAL, and makes everything durable. Returns the last applied position.
     pub fn finish(mut self) -> Result<Position, DirImportError> {
-        self.advance(Index(u64::MAX))?;
+        self.replay_until(Index(u64::MAX))?;
         let store = self.machine.store();
         let auth = V2Auth::open(store)?;
         let mut batch = store.batch();
@@ -167,7 +167,7 @@ impl Import {
         let mut batch = store.batch();
         match request {
             V2Effect::Keys(write, now)
-                if self.version() >= Version::V3_5 && self.updates_directory(&write, now) => {}
+                if self.version() >= Version::V3_5 && self.is_v2_directory_update(&write, now) => {}
             V2Effect::Keys(write, now) => drop(v2.apply(&write, now, &mut batch)),
             V2Effect::Users(path, request) => v2.skip_indexes(u64::from(self.users.apply(&path, &request))),
             V2Effect::Cluster => {
@@ -181,14 +181,14 @@ impl Import {
     }
 
     /// etcd refuses this since 3.5.
-    fn updates_directory(&self, write: &Write, now: Timestamp) -> bool {
+    fn is_v2_directory_update(&self, write: &Write, now: Timestamp) -> bool {
         let Write::Update { path, .. } = write else { return false };
         let get = Get { path: path.clone(), recursive: false, sorted: false };
         self.machine.v2().get(&get, now).is_ok_and(|event| event.node.dir)
     }
 
-    fn command(&self, request: InternalRequest, index: Index) -> Option<(Command, Author)> {
-        let origin = request::Origin {
+    fn to_command(&self, request: InternalRequest, index: Index) -> Option<(Command, Author)> {
+        let origin = request::RequestContext {
             cluster: self.wal.identity.cluster,
             index,
             version: self.version(),
@@ -201,14 +201,14 @@ impl Import {
 
     /// Returns what is left for the state machine to execute.
     fn replay_v3(&mut self, request: InternalRequest, index: Index) -> Result<Bytes, DirImportError> {
-        let Some((command, author)) = self.command(request, index) else { return Ok(Bytes::new()) };
+        let Some((command, author)) = self.to_command(request, index) else { return Ok(Bytes::new()) };
         let version = self.version();
         match self.applier.check_request(&self.machine, &command, &author, version) {
-            Verdict::Executed => {
+            EtcdOutcome::Executed => {
                 let rest = self.applier.apply(self.machine.store(), command, index, version)?;
-                Ok(rest.map_or_else(Bytes::new, |command| command.encode_by(&Author::Member)))
+                Ok(rest.map_or_else(Bytes::new, |command| command.encode_with_author(&Author::Member)))
             }
-            Verdict::DependsOnRelease if changes_keys(&self.machine, &command)? => {
+            EtcdOutcome::DependsOnRelease if changes_keys(&self.machine, &command)? => {
                 let text = format!(
                     "entry {index} is a transaction without full permission, which some patch releases of etcd execute \
                      and others deny, and the files do not name the release: start that etcd once, write any key, \
@@ -216,13 +216,13 @@ impl Import {
                 );
                 Err(DirImportError::Io { path: self.wal_path.clone(), source: io::Error::other(text) })
             }
-            Verdict::Refused | Verdict::DependsOnRelease => Ok(Bytes::new()),
+            EtcdOutcome::Refused | EtcdOutcome::DependsOnRelease => Ok(Bytes::new()),
         }
     }
 
     /// etcd 3.4 saves its consistent index only with changes of keys, users and roles. So its database can have the
     /// effects of later entries, up to the next change of keys. Returns the last entry whose effect it has.
-    fn last_in_database(&self) -> Result<Index, DirImportError> {
+    fn last_index_in_database(&self) -> Result<Index, DirImportError> {
         let machine = &self.machine;
         let (mut index, mut last) = (self.position().index, self.position().index);
         while let Some(entry) = self.entry_after(index)? {
@@ -232,20 +232,22 @@ impl Import {
             if request.user_add.is_some() || request.user_password.is_some() {
                 continue;
             }
-            let Some((command, author)) = self.command(*request, index) else { continue };
+            let Some((command, author)) = self.to_command(*request, index) else { continue };
             let has_effect = match &command {
                 Command::GrantLease { id, .. } => machine.leases().contains(*id),
                 Command::RevokeLeases(leases) => {
                     !leases.iter().any(|lease| machine.leases().contains(lease.id))
                 }
-                Command::Compact(revision) => u64::try_from(*revision) == Ok(machine.mvcc().compacted().0),
+                Command::Compact(revision) => {
+                    u64::try_from(*revision) == Ok(machine.mvcc().compacted_revision().0)
+                }
                 Command::Auth(types::AuthChange::Enable) => self.applier.auth().is_enabled(),
                 _ => false,
             };
             if has_effect {
                 last = index;
             } else if self.applier.check_request(machine, &command, &author, self.version())
-                == Verdict::Executed
+                == EtcdOutcome::Executed
                 && changes_keys(machine, &command)?
             {
                 break;

@@ -20,8 +20,8 @@ mod permission;
 mod request;
 mod snapshot;
 mod summary;
-mod users;
 mod v2_tree;
+mod v2_users;
 mod version;
 
 pub use data_dir::{DataDirError, EtcdDataDir};

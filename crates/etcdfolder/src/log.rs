@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use crate::messages::{Entry, HardState, Identity, Record, SnapshotRecord};
+use crate::messages::{Entry, HardState, Record, SnapshotRecord, WalMetadata};
 use crate::snapshot::V2Snapshot;
 
 /// The maximum size of a record in bytes. By default, etcd accepts no request above 1.5 MiB.
@@ -67,14 +67,14 @@ pub(crate) struct EtcdWal {
     segments: Vec<(PathBuf, File)>,
     /// The first one has the index after `after`.
     locations: Vec<RecordLocation>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: WalMetadata,
     pub(crate) hard_state: HardState,
     pub(crate) snapshots: Vec<SnapshotRecord>,
 }
 
 impl EtcdWal {
     /// Reads all files and finds the entries that continue a snapshot.
-    pub(crate) fn open_after(paths: &[PathBuf], snapshot: &V2Snapshot) -> Result<Self, WalError> {
+    pub(crate) fn open_after_snapshot(paths: &[PathBuf], snapshot: &V2Snapshot) -> Result<Self, WalError> {
         let mut log = Self::open(paths, snapshot.index)?;
         // A snapshot from the leader has replaced the entries of a former leader.
         if log.entry(0)?.is_some_and(|first| first.term < snapshot.term) {
@@ -88,7 +88,7 @@ impl EtcdWal {
         let mut log = Self {
             segments: Vec::new(),
             locations: Vec::new(),
-            identity: Identity::default(),
+            identity: WalMetadata::default(),
             hard_state: HardState::default(),
             snapshots: Vec::new(),
         };
@@ -123,7 +123,7 @@ impl EtcdWal {
     ) -> Result<(), &'static str> {
         let invalid = |_| "an entry is invalid";
         match record.kind {
-            IDENTITY => self.identity = Identity::decode(record.data).map_err(invalid)?,
+            IDENTITY => self.identity = WalMetadata::decode(record.data).map_err(invalid)?,
             HARD_STATE => self.hard_state = HardState::decode(record.data).map_err(invalid)?,
             SNAPSHOT => self.snapshots.push(SnapshotRecord::decode(record.data).map_err(invalid)?),
             ENTRY => match Entry::decode(record.data).map_err(invalid)?.index.checked_sub(after + 1) {
@@ -161,15 +161,15 @@ impl EtcdWal {
 }
 
 /// The owner of the WAL in the file `path`, and the highest index in it. etcd may be writing to it.
-pub(crate) fn read_tail(path: &Path) -> Result<(Identity, u64), WalError> {
+pub(crate) fn read_tail(path: &Path) -> Result<(WalMetadata, u64), WalError> {
     let failed = |source| WalError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;
     let bytes = file.metadata().map_err(failed)?.len();
-    let (mut identity, mut last) = (Identity::default(), 0);
+    let (mut identity, mut last) = (WalMetadata::default(), 0);
     let segment = Segment { path, source: BufReader::new(file), bytes, offset: 0, is_last: true };
     let scanned = segment.scan(&mut 0, |_, record| {
         match record.kind {
-            IDENTITY => identity = Identity::decode(record.data).unwrap_or_default(),
+            IDENTITY => identity = WalMetadata::decode(record.data).unwrap_or_default(),
             HARD_STATE => last = last.max(HardState::decode(record.data).unwrap_or_default().commit),
             ENTRY => last = last.max(Entry::decode(record.data).unwrap_or_default().index),
             _ => {}

@@ -43,7 +43,7 @@ pub(crate) struct ConfChange {
 
 /// The owner of a WAL, at the start of each of its files.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(crate) struct Identity {
+pub(crate) struct WalMetadata {
     #[prost(uint64, tag = "1")]
     pub(crate) member: u64,
     #[prost(uint64, tag = "2")]

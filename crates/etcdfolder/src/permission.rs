@@ -27,7 +27,7 @@ pub(crate) fn is_permitted(
     let is_allowed = |command: &Command| authorize(auth, leases, author, command).is_ok();
     match command {
         Command::Txn(txn) if version < Version::V3_7 && !is_allowed(command) => {
-            let checked = always_checked_part(txn);
+            let checked = txn_part_checked_by_all_versions(txn);
             let is_empty =
                 checked.compare.is_empty() && checked.success.is_empty() && checked.failure.is_empty();
             (!is_empty && !is_allowed(&Command::Txn(checked))).then_some(false)
@@ -35,8 +35,9 @@ pub(crate) fn is_permitted(
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => Some(is_allowed(command)),
         Command::RevokeLeases(revoked) => {
             let permissions = auth.authorize(author);
-            let writes = |key: &[u8]| permissions.as_ref().is_ok_and(|permissions| permissions.writes(key));
-            Some(is_root || revoked.iter().all(|lease| leases.all_keys(lease.id, writes)))
+            let writes =
+                |key: &[u8]| permissions.as_ref().is_ok_and(|permissions| permissions.can_write_key(key));
+            Some(is_root || revoked.iter().all(|lease| leases.all_lease_keys_match(lease.id, writes)))
         }
         Command::Auth(_) => Some(is_root),
         // etcd checks the others before it proposes them, if at all.
@@ -45,7 +46,7 @@ pub(crate) fn is_permitted(
 }
 
 /// The part of a transaction that every release checks.
-fn always_checked_part(txn: &Txn) -> Txn {
+fn txn_part_checked_by_all_versions(txn: &Txn) -> Txn {
     let mut txn = txn.clone();
     for branch in [&mut txn.success, &mut txn.failure] {
         branch.retain_mut(|op| {
@@ -70,10 +71,10 @@ mod tests {
 
     use super::*;
     use crate::messages::InternalRequest;
-    use crate::request::Origin;
+    use crate::request::RequestContext;
 
     /// Authentication is enabled, and the user `w` may write the key `w`, and read the key `r`.
-    fn machine() -> (StateMachine, Author) {
+    fn auth_state_machine() -> (StateMachine, Author) {
         let store = Store::open(Path::new("/permission"), &Options::in_memory()).expect("opens");
         let mut machine = StateMachine::open(Arc::new(store)).expect("opens");
         machine.bootstrap(Position::default(), &[]).expect("written");
@@ -106,7 +107,7 @@ mod tests {
         let alone = |put| InternalRequest { put: Some(put), ..InternalRequest::default() };
         let in_txn = |op| InternalRequest { txn: Some(txn(op)), ..InternalRequest::default() };
         let wide = pb::RangeRequest { key: "r".into(), range_end: "z".into(), ..Default::default() };
-        let (machine, author) = machine();
+        let (machine, author) = auth_state_machine();
         for (request, before_3_7, since_3_7) in [
             (alone(put("w", false)), Some(true), true),
             (alone(put("w", true)), Some(false), false),
@@ -116,7 +117,8 @@ mod tests {
             (in_txn(RequestTxn(txn(RequestPut(put("secret", false))))), None, false),
             (in_txn(RequestPut(put("w", true))), None, false),
         ] {
-            let origin = Origin { cluster: 1, index: Index(2), version: Version::V3_5, has_peers: false };
+            let origin =
+                RequestContext { cluster: 1, index: Index(2), version: Version::V3_5, has_peers: false };
             let command = crate::request::convert_v3(request, &origin, |_| None).expect("a command");
             let verdicts = ["", "3.5.0", "3.7.0"].map(|version| {
                 is_permitted(machine.auth(), machine.leases(), &command, &author, Version::parse(version))

@@ -29,7 +29,7 @@ pub(crate) enum Request {
 }
 
 /// Where a v3 request comes from.
-pub(crate) struct Origin {
+pub(crate) struct RequestContext {
     pub(crate) cluster: u64,
     pub(crate) index: Index,
     pub(crate) version: Version,
@@ -90,13 +90,15 @@ fn convert_v2(request: &V2Request) -> V2Effect {
         prev_index: (request.prev_index != 0).then_some(request.prev_index),
     };
     let write = match (request.method.as_str(), request.prev_exists) {
-        ("POST", _) => Write::Create { path, value, dir, expiry: expiry.or_never(), in_order: true },
+        ("POST", _) => {
+            Write::Create { path, value, dir, expiry: expiry.never_if_before_2000(), in_order: true }
+        }
         ("PUT", Some(false)) => {
-            Write::Create { path, value, dir, expiry: expiry.or_never(), in_order: false }
+            Write::Create { path, value, dir, expiry: expiry.never_if_before_2000(), in_order: false }
         }
         ("PUT", Some(true)) if condition.is_empty() => Write::Update { path, value, expiry, refresh },
         ("PUT", None) if condition.is_empty() => {
-            Write::Set { path, value, dir, expiry: expiry.or_never(), refresh }
+            Write::Set { path, value, dir, expiry: expiry.never_if_before_2000(), refresh }
         }
         ("PUT", _) => Write::CompareAndSwap { path, condition, value, expiry, refresh },
         ("DELETE", _) if condition.is_empty() => Write::Delete { path, dir, recursive },
@@ -118,17 +120,17 @@ pub(crate) fn author(request: &InternalRequest) -> Author {
 /// granted.
 pub(crate) fn convert_v3(
     request: InternalRequest,
-    origin: &Origin,
+    origin: &RequestContext,
     born: impl Fn(LeaseId) -> Option<Index>,
 ) -> Option<Command> {
     if let Some(request) = request.put {
-        return put(request).map(Command::Put);
+        return convert_put(request).map(Command::Put);
     }
     if let Some(request) = request.delete_range {
-        return delete(request).map(Command::DeleteRange);
+        return convert_delete(request).map(Command::DeleteRange);
     }
     if let Some(request) = request.txn {
-        let mut txn = txn(request)?;
+        let mut txn = convert_txn(request)?;
         // Before 3.7, only the member that answers the client looks at the outermost reads. The others, which are the
         // majority, execute the transaction even if such a read is denied or its revision is compacted.
         if origin.has_peers && origin.version < Version::V3_7 {
@@ -177,7 +179,7 @@ fn convert_alarm(request: &pb::AlarmRequest) -> Option<Command> {
     Some(Command::Alarm { raise, member: MemberId(request.member_id), kind })
 }
 
-fn convert_auth(request: InternalRequest, origin: &Origin) -> Option<AuthChange> {
+fn convert_auth(request: InternalRequest, origin: &RequestContext) -> Option<AuthChange> {
     if request.auth_enable.is_some() {
         return Some(AuthChange::Enable);
     }
@@ -231,7 +233,7 @@ fn convert_auth(request: InternalRequest, origin: &Origin) -> Option<AuthChange>
 }
 
 /// Since 3.5, the WAL contains the base64-encoded hash; before that, the password itself.
-fn password_hash(hashed: String, password: &str, origin: &Origin) -> Option<String> {
+fn password_hash(hashed: String, password: &str, origin: &RequestContext) -> Option<String> {
     // Since 3.5, changing a password to the empty one stores an empty hash, which nothing matches.
     if hashed.is_empty() && (!password.is_empty() || origin.version < Version::V3_5) {
         // The salt is unique, and yet copies of a directory are imported to the same state.
@@ -244,13 +246,13 @@ fn password_hash(hashed: String, password: &str, origin: &Origin) -> Option<Stri
     String::from_utf8(STANDARD.decode(hashed).ok()?).ok()
 }
 
-fn key(bytes: Bytes) -> Option<Key> {
+fn convert_key(bytes: Bytes) -> Option<Key> {
     Key::new(bytes)
 }
 
-fn put(request: pb::PutRequest) -> Option<Put> {
+fn convert_put(request: pb::PutRequest) -> Option<Put> {
     Some(Put {
-        key: key(request.key)?,
+        key: convert_key(request.key)?,
         value: request.value,
         lease: LeaseId(request.lease),
         prev_kv: request.prev_kv,
@@ -259,41 +261,41 @@ fn put(request: pb::PutRequest) -> Option<Put> {
     })
 }
 
-fn delete(request: pb::DeleteRangeRequest) -> Option<DeleteRange> {
+fn convert_delete(request: pb::DeleteRangeRequest) -> Option<DeleteRange> {
     Some(DeleteRange {
-        range: KeyRange::from_wire(key(request.key)?, request.range_end),
+        range: KeyRange::from_wire(convert_key(request.key)?, request.range_end),
         prev_kv: request.prev_kv,
     })
 }
 
-fn txn(request: pb::TxnRequest) -> Option<Txn> {
-    let branch = |ops: Vec<pb::RequestOp>| ops.into_iter().map(operation).collect::<Option<_>>();
+fn convert_txn(request: pb::TxnRequest) -> Option<Txn> {
+    let branch = |ops: Vec<pb::RequestOp>| ops.into_iter().map(convert_txn_op).collect::<Option<_>>();
     Some(Txn {
-        compare: request.compare.into_iter().map(compare).collect::<Option<_>>()?,
+        compare: request.compare.into_iter().map(convert_compare).collect::<Option<_>>()?,
         success: branch(request.success)?,
         failure: branch(request.failure)?,
     })
 }
 
-fn operation(op: pb::RequestOp) -> Option<TxnOp> {
+fn convert_txn_op(op: pb::RequestOp) -> Option<TxnOp> {
     use pb::request_op::Request;
     Some(match op.request? {
-        Request::RequestPut(request) => TxnOp::Put(put(request)?),
-        Request::RequestDeleteRange(request) => TxnOp::Delete(delete(request)?),
-        Request::RequestTxn(request) => TxnOp::Txn(txn(request)?),
+        Request::RequestPut(request) => TxnOp::Put(convert_put(request)?),
+        Request::RequestDeleteRange(request) => TxnOp::Delete(convert_delete(request)?),
+        Request::RequestTxn(request) => TxnOp::Txn(convert_txn(request)?),
         Request::RequestRange(request) => {
             // The result of a read is not needed, but a read without permission or at an invalid revision fails the
             // whole transaction. Unlike elsewhere, a negative revision counts as an old one.
-            let range = KeyRange::from_wire(key(request.key)?, request.range_end);
+            let range = KeyRange::from_wire(convert_key(request.key)?, request.range_end);
             let at = (request.revision != 0).then(|| Revision(request.revision.max(0) as u64));
             TxnOp::Range(RangeQuery { at, count_only: true, ..RangeQuery::new(range) })
         }
     })
 }
 
-fn compare(compare: pb::Compare) -> Option<Compare> {
+fn convert_compare(compare: pb::Compare) -> Option<Compare> {
     use pb::compare::{CompareResult as WireResult, CompareTarget as WireTarget, TargetUnion as Union};
-    let range = KeyRange::from_wire(key(compare.key)?, compare.range_end);
+    let range = KeyRange::from_wire(convert_key(compare.key)?, compare.range_end);
     let result = match WireResult::try_from(compare.result).ok()? {
         WireResult::Equal => CompareResult::Equal,
         WireResult::Greater => CompareResult::Greater,

@@ -23,13 +23,13 @@ pub(crate) fn load_with_wal(folder: &EtcdDataDir) -> Result<(V2Snapshot, EtcdWal
     for path in &folder.snapshots {
         let bytes = fs::read(path).map_err(|source| DirImportError::Io { path: path.clone(), source })?;
         let Some(found) = decode(bytes.into()) else { continue };
-        let log = EtcdWal::open_after(&folder.segments, &found)?;
+        let log = EtcdWal::open_after_snapshot(&folder.segments, &found)?;
         let record = SnapshotRecord { index: found.index, term: found.term };
         if log.snapshots.contains(&record) && found.index <= log.hard_state.commit {
             return Ok((found, log));
         }
     }
-    Ok((V2Snapshot::default(), EtcdWal::open_after(&folder.segments, &V2Snapshot::default())?))
+    Ok((V2Snapshot::default(), EtcdWal::open_after_snapshot(&folder.segments, &V2Snapshot::default())?))
 }
 
 fn decode(bytes: Bytes) -> Option<V2Snapshot> {

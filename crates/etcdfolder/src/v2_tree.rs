@@ -9,7 +9,7 @@ use store::Batch;
 use types::v2::Path;
 
 use crate::go_time;
-use crate::users::Users;
+use crate::v2_users::V2AuthTree;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -41,7 +41,7 @@ pub enum TreeError {
 }
 
 /// Stages the keys in `json` and collects the users. Returns the index of the last change.
-pub(crate) fn stage(json: &[u8], users: &mut Users, batch: &mut Batch<'_>) -> Result<u64, TreeError> {
+pub(crate) fn stage(json: &[u8], users: &mut V2AuthTree, batch: &mut Batch<'_>) -> Result<u64, TreeError> {
     if json.is_empty() {
         v2store::stage_index(0, batch);
         return Ok(0);
@@ -98,7 +98,7 @@ fn stage_children(path: &str, node: Node, batch: &mut Batch<'_>) -> Result<(), T
     Ok(())
 }
 
-fn collect_users(path: &str, node: Node, users: &mut Users) {
+fn collect_users(path: &str, node: Node, users: &mut V2AuthTree) {
     users.put(path, node.value);
     for (name, child) in node.children.unwrap_or_default() {
         collect_users(&format!("{path}/{name}"), child, users);

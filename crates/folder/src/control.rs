@@ -111,7 +111,7 @@ impl ControlFile {
     }
 
     /// Records durably that the WAL is durable up to `end`.
-    pub fn advance(&mut self, end: WalEnd) -> Result<(), DataDirError> {
+    pub fn advance_wal_end(&mut self, end: WalEnd) -> Result<(), DataDirError> {
         if end <= self.control.end {
             return Ok(());
         }
@@ -132,7 +132,7 @@ mod tests {
         let identity = Identity { cluster: 1, member: 2, salt: 3 };
         let mut file = folder.control_file(identity, WalEnd::new(1, 80)).expect("created");
         for end in [WalEnd::new(2, 8), WalEnd::new(1, 4096)] {
-            file.advance(end).expect("written");
+            file.advance_wal_end(end).expect("written");
         }
         let read = ControlData::read(&folder.member).expect("intact").expect("it exists");
         assert_eq!((read.identity, read.end), (identity, WalEnd::new(2, 8)));

@@ -3,7 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::{DataDir, DataDirError, Generation, Generations, ReadOnlyDataDir};
+use types::Index;
+use wal::WalEnd;
+
+use crate::{ControlData, ControlFile, DataDir, DataDirError, Generation, Generations, ReadOnlyDataDir};
 
 #[deprecated(note = "use `apply::ConversionMark::INDEX_ROW`")]
 pub const CONVERTED_ROW: &[u8] = apply::ConversionMark::INDEX_ROW;
@@ -40,6 +43,11 @@ impl DataDir {
     pub fn remember_log(&self) -> Result<(), DataDirError> {
         self.mark_wal_created()
     }
+
+    #[deprecated(note = "use `prevent_etcd_start`")]
+    pub fn keep_etcd_out(&self) -> Result<(), DataDirError> {
+        self.prevent_etcd_start()
+    }
 }
 
 #[doc(hidden)]
@@ -47,6 +55,26 @@ impl Generations {
     #[deprecated(note = "use `current`")]
     pub fn live(&self) -> Result<Generation, DataDirError> {
         self.current()
+    }
+
+    #[deprecated(note = "use `move_in_snapshot_db`")]
+    pub fn adopt(&self, received: &Path, index: Index) -> Result<PathBuf, DataDirError> {
+        self.move_in_snapshot_db(received, index)
+    }
+
+    #[deprecated(note = "use `remove_stale_databases`")]
+    pub fn clean(&self) -> Result<Generation, DataDirError> {
+        self.remove_stale_databases()
+    }
+
+    #[deprecated(note = "use `snap_dir`")]
+    pub fn snap(&self) -> PathBuf {
+        self.snap_dir()
+    }
+
+    #[deprecated(note = "use `snapshot_db_path`")]
+    pub fn path_of(&self, index: Index) -> PathBuf {
+        self.snapshot_db_path(index)
     }
 }
 
@@ -57,8 +85,26 @@ impl ReadOnlyDataDir {
         self.find_wal(wanted)
     }
 
-    #[deprecated(note = "use `had_wal`")]
+    #[deprecated(note = "use `has_wal_marker`")]
     pub fn had_log(&self) -> bool {
-        self.had_wal()
+        self.has_wal_marker()
+    }
+
+    #[deprecated(note = "use `control_data`")]
+    pub fn control(&self) -> Result<Option<ControlData>, DataDirError> {
+        self.control_data()
+    }
+
+    #[deprecated(note = "use `member_dir`")]
+    pub fn member(&self) -> &Path {
+        self.member_dir()
+    }
+}
+
+#[doc(hidden)]
+impl ControlFile {
+    #[deprecated(note = "use `advance_wal_end`")]
+    pub fn advance(&mut self, end: WalEnd) -> Result<(), DataDirError> {
+        self.advance_wal_end(end)
     }
 }

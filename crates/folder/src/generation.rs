@@ -67,7 +67,7 @@ impl Generations {
             Err(error) => return Err(io_error("read the file", &at)(error)),
         };
         let position = decode(&text).ok_or(DataDirError::Damaged { path: at })?;
-        Ok(Generation { path: self.path_of(position.index), snapshot: Some(position) })
+        Ok(Generation { path: self.snapshot_db_path(position.index), snapshot: Some(position) })
     }
 
     fn has_snapshot_db(&self) -> Result<bool, DataDirError> {
@@ -76,32 +76,34 @@ impl Generations {
     }
 
     /// Removes old databases, and leftovers from when the process ended. Returns the current database.
-    pub fn clean(&self) -> Result<Generation, DataDirError> {
+    pub fn remove_stale_databases(&self) -> Result<Generation, DataDirError> {
         let live = self.current()?;
         let is_dead = |name: &str, path: &Path| {
             name == TEMP_FILE
                 || ((name == FIRST_DB || name.starts_with(SNAPSHOT_DB_PREFIX)) && path != live.path)
         };
-        remove_where(&self.member, is_dead)?;
+        remove_matching_entries(&self.member, is_dead)?;
         // An incomplete snapshot is kept, because its transfer can continue. But the database needs space to start.
         let is_full = is_disk_full(&self.member);
         let is_kept =
             |name: &str, path: &Path| !is_full && name.strip_suffix(".recv").is_some() && path.is_dir();
         let is_of_conversion =
             |name: &str| name == ETCD_DATABASE || name.starts_with(ETCD_BACKUP) || name.starts_with(NESTED);
-        remove_where(&self.snap(), |name, path| !is_kept(name, path) && !is_of_conversion(name))?;
+        remove_matching_entries(&self.snap_dir(), |name, path| {
+            !is_kept(name, path) && !is_of_conversion(name)
+        })?;
         create_dir(&live.path)?;
         Ok(live)
     }
 
     /// The directory for snapshots that are sent or received.
-    pub fn snap(&self) -> PathBuf {
+    pub fn snap_dir(&self) -> PathBuf {
         self.member.join("snap")
     }
 
     /// Moves a complete and durable database from `received` to its final place. It does not become current yet.
-    pub fn adopt(&self, received: &Path, index: Index) -> Result<PathBuf, DataDirError> {
-        let path = self.path_of(index);
+    pub fn move_in_snapshot_db(&self, received: &Path, index: Index) -> Result<PathBuf, DataDirError> {
+        let path = self.snapshot_db_path(index);
         // It was moved there earlier and never became current.
         if path.exists() {
             fs::remove_dir_all(&path).map_err(io_error("remove the directory", &path))?;
@@ -117,7 +119,7 @@ impl Generations {
     }
 
     /// The directory for the database of a snapshot up to `index`.
-    pub fn path_of(&self, index: Index) -> PathBuf {
+    pub fn snapshot_db_path(&self, index: Index) -> PathBuf {
         self.member.join(format!("{SNAPSHOT_DB_PREFIX}{:016x}", index.0))
     }
 }
@@ -129,7 +131,7 @@ fn is_disk_full(folder: &Path) -> bool {
     disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < RESERVE_BYTES)
 }
 
-fn remove_where(folder: &Path, is_dead: impl Fn(&str, &Path) -> bool) -> Result<(), DataDirError> {
+fn remove_matching_entries(folder: &Path, is_dead: impl Fn(&str, &Path) -> bool) -> Result<(), DataDirError> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -181,21 +183,25 @@ mod tests {
             Generation { path: member.join("db"), snapshot: None }
         );
         fs::write(member.join("snap/7-3.recv/file"), "new").expect("written");
-        let path = generations.adopt(&member.join("snap/7-3.recv"), Index(7)).expect("moved");
-        assert_eq!(generations.clean().expect("cleaned").path, member.join("db"), "not live yet");
+        let path = generations.move_in_snapshot_db(&member.join("snap/7-3.recv"), Index(7)).expect("moved");
+        assert_eq!(
+            generations.remove_stale_databases().expect("cleaned").path,
+            member.join("db"),
+            "not live yet"
+        );
         assert!(!path.exists() && !member.join("snap/5-3.send").exists(), "a start removes leftovers");
         assert!(member.join("snap/etcd-backup").exists() && member.join("snap/kvorum-2").exists());
 
         fs::create_dir_all(member.join("snap/7-3.recv")).expect("created");
-        let path = generations.adopt(&member.join("snap/7-3.recv"), Index(7)).expect("moved");
+        let path = generations.move_in_snapshot_db(&member.join("snap/7-3.recv"), Index(7)).expect("moved");
         generations.activate(position(7, 3)).expect("written");
-        let live = generations.clean().expect("cleaned");
+        let live = generations.remove_stale_databases().expect("cleaned");
         assert_eq!(live, Generation { path: path.clone(), snapshot: Some(position(7, 3)) });
         assert!(path.exists() && !member.join("db").exists() && member.join("wal").exists());
 
         fs::remove_file(member.join("current")).expect("removed");
         assert!(
-            matches!(generations.clean(), Err(DataDirError::Damaged { .. })),
+            matches!(generations.remove_stale_databases(), Err(DataDirError::Damaged { .. })),
             "the current database is unknown"
         );
         assert!(path.exists(), "nothing is removed then");

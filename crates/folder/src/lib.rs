@@ -10,17 +10,17 @@
 //!     wal/ db/ snap/  `wal` may be a link to another disk; for more databases, see `generation`
 //! ```
 //!
-//! If parts of it are linked or mounted, all this can lie further inside: see `nested`.
+//! If parts of it are linked or mounted, all this can lie further inside: see `nested_data_dir`.
 //!
 //! Foreign data is never changed: a directory that another program has written is rejected first.
 //!
-//! INVARIANT: `format` is durable before anything is written to `wal`, `db` or `snap`.
+//! INVARIANT: `format` is durable before anything is written to `wal`, `db` or `snap_dir`.
 
 mod control;
 #[doc(hidden)]
 mod deprecated;
 mod generation;
-mod nested;
+mod nested_data_dir;
 mod read_only;
 mod wal_dir;
 
@@ -33,7 +33,7 @@ pub use control::{ControlData, ControlFile};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use generation::{Generation, Generations};
-pub use nested::{NESTED, is_link_or_mount, link_nested, member_dir};
+pub use nested_data_dir::{NESTED, is_link_or_mount, link_inner_data_dir, member_dir};
 pub use read_only::{ReadOnlyDataDir, open_read_only};
 pub use wal_dir::is_same_file;
 
@@ -44,7 +44,7 @@ pub const FORMAT: u32 = types::LEVEL;
 pub const CONVERTED_WAL: &str = "kvorum";
 /// A conversion keeps etcd's files in a directory whose name starts like this.
 pub const ETCD_BACKUP: &str = "etcd-backup";
-/// etcd's database in `snap`. After a conversion it is a directory or a link to one, on which etcd fails.
+/// etcd's database in `snap_dir`. After a conversion it is a directory or a link to one, on which etcd fails.
 pub const ETCD_DATABASE: &str = "db";
 
 const FORMAT_FILE: &str = "format";
@@ -175,7 +175,7 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// A file system operation failed.
-    #[error("cannot {act} {}: {source}{}", path.display(), hint(source))]
+    #[error("cannot {act} {}: {source}{}", path.display(), permission_hint(source))]
     Io {
         /// The operation.
         act: &'static str,
@@ -187,7 +187,7 @@ pub enum DataDirError {
     },
 }
 
-fn hint(error: &io::Error) -> &'static str {
+fn permission_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
             "; the directory must belong to the user of this process (check with `ls -ld` and `id`)"
@@ -206,8 +206,8 @@ pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
 pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDirError> {
     create_or_check_dir(path)?;
     refuse_foreign_data(path, &member_dir(path))?;
-    nested::prepare(path)?;
-    let (member, default_log) = (member_dir(path), nested::default_wal(path));
+    nested_data_dir::prepare_inner_data_dir(path)?;
+    let (member, default_log) = (member_dir(path), nested_data_dir::default_wal(path));
     let log = log.or(default_log.as_deref());
     create_dir(&member)?;
     let lock = take_lock(path, &member)?;
@@ -228,7 +228,7 @@ pub fn has_wal(path: &Path) -> bool {
 }
 
 /// Whether the data directory at `path`, or its `--wal-dir`, has data of etcd instead of ours.
-pub fn is_etcd(path: &Path, log: Option<&Path>) -> bool {
+pub fn has_etcd_data(path: &Path, log: Option<&Path>) -> bool {
     let member = member_dir(path);
     !member.join(FORMAT_FILE).exists()
         && (member.join("snap/db").is_file()
@@ -269,7 +269,7 @@ impl DataDir {
     }
 
     /// Makes etcd fail on this directory, also if it finds its own WAL in `--wal-dir`.
-    pub fn keep_etcd_out(&self) -> Result<(), DataDirError> {
+    pub fn prevent_etcd_start(&self) -> Result<(), DataDirError> {
         create_dir(&self.member.join("snap").join(ETCD_DATABASE))?;
         sync(&self.member.join("snap"))
     }
@@ -326,14 +326,14 @@ fn refuse_foreign_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(io_error("read the directory", member)(error)),
     };
-    if is_etcd(path, None) {
+    if has_etcd_data(path, None) {
         return Err(DataDirError::Etcd { path: path.to_owned() });
     }
     for entry in entries {
         let name =
             entry.map_err(io_error("read the directory", member))?.file_name().to_string_lossy().into_owned();
         let is_empty_disk =
-            ["snap", "wal"].contains(&name.as_str()) && nested::is_unused(&member.join(&name));
+            ["snap", "wal"].contains(&name.as_str()) && nested_data_dir::is_unused_dir(&member.join(&name));
         let is_harmless =
             is_empty_disk || name == LOST_AND_FOUND || name == LOCK_FILE || name == temp_format_name();
         // Another process may be creating the data right now. It writes the format file before the subdirectories.
@@ -435,19 +435,19 @@ mod tests {
             fs::create_dir_all(at.parent().expect("a parent directory")).expect("created");
             fs::write(at, text).expect("written");
         }
-        let before = listing(&path);
+        let before = list_files(&path);
         let (outcome, refused) = match open(&path) {
             Ok(folder) => (if folder.is_fresh() { "fresh".to_owned() } else { "old".to_owned() }, false),
             Err(error) => (error.to_string().replace(&path.display().to_string(), "DATA"), true),
         };
         assert!(outcome.starts_with(expect), "{files:?}: {outcome}");
         assert!(
-            !refused || matches!(files, [("member/format", _)]) || listing(&path) == before,
+            !refused || matches!(files, [("member/format", _)]) || list_files(&path) == before,
             "{files:?}: changed"
         );
     }
 
-    fn listing(path: &Path) -> Vec<String> {
+    fn list_files(path: &Path) -> Vec<String> {
         let mut names = Vec::new();
         let mut folders = vec![path.to_owned()];
         while let Some(folder) = folders.pop() {
@@ -514,7 +514,7 @@ mod tests {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let path = parent.path().join("a/b");
         let folder = open(&path).expect("not locked");
-        assert!(folder.wal().is_dir() && folder.generations().snap().is_dir());
+        assert!(folder.wal().is_dir() && folder.generations().snap_dir().is_dir());
         assert!(!has_wal(&path));
         // A first start that was interrupted, on a disk of its own.
         for name in ["lost+found", "meta.new", "00000001.seg"] {

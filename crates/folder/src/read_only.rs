@@ -14,7 +14,7 @@ use crate::{
 /// A data directory in which no member can start until this value is dropped. Several processes can have one.
 #[derive(Debug)]
 pub struct ReadOnlyDataDir {
-    member: PathBuf,
+    member_dir: PathBuf,
     default_wal: Option<PathBuf>,
     _lock: Option<File>,
 }
@@ -28,22 +28,22 @@ pub fn open_read_only(path: &Path) -> Result<ReadOnlyDataDir, DataDirError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Err(absent()),
         Err(error) => return Err(io_error("read the data directory", path)(error)),
     }
-    let member = crate::member_dir(path);
-    if !member.is_dir() {
+    let member_dir = crate::member_dir(path);
+    if !member_dir.is_dir() {
         return Err(absent());
     }
-    refuse_foreign_data(path, &member)?;
-    let lock = lock_shared(path, &member)?;
-    if read_format(path, &member)?.is_none() {
+    refuse_foreign_data(path, &member_dir)?;
+    let lock = lock_shared(path, &member_dir)?;
+    if read_format(path, &member_dir)?.is_none() {
         return Err(absent());
     }
-    Ok(ReadOnlyDataDir { member, default_wal: crate::nested::default_wal(path), _lock: lock })
+    Ok(ReadOnlyDataDir { member_dir, default_wal: crate::nested_data_dir::default_wal(path), _lock: lock })
 }
 
 impl ReadOnlyDataDir {
     /// The directory with the WAL, the databases and the metadata files.
-    pub fn member(&self) -> &Path {
-        &self.member
+    pub fn member_dir(&self) -> &Path {
+        &self.member_dir
     }
 
     /// The directory of the WAL.
@@ -53,22 +53,22 @@ impl ReadOnlyDataDir {
 
     /// The directory of the WAL for a start with `wanted` as `--wal-dir`: that one, if the WAL was moved there.
     pub fn find_wal(&self, wanted: Option<&Path>) -> PathBuf {
-        crate::wal_dir::find(&self.member, wanted.or(self.default_wal.as_deref()))
+        crate::wal_dir::find(&self.member_dir, wanted.or(self.default_wal.as_deref()))
     }
 
     /// Whether a WAL was completely created here.
-    pub fn had_wal(&self) -> bool {
-        self.member.join(WAL_MARKER).exists()
+    pub fn has_wal_marker(&self) -> bool {
+        self.member_dir.join(WAL_MARKER).exists()
     }
 
     /// The content of the control file, if there is one.
-    pub fn control(&self) -> Result<Option<ControlData>, DataDirError> {
-        ControlData::read(&self.member)
+    pub fn control_data(&self) -> Result<Option<ControlData>, DataDirError> {
+        ControlData::read(&self.member_dir)
     }
 
     /// The databases.
     pub fn generations(&self) -> Generations {
-        Generations::new(self.member.clone())
+        Generations::new(self.member_dir.clone())
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
 /// Creates or links the directory of the WAL, and locks it.
 pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<File, DataDirError> {
     let (at, wal_dir) = (member.join("wal"), find(member, wanted));
-    refuse_copy(path, member, &wal_dir)?;
+    refuse_copied_data_dir(path, member, &wal_dir)?;
     let had_wal = member.join(WAL_MARKER).exists();
     if wal_dir != at {
         let target = wal_dir.canonicalize().map_err(io_error("find the directory", &wal_dir))?;
@@ -72,7 +72,7 @@ pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<
 }
 
 /// Fails if `member` is a copy whose original still uses `wal_dir`. If the original is gone, it was moved.
-fn refuse_copy(path: &Path, member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+fn refuse_copied_data_dir(path: &Path, member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     let Some(ControlData { place, .. }) = ControlData::read(member)? else { return Ok(()) };
     if is_same_file(&place, member) || !is_same_file(&place.join("wal"), wal_dir) {
         return Ok(());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::flags::Flag;
 use crate::flags::config_file::FileError;
 use crate::flags::feature_gates::Gates;
 use crate::flags::settings::Settings;
@@ -49,6 +50,11 @@ impl Gates {
     pub fn is_open(&self, name: &str) -> bool {
         self.is_enabled(name)
     }
+
+    #[deprecated(note = "use `is_set_explicitly`")]
+    pub fn is_given(&self, name: &str) -> bool {
+        self.is_set_explicitly(name)
+    }
 }
 
 #[doc(hidden)]
@@ -67,6 +73,21 @@ impl Manager {
     pub fn alive(&self) {
         self.ping_watchdog();
     }
+
+    #[deprecated(note = "use `notify_ready`")]
+    pub fn ready(&self, text: &str) {
+        self.notify_ready(text);
+    }
+
+    #[deprecated(note = "use `notify_status`")]
+    pub fn status(&self, text: &str) {
+        self.notify_status(text);
+    }
+
+    #[deprecated(note = "use `notify_stopping`")]
+    pub fn stopping(&self, text: &str) {
+        self.notify_stopping(text);
+    }
 }
 
 #[doc(hidden)]
@@ -80,10 +101,23 @@ impl Settings {
     pub fn twice(&self) -> Option<(&'static str, &'static str)> {
         self.duplicate_names()
     }
+
+    #[deprecated(note = "use `is_set`")]
+    pub fn is_given(&self, name: &str) -> bool {
+        self.is_set(name)
+    }
 }
 
 #[doc(hidden)]
 impl RunningMember {
     #[deprecated(since = "0.3.0", note = "`launch` serves them")]
     pub fn serve_monitors(&mut self) {}
+}
+
+#[doc(hidden)]
+impl Flag {
+    #[deprecated(note = "use `env_var_name`")]
+    pub fn variable(&self) -> String {
+        self.env_var_name()
+    }
 }

@@ -58,19 +58,19 @@ fn classify_flag(root: &Command, command: &Command, flag: &str, next: &str) -> O
             .is_some_and(|short| name.strip_prefix('-') == Some(short.encode_utf8(&mut [0; 4]))),
     };
     let own = root.get_arguments().find(is_match).map(needs_value);
-    let needs_value = own.or_else(|| needs_value_below(command, &is_match))?;
+    let needs_value = own.or_else(|| needs_value_in_subcommands(command, &is_match))?;
     // Some commands have a flag with a value where others have a switch, such as `--prefix`.
     let is_switch = own.is_none()
         && find_subcommand(command, next)
-            .is_some_and(|inner| needs_value_below(inner, &is_match) == Some(false));
+            .is_some_and(|inner| needs_value_in_subcommands(inner, &is_match) == Some(false));
     let is_followed = !has_value && !has_more && !next.starts_with('-');
     Some((own.is_some(), needs_value && is_followed && !is_switch))
 }
 
 /// Whether the flag needs a value in any command from `command` on that has it.
-fn needs_value_below(command: &Command, is_match: &impl Fn(&&Arg) -> bool) -> Option<bool> {
+fn needs_value_in_subcommands(command: &Command, is_match: &impl Fn(&&Arg) -> bool) -> Option<bool> {
     let own = command.get_arguments().find(is_match).map(needs_value);
-    command.get_subcommands().map(|inner| needs_value_below(inner, is_match)).fold(own, Option::max)
+    command.get_subcommands().map(|inner| needs_value_in_subcommands(inner, is_match)).fold(own, Option::max)
 }
 
 /// Boolean flags can have a value, but only after `=`.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::{ColorChoice, Command, CommandFactory as _, Parser};
 
 use crate::commands::CliCommand;
-use crate::flags::{Globals, with_go_flags};
+use crate::flags::{GlobalFlags, with_go_flags};
 use crate::help::with_help;
 
 /// The command line of `kvorumctl`.
@@ -19,7 +19,7 @@ use crate::help::with_help;
 )]
 pub(crate) struct CommandLine {
     #[command(flatten)]
-    pub(crate) globals: Globals,
+    pub(crate) globals: GlobalFlags,
     #[command(subcommand)]
     pub(crate) action: CliCommand,
 }

@@ -85,7 +85,7 @@ impl Contexts {
             let details = vec![format!(
                 "hint: existing contexts: {known}; `context add NAME --endpoints=...` adds one"
             )];
-            CliError { details, ..CliError::arguments(format!("there is no context {name:?}")) }
+            CliError { details, ..CliError::bad_arguments(format!("there is no context {name:?}")) }
         })
     }
 }

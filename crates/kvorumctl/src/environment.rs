@@ -18,7 +18,7 @@ use crate::error::CliError;
 pub(crate) const PREFIXES: [&str; 2] = ["KVORUMCTL_", "ETCDCTL_"];
 
 /// The arguments that the variables add to the command line, right after the program name.
-pub(crate) fn variable_args(
+pub(crate) fn args_from_variables(
     command: &Command,
     matches: &ArgMatches,
     environment: &BTreeMap<String, String>,
@@ -28,15 +28,15 @@ pub(crate) fn variable_args(
     for arg in command.get_arguments() {
         let Some(flag) = arg.get_long().filter(|_| arg.is_global_set()) else { continue };
         let Some((variable, value)) = flag_variable(flag, environment) else { continue };
-        if innermost_source(matches, arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
-            return Err(CliError::error(format!(
+        if global_flag_source(matches, arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
+            return Err(CliError::general(format!(
                 "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag (either \
                  unset environment variable or disable flag)"
             )));
         }
         let word = format!("--{flag}={value}");
         // Like etcdctl, ignores values that are not valid.
-        if !value.is_empty() && is_valid(command, &word) {
+        if !value.is_empty() && is_valid_flag_value(command, &word) {
             words.push(word);
         }
     }
@@ -52,7 +52,7 @@ fn flag_variable<'e>(
     PREFIXES.iter().find_map(|prefix| environment.get_key_value(&format!("{prefix}{name}")))
 }
 
-fn is_valid(command: &Command, word: &str) -> bool {
+fn is_valid_flag_value(command: &Command, word: &str) -> bool {
     let parsed = command.clone().try_get_matches_from([command.get_name(), word]);
     !parsed.is_err_and(|error| matches!(error.kind(), ClapError::ValueValidation | ClapError::InvalidValue))
 }
@@ -102,7 +102,7 @@ pub(crate) fn context_args(
     if let Some(name) = given.get("context")
         && let Some(variable) = endpoint_flags.iter().find_map(|flag| flag_variable(flag, environment))
     {
-        return Err(CliError::error(format!(
+        return Err(CliError::general(format!(
             "conflicting environment variable {:?} names other endpoints than --context={name} (either unset it or leave \
              out the flag)",
             variable.0
@@ -131,12 +131,12 @@ pub(crate) fn context_args(
 fn check_version(environment: &BTreeMap<String, String>) -> Result<(), CliError> {
     match environment.get("ETCDCTL_API").map(String::as_str) {
         None | Some("" | "3") => Ok(()),
-        Some(other) => Err(CliError::error(format!("unsupported API version: {other}"))),
+        Some(other) => Err(CliError::general(format!("unsupported API version: {other}"))),
     }
 }
 
 /// Where a global flag was set. clap passes it on to the subcommand.
-fn innermost_source(matches: &ArgMatches, id: &str) -> Option<ValueSource> {
+fn global_flag_source(matches: &ArgMatches, id: &str) -> Option<ValueSource> {
     let mut matches = matches;
     while let Some((_, inner)) = matches.subcommand() {
         matches = inner;

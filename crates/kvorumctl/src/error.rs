@@ -47,11 +47,11 @@ impl CliError {
         Self { status, text: None, details: Vec::new() }
     }
 
-    pub(crate) fn arguments(text: impl Into<String>) -> Self {
+    pub(crate) fn bad_arguments(text: impl Into<String>) -> Self {
         Self::new(exit::BAD_ARGUMENTS, text)
     }
 
-    pub(crate) fn error(text: impl Into<String>) -> Self {
+    pub(crate) fn general(text: impl Into<String>) -> Self {
         Self::new(exit::ERROR, text)
     }
 

@@ -134,7 +134,7 @@ impl UtlCommand {
             Self::Snapshot(SnapshotCommand::Status(inner)) => inner.run(output).await,
             Self::Snapshot(SnapshotCommand::Restore(inner)) => inner.run().await,
             Self::Snapshot(SnapshotCommand::Save(_)) => {
-                Err(CliError::arguments("In order to download snapshot use: `etcdctl snapshot save ...`"))
+                Err(CliError::bad_arguments("In order to download snapshot use: `etcdctl snapshot save ...`"))
             }
             Self::Hashkv(inner) => inner.run(output).await,
             Self::Backup(inner) => inner.run().await,

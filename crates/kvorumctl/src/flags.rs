@@ -10,7 +10,7 @@ use crate::go;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global options")]
 #[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
-pub(crate) struct Globals {
+pub(crate) struct GlobalFlags {
     /// Members to connect to: HOST:PORT, or a URL with http, https, unix or unixs.
     #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2379", value_name = "URLS")]
     pub(crate) endpoints: Vec<String>,
@@ -81,9 +81,9 @@ pub(crate) struct Globals {
     pub(crate) debug: bool,
 }
 
-impl Globals {
+impl GlobalFlags {
     /// Without the flags for connections, which a command that only works with files must neither check nor use.
-    pub(crate) fn offline(self) -> Self {
+    pub(crate) fn without_connection_flags(self) -> Self {
         Self {
             endpoints: vec!["127.0.0.1:2379".to_owned()],
             discovery_srv: None,

@@ -33,11 +33,11 @@ fn strconv_error(function: &str, text: &str, radix: u32) -> String {
     let is_number = !digits.is_empty() && digits.chars().all(|digit| digit.is_digit(radix));
     let is_signed = function == "ParseInt" || digits.len() == text.len();
     let reason = if is_number && is_signed { "value out of range" } else { "invalid syntax" };
-    format!("strconv.{function}: parsing {}: {reason}", quoted(text.as_bytes()))
+    format!("strconv.{function}: parsing {}: {reason}", quote(text.as_bytes()))
 }
 
 /// Go's `%q`: quoted, with escapes for non-printable characters and invalid UTF-8.
-pub(crate) fn quoted(bytes: &[u8]) -> String {
+pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
@@ -175,8 +175,8 @@ mod tests {
 
     #[test]
     fn quoting_and_sizes_match_go() {
-        assert_eq!(quoted(b"a\"b\n\xff\x01"), r#""a\"b\n\xff\x01""#);
-        assert_eq!(quoted("\u{fc}".as_bytes()), "\"\u{fc}\"");
+        assert_eq!(quote(b"a\"b\n\xff\x01"), r#""a\"b\n\xff\x01""#);
+        assert_eq!(quote("\u{fc}".as_bytes()), "\"\u{fc}\"");
         assert_eq!(
             [format_size(7), format_size(20_480), format_size(1_500_000), format_size(999)],
             ["7 B", "20 kB", "1.5 MB", "999 B"]

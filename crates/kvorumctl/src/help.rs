@@ -18,7 +18,7 @@ const BOOL_SUFFIX: &str = "[=<BOOL>]";
 /// Sets the help of a command and its subcommands. `path` is the full command name, `more` is appended.
 pub(crate) fn with_help(command: Command, path: &str, more: &str) -> Command {
     let arguments: Vec<Arg> = command.get_positionals().filter(|arg| !arg.is_hide_set()).cloned().collect();
-    let notations: Vec<String> = arguments.iter().map(notation).collect();
+    let notations: Vec<String> = arguments.iter().map(argument_syntax).collect();
     let usage = if command.has_subcommands() {
         format!("{path} COMMAND")
     } else {
@@ -48,7 +48,7 @@ fn width() -> usize {
 }
 
 /// The notation of the arguments, such as `KEY [RANGE_END]`. For a list of arguments this is its value name.
-fn notation(argument: &Arg) -> String {
+fn argument_syntax(argument: &Arg) -> String {
     let names = argument.get_value_names().unwrap_or_default();
     let name = names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
     let name = if name.is_empty() { argument.get_id().as_str().to_uppercase() } else { name };

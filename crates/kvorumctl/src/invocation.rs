@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use crate::error::{CliError, CliResult};
-use crate::output::{eprint_line, etcd_tool};
+use crate::output::{eprint_line, etcdctl_compat};
 
 /// The input of the program.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct Invocation {
 
 /// etcd's tools end their output with the error, so under their names the details are printed at once.
 pub(crate) fn print_details_first(mut failure: CliError) -> CliError {
-    if etcd_tool::is_active() {
+    if etcdctl_compat::is_active() {
         for detail in std::mem::take(&mut failure.details) {
             eprint_line(&detail);
         }

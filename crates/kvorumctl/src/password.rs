@@ -7,7 +7,7 @@ use crate::output::eprint_text;
 
 /// Asks for a password with this prompt.
 pub(crate) fn prompt(words: &str) -> Result<String, CliError> {
-    let failed = |error: io::Error| CliError::arguments(format!("failed to ask password: {error}"));
+    let failed = |error: io::Error| CliError::bad_arguments(format!("failed to ask password: {error}"));
     if io::stdin().is_terminal() {
         return rpassword::prompt_password(words).map_err(failed);
     }

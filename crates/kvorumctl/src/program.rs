@@ -14,7 +14,7 @@ use crate::environment;
 use crate::error::{CliError, CliResult, exit};
 use crate::etcdutl;
 use crate::invocation::{block_on, print_details_first};
-use crate::output::{columns, etcd_tool, wrap_words};
+use crate::output::{columns, etcdctl_compat, wrap_words};
 use crate::session::Session;
 use crate::usage::help_or_error;
 use crate::v2;
@@ -46,7 +46,7 @@ fn dispatch(invocation: Invocation) -> CliResult {
     let called = invocation.arguments.first().map(Path::new).and_then(Path::file_name);
     let called = called.and_then(|name| name.to_str()).unwrap_or_default();
     let name = NAMES.into_iter().find(|name| *name == called).unwrap_or(NAMES[0]);
-    etcd_tool::select(name);
+    etcdctl_compat::set_program_name(name);
     if name == etcdutl::NAME {
         return etcdutl::run(&invocation);
     }
@@ -59,7 +59,11 @@ fn dispatch(invocation: Invocation) -> CliResult {
     }
     let Some((parsed, given, command_path)) = parse(name, &invocation)? else { return Ok(()) };
     let done = block_on(async {
-        let globals = if parsed.action.needs_cluster() { parsed.globals } else { parsed.globals.offline() };
+        let globals = if parsed.action.needs_cluster() {
+            parsed.globals
+        } else {
+            parsed.globals.without_connection_flags()
+        };
         let session = Session::open(name, globals, invocation.environment, given).await?;
         Box::pin(parsed.action.run(&session, command)).await
     });
@@ -87,7 +91,7 @@ fn parse(
         Ok(matches) => matches,
         Err(error) => return help_or_error(&root, &error),
     };
-    let mut more = environment::variable_args(&root, &matches, &invocation.environment)?;
+    let mut more = environment::args_from_variables(&root, &matches, &invocation.environment)?;
     let given = environment::explicit_flags(&root, &matches);
     if name == NAMES[0] && !matches!(matches.subcommand_name(), Some("context" | "completion" | "man")) {
         more.extend(environment::context_args(&root, &given, &more, &invocation.environment)?);
@@ -108,7 +112,7 @@ fn parse(
 
 /// Formats messages for a terminal: wraps hints, and colors errors and hints if colors are enabled.
 fn style_for_terminal(lines: &str) -> String {
-    if !io::stderr().is_terminal() || etcd_tool::is_active() {
+    if !io::stderr().is_terminal() || etcdctl_compat::is_active() {
         return lines.to_owned();
     }
     let width = columns(std::env::var("COLUMNS").ok().as_deref(), io::stderr());

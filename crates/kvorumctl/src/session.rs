@@ -9,7 +9,7 @@ use client::{Call, Client, Config, Credentials, Endpoint, Tls, TlsFiles};
 
 use crate::environment;
 use crate::error::{CliError, CliResult, exit};
-use crate::flags::Globals;
+use crate::flags::GlobalFlags;
 use crate::output::{Output, Printable, columns, eprint_line};
 
 /// The default timeout of short commands.
@@ -20,7 +20,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Session {
     /// The name of the program as it was called.
     pub(crate) name: &'static str,
-    pub(crate) globals: Globals,
+    pub(crate) globals: GlobalFlags,
     environment: BTreeMap<String, String>,
     /// The global flags given on the command line.
     pub(crate) explicit_flags: BTreeMap<String, String>,
@@ -33,7 +33,7 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) async fn open(
         name: &'static str,
-        globals: Globals,
+        globals: GlobalFlags,
         environment: BTreeMap<String, String>,
         explicit_flags: BTreeMap<String, String>,
     ) -> Result<Self, CliError> {
@@ -67,18 +67,18 @@ impl Session {
     }
 
     /// The timeout of long commands; `None` means no limit.
-    pub(crate) fn long_timeout(&self) -> Option<Duration> {
+    pub(crate) fn long_command_timeout(&self) -> Option<Duration> {
         self.globals.command_timeout.filter(|timeout| !timeout.is_zero())
     }
 
     /// An environment variable of this program; `KVORUMCTL_X` takes precedence over `ETCDCTL_X`.
-    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
+    pub(crate) fn env_var(&self, name: &str) -> Option<&str> {
         let named = |prefix: &str| self.environment.get(&format!("{prefix}{name}"));
         environment::PREFIXES.iter().find_map(|prefix| named(prefix)).map(String::as_str)
     }
 
     /// The width for output in columns.
-    pub(crate) fn columns(&self) -> usize {
+    pub(crate) fn terminal_width(&self) -> usize {
         columns(self.environment.get("COLUMNS").map(String::as_str), io::stdout())
     }
 
@@ -95,7 +95,7 @@ impl Session {
 
 /// The client configuration from the global flags.
 pub(crate) fn config<'a>(
-    globals: &Globals,
+    globals: &GlobalFlags,
     endpoints: impl Iterator<Item = &'a str>,
 ) -> Result<Config, CliError> {
     let endpoints: Vec<Endpoint> = endpoints
@@ -132,7 +132,7 @@ pub(crate) fn config<'a>(
 }
 
 /// The endpoints of a domain, if one is given. Endpoints without TLS must be allowed by a flag.
-async fn discover_endpoints(globals: &Globals) -> Result<Option<Vec<String>>, CliError> {
+async fn discover_endpoints(globals: &GlobalFlags) -> Result<Option<Vec<String>>, CliError> {
     let Some(domain) = globals.discovery_srv.as_deref().filter(|domain| !domain.is_empty()) else {
         return Ok(None);
     };
@@ -147,9 +147,9 @@ async fn discover_endpoints(globals: &Globals) -> Result<Option<Vec<String>>, Cl
 }
 
 /// The certificate files from the flags, which must not be empty.
-fn tls_files(globals: &Globals) -> Result<TlsFiles, CliError> {
+fn tls_files(globals: &GlobalFlags) -> Result<TlsFiles, CliError> {
     let file = |flag: &str, value: &Option<String>| match value.as_deref() {
-        Some("") => Err(CliError::arguments(format!("empty string is passed to --{flag} option"))),
+        Some("") => Err(CliError::bad_arguments(format!("empty string is passed to --{flag} option"))),
         value => Ok(value.map(PathBuf::from)),
     };
     let (cert, key) = (file("cert", &globals.cert)?, file("key", &globals.key)?);
@@ -162,7 +162,7 @@ fn tls_files(globals: &Globals) -> Result<TlsFiles, CliError> {
         (cert, key) => {
             let (cert, key) = (result(&cert), result(&key));
             let text = format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]");
-            return Err(CliError::arguments(text));
+            return Err(CliError::bad_arguments(text));
         }
     };
     // The host names that DNS returned could be anybody's.
@@ -173,11 +173,11 @@ fn tls_files(globals: &Globals) -> Result<TlsFiles, CliError> {
 
 /// An invalid certificate, with the cause.
 fn certificate_error(error: &dyn std::error::Error) -> CliError {
-    CliError::arguments(stdx::error_chain(error))
+    CliError::bad_arguments(stdx::error_chain(error))
 }
 
 /// The credentials from the flags. Asks for a missing password.
-fn credentials(globals: &Globals) -> Result<Option<Credentials>, CliError> {
+fn credentials(globals: &GlobalFlags) -> Result<Option<Credentials>, CliError> {
     let Some(user) = globals.user.as_deref().filter(|user| !user.is_empty()) else { return Ok(None) };
     // As in etcdctl, an empty password counts as none.
     let password = globals.password.as_ref().filter(|password| !password.is_empty());

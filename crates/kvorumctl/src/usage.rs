@@ -83,7 +83,7 @@ fn suggestions(root: &Command, error: &clap::Error) -> Vec<String> {
     let synonyms = SYNONYMS.iter().filter(|(other, _)| *other == word).map(|(_, ours)| (*ours).to_owned());
     let names = root.get_subcommands().map(|subcommand| subcommand.get_name().to_owned());
     let typos = names.filter(|name| strsim::damerau_levenshtein(name, &word) == 1);
-    let candidates = [synonyms.collect(), subcommands_named(root, &word), typos.collect(), similar];
+    let candidates = [synonyms.collect(), find_subcommands(root, &word), typos.collect(), similar];
     candidates.into_iter().find(|found| !found.is_empty()).unwrap_or_default()
 }
 
@@ -97,7 +97,7 @@ fn failed_command(error: &clap::Error) -> Option<String> {
 }
 
 /// The full names of the subcommands called `word`.
-fn subcommands_named(root: &Command, word: &str) -> Vec<String> {
+fn find_subcommands(root: &Command, word: &str) -> Vec<String> {
     let has = |subcommand: &&Command| subcommand.get_subcommands().any(|inner| inner.get_name() == word);
     root.get_subcommands().filter(has).map(|subcommand| format!("{} {word}", subcommand.get_name())).collect()
 }

@@ -46,7 +46,7 @@ pub struct Checkpoint {
 
 /// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub enum RenewalResult {
     /// The lease now lives for this many seconds.
     Renewed(i64),
     /// There is no such lease.
@@ -75,7 +75,7 @@ pub struct Lessor {
     /// When each lease has to be checked, which is never after its end.
     expiries: ExpiryQueue,
     /// The same for checkpoints. Empty if they are disabled.
-    checkpoints: ExpiryQueue,
+    take_due_checkpoints: ExpiryQueue,
     checkpoint_every_ms: Option<u64>,
     last_tick_ms: u64,
     is_lagging: bool,
@@ -112,7 +112,7 @@ enum PendingProposal {
 }
 
 impl TrackedLease {
-    fn is_ending(&self) -> bool {
+    fn is_revoke_pending(&self) -> bool {
         self.pending == Some(PendingProposal::End)
     }
 }
@@ -147,13 +147,13 @@ impl Lessor {
                 }
             }
         } else if self.stalled_ms > 0 && !is_lagging {
-            self.extend_by_stall(now_ms);
+            self.extend_leases_after_stall(now_ms);
         }
     }
 
     /// Sets the current time of both clocks. Must be called before a lease with a deadline is added. If the wall clock was
     /// set, or the machine was suspended, the deadlines move.
-    pub fn set_wall(&mut self, now_ms: u64, wall: Timestamp) {
+    pub fn set_wall_clock(&mut self, now_ms: u64, wall: Timestamp) {
         self.wall_at_zero_ms = (wall.0 / NS_PER_MS).saturating_sub_unsigned(now_ms);
         let wall_at_zero_ms = self.wall_at_zero_ms;
         if wall_at_zero_ms.abs_diff(self.settled_at_zero_ms) < CLOCK_STEP_MS {
@@ -178,22 +178,22 @@ impl Lessor {
     }
 
     /// Adds a lease that was granted.
-    pub fn granted(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64) {
+    pub fn on_lease_granted(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64) {
         if self.term.is_some() && self.leases.get(&id).is_none_or(|entry| entry.born < info.born) {
             self.track(id, info, now_ms, info.ttl);
         }
     }
 
     /// Removes a lease that has ended.
-    pub fn ended(&mut self, lease: LeaseRef) {
+    pub fn on_lease_revoked(&mut self, lease: LeaseRef) {
         if self.leases.get(&lease.id).is_some_and(|entry| entry.born == lease.born) {
             self.leases.remove(&lease.id);
         }
     }
 
     /// Records that a checkpoint was applied.
-    pub fn checkpointed(&mut self, checkpoint: &Checkpoint) {
-        if let Some(entry) = self.entry(checkpoint.lease) {
+    pub fn on_checkpoint_applied(&mut self, checkpoint: &Checkpoint) {
+        if let Some(entry) = self.tracked_lease_mut(checkpoint.lease) {
             entry.checkpointed = checkpoint.remaining > 0;
             if entry.checkpointed && entry.pending == Some(PendingProposal::Checkpoint) {
                 entry.pending = None;
@@ -204,23 +204,23 @@ impl Lessor {
 
     /// A renewal has arrived, and waits for the confirmation of this leader. The lease does not expire meanwhile.
     pub fn renewal_arrived(&mut self, id: LeaseId, now_ms: u64) {
-        if let Some(entry) = self.leases.get_mut(&id).filter(|entry| !entry.is_ending()) {
+        if let Some(entry) = self.leases.get_mut(&id).filter(|entry| !entry.is_revoke_pending()) {
             entry.ends_ms = entry.ends_ms.max(expiry_ms(now_ms, entry.ttl));
         }
     }
 
     /// Renews a lease for its whole TTL.
-    pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> Renewal {
-        let Some(entry) = self.leases.get_mut(&id) else { return Renewal::Missing };
+    pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> RenewalResult {
+        let Some(entry) = self.leases.get_mut(&id) else { return RenewalResult::Missing };
         if entry.pending.is_some() {
-            return Renewal::Pending;
+            return RenewalResult::Pending;
         }
         if entry.checkpointed || entry.deadline.is_some() {
-            return Renewal::Checkpointed(LeaseRef { id, born: entry.born });
+            return RenewalResult::Checkpointed(LeaseRef { id, born: entry.born });
         }
         entry.ends_ms = expiry_ms(now_ms, entry.ttl);
         entry.refreshed_ms = now_ms;
-        Renewal::Renewed(entry.ttl)
+        RenewalResult::Renewed(entry.ttl)
     }
 
     /// The remaining time of a lease, in ms.
@@ -243,7 +243,7 @@ impl Lessor {
             && at <= now_ms
         {
             let lease = LeaseRef { id, born };
-            let Some(entry) = self.entry(lease).filter(|entry| !entry.is_ending()) else {
+            let Some(entry) = self.tracked_lease_mut(lease).filter(|entry| !entry.is_revoke_pending()) else {
                 self.expiries.pop();
                 continue;
             };
@@ -268,7 +268,7 @@ impl Lessor {
     /// Requeues leases that were taken, and certainly not ended or checkpointed.
     pub fn requeue(&mut self, leases: &[LeaseRef]) {
         for lease in leases {
-            let Some(entry) = self.entry(*lease) else { continue };
+            let Some(entry) = self.tracked_lease_mut(*lease) else { continue };
             if entry.pending.take() == Some(PendingProposal::End) {
                 let at = entry.ends_ms;
                 self.expiries.push(Reverse((at, lease.id, lease.born)));
@@ -277,16 +277,18 @@ impl Lessor {
     }
 
     /// Takes the leases that need a checkpoint.
-    pub fn checkpoints(&mut self, now_ms: u64, count_max: usize) -> Vec<Checkpoint> {
+    pub fn take_due_checkpoints(&mut self, now_ms: u64, count_max: usize) -> Vec<Checkpoint> {
         let Some(every_ms) = self.checkpoint_every_ms else { return Vec::new() };
         let mut checkpoints = Vec::new();
         while checkpoints.len() < count_max
-            && let Some(Reverse((at, id, born))) = self.checkpoints.peek().copied()
+            && let Some(Reverse((at, id, born))) = self.take_due_checkpoints.peek().copied()
             && at <= now_ms
         {
-            self.checkpoints.pop();
+            self.take_due_checkpoints.pop();
             let lease = LeaseRef { id, born };
-            let Some(entry) = self.entry(lease).filter(|entry| !entry.is_ending()) else { continue };
+            let Some(entry) = self.tracked_lease_mut(lease).filter(|entry| !entry.is_revoke_pending()) else {
+                continue;
+            };
             if entry.refreshed_ms + every_ms <= now_ms && entry.ends_ms > now_ms {
                 let remaining = i64::try_from((entry.ends_ms - now_ms).div_ceil(1000)).unwrap_or(i64::MAX);
                 // From now on, a renewal has to reset the checkpoint, whether or not it reaches the log.
@@ -295,7 +297,7 @@ impl Lessor {
                 checkpoints.push(Checkpoint { lease, remaining });
             }
             let again = entry.refreshed_ms + every_ms;
-            self.checkpoints.push(Reverse((again, id, born)));
+            self.take_due_checkpoints.push(Reverse((again, id, born)));
         }
         checkpoints
     }
@@ -311,32 +313,32 @@ impl Lessor {
             TrackedLease { born, ttl, ends_ms, refreshed_ms: now_ms, pending: None, checkpointed, deadline };
         self.leases.insert(id, entry);
         prune_revoked(&mut self.expiries, &self.leases);
-        prune_revoked(&mut self.checkpoints, &self.leases);
+        prune_revoked(&mut self.take_due_checkpoints, &self.leases);
         self.expiries.push(Reverse((ends_ms, id, born)));
         if let Some(every_ms) = self.checkpoint_every_ms
             && expiry_ms(0, ttl) > every_ms
             && deadline.is_none()
         {
-            self.checkpoints.push(Reverse((now_ms + every_ms, id, born)));
+            self.take_due_checkpoints.push(Reverse((now_ms + every_ms, id, born)));
         }
     }
 
     /// Extends every lease without a deadline by the length of the stall, up to its full TTL.
-    fn extend_by_stall(&mut self, now_ms: u64) {
+    fn extend_leases_after_stall(&mut self, now_ms: u64) {
         let stalled_ms = std::mem::take(&mut self.stalled_ms);
         for entry in self.leases.values_mut().filter(|entry| entry.deadline.is_none()) {
             entry.ends_ms = entry.ends_ms.saturating_add(stalled_ms).min(expiry_ms(now_ms, entry.ttl));
         }
     }
 
-    fn entry(&mut self, lease: LeaseRef) -> Option<&mut TrackedLease> {
+    fn tracked_lease_mut(&mut self, lease: LeaseRef) -> Option<&mut TrackedLease> {
         self.leases.get_mut(&lease.id).filter(|entry| entry.born == lease.born)
     }
 
     fn clear(&mut self) {
         self.leases.clear();
         self.expiries.clear();
-        self.checkpoints.clear();
+        self.take_due_checkpoints.clear();
     }
 }
 

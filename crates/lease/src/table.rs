@@ -94,7 +94,7 @@ struct Lease {
 }
 
 impl Leases {
-    /// Reads the grants. Then the keyspace adds the attached keys with [`Leases::attach_on_open`].
+    /// Reads the grants. Then the keyspace adds the attached keys with [`Leases::attach_recovered_key`].
     pub fn open(store: &Store) -> Result<Self, OpenError> {
         let mut table = BTreeMap::new();
         let span = Span { lower: Some(row::PREFIX.to_vec()), upper: Some(row::END.to_vec()) };
@@ -110,7 +110,7 @@ impl Leases {
     }
 
     /// Attaches a key to the lease that it names, while the keyspace is opened.
-    pub fn attach_on_open(&self, lease: LeaseId, key: &[u8]) -> Result<(), OpenError> {
+    pub fn attach_recovered_key(&self, lease: LeaseId, key: &[u8]) -> Result<(), OpenError> {
         let mut table = self.table.write();
         let dangling = || OpenError::Dangling { key: key.escape_ascii().to_string(), lease };
         table.get_mut(&lease).ok_or_else(dangling)?.keys.insert(key.into());
@@ -135,7 +135,7 @@ impl Leases {
     }
 
     /// Drops the leases that have ended. Called when no published key refers to them any more.
-    pub fn clear_ended(&self) {
+    pub fn drop_revoked(&self) {
         // Only the caller's thread adds leases, so the check needs no lock for writing.
         if !self.ended.read().is_empty() {
             self.ended.write().clear();
@@ -155,12 +155,12 @@ impl Leases {
     }
 
     /// Whether `predicate` holds for every key attached to a lease. Also true if there is no such lease.
-    pub fn all_keys(&self, id: LeaseId, mut predicate: impl FnMut(&[u8]) -> bool) -> bool {
+    pub fn all_lease_keys_match(&self, id: LeaseId, mut predicate: impl FnMut(&[u8]) -> bool) -> bool {
         self.table.read().get(&id).is_none_or(|lease| lease.keys.iter().all(|key| predicate(key)))
     }
 
     /// Whether `predicate` holds for every key attached to any lease.
-    pub fn all_attached(&self, mut predicate: impl FnMut(&[u8]) -> bool) -> bool {
+    pub fn all_attached_keys_match(&self, mut predicate: impl FnMut(&[u8]) -> bool) -> bool {
         self.table.read().values().flat_map(|lease| &lease.keys).all(|key| predicate(key))
     }
 
@@ -201,7 +201,7 @@ impl Leases {
             return Err(LeaseError::TooMany);
         }
         table.insert(id, Lease { info, keys: BTreeSet::new() });
-        stage(id, &info, batch);
+        stage_lease_row(id, &info, batch);
         Ok(())
     }
 
@@ -209,7 +209,7 @@ impl Leases {
     pub fn apply_rebase(&self, born: Index, batch: &mut Batch<'_>) {
         for (id, lease) in self.table.write().iter_mut() {
             lease.info.born = born;
-            stage(*id, &lease.info, batch);
+            stage_lease_row(*id, &lease.info, batch);
         }
     }
 
@@ -248,12 +248,12 @@ impl Leases {
         if lease.info.remaining == 0 {
             lease.info.deadline = None;
         }
-        stage(id, &lease.info, batch);
+        stage_lease_row(id, &lease.info, batch);
         Ok(())
     }
 
     /// Moves a key from one lease to another, or to none, according to its new live version.
-    pub fn apply_move(&self, key: &[u8], source: LeaseId, target: LeaseId) {
+    pub fn apply_key_move(&self, key: &[u8], source: LeaseId, target: LeaseId) {
         let mut table = self.table.write();
         // The old lease may just have ended.
         if let Some(lease) = table.get_mut(&source) {
@@ -269,7 +269,7 @@ impl Leases {
     }
 }
 
-fn stage(id: LeaseId, info: &LeaseInfo, batch: &mut Batch<'_>) {
+fn stage_lease_row(id: LeaseId, info: &LeaseInfo, batch: &mut Batch<'_>) {
     let key = row::key(id);
     batch.put(Family::Meta, &key, &row::encode(&key, info));
 }

@@ -29,10 +29,10 @@ fn granted_leases_survive_restart() {
     }
     leases.apply_checkpoint(LeaseId(-7), Index(3), 12, &mut batch).expect("there");
     assert_eq!(leases.apply_checkpoint(LeaseId(7), Index(4), 5, &mut batch), Err(LeaseError::NotFound));
-    leases.apply_move(b"b", LeaseId::NONE, LeaseId(7));
-    leases.apply_move(b"a", LeaseId::NONE, LeaseId(7));
-    leases.apply_move(b"c", LeaseId::NONE, LeaseId(7));
-    leases.apply_move(b"c", LeaseId(7), LeaseId(-7));
+    leases.apply_key_move(b"b", LeaseId::NONE, LeaseId(7));
+    leases.apply_key_move(b"a", LeaseId::NONE, LeaseId(7));
+    leases.apply_key_move(b"c", LeaseId::NONE, LeaseId(7));
+    leases.apply_key_move(b"c", LeaseId(7), LeaseId(-7));
     assert_eq!((leases.keys(LeaseId(7)), leases.key_count(LeaseId(-7))), (vec!["a".into(), "b".into()], 1));
     assert_eq!(leases.apply_revoke(LeaseId(i64::MIN), Some(Index(4)), &mut batch), Err(LeaseError::NotFound));
     assert_eq!(
@@ -50,8 +50,8 @@ fn granted_leases_survive_restart() {
     store.close();
     let leases = Leases::open(&self::store("/leases", &options)).expect("open");
     assert_eq!(leases.list(), expect);
-    leases.attach_on_open(LeaseId(7), b"a").expect("it is there");
-    let error = leases.attach_on_open(LeaseId(8), b"a\0").expect_err("it is not there");
+    leases.attach_recovered_key(LeaseId(7), b"a").expect("it is there");
+    let error = leases.attach_recovered_key(LeaseId(8), b"a\0").expect_err("it is not there");
     assert_eq!(
         error.to_string(),
         r"the key a\x00 refers to lease 0000000000000008, which does not exist: the database is damaged"
@@ -109,17 +109,17 @@ fn lease_expires_after_its_ttl_and_not_before() {
     assert_eq!(expired_ids(&mut lessor, 1999), [0; 0]);
     assert_eq!(expired_ids(&mut lessor, 2000), [1]);
     assert_eq!(expired_ids(&mut lessor, 2000), [0; 0], "only once");
-    assert_eq!(lessor.renew(LeaseId(1), 2000), Renewal::Pending);
-    assert_eq!(lessor.renew(LeaseId(2), 2500), Renewal::Renewed(3));
+    assert_eq!(lessor.renew(LeaseId(1), 2000), RenewalResult::Pending);
+    assert_eq!(lessor.renew(LeaseId(2), 2500), RenewalResult::Renewed(3));
     assert_eq!(lessor.remaining_ms(LeaseId(2), 2600), Some(2900));
     assert_eq!(expired_ids(&mut lessor, 3000), [3]);
-    lessor.ended(LeaseRef { id: LeaseId(1), born: Index(1) });
-    assert_eq!(lessor.renew(LeaseId(1), 3000), Renewal::Missing);
+    lessor.on_lease_revoked(LeaseRef { id: LeaseId(1), born: Index(1) });
+    assert_eq!(lessor.renew(LeaseId(1), 3000), RenewalResult::Missing);
     // A new lease with the same id lives on when the end of the old one is reported late.
-    lessor.granted(LeaseId(1), &lease_info(2, 9), 3000);
-    lessor.ended(LeaseRef { id: LeaseId(1), born: Index(1) });
-    lessor.granted(LeaseId(1), &lease_info(2, 1), 3000);
-    assert_eq!(lessor.renew(LeaseId(1), 3100), Renewal::Renewed(2));
+    lessor.on_lease_granted(LeaseId(1), &lease_info(2, 9), 3000);
+    lessor.on_lease_revoked(LeaseRef { id: LeaseId(1), born: Index(1) });
+    lessor.on_lease_granted(LeaseId(1), &lease_info(2, 1), 3000);
+    assert_eq!(lessor.renew(LeaseId(1), 3100), RenewalResult::Renewed(2));
     lessor.requeue(&[LeaseRef { id: LeaseId(3), born: Index(3) }]);
     assert_eq!(expired_ids(&mut lessor, 3100), [3]);
 }
@@ -129,7 +129,10 @@ fn new_leader_resets_ttl_and_stall_extends_by_its_length() {
     let mut lessor = self::lessor(None, &[lease_info(2, 1)]);
     tick_between(&mut lessor, 0, 1500);
     lessor.tick(1600, None, false, Vec::new);
-    assert_eq!((expired_ids(&mut lessor, 9000), lessor.renew(LeaseId(1), 1600)), (vec![], Renewal::Missing));
+    assert_eq!(
+        (expired_ids(&mut lessor, 9000), lessor.renew(LeaseId(1), 1600)),
+        (vec![], RenewalResult::Missing)
+    );
     lessor.tick(1700, Some(Term(2)), false, || vec![(LeaseId(1), lease_info(2, 1))]);
     tick_between(&mut lessor, 1800, 3600);
     assert_eq!(expired_ids(&mut lessor, 3699), [0; 0]);
@@ -153,8 +156,8 @@ fn renewal_counts_from_its_arrival() {
     tick_between(&mut lessor, 2000, 3800);
     assert_eq!(expired_ids(&mut lessor, 3800), [2]);
     lessor.renewal_arrived(LeaseId(2), 3800);
-    assert_eq!(lessor.renew(LeaseId(2), 3800), Renewal::Pending);
-    assert_eq!(lessor.renew(LeaseId(1), 3800), Renewal::Renewed(2));
+    assert_eq!(lessor.renew(LeaseId(2), 3800), RenewalResult::Pending);
+    assert_eq!(lessor.renew(LeaseId(1), 3800), RenewalResult::Renewed(2));
 }
 
 #[test]
@@ -174,18 +177,18 @@ fn expired_leases_are_returned_in_limited_batches() {
 fn renewal_requires_checkpoint_reset_first() {
     let mut lessor = self::lessor(Some(5000), &[lease_info(20, 1), lease_info(5, 2)]);
     tick_between(&mut lessor, 0, 5000);
-    assert_eq!(lessor.renew(LeaseId(1), 2000), Renewal::Renewed(20));
-    assert_eq!(lessor.checkpoints(5000, 10), []);
+    assert_eq!(lessor.renew(LeaseId(1), 2000), RenewalResult::Renewed(20));
+    assert_eq!(lessor.take_due_checkpoints(5000, 10), []);
     tick_between(&mut lessor, 5100, 7000);
     let lease = LeaseRef { id: LeaseId(1), born: Index(1) };
     let checkpoint = Checkpoint { lease, remaining: 15 };
-    assert_eq!(lessor.checkpoints(7000, 10), [checkpoint]);
+    assert_eq!(lessor.take_due_checkpoints(7000, 10), [checkpoint]);
     // The checkpoint is not in the log yet. If its reset came first, the checkpoint would undo the renewal.
-    assert_eq!(lessor.renew(LeaseId(1), 7000), Renewal::Pending);
-    lessor.checkpointed(&checkpoint);
-    assert_eq!(lessor.renew(LeaseId(1), 7000), Renewal::Checkpointed(lease));
-    lessor.checkpointed(&Checkpoint { remaining: 0, ..checkpoint });
-    assert_eq!(lessor.renew(LeaseId(1), 7100), Renewal::Renewed(20));
+    assert_eq!(lessor.renew(LeaseId(1), 7000), RenewalResult::Pending);
+    lessor.on_checkpoint_applied(&checkpoint);
+    assert_eq!(lessor.renew(LeaseId(1), 7000), RenewalResult::Checkpointed(lease));
+    lessor.on_checkpoint_applied(&Checkpoint { remaining: 0, ..checkpoint });
+    assert_eq!(lessor.renew(LeaseId(1), 7100), RenewalResult::Renewed(20));
     // A later leader only gives it the time that the checkpoint left.
     let left = LeaseInfo { remaining: 15, ..lease_info(20, 1) };
     let mut lessor = self::lessor(None, &[left]);
@@ -222,16 +225,16 @@ fn wall_clock(ms: i64) -> Timestamp {
 fn deadline_follows_wall_clock_steps() {
     let mut lessor = Lessor::new(None);
     let fixed = LeaseInfo { deadline: Some(wall_clock(30_000)), ..lease_info(30, 1) };
-    lessor.set_wall(1_000, wall_clock(0));
+    lessor.set_wall_clock(1_000, wall_clock(0));
     lessor.tick(1_000, Some(Term(1)), false, || vec![(LeaseId(1), fixed), (LeaseId(2), lease_info(30, 2))]);
     assert!(lessor.take_expired(1_000, LIMIT, |_| 1).is_empty());
     // The clock was slow, and is corrected. The other lease does not depend on it.
-    lessor.set_wall(1_500, wall_clock(40_000));
+    lessor.set_wall_clock(1_500, wall_clock(40_000));
     assert_eq!(lessor.remaining_ms(LeaseId(1), 1_500), Some(0));
     assert_eq!(lessor.take_expired(1_500, LIMIT, |_| 1), [LeaseRef { id: LeaseId(1), born: Index(1) }]);
     lessor.requeue(&[LeaseRef { id: LeaseId(1), born: Index(1) }]);
     // It is set back, so the time has not come yet.
-    lessor.set_wall(2_000, wall_clock(10_000));
+    lessor.set_wall_clock(2_000, wall_clock(10_000));
     assert!(lessor.take_expired(2_000, LIMIT, |_| 1).is_empty());
     assert_eq!(lessor.remaining_ms(LeaseId(1), 2_000), Some(20_001));
 }
@@ -242,7 +245,7 @@ fn deadline_ignores_leader_changes_and_stalls_until_renewed() {
     let fixed = LeaseInfo { deadline: Some(wall_clock(10_000)), ..lease_info(10, 1) };
     let all = || vec![(LeaseId(1), fixed), (LeaseId(2), lease_info(10, 2))];
     // There is a new leader at 4 s. It does not extend the deadline, whatever its clock is.
-    lessor.set_wall(77_000, wall_clock(4_000));
+    lessor.set_wall_clock(77_000, wall_clock(4_000));
     lessor.tick(77_000, Some(Term(1)), false, all);
     assert_eq!(lessor.remaining_ms(LeaseId(1), 77_000), Some(6_001));
     assert_eq!(lessor.remaining_ms(LeaseId(2), 77_000), Some(10_000));
@@ -252,8 +255,8 @@ fn deadline_ignores_leader_changes_and_stalls_until_renewed() {
     assert_eq!(due, [LeaseRef { id: LeaseId(1), born: Index(1) }]);
     lessor.requeue(&due);
     // A renewal requires that the deadline is removed first.
-    assert_eq!(lessor.renew(LeaseId(1), 83_001), Renewal::Checkpointed(due[0]));
-    lessor.checkpointed(&Checkpoint { lease: due[0], remaining: 0 });
-    assert_eq!(lessor.renew(LeaseId(1), 83_001), Renewal::Renewed(10));
+    assert_eq!(lessor.renew(LeaseId(1), 83_001), RenewalResult::Checkpointed(due[0]));
+    lessor.on_checkpoint_applied(&Checkpoint { lease: due[0], remaining: 0 });
+    assert_eq!(lessor.renew(LeaseId(1), 83_001), RenewalResult::Renewed(10));
     assert!(lessor.take_expired(83_002, LIMIT, |_| 1).is_empty());
 }

@@ -3,7 +3,7 @@
 use store::Batch;
 use types::{MemberId, MemberRecord, MemberUrl, MembershipError};
 
-use crate::{Change, InitialCluster, InitialClusterError, Members};
+use crate::{Change, InitialCluster, InitialClusterError, Members, PeerConnectivity, QuorumRisk};
 
 #[deprecated(note = "use `PeerConnectivity`")]
 pub type Reach = crate::PeerConnectivity;
@@ -48,4 +48,27 @@ impl Members {
     pub fn apply_founder(&self, record: MemberRecord, batch: &mut Batch<'_>) {
         self.add_initial(record, batch);
     }
+
+    #[deprecated(note = "use `mark_removed`")]
+    pub fn apply_removed(&self, id: MemberId, batch: &mut Batch<'_>) {
+        self.mark_removed(id, batch);
+    }
+
+    #[deprecated(note = "use `removed_ids`")]
+    pub fn removed(&self) -> Vec<MemberId> {
+        self.removed_ids()
+    }
+}
+
+#[deprecated(note = "use `joining_member_id`")]
+pub fn joining_id(peer_urls: &[String], unix_seconds: i64) -> MemberId {
+    crate::joining_member_id(peer_urls, unix_seconds)
+}
+#[deprecated(note = "use `check_strict_reconfig`")]
+pub fn check_strictly(
+    members: &[MemberRecord],
+    change: &Change,
+    peers: &PeerConnectivity,
+) -> Result<(), QuorumRisk> {
+    crate::check_strict_reconfig(members, change, peers)
 }

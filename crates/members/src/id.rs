@@ -18,7 +18,7 @@ pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
 
 /// Returns the id of a member that is added to a running cluster. The time replaces the token, so that adding the same
 /// URLs again results in another id. It is in seconds since 1970-01-01 UTC.
-pub fn joining_id(peer_urls: &[String], unix_seconds: i64) -> MemberId {
+pub fn joining_member_id(peer_urls: &[String], unix_seconds: i64) -> MemberId {
     member_id(peer_urls, &unix_seconds.to_string())
 }
 
@@ -44,7 +44,7 @@ fn first_eight_bytes(hash: Sha1) -> u64 {
 mod tests {
     use super::*;
 
-    fn check(peer_urls: &[&str], token: &str, expect: &str) -> MemberId {
+    fn assert_member_id(peer_urls: &[&str], token: &str, expect: &str) -> MemberId {
         let urls: Vec<String> = peer_urls.iter().map(ToString::to_string).collect();
         let id = member_id(&urls, token);
         assert_eq!(id.to_string(), expect);
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn default_flags_give_the_ids_of_etcd() {
-        let id = check(&["http://localhost:2380"], "etcd-cluster", "8e9e05c52164694d");
+        let id = assert_member_id(&["http://localhost:2380"], "etcd-cluster", "8e9e05c52164694d");
         assert_eq!(cluster_id(&[id]).to_string(), "cdf818194e3a8c32");
     }
 
@@ -76,9 +76,9 @@ mod tests {
     /// The ids that etcd 3.4.23 logged for three members, one of them with two URLs.
     #[test]
     fn ids_of_three_members_match_etcd() {
-        let local = check(&["http://127.0.0.1:32580"], "tok", "81aa092991119423");
-        let c = check(&["http://127.0.0.1:9"], "tok", "b50b0c437406e953");
-        let b = check(&["http://127.0.0.1:8", "http://127.0.0.1:7"], "tok", "20f305d496252906");
+        let local = assert_member_id(&["http://127.0.0.1:32580"], "tok", "81aa092991119423");
+        let c = assert_member_id(&["http://127.0.0.1:9"], "tok", "b50b0c437406e953");
+        let b = assert_member_id(&["http://127.0.0.1:8", "http://127.0.0.1:7"], "tok", "20f305d496252906");
         assert_eq!(cluster_id(&[local, b, c]).to_string(), "1fd196d7df3d7b44");
     }
 }

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     /// Checks the result for a member `default` that advertises `advertised`.
-    fn check(cluster: &str, advertised: &str, expect: &str) {
+    fn assert_bootstrap_result(cluster: &str, advertised: &str, expect: &str) {
         let advertised = parse_urls(advertised.split(',')).expect("well-formed");
         let checked = InitialCluster::parse(cluster).and_then(|parsed| {
             parsed.check_bootstrap("default", &advertised)?;
@@ -184,31 +184,31 @@ mod tests {
 
     #[test]
     fn initial_cluster_errors_match_etcd_messages() {
-        check("default=http://a:1", "http://a:1", "default=http://a:1");
-        check(",,default= http://a:1,,", "http://a:1", "default=http://a:1");
-        check(
+        assert_bootstrap_result("default=http://a:1", "http://a:1", "default=http://a:1");
+        assert_bootstrap_result(",,default= http://a:1,,", "http://a:1", "default=http://a:1");
+        assert_bootstrap_result(
             "default=http://b:1,c=http://c:1,default=http://a:1",
             "http://a:1,http://b:1",
             "c=http://c:1,default=http://a:1,default=http://b:1",
         );
-        check("default", "http://a:1", SCHEME);
-        check("default=", "http://a:1", SCHEME);
-        check("a=http://a:1,b=ftp://x:1", "http://a:1", &format!("{SCHEME}ftp://x:1"));
-        check("", "http://a:1", NO_NAME);
-        check("=http://a:1", "http://a:1", NO_NAME);
-        check(" default=http://a:1", "http://a:1", NO_NAME);
-        check(
+        assert_bootstrap_result("default", "http://a:1", SCHEME);
+        assert_bootstrap_result("default=", "http://a:1", SCHEME);
+        assert_bootstrap_result("a=http://a:1,b=ftp://x:1", "http://a:1", &format!("{SCHEME}ftp://x:1"));
+        assert_bootstrap_result("", "http://a:1", NO_NAME);
+        assert_bootstrap_result("=http://a:1", "http://a:1", NO_NAME);
+        assert_bootstrap_result(" default=http://a:1", "http://a:1", NO_NAME);
+        assert_bootstrap_result(
             "default=http://a:1,b=http://a:1",
             "http://a:1",
             "initial cluster b=http://a:1,default=http://a:1 has duplicate url",
         );
-        check(
+        assert_bootstrap_result(
             "default=http://a:1,default=http://b:1",
             "http://a:1",
             "--initial-cluster has default=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 \
              (len([\"http://a:1\"]) != len([\"http://a:1\" \"http://b:1\"]))",
         );
-        check(
+        assert_bootstrap_result(
             "default=http://127.0.0.1:1,default=http://127.0.0.1:4",
             "http://127.0.0.1:3,http://127.0.0.1:1",
             "--initial-cluster has default=http://127.0.0.1:4 but missing from \
@@ -216,7 +216,7 @@ mod tests {
              (\"http://127.0.0.1:3\"(resolved from \"http://127.0.0.1:3\") != \
              \"http://127.0.0.1:4\"(resolved from \"http://127.0.0.1:4\"))",
         );
-        check(
+        assert_bootstrap_result(
             "default=http://a:1",
             "http://a:1,http://b:1",
             "--initial-advertise-peer-urls has http://b:1 but missing from \

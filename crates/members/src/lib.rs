@@ -13,14 +13,14 @@ mod initial;
 mod member_list;
 mod row;
 mod rules;
-mod strict;
+mod strict_reconfig;
 
 #[doc(hidden)]
 pub use deprecated::*;
-pub use id::{cluster_id, joining_id, member_id};
+pub use id::{cluster_id, joining_member_id, member_id};
 pub use initial::{InitialCluster, InitialClusterError};
 pub use member_list::{Members, OpenError};
 pub use row::Damage;
 pub use rules::{Change, LEARNERS_MAX};
-pub use strict::{HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strictly};
+pub use strict_reconfig::{HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strict_reconfig};
 pub use types::{MemberUrl, Scheme, UrlError, parse_urls};

@@ -76,7 +76,7 @@ impl Members {
     }
 
     /// The removed members, sorted by id.
-    pub fn removed(&self) -> Vec<MemberId> {
+    pub fn removed_ids(&self) -> Vec<MemberId> {
         self.member_list.read().removed.iter().copied().collect()
     }
 
@@ -110,14 +110,14 @@ impl Members {
         let mut member_list = self.member_list.write();
         member_list.validate(change)?;
         match change {
-            Change::Add(record) => put(&mut member_list, record.clone(), batch),
+            Change::Add(record) => put_member(&mut member_list, record.clone(), batch),
             Change::Promote(id) => {
-                change_record(&mut member_list, *id, batch, |record| record.learner = false);
+                update_record(&mut member_list, *id, batch, |record| record.learner = false);
             }
             Change::Update { id, peer_urls } => {
-                change_record(&mut member_list, *id, batch, |record| record.peer_urls.clone_from(peer_urls));
+                update_record(&mut member_list, *id, batch, |record| record.peer_urls.clone_from(peer_urls));
             }
-            Change::Remove(id) => remove(&mut member_list, *id, batch),
+            Change::Remove(id) => remove_member(&mut member_list, *id, batch),
         }
         Ok(())
     }
@@ -130,8 +130,8 @@ impl Members {
         batch: &mut Batch<'_>,
     ) -> Result<(), MembershipError> {
         let mut member_list = self.member_list.write();
-        member_list.require(published.id)?;
-        change_record(&mut member_list, published.id, batch, |record| {
+        member_list.require_member(published.id)?;
+        update_record(&mut member_list, published.id, batch, |record| {
             record.name.clone_from(&published.name);
             record.client_urls.clone_from(&published.client_urls);
         });
@@ -142,13 +142,13 @@ impl Members {
     /// majority: the change is not in the log, and no other member may continue with the old list.
     pub fn remove_all_except(&self, id: MemberId, batch: &mut Batch<'_>) -> Result<(), MembershipError> {
         let mut member_list = self.member_list.write();
-        member_list.require(id)?;
+        member_list.require_member(id)?;
         let others: Vec<MemberId> =
             member_list.records.keys().copied().filter(|other| *other != id).collect();
         for other in others {
-            remove(&mut member_list, other, batch);
+            remove_member(&mut member_list, other, batch);
         }
-        change_record(&mut member_list, id, batch, |record| record.learner = false);
+        update_record(&mut member_list, id, batch, |record| record.learner = false);
         Ok(())
     }
 
@@ -161,22 +161,22 @@ impl Members {
             batch.delete(Family::Members, &row::key(id));
         }
         for member in members {
-            put(&mut member_list, member.clone(), batch);
+            put_member(&mut member_list, member.clone(), batch);
         }
     }
 
     /// Records a member that was removed before the data was converted, and adds its row to the batch.
-    pub fn apply_removed(&self, id: MemberId, batch: &mut Batch<'_>) {
-        remove(&mut self.member_list.write(), id, batch);
+    pub fn mark_removed(&self, id: MemberId, batch: &mut Batch<'_>) {
+        remove_member(&mut self.member_list.write(), id, batch);
     }
 
     /// Adds an initial member, and adds its row to the batch.
     pub fn add_initial(&self, record: MemberRecord, batch: &mut Batch<'_>) {
-        put(&mut self.member_list.write(), record, batch);
+        put_member(&mut self.member_list.write(), record, batch);
     }
 }
 
-fn change_record(
+fn update_record(
     member_list: &mut MemberList,
     id: MemberId,
     batch: &mut Batch<'_>,
@@ -185,17 +185,17 @@ fn change_record(
     // The rules have checked that the member exists.
     if let Some(mut record) = member_list.records.get(&id).cloned() {
         change(&mut record);
-        put(member_list, record, batch);
+        put_member(member_list, record, batch);
     }
 }
 
-fn remove(member_list: &mut MemberList, id: MemberId, batch: &mut Batch<'_>) {
+fn remove_member(member_list: &mut MemberList, id: MemberId, batch: &mut Batch<'_>) {
     member_list.records.remove(&id);
     member_list.removed.insert(id);
     batch.put(Family::Members, &row::key(id), &row::encode_removed(id));
 }
 
-fn put(member_list: &mut MemberList, record: MemberRecord, batch: &mut Batch<'_>) {
+fn put_member(member_list: &mut MemberList, record: MemberRecord, batch: &mut Batch<'_>) {
     batch.put(Family::Members, &row::key(record.id), &row::encode(&record));
     member_list.records.insert(record.id, record);
 }
@@ -208,7 +208,7 @@ mod tests {
 
     use super::*;
 
-    fn record(id: u64, name: &str) -> MemberRecord {
+    fn member_record(id: u64, name: &str) -> MemberRecord {
         let peer_urls = vec![format!("http://{name}:2380"), "http://127.0.0.1:1".to_owned()];
         MemberRecord {
             id: MemberId(id),
@@ -228,10 +228,13 @@ mod tests {
         let mut batch = store.batch();
         // Ids are sorted as unsigned numbers, so the highest bit must not count as a sign.
         for (id, name) in [(0x8e9e_05c5_2164_694d, "z"), (3, "ä"), (0x20f3_05d4_9625_2906, "")] {
-            members.add_initial(record(id, name), &mut batch);
+            members.add_initial(member_record(id, name), &mut batch);
         }
-        let changed =
-            MemberRecord { client_urls: vec!["http://c:2379".to_owned()], learner: true, ..record(3, "new") };
+        let changed = MemberRecord {
+            client_urls: vec!["http://c:2379".to_owned()],
+            learner: true,
+            ..member_record(3, "new")
+        };
         members.add_initial(changed.clone(), &mut batch);
         store.write(batch).expect("write");
         let before = members.list();
@@ -254,9 +257,10 @@ mod tests {
         let mut batch = store.batch();
         for (id, name) in [(1, "a"), (2, "b")] {
             let peer_urls = vec![format!("http://{name}:2380")];
-            members.add_initial(MemberRecord { peer_urls, ..record(id, name) }, &mut batch);
+            members.add_initial(MemberRecord { peer_urls, ..member_record(id, name) }, &mut batch);
         }
-        let learner = MemberRecord { learner: true, peer_urls: vec!["http://c:1".into()], ..record(3, "") };
+        let learner =
+            MemberRecord { learner: true, peer_urls: vec!["http://c:1".into()], ..member_record(3, "") };
         let mut apply = |change: Change| members.apply_change(&change, &mut batch);
         assert_eq!(apply(Change::Add(learner.clone())), Ok(()));
         assert_eq!(apply(Change::Remove(MemberId(2))), Ok(()));
@@ -268,9 +272,12 @@ mod tests {
         assert_eq!((members.voters(), members.learners()), (vec![MemberId(1)], vec![MemberId(3)]));
         assert_eq!(members.apply_change(&Change::Promote(MemberId(3)), &mut batch), Ok(()));
         // Its published attributes are older than its promotion.
-        let published = MemberRecord { learner: true, ..record(3, "c") };
+        let published = MemberRecord { learner: true, ..member_record(3, "c") };
         assert_eq!(members.apply_attributes(&published, &mut batch), Ok(()));
-        assert_eq!(members.apply_attributes(&record(2, "b"), &mut batch), Err(MembershipError::Removed));
+        assert_eq!(
+            members.apply_attributes(&member_record(2, "b"), &mut batch),
+            Err(MembershipError::Removed)
+        );
         store.write(batch).expect("write");
         let before = members.list();
         assert_eq!(before[1].peer_urls, ["http://c:1"]);
@@ -285,7 +292,7 @@ mod tests {
 
     #[test]
     fn row_checksum_detects_any_flipped_bit() {
-        let member = record(7, "seven");
+        let member = member_record(7, "seven");
         let (key, good) = (row::key(member.id), row::encode(&member));
         assert_eq!(row::decode(&key, &good), Ok(Row::Member(member)));
         for bit in 0..good.len() * 8 {

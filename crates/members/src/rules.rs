@@ -39,19 +39,19 @@ impl MemberList {
         match change {
             Change::Add(member) => self.validate_add(member),
             Change::Promote(id) => {
-                if self.require(*id)?.learner {
+                if self.require_member(*id)?.learner {
                     Ok(())
                 } else {
                     Err(MembershipError::NotLearner)
                 }
             }
             Change::Remove(id) => {
-                let votes = !self.require(*id)?.learner;
+                let votes = !self.require_member(*id)?.learner;
                 let is_last = votes && self.records.values().filter(|member| !member.learner).count() == 1;
                 if is_last { Err(MembershipError::LastVoter) } else { Ok(()) }
             }
             Change::Update { id, peer_urls } => {
-                self.require(*id)?;
+                self.require_member(*id)?;
                 self.validate_urls(*id, peer_urls)
             }
         }
@@ -83,7 +83,7 @@ impl MemberList {
     }
 
     /// Returns a current member.
-    pub(crate) fn require(&self, id: MemberId) -> Result<&MemberRecord, MembershipError> {
+    pub(crate) fn require_member(&self, id: MemberId) -> Result<&MemberRecord, MembershipError> {
         if self.removed.contains(&id) {
             return Err(MembershipError::Removed);
         }
@@ -112,7 +112,7 @@ mod tests {
         }
     }
 
-    fn update(id: u64, url: &str) -> Change {
+    fn update_change(id: u64, url: &str) -> Change {
         Change::Update { id: MemberId(id), peer_urls: vec![url.to_owned()] }
     }
 
@@ -146,11 +146,11 @@ mod tests {
             (Change::Remove(MemberId(1)), Err(LastVoter)),
             (Change::Remove(MemberId(3)), Err(NotFound)),
             (Change::Remove(MemberId(9)), Err(Removed)),
-            (update(1, "http://new:2380"), Ok(())),
-            (update(1, "http://m1:2380"), Ok(())),
-            (update(1, "http://m2:2380"), Err(UrlExists)),
-            (update(3, "http://m2:2380"), Err(NotFound)),
-            (update(9, "http://new:2380"), Err(Removed)),
+            (update_change(1, "http://new:2380"), Ok(())),
+            (update_change(1, "http://m1:2380"), Ok(())),
+            (update_change(1, "http://m2:2380"), Err(UrlExists)),
+            (update_change(3, "http://m2:2380"), Err(NotFound)),
+            (update_change(9, "http://new:2380"), Err(Removed)),
         ] {
             assert_eq!(member_list.validate(&change), expect, "{change:?}");
         }

@@ -6,17 +6,17 @@ use crate::ReadError;
 
 /// The number of bytes that may still be added to a response. It is used up when none is left.
 pub(crate) struct ResponseBudget {
-    left: Cell<usize>,
+    remaining_bytes: Cell<usize>,
     /// A range with a limit may return fewer pairs instead of an error.
     may_truncate: bool,
 }
 
 impl ResponseBudget {
     pub(crate) fn new(bytes: usize) -> Self {
-        Self { left: Cell::new(bytes), may_truncate: false }
+        Self { remaining_bytes: Cell::new(bytes), may_truncate: false }
     }
 
-    pub(crate) fn truncating(bytes: usize) -> Self {
+    pub(crate) fn with_truncation(bytes: usize) -> Self {
         Self { may_truncate: true, ..Self::new(bytes) }
     }
 
@@ -29,12 +29,12 @@ impl ResponseBudget {
         Self::new(usize::MAX)
     }
 
-    pub(crate) fn left(&self) -> usize {
-        self.left.get()
+    pub(crate) fn remaining_bytes(&self) -> usize {
+        self.remaining_bytes.get()
     }
 
     pub(crate) fn is_used_up(&self) -> bool {
-        self.left() == 0
+        self.remaining_bytes() == 0
     }
 
     /// Returns an error if it is used up.
@@ -42,7 +42,7 @@ impl ResponseBudget {
         if self.is_used_up() { Err(ReadError::TooLarge) } else { Ok(()) }
     }
 
-    pub(crate) fn take(&self, bytes: usize) {
-        self.left.set(self.left().saturating_sub(bytes));
+    pub(crate) fn consume(&self, bytes: usize) {
+        self.remaining_bytes.set(self.remaining_bytes().saturating_sub(bytes));
     }
 }

@@ -90,7 +90,7 @@ impl Checker {
                 Ok((at, record)) => {
                     sum.add(&key, at, record.kind);
                     // The newest row of a key comes first.
-                    let row_prefix = row::prefix_of(row_key).unwrap_or_default();
+                    let row_prefix = row::user_key_prefix(row_key).unwrap_or_default();
                     if row_prefix != prefix && record.kind != ChangeKind::Deleted {
                         self.checked.keys += 1;
                         if record.lease != 0 {
@@ -114,8 +114,8 @@ impl Checker {
         record: &'r [u8],
         key: &mut Vec<u8>,
     ) -> Result<(Position, Record<'r>), Damage> {
-        let at = row::position_of(row_key)?;
-        row::unescape(row::prefix_of(row_key)?, key)?;
+        let at = row::decode_position(row_key)?;
+        row::unescape(row::user_key_prefix(row_key)?, key)?;
         if at.revision() > self.revision {
             return Err(Damage::new("a row is newer than the current revision", Family::Keys, row_key));
         }
@@ -140,7 +140,7 @@ impl Checker {
     fn find_orphan_versions(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<(), StoreError> {
         let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
         while let Some((row_key, _)) = cursor.row() {
-            let change = row::position_of(row_key).map(Position::to_row_key).unwrap_or_default();
+            let change = row::decode_position(row_key).map(Position::to_row_key).unwrap_or_default();
             if snapshot.get(Family::Revisions, &change)?.is_none() {
                 self.add_damage(Damage::new("a version whose change is missing", Family::Keys, row_key));
             }
@@ -186,7 +186,7 @@ mod tests {
         let store =
             Arc::new(Store::open(std::path::Path::new("/check"), &Options::in_memory()).expect("opens"));
         let mvcc = Mvcc::open(Arc::clone(&store)).expect("opens");
-        let mut writer = mvcc.begin();
+        let mut writer = mvcc.begin_write();
         for key in ["a", "b", "a"] {
             let put = Put {
                 key: Key::new(key.as_bytes().to_vec().into()).expect("short"),
@@ -208,7 +208,7 @@ mod tests {
         store
     }
 
-    fn damages(store: &Store) -> Vec<String> {
+    fn damage_messages(store: &Store) -> Vec<String> {
         let checked = check(store, 10, &mut |_, _| ()).expect("readable");
         checked.damages.iter().map(ToString::to_string).collect()
     }
@@ -228,13 +228,21 @@ mod tests {
             store.write(batch).expect("written");
         };
         write(&change);
-        assert!(damages(&store)[0].contains("a row that must exist is missing"), "{:?}", damages(&store));
+        assert!(
+            damage_messages(&store)[0].contains("a row that must exist is missing"),
+            "{:?}",
+            damage_messages(&store)
+        );
         write(&|batch| batch.put(Family::Keys, &version, &record[..record.len() - 1]));
-        assert!(damages(&store)[0].contains("the checksum of a record does not match"));
+        assert!(damage_messages(&store)[0].contains("the checksum of a record does not match"));
         write(&|batch| {
             batch.put(Family::Keys, &version, &record);
             batch.delete(Family::Revisions, &Position::new(4, 0).to_row_key());
         });
-        assert!(damages(&store)[0].contains("a version whose change is missing"), "{:?}", damages(&store));
+        assert!(
+            damage_messages(&store)[0].contains("a version whose change is missing"),
+            "{:?}",
+            damage_messages(&store)
+        );
     }
 }

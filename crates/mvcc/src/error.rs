@@ -112,7 +112,7 @@ impl From<ReadError> for WriteError {
 
 /// Why a sweep stopped. It can be called again, but damage will be found again.
 #[derive(Debug, thiserror::Error)]
-pub enum SweepError {
+pub enum PhysicalCompactionError {
     /// The rows contradict each other or their checksums.
     #[error(transparent)]
     Damage(#[from] Damage),

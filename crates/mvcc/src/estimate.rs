@@ -4,7 +4,7 @@
 
 use types::{KeyRange, RangeQuery, SortOrder};
 
-use crate::{Mvcc, select};
+use crate::{Mvcc, range_query};
 
 /// The number of pairs that are looked at, and how many of a range each stands for at least.
 const SAMPLES_MAX: u64 = 16;
@@ -14,7 +14,7 @@ const SAMPLED_BYTES_MAX: usize = 1 << 20;
 /// The expected cost of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Estimate {
+pub struct RangeCostEstimate {
     /// Keys that it visits.
     pub visited: u64,
     /// Pairs that it returns. 0 with a filter, which can leave any number.
@@ -25,19 +25,22 @@ pub struct Estimate {
 
 impl Mvcc {
     /// Estimates a query, in a time that does not depend on its range.
-    pub fn estimate(&self, query: &RangeQuery) -> Estimate {
+    pub fn estimate_range_cost(&self, query: &RangeQuery) -> RangeCostEstimate {
         let count = self.count(&query.range);
         if query.count_only {
-            return Estimate { visited: if query.at.is_some() { count } else { 0 }, ..Estimate::default() };
+            return RangeCostEstimate {
+                visited: if query.at.is_some() { count } else { 0 },
+                ..RangeCostEstimate::default()
+            };
         }
-        if select::is_filtered(query) {
-            return Estimate { visited: count, ..Estimate::default() };
+        if range_query::is_filtered(query) {
+            return RangeCostEstimate { visited: count, ..RangeCostEstimate::default() };
         }
         let pairs = if query.limit == 0 { count } else { count.min(query.limit) };
         let is_by_key = query.target == types::SortTarget::Key;
         let visited = if is_by_key || query.order == SortOrder::None { pairs } else { count };
         let skipped = if is_by_key && query.order == SortOrder::Descend { count - pairs } else { 0 };
-        Estimate {
+        RangeCostEstimate {
             visited,
             pairs,
             pair_bytes: self.sample_pair_bytes(&query.range, skipped, visited, query.keys_only),

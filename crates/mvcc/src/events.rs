@@ -7,8 +7,8 @@ use store::{Direction, Family, Span};
 use types::{EventKind, KeyRange, KeyValue, LeaseId, RangeEnd, RangeQuery, Revision};
 
 use crate::cache::StoredVersion;
-use crate::row::{ChangeKind, Event, KeyMeta, Note, Position};
-use crate::select::{Arena, Entry};
+use crate::range_query::{Arena, Entry};
+use crate::row::{ChangeKind, ChangeTag, Event, KeyMeta, Position};
 use crate::{Damage, Mvcc, ReadError};
 
 /// A change of one key: one row of the history.
@@ -18,8 +18,8 @@ pub struct Change {
     pub(crate) meta: KeyMeta,
     pub(crate) value: Bytes,
     /// The position of the version that this change replaced. The default for a created key.
-    pub(crate) replaced: Position,
-    pub(crate) note: Note,
+    pub(crate) prev_revision: Position,
+    pub(crate) note: ChangeTag,
     /// The previous change of the same key in the same overlay.
     pub(crate) previous: Option<usize>,
 }
@@ -51,12 +51,12 @@ impl Change {
     }
 
     /// The revision of the version that this change replaced; 0 for a created key.
-    pub fn replaced(&self) -> Revision {
-        self.replaced.revision()
+    pub fn prev_revision(&self) -> Revision {
+        self.prev_revision.revision()
     }
 
     /// The note of the caller that made the change.
-    pub fn note(&self) -> Note {
+    pub fn note(&self) -> ChangeTag {
         self.note
     }
 
@@ -65,7 +65,7 @@ impl Change {
         self.kind == ChangeKind::Created
     }
 
-    /// Whether it has its value and version; see [`Mvcc::change_keys`].
+    /// Whether it has its value and version; see [`Mvcc::changes_without_values`].
     pub fn is_loaded(&self) -> bool {
         self.kind == ChangeKind::Deleted || self.meta.version > 0
     }
@@ -104,7 +104,7 @@ pub struct HistoryChunk {
     pub until: Revision,
     /// The changes, oldest first.
     pub list: Vec<Change>,
-    /// The replaced version of each change, if requested; otherwise empty. See [`Mvcc::previous`].
+    /// The replaced version of each change, if requested; otherwise empty. See [`Mvcc::prev_kv`].
     pub previous: Vec<Option<KeyValue>>,
 }
 
@@ -118,7 +118,7 @@ impl Mvcc {
         bytes_max: usize,
         previous: bool,
     ) -> Result<HistoryChunk, ReadError> {
-        let (mut chunk, _) = self.change_keys(from, 0, changes_max, bytes_max, |_| false)?;
+        let (mut chunk, _) = self.changes_without_values(from, 0, changes_max, bytes_max, |_| false)?;
         let mut bytes = 0;
         for change in std::mem::take(&mut chunk.list) {
             if bytes >= bytes_max && chunk.list.last().is_some_and(|last| last.revision() < change.revision())
@@ -126,22 +126,22 @@ impl Mvcc {
                 chunk.until = Revision(change.revision().0 - 1);
                 break;
             }
-            let change = self.load(&change)?;
+            let change = self.load_value(&change)?;
             bytes += change.key.len() + change.value.len();
             if previous {
-                chunk.previous.push(self.previous(&change)?);
+                chunk.previous.push(self.prev_kv(&change)?);
             }
             chunk.list.push(change);
         }
         Ok(chunk)
     }
 
-    /// Like [`Self::changes`], without reading any value: [`Self::load`] does that for the changes that are wanted.
+    /// Like [`Self::changes`], without reading any value: [`Self::load_value`] does that for the changes that are wanted.
     ///
     /// Starts with the change number `first` of its revision. Within a revision, it stops only before a change that
     /// `may_stop` accepts. The list then ends with a part of the revision after [`HistoryChunk::until`], and the returned number
     /// is the `first` for the rest of it; otherwise it is 0.
-    pub fn change_keys(
+    pub fn changes_without_values(
         &self,
         from: Revision,
         first: u32,
@@ -165,9 +165,10 @@ impl Mvcc {
         let mut cursor = view.snapshot.scan(Family::Revisions, &span, Direction::Forward);
         let (mut arena, mut bytes) = (Arena::new(), 0);
         while let Some((row_key, record)) = cursor.row() {
-            let (modified, Event { kind, replaced, note, key }) = Event::decode(row_key, record)?;
+            let (modified, Event { kind, replaced: prev_revision, note, key }) =
+                Event::decode(row_key, record)?;
             let (key, meta) = (arena.store(key), KeyMeta { modified, ..KeyMeta::default() });
-            let change = Change { key, kind, meta, value: Bytes::new(), replaced, note, previous: None };
+            let change = Change { key, kind, meta, value: Bytes::new(), prev_revision, note, previous: None };
             if (chunk.list.len() >= changes_max || bytes >= bytes_max)
                 && let Some(last) = chunk.list.last()
             {
@@ -186,50 +187,52 @@ impl Mvcc {
     }
 
     /// The same change with its value and version. Fails if it was compacted meanwhile.
-    pub fn load(&self, change: &Change) -> Result<Change, ReadError> {
+    pub fn load_value(&self, change: &Change) -> Result<Change, ReadError> {
         let stored = if change.is_loaded() {
             Some(StoredVersion { meta: change.meta, value: change.value.clone() })
         } else {
             self.read_version(None, &change.key, change.meta.modified)?
         };
-        self.with_value(change, stored)
+        self.change_with_value(change, stored)
     }
 
-    /// Like [`Self::load`] for many changes, in place. Cheaper than one by one.
-    pub fn load_each<'a>(&self, changes: impl Iterator<Item = &'a mut Change>) -> Result<(), ReadError> {
+    /// Like [`Self::load_value`] for many changes, in place. Cheaper than one by one.
+    pub fn load_values<'a>(&self, changes: impl Iterator<Item = &'a mut Change>) -> Result<(), ReadError> {
         let changes: Vec<_> = changes.filter(|change| !change.is_loaded()).collect();
         let wanted: Vec<_> = changes.iter().map(|change| (change.key(), change.meta.modified)).collect();
         let found = self.read_versions(&wanted)?;
         for (change, stored) in changes.into_iter().zip(found) {
-            *change = self.with_value(change, stored)?;
+            *change = self.change_with_value(change, stored)?;
         }
         Ok(())
     }
 
-    fn with_value(&self, change: &Change, stored: Option<StoredVersion>) -> Result<Change, ReadError> {
+    fn change_with_value(&self, change: &Change, stored: Option<StoredVersion>) -> Result<Change, ReadError> {
         match stored {
             Some(StoredVersion { meta, value }) => {
                 Ok(Change { key: change.key.clone(), meta, value, ..*change })
             }
-            None if change.revision() <= self.compacted() => Err(ReadError::Compacted),
+            None if change.revision() <= self.compacted_revision() => Err(ReadError::Compacted),
             None => Err(Damage::missing(Family::Keys, &change.key).into()),
         }
     }
 
-    /// [`Self::before_revision`] of many changes, in their order. Cheaper than one by one.
-    pub fn before_revision_of_each(&self, changes: &[&Change]) -> Result<Vec<Option<KeyValue>>, ReadError> {
-        let compacted = self.compacted();
+    /// [`Self::kv_before_revision`] of many changes, in their order. Cheaper than one by one.
+    pub fn kvs_before_revision(&self, changes: &[&Change]) -> Result<Vec<Option<KeyValue>>, ReadError> {
+        let compacted = self.compacted_revision();
         let is_replaced_version = |change: &Change| {
-            !change.is_creation() && change.replaced() < change.revision() && change.revision() > compacted
+            !change.is_creation()
+                && change.prev_revision() < change.revision()
+                && change.revision() > compacted
         };
         let replacing = changes.iter().filter(|change| is_replaced_version(change));
-        let wanted: Vec<_> = replacing.map(|change| (change.key(), change.replaced)).collect();
+        let wanted: Vec<_> = replacing.map(|change| (change.key(), change.prev_revision)).collect();
         let mut found = self.read_versions(&wanted)?.into_iter();
         let before = |change: &&Change| {
             if is_replaced_version(change) {
-                self.replaced_kv(change, found.next().flatten())
+                self.to_prev_kv(change, found.next().flatten())
             } else {
-                self.before_revision(change)
+                self.kv_before_revision(change)
             }
         };
         changes.iter().map(before).collect()
@@ -237,9 +240,9 @@ impl Mvcc {
 
     /// Like [`Self::previous`], but the state before the whole revision. They differ if a transaction has changed the key
     /// twice: what it wrote first was never visible.
-    pub fn before_revision(&self, change: &Change) -> Result<Option<KeyValue>, ReadError> {
-        if change.is_creation() || change.replaced() < change.revision() {
-            return self.previous(change);
+    pub fn kv_before_revision(&self, change: &Change) -> Result<Option<KeyValue>, ReadError> {
+        if change.is_creation() || change.prev_revision() < change.revision() {
+            return self.prev_kv(change);
         }
         let range = KeyRange { start: Bytes::copy_from_slice(&change.key), end: RangeEnd::Single };
         let at = Some(Revision(change.revision().0 - 1));
@@ -252,14 +255,14 @@ impl Mvcc {
 
     /// The state of the key before a change. `None` if it did not exist, or if the previous revision has been
     /// compacted.
-    pub fn previous(&self, change: &Change) -> Result<Option<KeyValue>, ReadError> {
-        if change.kind == ChangeKind::Created || change.revision() <= self.compacted() {
+    pub fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, ReadError> {
+        if change.kind == ChangeKind::Created || change.revision() <= self.compacted_revision() {
             return Ok(None);
         }
-        self.replaced_kv(change, self.read_version(None, &change.key, change.replaced)?)
+        self.to_prev_kv(change, self.read_version(None, &change.key, change.prev_revision)?)
     }
 
-    fn replaced_kv(
+    fn to_prev_kv(
         &self,
         change: &Change,
         stored: Option<StoredVersion>,
@@ -269,7 +272,7 @@ impl Mvcc {
                 Entry { key: Bytes::copy_from_slice(&change.key), meta, value: Some(value) }.into_kv(),
             )),
             // A concurrent sweep removed the row.
-            None if change.revision() <= self.compacted() => Ok(None),
+            None if change.revision() <= self.compacted_revision() => Ok(None),
             None => Err(Damage::missing(Family::Keys, &change.key).into()),
         }
     }

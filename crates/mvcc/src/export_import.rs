@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use store::{Batch, Family, ReadSnapshot, Span, Store};
 use types::{LeaseId, Revision};
 
-use crate::row::{self, ChangeKind, Event, Note, Position, Record};
+use crate::row::{self, ChangeKind, ChangeTag, Event, Position, Record};
 use crate::{Damage, OpenError};
 
 /// A batch is written when it has reached this size in bytes.
@@ -100,14 +100,14 @@ impl<'s> Importer<'s> {
         // The previous row, whose predecessor comes next, if it has one.
         let mut newer: Option<(Position, ChangeKind)> = None;
         while let Some((row_key, record)) = cursor.row() {
-            let (position, record) = (row::position_of(row_key)?, Record::decode(row_key, record)?);
-            let is_next = row::prefix_of(row_key)? != prefix;
+            let (position, record) = (row::decode_position(row_key)?, Record::decode(row_key, record)?);
+            let is_next = row::user_key_prefix(row_key)? != prefix;
             if let Some((at, kind)) = newer.take() {
                 self.put_change(at, kind, if is_next { Position::default() } else { position }, &key)?;
             }
             if is_next {
                 prefix.clear();
-                prefix.extend_from_slice(row::prefix_of(row_key)?);
+                prefix.extend_from_slice(row::user_key_prefix(row_key)?);
                 row::unescape(&prefix, &mut key)?;
                 if record.lease != 0 {
                     leased(LeaseId(record.lease));
@@ -132,7 +132,7 @@ impl<'s> Importer<'s> {
         key: &[u8],
     ) -> Result<(), OpenError> {
         let row_key = at.to_row_key();
-        Event { kind, replaced, note: Note::default(), key }.encode(&row_key, &mut self.record);
+        Event { kind, replaced, note: ChangeTag::default(), key }.encode(&row_key, &mut self.record);
         self.batch.put(Family::Revisions, &row_key, &self.record);
         self.bytes += row_key.len() + self.record.len();
         self.write_if_full(BATCH_BYTES)
@@ -186,18 +186,18 @@ pub fn read_revision_state(store: &Store) -> Result<RevisionState, OpenError> {
 }
 
 /// The revision of the keyspace in a store that is not being written.
-pub fn revision_in(store: &Store) -> Result<Revision, OpenError> {
-    revision_at(&store.snapshot())
+pub fn stored_revision(store: &Store) -> Result<Revision, OpenError> {
+    snapshot_revision(&store.snapshot())
 }
 
-pub(crate) fn revision_at(snapshot: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
+pub(crate) fn snapshot_revision(snapshot: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
     let Some(record) = snapshot.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
     let [revision] = row::decode_numbers(row::META_REVISION, &record)?;
     Ok(Revision(revision))
 }
 
 /// Visits every version in a store that is not being written, in the order of the changes, until `visit` breaks.
-pub fn each_version<B>(
+pub fn for_each_version<B>(
     store: &Store,
     visit: &mut dyn FnMut(&Version<'_>) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>, OpenError> {
@@ -217,14 +217,14 @@ pub fn each_version<B>(
             cursor.finish()?;
             return Ok(ControlFlow::Continue(()));
         }
-        if let ControlFlow::Break(found) = visit_all(&snapshot, &changes, visit)? {
+        if let ControlFlow::Break(found) = visit_versions(&snapshot, &changes, visit)? {
             return Ok(ControlFlow::Break(found));
         }
     }
 }
 
 /// Reads the rows of these changes together.
-fn visit_all<B>(
+fn visit_versions<B>(
     snapshot: &ReadSnapshot<'_>,
     changes: &[(Position, ChangeKind, Vec<u8>)],
     visit: &mut dyn FnMut(&Version<'_>) -> ControlFlow<B>,

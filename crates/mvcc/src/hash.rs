@@ -13,7 +13,7 @@ const RECORDED_BYTES_MAX: u64 = 2 << 30;
 /// What etcd reports for an empty keyspace. Responses omit fields that are zero, and scripts expect this one.
 const EMPTY_HASH: u32 = 0x40a4_756d;
 
-fn reported_hash(hash: u32) -> u32 {
+fn nonzero_hash(hash: u32) -> u32 {
     if hash == 0 { EMPTY_HASH } else { hash }
 }
 
@@ -41,7 +41,7 @@ impl Mvcc {
             match read_meta_numbers::<3, ReadError>(&view.snapshot, row::META_HASHED)? {
                 Some([at, previous, hash]) if at == revision.0 => {
                     return Ok(HashKv {
-                        hash: reported_hash(hash as u32),
+                        hash: nonzero_hash(hash as u32),
                         compacted: Revision(previous),
                         revision,
                     });
@@ -55,8 +55,8 @@ impl Mvcc {
                 }
             }
         }
-        history.advance::<ReadError>(&view.snapshot, usize::MAX)?;
-        Ok(HashKv { hash: reported_hash(history.hash), compacted: history.compacted, revision })
+        history.hash_next_keys::<ReadError>(&view.snapshot, usize::MAX)?;
+        Ok(HashKv { hash: nonzero_hash(history.hash), compacted: history.compacted, revision })
     }
 
     /// Hashes every stored row of the keyspace, including the progress of the sweep.
@@ -75,13 +75,13 @@ impl Mvcc {
             }
             cursor.finish()?;
         }
-        Ok(reported_hash(hash))
+        Ok(nonzero_hash(hash))
     }
 }
 
 /// Hashes the v3 keyspace of `snapshot` with its history, in both column families. Calls `pause` after about `step_bytes`,
 /// and returns `None` if that returns `false`.
-pub fn hash_stored(
+pub fn hash_stored_keyspace(
     snapshot: &ReadSnapshot<'_>,
     step_bytes: usize,
     pause: &mut dyn FnMut() -> bool,
@@ -90,14 +90,14 @@ pub fn hash_stored(
         read_meta_numbers::<1, ReadError>(snapshot, row::META_REVISION)?.unwrap_or([Revision::FIRST.0]);
     let [compacted] = read_meta_numbers::<1, ReadError>(snapshot, row::META_COMPACTED)?.unwrap_or_default();
     let mut history = HistoryHash::new(Revision(revision), Revision(compacted));
-    while !history.advance::<ReadError>(snapshot, step_bytes)? {
+    while !history.hash_next_keys::<ReadError>(snapshot, step_bytes)? {
         if !pause() {
             return Ok(None);
         }
     }
     let mut hash = crc32c::crc32c_append(history.hash, &[revision, compacted].map(u64::to_be_bytes).concat());
     let changes = Span { lower: Some(Position::new(compacted + 1, 0).to_row_key().to_vec()), upper: None };
-    let (mut cursor, mut unpaused) = (snapshot.scan_once(Family::Revisions, &changes), 0);
+    let (mut cursor, mut unpaused) = (snapshot.scan_uncached(Family::Revisions, &changes), 0);
     while let Some((row_key, record)) = cursor.row() {
         hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, row_key), record);
         unpaused += row_key.len() + record.len();
@@ -113,19 +113,19 @@ pub fn hash_stored(
     Ok(Some(hash))
 }
 
-/// Hashes the versions in `snapshot` that a range can read at some revision, in one pass. Unlike [`hash_stored`], it leaves
+/// Hashes the versions in `snapshot` that a range can read at some revision, in one pass. Unlike [`hash_stored_keyspace`], it leaves
 /// out deletions at the compacted revision, which only some releases of etcd keep.
-pub fn hash_readable(snapshot: &ReadSnapshot<'_>) -> Result<u32, ReadError> {
+pub fn hash_visible_versions(snapshot: &ReadSnapshot<'_>) -> Result<u32, ReadError> {
     let [compacted] = read_meta_numbers::<1, ReadError>(snapshot, row::META_COMPACTED)?.unwrap_or_default();
     let mut history = HistoryHash::new(Revision(u64::MAX), Revision(compacted));
     history.deletions_from = Revision(compacted).next();
-    history.advance::<ReadError>(snapshot, usize::MAX)?;
+    history.hash_next_keys::<ReadError>(snapshot, usize::MAX)?;
     Ok(history.hash)
 }
 
 /// The hash of the versions up to a revision that a compaction keeps, computed in steps.
 pub(crate) struct HistoryHash {
-    until: Revision,
+    revision: Revision,
     compacted: Revision,
     /// Earlier deletions are left out.
     deletions_from: Revision,
@@ -135,8 +135,8 @@ pub(crate) struct HistoryHash {
 }
 
 impl HistoryHash {
-    fn new(until: Revision, compacted: Revision) -> Self {
-        Self { until, compacted, deletions_from: compacted, hash: 0, next: None }
+    fn new(revision: Revision, compacted: Revision) -> Self {
+        Self { revision, compacted, deletions_from: compacted, hash: 0, next: None }
     }
 
     /// The hash at `target` as it was before the compaction at `target`, if that is still to be recorded. The caller
@@ -155,19 +155,19 @@ impl HistoryHash {
     }
 
     /// The revision that is hashed.
-    pub(crate) fn until(&self) -> Revision {
-        self.until
+    pub(crate) fn revision(&self) -> Revision {
+        self.revision
     }
 
     /// Stages the finished hash, for [`Mvcc::hash_kv`] at the compacted revision.
     pub(crate) fn stage(&self, batch: &mut Batch<'_>) {
         let record =
-            row::encode_numbers(row::META_HASHED, &[self.until.0, self.compacted.0, self.hash.into()]);
+            row::encode_numbers(row::META_HASHED, &[self.revision.0, self.compacted.0, self.hash.into()]);
         batch.put(Family::Meta, row::META_HASHED, &record);
     }
 
     /// Reads whole keys, until at least `bytes_min` were read. Returns whether the hash is complete.
-    pub(crate) fn advance<E: HashError>(
+    pub(crate) fn hash_next_keys<E: HashError>(
         &mut self,
         snapshot: &ReadSnapshot<'_>,
         bytes_min: usize,
@@ -175,19 +175,19 @@ impl HistoryHash {
         let (mut prefix, mut bytes) = (Vec::new(), 0);
         // Whether the version that was current at the compacted revision has been seen, for the key of `prefix`.
         let mut met = false;
-        let last = Position::end_of(self.until);
-        let mut cursor = snapshot.scan_once(Family::Keys, &Span { lower: self.next.take(), upper: None });
+        let last = Position::last_in_revision(self.revision);
+        let mut cursor = snapshot.scan_uncached(Family::Keys, &Span { lower: self.next.take(), upper: None });
         while let Some((row_key, record)) = cursor.row() {
-            if row::prefix_of(row_key)? != prefix {
+            if row::user_key_prefix(row_key)? != prefix {
                 if bytes >= bytes_min {
                     self.next = Some(row_key.to_vec());
                     return Ok(false);
                 }
                 prefix.clear();
-                prefix.extend_from_slice(row::prefix_of(row_key)?);
+                prefix.extend_from_slice(row::user_key_prefix(row_key)?);
                 met = false;
             }
-            let position = row::position_of(row_key)?;
+            let position = row::decode_position(row_key)?;
             let kept = position.revision() > self.compacted || !std::mem::replace(&mut met, true);
             if kept && position <= last {
                 let kind = Record::decode(row_key, record)?.kind;

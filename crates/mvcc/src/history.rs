@@ -14,8 +14,8 @@ use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 use self::versions::STEPS_MAX;
 use crate::budget::ResponseBudget;
 use crate::cache::{StoredVersion, ValueCache};
+use crate::range_query::{self, Entry, KeyVisitor};
 use crate::row::{self, ChangeKind, KeyMeta, Position, Record};
-use crate::select::{self, Entry, KeyVisitor};
 use crate::{Damage, Mvcc, ReadError};
 
 /// Answers a query for one key whose current version is known. Returns `None` if the row does not exist (any more).
@@ -27,7 +27,7 @@ pub(crate) fn read_single_key(
 ) -> Result<Option<RangeReply>, ReadError> {
     let Some(meta) = meta else { return Ok(Some(RangeReply::default())) };
     let mut reply = RangeReply { kvs: Vec::new(), more: false, count: 1 };
-    if query.count_only || !select::passes_filters(query, &meta) {
+    if query.count_only || !range_query::passes_filters(query, &meta) {
         return Ok(Some(reply));
     }
     let key = Bytes::copy_from_slice(key);
@@ -57,7 +57,7 @@ pub(crate) fn fetch_values(
                 return Ok(());
             }
         }
-        budget.take(cached.value.len());
+        budget.consume(cached.value.len());
         entries[at].value = Some(cached.value);
         if budget.is_used_up() {
             return Ok(());
@@ -77,7 +77,7 @@ fn fetch_rows(
     versions::read(snapshot, entries, |entry| (&entry.key, entry.meta.modified), &mut |entry, record| {
         let record = record.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?;
         entry.value = Some(cache.insert(StoredVersion::new(record, entry.meta.modified)));
-        budget.take(record.value.len());
+        budget.consume(record.value.len());
         Ok(if budget.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })
 }
@@ -103,7 +103,7 @@ pub(crate) fn scan_uncached(
     at: Revision,
     visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
-    scan_forward(snapshot.scan_once(Family::Keys, &span_of(range)), at, u64::MAX, visit).map(drop)
+    scan_forward(snapshot.scan_uncached(Family::Keys, &row_span(range)), at, u64::MAX, visit).map(drop)
 }
 
 /// Like [`scan_at_revision`] forward. After `absent_max` keys that do not exist at `at`, it returns the rest of the range instead.
@@ -115,7 +115,7 @@ pub(crate) fn scan_bounded(
     visit: &mut KeyVisitor<'_>,
 ) -> Result<Option<KeyRange>, ReadError> {
     let next = scan_forward(
-        snapshot.scan(Family::Keys, &span_of(range), Direction::Forward),
+        snapshot.scan(Family::Keys, &row_span(range), Direction::Forward),
         at,
         absent_max,
         visit,
@@ -137,7 +137,7 @@ pub(crate) fn skip_key(cursor: &mut Cursor<'_>, prefix: &[u8]) {
 }
 
 /// Moves a forward cursor to the row `wanted`, or to the first one after it.
-fn advance_to(cursor: &mut Cursor<'_>, wanted: &[u8]) {
+fn advance_to_row(cursor: &mut Cursor<'_>, wanted: &[u8]) {
     for _ in 0..STEPS_MAX {
         match cursor.key() {
             Some(row_key) if row_key < wanted => cursor.step(),
@@ -159,14 +159,14 @@ fn scan_forward(
     let (mut prefix, mut key, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(row_key) = cursor.key() {
         prefix.clear();
-        prefix.extend_from_slice(row::prefix_of(row_key)?);
+        prefix.extend_from_slice(row::user_key_prefix(row_key)?);
         if absent_left == 0 {
             row::unescape(&prefix, &mut key)?;
             return Ok(Some(key.into()));
         }
         absent_left -= 1;
-        row::row_key_from_prefix(&prefix, Position::end_of(at), &mut wanted);
-        advance_to(&mut cursor, &wanted);
+        row::row_key_from_prefix(&prefix, Position::last_in_revision(at), &mut wanted);
+        advance_to_row(&mut cursor, &wanted);
         let Some((row_key, record)) = cursor.row() else { break };
         if !row_key.starts_with(&prefix) {
             continue;
@@ -191,14 +191,14 @@ fn scan_backward(
     at: Revision,
     visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
-    let span = span_of(range);
+    let span = row_span(range);
     let mut keys = snapshot.scan(Family::Keys, &span, Direction::Backward);
     let mut versions = snapshot.scan(Family::Keys, &span, Direction::Forward);
     let (mut prefix, mut key, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(row_key) = keys.key() {
         prefix.clear();
-        prefix.extend_from_slice(row::prefix_of(row_key)?);
-        row::row_key_from_prefix(&prefix, Position::end_of(at), &mut wanted);
+        prefix.extend_from_slice(row::user_key_prefix(row_key)?);
+        row::row_key_from_prefix(&prefix, Position::last_in_revision(at), &mut wanted);
         versions.seek(&wanted);
         if let Some((row_key, record)) = versions.row()
             && row_key.starts_with(&prefix)
@@ -224,10 +224,10 @@ fn visit_row(
         return Ok(ControlFlow::Continue(()));
     }
     row::unescape(prefix, key)?;
-    Ok(visit(key, record.meta(row::position_of(row_key)?), Some(record.value)))
+    Ok(visit(key, record.meta(row::decode_position(row_key)?), Some(record.value)))
 }
 
-fn span_of(range: &KeyRange) -> Span {
+fn row_span(range: &KeyRange) -> Span {
     let mut lower = Vec::new();
     row::lower_bound(&range.start, &mut lower);
     let upper = match &range.end {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use store::{Direction, Family, Span, Store, StoreError};
 use types::{LeaseId, Revision};
 
-use crate::row::{self, ChangeKind, Event, Note, Position, Record};
+use crate::row::{self, ChangeKind, ChangeTag, Event, Position, Record};
 use crate::{OpenError, Version, history};
 
 /// The memory for the versions of one run, in bytes: enough for 800,000 of Kubernetes.
@@ -68,17 +68,17 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
     }
 
     /// Imports only the rows of the versions, and leaves all others to the caller. `fill` adds the versions.
-    pub fn versions_only(mut self, fill: impl FnOnce(&mut Self) -> Result<(), E>) -> Result<(), E> {
+    pub fn import_versions_only(mut self, fill: impl FnOnce(&mut Self) -> Result<(), E>) -> Result<(), E> {
         self.writes_changes = false;
         fill(&mut self)?;
-        self.write_run()
+        self.write_sorted_run()
     }
 
     /// Adds a version, which must be later than the previous one. `value_offset` is the offset of its value in the file,
     /// if it can be read from there.
     pub fn add(&mut self, version: &Version<'_>, value_offset: Option<u64>) -> Result<(), E> {
         if self.bytes.len() + self.pending.len() * size_of::<PendingVersion>() >= self.run_bytes_max {
-            self.write_run()?;
+            self.write_sorted_run()?;
         }
         let Record { kind, create, version: number, lease, value } = version.record();
         let value_offset = value_offset.filter(|_| value.len() > INLINE_BYTES_MAX);
@@ -102,7 +102,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
 
     /// Writes the remaining rows and the revisions of the keyspace. Returns the leases to which live keys are attached.
     pub fn finish(mut self, revision: Revision, compacted: Option<Revision>) -> Result<BTreeSet<LeaseId>, E> {
-        self.write_run()?;
+        self.write_sorted_run()?;
         let mut batch = self.store.batch();
         crate::export_import::stage_revisions(revision, compacted, &mut batch);
         self.store.write(batch)?;
@@ -113,7 +113,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
         self.bytes.get(pending.key_start..pending.key_start + pending.key_bytes).unwrap_or_default()
     }
 
-    fn write_run(&mut self) -> Result<(), E> {
+    fn write_sorted_run(&mut self) -> Result<(), E> {
         let mut sorted: Vec<&PendingVersion> = self.pending.iter().collect();
         sorted.sort_unstable_by_key(|pending| (self.key(pending), Reverse(pending.position)));
         if self.writes_changes {
@@ -160,8 +160,12 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
         self.store.ingest(Family::Revisions, |rows| {
             for (position, pending, replaced) in changes {
                 let row_key = position.to_row_key();
-                let event =
-                    Event { kind: pending.kind, replaced, note: Note::default(), key: self.key(pending) };
+                let event = Event {
+                    kind: pending.kind,
+                    replaced,
+                    note: ChangeTag::default(),
+                    key: self.key(pending),
+                };
                 event.encode(&row_key, &mut record);
                 rows.put(&row_key, &record)?;
             }
@@ -185,9 +189,9 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
                 row::row_key(key, pending.position, &mut row_key);
                 earlier.seek(&row_key);
                 earlier.finish()?;
-                let prefix = row::prefix_of(&row_key)?;
+                let prefix = row::user_key_prefix(&row_key)?;
                 if let Some(found) = earlier.key().filter(|found| found.starts_with(prefix)) {
-                    replaced = row::position_of(found)?;
+                    replaced = row::decode_position(found)?;
                 }
             }
             changes.push((pending.position, *pending, replaced));
@@ -206,7 +210,7 @@ fn attached_leases(store: &Store) -> Result<BTreeSet<LeaseId>, OpenError> {
         if lease != 0 {
             leases.insert(LeaseId(lease));
         }
-        row::prefix_of(row_key)?.clone_into(&mut prefix);
+        row::user_key_prefix(row_key)?.clone_into(&mut prefix);
         history::skip_key(&mut cursor, &prefix);
     }
     cursor.finish()?;
@@ -222,7 +226,7 @@ mod tests {
     use super::*;
     use crate::{Importer, VersionData};
 
-    fn rows(store: &Store) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
+    fn all_rows(store: &Store) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
         let mut rows = Vec::new();
         for family in Family::ALL {
             let mut cursor = store.scan(family, &Span::default(), Direction::Forward);
@@ -277,7 +281,7 @@ mod tests {
             versions.iter().try_for_each(|(version, offset)| import.add(version, *offset)).expect("added");
             assert_eq!(import.runs > 0, run_bytes_max < RUN_BYTES_MAX);
             assert_eq!(import.finish(revision, compacted).expect("finished"), leases);
-            assert!(rows(&store) == rows(&expected), "runs of {run_bytes_max} bytes");
+            assert!(all_rows(&store) == all_rows(&expected), "runs of {run_bytes_max} bytes");
         }
     }
 }

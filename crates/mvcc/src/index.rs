@@ -54,7 +54,7 @@ impl Index {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<KeyMeta> {
-        let leaf = self.root.leaf_of(key);
+        let leaf = self.root.find_leaf(key);
         leaf.find(key).ok().map(|at| leaf.entry(at).1)
     }
 
@@ -62,7 +62,7 @@ impl Index {
     pub(crate) fn insert(&mut self, key: &[u8], meta: &KeyMeta) -> bool {
         let (new, split) = self.root.insert(key, meta, true);
         if let Some(split) = split {
-            self.root.grow(split);
+            self.root.grow_root(split);
         }
         self.count += u64::from(new);
         new
@@ -73,7 +73,7 @@ impl Index {
         let removed = self.root.remove(key);
         if removed {
             self.count -= 1;
-            self.root.shrink(self.count);
+            self.root.collapse_root(self.count);
         }
         removed
     }

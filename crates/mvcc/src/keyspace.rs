@@ -10,11 +10,13 @@ use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, 
 use crate::budget::ResponseBudget;
 use crate::cache::ValueCache;
 use crate::count_cache::CountCache;
-use crate::export_import::revision_at;
+use crate::export_import::snapshot_revision;
 use crate::index::Index;
 use crate::row::{self, ChangeKind, Record};
 use crate::view::{PublishedState, View, resolve_revision};
-use crate::{Damage, KeyInventory, OpenError, ReadError, Writer, history, inventory, select, txn};
+use crate::{
+    Damage, KeyIndexLoader, OpenError, ReadError, Writer, history, key_index_cache, range_query, txn,
+};
 
 /// How often a single read is repeated after a concurrent sweep removed its row, before it takes the lock.
 const SINGLE_TRIES_MAX: usize = 2;
@@ -28,10 +30,10 @@ pub struct Mvcc {
     /// Held by the writer.
     pub(crate) writer_lock: Mutex<()>,
     /// Held by the sweep.
-    pub(crate) sweep_state: Mutex<crate::sweep::SweepState>,
+    pub(crate) sweep_state: Mutex<crate::physical_compaction::PhysicalCompactionState>,
     // Copies of values in `state` that can be read without waiting.
     revision: AtomicU64,
-    compacted: AtomicU64,
+    compacted_revision: AtomicU64,
     key_count: AtomicU64,
 }
 
@@ -58,7 +60,7 @@ impl IndexPart<'_> {
 impl Mvcc {
     /// Opens the keyspace and rebuilds the index from the store.
     pub fn open(store: Arc<Store>) -> Result<Self, OpenError> {
-        Self::open_with(
+        Self::open_with_index_loader(
             store,
             None,
             1,
@@ -70,9 +72,9 @@ impl Mvcc {
     /// Like [`Mvcc::open`], but from an inventory of this store, or in up to `parts_max` parts, which `read` can read
     /// on several threads and must return in order. Then calls `leased` for every key that is attached to a lease, in
     /// key order.
-    pub fn open_with(
+    pub fn open_with_index_loader(
         store: Arc<Store>,
-        inventory: Option<KeyInventory>,
+        inventory: Option<KeyIndexLoader>,
         parts_max: usize,
         read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
         leased: &mut dyn FnMut(LeaseId, &[u8]),
@@ -83,13 +85,13 @@ impl Mvcc {
             page_counts: CountCache::default(),
             store,
             revision: AtomicU64::new(0),
-            compacted: AtomicU64::new(0),
+            compacted_revision: AtomicU64::new(0),
             key_count: AtomicU64::new(0),
             state: RwLock::new(state),
             writer_lock: Mutex::new(()),
             sweep_state: Mutex::default(),
         };
-        mvcc.update_atomics(&mvcc.state.read());
+        mvcc.publish_atomic_copies(&mvcc.state.read());
         Ok(mvcc)
     }
 
@@ -99,8 +101,8 @@ impl Mvcc {
     }
 
     /// The compacted revision; 0 before the first compaction.
-    pub fn compacted(&self) -> Revision {
-        Revision(self.compacted.load(Ordering::Acquire))
+    pub fn compacted_revision(&self) -> Revision {
+        Revision(self.compacted_revision.load(Ordering::Acquire))
     }
 
     /// The number of keys.
@@ -120,29 +122,29 @@ impl Mvcc {
 
     /// Reads a range. Also returns the current revision.
     pub fn range(&self, query: &RangeQuery) -> Result<(Revision, RangeReply), ReadError> {
-        self.range_within(query, usize::MAX)
+        self.range_with_byte_limit(query, usize::MAX)
     }
 
     /// Like [`Mvcc::range`], with a limit for the size of several pairs in bytes: [`ReadError::TooLarge`].
-    pub fn range_within(
+    pub fn range_with_byte_limit(
         &self,
         query: &RangeQuery,
         bytes_max: usize,
     ) -> Result<(Revision, RangeReply), ReadError> {
-        self.range_in(query, &ResponseBudget::new(bytes_max))
+        self.range_with_budget(query, &ResponseBudget::new(bytes_max))
     }
 
-    /// Like [`Self::range_within`]. If the query has a limit and its result is too large, returns fewer pairs and that there
+    /// Like [`Self::range_with_byte_limit`]. If the query has a limit and its result is too large, returns fewer pairs and that there
     /// are more. Clients that read page by page continue after the last one.
-    pub fn range_part(
+    pub fn range_or_truncate(
         &self,
         query: &RangeQuery,
         bytes_max: usize,
     ) -> Result<(Revision, RangeReply), ReadError> {
-        self.range_in(query, &ResponseBudget::truncating(bytes_max))
+        self.range_with_budget(query, &ResponseBudget::with_truncation(bytes_max))
     }
 
-    fn range_in(
+    fn range_with_budget(
         &self,
         query: &RangeQuery,
         budget: &ResponseBudget,
@@ -158,7 +160,7 @@ impl Mvcc {
     }
 
     /// The first pairs of a range at the revision `at`, without counting the others. They are limited to `bytes_max`.
-    pub fn first(
+    pub fn first_kvs(
         &self,
         range: &KeyRange,
         at: Revision,
@@ -168,7 +170,13 @@ impl Mvcc {
     ) -> Result<Vec<KeyValue>, ReadError> {
         let view = self.view();
         let at = resolve_revision(Some(at), view.revision, view.compacted)?;
-        select::first_pairs(&view.at(at), range, limit, keys_only, &ResponseBudget::new(bytes_max))
+        range_query::first_pairs(
+            &view.at_revision(at),
+            range,
+            limit,
+            keys_only,
+            &ResponseBudget::new(bytes_max),
+        )
     }
 
     /// Answers a transaction for which [`Txn::is_read_only`] is true, at a single revision. Ignores operations that are
@@ -181,7 +189,7 @@ impl Mvcc {
     }
 
     /// Starts a writer. Waits for the previous one to end.
-    pub fn begin(&self) -> Writer<'_> {
+    pub fn begin_write(&self) -> Writer<'_> {
         Writer::new(self)
     }
 
@@ -195,11 +203,11 @@ impl Mvcc {
     }
 
     /// Updates the copies of the state's values. The caller holds the lock of the state.
-    pub(crate) fn update_atomics(&self, state: &PublishedState) {
+    pub(crate) fn publish_atomic_copies(&self, state: &PublishedState) {
         debug_assert!(state.revision >= self.revision(), "the revision went back");
         debug_assert!(state.compacted.unwrap_or_default() <= state.revision, "compacted beyond the revision");
         self.revision.store(state.revision.0, Ordering::Release);
-        self.compacted.store(state.compacted.unwrap_or_default().0, Ordering::Release);
+        self.compacted_revision.store(state.compacted.unwrap_or_default().0, Ordering::Release);
         self.key_count.store(state.index.len(), Ordering::Release);
     }
 
@@ -223,13 +231,13 @@ impl Mvcc {
 
 fn load_state(
     store: &Store,
-    inventory: Option<KeyInventory>,
+    inventory: Option<KeyIndexLoader>,
     parts_max: usize,
     read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
     leased: &mut dyn FnMut(LeaseId, &[u8]),
 ) -> Result<PublishedState, OpenError> {
     let snapshot = store.snapshot();
-    let revision = revision_at(&snapshot)?;
+    let revision = snapshot_revision(&snapshot)?;
     let compacted = match snapshot.get(Family::Meta, row::META_COMPACTED)? {
         Some(record) => {
             let [compacted] = row::decode_numbers(row::META_COMPACTED, &record)?;
@@ -242,7 +250,7 @@ fn load_state(
     }
     if let Some(inventory) = inventory {
         let index = inventory.into_index(&snapshot)?;
-        inventory::each_leased_key(&index, leased);
+        key_index_cache::for_each_leased_key(&index, leased);
         return Ok(PublishedState { index, revision, compacted });
     }
     let part = |span| IndexPart { store, span, revision };
@@ -262,7 +270,7 @@ fn load_state(
 fn split_key_spans(store: &Store, parts_max: usize) -> Result<Vec<Span>, OpenError> {
     let mut dividers = Vec::new();
     for row_key in store.split_points(Family::Keys, parts_max)? {
-        dividers.push(row::prefix_of(&row_key)?.to_vec());
+        dividers.push(row::user_key_prefix(&row_key)?.to_vec());
     }
     dividers.dedup();
     let bounds = |at: usize| Span {
@@ -284,9 +292,9 @@ fn load_index(
     let (mut prefix, mut key) = (Vec::new(), Vec::new());
     while let Some((row_key, record)) = cursor.row() {
         prefix.clear();
-        prefix.extend_from_slice(row::prefix_of(row_key)?);
+        prefix.extend_from_slice(row::user_key_prefix(row_key)?);
         row::unescape(&prefix, &mut key)?;
-        let position = row::position_of(row_key)?;
+        let position = row::decode_position(row_key)?;
         if position.revision() > revision {
             return Err(Damage::new("a row is newer than the current revision", Family::Keys, row_key).into());
         }

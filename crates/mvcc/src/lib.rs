@@ -32,14 +32,14 @@ mod hash;
 mod history;
 mod import;
 mod index;
-mod inventory;
+mod key_index_cache;
 mod keyspace;
 mod overlay;
 mod page;
+mod physical_compaction;
 mod prefix_sample;
+mod range_query;
 mod row;
-mod select;
-mod sweep;
 mod txn;
 mod view;
 mod writer;
@@ -47,18 +47,18 @@ mod writer;
 pub use check::{CheckReport, check};
 #[doc(hidden)]
 pub use deprecated::*;
-pub use error::{Damage, OpenError, ReadError, RequestError, SweepError, WriteError};
-pub use estimate::Estimate;
+pub use error::{Damage, OpenError, PhysicalCompactionError, ReadError, RequestError, WriteError};
+pub use estimate::RangeCostEstimate;
 pub use events::{Change, Changes, HistoryChunk};
 pub use export_import::{
-    Importer, RevisionState, Version, VersionData, each_version, read_revision_state, revision_in,
+    Importer, RevisionState, Version, VersionData, for_each_version, read_revision_state, stored_revision,
 };
-pub use hash::{HashKv, hash_readable, hash_stored};
+pub use hash::{HashKv, hash_stored_keyspace, hash_visible_versions};
 pub use import::BulkImporter;
-pub use inventory::KeyInventory;
+pub use key_index_cache::KeyIndexLoader;
 pub use keyspace::{IndexPart, LoadedIndexPart, Mvcc};
 pub use page::{Page, PageLimits};
+pub use physical_compaction::CompactionStepResult;
 pub use prefix_sample::{PrefixSample, SpaceUsage};
-pub use row::Note;
-pub use sweep::SweepResult;
-pub use writer::{Edit, LeaseMove, Writer};
+pub use row::ChangeTag;
+pub use writer::{KeyEdit, LeaseMove, Writer};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use types::{KeyRange, RangeEnd};
 
 use crate::events::Change;
-use crate::row::{ChangeKind, KeyMeta, Note, Position};
+use crate::row::{ChangeKind, ChangeTag, KeyMeta, Position};
 
 /// The newest change of a key.
 struct NewestChange {
@@ -41,8 +41,8 @@ impl Overlay {
         kind: ChangeKind,
         meta: KeyMeta,
         value: Bytes,
-        replaced: Position,
-        note: Note,
+        prev_revision: Position,
+        note: ChangeTag,
     ) {
         let change = self.changes.len();
         // A key that was not changed before is published if it exists.
@@ -52,7 +52,7 @@ impl Overlay {
             .or_insert(NewestChange { change, published: kind != ChangeKind::Created });
         let previous = (newest.change != change).then_some(newest.change);
         newest.change = change;
-        self.changes.push(Change { key, kind, meta, value, replaced, note, previous });
+        self.changes.push(Change { key, kind, meta, value, prev_revision, note, previous });
     }
 
     /// Undoes the newest changes until `length` are left.
@@ -99,7 +99,7 @@ impl Overlay {
     }
 
     /// The newest change of every key, in key order.
-    pub(crate) fn newest(&self) -> impl Iterator<Item = &Change> {
+    pub(crate) fn newest_changes(&self) -> impl Iterator<Item = &Change> {
         self.keys.values().filter_map(|newest| self.changes.get(newest.change))
     }
 

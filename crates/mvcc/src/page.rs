@@ -9,7 +9,7 @@ use bytes::Bytes;
 use store::Direction;
 use types::{KeyRange, KeyValue, Revision};
 
-use crate::select::{Arena, Entry, KeySource};
+use crate::range_query::{Arena, Entry, KeySource};
 use crate::view::resolve_revision;
 use crate::{Mvcc, ReadError, history};
 
@@ -64,7 +64,7 @@ impl Mvcc {
             ControlFlow::Continue(())
         };
         if limits.keys_only {
-            view.at(at).visit(range, Direction::Forward, &mut visit)?;
+            view.at_revision(at).visit(range, Direction::Forward, &mut visit)?;
         } else {
             history::scan_uncached(&view.snapshot, range, at, &mut visit)?;
         }

@@ -41,7 +41,7 @@ impl PrefixSample {
     }
 
     /// The same prefixes, grouped by the first part (`/a/`).
-    pub fn by_first_part(&self) -> Vec<(Bytes, SpaceUsage)> {
+    pub fn usage_by_first_segment(&self) -> Vec<(Bytes, SpaceUsage)> {
         let mut merged: BTreeMap<Bytes, SpaceUsage> = BTreeMap::new();
         for (prefix, usage) in &self.prefixes {
             let slash = prefix.iter().skip(1).position(|byte| *byte == b'/');
@@ -77,11 +77,11 @@ impl Mvcc {
         let mut key = Vec::new();
         for at in 0..=points.len() {
             let span = bounds(at);
-            let mut cursor = snapshot.scan_once(Family::Keys, &span);
+            let mut cursor = snapshot.scan_uncached(Family::Keys, &span);
             for _ in 0..rows_each {
                 let Some((row_key, record)) = cursor.row() else { break };
-                row::unescape(row::prefix_of(row_key)?, &mut key)?;
-                let position = row::position_of(row_key)?;
+                row::unescape(row::user_key_prefix(row_key)?, &mut key)?;
+                let position = row::decode_position(row_key)?;
                 let kind = Record::decode(row_key, record)?.kind;
                 let current = self.state.read().index.get(&key);
                 let is_live =
@@ -156,7 +156,7 @@ mod tests {
             ignore_value: false,
             ignore_lease: false,
         };
-        let mut writer = mvcc.begin();
+        let mut writer = mvcc.begin_write();
         for _ in 0..9 {
             writer.put(&put("/often/1/x")).expect("written");
         }
@@ -176,6 +176,6 @@ mod tests {
         assert_eq!((live, history), (3, 9), "{sample:?}");
         assert_eq!(sample.history_percent(), 75);
         assert_eq!(sample.prefixes[2].1.live, 0, "a deleted key is history");
-        assert_eq!(sample.by_first_part()[0].0.as_ref(), b"/often/");
+        assert_eq!(sample.usage_by_first_segment()[0].0.as_ref(), b"/often/");
     }
 }

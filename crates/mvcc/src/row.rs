@@ -43,7 +43,7 @@ impl Position {
     }
 
     /// The last position of a revision.
-    pub(crate) fn end_of(revision: Revision) -> Self {
+    pub(crate) fn last_in_revision(revision: Revision) -> Self {
         Self { main: revision.0, sub: u32::MAX }
     }
 
@@ -100,7 +100,7 @@ impl ChangeKind {
 
 /// A note that the caller attaches to a change. It has no meaning here; 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Note(pub u16);
+pub struct ChangeTag(pub u16);
 
 /// Set in the kind byte if two bytes of note follow.
 const HAS_NOTE: u8 = 0x80;
@@ -167,7 +167,7 @@ pub(crate) struct Event<'a> {
     pub(crate) kind: ChangeKind,
     /// The position of the version that this change replaced. A created key has none.
     pub(crate) replaced: Position,
-    pub(crate) note: Note,
+    pub(crate) note: ChangeTag,
     pub(crate) key: &'a [u8],
 }
 
@@ -176,7 +176,7 @@ impl<'a> Event<'a> {
     pub(crate) fn encode(&self, row_key: &[u8], into: &mut Vec<u8>) {
         into.clear();
         into.extend_from_slice(&[0; CHECKSUM_BYTES]);
-        if self.note == Note::default() {
+        if self.note == ChangeTag::default() {
             into.push(self.kind.to_byte());
         } else {
             into.push(self.kind.to_byte() | HAS_NOTE);
@@ -195,10 +195,10 @@ impl<'a> Event<'a> {
         let read = || {
             let (kind, body) = body.split_first()?;
             let (note, body) = if kind & HAS_NOTE == 0 {
-                (Note::default(), body)
+                (ChangeTag::default(), body)
             } else {
                 let (note, body) = body.split_first_chunk()?;
-                (Note(u16::from_be_bytes(*note)), body)
+                (ChangeTag(u16::from_be_bytes(*note)), body)
             };
             let kind = ChangeKind::from_byte(kind & !HAS_NOTE)?;
             let (replaced, key) = match kind {
@@ -263,7 +263,7 @@ pub(crate) fn row_key(key: &[u8], position: Position, into: &mut Vec<u8>) {
 }
 
 /// The common prefix of all rows of a user key, from one of its rows.
-pub(crate) fn prefix_of(row_key: &[u8]) -> Result<&[u8], Damage> {
+pub(crate) fn user_key_prefix(row_key: &[u8]) -> Result<&[u8], Damage> {
     let prefix = row_key.len().checked_sub(POSITION_BYTES).and_then(|length| row_key.get(..length));
     prefix
         .filter(|prefix| prefix.ends_with(&TERMINATOR))
@@ -271,7 +271,7 @@ pub(crate) fn prefix_of(row_key: &[u8]) -> Result<&[u8], Damage> {
 }
 
 /// The position in a row key of the `Keys` family.
-pub(crate) fn position_of(row_key: &[u8]) -> Result<Position, Damage> {
+pub(crate) fn decode_position(row_key: &[u8]) -> Result<Position, Damage> {
     let read = || {
         let (_, position) = row_key.split_last_chunk::<POSITION_BYTES>()?;
         let position = Position::from_row_key(position)?;
@@ -346,7 +346,7 @@ mod tests {
             let mut edge = Vec::new();
             lower_bound(greater, &mut edge);
             assert!(row(smaller, 0, 0) < edge && edge < row(greater, u64::MAX, u32::MAX));
-            upper_bound(prefix_of(&row(smaller, 1, 0)).expect("well-formed"), &mut edge);
+            upper_bound(user_key_prefix(&row(smaller, 1, 0)).expect("well-formed"), &mut edge);
             assert!(row(smaller, 0, 0) < edge && edge < row(greater, u64::MAX, u32::MAX));
         }
         assert!(row(b"a", 2, 0) < row(b"a", 1, 7) && row(b"a", 1, 7) < row(b"a", 1, 6));
@@ -357,9 +357,9 @@ mod tests {
         for key in [&b"a"[..], b"\0", b"a\0\0b\0", b"\xff\0\xff"] {
             let row = row(key, 7, 3);
             let mut back = Vec::new();
-            unescape(prefix_of(&row).expect("well-formed"), &mut back).expect("well-formed");
+            unescape(user_key_prefix(&row).expect("well-formed"), &mut back).expect("well-formed");
             assert_eq!(back, key);
-            assert_eq!(position_of(&row).expect("well-formed"), Position::new(7, 3));
+            assert_eq!(decode_position(&row).expect("well-formed"), Position::new(7, 3));
         }
     }
 
@@ -371,7 +371,7 @@ mod tests {
             (ChangeKind::Updated, Position::new(8, 0)),
             (ChangeKind::Deleted, Position::new(7, 3)),
         ] {
-            for note in [Note(0), Note(0x8102)] {
+            for note in [ChangeTag(0), ChangeTag(0x8102)] {
                 let event = Event { kind, replaced, note, key: b"k" };
                 let mut bytes = Vec::new();
                 event.encode(&position.to_row_key(), &mut bytes);

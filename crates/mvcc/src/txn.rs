@@ -12,8 +12,8 @@ use types::{
 };
 
 use crate::budget::ResponseBudget;
+use crate::range_query::{self, KeySource};
 use crate::row::KeyMeta;
-use crate::select::{self, KeySource};
 use crate::view::{View, resolve_revision};
 use crate::writer::{Request, Writer};
 use crate::{ReadError, RequestError, WriteError};
@@ -33,7 +33,7 @@ impl TxnPlan {
 
 /// Answers a read-only transaction at the revision of the view.
 pub(crate) fn read(view: &View<'_>, txn: &Txn, budget: &ResponseBudget) -> Result<TxnReply, ReadError> {
-    let succeeded = all_compares_hold(&view.at(view.revision), &txn.compare)?;
+    let succeeded = all_compares_hold(&view.at_revision(view.revision), &txn.compare)?;
     let plan = TxnPlan { succeeded, nested: Vec::new() };
     let queries = plan.branch(txn).iter().filter_map(|op| match op {
         TxnOp::Range(query) => Some(query),
@@ -53,7 +53,7 @@ pub(crate) fn read(view: &View<'_>, txn: &Txn, budget: &ResponseBudget) -> Resul
 /// Evaluates the compares.
 pub(crate) fn plan(writer: &Writer<'_>, txn: &Txn) -> Result<TxnPlan, WriteError> {
     let mut plan =
-        TxnPlan { succeeded: all_compares_hold(&writer.latest(), &txn.compare)?, nested: Vec::new() };
+        TxnPlan { succeeded: all_compares_hold(&writer.latest_view(), &txn.compare)?, nested: Vec::new() };
     for op in plan.branch(txn) {
         if let TxnOp::Txn(nested) = op {
             plan.nested.push(self::plan(writer, nested)?);
@@ -100,8 +100,8 @@ pub(crate) fn run(
                 let reply = writer.read_for_response(|writer, budget| writer.read(query, budget))?;
                 OpReply::Range(reply.unwrap_or_default())
             }
-            TxnOp::Put(put) => OpReply::Put(writer.put_in(request, put)?),
-            TxnOp::Delete(delete) => OpReply::Delete(writer.delete_in(request, delete)?),
+            TxnOp::Put(put) => OpReply::Put(writer.put_in_request(request, put)?),
+            TxnOp::Delete(delete) => OpReply::Delete(writer.delete_in_request(request, delete)?),
             TxnOp::Txn(inner) => {
                 let plan = nested.next().expect("a plan has one entry per nested transaction");
                 OpReply::Txn(run(writer, request, inner, plan)?)
@@ -151,7 +151,7 @@ fn compare_holds(source: &dyn KeySource, compare: &Compare) -> Result<bool, Read
         if holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     if by_value {
-        select::for_each_pair(source, &compare.range, true, &mut |entry| {
+        range_query::for_each_pair(source, &compare.range, true, &mut |entry| {
             visit(&entry.meta, entry.value.as_deref().unwrap_or_default())
         })?;
     } else {

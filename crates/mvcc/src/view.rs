@@ -13,8 +13,8 @@ use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 use crate::budget::ResponseBudget;
 use crate::delta::RangeDelta;
 use crate::index::Index;
+use crate::range_query::{self, Arena, Entry, KeySource, KeyVisitor};
 use crate::row::KeyMeta;
-use crate::select::{self, Arena, Entry, KeySource, KeyVisitor};
 use crate::{Damage, Mvcc, ReadError, history};
 
 /// The number of entries that are visited while the lock is held.
@@ -50,16 +50,16 @@ impl<'a> View<'a> {
 
     pub(crate) fn range(&self, query: &RangeQuery, budget: &ResponseBudget) -> Result<RangeReply, ReadError> {
         let at = resolve_revision(query.at, self.revision, self.compacted)?;
-        let reply = select::range(&self.at(at), query, budget)?;
-        if reply.more && query.at.is_some() && select::is_in_key_order(query) {
+        let reply = range_query::range(&self.at_revision(at), query, budget)?;
+        if reply.more && query.at.is_some() && range_query::is_in_key_order(query) {
             self.mvcc.page_counts.insert(at, &query.range.end, &reply);
         }
         Ok(reply)
     }
 
     /// The state at a revision that `resolve_revision` has accepted.
-    pub(crate) fn at(&self, at: Revision) -> ViewAt<'_> {
-        ViewAt { view: self, at, delta: Cell::new(None) }
+    pub(crate) fn at_revision(&self, at: Revision) -> RevisionView<'_> {
+        RevisionView { view: self, at, delta: Cell::new(None) }
     }
 }
 
@@ -78,16 +78,16 @@ pub(crate) fn resolve_revision(
 }
 
 /// The state of a view at its own revision or an earlier one.
-pub(crate) struct ViewAt<'a> {
+pub(crate) struct RevisionView<'a> {
     view: &'a View<'a>,
     at: Revision,
     /// The changes that the last count or visit has read, for the next page.
     delta: Cell<Option<RangeDelta>>,
 }
 
-impl ViewAt<'_> {
+impl RevisionView<'_> {
     /// Reads from the index, if it is at the same revision.
-    fn with_index<T>(&self, read: impl FnOnce(&PublishedState) -> T) -> Option<T> {
+    fn read_from_index<T>(&self, read: impl FnOnce(&PublishedState) -> T) -> Option<T> {
         if self.at != self.view.revision {
             return None;
         }
@@ -120,7 +120,7 @@ impl ViewAt<'_> {
                 return Ok(count);
             }
             let delta = RangeDelta::new(range, self.at, changes_max.max(age.saturating_mul(2)));
-            if let Some((count, delta)) = self.with_delta(delta, |state| state.index.count(range))? {
+            if let Some((count, delta)) = self.read_with_delta(delta, |state| state.index.count(range))? {
                 let count = count.saturating_add_signed(delta.growth.saturating_neg());
                 self.delta.set(Some(delta));
                 return Ok(count);
@@ -130,7 +130,7 @@ impl ViewAt<'_> {
     }
 
     /// Reads from the index, and brings `delta` to the same revision. `None` if that is too much work, or impossible.
-    fn with_delta<T>(
+    fn read_with_delta<T>(
         &self,
         delta: RangeDelta,
         read: impl FnOnce(&PublishedState) -> T,
@@ -170,7 +170,7 @@ impl ViewAt<'_> {
                 ControlFlow::Continue(())
             };
             let Some((next, advanced)) =
-                self.with_delta(delta, |state| chunk_forward(state, &rest, keys_max, &mut list))?
+                self.read_with_delta(delta, |state| visit_chunk_forward(state, &rest, keys_max, &mut list))?
             else {
                 return Ok(Some(rest));
             };
@@ -213,9 +213,9 @@ impl ViewAt<'_> {
 
     /// Visits one chunk of the index.
     fn visit_chunk(&self, rest: &KeyRange, direction: Direction, visit: &mut KeyVisitor<'_>) -> ChunkOutcome {
-        let visited = self.with_index(|state| match direction {
-            Direction::Forward => chunk_forward(state, rest, CHUNK_KEYS_MAX, visit),
-            Direction::Backward => chunk_backward(state, rest, visit),
+        let visited = self.read_from_index(|state| match direction {
+            Direction::Forward => visit_chunk_forward(state, rest, CHUNK_KEYS_MAX, visit),
+            Direction::Backward => visit_chunk_backward(state, rest, visit),
         });
         match visited {
             Some(Some(rest)) => ChunkOutcome::Remaining(rest),
@@ -235,12 +235,12 @@ enum ChunkOutcome {
     IndexChanged,
 }
 
-impl KeySource for ViewAt<'_> {
+impl KeySource for RevisionView<'_> {
     fn count(&self, range: &KeyRange) -> Result<u64, ReadError> {
         if range.is_empty() {
             return Ok(0);
         }
-        match self.with_index(|state| state.index.count(range)) {
+        match self.read_from_index(|state| state.index.count(range)) {
             Some(count) => Ok(count),
             None => self
                 .view
@@ -287,13 +287,17 @@ impl KeySource for ViewAt<'_> {
         history::scan_at_revision(&self.view.snapshot, &rest, self.at, direction, visit)
     }
 
-    fn fetch_missing(&self, entries: &mut [&mut Entry], budget: &ResponseBudget) -> Result<(), ReadError> {
+    fn fetch_missing_values(
+        &self,
+        entries: &mut [&mut Entry],
+        budget: &ResponseBudget,
+    ) -> Result<(), ReadError> {
         history::fetch_values(&self.view.mvcc.cache, &self.view.snapshot, entries, budget)
     }
 }
 
 /// Returns the rest of the range, or `None` if nothing is left or the visitor stopped.
-fn chunk_forward(
+fn visit_chunk_forward(
     state: &PublishedState,
     rest: &KeyRange,
     keys_max: usize,
@@ -315,8 +319,12 @@ fn chunk_forward(
     next
 }
 
-/// Like [`chunk_forward`], in descending order.
-fn chunk_backward(state: &PublishedState, rest: &KeyRange, visit: &mut KeyVisitor<'_>) -> Option<KeyRange> {
+/// Like [`visit_chunk_forward`], in descending order.
+fn visit_chunk_backward(
+    state: &PublishedState,
+    rest: &KeyRange,
+    visit: &mut KeyVisitor<'_>,
+) -> Option<KeyRange> {
     let mut visited = 0;
     let mut next = None;
     let mut last = Vec::new();

@@ -16,8 +16,8 @@ use types::{
 use crate::budget::ResponseBudget;
 use crate::events::{Change, Changes};
 use crate::overlay::Overlay;
-use crate::row::{self, ChangeKind, Event, KeyMeta, Note, Position, Record};
-use crate::select::{self, Entry, KeySource, KeyVisitor};
+use crate::range_query::{self, Entry, KeySource, KeyVisitor};
+use crate::row::{self, ChangeKind, ChangeTag, Event, KeyMeta, Position, Record};
 use crate::view::resolve_revision;
 use crate::{Damage, Mvcc, ReadError, RequestError, WriteError, history, txn};
 
@@ -34,7 +34,7 @@ pub struct Writer<'a> {
     /// The published revision.
     base: Revision,
     revision: Revision,
-    compacted: Option<Revision>,
+    compacted_revision: Option<Revision>,
     /// The compacted revision before the last call of `compact`, if there was one.
     previous: Option<Revision>,
     /// The number of changes that are already in a batch.
@@ -48,13 +48,13 @@ pub struct Writer<'a> {
 
 /// A change of one key, with a note. Deleting a key that does not exist has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Edit {
+pub struct KeyEdit {
     /// The key.
     pub key: Bytes,
     /// The new value and lease, or `None` to delete the key.
     pub content: Option<(Bytes, LeaseId)>,
     /// The note of the change.
-    pub note: Note,
+    pub note: ChangeTag,
 }
 
 /// A change of the lease that a key is attached to, including by deletion of the key.
@@ -80,7 +80,7 @@ impl Request {
         if self.changes == 0 { self.before } else { self.before.next() }
     }
 
-    fn next(&mut self) -> Position {
+    fn next_position(&mut self) -> Position {
         let position = Position::new(self.before.next().0, self.changes);
         self.changes = self.changes.checked_add(1).expect("a request makes fewer than 2^32 changes");
         position
@@ -91,7 +91,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn new(mvcc: &'a Mvcc) -> Self {
         let lock = mvcc.writer_lock.lock();
         let state = mvcc.state.read();
-        let (revision, compacted) = (state.revision, state.compacted);
+        let (revision, compacted_revision) = (state.revision, state.compacted);
         drop(state);
         Self {
             mvcc,
@@ -99,7 +99,7 @@ impl<'a> Writer<'a> {
             overlay: Overlay::default(),
             base: revision,
             revision,
-            compacted,
+            compacted_revision,
             previous: None,
             staged: 0,
             moves: Vec::new(),
@@ -114,23 +114,23 @@ impl<'a> Writer<'a> {
     }
 
     /// The compacted revision, including an unpublished compaction; 0 before the first compaction.
-    pub fn compacted(&self) -> Revision {
-        self.compacted.unwrap_or_default()
+    pub fn compacted_revision(&self) -> Revision {
+        self.compacted_revision.unwrap_or_default()
     }
 
     /// Limits the rows that the following requests read only for their responses, in bytes. If they exceed this, they
     /// are missing in the responses. With 0 they are not read. By default, there is no limit.
-    pub fn limit_rows(&mut self, bytes_max: usize) {
+    pub fn limit_response_bytes(&mut self, bytes_max: usize) {
         self.budget = ResponseBudget::new(bytes_max);
     }
 
     /// What is left of the limit.
-    pub fn rows_left(&self) -> usize {
-        self.budget.left()
+    pub fn response_bytes_left(&self) -> usize {
+        self.budget.remaining_bytes()
     }
 
     /// Whether responses since the last call lack rows.
-    pub fn take_lacks_rows(&mut self) -> bool {
+    pub fn take_rows_omitted_flag(&mut self) -> bool {
         std::mem::take(&mut self.lacks_rows)
     }
 
@@ -142,7 +142,7 @@ impl<'a> Writer<'a> {
     /// Writes a key. Does not check whether the lease exists.
     pub fn put(&mut self, put: &Put) -> Result<PutReply, WriteError> {
         let mut request = self.begin_request();
-        let reply = self.put_in(&mut request, put)?;
+        let reply = self.put_in_request(&mut request, put)?;
         self.end_request(&request);
         Ok(reply)
     }
@@ -150,7 +150,7 @@ impl<'a> Writer<'a> {
     /// Deletes a range. If no key is deleted, the revision does not change.
     pub fn delete_range(&mut self, delete: &DeleteRange) -> Result<DeleteReply, WriteError> {
         let mut request = self.begin_request();
-        let reply = self.delete_in(&mut request, delete)?;
+        let reply = self.delete_in_request(&mut request, delete)?;
         self.end_request(&request);
         Ok(reply)
     }
@@ -160,16 +160,16 @@ impl<'a> Writer<'a> {
         let mut request = self.begin_request();
         for key in keys {
             if let Some(meta) = self.current_meta(&key) {
-                self.remove(&mut request, key, &meta, Note::default());
+                self.remove(&mut request, key, &meta, ChangeTag::default());
             }
         }
         self.end_request(&request);
     }
 
     /// Makes many changes at a single revision, in the given order. Does not check whether the leases exist.
-    pub fn edit(&mut self, edits: Vec<Edit>) {
+    pub fn apply_edits(&mut self, edits: Vec<KeyEdit>) {
         let mut request = self.begin_request();
-        for Edit { key, content, note } in edits {
+        for KeyEdit { key, content, note } in edits {
             match (content, self.current_meta(&key)) {
                 (Some((value, lease)), current) => {
                     self.write(&mut request, &key, value, lease.0, current, note);
@@ -182,7 +182,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Returns the lease changes since the last call, in order.
-    pub fn take_moves(&mut self) -> Vec<LeaseMove> {
+    pub fn take_lease_moves(&mut self) -> Vec<LeaseMove> {
         std::mem::take(&mut self.moves)
     }
 
@@ -219,13 +219,19 @@ impl<'a> Writer<'a> {
     }
 
     /// The first pairs of a range, without counting the others.
-    pub fn first(
+    pub fn first_kvs(
         &self,
         range: &KeyRange,
         limit: usize,
         keys_only: bool,
     ) -> Result<Vec<KeyValue>, WriteError> {
-        Ok(select::first_pairs(&self.latest(), range, limit, keys_only, &ResponseBudget::unlimited())?)
+        Ok(range_query::first_pairs(
+            &self.latest_view(),
+            range,
+            limit,
+            keys_only,
+            &ResponseBudget::unlimited(),
+        )?)
     }
 
     /// Compacts the history before `revision`. Readers see it after the publication; later sweeps delete the rows.
@@ -234,14 +240,14 @@ impl<'a> Writer<'a> {
         let Ok(target) = u64::try_from(revision).map(Revision) else {
             return Err(RequestError::Compacted.into());
         };
-        if self.compacted.is_some_and(|compacted| target <= compacted) {
+        if self.compacted_revision.is_some_and(|compacted| target <= compacted) {
             return Err(RequestError::Compacted.into());
         }
         if target > self.revision {
             return Err(RequestError::FutureRevision.into());
         }
-        self.previous = Some(self.compacted());
-        self.compacted = Some(target);
+        self.previous = Some(self.compacted_revision());
+        self.compacted_revision = Some(target);
         Ok(())
     }
 
@@ -250,8 +256,8 @@ impl<'a> Writer<'a> {
     pub fn bump_revision(&mut self, revisions: u64) -> Result<(), WriteError> {
         let target = self.revision.0.checked_add(revisions).filter(|target| i64::try_from(*target).is_ok());
         self.revision = Revision(target.ok_or(RequestError::FutureRevision)?);
-        self.compacted = Some(self.revision);
-        self.previous = self.compacted;
+        self.compacted_revision = Some(self.revision);
+        self.previous = self.compacted_revision;
         Ok(())
     }
 
@@ -268,8 +274,8 @@ impl<'a> Writer<'a> {
                 .encode(&row_key, &mut record);
             batch.put(Family::Keys, &row_key, &record);
             let row_key = modified.to_row_key();
-            let Change { kind, replaced, note, key, .. } = change;
-            Event { kind: *kind, replaced: *replaced, note: *note, key }.encode(&row_key, &mut record);
+            let Change { kind, prev_revision, note, key, .. } = change;
+            Event { kind: *kind, replaced: *prev_revision, note: *note, key }.encode(&row_key, &mut record);
             batch.put(Family::Revisions, &row_key, &record);
         }
         self.staged = self.overlay.changes().len();
@@ -278,9 +284,10 @@ impl<'a> Writer<'a> {
             batch.put(Family::Meta, row::META_REVISION, &revision);
         }
         if let Some(previous) = self.previous {
-            let previous = row::encode_numbers(row::META_PREVIOUS, &[self.compacted().0, previous.0]);
+            let previous =
+                row::encode_numbers(row::META_PREVIOUS, &[self.compacted_revision().0, previous.0]);
             batch.put(Family::Meta, row::META_PREVIOUS, &previous);
-            let compacted = row::encode_numbers(row::META_COMPACTED, &[self.compacted().0]);
+            let compacted = row::encode_numbers(row::META_COMPACTED, &[self.compacted_revision().0]);
             batch.put(Family::Meta, row::META_COMPACTED, &compacted);
         }
     }
@@ -291,7 +298,7 @@ impl<'a> Writer<'a> {
         debug_assert_eq!(self.staged, self.overlay.changes().len(), "published before it was staged");
         let mut state = self.mvcc.state.write();
         debug_assert_eq!(state.revision, self.base, "another writer has published");
-        for change in self.overlay.newest() {
+        for change in self.overlay.newest_changes() {
             if change.kind == ChangeKind::Deleted {
                 state.index.remove(&change.key);
             } else {
@@ -299,8 +306,8 @@ impl<'a> Writer<'a> {
             }
         }
         state.revision = self.revision;
-        state.compacted = self.compacted;
-        self.mvcc.update_atomics(&state);
+        state.compacted = self.compacted_revision;
+        self.mvcc.publish_atomic_copies(&state);
         drop(state);
         Changes { after: self.base, until: self.revision, list: self.overlay.into_changes() }
     }
@@ -308,12 +315,16 @@ impl<'a> Writer<'a> {
     /// Like [`Writer::range`], within a limit.
     pub(crate) fn read(&self, query: &RangeQuery, budget: &ResponseBudget) -> Result<RangeReply, ReadError> {
         match self.resolve_revision(query.at)? {
-            None => select::range(&self.latest(), query, budget),
+            None => range_query::range(&self.latest_view(), query, budget),
             // Up to the base revision, the published state is complete.
-            Some(at) if at <= self.base => select::range(&self.mvcc.view().at(at), query, budget),
-            Some(at) => {
-                select::range(&OverlayAt { writer: self, until: Position::end_of(at) }, query, budget)
+            Some(at) if at <= self.base => {
+                range_query::range(&self.mvcc.view().at_revision(at), query, budget)
             }
+            Some(at) => range_query::range(
+                &OverlayView { writer: self, until: Position::last_in_revision(at) },
+                query,
+                budget,
+            ),
         }
     }
 
@@ -333,12 +344,12 @@ impl<'a> Writer<'a> {
 
     /// Checks whether a revision can be read now.
     pub(crate) fn resolve_revision(&self, at: Option<Revision>) -> Result<Option<Revision>, ReadError> {
-        resolve_revision(at, self.revision, self.compacted).map(|revision| at.and(Some(revision)))
+        resolve_revision(at, self.revision, self.compacted_revision).map(|revision| at.and(Some(revision)))
     }
 
     /// The published state with all changes of this writer.
-    pub(crate) fn latest(&self) -> OverlayAt<'_> {
-        OverlayAt { writer: self, until: Position::end_of(Revision(u64::MAX)) }
+    pub(crate) fn latest_view(&self) -> OverlayView<'_> {
+        OverlayView { writer: self, until: Position::last_in_revision(Revision(u64::MAX)) }
     }
 
     /// Whether the key exists now.
@@ -346,7 +357,11 @@ impl<'a> Writer<'a> {
         self.current_meta(key).is_some()
     }
 
-    pub(crate) fn put_in(&mut self, request: &mut Request, put: &Put) -> Result<PutReply, WriteError> {
+    pub(crate) fn put_in_request(
+        &mut self,
+        request: &mut Request,
+        put: &Put,
+    ) -> Result<PutReply, WriteError> {
         let key = put.key.as_bytes();
         let current = self.current_meta(key);
         if current.is_none() && (put.ignore_value || put.ignore_lease) {
@@ -356,7 +371,7 @@ impl<'a> Writer<'a> {
         let mut replaced = replaced.map(|meta| Entry { key: key.clone(), meta, value: None });
         let value = match &mut replaced {
             Some(entry) if put.ignore_value => {
-                self.latest().fetch_missing(&mut [entry], &ResponseBudget::unlimited())?;
+                self.latest_view().fetch_missing_values(&mut [entry], &ResponseBudget::unlimited())?;
                 entry.value.clone().unwrap_or_default()
             }
             _ => put.value.clone(),
@@ -364,29 +379,29 @@ impl<'a> Writer<'a> {
         let prev_kv = match replaced.filter(|_| put.prev_kv) {
             Some(mut entry) => {
                 let complete = |writer: &Self, budget: &ResponseBudget| {
-                    select::fill_values(&writer.latest(), std::slice::from_mut(&mut entry), budget)
+                    range_query::fill_values(&writer.latest_view(), std::slice::from_mut(&mut entry), budget)
                 };
                 self.read_for_response(complete)?.map(|()| entry.into_kv())
             }
             None => None,
         };
         let lease = current.filter(|_| put.ignore_lease).map_or(put.lease.0, |meta| meta.lease);
-        self.write(request, key, value, lease, current, Note::default());
+        self.write(request, key, value, lease, current, ChangeTag::default());
         Ok(PutReply { prev_kv })
     }
 
-    pub(crate) fn delete_in(
+    pub(crate) fn delete_in_request(
         &mut self,
         request: &mut Request,
         delete: &DeleteRange,
     ) -> Result<DeleteReply, WriteError> {
-        let mut removed = select::keys(&self.latest(), &delete.range)?;
+        let mut removed = range_query::list_keys(&self.latest_view(), &delete.range)?;
         let complete = |writer: &Self, budget: &ResponseBudget| {
-            select::fill_values(&writer.latest(), &mut removed, budget)
+            range_query::fill_values(&writer.latest_view(), &mut removed, budget)
         };
         let is_shown = delete.prev_kv && self.read_for_response(complete)?.is_some();
         for entry in &removed {
-            self.remove(request, entry.key.clone(), &entry.meta, Note::default());
+            self.remove(request, entry.key.clone(), &entry.meta, ChangeTag::default());
         }
         let deleted = removed.len() as u64;
         let prev_kvs = if is_shown { removed.into_iter().map(Entry::into_kv).collect() } else { Vec::new() };
@@ -400,9 +415,9 @@ impl<'a> Writer<'a> {
         value: Bytes,
         lease: i64,
         current: Option<KeyMeta>,
-        note: Note,
+        note: ChangeTag,
     ) {
-        let modified = request.next();
+        let modified = request.next_position();
         let (kind, create, version) = match current {
             Some(meta) => (ChangeKind::Updated, meta.create, meta.version.saturating_add(1)),
             None => (ChangeKind::Created, modified.main, 1),
@@ -413,9 +428,9 @@ impl<'a> Writer<'a> {
         self.overlay.push(key.clone(), kind, meta, value, replaced, note);
     }
 
-    fn remove(&mut self, request: &mut Request, key: Bytes, current: &KeyMeta, note: Note) {
+    fn remove(&mut self, request: &mut Request, key: Bytes, current: &KeyMeta, note: ChangeTag) {
         self.record_lease_move(&key, current.lease, 0);
-        let meta = KeyMeta { modified: request.next(), ..KeyMeta::default() };
+        let meta = KeyMeta { modified: request.next_position(), ..KeyMeta::default() };
         self.overlay.push(key, ChangeKind::Deleted, meta, Bytes::new(), current.modified, note);
     }
 
@@ -435,7 +450,7 @@ impl<'a> Writer<'a> {
     }
 
     fn current_meta(&self, key: &[u8]) -> Option<KeyMeta> {
-        match self.overlay.get(key, Position::end_of(Revision(u64::MAX))) {
+        match self.overlay.get(key, Position::last_in_revision(Revision(u64::MAX))) {
             Some(change) => (change.kind != ChangeKind::Deleted).then_some(change.meta),
             None => self.mvcc.state.read().index.get(key),
         }
@@ -443,12 +458,12 @@ impl<'a> Writer<'a> {
 }
 
 /// The state that a writer sees, up to a position after the base. The published index does not change while it exists.
-pub(crate) struct OverlayAt<'a> {
+pub(crate) struct OverlayView<'a> {
     writer: &'a Writer<'a>,
     until: Position,
 }
 
-impl KeySource for OverlayAt<'_> {
+impl KeySource for OverlayView<'_> {
     fn count(&self, range: &KeyRange) -> Result<u64, ReadError> {
         if range.is_empty() {
             return Ok(0);
@@ -513,7 +528,11 @@ impl KeySource for OverlayAt<'_> {
         Ok(())
     }
 
-    fn fetch_missing(&self, entries: &mut [&mut Entry], budget: &ResponseBudget) -> Result<(), ReadError> {
+    fn fetch_missing_values(
+        &self,
+        entries: &mut [&mut Entry],
+        budget: &ResponseBudget,
+    ) -> Result<(), ReadError> {
         let Writer { mvcc, overlay, base, .. } = self.writer;
         let is_published = |entry: &Entry| entry.meta.modified.revision() <= *base;
         for run in entries.chunk_by_mut(|one, next| is_published(one) && is_published(next)) {
@@ -525,7 +544,7 @@ impl KeySource for OverlayAt<'_> {
                     let stored = mvcc.read_version(None, &entry.key, modified)?;
                     stored.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?.value
                 };
-                budget.take(value.len());
+                budget.consume(value.len());
                 entry.value = Some(value);
             } else {
                 history::fetch_values(&mvcc.cache, &mvcc.store.snapshot(), run, budget)?;
@@ -538,7 +557,7 @@ impl KeySource for OverlayAt<'_> {
     }
 }
 
-impl OverlayAt<'_> {
+impl OverlayView<'_> {
     /// The less frequent cases: no changes in the range, or descending order.
     fn visit_unmerged(
         &self,
@@ -547,9 +566,9 @@ impl OverlayAt<'_> {
         visit: &mut KeyVisitor<'_>,
     ) -> Result<(), ReadError> {
         if direction == Direction::Forward {
-            return self.writer.mvcc.view().at(self.writer.base).visit(range, direction, visit);
+            return self.writer.mvcc.view().at_revision(self.writer.base).visit(range, direction, visit);
         }
-        let listed = select::keys(self, range)?;
+        let listed = range_query::list_keys(self, range)?;
         for entry in listed.iter().rev() {
             if visit(&entry.key, entry.meta, None).is_break() {
                 break;

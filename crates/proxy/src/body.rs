@@ -52,7 +52,7 @@ impl MemoryBudget {
         Self(Semaphore::new(BUFFERED_BYTES_MAX))
     }
 
-    pub(crate) async fn read(
+    pub(crate) async fn read_body(
         &self,
         mut body: RequestBody,
         bytes_max: usize,
@@ -85,7 +85,7 @@ where
     body.map_err(Into::into).boxed_unsync()
 }
 
-pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
     boxed(Full::new(bytes.into()))
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn text_response(
 ) -> Response<Body> {
     let text = text.into();
     let length = HeaderValue::from(text.len());
-    let mut response = Response::new(full(text));
+    let mut response = Response::new(full_body(text));
     *response.status_mut() = status;
     response.headers_mut().extend([(CONTENT_TYPE, HeaderValue::from_static(kind)), (CONTENT_LENGTH, length)]);
     response
@@ -119,7 +119,7 @@ pub(crate) fn metrics_response(text: impl Into<Bytes>) -> Response<Body> {
     text_response(StatusCode::OK, "text/plain; version=0.0.4", text)
 }
 
-pub(crate) fn own_metrics(registry: &Registry) -> Response<Body> {
+pub(crate) fn proxy_metrics_response(registry: &Registry) -> Response<Body> {
     metrics_response(registry.render())
 }
 

@@ -57,7 +57,7 @@ impl Endpoints {
         Self { given, srv: None, accepts_insecure: false, verifier: None, listen_address }
     }
 
-    pub(crate) async fn find(&self) -> Result<Vec<WeightedEndpoint>, EndpointsError> {
+    pub(crate) async fn discover_and_check(&self) -> Result<Vec<WeightedEndpoint>, EndpointsError> {
         let targets = self.look_up().await?;
         for WeightedEndpoint { endpoint, .. } in &targets {
             if self.is_own_address(endpoint).await {
@@ -72,7 +72,7 @@ impl Endpoints {
         if let Some((domain, suffix)) = &self.srv {
             for record in client::srv_records("etcd-client", domain, suffix).await? {
                 let endpoint = Endpoint::parse(&record.url)?;
-                match self.verify(&endpoint, domain).await {
+                match self.verify_srv_endpoint(&endpoint, domain).await {
                     Ok(()) => {
                         targets.push(WeightedEndpoint {
                             endpoint,
@@ -102,13 +102,13 @@ impl Endpoints {
             waited = Duration::ZERO;
             // A record for the proxy itself must not hide the others.
             match self.look_up().await {
-                Ok(targets) => members.set(targets),
+                Ok(targets) => members.set_endpoints(targets),
                 Err(error) => warn!(%error, "failed to update the endpoints; keeping the known ones"),
             }
         }
     }
 
-    async fn verify(&self, endpoint: &Endpoint, domain: &str) -> Result<(), String> {
+    async fn verify_srv_endpoint(&self, endpoint: &Endpoint, domain: &str) -> Result<(), String> {
         if self.accepts_insecure {
             return Ok(());
         }
@@ -136,7 +136,7 @@ impl Endpoints {
         {
             return false;
         }
-        let found = tokio::time::timeout(CHECK_TIME_MAX, dial::addresses_of(endpoint.host())).await;
+        let found = tokio::time::timeout(CHECK_TIME_MAX, dial::resolve_host(endpoint.host())).await;
         let own = self.listen_address.ip().to_canonical();
         // Only an address of this machine can be bound. A connection to "all addresses" goes to loopback.
         let is_own = |ip: IpAddr| {

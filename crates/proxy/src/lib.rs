@@ -6,9 +6,9 @@
 
 // Each group uses only those above it.
 mod body;
-mod escape;
 mod loop_detection;
 mod members;
+mod uri_escape;
 
 mod discovery;
 mod request_body;

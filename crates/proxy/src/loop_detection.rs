@@ -18,12 +18,12 @@ impl ViaHeader {
     }
 
     /// Marks a request that is forwarded.
-    pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
+    pub(crate) fn add_to_headers(&self, headers: &mut HeaderMap) {
         headers.append(VIA, self.0.clone());
     }
 
     /// Whether this proxy has forwarded the request before. Others may have joined the entries into one line.
-    pub(crate) fn is_in(&self, headers: &HeaderMap) -> bool {
+    pub(crate) fn is_in_headers(&self, headers: &HeaderMap) -> bool {
         let mut entries =
             headers.get_all(VIA).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
         entries.any(|entry| entry.trim_ascii() == self.0.as_bytes())

@@ -101,7 +101,7 @@ impl<C> Member<C> {
     }
 
     /// The reason of the last failure, if that was after `since`.
-    pub(crate) fn failure_after(&self, since: Instant) -> Option<String> {
+    pub(crate) fn failure_reason_since(&self, since: Instant) -> Option<String> {
         self.state.lock().failure.as_ref().filter(|(at, _)| *at > since).map(|(_, reason)| reason.clone())
     }
 
@@ -133,7 +133,7 @@ impl<C: Default> Members<C> {
     }
 
     /// Replaces the list. Members that stay keep their connections.
-    pub(crate) fn set(&self, mut targets: Vec<WeightedEndpoint>) {
+    pub(crate) fn set_endpoints(&self, mut targets: Vec<WeightedEndpoint>) {
         targets.sort_by(|one, other| one.endpoint.as_str().cmp(other.endpoint.as_str()));
         targets.dedup();
         let mut list = self.list.lock();
@@ -159,7 +159,7 @@ impl<C: Default> Members<C> {
         self.changes.send_replace(());
     }
 
-    pub(crate) fn targets(&self) -> Vec<WeightedEndpoint> {
+    pub(crate) fn weighted_endpoints(&self) -> Vec<WeightedEndpoint> {
         self.list.lock().iter().map(|member| member.target.clone()).collect()
     }
 
@@ -218,11 +218,11 @@ impl<C: Default> Members<C> {
 
     /// Returns when `member` has failed or is no member any more, and another one is healthy.
     pub(crate) async fn wait_failover(&self, member: &Member<C>) {
-        self.wait_failover_to(member, |_| true).await;
+        self.wait_failover_to_untried(member, |_| true).await;
     }
 
     /// Like [`Self::left`], for a request that tries each member once. It does not fail over to one that it has tried.
-    pub(crate) async fn wait_failover_to(
+    pub(crate) async fn wait_failover_to_untried(
         &self,
         member: &Member<C>,
         is_untried: impl Fn(&Arc<Member<C>>) -> bool,
@@ -314,7 +314,7 @@ mod tests {
             priority,
             weight,
         };
-        members.set(targets.iter().map(target).collect());
+        members.set_endpoints(targets.iter().map(target).collect());
         members
     }
 
@@ -375,7 +375,7 @@ mod tests {
         let (failed, untried) = (find_member(&members, "a"), find_member(&members, "b"));
         failed.mark_unreachable("refused");
         let leaves = |is_untried: &dyn Fn(&Arc<Member<()>>) -> bool| {
-            let left = std::pin::pin!(members.wait_failover_to(&failed, is_untried));
+            let left = std::pin::pin!(members.wait_failover_to_untried(&failed, is_untried));
             left.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_ready()
         };
         assert!(leaves(&|other| Arc::ptr_eq(other, &untried)));

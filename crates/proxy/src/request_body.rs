@@ -26,7 +26,7 @@ pub(crate) struct RequestBody {
 pub(crate) struct UnreadBody(oneshot::Receiver<Incoming>);
 
 /// Prepares a request for its handler.
-pub(crate) fn split(request: Request<Incoming>) -> (Request<RequestBody>, UnreadBody) {
+pub(crate) fn split_off_unread_body(request: Request<Incoming>) -> (Request<RequestBody>, UnreadBody) {
     let (sender, receiver) = oneshot::channel();
     // The first waits for `100 Continue`, and the second may be a stream without an end.
     let is_held_back = request.version() != Version::HTTP_2 && request.headers().contains_key(EXPECT);

@@ -28,8 +28,8 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::body::{self, Body, ReadError};
-use crate::escape::EscapingStream;
 use crate::request_body::{self, RequestBody};
+use crate::uri_escape::EscapingStream;
 
 /// The pause after a failed accept (usually because there are too few file descriptors).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -191,7 +191,7 @@ impl Server {
         H: Fn(Request<RequestBody>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
-        let slots = Arc::new(Semaphore::new(self.0.limits.monitors_max()));
+        let slots = Arc::new(Semaphore::new(self.0.limits.metrics_connections_max()));
         self.serve_with_limit(port, slots, move |request, _| handler(request));
     }
 
@@ -205,7 +205,7 @@ impl Server {
         let limits = self.0.limits;
         let service = service_fn(move |request: Request<Incoming>| {
             let response = body::unavailable(request.headers(), text.clone());
-            let (_, unread) = request_body::split(request);
+            let (_, unread) = request_body::split_off_unread_body(request);
             async move {
                 unread.discard(&limits).await;
                 Ok::<_, Infallible>(response)
@@ -271,7 +271,7 @@ impl Server {
                 };
                 let remote = remote.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
                 let Some(session) = Box::pin(tls.accept_stream(stream, remote)).await else { return };
-                let revoked = tls.revoked(&session.stream);
+                let revoked = tls.wait_revoked(&session.stream);
                 let cors = session.stream.get_ref().1.peer_certificates().map(|_| cors);
                 tokio::select! {
                     () = shared.serve_connection(Box::new(session.stream), address, cors, handler) => {}
@@ -302,10 +302,10 @@ impl ServerState {
         let answered = Arc::clone(&is_answered);
         let service = service_fn(move |request: Request<Incoming>| {
             used.store(true, Ordering::Relaxed);
-            let (request, unread) = request_body::split(request);
+            let (request, unread) = request_body::split_off_unread_body(request);
             let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
             let call = match Arc::clone(&calls).try_acquire_owned() {
-                _ if cors.as_ref().is_some_and(|cors| cors.misuses_certificate(&request)) => {
+                _ if cors.as_ref().is_some_and(|cors| cors.is_cross_origin_cert_use(&request)) => {
                     Err(body::forbidden(request.headers(), CorsConfig::CERTIFICATE_MISUSED))
                 }
                 // Boxed, so that a stream does not keep the memory that its beginning needed.

@@ -54,7 +54,7 @@ impl Compactor {
     }
 
     /// The time until the next check.
-    pub fn due_in(&self, now: Duration) -> Duration {
+    pub fn time_until_check(&self, now: Duration) -> Duration {
         match self.retention {
             Retention::All => Duration::MAX,
             _ => self.next_check.saturating_sub(now),
@@ -62,8 +62,13 @@ impl Compactor {
     }
 
     /// Returns the revision to compact, if a compaction is due and this member is the leader.
-    pub fn check(&mut self, now: Duration, revision: Revision, is_leader: bool) -> Option<Revision> {
-        if !self.due_in(now).is_zero() {
+    pub fn revision_to_compact(
+        &mut self,
+        now: Duration,
+        revision: Revision,
+        is_leader: bool,
+    ) -> Option<Revision> {
+        if !self.time_until_check(now).is_zero() {
             return None;
         }
         self.next_check = now.saturating_add(self.check_interval());
@@ -121,7 +126,8 @@ mod tests {
         let mut done = Vec::new();
         for minute in 1..=minutes {
             let now = Duration::from_mins(minute);
-            if let Some(target) = compactor.check(now, Revision(1 + minute), is_leader(minute)) {
+            if let Some(target) = compactor.revision_to_compact(now, Revision(1 + minute), is_leader(minute))
+            {
                 compactor.record_compaction(now, target);
                 done.push((minute, target.0));
             }
@@ -155,13 +161,18 @@ mod tests {
     fn only_unconfirmed_compaction_is_retried() {
         let mut compactor =
             Compactor::new(Retention::Time(Duration::from_mins(10)), Duration::ZERO, Revision(1));
-        let mut check = |minute, revision| compactor.check(Duration::from_mins(minute), revision, true);
+        let mut check =
+            |minute, revision| compactor.revision_to_compact(Duration::from_mins(minute), revision, true);
         assert_eq!(check(10, Revision(9)), Some(Revision(1)));
         assert_eq!(check(11, Revision(9)), Some(Revision(1)), "the compaction was not confirmed");
         compactor.record_compaction(Duration::from_mins(11), Revision(1));
         let mut quiet = Compactor::new(Retention::Revisions(5), Duration::ZERO, Revision(9));
-        assert_eq!(quiet.check(Duration::from_mins(5), Revision(9), true), Some(Revision(4)));
+        assert_eq!(quiet.revision_to_compact(Duration::from_mins(5), Revision(9), true), Some(Revision(4)));
         quiet.record_compaction(Duration::from_mins(5), Revision(4));
-        assert_eq!(quiet.check(Duration::from_mins(10), Revision(9), true), None, "nothing new");
+        assert_eq!(
+            quiet.revision_to_compact(Duration::from_mins(10), Revision(9), true),
+            None,
+            "nothing new"
+        );
     }
 }

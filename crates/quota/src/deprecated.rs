@@ -28,12 +28,17 @@ impl Alarms {
 impl Compactor {
     #[deprecated(note = "use `check`")]
     pub fn look(&mut self, now: Duration, revision: Revision, leads: bool) -> Option<Revision> {
-        self.check(now, revision, leads)
+        self.revision_to_compact(now, revision, leads)
     }
 
     #[deprecated(note = "use `record_compaction`")]
     pub fn forgot(&mut self, now: Duration, revision: Revision) {
         self.record_compaction(now, revision);
+    }
+
+    #[deprecated(note = "use `time_until_check`")]
+    pub fn due_in(&self, now: Duration) -> Duration {
+        self.time_until_check(now)
     }
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bolt::Reader;
 use chronicle::{EntryCursor, LogFile, SnapshotFile, last_entry, log_files, snapshot_files};
 use snap::SnapshotHeader;
-use types::{History, HistoryId, Index, Term};
+use types::{ClusterHistory, HistoryId, Index, Term};
 
 use crate::replay::SECOND_NS;
 use crate::{ArchiveError, Progress, RecoveryTarget, RestoreError, SnapshotSource, SourceError, WalArchive};
@@ -19,7 +19,7 @@ struct BaseSnapshot {
     file: SnapshotFile,
     head: SnapshotHeader,
     /// `None` in snapshots of versions before 0.3.
-    history: Option<History>,
+    history: Option<ClusterHistory>,
 }
 
 impl WalArchive {
@@ -33,10 +33,10 @@ impl WalArchive {
             histories.entry((base.head.cluster, base.history_id())).or_default().push(base);
         }
         let newest: Vec<BaseSnapshot> =
-            histories.into_values().filter_map(|bases| self.newest_of(bases)).collect();
-        let last = newest.iter().filter(|base| !newest.iter().any(|later| base.is_continued_by(later)));
+            histories.into_values().filter_map(|bases| self.newest_snapshot(bases)).collect();
+        let last = newest.iter().filter(|base| !newest.iter().any(|later| base.has_successor_history(later)));
         let (mut choices, mut unnamed): (Vec<_>, Vec<_>) =
-            last.partition(|base| base.agreed_history().is_some());
+            last.partition(|base| base.non_provisional_history().is_some());
         // Until a cluster has an id, each member has a provisional one or none. Take the member that got furthest.
         if unnamed.len() > 1 {
             let logs = log_files(&self.folder).map_err(failed)?;
@@ -54,12 +54,13 @@ impl WalArchive {
     }
 
     /// The best of the snapshots of one history.
-    fn newest_of(&self, mut bases: Vec<BaseSnapshot>) -> Option<BaseSnapshot> {
+    fn newest_snapshot(&self, mut bases: Vec<BaseSnapshot>) -> Option<BaseSnapshot> {
         // After a version before 0.3 was started with --force-new-cluster, indexes are used again, with higher terms.
         bases.sort_by_key(|base| (base.head.id.term, base.head.id.index));
         if let RecoveryTarget::Revision(end) = self.goal
-            && let Some(at) =
-                bases.iter().rposition(|base| base.head.revision < end && base.has_entries_in(&self.folder))
+            && let Some(at) = bases
+                .iter()
+                .rposition(|base| base.head.revision < end && base.archive_has_later_entries(&self.folder))
         {
             // Those at the same revision may have later changes of v2 data, users and leases.
             bases.truncate(at + 1);
@@ -94,23 +95,25 @@ impl BaseSnapshot {
     }
 
     /// Its history, if the whole cluster knew it by that id.
-    fn agreed_history(&self) -> Option<History> {
+    fn non_provisional_history(&self) -> Option<ClusterHistory> {
         self.history.filter(|history| !history.is_provisional())
     }
 
     /// Whether `later` is from what this cluster became: it was forced, or has given its history an id.
-    fn is_continued_by(&self, later: &Self) -> bool {
-        let Some(history) = later.agreed_history().filter(|_| later.head.cluster == self.head.cluster) else {
+    fn has_successor_history(&self, later: &Self) -> bool {
+        let Some(history) =
+            later.non_provisional_history().filter(|_| later.head.cluster == self.head.cluster)
+        else {
             return false;
         };
         let is_before = self.head.id.index <= history.since && self.file.seconds <= later.file.seconds;
-        self.agreed_history().is_none() && is_before
+        self.non_provisional_history().is_none() && is_before
             || history.parent.is_some_and(|parent| self.history_id() == Some(parent))
     }
 
     /// Whether the archive has the entries after this snapshot.
-    fn has_entries_in(&self, folder: &Path) -> bool {
-        let walk = EntryCursor::in_history(
+    fn archive_has_later_entries(&self, folder: &Path) -> bool {
+        let walk = EntryCursor::for_history(
             folder,
             self.head.cluster,
             self.history_id(),

@@ -84,7 +84,7 @@ impl SnapshotSource {
         let store = open_store(received)?;
         let reader = Reader::open(self).map_err(|error| self.bolt_error(error))?;
         if let Some(head) = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))? {
-            etcdfile::import_kvorum(&reader, &store).map_err(|error| self.import_error(error))?;
+            etcdfile::import_bucket(&reader, &store).map_err(|error| self.import_error(error))?;
             return Ok(Origin::Kvorum(head));
         }
         let taken = etcdfile::import_etcd(&reader, &store).map_err(|error| self.import_error(error))?;

@@ -280,9 +280,9 @@ fn create_data_dir(
     let on_disk = |source| RestoreError::Disk { path: plan.data_dir.clone(), source };
     let folder = folder::open_with_wal(temp_dir, plan.log.as_deref())?;
     let generations = folder.generations();
-    let received = generations.snap().join(RECEIVED);
+    let received = generations.snap_dir().join(RECEIVED);
     let origin = take(&received)?;
-    let database = generations.adopt(&received, RESTORED_POSITION.index)?;
+    let database = generations.move_in_snapshot_db(&received, RESTORED_POSITION.index)?;
     let restored = reset_membership(&database, origin, plan)?;
     generations.activate(RESTORED_POSITION)?;
     create_wal(folder.wal(), plan)?;
@@ -323,6 +323,6 @@ fn create_wal(path: PathBuf, plan: &RestorePlan) -> Result<(), RestoreError> {
     let (mut wal, _) = Wal::open(Arc::new(wal::OsDisk::new(path)), &wal::Config::new(identity))?;
     let (index, term) = (RESTORED_POSITION.index.0, RESTORED_POSITION.term.0);
     let hard_state = HardState { term, vote: 0, commit: index };
-    wal.reset_to(index, term, Some(hard_state))?;
+    wal.reset_to_snapshot(index, term, Some(hard_state))?;
     Ok(())
 }

@@ -68,7 +68,7 @@ fn digest_archive(source: &mut SnapshotSource, place: &Path) -> Result<Digest, D
         other => other.into(),
     })?;
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
-    let store = Store::open_to_read(&database, &options)?;
+    let store = Store::open_read_only(&database, &options)?;
     let (mut rows, mut hash) = (0, 0);
     for family in Family::ALL {
         let mut cursor = store.scan(family, &Span::default(), Direction::Forward);
@@ -80,5 +80,5 @@ fn digest_archive(source: &mut SnapshotSource, place: &Path) -> Result<Digest, D
         }
         cursor.finish()?;
     }
-    Ok(Digest { revision: mvcc::revision_in(&store)?, rows, hash, bytes: source.bytes() })
+    Ok(Digest { revision: mvcc::stored_revision(&store)?, rows, hash, bytes: source.bytes() })
 }

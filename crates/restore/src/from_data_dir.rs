@@ -41,16 +41,16 @@ pub fn check_data_dir(path: &Path) -> Result<(), RestoreError> {
 
 /// The member that owns the data directory, if the WAL and the database identify it. `log` is the directory of the WAL, if
 /// it is stored elsewhere.
-pub fn member_of(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
+pub fn owning_member(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
     match folder::open_read_only(path) {
         Err(DataDirError::InUse { .. }) => retry(|| read_member(&folder::member_dir(path), log)),
-        data_dir => read_member(data_dir?.member(), log),
+        data_dir => read_member(data_dir?.member_dir(), log),
     }
 }
 
 fn read_member(member: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
-    let store = Store::open_to_read(&Generations::new(member.to_owned()).current()?.path, &options)?;
+    let store = Store::open_read_only(&Generations::new(member.to_owned()).current()?.path, &options)?;
     let members =
         Members::open(&store).map_err(|error| RestoreError::State(apply::OpenError::Members(error)))?;
     let id = wal::read_identity(log.unwrap_or(&member.join("wal"))).map(|identity| identity.member);
@@ -71,16 +71,16 @@ pub(crate) fn import_dir(
     received: &Path,
 ) -> Result<Origin, RestoreError> {
     let data_dir = match folder::open_read_only(path) {
-        Err(DataDirError::InUse { .. }) if !salvage => return retry(|| import_running(path, log, received)),
+        Err(DataDirError::InUse { .. }) if !salvage => return retry(|| import_live_dir(path, log, received)),
         data_dir => data_dir?,
     };
     copy_database(&data_dir.generations().current()?.path, received)
         .map_err(|source| RestoreError::Disk { path: received.to_owned(), source })?;
-    catch_up(received, log.map_or_else(|| data_dir.wal(), Path::to_owned), path, salvage)
+    replay_wal_onto_copy(received, log.map_or_else(|| data_dir.wal(), Path::to_owned), path, salvage)
 }
 
 /// Like [`import_dir`], beside a running member.
-fn import_running(path: &Path, log: Option<&Path>, received: &Path) -> Result<Origin, RestoreError> {
+fn import_live_dir(path: &Path, log: Option<&Path>, received: &Path) -> Result<Origin, RestoreError> {
     let failed = |source| RestoreError::Disk { path: received.to_owned(), source };
     // A data directory with only the format and the WAL.
     let (member, image) = (folder::member_dir(path), received.with_extension("log"));
@@ -95,13 +95,18 @@ fn import_running(path: &Path, log: Option<&Path>, received: &Path) -> Result<Or
     check_data_dir(&image)?;
     live_copy::copy_wal(log.unwrap_or(&member.join("wal")), &image_log).map_err(failed)?;
     live_copy::copy_database(&Generations::new(member).current()?.path, received).map_err(failed)?;
-    let origin = catch_up(received, image_log, path, false)?;
+    let origin = replay_wal_onto_copy(received, image_log, path, false)?;
     fs::remove_dir_all(&image).map_err(failed)?;
     Ok(origin)
 }
 
 /// Brings the copy of a database to the end of the WAL.
-fn catch_up(database: &Path, log: PathBuf, path: &Path, salvage: bool) -> Result<Origin, RestoreError> {
+fn replay_wal_onto_copy(
+    database: &Path,
+    log: PathBuf,
+    path: &Path,
+    salvage: bool,
+) -> Result<Origin, RestoreError> {
     let mut machine = StateMachine::open(Arc::new(open_store(database)?))?;
     let cluster = replay_wal(&mut machine, log, path, salvage)?;
     machine.store().flush()?;
@@ -129,7 +134,7 @@ fn replay_wal(
         return Err(damaged(error));
     }
     let Some(reader) = log.reader else { return Ok(cluster) };
-    if !continues_after(&reader, machine.position()) {
+    if !wal_continues_database(&reader, machine.position()) {
         let (first, applied) = (reader.first_index(), machine.position().index.0);
         // After installing a snapshot, the member may have stopped before it started a new WAL.
         return if salvage || reader.last_index() < applied {
@@ -138,17 +143,21 @@ fn replay_wal(
             Err(RestoreError::Hole { first, applied })
         };
     }
-    apply_all(machine, &reader, salvage)?;
+    apply_wal_entries(machine, &reader, salvage)?;
     Ok(cluster)
 }
 
 /// Whether the WAL continues after `position` and agrees with it.
-fn continues_after(reader: &WalReader, position: Position) -> bool {
+fn wal_continues_database(reader: &WalReader, position: Position) -> bool {
     let Position { index, term } = position;
     reader.first_index() <= index.0 + 1 && reader.term(index.0).is_none_or(|known| known == term.0)
 }
 
-fn apply_all(machine: &mut StateMachine, reader: &WalReader, salvage: bool) -> Result<(), RestoreError> {
+fn apply_wal_entries(
+    machine: &mut StateMachine,
+    reader: &WalReader,
+    salvage: bool,
+) -> Result<(), RestoreError> {
     let end = reader.last_index();
     loop {
         let next = machine.position().index.0 + 1;
@@ -163,7 +172,7 @@ fn apply_all(machine: &mut StateMachine, reader: &WalReader, salvage: bool) -> R
         let entry = |entry: wal::Entry| Entry {
             index: Index(entry.index),
             term: Term(entry.term),
-            data: consensus::commands_in(entry),
+            data: consensus::entry_commands(entry),
             awaited: Vec::new(),
         };
         let entries: Vec<Entry> = entries.into_iter().map(entry).collect();

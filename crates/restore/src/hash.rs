@@ -51,7 +51,7 @@ pub fn hash_file(
     place: &Path,
 ) -> Result<FileHash, HashError> {
     if source.format() == FileFormat::Bolt
-        && let Some(found) = source.hash_etcd(at)?
+        && let Some(found) = source.hash_etcd_file(at)?
     {
         return Ok(found);
     }
@@ -69,7 +69,7 @@ pub fn hash_file(
 
 impl SnapshotSource {
     /// The hash of a file that was written or changed by etcd, otherwise `None`.
-    fn hash_etcd(&self, at: Option<Revision>) -> Result<Option<FileHash>, HashError> {
+    fn hash_etcd_file(&self, at: Option<Revision>) -> Result<Option<FileHash>, HashError> {
         let reader = Reader::open(self).map_err(|error| RestoreError::from(self.bolt_error(error)))?;
         if etcdfile::read_header(&reader)
             .map_err(|error| RestoreError::from(self.bolt_error(error)))?

@@ -49,14 +49,14 @@ pub(crate) fn copy_database(database: &Path, into: &Path) -> io::Result<()> {
             }
         }
         if manifest_state(database)? == before {
-            return finish(into, &names);
+            return prune_and_sync_copy(into, &names);
         }
     }
     Err(io::Error::other("the database changes faster than it can be copied; use `snapshot save`"))
 }
 
 /// Removes obsolete files of earlier rounds, and syncs the rest.
-fn finish(copy: &Path, wanted: &[OsString]) -> io::Result<()> {
+fn prune_and_sync_copy(copy: &Path, wanted: &[OsString]) -> io::Result<()> {
     for name in file_names(copy)? {
         if wanted.binary_search(&name).is_ok() {
             stdx::sync_path(copy.join(name))?;

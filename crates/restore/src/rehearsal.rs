@@ -116,13 +116,13 @@ impl EtcdSnapshot {
         let (revision, keys) = (machine.mvcc().revision(), machine.mvcc().key_count());
         drop(machine);
         let began = Instant::now();
-        mvcc::hash_readable(&store.snapshot())?;
+        mvcc::hash_visible_versions(&store.snapshot())?;
         let digest_time = began.elapsed();
         inject_wrong_value(&store);
 
         let id = SnapshotId { index: position.index, term: position.term };
         let head = SnapshotHeader { cluster: plan.cluster, member: plan.member, id, revision };
-        let (_, measured) = etcdfile::write(&store, &head, Writer::measure())?;
+        let (_, measured) = etcdfile::write(&store, &head, Writer::for_measuring())?;
         let file =
             CancellableFile { file: File::create_new(&path).map_err(failed)?, progress: progress.clone() };
         let writer = Writer::begin(BufWriter::with_capacity(WRITE_BYTES, file), measured);
@@ -134,7 +134,7 @@ impl EtcdSnapshot {
             hash,
             revision,
             keys,
-            counted_bytes: store.counted_bytes(),
+            counted_bytes: store.db_size_bytes(),
             file_bytes: store.size_bytes(),
             // A restore opens the database twice after the import.
             import_time: restore_time.saturating_sub(open_time * 2),
@@ -154,7 +154,7 @@ fn hash(source: &SnapshotSource, compacted: Option<Revision>) -> Result<HistoryH
 fn inject_wrong_value(store: &Store) {
     fail::fail_point!("wrong-value-converted", |_| {
         let mut newest = None;
-        let _ = mvcc::each_version(store, &mut |version| {
+        let _ = mvcc::for_each_version(store, &mut |version| {
             if let Some(held) = version.held {
                 let held = mvcc::VersionData {
                     value: b"wrong",

@@ -8,7 +8,7 @@ use apply::{Entry, Position, StateMachine};
 use bolt::Reader;
 use chronicle::{CursorError, EntryCursor, LogFile, SnapshotFile, log_files, snapshot_files};
 use snap::SnapshotHeader;
-use types::{History, Revision};
+use types::{ClusterHistory, Revision};
 
 use crate::create::open_store;
 use crate::source::FileFormat;
@@ -96,7 +96,7 @@ impl WalArchive {
     fn open_cursor(
         &self,
         head: &SnapshotHeader,
-        history: Option<History>,
+        history: Option<ClusterHistory>,
     ) -> Result<EntryCursor, CursorError> {
         let failed = |source| CursorError::Folder { path: self.folder.clone(), source };
         let id = history.map(|history| history.id);
@@ -108,7 +108,7 @@ impl WalArchive {
                 "it has no files of the history that the snapshot is from: specify another snapshot, or leave it out",
             )));
         }
-        EntryCursor::in_history(&self.folder, head.cluster, id, head.id.index, head.id.term)
+        EntryCursor::for_history(&self.folder, head.cluster, id, head.id.index, head.id.term)
     }
 
     /// Applies the archive to the database in `received`, which was created from a snapshot, up to the target.
@@ -128,7 +128,7 @@ impl WalArchive {
             RecoveryTarget::Revision(wanted) => Some(wanted),
             RecoveryTarget::End | RecoveryTarget::Time(_) => None,
         };
-        let history = history_of(source)?;
+        let history = snapshot_history(source)?;
         let mut walk = self.open_cursor(&head, history).map_err(ArchiveError::from)?;
         let (mut wall_ns, mut is_end) = (None, false);
         while end.is_none_or(|end| machine.mvcc().revision() < end) {
@@ -159,7 +159,7 @@ impl WalArchive {
         }
         if wall_ns.is_none()
             && let RecoveryTarget::Time(end) = self.goal
-            && !is_named_before(&source.path, end)
+            && !name_time_is_before(&source.path, end)
         {
             return Err(ArchiveError::MaybeLater(source.path.clone()).into());
         }
@@ -173,14 +173,14 @@ impl WalArchive {
 }
 
 /// Whether the name of an automatic snapshot says that it contains nothing from after this time.
-fn is_named_before(snapshot: &Path, end: i64) -> bool {
+fn name_time_is_before(snapshot: &Path, end: i64) -> bool {
     SnapshotFile::parse(snapshot)
         .and_then(|file| i64::try_from(file.seconds).ok())
         .is_some_and(|at| at.saturating_mul(SECOND_NS) <= end)
 }
 
 /// The history that a Kvorum snapshot records.
-fn history_of(source: &SnapshotSource) -> Result<Option<History>, SourceError> {
+fn snapshot_history(source: &SnapshotSource) -> Result<Option<ClusterHistory>, SourceError> {
     if source.format() != FileFormat::Bolt {
         return Ok(None);
     }

@@ -2,6 +2,9 @@
 
 #![allow(missing_docs, reason = "each names its replacement")]
 
+use std::time::Duration;
+
+use crate::StopReason;
 use crate::auth::passwords::{BusyError, Login, Passwords};
 use crate::member::Member;
 
@@ -19,6 +22,21 @@ impl Member {
     #[deprecated(note = "use `step_down`")]
     pub async fn retire(&self) {
         self.step_down().await;
+    }
+
+    #[deprecated(note = "use `enable_compact_hash_check`")]
+    pub fn check_after_compactions(&self, every: Duration) {
+        self.enable_compact_hash_check(every);
+    }
+
+    #[deprecated(note = "use `wait_stop_reason`")]
+    pub async fn ended(&self) -> StopReason {
+        self.wait_stop_reason().await
+    }
+
+    #[deprecated(note = "use `wait_ready`")]
+    pub async fn ready(&self) {
+        self.wait_ready().await;
     }
 }
 

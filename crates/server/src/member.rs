@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::raft::applier::Applier;
 use crate::raft::job::BackgroundJob;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::state::lock_calls::LockCalls;
+use crate::state::lock_calls::LockServiceState;
 use crate::state::replicated::ReplicatedState;
 use crate::state::status::StopReason;
 use crate::storage::databases::Databases;
@@ -49,7 +49,7 @@ pub struct Member {
     // `None` if the database is in memory, as in tests.
     pub(crate) databases: Option<Arc<Databases>>,
     pub(crate) exporter: SnapshotExporter,
-    pub(crate) lock_calls: LockCalls,
+    pub(crate) lock_calls: LockServiceState,
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) passwords: Arc<Passwords>,
     pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
@@ -77,8 +77,8 @@ impl Member {
     }
 
     /// While this member leads, has all members compare their content after a compaction, at most once in `every`.
-    pub fn check_after_compactions(&self, every: Duration) {
-        self.node.content_hashes.check_after_compactions(every);
+    pub fn enable_compact_hash_check(&self, every: Duration) {
+        self.node.content_hashes.enable_compact_hash_check(every);
     }
 
     /// Serves other members on `listener`, with TLS if it is given, until the member stops.
@@ -108,13 +108,13 @@ impl Member {
     }
 
     /// Waits until this member has failed or left the cluster, and returns the reason. The process should then exit.
-    pub async fn ended(&self) -> StopReason {
-        self.node.shared.ended().await
+    pub async fn wait_stop_reason(&self) -> StopReason {
+        self.node.shared.wait_stop_reason().await
     }
 
     /// Waits until this member can serve clients: it has applied everything that was committed when it started, and
     /// the cluster knows its name and URLs. Before that, its keys, users and members may be those of any earlier time.
-    pub async fn ready(&self) {
+    pub async fn wait_ready(&self) {
         let ready = async {
             // Raft gives up on a read index if there is no leader for a long time.
             while !matches!(self.node.read_index().await, Ok(Some(_))) {
@@ -144,7 +144,7 @@ impl Member {
     pub(crate) fn has_joined(&self) -> bool {
         let replicated = self.node.state.load();
         replicated.members.get(self.id).is_some_and(|member| !member.client_urls.is_empty())
-            && !apply::ConversionMark::is_awaited(&replicated.store, self.id)
+            && !apply::ConversionMark::is_member_unpublished(&replicated.store, self.id)
             && (!self.settings.corrupt_check_at_start || self.node.shared.is_initial_check_done())
     }
 
@@ -169,7 +169,7 @@ impl Member {
     pub async fn step_down(&self) {
         let deadline = Instant::now() + self.settings.election * 3 / 2;
         let shared = &self.node.shared;
-        while shared.is_leader() && !shared.has_ended() && Instant::now() < deadline {
+        while shared.is_leader() && !shared.has_failed_or_was_removed() && Instant::now() < deadline {
             if !self.node.transfer_leadership(self.id) {
                 // Nobody can take over, or somebody just has.
                 break;
@@ -177,14 +177,17 @@ impl Member {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Requests that wait here are forwarded as soon as the new leader is known.
-        while shared.leader() == MemberId(0) && !shared.has_ended() && Instant::now() < deadline {
+        while shared.leader() == MemberId(0)
+            && !shared.has_failed_or_was_removed()
+            && Instant::now() < deadline
+        {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Ends the calls that wait for a lock or an election. Their clients keep their places in the queue.
     pub fn drain(&self) {
-        self.lock_calls.drain();
+        self.lock_calls.start_draining();
     }
 
     /// Stops all threads and flushes everything to disk, so that the next start has nothing to replay. Blocks until
@@ -240,7 +243,7 @@ impl Member {
             ),
             Ok(()) => match &self.databases {
                 Some(databases) if replicated.store.size_bytes() >= self.settings.inventory_bytes_min => {
-                    key_index_cache::write_all(databases.live(), replicated);
+                    key_index_cache::write_on_shutdown(databases.live_dir(), replicated);
                 }
                 _ => {}
             },

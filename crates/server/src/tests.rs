@@ -1,6 +1,6 @@
 //! Tests a whole member through its API: real threads with a real data directory, or with disks that can fail.
 
-mod admit;
+mod admission_control;
 mod auth;
 mod cluster;
 mod leases;
@@ -102,7 +102,7 @@ impl TestDisks {
 }
 
 async fn wait_ready(member: &Member) {
-    tokio::time::timeout(Duration::from_secs(20), member.ready()).await.expect("ready within 20 s");
+    tokio::time::timeout(Duration::from_secs(20), member.wait_ready()).await.expect("ready within 20 s");
 }
 
 fn key(text: &'static str) -> Key {
@@ -204,7 +204,7 @@ async fn wal_failure_stops_member_and_keeps_acknowledged_writes() {
     member.put(put("a", "kept")).await.expect("written");
     disks.wal.fail_sync(disks.wal.writes_and_syncs().1);
     assert_eq!(member.put(put("a", "unknown")).await.err(), Some(ApiError::Stopped), "not a timeout");
-    let reason = member.ended().await.to_string();
+    let reason = member.wait_stop_reason().await.to_string();
     assert!(reason.starts_with("cannot sync 00000001.seg in the log directory"), "{reason}");
     assert_eq!(member.put(put("b", "late")).await.err(), Some(ApiError::Stopped));
     let read = RangeQuery::new(KeyRange::all());
@@ -253,7 +253,7 @@ async fn thread_panic_stops_the_member() {
         clock.broken.store(true, Ordering::SeqCst);
         // Whether this lease is granted depends on which thread fails.
         let _ = member.lease_grant(LeaseId(7), 60).await;
-        assert_eq!(member.ended().await.to_string(), reason);
+        assert_eq!(member.wait_stop_reason().await.to_string(), reason);
         assert_eq!(member.put(put("a", "late")).await.err(), Some(ApiError::Stopped));
     }
 }

@@ -253,7 +253,7 @@ impl Receiver {
         let path = self.folder.join(entry.name());
         let mut file = match self.open.take() {
             Some(file) => file,
-            None => open_at(&path, (chunk * CHUNK_BYTES) as u64).map_err(disk_error("open", &path))?,
+            None => open_truncated(&path, (chunk * CHUNK_BYTES) as u64).map_err(disk_error("open", &path))?,
         };
         // If this fails, the file is reopened and truncated for the next attempt.
         file.write_all(bytes).map_err(disk_error("write", &path))?;
@@ -342,7 +342,7 @@ fn count_valid_chunks(file: &mut File, entry: &FileEntry) -> io::Result<usize> {
 }
 
 /// Opens a file for writing at `offset`, and truncates it there.
-fn open_at(path: &Path, offset: u64) -> io::Result<File> {
+fn open_truncated(path: &Path, offset: u64) -> io::Result<File> {
     let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
     file.set_len(offset)?;
     file.seek(SeekFrom::Start(offset))?;

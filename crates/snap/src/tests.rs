@@ -18,7 +18,7 @@ struct Fixture {
     target: PathBuf,
 }
 
-fn content(length: usize, salt: usize) -> Vec<u8> {
+fn sample_bytes(length: usize, salt: usize) -> Vec<u8> {
     (0..length).map(|at| ((at * 31 + salt) % 251) as u8).collect()
 }
 
@@ -34,7 +34,7 @@ fn fixture() -> Fixture {
         ("000009.sst", 2 * CHUNK_BYTES + 5),
     ];
     for (name, length) in files {
-        fs::write(source.join(name), content(length, length + 1)).expect("written");
+        fs::write(source.join(name), sample_bytes(length, length + 1)).expect("written");
     }
     fs::hard_link(source.join("000007.sst"), root.path().join("linked")).expect("linked");
     Fixture { root, source, target }
@@ -73,7 +73,7 @@ impl Fixture {
 }
 
 /// Gives a receiver the requested data in chunks of `chunk_bytes`, at most `chunks_max` of them.
-fn feed(fixture: &Fixture, receiver: &mut Receiver, chunk_bytes: usize, chunks_max: usize) {
+fn push_requested_chunks(fixture: &Fixture, receiver: &mut Receiver, chunk_bytes: usize, chunks_max: usize) {
     for _ in 0..chunks_max {
         let Some(ChunkRequest { file, offset }) = receiver.next_request() else { return };
         let chunk = read_chunk(&fixture.source, &file, offset, chunk_bytes).expect("read").expect("exists");
@@ -86,7 +86,7 @@ fn snapshot_is_received_in_chunks_of_any_size() {
     for chunk_bytes in [CHUNK_BYTES, 70_001, 3 * CHUNK_BYTES] {
         let fixture = fixture();
         let mut receiver = fixture.receiver();
-        feed(&fixture, &mut receiver, chunk_bytes, usize::MAX);
+        push_requested_chunks(&fixture, &mut receiver, chunk_bytes, usize::MAX);
         assert_eq!(receiver.received_bytes(), fixture.manifest().bytes());
         fixture.assert_finishes(receiver);
     }
@@ -96,22 +96,22 @@ fn snapshot_is_received_in_chunks_of_any_size() {
 fn interrupted_transfer_resumes_after_valid_chunks() {
     let fixture = fixture();
     let mut receiver = fixture.receiver();
-    feed(&fixture, &mut receiver, CHUNK_BYTES / 2, 3);
+    push_requested_chunks(&fixture, &mut receiver, CHUNK_BYTES / 2, 3);
     let wanted =
         |file: &str, offset: usize| Some(ChunkRequest { file: file.to_owned(), offset: offset as u64 });
     assert_eq!(receiver.next_request(), wanted("000007.sst", CHUNK_BYTES * 3 / 2));
     receiver.interrupt();
     assert_eq!(receiver.next_request(), wanted("000007.sst", CHUNK_BYTES));
-    feed(&fixture, &mut receiver, CHUNK_BYTES / 2, 3);
+    push_requested_chunks(&fixture, &mut receiver, CHUNK_BYTES / 2, 3);
     drop(receiver);
     // The process was restarted, and a write was incomplete.
-    fs::write(fixture.target.join("000009.sst"), content(2 * CHUNK_BYTES - 9, 2 * CHUNK_BYTES + 6))
+    fs::write(fixture.target.join("000009.sst"), sample_bytes(2 * CHUNK_BYTES - 9, 2 * CHUNK_BYTES + 6))
         .expect("written");
     fs::write(fixture.target.join("stray"), "of an earlier one").expect("written");
     let mut receiver = fixture.receiver();
     assert_eq!(receiver.next_request(), wanted("000009.sst", CHUNK_BYTES));
     assert_eq!(receiver.received_bytes(), 3 * CHUNK_BYTES as u64);
-    feed(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
+    push_requested_chunks(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
     fixture.assert_finishes(receiver);
     let receiver = fixture.receiver();
     assert_eq!(receiver.next_request(), None);
@@ -123,7 +123,7 @@ fn bad_chunk_is_refused_and_requested_again() {
     let fixture = fixture();
     let mut receiver = fixture.receiver();
     let before = receiver.next_request();
-    let mut bad = content(CHUNK_BYTES, 2 * CHUNK_BYTES + 1);
+    let mut bad = sample_bytes(CHUNK_BYTES, 2 * CHUNK_BYTES + 1);
     bad[CHUNK_BYTES - 1] ^= 4;
     for (file, offset, bytes, expect) in [
         ("000007.sst", 0, &bad[..], "chunk 0 of 000007.sst does not match the manifest of the snapshot"),
@@ -152,7 +152,7 @@ fn damage_on_disk_fails_finish_and_is_repaired_by_retry() {
             file.set_len(2 * CHUNK_BYTES as u64 - 1).expect("cut");
         }),
         ("MANIFEST-000004 does not belong", |folder| {
-            fs::write(folder.join("MANIFEST-000004"), content(78, 78)).expect("written");
+            fs::write(folder.join("MANIFEST-000004"), sample_bytes(78, 78)).expect("written");
         }),
         ("extra does not belong", |folder| fs::write(folder.join("extra"), "x").expect("written")),
     ];
@@ -160,10 +160,10 @@ fn damage_on_disk_fails_finish_and_is_repaired_by_retry() {
         let fixture = fixture();
         let mut receiver = fixture.receiver();
         // The data is received by two different receivers.
-        feed(&fixture, &mut receiver, CHUNK_BYTES, 3);
+        push_requested_chunks(&fixture, &mut receiver, CHUNK_BYTES, 3);
         drop(receiver);
         let mut receiver = fixture.receiver();
-        feed(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
+        push_requested_chunks(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
         drop(receiver);
         // A receiver reads again what it has not written itself.
         let receiver = fixture.receiver();
@@ -171,7 +171,7 @@ fn damage_on_disk_fails_finish_and_is_repaired_by_retry() {
         let error = receiver.finish().expect_err(expect).to_string();
         assert!(error.contains(expect), "{error}");
         let mut receiver = fixture.receiver();
-        feed(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
+        push_requested_chunks(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
         fixture.assert_finishes(receiver);
     }
 }
@@ -181,7 +181,7 @@ fn received_file_with_changed_length_fails_finish() {
     for length in [2 * CHUNK_BYTES - 1, 2 * CHUNK_BYTES + 1] {
         let fixture = fixture();
         let mut receiver = fixture.receiver();
-        feed(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
+        push_requested_chunks(&fixture, &mut receiver, CHUNK_BYTES, usize::MAX);
         let file = fs::File::options().write(true).open(fixture.target.join("000007.sst")).expect("exists");
         file.set_len(length as u64).expect("cut");
         let error = receiver.finish().expect_err("too short or too long").to_string();

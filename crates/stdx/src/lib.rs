@@ -3,22 +3,22 @@
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
-mod chain;
 mod clock;
 #[doc(hidden)]
 mod deprecated;
 mod duration;
+mod error_chain;
 mod fs;
 mod local_waker;
 mod panic;
 mod text;
 mod wake_batch;
 
-pub use chain::error_chain;
 pub use clock::{Clock, ManualClock, SystemClock};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use duration::{format_duration, parse_duration};
+pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};
 pub use local_waker::LocalWaker;
 pub use panic::panic_text;

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn cr_inside_a_line_is_content_in_streams_and_an_end_in_files() {
+    fn lone_cr_ends_a_line_in_files_but_not_in_streams() {
         assert_eq!(lines(b"a\nb\rc\r\n"), ["a\n", "b\rc\n"]);
         assert_eq!(decode_text(b"a\nb\rc\r\n").expect("valid"), "a\nb\nc\n");
     }

@@ -3,14 +3,14 @@
 use rocksdb::WriteBatch;
 
 use crate::flush::DeletedKeyLengths;
-use crate::quota::PutBytes;
+use crate::quota::WrittenBytes;
 use crate::{Family, Store};
 
 /// Changes that are written together. If a key is changed more than once, the last change wins.
 pub struct Batch<'a> {
     store: &'a Store,
     inner: WriteBatch,
-    pub(crate) put_bytes: PutBytes,
+    pub(crate) put_bytes: WrittenBytes,
     pub(crate) deleted: DeletedKeyLengths,
 }
 
@@ -19,7 +19,7 @@ impl<'a> Batch<'a> {
         Self {
             store,
             inner: WriteBatch::default(),
-            put_bytes: PutBytes::default(),
+            put_bytes: WrittenBytes::default(),
             deleted: DeletedKeyLengths::default(),
         }
     }

@@ -63,7 +63,12 @@ impl Store {
 
     /// Whether the live rows of a span, which a compaction writes again, fit into `free_bytes` without compression.
     /// Reads at most that much of them.
-    pub fn live_rows_fit(&self, family: Family, span: &Span, free_bytes: u64) -> Result<bool, StoreError> {
+    pub fn live_rows_fit_on_disk(
+        &self,
+        family: Family,
+        span: &Span,
+        free_bytes: u64,
+    ) -> Result<bool, StoreError> {
         const ROW_OVERHEAD_BYTES: usize = 16;
         let snapshot = self.snapshot();
         let (mut cursor, mut bytes) = (snapshot.scan_bulk(family, span), 0);

@@ -80,7 +80,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Whether the cursor stopped because it met too many removed rows ([`crate::ReadSnapshot::scan_within`]).
+    /// Whether the cursor stopped because it met too many removed rows ([`crate::ReadSnapshot::scan_with_tombstone_limit`]).
     pub fn hit_skip_limit(&self) -> bool {
         self.inner.status().is_err_and(|error| error.kind() == ErrorKind::Incomplete)
     }

@@ -1,6 +1,10 @@
 //! Names of earlier releases.
 
-use crate::{Cursor, Family, ReadSnapshot, ReadStats, Span, Store, StoreError};
+use std::path::Path;
+
+use crate::{
+    Cursor, Direction, Family, MemoryUsage, Options, ReadSnapshot, ReadStats, Span, Store, StoreError, Usage,
+};
 
 #[deprecated(note = "use `ReadStats`")]
 pub type Effort = ReadStats;
@@ -22,9 +26,9 @@ impl Store {
         self.has_space_to_compact(family, free_bytes)
     }
 
-    #[deprecated(note = "use `live_rows_fit`")]
+    #[deprecated(note = "use `live_rows_fit_on_disk`")]
     pub fn fits(&self, family: Family, span: &Span, free_bytes: u64) -> Result<bool, StoreError> {
-        self.live_rows_fit(family, span, free_bytes)
+        self.live_rows_fit_on_disk(family, span, free_bytes)
     }
 
     #[deprecated(note = "use `snapshot`")]
@@ -41,6 +45,36 @@ impl Store {
     pub fn debt_bytes(&self) -> u64 {
         self.pending_compaction_bytes()
     }
+
+    #[deprecated(note = "use `start_background_flush`")]
+    pub fn flush_soon(&self) -> Result<(), StoreError> {
+        self.start_background_flush()
+    }
+
+    #[deprecated(note = "use `open_read_only`")]
+    pub fn open_to_read(path: &Path, options: &Options) -> Result<Self, StoreError> {
+        Self::open_read_only(path, options)
+    }
+
+    #[deprecated(note = "use `db_size_bytes`")]
+    pub fn counted_bytes(&self) -> u64 {
+        self.db_size_bytes()
+    }
+
+    #[deprecated(note = "use `db_size_in_use_bytes`")]
+    pub fn counted_bytes_in_use(&self) -> u64 {
+        self.db_size_in_use_bytes()
+    }
+
+    #[deprecated(note = "use `keyspace_bytes_written`")]
+    pub fn put_bytes(&self) -> u64 {
+        self.keyspace_bytes_written()
+    }
+
+    #[deprecated(note = "use `memory_usage`")]
+    pub fn memory(&self) -> MemoryUsage {
+        self.memory_usage()
+    }
 }
 
 #[doc(hidden)]
@@ -56,5 +90,35 @@ impl ReadSnapshot<'_> {
     #[deprecated(note = "use `scan_bulk`")]
     pub fn walk(&self, family: Family, span: &Span) -> Cursor<'_> {
         self.scan_bulk(family, span)
+    }
+}
+
+#[deprecated(note = "use `MemoryUsage`")]
+pub type Memory = crate::MemoryUsage;
+
+#[doc(hidden)]
+impl Usage {
+    #[deprecated(note = "use `reclaimable_bytes`")]
+    pub fn dead(&self) -> u64 {
+        self.reclaimable_bytes()
+    }
+}
+
+#[doc(hidden)]
+impl ReadSnapshot<'_> {
+    #[deprecated(note = "use `scan_uncached`")]
+    pub fn scan_once(&self, family: Family, span: &Span) -> Cursor<'_> {
+        self.scan_uncached(family, span)
+    }
+
+    #[deprecated(note = "use `scan_with_tombstone_limit`")]
+    pub fn scan_within(
+        &self,
+        family: Family,
+        span: &Span,
+        direction: Direction,
+        tombstones_max: u64,
+    ) -> Cursor<'_> {
+        self.scan_with_tombstone_limit(family, span, direction, tombstones_max)
     }
 }

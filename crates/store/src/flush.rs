@@ -32,7 +32,7 @@ impl DeletedKeyLengths {
 }
 
 impl Store {
-    /// Pauses RocksDB's own flushes and [`Self::flush_soon`] while full memtables may not fit into `free_bytes`, and
+    /// Pauses RocksDB's own flushes and [`Self::start_background_flush`] while full memtables may not fit into `free_bytes`, and
     /// resumes them otherwise. During a pause the memtables outgrow their limit, so the caller must limit its writes.
     pub fn limit_flushes(&self, free_bytes: u64) {
         let limit = self.options.memtables_bytes();
@@ -97,7 +97,7 @@ mod tests {
             }
             store.write(batch).expect("written");
         }
-        store.flush_soon().expect("does nothing");
+        store.start_background_flush().expect("does nothing");
         assert!(store.unflushed_bytes() > 10_000_000 && store.size_bytes() == store.unflushed_bytes());
         let bound = store.flush_bytes_max().expect("readable");
         assert!((1_000_000..1_100_000).contains(&bound), "{bound}");

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 
-use crate::quota::PutBytes;
+use crate::quota::WrittenBytes;
 use crate::{Family, Store, StoreError};
 
 /// A file ends at this size, like those that RocksDB writes.
@@ -18,7 +18,7 @@ pub struct SortedRows<'a> {
     options: &'a rocksdb::Options,
     writer: Option<SstFileWriter<'a>>,
     paths: Vec<PathBuf>,
-    put_bytes: PutBytes,
+    put_bytes: WrittenBytes,
 }
 
 impl SortedRows<'_> {
@@ -61,7 +61,7 @@ impl Store {
             options: &options,
             writer: None,
             paths: Vec::new(),
-            put_bytes: PutBytes::default(),
+            put_bytes: WrittenBytes::default(),
         };
         fill(&mut rows)?;
         rows.finish_file()?;

@@ -14,10 +14,10 @@ mod cursor;
 mod deprecated;
 mod family;
 mod flush;
-mod frozen;
 mod ingest;
 mod options;
 mod quota;
+mod read_only_view;
 mod read_stats;
 mod snapshot;
 mod usage;
@@ -39,7 +39,7 @@ pub use options::Options;
 pub use read_stats::ReadStats;
 pub use rocksdb::DBPinnableSlice as Pinned;
 pub use snapshot::ReadSnapshot;
-pub use usage::{Memory, Usage};
+pub use usage::{MemoryUsage, Usage};
 
 /// A database error. A failed read can mean damaged files; after a failed write or flush, the store is unusable.
 #[derive(Debug, thiserror::Error)]
@@ -68,12 +68,12 @@ pub enum StoreError {
 pub struct Store {
     db: Arc<DB>,
     // The state that all reads see, in the result of `freeze`.
-    frozen: Option<frozen::OwnedSnapshot>,
+    frozen: Option<read_only_view::OwnedSnapshot>,
     options: Options,
     write_options: WriteOptions,
     // Bytes of all batches written since the store was opened.
     written: AtomicU64,
-    put_totals: quota::PutTotals,
+    put_totals: quota::WrittenTotals,
     quota_state: Mutex<quota::QuotaState>,
     // For each family, the longest key that was removed since the store was opened.
     deleted_key_bytes_max: [AtomicU64; Family::ALL.len()],
@@ -89,19 +89,19 @@ type OpenFn = fn(&rocksdb::Options, &Path, Vec<ColumnFamilyDescriptor>) -> Resul
 impl Store {
     /// Opens or creates the database in `path`.
     pub fn open(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        Self::open_with(path, options, |options, path, families| {
+        Self::open_with_fn(path, options, |options, path, families| {
             DB::open_cf_descriptors(options, path, families)
         })
     }
 
     /// Opens the database in `path` read-only. Its files are not changed.
-    pub fn open_to_read(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        Self::open_with(path, options, |options, path, families| {
+    pub fn open_read_only(path: &Path, options: &Options) -> Result<Self, StoreError> {
+        Self::open_with_fn(path, options, |options, path, families| {
             DB::open_cf_descriptors_read_only(options, path, families, false)
         })
     }
 
-    fn open_with(path: &Path, options: &Options, open: OpenFn) -> Result<Self, StoreError> {
+    fn open_with_fn(path: &Path, options: &Options, open: OpenFn) -> Result<Self, StoreError> {
         let budget = options.budget();
         let refused = |source| StoreError::Open { path: path.to_owned(), source };
         let db_options = options.db_options(&budget).map_err(refused)?;
@@ -127,7 +127,7 @@ impl Store {
             options,
             write_options,
             written: AtomicU64::new(0),
-            put_totals: quota::PutTotals::default(),
+            put_totals: quota::WrittenTotals::default(),
             deleted_key_bytes_max: Default::default(),
             quota_state: Mutex::default(),
             compactions_paused: Default::default(),
@@ -155,7 +155,7 @@ impl Store {
     /// Applies a batch atomically. It becomes durable only with [`Store::flush`] (or a flush by RocksDB itself).
     ///
     /// # Panics
-    /// If the store is the result of [`Store::freeze`].
+    /// If the store is the result of [`Store::read_only_view`].
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
         assert!(self.frozen.is_none(), "a frozen store is read-only");
         batch.deleted.record(&self.deleted_key_bytes_max);
@@ -203,7 +203,7 @@ impl Store {
 
     /// Starts writing all data in memory to files in the background. Does not guarantee durability when it returns.
     /// Does nothing while flushes are paused.
-    pub fn flush_soon(&self) -> Result<(), StoreError> {
+    pub fn start_background_flush(&self) -> Result<(), StoreError> {
         if self.are_flushes_paused() { Ok(()) } else { self.flush_families(false) }
     }
 

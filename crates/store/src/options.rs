@@ -115,7 +115,7 @@ impl Options {
         budget: &MemoryBudget,
     ) -> Result<RocksOptions, rocksdb::Error> {
         let mut options = RocksOptions::default();
-        if let Some(prefix) = hinted_prefix(family) {
+        if let Some(prefix) = insert_hint_prefix_len(family) {
             // The Rust binding has no setter for this option.
             let hint = format!("memtable_insert_with_hint_prefix_extractor=capped:{prefix}");
             options = options.get_options_from_string(&hint)?;
@@ -161,7 +161,7 @@ impl Options {
 /// The length of the key prefix within which rows are written next to each other. The memtable then starts its search
 /// at the last insert with this prefix instead of at the top. `None` for families with rows in random order, where this
 /// costs more than it saves. One position is kept per prefix, so there must be few prefixes.
-fn hinted_prefix(family: Family) -> Option<usize> {
+fn insert_hint_prefix_len(family: Family) -> Option<usize> {
     match family {
         // Each revision is greater than the previous one.
         Family::Revisions => Some(1),

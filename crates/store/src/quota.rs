@@ -30,12 +30,12 @@ const EMPTY_BYTES: u64 = 16 << 10;
 
 /// The size of rows that are set in the v3 keyspace.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PutBytes {
+pub(crate) struct WrittenBytes {
     physical: u64,
     logical: u64,
 }
 
-impl PutBytes {
+impl WrittenBytes {
     pub(crate) fn add(&mut self, family: Family, key: &[u8], value: &[u8]) {
         if QUOTA_FAMILIES.contains(&family) {
             self.physical += (key.len() + value.len()) as u64;
@@ -44,16 +44,16 @@ impl PutBytes {
     }
 }
 
-/// The sum of all [`PutBytes`] since the store was opened.
+/// The sum of all [`WrittenBytes`] since the store was opened.
 #[derive(Default)]
-pub(crate) struct PutTotals {
+pub(crate) struct WrittenTotals {
     physical: AtomicU64,
     logical: AtomicU64,
 }
 
-impl PutTotals {
+impl WrittenTotals {
     /// Adds rows after they have become visible.
-    pub(crate) fn add(&self, put: PutBytes) {
+    pub(crate) fn add(&self, put: WrittenBytes) {
         self.physical.fetch_add(put.physical, Ordering::Release);
         self.logical.fetch_add(put.logical, Ordering::Release);
     }
@@ -62,16 +62,16 @@ impl PutTotals {
 /// The sizes that were last measured for the quota.
 #[derive(Debug, Default)]
 pub(crate) struct QuotaState {
-    physical: LastSize,
-    logical: LastSize,
+    physical: LastMeasuredSize,
+    logical: LastMeasuredSize,
     files: [FileSizes; QUOTA_FAMILIES.len()],
 }
 
 /// A size, and how much the rows that had been set until then could have added.
 #[derive(Debug, Default)]
-struct LastSize(Option<(u64, u64)>);
+struct LastMeasuredSize(Option<(u64, u64)>);
 
-impl LastSize {
+impl LastMeasuredSize {
     /// Records and returns `measured`, without an increase that new rows do not explain.
     fn update(&mut self, measured: u64, added: u64) -> u64 {
         let bytes = self.0.map_or(measured, |(last, before)| measured.min(last + (added - before)));
@@ -89,22 +89,23 @@ struct FileSizes {
 
 impl Store {
     /// Bytes of keys and values that were set in the v3 keyspace since the store was opened.
-    pub fn put_bytes(&self) -> u64 {
+    pub fn keyspace_bytes_written(&self) -> u64 {
         self.put_totals.physical.load(Ordering::Acquire)
     }
 
     /// What the rows that were set since the store was opened have added to the logical size of the v3 keyspace. This
-    /// estimates how much [`Self::counted_bytes`] has grown since it was last called.
-    pub fn logical_put_bytes(&self) -> u64 {
+    /// estimates how much [`Self::db_size_bytes`] has grown since it was last called.
+    pub fn keyspace_logical_bytes_written(&self) -> u64 {
         self.put_totals.logical.load(Ordering::Acquire)
     }
 
     /// The size that a member with this store compares with `--quota-backend-bytes`, and reports as its DB size. This is
     /// the call that tells whether converted data fits a quota; it also works on a read-only store. Cheap.
-    pub fn counted_bytes(&self) -> u64 {
+    pub fn db_size_bytes(&self) -> u64 {
         let mut last = self.quota_state.lock().unwrap_or_else(PoisonError::into_inner);
         // Read first, so that everything they include is in the measured sizes.
-        let (put_bytes, logical_put_bytes) = (self.put_bytes(), self.logical_put_bytes());
+        let (put_bytes, logical_put_bytes) =
+            (self.keyspace_bytes_written(), self.keyspace_logical_bytes_written());
         let (mut in_memory, mut physical, mut logical) = (0, 0, EMPTY_BYTES);
         for (family, files) in QUOTA_FAMILIES.into_iter().zip(&mut last.files) {
             // In this order, a memtable that is flushed meanwhile counts twice rather than not at all.
@@ -124,9 +125,9 @@ impl Store {
         physical.min(logical)
     }
 
-    /// The part of [`Self::counted_bytes`] that live rows use. Reads the list of all files.
-    pub fn counted_bytes_in_use(&self) -> u64 {
-        let (usage, counted) = (self.usage_of(&QUOTA_FAMILIES), self.counted_bytes());
+    /// The part of [`Self::db_size_bytes`] that live rows use. Reads the list of all files.
+    pub fn db_size_in_use_bytes(&self) -> u64 {
+        let (usage, counted) = (self.usage_of_families(&QUOTA_FAMILIES), self.db_size_bytes());
         let in_use = u128::from(counted) * u128::from(usage.in_use) / u128::from(usage.total.max(1));
         u64::try_from(in_use).unwrap_or(counted)
     }
@@ -151,25 +152,25 @@ mod tests {
     use crate::{Options, Span};
 
     #[test]
-    fn maintenance_and_v2_never_raise_the_counted_size() {
+    fn maintenance_and_v2_never_raise_the_db_size() {
         let store = Store::open(Path::new("/quota"), &Options::in_memory()).expect("opens");
         let change = |act: fn(&mut crate::Batch<'_>, &[u8])| {
             let mut batch = store.batch();
             (0..10_000_u32).for_each(|row| act(&mut batch, &row.to_be_bytes()));
             store.write(batch).expect("written");
         };
-        assert!(store.counted_bytes() < 10_000);
+        assert!(store.db_size_bytes() < 10_000);
         change(|batch, key| batch.put(Family::Keys, key, &[7; 60]));
-        assert_eq!(store.counted_bytes(), EMPTY_BYTES + 550_000);
+        assert_eq!(store.db_size_bytes(), EMPTY_BYTES + 550_000);
         store.flush().expect("flushed");
-        let (counted, size) = (store.counted_bytes(), store.size_bytes());
+        let (counted, size) = (store.db_size_bytes(), store.size_bytes());
         change(|batch, key| batch.delete(Family::Keys, key));
         assert!(store.size_bytes() > size, "tombstones take space");
         change(|batch, key| batch.put(Family::V2, key, &[7; 60]));
-        assert_eq!(store.counted_bytes(), counted);
+        assert_eq!(store.db_size_bytes(), counted);
         store.flush().expect("flushed");
         store.compact(Family::Keys, &Span::default());
-        assert!(store.counted_bytes() < counted / 10);
+        assert!(store.db_size_bytes() < counted / 10);
     }
 
     #[test]
@@ -183,12 +184,12 @@ mod tests {
                 batch.put(Family::Keys, &key, &[7; 29]);
             }
             store.write(batch).expect("written");
-            assert_eq!(store.counted_bytes(), EMPTY_BYTES + round * 24_000);
+            assert_eq!(store.db_size_bytes(), EMPTY_BYTES + round * 24_000);
             store.flush().expect("flushed");
-            assert_eq!(store.counted_bytes(), EMPTY_BYTES + round * 24_000);
+            assert_eq!(store.db_size_bytes(), EMPTY_BYTES + round * 24_000);
         }
         drop(store);
-        let store = Store::open_to_read(Path::new("/logical"), &options).expect("opens");
-        assert_eq!(store.counted_bytes(), EMPTY_BYTES + 72_000);
+        let store = Store::open_read_only(Path::new("/logical"), &options).expect("opens");
+        assert_eq!(store.db_size_bytes(), EMPTY_BYTES + 72_000);
     }
 }

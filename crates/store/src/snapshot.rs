@@ -51,7 +51,7 @@ impl<'a> ReadSnapshot<'a> {
     }
 
     /// Like [`ReadSnapshot::scan`] forward, for rows that are read only once: they are not added to the cache.
-    pub fn scan_once(&self, family: Family, span: &Span) -> Cursor<'_> {
+    pub fn scan_uncached(&self, family: Family, span: &Span) -> Cursor<'_> {
         let mut read = self.read_options();
         read.fill_cache(false);
         Cursor::new(self.store.database(), self.store.cf_handle(family), span, Direction::Forward, read)
@@ -60,7 +60,7 @@ impl<'a> ReadSnapshot<'a> {
     /// Like [`ReadSnapshot::scan`], but the cursor stops when it would have to skip more than `tombstones_max`
     /// consecutive rows that were removed but not yet dropped by RocksDB; see [`Cursor::hit_skip_limit`]. After a seek it
     /// can be used again.
-    pub fn scan_within(
+    pub fn scan_with_tombstone_limit(
         &self,
         family: Family,
         span: &Span,

@@ -257,7 +257,7 @@ fn stepwise_compaction_keeps_live_rows() {
     store.checkpoint(&copy).expect("copied");
     let names = || std::fs::read_dir(&copy).expect("there").count();
     let files = names();
-    let reader = Store::open_to_read(&copy, &Options::default()).expect("opens");
+    let reader = Store::open_read_only(&copy, &Options::default()).expect("opens");
     assert_eq!((rows(&reader), names()), (500, files));
     assert!(
         reader

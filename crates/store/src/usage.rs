@@ -21,14 +21,14 @@ pub struct Usage {
 
 impl Usage {
     /// The space used by removed rows.
-    pub fn dead(&self) -> u64 {
+    pub fn reclaimable_bytes(&self) -> u64 {
         self.total.saturating_sub(self.in_use)
     }
 }
 
 /// The memory used by RocksDB, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
+pub struct MemoryUsage {
     /// Blocks of files, including their indexes and filters, and the memory charged for memtables.
     pub block_cache: u64,
     /// Memtables.
@@ -54,7 +54,7 @@ impl RowCounts {
     }
 
     /// The estimated bytes of rows that were set and not removed.
-    fn in_use(self) -> u64 {
+    fn bytes_in_use(self) -> u64 {
         if self.set == 0 {
             return self.bytes;
         }
@@ -72,10 +72,10 @@ impl Store {
     /// Like [`Store::size_bytes`], and how much of it is in use. Reads the list of all files: too slow for every
     /// request.
     pub fn usage(&self) -> Usage {
-        self.usage_of(&Family::ALL)
+        self.usage_of_families(&Family::ALL)
     }
 
-    pub(crate) fn usage_of(&self, families: &[Family]) -> Usage {
+    pub(crate) fn usage_of_families(&self, families: &[Family]) -> Usage {
         // If the list of files cannot be read, the next read of a row reports the error.
         let files = self.database().live_files().unwrap_or_default();
         let mut usage = Usage::default();
@@ -83,7 +83,7 @@ impl Store {
             let bytes = self.family_bytes(family);
             usage.total += bytes;
             usage.in_use += match family {
-                Family::Keys | Family::Revisions => self.row_counts(family, bytes, &files).in_use(),
+                Family::Keys | Family::Revisions => self.row_counts(family, bytes, &files).bytes_in_use(),
                 // Their rows are overwritten an unknown number of times. There are few of them, or they belong to v2.
                 Family::Meta | Family::V2 | Family::Members => {
                     let live = self.int_property(family, "rocksdb.estimate-live-data-size");
@@ -100,8 +100,8 @@ impl Store {
     }
 
     /// The memory used by the database.
-    pub fn memory(&self) -> Memory {
-        Memory {
+    pub fn memory_usage(&self) -> MemoryUsage {
+        MemoryUsage {
             block_cache: self.budget.cache.get_usage() as u64,
             tables: self.sum_property("rocksdb.size-all-mem-tables"),
             readers: self.sum_property("rocksdb.estimate-table-readers-mem"),

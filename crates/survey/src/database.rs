@@ -48,11 +48,11 @@ pub struct DatabaseReport {
 }
 
 /// Whether the database has no more than a first start writes before it creates the WAL.
-pub(crate) fn is_initial(live: &Generation) -> bool {
+pub(crate) fn is_fresh_database(live: &Generation) -> bool {
     let files = std::fs::read_dir(&live.path).into_iter().flatten().flatten();
     let has_tables =
         files.map(|file| file.path()).any(|path| path.extension().is_some_and(|ending| ending == "sst"));
-    let applied = || Position::load(&Store::open_to_read(&live.path, &Options::default()).ok()?).ok()?;
+    let applied = || Position::load(&Store::open_read_only(&live.path, &Options::default()).ok()?).ok()?;
     live.snapshot.is_none()
         && (!has_tables || applied().is_some_and(|applied| applied.index.0 <= consensus::BOOTSTRAP_INDEX))
 }
@@ -70,7 +70,7 @@ pub(crate) fn check_database(
         return Ok(());
     }
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
-    let store = match Store::open_to_read(&live.path, &options) {
+    let store = match Store::open_read_only(&live.path, &options) {
         Ok(store) => store,
         Err(error) => {
             DatabaseChecker { report, path: &path }.record_error(&error);
@@ -92,7 +92,7 @@ pub(crate) fn check_database(
         );
         checker.report.add_damage(Component::Database, path.clone(), None, what);
     }
-    let revision = checker.ok_or_record(mvcc::revision_in(&store));
+    let revision = checker.ok_or_record(mvcc::stored_revision(&store));
     let mut keys = 0;
     if depth == CheckDepth::Full {
         keys = checker.check_keyspace(&store);

@@ -116,7 +116,7 @@ fn check(
         }
         Err(refused) => return Err(refused.into()),
     };
-    let control = match data_dir.control() {
+    let control = match data_dir.control_data() {
         Ok(control) => control,
         Err(DataDirError::Damaged { path }) => {
             let what = "the control file cannot be read; delete it to start without knowing whether the log is complete";
@@ -125,12 +125,12 @@ fn check(
         }
         Err(refused) => return Err(refused.into()),
     };
-    found.note_leftovers(data_dir.member(), live.as_ref());
+    found.note_leftover_files(data_dir.member_dir(), live.as_ref());
     let log = data_dir.find_wal(log);
     let has_begun = control.is_some()
-        || data_dir.had_wal()
+        || data_dir.has_wal_marker()
         || wal::OsDisk::new(&log).list().is_ok_and(|names| wal::is_initialized(&names));
-    if !has_begun && live.as_ref().is_some_and(database::is_initial) {
+    if !has_begun && live.as_ref().is_some_and(database::is_fresh_database) {
         found.notes.push("the first start was interrupted; the next one begins again".to_owned());
         return Ok(found);
     }

@@ -21,7 +21,7 @@ impl VerifyReport {
         if self.is_intact() {
             return Vec::new();
         }
-        let own = self.own_member();
+        let own = self.local_member();
         let members = self.database.as_ref().map_or(&[][..], |database| &database.members);
         let mut remedies = Vec::new();
         if members.is_empty() || members.len() > 1 {
@@ -47,7 +47,7 @@ impl VerifyReport {
             && !self.is_damaged(Component::Database)
             && self.database.is_some();
         if can_rescue {
-            let up_to = self.last_salvageable();
+            let up_to = self.last_salvageable_index();
             remedies.push(Remedy {
                 when: "there is no such majority, and this member has the best copy of the data".to_owned(),
                 command: format!(
@@ -72,13 +72,13 @@ impl VerifyReport {
         self.log?.owner.map(|(_, member)| member.to_string())
     }
 
-    fn own_member(&self) -> Option<&MemberRecord> {
+    fn local_member(&self) -> Option<&MemberRecord> {
         let (_, own) = self.log?.owner?;
         self.database.as_ref()?.members.iter().find(|member| member.id == own)
     }
 
     /// The last entry up to which the database and the WAL are complete.
-    fn last_salvageable(&self) -> u64 {
+    fn last_salvageable_index(&self) -> u64 {
         let applied = self.database.as_ref().map_or(0, |database| database.applied.index.0);
         self.log.filter(|log| log.first <= applied + 1).map_or(applied, |log| applied.max(log.last))
     }

@@ -100,7 +100,7 @@ impl VerifyReport {
     }
 
     /// Adds remarks about files that the next start will remove.
-    pub(crate) fn note_leftovers(&mut self, member: &Path, live: Option<&Generation>) {
+    pub(crate) fn note_leftover_files(&mut self, member: &Path, live: Option<&Generation>) {
         let names = |folder: &Path| -> Vec<PathBuf> {
             let entries = fs::read_dir(folder).into_iter().flatten().flatten();
             let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();

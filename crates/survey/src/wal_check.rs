@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use folder::ControlData;
 use stdx::error_chain;
 use types::{ClusterId, MemberId};
-use wal::{Entry, Identity, OpenError, ReadError, Recovered, WalEnd, WalReader};
+use wal::{Entry, Identity, OpenError, ReadError, RecoveredState, WalEnd, WalReader};
 
 use crate::{CancelFlag, Component, VerifyError, VerifyReport};
 
@@ -37,7 +37,7 @@ pub(crate) fn check_records(
     path: PathBuf,
     control: Option<&ControlData>,
 ) -> Option<WalReader> {
-    let (inspected, end) = match wal::inspect_with_end(path.clone()) {
+    let (inspected, end) = match wal::inspect_with_end_position(path.clone()) {
         Ok(Some(found)) => found,
         Err(error) if path.is_dir() => {
             report.add_damage(Component::Log, wal_file(""), None, error_chain(&error));
@@ -67,7 +67,7 @@ pub(crate) fn check_records(
         commit: None,
     };
     match &inspected.found {
-        Ok(Recovered { hard_state, cut, .. }) => {
+        Ok(RecoveredState { hard_state, cut, .. }) => {
             summary.commit = Some(hard_state.commit);
             if let Some(cut) = cut.as_ref().filter(|_| !report.is_damaged(Component::Log)) {
                 report.notes.push(format!(
@@ -139,16 +139,16 @@ pub(crate) fn check_entries(
         };
         next += entries.len() as u64;
         for entry in entries {
-            check_decodes(report, entry);
+            check_entry_decodes(report, entry);
         }
     }
     Ok(())
 }
 
 /// The entry's checksum matches. If it cannot be decoded, another version has written it.
-fn check_decodes(report: &mut VerifyReport, entry: Entry) {
+fn check_entry_decodes(report: &mut VerifyReport, entry: Entry) {
     let index = entry.index;
-    if let Err(error) = command::decode_items(consensus::commands_in(entry)) {
+    if let Err(error) = command::decode_items(consensus::entry_commands(entry)) {
         let what = format!("entry {index} cannot be decoded: {}", error_chain(&error));
         report.add_damage(Component::Log, wal_file(""), None, what);
     }

@@ -1,6 +1,6 @@
 //! Names of earlier releases.
 
-use crate::{Buckets, ProcessStats};
+use crate::{Buckets, ProcessStats, RequestSpan, Tracer};
 
 #[deprecated(note = "use `ProcessStats`")]
 pub type ProcessFacts = ProcessStats;
@@ -18,5 +18,13 @@ impl ProcessStats {
     #[deprecated(note = "use `read`")]
     pub fn look() -> Self {
         Self::read()
+    }
+}
+
+#[doc(hidden)]
+impl Tracer {
+    #[deprecated(note = "use `start_request_span`")]
+    pub fn request(&self, name: &str, parent: Option<&str>) -> Option<RequestSpan> {
+        self.start_request_span(name, parent)
     }
 }

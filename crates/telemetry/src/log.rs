@@ -88,7 +88,7 @@ impl Log {
     /// Changes the minimum level.
     pub fn set_level(&self, level: LogLevel) {
         // This fails only if the log no longer exists.
-        drop(self.filter.reload(targets(level)));
+        drop(self.filter.reload(target_filter(level)));
     }
 
     /// Reopens the log files, after a tool such as logrotate has renamed them.
@@ -144,7 +144,7 @@ impl LogLevel {
 
 /// Sets up the log of this process. Must be called by `main` only, once, and before other threads are started.
 pub fn init_log(settings: &LogSettings) -> Result<Log, LogError> {
-    install(
+    install_subscriber(
         settings.level,
         LineFormat(Some(settings.format)),
         Tee::open(&settings.outputs, settings.rotation.as_ref())?,
@@ -154,17 +154,20 @@ pub fn init_log(settings: &LogSettings) -> Result<Log, LogError> {
 /// Like [`init_log`], but no thread waits for an output: lines are queued, or dropped and counted. The process must call
 /// [`flush_log`] before it ends.
 pub fn init_queued_log(settings: &LogSettings) -> Result<Log, LogError> {
-    install_queued(settings, LineFormat(Some(settings.format)))
+    install_queued_subscriber(settings, LineFormat(Some(settings.format)))
 }
 
 /// Like [`init_queued_log`], with short lines for a person instead of the format in `settings`.
 pub fn init_terminal_log(settings: &LogSettings) -> Result<Log, LogError> {
-    install_queued(settings, LineFormat(None))
+    install_queued_subscriber(settings, LineFormat(None))
 }
 
-fn install_queued(settings: &LogSettings, style: LineFormat) -> Result<Log, LogError> {
-    let log =
-        install(settings.level, style, Tee::open(&settings.outputs, settings.rotation.as_ref())?.queued())?;
+fn install_queued_subscriber(settings: &LogSettings, style: LineFormat) -> Result<Log, LogError> {
+    let log = install_subscriber(
+        settings.level,
+        style,
+        Tee::open(&settings.outputs, settings.rotation.as_ref())?.with_queues(),
+    )?;
     QUEUED_OUTPUTS.get_or_init(|| log.outputs.clone());
     Ok(log)
 }
@@ -181,7 +184,7 @@ pub fn flush_log() {
     }
 }
 
-fn install(level: LogLevel, style: LineFormat, outputs: Tee) -> Result<Log, LogError> {
+fn install_subscriber(level: LogLevel, style: LineFormat, outputs: Tee) -> Result<Log, LogError> {
     let (log, subscriber) = build_subscriber(level, style, outputs);
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::SetUpAlready)?;
     Ok(log)
@@ -192,12 +195,12 @@ fn build_subscriber(
     style: LineFormat,
     outputs: Tee,
 ) -> (Log, impl Subscriber + Send + Sync + use<>) {
-    let (filter, handle) = reload::Layer::new(targets(level));
+    let (filter, handle) = reload::Layer::new(target_filter(level));
     let lines = tracing_subscriber::fmt::layer().event_format(style).with_writer(outputs.clone());
     (Log { filter: handle, outputs }, tracing_subscriber::registry().with(filter).with(lines))
 }
 
-fn targets(level: LogLevel) -> Targets {
+fn target_filter(level: LogLevel) -> Targets {
     let noisy = NOISY_TARGETS.map(|target| (target, level.filter().min(LevelFilter::WARN)));
     Targets::new().with_default(level.filter()).with_targets(noisy).with_target(FATAL, LevelFilter::ERROR)
 }

@@ -94,11 +94,11 @@ fn write_json(
 ) -> fmt::Result {
     write!(out, "{{\"level\":\"{level}\",\"ts\":\"{now}\"")?;
     if let Some(caller) = caller {
-        write!(out, ",\"caller\":{}", quoted(caller))?;
+        write!(out, ",\"caller\":{}", json_string(caller))?;
     }
-    write!(out, ",\"msg\":{}", quoted(&fields.message))?;
+    write!(out, ",\"msg\":{}", json_string(&fields.message))?;
     for (name, value) in &fields.rest {
-        write!(out, ",{}:{value}", quoted(name))?;
+        write!(out, ",{}:{value}", json_string(name))?;
     }
     out.write_str("}\n")
 }
@@ -118,7 +118,7 @@ fn write_console(
     out.write_str(&fields.message.replace('\n', " "))?;
     for (position, (name, value)) in fields.rest.iter().enumerate() {
         out.write_str(if position == 0 { "\t{" } else { ", " })?;
-        write!(out, "{}: {value}", quoted(name))?;
+        write!(out, "{}: {value}", json_string(name))?;
     }
     out.write_str(if fields.rest.is_empty() { "\n" } else { "}\n" })
 }
@@ -143,7 +143,7 @@ fn caller(file: &str, line: u32) -> String {
     }
 }
 
-fn quoted(text: &str) -> Value {
+fn json_string(text: &str) -> Value {
     Value::from(text)
 }
 

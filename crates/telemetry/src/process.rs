@@ -77,7 +77,7 @@ impl ProcessMetrics {
 
     /// The collector reports CPU seconds as a gauge, because counters of the `metrics` crate are integers. This
     /// corrects the type to counter.
-    pub(crate) fn fix_cpu_type(name: &str, heads: &mut [&str]) {
+    pub(crate) fn mark_cpu_metric_as_counter(name: &str, heads: &mut [&str]) {
         if name == CPU_METRIC
             && let Some(last) = heads.last_mut()
         {

@@ -174,7 +174,7 @@ fn family_lines<'a>(name: &str, family: &'a str) -> Vec<&'a str> {
     if !histogram {
         lines[heads..].sort_unstable();
     }
-    ProcessMetrics::fix_cpu_type(name, &mut lines[..heads]);
+    ProcessMetrics::mark_cpu_metric_as_counter(name, &mut lines[..heads]);
     lines
 }
 

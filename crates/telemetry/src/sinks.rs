@@ -115,7 +115,7 @@ impl Tee {
     }
 
     /// Gives each output a queue and a thread. If there are no threads to be had, the member will not start either.
-    pub(crate) fn queued(self) -> Self {
+    pub(crate) fn with_queues(self) -> Self {
         let queues =
             self.sinks.iter().cloned().map(|sink| Queue::start(move |line| sink.write_or_drop(line)));
         Self { queues: queues.collect::<io::Result<_>>().unwrap_or_default(), ..self }

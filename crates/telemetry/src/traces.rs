@@ -95,7 +95,7 @@ impl Tracer {
     }
 
     /// Starts the span of a request, or returns `None` if it is not sampled. `parent` is the `traceparent` header.
-    pub fn request(&self, name: &str, parent: Option<&str>) -> Option<RequestSpan> {
+    pub fn start_request_span(&self, name: &str, parent: Option<&str>) -> Option<RequestSpan> {
         let mut context = Context::new();
         if let Some(parent) = parent.and_then(parse_traceparent) {
             context = context.with_remote_span_context(parent);

@@ -90,8 +90,8 @@ impl Client {
     }
 
     /// Completes when the server's certificate is revoked. The connection should be closed then.
-    pub fn revoked<S>(&self, stream: &ClientStream<S>) -> impl Future<Output = ()> + use<S> {
-        self.loaded.source().crls.until_revoked(stream.get_ref().1.peer_certificates())
+    pub fn wait_revoked<S>(&self, stream: &ClientStream<S>) -> impl Future<Output = ()> + use<S> {
+        self.loaded.source().crls.wait_revoked(stream.get_ref().1.peer_certificates())
     }
 
     /// Updates the metric for the expiry of the client's certificate, and warns if it expires soon. Should be called

@@ -2,7 +2,13 @@
 
 #![allow(missing_docs, reason = "each names its replacement")]
 
-use crate::{CertFiles, CertRequest, Client, Protocol, Server, TlsError};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::{
+    CertFiles, CertPair, CertRequest, Client, ClientStream, Protocol, Server, ServerStream, TlsError,
+};
 
 #[deprecated(note = "use `AllowedNames`")]
 pub use crate::AllowedNames as Allowed;
@@ -35,6 +41,11 @@ impl Client {
     pub fn inspect(&self) {
         self.check_expiry();
     }
+
+    #[deprecated(note = "use `wait_revoked`")]
+    pub fn revoked<S>(&self, stream: &ClientStream<S>) -> impl Future<Output = ()> + use<S> {
+        self.wait_revoked(stream)
+    }
 }
 
 #[doc(hidden)]
@@ -51,4 +62,18 @@ impl Server {
     pub fn inspect(&self) {
         self.check_expiry();
     }
+
+    #[deprecated(note = "use `wait_revoked`")]
+    pub fn revoked<S>(&self, stream: &ServerStream<S>) -> impl Future<Output = ()> + use<S> {
+        self.wait_revoked(stream)
+    }
+}
+
+#[deprecated(note = "use `with_go_error_message`")]
+pub fn with_go_text(error: io::Error) -> io::Error {
+    crate::with_go_error_message(error)
+}
+#[deprecated(note = "use `load_or_create_self_signed`")]
+pub fn self_signed(dir: &Path, hosts: &[String], validity: Duration) -> Result<CertPair, TlsError> {
+    crate::load_or_create_self_signed(dir, hosts, validity)
 }

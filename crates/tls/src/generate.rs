@@ -76,7 +76,7 @@ enum CertPurpose {
 pub fn generate_certs(request: &CertRequest) -> Result<CertFiles, TlsError> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&request.folder);
     made.map_err(|source| TlsError::Write { path: request.folder.clone(), source })?;
-    let locate = |name: &str| locate_pair(&request.folder, name);
+    let locate = |name: &str| locate_cert_pair(&request.folder, name);
     let (authority, server, peer, client) =
         (locate("ca")?, locate("server")?, locate("peer")?, locate("client")?);
     let issuer = if authority.is_old {
@@ -96,7 +96,7 @@ pub fn generate_certs(request: &CertRequest) -> Result<CertFiles, TlsError> {
 }
 
 /// The paths of a pair, and whether it exists. It is an error if only one of the files exists.
-fn locate_pair(folder: &Path, name: &str) -> Result<GeneratedPair, TlsError> {
+fn locate_cert_pair(folder: &Path, name: &str) -> Result<GeneratedPair, TlsError> {
     let pair =
         CertPair { cert: folder.join(format!("{name}.pem")), key: folder.join(format!("{name}-key.pem")) };
     match (pair.cert.exists(), pair.key.exists()) {
@@ -146,7 +146,7 @@ fn load_ca(pair: &CertPair, request: &CertRequest) -> Result<Issuer<'static, Key
 }
 
 fn ca_params(request: &CertRequest) -> CertificateParams {
-    let mut params = params_valid_for(request.authority_validity);
+    let mut params = params_with_validity(request.authority_validity);
     params.distinguished_name.push(DnType::CommonName, CA_COMMON_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -154,7 +154,7 @@ fn ca_params(request: &CertRequest) -> CertificateParams {
 }
 
 fn leaf_params(request: &CertRequest, purpose: CertPurpose) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = params_valid_for(request.validity);
+    let mut params = params_with_validity(request.validity);
     let (name, usages) = match purpose {
         CertPurpose::Server => ("server", vec![ExtendedKeyUsagePurpose::ServerAuth]),
         CertPurpose::Peer => {
@@ -186,7 +186,7 @@ fn leaf_params(request: &CertRequest, purpose: CertPurpose) -> Result<Certificat
 }
 
 /// Parameters with this validity from now on, without a name.
-fn params_valid_for(validity: Duration) -> CertificateParams {
+fn params_with_validity(validity: Duration) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

@@ -54,7 +54,7 @@ impl HandshakeLimit {
 
 impl HandshakeSlot<'_> {
     /// Completes when the slot is lost.
-    pub(crate) async fn evicted(&self) {
+    pub(crate) async fn wait_evicted(&self) {
         self.eviction.notified().await;
     }
 }
@@ -77,7 +77,7 @@ mod tests {
     fn full_limit_evicts_oldest_handshake() {
         let handshake_limit = HandshakeLimit::new(2);
         let is_lost = |slot: &HandshakeSlot<'_>| {
-            let lost = pin!(slot.evicted());
+            let lost = pin!(slot.wait_evicted());
             lost.poll(&mut Context::from_waker(Waker::noop())).is_ready()
         };
         let (first, second) = (handshake_limit.acquire(), handshake_limit.acquire());

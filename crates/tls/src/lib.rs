@@ -21,12 +21,12 @@ mod trust;
 mod verifiers;
 mod x509_v1;
 
-mod addresses;
 mod expiry;
 mod handshake_limit;
 mod metrics;
 mod reject_log;
 mod reload;
+mod san_check;
 
 mod client;
 mod deprecated;
@@ -44,8 +44,8 @@ pub use error::TlsError;
 pub use expiry::not_after;
 pub use generate::{CertFiles, CertRequest, GeneratedPair, generate_certs};
 pub use protocol::{Protocol, ProtocolError, Version};
-pub use self_signed::self_signed;
-pub use server::{Server, ServerStream, Session, with_go_text};
+pub use self_signed::load_or_create_self_signed;
+pub use server::{Server, ServerStream, Session, with_go_error_message};
 pub use settings::{
     AllowedNames, CertPair, ClientCertPolicy, ClientSettings, PortKind, ServerSettings, Trust,
 };

@@ -20,16 +20,16 @@ const PEM_END: &[u8] = b"-----END X509 CRL-----";
 /// list.
 #[derive(Debug)]
 pub(crate) struct RevokedSerials {
-    parse_serials: Vec<Vec<u8>>,
+    serials: Vec<Vec<u8>>,
     source: String,
 }
 
 impl RevokedSerials {
     /// Reads one or more lists from a file.
     pub(crate) fn read(path: &Path) -> Result<Arc<Self>, TlsError> {
-        let parse_serials = parse_serials(&files::read(path)?)
+        let serials = parse_serials(&files::read(path)?)
             .map_err(|reason| TlsError::Crl { path: path.to_owned(), reason })?;
-        Ok(Arc::new(Self { parse_serials, source: path.display().to_string() }))
+        Ok(Arc::new(Self { serials, source: path.display().to_string() }))
     }
 
     /// Rejects a chain if it contains a revoked certificate.
@@ -45,8 +45,7 @@ impl RevokedSerials {
             kind: CertificateError::BadEncoding,
             message: format!("x509: malformed certificate: {reason}"),
         })?;
-        let Some(certificate) =
-            chain.iter().find(|one| self.parse_serials.binary_search(&one.serial).is_ok())
+        let Some(certificate) = chain.iter().find(|one| self.serials.binary_search(&one.serial).is_ok())
         else {
             return Ok(());
         };
@@ -68,7 +67,7 @@ impl CurrentCrls {
     }
 
     /// Completes when a certificate of `chain` is revoked.
-    pub(crate) fn until_revoked(
+    pub(crate) fn wait_revoked(
         &self,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> impl Future<Output = ()> + use<> {

@@ -19,7 +19,11 @@ use crate::settings::CertPair;
 
 /// Returns the pair in `dir`, with etcd's file names `cert.pem` and `key.pem`. Generates it for `hosts` if it does
 /// not exist or has expired.
-pub fn self_signed(dir: &Path, hosts: &[String], validity: Duration) -> Result<CertPair, TlsError> {
+pub fn load_or_create_self_signed(
+    dir: &Path,
+    hosts: &[String],
+    validity: Duration,
+) -> Result<CertPair, TlsError> {
     let pair = CertPair { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
     let now = OffsetDateTime::now_utc();
     if pair.cert.exists() && pair.key.exists() {

@@ -29,7 +29,7 @@ use crate::revocation::{CurrentCrls, RevokedSerials};
 use crate::settings::{CertPair, ServerSettings, Trust};
 use crate::trust::Roots;
 use crate::verifiers::ClientVerifier;
-use crate::{TlsError, addresses, files, reject_reason};
+use crate::{TlsError, files, reject_reason, san_check};
 
 /// An incoming TLS connection.
 pub type ServerStream<S = TcpStream> = tokio_rustls::server::TlsStream<S>;
@@ -109,8 +109,8 @@ impl Server {
     }
 
     /// Completes when the client's certificate is revoked. The connection should be closed then.
-    pub fn revoked<S>(&self, stream: &ServerStream<S>) -> impl Future<Output = ()> + use<S> {
-        self.loaded.source().1.until_revoked(stream.get_ref().1.peer_certificates())
+    pub fn wait_revoked<S>(&self, stream: &ServerStream<S>) -> impl Future<Output = ()> + use<S> {
+        self.loaded.source().1.wait_revoked(stream.get_ref().1.peer_certificates())
     }
 
     /// Performs the handshake on a new socket. A rejected client gets an alert, and the reason is logged.
@@ -125,7 +125,7 @@ impl Server {
             expect_tls_record(&socket).await?;
             self.handshake(socket, remote).await
         };
-        self.run_limited(remote, Box::pin(handshake)).await
+        self.handshake_with_limits(remote, Box::pin(handshake)).await
     }
 
     /// Like [`Self::accept`], for streams other than TCP. `remote` is the address for the log and the checks.
@@ -133,11 +133,11 @@ impl Server {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        self.run_limited(remote, Box::pin(self.handshake(stream, remote))).await
+        self.handshake_with_limits(remote, Box::pin(self.handshake(stream, remote))).await
     }
 
     /// Runs a handshake within its limits, and records its outcome.
-    async fn run_limited<S>(
+    async fn handshake_with_limits<S>(
         &self,
         remote: SocketAddr,
         handshake: impl Future<Output = Result<Session<S>, HandshakeError>>,
@@ -149,7 +149,7 @@ impl Server {
         };
         let outcome = tokio::select! {
             outcome = handshake => outcome,
-            () = slot.evicted() => Err(HandshakeError::Evicted),
+            () = slot.wait_evicted() => Err(HandshakeError::Evicted),
         };
         drop(slot);
         match outcome {
@@ -212,7 +212,7 @@ impl Server {
         };
         let parsed = parsed.map_err(|error| refused_error(&server_name, error))?;
         if rules.from_own_address {
-            let checked = addresses::check(&parsed, remote.ip()).await;
+            let checked = san_check::check_remote_address(&parsed, remote.ip()).await;
             checked.map_err(|error| refused_error(&server_name, format!("{error} ({parsed})")))?;
         }
         let peer_name = parsed.common_name.filter(|_| rules.names_callers).map(Arc::from);
@@ -334,7 +334,7 @@ pub(crate) fn load_certified_key(
 
 /// Gives an error of an established connection the text that Go has for it. In TLS 1.3, a client learns only then that its
 /// certificate was rejected.
-pub fn with_go_text(error: io::Error) -> io::Error {
+pub fn with_go_error_message(error: io::Error) -> io::Error {
     let is_of_tls = error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<rustls::Error>);
     match failure_text(&error, None).filter(|_| is_of_tls) {
         Some(text) => io::Error::new(error.kind(), text),

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::{
     AllowedNames, CertPair, Client, ClientCertPolicy, ClientSettings, PortKind, Protocol, Server,
-    ServerSettings, TlsError, Trust, self_signed,
+    ServerSettings, TlsError, Trust, load_or_create_self_signed,
 };
 
 /// A directory with a CA and the certificates that it signs.
@@ -33,15 +33,15 @@ impl TestCa {
         self.dir.path().join(name)
     }
 
-    fn pair(&self, name: &str) -> CertPair {
+    fn cert_pair_paths(&self, name: &str) -> CertPair {
         CertPair { cert: self.path(&format!("{name}.pem")), key: self.path(&format!("{name}-key.pem")) }
     }
 
     fn sign(&self, name: &str, hosts: &[&str], usages: &[ExtendedKeyUsagePurpose]) -> CertPair {
-        self.sign_by(&self.ca, name, hosts, usages)
+        self.sign_with_issuer(&self.ca, name, hosts, usages)
     }
 
-    fn sign_by(
+    fn sign_with_issuer(
         &self,
         issuer: &Issuer<'static, KeyPair>,
         name: &str,
@@ -56,7 +56,7 @@ impl TestCa {
     }
 
     fn write(&self, name: &str, certificate: &str, key: &KeyPair) -> CertPair {
-        let pair = self.pair(name);
+        let pair = self.cert_pair_paths(name);
         fs::write(&pair.cert, certificate).expect("written");
         fs::write(&pair.key, key.serialize_pem()).expect("written");
         pair
@@ -213,7 +213,7 @@ async fn chains_are_verified_as_in_go() {
     // An expired CA is not trusted.
     let yesterday = OffsetDateTime::now_utc() - time::Duration::days(1);
     let old = create_ca(&test_ca.dir, "old", yesterday);
-    let signed = test_ca.sign_by(&old, "late", &[], &[]);
+    let signed = test_ca.sign_with_issuer(&old, "late", &[], &[]);
     let (name, _) =
         handshake(test_ca.server_settings(server, Some("old.pem")), client(signed), "127.0.0.1").await;
     assert_eq!(name, None);
@@ -239,7 +239,7 @@ async fn server_reloads_only_a_complete_certificate_pair() {
         tokio::join!(serve, call).1.is_ok()
     };
     assert!(is_trusted_by("ca.pem").await && !is_trusted_by("other.pem").await);
-    let next = test_ca.sign_by(&other, "next", &["127.0.0.1"], &[]);
+    let next = test_ca.sign_with_issuer(&other, "next", &["127.0.0.1"], &[]);
     fs::rename(&next.cert, &pair.cert).expect("renamed");
     assert!(is_trusted_by("ca.pem").await, "the key does not match yet");
     fs::rename(&next.key, &pair.key).expect("renamed");
@@ -253,7 +253,7 @@ fn self_signed_certificate_is_reused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let dir = dir.path().join("fixtures/client");
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-    let make = || self_signed(&dir, &hosts, Duration::from_hours(24)).expect("created");
+    let make = || load_or_create_self_signed(&dir, &hosts, Duration::from_hours(24)).expect("created");
     let pair = make();
     let before = fs::read(&pair.cert).expect("exists");
     assert_eq!((make(), fs::read(&pair.cert).expect("exists")), (pair.clone(), before));

@@ -114,7 +114,7 @@ impl Roots {
             });
         }
         let parsed = (!certificate.is_v1).then(|| EndEntityCert::try_from(leaf)).transpose();
-        let parsed = parsed.map_err(|error| self.rejection(&certificate, &error))?;
+        let parsed = parsed.map_err(|error| self.to_cert_rejection(&certificate, &error))?;
         let is_root = self.all.iter().any(|root| root.der == *leaf);
         if is_root {
             return Ok(certificate);
@@ -131,11 +131,11 @@ impl Roots {
         };
         match verified {
             Ok(()) => Ok(certificate),
-            Err(error) => Err(self.rejection(&certificate, &error)),
+            Err(error) => Err(self.to_cert_rejection(&certificate, &error)),
         }
     }
 
-    fn rejection(&self, certificate: &Certificate, error: &webpki::Error) -> CertRejection {
+    fn to_cert_rejection(&self, certificate: &Certificate, error: &webpki::Error) -> CertRejection {
         use webpki::Error as E;
         let (kind, why) = match error {
             // The second is a CA with the same name and another key.

@@ -54,7 +54,7 @@ impl ClientVerifier {
         if let Some(revoked) = &self.revoked {
             revoked.check(leaf, intermediates)?;
         }
-        check_allowed(&self.allowed, &certificate, "client")
+        check_allowed_names(&self.allowed, &certificate, "client")
     }
 }
 
@@ -79,11 +79,11 @@ impl ServerVerifier {
             kind: CertificateError::NotValidForName,
             message: failed(format!("{why} ({certificate})")),
         })?;
-        check_allowed(&self.allowed, &certificate, "server")
+        check_allowed_names(&self.allowed, &certificate, "server")
     }
 }
 
-fn check_allowed(
+fn check_allowed_names(
     allowed: &AllowedNames,
     certificate: &Certificate,
     whose: &str,

@@ -31,11 +31,12 @@ impl ChainVerifier<'_> {
             self.intermediates.iter().take(INTERMEDIATES_MAX).map(AsRef::as_ref).collect();
         let mut current: &[u8] = leaf;
         for below in 0.. {
-            if self.roots.iter().any(|root| self.has_signed(root, current) == Some(true)) {
+            if self.roots.iter().any(|root| self.is_issuer_signature_valid(root, current) == Some(true)) {
                 return true;
             }
             let is_issuer = |issuer: &&[u8]| {
-                self.may_sign(issuer, below) && self.has_signed(issuer, current) == Some(true)
+                self.is_valid_intermediate(issuer, below)
+                    && self.is_issuer_signature_valid(issuer, current) == Some(true)
             };
             let Some(at) = unused.iter().position(is_issuer) else { break };
             current = unused.remove(at);
@@ -43,7 +44,7 @@ impl ChainVerifier<'_> {
         false
     }
 
-    fn has_signed(&self, issuer: &[u8], subject: &[u8]) -> Option<bool> {
+    fn is_issuer_signature_valid(&self, issuer: &[u8], subject: &[u8]) -> Option<bool> {
         let (issuer, parsed) =
             (X509Certificate::from_der(issuer).ok()?.1, X509Certificate::from_der(subject).ok()?.1);
         if issuer.subject().as_raw() != parsed.issuer().as_raw() {
@@ -60,7 +61,7 @@ impl ChainVerifier<'_> {
     }
 
     /// Whether an intermediate is a valid CA for this usage, with `below` other intermediates under it.
-    fn may_sign(&self, intermediate: &[u8], below: u32) -> bool {
+    fn is_valid_intermediate(&self, intermediate: &[u8], below: u32) -> bool {
         let Ok((_, certificate)) = X509Certificate::from_der(intermediate) else { return false };
         let allows =
             |extension: &x509_parser::extensions::X509Extension<'_>| match extension.parsed_extension() {

@@ -46,7 +46,7 @@ pub(crate) async fn run(shared: Arc<TransportState>, peer: Arc<RemotePeer>) {
 async fn offset_seconds(shared: &TransportState, peer: &RemotePeer) -> Option<f64> {
     peer.health().connected_since?;
     let sent_ms = wall_ms();
-    let response = fetch::from_peer(shared, peer, "/version", None).await.ok()?;
+    let response = fetch::request_peer(shared, peer, "/version", None).await.ok()?;
     let (peer_ms, received_ms) = (response.wall_ms, wall_ms());
     // Only a connection whose response was read is used again.
     response.read_to_end(fetch::RESPONSE_BYTES_MAX).await.ok()?;

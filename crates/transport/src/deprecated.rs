@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tls::Client;
+use types::MemberId;
 
-use crate::{FetchError, FrameDecoder, FrameEncoder, FullResponse, MemberList, Response};
+use crate::{FetchError, FrameDecoder, FrameEncoder, FullResponse, MemberList, Response, Transport};
 
 #[deprecated(note = "use `FullResponse`")]
 pub type Answer = FullResponse;
@@ -66,5 +67,18 @@ impl Response {
     #[deprecated(note = "use `read_to_end`")]
     pub async fn whole(self, bytes_max: usize) -> Result<Bytes, FetchError> {
         self.read_to_end(bytes_max).await
+    }
+}
+
+#[doc(hidden)]
+impl Transport {
+    #[deprecated(note = "use `query_peer`")]
+    pub async fn inquire(&self, peer: MemberId, inquiry: Bytes) -> Result<Bytes, FetchError> {
+        self.query_peer(peer, inquiry).await
+    }
+
+    #[deprecated(note = "use `wait_stopped`")]
+    pub async fn stopped(&self) {
+        self.wait_stopped().await;
     }
 }

@@ -172,7 +172,7 @@ pub async fn get_members(
 }
 
 /// Sends a request to a peer, trying its URLs in turn. With a body, it is a POST.
-pub(crate) async fn from_peer(
+pub(crate) async fn request_peer(
     shared: &TransportState,
     peer: &RemotePeer,
     path: &str,
@@ -192,7 +192,7 @@ pub(crate) async fn from_peer(
 }
 
 /// The cause of an error of the pool, whose own text says nothing.
-fn cause(error: &(dyn std::error::Error + 'static)) -> std::io::Error {
+fn source_as_io_error(error: &(dyn std::error::Error + 'static)) -> std::io::Error {
     let cause = error.source().unwrap_or(error);
     let kind = cause.downcast_ref().map_or(std::io::ErrorKind::Other, std::io::Error::kind);
     std::io::Error::new(kind, stdx::error_chain(cause))
@@ -225,7 +225,8 @@ impl Response {
         *request.headers_mut() = headers;
         let response = timeout(READ_TIMEOUT, pool.request(request)).await;
         let response = response.map_err(|_| FetchError::Silence(READ_TIMEOUT))?;
-        let unreachable = |error| FetchError::Dial { url: url.to_owned(), source: cause(&error) };
+        let unreachable =
+            |error| FetchError::Dial { url: url.to_owned(), source: source_as_io_error(&error) };
         let (parts, body) = response.map_err(unreachable)?.into_parts();
         Ok(Self {
             status: parts.status,

@@ -148,7 +148,7 @@ mod tests {
         encoder.chunks().flat_map(|chunk| chunk.to_vec()).collect()
     }
 
-    fn samples() -> Vec<Bytes> {
+    fn sample_payloads() -> Vec<Bytes> {
         [0, 1, 7, 300, COPY_BYTES_MAX - 1, COPY_BYTES_MAX, 3 * COPY_BYTES_MAX]
             .iter()
             .map(|&length| (0..length).map(|at| (at % 251) as u8).collect::<Vec<u8>>().into())
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn frames_round_trip_with_any_chunk_size() {
-        let (samples, stream) = (samples(), encode(&samples()));
+        let (samples, stream) = (sample_payloads(), encode(&sample_payloads()));
         for size in [1, 2, 7, 8, 9, 100, 16_384, stream.len()] {
             let (mut decoder, mut ready) = (FrameDecoder::default(), Vec::new());
             for chunk in stream.chunks(size) {

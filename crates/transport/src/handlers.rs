@@ -52,7 +52,7 @@ pub(crate) async fn handle_get(
     let path = request.uri.path();
     let is_get = request.method == Method::GET;
     match path {
-        "/version" | "/members" if !is_get => not_allowed("GET"),
+        "/version" | "/members" if !is_get => method_not_allowed("GET"),
         "/version" => version(shared, conn, request),
         "/members" => with_cluster_id(
             shared,
@@ -65,7 +65,7 @@ pub(crate) async fn handle_get(
             let json = serde_json::json!({ "converted": converted, "id": id, "awaited": awaited });
             with_cluster_id(shared, text_response(StatusCode::OK, JSON, json.to_string()))
         }
-        "/raft" if request.method != Method::POST => not_allowed("POST"),
+        "/raft" if request.method != Method::POST => method_not_allowed("POST"),
         _ if path == "/raft" || path.starts_with("/raft/") => reject_etcd_peer(shared, request),
         _ => match path.strip_prefix("/kvorum/") {
             None => not_found("404 page not found"),
@@ -141,7 +141,7 @@ async fn handle_member_get(
     let mut steps = path.splitn(3, '/');
     match (steps.next(), steps.next(), steps.next()) {
         (Some(kind @ ("fingerprint" | "hash")), None, None) => {
-            let fingerprint = query_number(query, "index").map(Index).and_then(|index| match kind {
+            let fingerprint = numeric_query_param(query, "index").map(Index).and_then(|index| match kind {
                 "hash" => shared.peer_api.content_hash(index),
                 _ => shared.peer_api.fingerprint(index),
             });
@@ -150,20 +150,19 @@ async fn handle_member_get(
                 None => not_found("no fingerprint at this index"),
             }
         }
-        (Some("snapshot"), Some(id), file_response) => {
+        (Some("snapshot"), Some(id), file) => {
             let Ok(permit) = Arc::clone(&shared.fetches).try_acquire_owned() else {
                 return error_response(
                     StatusCode::SERVICE_UNAVAILABLE,
                     "too many concurrent requests for snapshots",
                 );
             };
-            match file_response {
+            match file {
                 None => manifest(shared, member, id.to_owned()).await,
-                Some(file_response) => {
-                    let offset = query_number(query, "offset").unwrap_or(0);
-                    let (shared, id, file_response) =
-                        (Arc::clone(shared), id.to_owned(), file_response.to_owned());
-                    let source = SnapshotFile { shared, member, id, file_response };
+                Some(file) => {
+                    let offset = numeric_query_param(query, "offset").unwrap_or(0);
+                    let (shared, id, file) = (Arc::clone(shared), id.to_owned(), file.to_owned());
+                    let source = SnapshotFile { shared, member, id, file };
                     self::file_response(source, offset, permit).await
                 }
             }
@@ -174,7 +173,7 @@ async fn handle_member_get(
 
 async fn manifest(shared: &Arc<TransportState>, member: MemberId, id: String) -> Response<ResponseBody> {
     let peer_api = Arc::clone(&shared.peer_api);
-    match flatten_join(shared.handle.spawn_blocking(move || peer_api.snapshot(member, &id)).await) {
+    match flatten_join_result(shared.handle.spawn_blocking(move || peer_api.snapshot(member, &id)).await) {
         Ok(Some(manifest)) => text_response(StatusCode::OK, "application/octet-stream", manifest),
         Ok(None) => not_found("no such snapshot"),
         Err(error) => error_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
@@ -185,17 +184,16 @@ struct SnapshotFile {
     shared: Arc<TransportState>,
     member: MemberId,
     id: String,
-    file_response: String,
+    file: String,
 }
 
 impl SnapshotFile {
     async fn read(self, offset: u64) -> (Self, io::Result<Option<Bytes>>) {
         let handle = self.shared.handle.clone();
-        let (peer_api, id, file) =
-            (Arc::clone(&self.shared.peer_api), self.id.clone(), self.file_response.clone());
+        let (peer_api, id, file) = (Arc::clone(&self.shared.peer_api), self.id.clone(), self.file.clone());
         let member = self.member;
         let read = move || peer_api.snapshot_piece(member, &id, &file, offset, CHUNK_BYTES);
-        (self, flatten_join(handle.spawn_blocking(read).await))
+        (self, flatten_join_result(handle.spawn_blocking(read).await))
     }
 }
 
@@ -243,7 +241,7 @@ async fn send_file(
         chunk = match next {
             Ok(next) => next.unwrap_or_default(),
             Err(error) => {
-                tracing::warn!(%error, snapshot = source.id, file = source.file_response, "cannot read a snapshot");
+                tracing::warn!(%error, snapshot = source.id, file = source.file, "cannot read a snapshot");
                 // This fails if the client is gone.
                 let _ = chunks.try_send(Err(error));
                 return;
@@ -253,16 +251,16 @@ async fn send_file(
 }
 
 /// The value of a numeric query parameter.
-fn query_number(query: &str, name: &str) -> Option<u64> {
+fn numeric_query_param(query: &str, name: &str) -> Option<u64> {
     let value = query.split('&').filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name);
     value.and_then(|(_, value)| value.parse().ok())
 }
 
-fn flatten_join<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
+fn flatten_join_result<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
     outcome.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-fn not_allowed(allowed: &'static str) -> Response<ResponseBody> {
+fn method_not_allowed(allowed: &'static str) -> Response<ResponseBody> {
     let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     response

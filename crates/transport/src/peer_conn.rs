@@ -91,17 +91,17 @@ impl Address {
 /// The number of transferred bytes.
 #[derive(Debug, Default)]
 pub(crate) struct ByteCounters {
-    read: AtomicU64,
-    written: AtomicU64,
+    bytes_read: AtomicU64,
+    bytes_written: AtomicU64,
 }
 
 impl ByteCounters {
-    pub(crate) fn read(&self) -> u64 {
-        self.read.load(Ordering::Relaxed)
+    pub(crate) fn bytes_read(&self) -> u64 {
+        self.bytes_read.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn written(&self) -> u64 {
-        self.written.load(Ordering::Relaxed)
+    pub(crate) fn bytes_written(&self) -> u64 {
+        self.bytes_written.load(Ordering::Relaxed)
     }
 }
 
@@ -109,13 +109,13 @@ impl ByteCounters {
 pub(crate) struct PeerConn {
     socket: Box<dyn Socket>,
     /// Completes when the other side's certificate is revoked. Then reads fail.
-    revoked: Option<Revocation>,
+    revoked: Option<RevocationFuture>,
     /// Data that was read to detect the protocol, and is not consumed yet.
     peeked: Bytes,
     counters: Arc<ByteCounters>,
 }
 
-type Revocation = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+type RevocationFuture = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 impl PeerConn {
     /// Connects to `address` within `time_max`. `tls` is needed for https. The connection is closed if sent data is not
@@ -158,7 +158,7 @@ impl PeerConn {
         }
         let tls = tls.ok_or_else(|| io::Error::other("TLS for peer connections is not configured"))?;
         let stream = tls.connect_stream(address.host(), socket).await?;
-        let revoked = Box::pin(tls.revoked(&stream));
+        let revoked = Box::pin(tls.wait_revoked(&stream));
         Self::new(Box::new(stream), Some(revoked), peer_timeout)
     }
 
@@ -169,11 +169,11 @@ impl PeerConn {
         tls: Option<&Server>,
         peer_timeout: Duration,
     ) -> io::Result<Option<Self>> {
-        fn split_session<S: Socket + 'static>(
+        fn into_socket_and_revocation<S: Socket + 'static>(
             tls: &Server,
             session: Session<S>,
-        ) -> (Box<dyn Socket>, Option<Revocation>) {
-            let revoked = Box::pin(tls.revoked(&session.stream));
+        ) -> (Box<dyn Socket>, Option<RevocationFuture>) {
+            let revoked = Box::pin(tls.wait_revoked(&session.stream));
             (Box::new(session.stream), Some(revoked))
         }
         let accepted: Option<(Box<dyn Socket>, _)> = match socket {
@@ -182,23 +182,30 @@ impl PeerConn {
                 let socket = TcpStream::from_std(socket)?;
                 match tls {
                     None => Some((Box::new(socket), None)),
-                    Some(tls) => tls.accept(socket).await.map(|session| split_session(tls, session)),
+                    Some(tls) => {
+                        tls.accept(socket).await.map(|session| into_socket_and_revocation(tls, session))
+                    }
                 }
             }
             AcceptedSocket::Unix(socket) => {
                 let (socket, remote) = (UnixStream::from_std(socket)?, (Ipv4Addr::LOCALHOST, 0).into());
                 match tls {
                     None => Some((Box::new(socket), None)),
-                    Some(tls) => {
-                        tls.accept_stream(socket, remote).await.map(|session| split_session(tls, session))
-                    }
+                    Some(tls) => tls
+                        .accept_stream(socket, remote)
+                        .await
+                        .map(|session| into_socket_and_revocation(tls, session)),
                 }
             }
         };
         accepted.map(|(socket, revoked)| Self::new(socket, revoked, peer_timeout)).transpose()
     }
 
-    fn new(socket: Box<dyn Socket>, revoked: Option<Revocation>, peer_timeout: Duration) -> io::Result<Self> {
+    fn new(
+        socket: Box<dyn Socket>,
+        revoked: Option<RevocationFuture>,
+        peer_timeout: Duration,
+    ) -> io::Result<Self> {
         let conn = Self { socket, revoked, peeked: Bytes::new(), counters: Arc::default() };
         conn.set_tcp_user_timeout(peer_timeout)?;
         Ok(conn)
@@ -224,7 +231,7 @@ impl PeerConn {
                 break;
             }
         }
-        self.counters.read.fetch_add(peeked.len() as u64, Ordering::Relaxed);
+        self.counters.bytes_read.fetch_add(peeked.len() as u64, Ordering::Relaxed);
         self.peeked = peeked.freeze();
         Ok(self.peeked.starts_with(HTTP2_PREFACE))
     }
@@ -247,9 +254,9 @@ impl AsyncRead for PeerConn {
             return Poll::Ready(Ok(()));
         }
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.socket).poll_read(context, buffer)).map_err(tls::with_go_text)?;
+        ready!(Pin::new(&mut self.socket).poll_read(context, buffer)).map_err(tls::with_go_error_message)?;
         let read = buffer.filled().len() - before;
-        self.counters.read.fetch_add(read as u64, Ordering::Relaxed);
+        self.counters.bytes_read.fetch_add(read as u64, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }
@@ -261,7 +268,7 @@ impl AsyncWrite for PeerConn {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.socket).poll_write(context, bytes))?;
-        self.counters.written.fetch_add(written as u64, Ordering::Relaxed);
+        self.counters.bytes_written.fetch_add(written as u64, Ordering::Relaxed);
         Poll::Ready(Ok(written))
     }
 
@@ -271,7 +278,7 @@ impl AsyncWrite for PeerConn {
         chunks: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(context, chunks))?;
-        self.counters.written.fetch_add(written as u64, Ordering::Relaxed);
+        self.counters.bytes_written.fetch_add(written as u64, Ordering::Relaxed);
         Poll::Ready(Ok(written))
     }
 

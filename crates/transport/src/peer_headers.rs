@@ -195,7 +195,7 @@ mod tests {
     use super::*;
     use crate::tests::config;
 
-    fn check_with(change: impl Fn(&mut HeaderMap)) -> String {
+    fn check_modified_headers(change: impl Fn(&mut HeaderMap)) -> String {
         let (sender, receiver) = (config(1), config(2));
         let mut headers = build(&sender, receiver.member);
         change(&mut headers);
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn check_accepts_members_and_explains_rejections() {
         let set = |name: &HeaderName, value: &'static str| {
-            check_with(|headers| drop(headers.insert(name, HeaderValue::from_static(value))))
+            check_modified_headers(|headers| drop(headers.insert(name, HeaderValue::from_static(value))))
         };
         assert_eq!(set(&PEER_URLS, "http://a:1,http://b:2"), r#"welcome 1 ["http://a:1", "http://b:2"]"#);
         assert_eq!(set(&CLUSTER, "cd"), "412 request cluster ID mismatch (got cd want abc)");

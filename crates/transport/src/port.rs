@@ -149,8 +149,10 @@ async fn close_on_timeout(conn: Arc<InboundConn>, counters: Arc<ByteCounters>) {
     let too_long = async {
         sleep(AUTH_TIMEOUT).await;
         let mut seen = 0;
-        while conn.is_member.load(Ordering::Relaxed) && seen != counters.read() + counters.written() {
-            seen = counters.read() + counters.written();
+        while conn.is_member.load(Ordering::Relaxed)
+            && seen != counters.bytes_read() + counters.bytes_written()
+        {
+            seen = counters.bytes_read() + counters.bytes_written();
             sleep(IDLE_TIME_MAX).await;
         }
     };

@@ -27,7 +27,7 @@ struct State {
     waker: Option<Waker>,
     /// Total number of dropped frames.
     dropped: u64,
-    /// Whether frames were dropped since the last call of `take_loss`.
+    /// Whether frames were dropped since the last call of `should_report_drop`.
     has_loss: bool,
     /// Whether a loss was reported and the queue has not been empty since.
     is_reported: bool,
@@ -107,7 +107,7 @@ impl SendQueue {
     }
 
     /// Whether a loss must be reported now. Returns `true` only once while the queue stays full.
-    pub(crate) fn take_loss(&self) -> bool {
+    pub(crate) fn should_report_drop(&self) -> bool {
         let mut state = self.state.lock();
         let must_report = state.has_loss && !(state.open && state.is_reported);
         state.is_reported |= state.has_loss;
@@ -116,7 +116,7 @@ impl SendQueue {
     }
 
     /// Total number of dropped frames.
-    pub(crate) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped_frames(&self) -> u64 {
         self.state.lock().dropped
     }
 }
@@ -138,17 +138,17 @@ mod tests {
     #[test]
     fn queue_drops_when_closed_or_full_and_reports_once() {
         let queue = SendQueue::new(100);
-        assert!(!queue.push(frame(1)) && queue.take_loss() && !queue.take_loss());
+        assert!(!queue.push(frame(1)) && queue.should_report_drop() && !queue.should_report_drop());
         queue.open();
         assert!(queue.push(frame(500)), "a large one alone");
-        assert!(!queue.push(frame(1)) && queue.take_loss());
-        assert!(!queue.push(frame(1)) && !queue.take_loss(), "the same episode");
+        assert!(!queue.push(frame(1)) && queue.should_report_drop());
+        assert!(!queue.push(frame(1)) && !queue.should_report_drop(), "the same episode");
         assert_eq!(take(&queue, 10), (1, false));
         assert!(queue.push(frame(42)) && queue.push(frame(42)) && !queue.push(frame(0)));
         assert_eq!((take(&queue, 10), take(&queue, 10)), ((1, true), (1, false)));
         assert!(queue.push(frame(1)));
         queue.close();
         assert!(!queue.push(frame(1)));
-        assert_eq!((take(&queue, 10), queue.dropped()), ((0, false), 6));
+        assert_eq!((take(&queue, 10), queue.dropped_frames()), ((0, false), 6));
     }
 }

@@ -168,7 +168,7 @@ impl RemotePeer {
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),
             losses: self.losses.load(Ordering::Relaxed),
-            dropped_frames: self.vital.dropped() + self.bulk.dropped(),
+            dropped_frames: self.vital.dropped_frames() + self.bulk.dropped_frames(),
         }
     }
 }

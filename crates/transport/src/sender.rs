@@ -82,7 +82,7 @@ async fn reconnect_loop(shared: &TransportState, peer: &RemotePeer, channel: Cha
             broke |= was_open;
             was_stable |= was_open && began.elapsed() > shared.config.backoff_min();
             refused &= matches!(failure, StreamError::Refused(_));
-            if was_open || peer.queue(channel).take_loss() {
+            if was_open || peer.queue(channel).should_report_drop() {
                 shared.inbox.unreachable(peer.id);
             }
             match failure {
@@ -183,7 +183,7 @@ impl<'a> OutboundStream<'a> {
             return Err(StreamError::Removed);
         }
         if status != StatusCode::OK {
-            let reason = tokio::select! { reason = read_reason(&mut response) => reason, _ = connection => String::new() };
+            let reason = tokio::select! { reason = read_rejection_reason(&mut response) => reason, _ = connection => String::new() };
             return Err(StreamError::Other(format!(
                 "{url} rejected the stream ({}): {reason}",
                 status.as_u16()
@@ -224,7 +224,7 @@ impl<'a> OutboundStream<'a> {
                 break;
             }
         }
-        if self.peer.queue(self.channel).take_loss() {
+        if self.peer.queue(self.channel).should_report_drop() {
             self.shared.inbox.unreachable(self.peer.id);
         }
         // Responses arrive only while the connection is polled, which has just happened.
@@ -289,7 +289,7 @@ fn stream_request(
     request
 }
 
-async fn read_reason(response: &mut RecvStream) -> String {
+async fn read_rejection_reason(response: &mut RecvStream) -> String {
     let mut reason = Vec::new();
     while let Some(Ok(chunk)) = response.data().await {
         reason.extend_from_slice(&chunk);
@@ -355,7 +355,8 @@ impl Keepalive {
             status = PingStatus::Pong(sent_at.elapsed());
         }
         while self.ticks.poll_tick(context).is_ready() {
-            let seen = self.counters.read() + if self.writes_count { self.counters.written() } else { 0 };
+            let seen = self.counters.bytes_read()
+                + if self.writes_count { self.counters.bytes_written() } else { 0 };
             self.silent_ticks = if seen == self.last_bytes { self.silent_ticks + 1 } else { 0 };
             self.last_bytes = seen;
             if self.silent_ticks > self.silent_ticks_max {

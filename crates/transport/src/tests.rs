@@ -38,7 +38,7 @@ pub(crate) fn config(member: u64) -> Config {
 
 /// Records everything that the transport delivers.
 #[derive(Default)]
-struct Recorder {
+struct RecordingInbox {
     frames: Mutex<BTreeMap<MemberId, Vec<Bytes>>>,
     calls: AtomicUsize,
     unreachable: Mutex<Vec<MemberId>>,
@@ -49,7 +49,7 @@ struct Recorder {
     file: Mutex<Bytes>,
 }
 
-impl Recorder {
+impl RecordingInbox {
     fn count(&self, from: u64) -> usize {
         self.frames.lock().get(&MemberId(from)).map_or(0, Vec::len)
     }
@@ -59,7 +59,7 @@ impl Recorder {
     }
 }
 
-impl Inbox for Recorder {
+impl Inbox for RecordingInbox {
     fn receive(&self, from: MemberId, frames: Vec<Bytes>) {
         self.calls.fetch_add(1, Ordering::Relaxed);
         self.frames.lock().entry(from).or_default().extend(frames);
@@ -82,7 +82,7 @@ impl Inbox for Recorder {
     }
 }
 
-impl PeerApi for Recorder {
+impl PeerApi for RecordingInbox {
     fn version(&self) -> String {
         r#"{"etcdserver":"3.5.0"}"#.to_owned()
     }
@@ -136,7 +136,7 @@ impl PeerApi for Recorder {
 
 /// A member: a transport with its recorded events and its URL.
 struct Node {
-    recorder: Arc<Recorder>,
+    recorder: Arc<RecordingInbox>,
     transport: Arc<Transport>,
     url: String,
 }
@@ -149,7 +149,7 @@ impl Node {
     async fn start_at(config: Config, address: &str) -> Self {
         let listener = TcpListener::bind(address).await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
-        let recorder = Arc::new(Recorder::default());
+        let recorder = Arc::new(RecordingInbox::default());
         let transport = Transport::start(config, recorder.clone(), recorder.clone(), &Handle::current());
         tokio::spawn(Arc::clone(&transport).serve(listener, None));
         Self { recorder, transport, url }
@@ -171,14 +171,14 @@ impl Node {
 
     /// Waits until both channels accept frames.
     async fn wait_connected(&self, to: u64) {
-        until("both lanes", || {
+        wait_until("both lanes", || {
             self.send(to, Channel::Vital, "hello") && self.send(to, Channel::Bulk, "hello")
         })
         .await;
     }
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "still not: {what}");
@@ -195,7 +195,7 @@ async fn connected_pair() -> (Node, Node) {
     b.wait_connected(1).await;
     // There may have been several greetings.
     let settled = || a.recorder.count(2) >= 2 && b.recorder.count(1) >= 2;
-    until("greetings", settled).await;
+    wait_until("greetings", settled).await;
     (a, b)
 }
 
@@ -238,16 +238,16 @@ async fn frames_arrive_in_order_between_three_members() {
                     .get(&MemberId(from))
                     .is_some_and(|frames| frame_numbers(frames).len() == 2000)
             };
-            until("all frames", all).await;
+            wait_until("all frames", all).await;
             assert!(frame_numbers(&node.recorder.take(from)).into_iter().eq(0..2000), "from {from} to {to}");
         }
         assert!(node.recorder.calls.load(Ordering::Relaxed) < 2500, "frames come together");
-        until("a round trip", || node.recorder.measured.load(Ordering::Relaxed)).await;
+        wait_until("a round trip", || node.recorder.measured.load(Ordering::Relaxed)).await;
         assert!(node.recorder.unreachable.lock().len() <= 8, "the start alone");
     }
     // The recorder has seen a round trip to one of the two.
     let is_measured = || nodes[0].transport.peers().iter().all(|peer| peer.round_trip.is_some());
-    until("round trips to both", is_measured).await;
+    wait_until("round trips to both", is_measured).await;
     let health = nodes[0].transport.peers();
     assert_eq!(health.iter().map(|peer| peer.id.0).collect::<Vec<_>>(), [2, 3]);
     assert!(health.iter().all(|peer| peer.received_bytes > 8_000_000));
@@ -259,15 +259,15 @@ async fn streams_reconnect_after_peer_restart() {
     a.recorder.unreachable.lock().clear();
     let address = b.url.trim_start_matches("http://").to_owned();
     b.transport.stop();
-    b.transport.stopped().await;
-    until("the loss is reported", || a.recorder.unreachable.lock().contains(&MemberId(2))).await;
-    until("frames are dropped", || !a.send(2, Channel::Vital, "lost")).await;
+    b.transport.wait_stopped().await;
+    wait_until("the loss is reported", || a.recorder.unreachable.lock().contains(&MemberId(2))).await;
+    wait_until("frames are dropped", || !a.send(2, Channel::Vital, "lost")).await;
     assert!(!a.is_connected(2));
-    until("the end of the process is told", || a.recorder.gone.lock().contains(&MemberId(2))).await;
+    wait_until("the end of the process is told", || a.recorder.gone.lock().contains(&MemberId(2))).await;
     drop(b);
-    until("it is told again", || a.recorder.gone.lock().len() >= 2).await;
+    wait_until("it is told again", || a.recorder.gone.lock().len() >= 2).await;
     let b = Node::start_at(config(2), &address).await;
-    until("frames arrive", || {
+    wait_until("frames arrive", || {
         a.send(2, Channel::Vital, "hello");
         b.recorder.count(1) > 0
     })
@@ -281,7 +281,7 @@ async fn moved_peer_is_reached_at_first_working_url() {
     let c = Node::start(config(2)).await;
     let nowhere = "http://127.0.0.1:1".to_owned();
     a.transport.set_peers(vec![Peer { id: MemberId(2), urls: vec![nowhere, c.url.clone()] }]);
-    until("frames arrive", || {
+    wait_until("frames arrive", || {
         a.send(2, Channel::Vital, "hello");
         c.recorder.count(1) > 0
     })
@@ -314,7 +314,7 @@ async fn cluster_id_mismatch_is_rejected_and_logged_once() {
     a.set_peers(&[(2, &b.url)]);
     b.set_peers(&[(1, &a.url)]);
     let tried = || !a.send(2, Channel::Vital, "x") && a.recorder.unreachable.lock().len() > 5;
-    until("several attempts", tried).await;
+    wait_until("several attempts", tried).await;
     let refused = a.transport.get(MemberId(2), "/kvorum/fingerprint?index=7").await.expect_err("rejected");
     assert_eq!(refused.to_string(), "refused (412): request cluster ID mismatch (got abc want def)");
     assert!(!a.is_connected(2) && a.recorder.count(2) == 0 && b.recorder.count(1) == 0);
@@ -332,9 +332,9 @@ async fn removed_member_is_notified_and_disconnected() {
     let (a, b) = connected_pair().await;
     a.recorder.removed.lock().push(MemberId(2));
     a.set_peers(&[]);
-    until("it hears of it", || b.recorder.removed_by.lock().contains(&MemberId(1))).await;
+    wait_until("it hears of it", || b.recorder.removed_by.lock().contains(&MemberId(1))).await;
     assert!(!a.send(2, Channel::Vital, "x"));
-    until("it is cut off", || !b.send(1, Channel::Vital, "x")).await;
+    wait_until("it is cut off", || !b.send(1, Channel::Vital, "x")).await;
 }
 
 #[tokio::test]
@@ -342,7 +342,7 @@ async fn unlisted_member_is_dialed_at_its_reported_url() {
     let a = Node::start(config(1)).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
-    let recorder = Arc::new(Recorder::default());
+    let recorder = Arc::new(RecordingInbox::default());
     let with_url = Config { peer_urls: vec![url], ..config(2) };
     let b = Transport::start(with_url, recorder.clone(), recorder.clone(), &Handle::current());
     tokio::spawn(Arc::clone(&b).serve(listener, None));
@@ -350,7 +350,7 @@ async fn unlisted_member_is_dialed_at_its_reported_url() {
     a.wait_connected(2).await;
     assert_eq!(a.transport.peers(), [], "it is no peer yet");
     b.stop();
-    until("it is forgotten", || !a.send(2, Channel::Vital, "x")).await;
+    wait_until("it is forgotten", || !a.send(2, Channel::Vital, "x")).await;
 }
 
 #[tokio::test]
@@ -364,8 +364,8 @@ async fn full_queue_drops_frames_and_reports_once() {
     // The queue is not drained while this task does not yield.
     let taken = (0..100).filter(|_| slow.send(1, Channel::Bulk, vec![0; 100_000])).count();
     assert!((9..=10).contains(&taken), "{taken}");
-    until("the loss is reported", || slow.recorder.unreachable.lock().len() == 1).await;
-    until("the rest arrives", || {
+    wait_until("the loss is reported", || slow.recorder.unreachable.lock().len() == 1).await;
+    wait_until("the rest arrives", || {
         let frames = a.recorder.frames.lock();
         let frames = frames.get(&MemberId(3)).map_or(&[][..], Vec::as_slice);
         frames.iter().filter(|frame| frame.len() == 100_000).count() == taken
@@ -376,19 +376,19 @@ async fn full_queue_drops_frames_and_reports_once() {
 }
 
 #[tokio::test]
-async fn bulk_frames_do_not_delay_vital_channel() {
+async fn bulk_frames_do_not_delay_heartbeat_channel() {
     let (a, b) = connected_pair().await;
     for _ in 0..60 {
         assert!(a.send(2, Channel::Bulk, vec![0; 1 << 20]));
     }
     assert!(a.send(2, Channel::Vital, "now"));
     let vital = |frames: &Vec<Bytes>| frames.iter().any(|frame| &frame[..] == b"now");
-    until("the vital one", || b.recorder.frames.lock().get(&MemberId(1)).is_some_and(vital)).await;
+    wait_until("the vital one", || b.recorder.frames.lock().get(&MemberId(1)).is_some_and(vital)).await;
     let large = b.recorder.frames.lock()[&MemberId(1)].iter().filter(|frame| frame.len() == 1 << 20).count();
     assert!(large < 30, "{large} large ones were first");
     let all =
         || b.recorder.frames.lock()[&MemberId(1)].iter().filter(|frame| frame.len() == 1 << 20).count() == 60;
-    until("the large ones", all).await;
+    wait_until("the large ones", all).await;
 }
 
 #[tokio::test]
@@ -521,11 +521,11 @@ async fn silent_peer_times_out_and_reconnects() {
     a.wait_connected(2).await;
     a.recorder.unreachable.lock().clear();
     frozen.store(true, Ordering::Relaxed);
-    until("it is given up", || !a.is_connected(2)).await;
+    wait_until("it is given up", || !a.is_connected(2)).await;
     assert!(a.recorder.unreachable.lock().contains(&MemberId(2)));
     frozen.store(false, Ordering::Relaxed);
     b.recorder.take(1);
-    until("frames arrive", || {
+    wait_until("frames arrive", || {
         a.send(2, Channel::Vital, "hello");
         b.recorder.count(1) > 0
     })
@@ -553,7 +553,7 @@ async fn idle_unauthenticated_connection_is_closed() {
 async fn stop_ends_all_tasks_and_streams() {
     let (a, b) = connected_pair().await;
     a.transport.stop();
-    tokio::time::timeout(TIMEOUT, a.transport.stopped()).await.expect("the transport stops");
+    tokio::time::timeout(TIMEOUT, a.transport.wait_stopped()).await.expect("the transport stops");
     assert!(!a.send(2, Channel::Vital, "x"));
-    until("the peer hears of it", || b.recorder.unreachable.lock().contains(&MemberId(1))).await;
+    wait_until("the peer hears of it", || b.recorder.unreachable.lock().contains(&MemberId(1))).await;
 }

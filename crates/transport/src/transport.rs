@@ -69,15 +69,15 @@ impl Transport {
     pub async fn get(&self, peer: MemberId, path: &str) -> Result<Response, FetchError> {
         let remote = self.shared.peers.read().get(&peer).cloned();
         let remote = remote.ok_or(FetchError::Unknown(peer))?;
-        fetch::from_peer(&self.shared, &remote, path, None).await
+        fetch::request_peer(&self.shared, &remote, path, None).await
     }
 
     /// Sends an inquiry of at most [`INQUIRY_BYTES_MAX`] bytes to `peer`, whose [`PeerApi`] answers it.
-    pub async fn inquire(&self, peer: MemberId, inquiry: Bytes) -> Result<Bytes, FetchError> {
+    pub async fn query_peer(&self, peer: MemberId, inquiry: Bytes) -> Result<Bytes, FetchError> {
         let remote = self.shared.peers.read().get(&peer).cloned();
         let remote = remote.ok_or(FetchError::Unknown(peer))?;
         let request = async {
-            fetch::from_peer(&self.shared, &remote, INQUIRY_PATH, Some(inquiry))
+            fetch::request_peer(&self.shared, &remote, INQUIRY_PATH, Some(inquiry))
                 .await?
                 .read_to_end(INQUIRY_BYTES_MAX)
                 .await
@@ -94,7 +94,7 @@ impl Transport {
     }
 
     /// Waits until everything has stopped. To be called after [`Self::stop`].
-    pub async fn stopped(&self) {
+    pub async fn wait_stopped(&self) {
         self.shared.tasks.wait().await;
     }
 }

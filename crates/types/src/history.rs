@@ -10,7 +10,7 @@ use crate::Index;
 /// From this level on, the history has an id. One entry raises the cluster to it and gives the id.
 pub const HISTORY_LEVEL: u32 = 3;
 
-/// The key of the database row with the [`History`]. A restored cluster does not inherit it.
+/// The key of the database row with the [`ClusterHistory`]. A restored cluster does not inherit it.
 pub const HISTORY_ROW: &[u8] = b"apply/history";
 
 /// The random id of a history.
@@ -20,7 +20,7 @@ pub struct HistoryId(pub u64);
 /// The id of a history, and where it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct History {
+pub struct ClusterHistory {
     /// The id.
     pub id: HistoryId,
     /// The last entry before the id was in force. Zero for a provisional id.
@@ -29,7 +29,7 @@ pub struct History {
     pub parent: Option<HistoryId>,
 }
 
-impl History {
+impl ClusterHistory {
     /// A history whose id all members share, after the entry `since`.
     pub fn new(id: HistoryId, since: Index, parent: Option<HistoryId>) -> Self {
         Self { id, since, parent }

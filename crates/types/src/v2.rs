@@ -82,8 +82,8 @@ pub enum Expiry {
 
 impl Expiry {
     /// `ttl_s` seconds after `now`, in 64-bit arithmetic that wraps around, as in etcd. A TTL of more than about 238
-    /// years therefore results in a time far in the past, which [`Expiry::or_never`] treats as "never".
-    pub fn after(now: Timestamp, ttl_s: u64) -> Self {
+    /// years therefore results in a time far in the past, which [`Expiry::never_if_before_2000`] treats as "never".
+    pub fn from_ttl(now: Timestamp, ttl_s: u64) -> Self {
         let span_ns = (ttl_s as i64).wrapping_mul(1_000_000_000);
         match now.0.wrapping_add(span_ns) {
             // In etcd's log entries, zero means "no expiry".
@@ -95,7 +95,7 @@ impl Expiry {
     /// The expiry for creating or setting a node: a time before the year 2000 means "never". Updates keep such a time,
     /// so the node expires immediately.
     #[must_use]
-    pub fn or_never(self) -> Self {
+    pub fn never_if_before_2000(self) -> Self {
         const YEAR_2000: Timestamp = Timestamp(946_684_800_000_000_000);
         match self {
             Self::At(at) if at < YEAR_2000 => Self::Never,

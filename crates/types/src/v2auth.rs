@@ -98,7 +98,7 @@ pub enum Change {
 impl Change {
     /// Sets the password hash in changes that have one.
     #[must_use]
-    pub fn with_hash(mut self, of_password: String) -> Self {
+    pub fn with_password_hash(mut self, of_password: String) -> Self {
         match &mut self {
             Self::PutUser { hash, .. } | Self::CreateUser { hash, .. } | Self::UpdateUser { hash, .. } => {
                 *hash = Some(of_password);

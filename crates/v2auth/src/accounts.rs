@@ -36,12 +36,12 @@ impl Accounts {
     pub(crate) fn user(&self, name: &str) -> Option<User> {
         let mut roles = self.users.get(name)?.roles.clone();
         if name == ROOT {
-            attach_root(&mut roles);
+            add_root_role(&mut roles);
         }
         Some(User { name: name.to_owned(), roles })
     }
 
-    pub(crate) fn hash(&self, name: &str) -> Option<Arc<str>> {
+    pub(crate) fn password_hash(&self, name: &str) -> Option<Arc<str>> {
         self.users.get(name).map(|entry| Arc::clone(&entry.hash))
     }
 
@@ -52,7 +52,7 @@ impl Accounts {
     }
 
     pub(crate) fn role(&self, name: &str) -> Option<Role> {
-        let rights = if name == ROOT { rights::all() } else { self.roles.get(name)?.clone() };
+        let rights = if name == ROOT { rights::full_access() } else { self.roles.get(name)?.clone() };
         Some(Role { name: name.to_owned(), rights })
     }
 
@@ -129,7 +129,7 @@ impl Accounts {
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<User, V2AuthError> {
         if name == ROOT {
-            attach_root(&mut roles);
+            add_root_role(&mut roles);
         }
         let hash = hash.ok_or_else(|| V2AuthError::NoPassword(name.to_owned()))?;
         self.ensure_dirs(rows);
@@ -154,7 +154,7 @@ impl Accounts {
         let no_such = || V2AuthError::NoUserToUpdate(name.to_owned());
         let old = UserEntry {
             roles: self.user(name).ok_or_else(no_such)?.roles,
-            hash: self.hash(name).ok_or_else(no_such)?,
+            hash: self.password_hash(name).ok_or_else(no_such)?,
         };
         let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
         for role in grant {
@@ -193,7 +193,7 @@ impl Accounts {
         role: &Role,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<ChangeResult, V2AuthError> {
-        refuse_root(&role.name)?;
+        reject_root_role(&role.name)?;
         self.ensure_dirs(rows);
         if self.roles.contains_key(&role.name) {
             return Err(V2AuthError::RoleExists(role.name.clone()));
@@ -212,7 +212,7 @@ impl Accounts {
         revoke: Option<&Rights>,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<ChangeResult, V2AuthError> {
-        refuse_root(name)?;
+        reject_root_role(name)?;
         let old = self.roles.get(name).ok_or_else(|| V2AuthError::NoRoleToUpdate(name.to_owned()))?;
         let new = rights::revoke(rights::grant(old.clone(), grant)?, revoke);
         if new == *old {
@@ -224,7 +224,7 @@ impl Accounts {
     }
 
     fn delete_role(&mut self, name: &str, rows: &mut RowWriter<'_, '_>) -> Result<ChangeResult, V2AuthError> {
-        refuse_root(name)?;
+        reject_root_role(name)?;
         self.ensure_dirs(rows);
         self.roles.remove(name).ok_or_else(|| V2AuthError::NoRoleToDelete(name.to_owned()))?;
         rows.remove_role(name);
@@ -240,7 +240,7 @@ impl Accounts {
         }
         let makes_guest = !self.roles.contains_key(GUEST);
         if makes_guest {
-            self.put_role(GUEST, rights::all(), rows);
+            self.put_role(GUEST, rights::full_access(), rows);
         }
         self.set_enabled(true, rows);
         Ok((ChangeResult::Done, 1 + u64::from(makes_guest)))
@@ -269,12 +269,12 @@ impl Accounts {
     }
 }
 
-fn refuse_root(role: &str) -> Result<(), V2AuthError> {
+fn reject_root_role(role: &str) -> Result<(), V2AuthError> {
     if role == ROOT { Err(V2AuthError::RootRole) } else { Ok(()) }
 }
 
 /// Adds the role root, which the user root always has.
-fn attach_root(roles: &mut Option<Vec<String>>) {
+fn add_root_role(roles: &mut Option<Vec<String>>) {
     let roles = roles.get_or_insert_default();
     if !roles.iter().any(|role| role == ROOT) {
         roles.push(ROOT.to_owned());

@@ -87,8 +87,8 @@ impl V2Auth {
     }
 
     /// The password hash of a user.
-    pub fn hash(&self, name: &str) -> Option<Arc<str>> {
-        self.accounts.read().hash(name)
+    pub fn password_hash(&self, name: &str) -> Option<Arc<str>> {
+        self.accounts.read().password_hash(name)
     }
 
     /// All roles, sorted by name and including root. Names that begin with `_` are not listed.
@@ -104,11 +104,11 @@ impl V2Auth {
     /// Whether a user is allowed to do `access`. `hash` must be the current one; the password was compared with it.
     pub fn permits_user(&self, name: &str, hash: &str, access: &Access) -> bool {
         let accounts = self.accounts.read();
-        accounts.hash(name).is_some_and(|now| *now == *hash) && accounts.permits(name, access)
+        accounts.password_hash(name).is_some_and(|now| *now == *hash) && accounts.permits(name, access)
     }
 
     /// Whether a user who was authenticated in another way is allowed to do `access`.
-    pub fn permits_known(&self, name: &str, access: &Access) -> bool {
+    pub fn permits_authenticated(&self, name: &str, access: &Access) -> bool {
         self.accounts.read().permits(name, access)
     }
 

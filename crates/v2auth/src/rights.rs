@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use types::v2auth::{Rights, V2AuthError};
 
 /// The rights of the root role, and the initial rights of guests.
-pub(crate) fn all() -> Rights {
+pub(crate) fn full_access() -> Rights {
     let everything = || Some(vec!["/*".to_owned()]);
     Rights { read: everything(), write: everything() }
 }

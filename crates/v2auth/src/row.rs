@@ -108,16 +108,16 @@ fn load_row(accounts: &mut Accounts, key: &[u8], row: &[u8]) -> Result<(), Damag
         (accounts.has_dirs, accounts.enabled) = (flags & HAS_DIRS != 0, flags & ENABLED != 0);
     } else if let Some(name) = text.strip_prefix(USER) {
         check_flags(flags, HAS_FIRST_LIST)?;
-        let hash = rest.text()?.into();
+        let hash = rest.read_string()?.into();
         accounts
             .users
-            .insert(name.to_owned(), UserEntry { hash, roles: rest.list(flags & HAS_FIRST_LIST != 0)? });
+            .insert(name.to_owned(), UserEntry { hash, roles: rest.read_list(flags & HAS_FIRST_LIST != 0)? });
     } else if let Some(name) = text.strip_prefix(ROLE) {
         check_flags(flags, HAS_FIRST_LIST | HAS_SECOND_LIST)?;
-        let read = rest.list(flags & HAS_FIRST_LIST != 0)?;
+        let read = rest.read_list(flags & HAS_FIRST_LIST != 0)?;
         accounts
             .roles
-            .insert(name.to_owned(), Rights { read, write: rest.list(flags & HAS_SECOND_LIST != 0)? });
+            .insert(name.to_owned(), Rights { read, write: rest.read_list(flags & HAS_SECOND_LIST != 0)? });
     } else {
         return Err(Damage::Key);
     }
@@ -152,24 +152,24 @@ fn put_list(row: &mut Vec<u8>, list: Option<&[String]>) {
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    fn number(&mut self) -> Result<usize, Damage> {
+    fn read_u32(&mut self) -> Result<usize, Damage> {
         let (number, rest) = self.0.split_first_chunk::<4>().ok_or(Damage::Length)?;
         self.0 = rest;
         Ok(u32::from_be_bytes(*number) as usize)
     }
 
-    fn text(&mut self) -> Result<&'a str, Damage> {
-        let length = self.number()?;
+    fn read_string(&mut self) -> Result<&'a str, Damage> {
+        let length = self.read_u32()?;
         let (text, rest) = self.0.split_at_checked(length).ok_or(Damage::Length)?;
         self.0 = rest;
         std::str::from_utf8(text).map_err(|_| Damage::Text)
     }
 
-    fn list(&mut self, is_there: bool) -> Result<Option<Vec<String>>, Damage> {
+    fn read_list(&mut self, is_there: bool) -> Result<Option<Vec<String>>, Damage> {
         if !is_there {
             return Ok(None);
         }
-        let length = self.number()?;
-        (0..length).map(|_| self.text().map(str::to_owned)).collect::<Result<_, _>>().map(Some)
+        let length = self.read_u32()?;
+        (0..length).map(|_| self.read_string().map(str::to_owned)).collect::<Result<_, _>>().map(Some)
     }
 }

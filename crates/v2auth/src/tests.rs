@@ -63,7 +63,7 @@ fn users_and_roles_survive_restart() {
     let auth = V2Auth::open(&store).expect("open");
     assert!(auth.is_enabled());
     assert_eq!((auth.users(), auth.roles()), (users, roles));
-    assert_eq!(auth.hash("ann").as_deref(), Some("hash of ann"));
+    assert_eq!(auth.password_hash("ann").as_deref(), Some("hash of ann"));
     assert_eq!(
         apply(&auth, &store, &Change::DeleteUser(ROOT.to_owned())).result,
         Err(V2AuthError::RootStays)

@@ -67,7 +67,7 @@ impl Keyspace {
                 self.update(path, value, *expiry, *refresh, now, rows)?
             }
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
-                self.refuse_root(path)?;
+                self.reject_root_path(path)?;
                 self.check_condition(path, condition)?;
                 self.replace(Action::CompareAndSwap, path, value, *expiry, *refresh, now, rows)
             }
@@ -91,18 +91,18 @@ impl Keyspace {
         now: Timestamp,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<Event, V2Error> {
-        self.refuse_root(new.path)?;
+        self.reject_root_path(new.path)?;
         let kept;
         let (prev_node, value) = match self.find(new.path) {
             Ok(node) => {
                 let Content::File(value) = &node.content else {
-                    return Err(self.refuse(code::NOT_A_FILE, new.path.as_str()));
+                    return Err(self.v2_error(code::NOT_A_FILE, new.path.as_str()));
                 };
                 kept = value.clone();
                 (Some(response_node(new.path, node, now)), if refresh { &kept } else { new.value })
             }
             Err(LookupError::Absent(_)) if !refresh => (None, new.value),
-            Err(error) => return Err(self.refuse_lookup(error)),
+            Err(error) => return Err(self.lookup_error(error)),
         };
         let event = self.create_node(Action::Set, &NewNode { value, ..*new }, now, rows)?;
         Ok(Event { prev_node, refresh, ..event })
@@ -114,11 +114,11 @@ impl Keyspace {
         now: Timestamp,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<Event, V2Error> {
-        self.refuse_root(new.path)?;
+        self.reject_root_path(new.path)?;
         match self.find(new.path) {
-            Ok(_) => Err(self.refuse(code::KEY_EXISTS, new.path.as_str())),
+            Ok(_) => Err(self.v2_error(code::KEY_EXISTS, new.path.as_str())),
             Err(LookupError::Absent(_)) => self.create_node(Action::Create, new, now, rows),
-            Err(error) => Err(self.refuse_lookup(error)),
+            Err(error) => Err(self.lookup_error(error)),
         }
     }
 
@@ -131,9 +131,9 @@ impl Keyspace {
         now: Timestamp,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<Event, V2Error> {
-        self.refuse_root(path)?;
-        if self.require(path)?.is_directory() && !value.is_empty() {
-            return Err(self.refuse(code::NOT_A_FILE, path.as_str()));
+        self.reject_root_path(path)?;
+        if self.require_node(path)?.is_directory() && !value.is_empty() {
+            return Err(self.v2_error(code::NOT_A_FILE, path.as_str()));
         }
         Ok(self.replace(Action::Update, path, value, expiry, refresh, now, rows))
     }
@@ -158,7 +158,7 @@ impl Keyspace {
     ) -> Result<Event, V2Error> {
         self.check_depth(new.path)?;
         let content = if new.dir { Content::empty_directory() } else { Content::file(new.value) };
-        let node = Node::new(self.next_index(), new.expiry.or_never(), content);
+        let node = Node::new(self.next_index(), new.expiry.never_if_before_2000(), content);
         let response = response_node(new.path, &node, now);
         self.insert(new.path, node, rows);
         let index = self.advance_index();
@@ -209,30 +209,30 @@ impl Keyspace {
         Event { action, node, prev_node: Some(before), index, refresh: false }
     }
 
-    fn refuse_root(&self, path: &Path) -> Result<(), V2Error> {
-        if path.is_root() { Err(self.refuse(code::ROOT_IS_READ_ONLY, "/")) } else { Ok(()) }
+    fn reject_root_path(&self, path: &Path) -> Result<(), V2Error> {
+        if path.is_root() { Err(self.v2_error(code::ROOT_IS_READ_ONLY, "/")) } else { Ok(()) }
     }
 
     fn check_delete(&self, path: &Path, dir: bool, recursive: bool) -> Result<(), V2Error> {
-        self.refuse_root(path)?;
-        let node = self.require(path)?;
+        self.reject_root_path(path)?;
+        let node = self.require_node(path)?;
         if node.is_directory() && !dir && !recursive {
-            return Err(self.refuse(code::NOT_A_FILE, path.as_str()));
+            return Err(self.v2_error(code::NOT_A_FILE, path.as_str()));
         }
         if node.has_children() && !recursive {
-            return Err(self.refuse(code::DIRECTORY_NOT_EMPTY, path.as_str()));
+            return Err(self.v2_error(code::DIRECTORY_NOT_EMPTY, path.as_str()));
         }
         Ok(())
     }
 
     /// Checks that `path` is a file for which `condition` holds.
     fn check_condition(&self, path: &Path, condition: &Condition) -> Result<(), V2Error> {
-        let node = self.require(path)?;
+        let node = self.require_node(path)?;
         let Content::File(value) = &node.content else {
             // etcd stores client keys under an internal prefix and strips it from the cause, which leaves nothing of
             // the root.
             let cause = if path.is_root() { "" } else { path.as_str() };
-            return Err(self.refuse(code::NOT_A_FILE, cause));
+            return Err(self.v2_error(code::NOT_A_FILE, cause));
         };
         let mut causes = Vec::new();
         if let Some(expected) = condition.prev_value.as_ref().filter(|expected| *expected != value) {
@@ -242,6 +242,6 @@ impl Keyspace {
         if let Some(expected) = condition.prev_index.filter(|expected| *expected != node.modified_index) {
             causes.push(format!("[{expected} != {}]", node.modified_index));
         }
-        if causes.is_empty() { Ok(()) } else { Err(self.refuse(code::COMPARE_FAILED, causes.join(" "))) }
+        if causes.is_empty() { Ok(()) } else { Err(self.v2_error(code::COMPARE_FAILED, causes.join(" "))) }
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use store::{Batch, Family, Span, Store};
 use types::v2::{Path, Timestamp};
 
-use crate::load::{OpenError, damaged};
+use crate::load::{OpenError, damaged_row_error};
 use crate::node::{Content, Node};
 use crate::record;
 use crate::row::{self, RowWriter};
@@ -22,15 +22,16 @@ pub fn stage_node(
 }
 
 /// Visits the path, expiration and value of every stored node, including hidden ones. A directory has no value.
-pub fn each_node(
+pub fn for_each_node(
     store: &Store,
     visit: &mut impl FnMut(&str, Option<Timestamp>, Option<&[u8]>),
 ) -> Result<(), OpenError> {
     let snapshot = store.snapshot();
-    let mut cursor = snapshot.scan_once(Family::V2, &Span { lower: Some(record::END.to_vec()), upper: None });
+    let mut cursor =
+        snapshot.scan_uncached(Family::V2, &Span { lower: Some(record::END.to_vec()), upper: None });
     while let Some((key, bytes)) = cursor.row() {
-        let path = row::decode_key(key).map_err(|damage| damaged(key, damage))?;
-        let node = row::decode(key, bytes).map_err(|damage| damaged(key, damage))?;
+        let path = row::decode_key(key).map_err(|damage| damaged_row_error(key, damage))?;
+        let node = row::decode(key, bytes).map_err(|damage| damaged_row_error(key, damage))?;
         let value = if let Content::File(value) = &node.content { Some(&value[..]) } else { None };
         visit(path, node.expiration, value);
         cursor.step();

@@ -31,7 +31,7 @@ pub(crate) struct History {
     events: VecDeque<Arc<Event>>,
     bytes: usize,
     /// The lowest index covered by the history; with no events, the index of the next event.
-    oldest: u64,
+    oldest_index: u64,
     /// The rows that hold the events, in order.
     rows: VecDeque<EventRow>,
     /// The keyspace index up to which rows have been written.
@@ -50,7 +50,7 @@ pub(crate) enum EventRow {
 }
 
 impl EventRow {
-    fn first(self) -> u64 {
+    fn first_index(self) -> u64 {
         match self {
             Self::Batch(first) | Self::Slot(first) => first,
         }
@@ -70,7 +70,7 @@ impl History {
         Self {
             events: VecDeque::new(),
             bytes: 0,
-            oldest: 1,
+            oldest_index: 1,
             rows: VecDeque::new(),
             staged: index,
             kept: Vec::new(),
@@ -78,8 +78,8 @@ impl History {
     }
 
     /// The history of a keyspace at `index` whose earlier events are lost.
-    pub(crate) fn cleared(index: u64) -> Self {
-        Self { oldest: index + 1, ..Self::new(index) }
+    pub(crate) fn empty_at(index: u64) -> Self {
+        Self { oldest_index: index + 1, ..Self::new(index) }
     }
 
     /// Adds the events of a row loaded from disk. Rows must be added in order.
@@ -96,8 +96,8 @@ impl History {
         self.bytes + self.events.len() * size_of::<Event>()
     }
 
-    pub(crate) fn oldest(&self) -> u64 {
-        self.oldest
+    pub(crate) fn oldest_index(&self) -> u64 {
+        self.oldest_index
     }
 
     /// All events, in order.
@@ -108,20 +108,25 @@ impl History {
 
     /// Appends an event.
     pub(crate) fn push(&mut self, event: Arc<Event>) {
-        self.oldest = self.oldest.max((event.index + 1).saturating_sub(HISTORY_EVENTS_MAX));
+        self.oldest_index = self.oldest_index.max((event.index + 1).saturating_sub(HISTORY_EVENTS_MAX));
         self.bytes += event_bytes(&event);
         self.events.push_back(event);
         while self.bytes > HISTORY_BYTES_MAX
             && let Some(first) = self.events.front()
         {
-            self.oldest = self.oldest.max(first.index + 1);
-            self.drop_before_oldest();
+            self.oldest_index = self.oldest_index.max(first.index + 1);
+            self.drop_evicted_events();
         }
-        self.drop_before_oldest();
+        self.drop_evicted_events();
     }
 
     /// Returns up to `events_max` events from `since` on that match a watch, and the index at which to continue.
-    pub(crate) fn seek(&self, watch: &Watch, since: u64, events_max: usize) -> (Vec<Arc<Event>>, u64) {
+    pub(crate) fn events_since(
+        &self,
+        watch: &Watch,
+        since: u64,
+        events_max: usize,
+    ) -> (Vec<Arc<Event>>, u64) {
         let mut found = Vec::new();
         let mut next = since;
         let first = self.events.front().map_or(0, |first| first.index);
@@ -140,7 +145,7 @@ impl History {
 
     /// Keeps the values of files below a removed node, if the events that wrote them are still in the history.
     pub(crate) fn keep_removed_values(&mut self, removed: &Node) {
-        let first = self.rows.front().map_or(self.staged + 1, |row| row.first());
+        let first = self.rows.front().map_or(self.staged + 1, |row| row.first_index());
         self.keep_values_since(first, removed);
     }
 
@@ -173,17 +178,17 @@ impl History {
         }
         self.staged = index;
         // A row ends where the next one begins.
-        let end = |next: Option<&EventRow>| next.map_or(index + 1, |next| next.first());
+        let end = |next: Option<&EventRow>| next.map_or(index + 1, |next| next.first_index());
         while let Some(row) = self.rows.front().copied()
-            && end(self.rows.get(1)) <= self.oldest
+            && end(self.rows.get(1)) <= self.oldest_index
         {
             row.remove(rows);
             self.rows.pop_front();
         }
     }
 
-    fn drop_before_oldest(&mut self) {
-        while let Some(first) = self.events.front().filter(|first| first.index < self.oldest) {
+    fn drop_evicted_events(&mut self) {
+        while let Some(first) = self.events.front().filter(|first| first.index < self.oldest_index) {
             self.bytes = self.bytes.saturating_sub(event_bytes(first));
             self.events.pop_front();
         }
@@ -198,7 +203,7 @@ pub fn matches_watch(watch: &Watch, event: &Event) -> bool {
     }
     let (path, key) = (watch.path.as_str(), event.node.key.as_str());
     if let Some(below) = relative_path(path, key) {
-        return below.is_empty() || watch.recursive && !is_hidden_below(below);
+        return below.is_empty() || watch.recursive && !has_hidden_component(below);
     }
     removes_directory(event) && relative_path(key, path).is_some()
 }
@@ -223,7 +228,7 @@ fn relative_path<'a>(path: &str, key: &'a str) -> Option<&'a str> {
     key.strip_prefix(path).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-fn is_hidden_below(rest: &str) -> bool {
+fn has_hidden_component(rest: &str) -> bool {
     rest.contains("/_")
 }
 
@@ -289,18 +294,18 @@ mod tests {
         for index in 4..=1000 {
             history.push(Arc::new(event(Action::Set, "/a", false, index)));
         }
-        assert_eq!(history.oldest(), 1);
+        assert_eq!(history.oldest_index(), 1);
         history.push(Arc::new(event(Action::Set, "/a", false, 1001)));
-        assert_eq!((history.oldest(), history.events.len()), (2, 998));
+        assert_eq!((history.oldest_index(), history.events.len()), (2, 998));
         for index in 1002..=1500 {
             history.push(Arc::new(event(Action::Set, "/a", false, index)));
         }
-        assert_eq!((history.oldest(), history.events.len()), (501, 1000));
-        let (found, next) = history.seek(&watch("/a", false), 700, 2);
+        assert_eq!((history.oldest_index(), history.events.len()), (501, 1000));
+        let (found, next) = history.events_since(&watch("/a", false), 700, 2);
         assert_eq!((found.iter().map(|event| event.index).collect::<Vec<_>>(), next), (vec![700, 701], 702));
-        let (found, next) = history.seek(&watch("/b", true), 700, 2);
+        let (found, next) = history.events_since(&watch("/b", true), 700, 2);
         assert_eq!((found.len(), next), (0, 1501));
-        let (found, next) = history.seek(&watch("/a", true), 1600, 2);
+        let (found, next) = history.events_since(&watch("/a", true), 1600, 2);
         assert_eq!((found.len(), next), (0, 1600));
     }
 
@@ -313,6 +318,6 @@ mod tests {
             event.node.value = Some(value.clone());
             history.push(Arc::new(event));
         }
-        assert_eq!((history.oldest(), history.events.len()), (18, 3));
+        assert_eq!((history.oldest_index(), history.events.len()), (18, 3));
     }
 }

@@ -48,7 +48,7 @@ impl Keyspace {
 
     /// Checks the byte counter against the tree.
     #[cfg(test)]
-    pub(crate) fn check_bytes(&self) {
+    pub(crate) fn assert_byte_count(&self) {
         assert_eq!(self.bytes, self.root.subtree_bytes("") - self.root.own_bytes(""));
     }
 
@@ -84,7 +84,7 @@ impl Keyspace {
     }
 
     /// The number of nodes that have expired at `now`, counting at most `nodes_max`.
-    pub(crate) fn count_due(&self, now: Timestamp, nodes_max: usize) -> usize {
+    pub(crate) fn count_expired(&self, now: Timestamp, nodes_max: usize) -> usize {
         self.expiries.iter().take(nodes_max).take_while(|(at, _)| *at <= now).count()
     }
 
@@ -97,7 +97,7 @@ impl Keyspace {
         self.expiries.first().filter(|(at, _)| *at <= now)?;
         let (_, path) = self.expiries.pop_first()?;
         let node = self.unlink(&path, rows);
-        self.clear_expiries_below(&path, &node);
+        self.clear_subtree_expiries(&path, &node);
         Some((path, node))
     }
 
@@ -112,18 +112,18 @@ impl Keyspace {
     }
 
     /// Like [`Keyspace::find`], but converts a failed lookup into the error for the client.
-    pub(crate) fn require(&self, path: &Path) -> Result<&Node, V2Error> {
-        self.find(path).map_err(|error| self.refuse_lookup(error))
+    pub(crate) fn require_node(&self, path: &Path) -> Result<&Node, V2Error> {
+        self.find(path).map_err(|error| self.lookup_error(error))
     }
 
-    pub(crate) fn refuse(&self, code: u16, cause: impl Into<String>) -> V2Error {
+    pub(crate) fn v2_error(&self, code: u16, cause: impl Into<String>) -> V2Error {
         V2Error { code, cause: cause.into(), index: self.index }
     }
 
-    pub(crate) fn refuse_lookup(&self, error: LookupError) -> V2Error {
+    pub(crate) fn lookup_error(&self, error: LookupError) -> V2Error {
         match error {
-            LookupError::Absent(cause) => self.refuse(code::KEY_NOT_FOUND, cause),
-            LookupError::NotDirectory(cause) => self.refuse(code::NOT_A_DIRECTORY, cause),
+            LookupError::Absent(cause) => self.v2_error(code::KEY_NOT_FOUND, cause),
+            LookupError::NotDirectory(cause) => self.v2_error(code::NOT_A_DIRECTORY, cause),
         }
     }
 
@@ -212,7 +212,7 @@ impl Keyspace {
         if let Some(at) = removed.expiration {
             self.expiries.remove(&(at, path.clone()));
         }
-        self.clear_expiries_below(path, &removed);
+        self.clear_subtree_expiries(path, &removed);
         removed
     }
 
@@ -244,23 +244,23 @@ impl Keyspace {
     pub(crate) fn check_depth(&self, path: &Path) -> Result<(), V2Error> {
         if path.components().nth(PATH_DEPTH_MAX).is_some() {
             let cause = format!("the path has more than {PATH_DEPTH_MAX} levels");
-            return Err(self.refuse(code::INVALID_FIELD, cause));
+            return Err(self.v2_error(code::INVALID_FIELD, cause));
         }
         if path.as_str().len() > PATH_BYTES_MAX {
             let cause = format!("the path has more than {PATH_BYTES_MAX} bytes");
-            return Err(self.refuse(code::INVALID_FIELD, cause));
+            return Err(self.v2_error(code::INVALID_FIELD, cause));
         }
         Ok(())
     }
 
-    fn clear_expiries_below(&mut self, path: &Path, node: &Node) {
+    fn clear_subtree_expiries(&mut self, path: &Path, node: &Node) {
         for (name, child) in node.children().into_iter().flatten() {
             // Skip the walk through a large subtree if no node expires.
             if self.expiries.is_empty() {
                 return;
             }
             let path = path.child(name);
-            self.clear_expiries_below(&path, child);
+            self.clear_subtree_expiries(&path, child);
             if let Some(at) = child.expiration {
                 self.expiries.remove(&(at, path));
             }

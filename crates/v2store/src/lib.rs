@@ -36,7 +36,7 @@ use types::v2::{Event, Get, Timestamp, V2Error, Watch, Write, code};
 
 #[doc(hidden)]
 pub use deprecated::*;
-pub use export_import::{each_node, stage_index, stage_node};
+pub use export_import::{for_each_node, stage_index, stage_node};
 pub use history::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX, ancestor_paths, matches_watch, removes_directory};
 use keyspace::Keyspace;
 pub use load::OpenError;
@@ -53,7 +53,7 @@ pub struct V2Store {
 
 /// A part of the event history, filtered for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PastEvents {
+pub struct EventHistoryChunk {
     /// The matching events, in order.
     pub events: Vec<Arc<Event>>,
     /// The index at which to continue: the first one that was not examined.
@@ -65,7 +65,7 @@ pub struct PastEvents {
 impl V2Store {
     /// Loads all rows into memory and validates them.
     pub fn open(store: &Store) -> Result<Self, OpenError> {
-        Ok(Self { keyspace: RwLock::new(load::keyspace(store)?) })
+        Ok(Self { keyspace: RwLock::new(load::load_keyspace(store)?) })
     }
 
     /// The approximate memory use of the tree and the event history, in bytes.
@@ -91,8 +91,13 @@ impl V2Store {
     }
 
     /// Like [`Self::get`]; `None` if a listing would need more than `bytes_max` of memory.
-    pub fn get_within(&self, get: &Get, now: Timestamp, bytes_max: usize) -> Option<Result<Event, V2Error>> {
-        self.keyspace.read().get_within(get, now, bytes_max)
+    pub fn get_with_byte_limit(
+        &self,
+        get: &Get,
+        now: Timestamp,
+        bytes_max: usize,
+    ) -> Option<Result<Event, V2Error>> {
+        self.keyspace.read().get_with_byte_limit(get, now, bytes_max)
     }
 
     /// The memory of the response to a read; `None` as soon as a listing exceeds `bytes_max`.
@@ -106,24 +111,29 @@ impl V2Store {
     }
 
     /// The number of nodes that have expired at `now`, counting at most `nodes_max`.
-    pub fn count_due(&self, now: Timestamp, nodes_max: usize) -> usize {
-        self.keyspace.read().count_due(now, nodes_max)
+    pub fn count_expired(&self, now: Timestamp, nodes_max: usize) -> usize {
+        self.keyspace.read().count_expired(now, nodes_max)
     }
 
     /// Returns up to `events_max` past events for a watch, starting at index `since`. Fails with error 401 if events
     /// since then may have been dropped from the history.
-    pub fn seek(&self, watch: &Watch, since: u64, events_max: usize) -> Result<PastEvents, V2Error> {
+    pub fn events_since(
+        &self,
+        watch: &Watch,
+        since: u64,
+        events_max: usize,
+    ) -> Result<EventHistoryChunk, V2Error> {
         let keyspace = self.keyspace.read();
-        let oldest = keyspace.history().oldest();
+        let oldest = keyspace.history().oldest_index();
         if since < oldest {
             let cause = format!("the requested history has been cleared [{oldest}/{since}]");
-            return Err(keyspace.refuse(code::HISTORY_CLEARED, cause));
+            return Err(keyspace.v2_error(code::HISTORY_CLEARED, cause));
         }
-        let (events, next) = keyspace.history().seek(watch, since, events_max);
+        let (events, next) = keyspace.history().events_since(watch, since, events_max);
         let index = keyspace.index();
         // Everything was searched. A new keyspace has indexes without events.
         let next = if events.len() < events_max { next.max(index + 1) } else { next };
-        Ok(PastEvents { events, next, index })
+        Ok(EventHistoryChunk { events, next, index })
     }
 
     /// Applies a write: changes the tree immediately and stages the rows of its nodes. Call [`V2Store::stage`] before

@@ -27,20 +27,22 @@ pub enum OpenError {
 }
 
 /// Loads the whole keyspace.
-pub(crate) fn keyspace(store: &Store) -> Result<Keyspace, OpenError> {
+pub(crate) fn load_keyspace(store: &Store) -> Result<Keyspace, OpenError> {
     let index = match store.get(Family::Meta, row::INDEX_KEY)? {
         None => INDEX_FIRST,
-        Some(bytes) => row::decode_index(&bytes).map_err(|damage| damaged(row::INDEX_KEY, damage))?,
+        Some(bytes) => {
+            row::decode_index(&bytes).map_err(|damage| damaged_row_error(row::INDEX_KEY, damage))?
+        }
     };
     let mut keyspace = Keyspace::new(index);
     let nodes = Span { lower: Some(record::END.to_vec()), upper: None };
     let mut cursor = store.scan(Family::V2, &nodes, Direction::Forward);
     while let Some((key, bytes)) = cursor.row() {
-        load_node(&mut keyspace, key, bytes).map_err(|damage| damaged(key, damage))?;
+        load_node(&mut keyspace, key, bytes).map_err(|damage| damaged_row_error(key, damage))?;
         cursor.step();
     }
     cursor.finish()?;
-    let history = load_history::history(store, &keyspace)?;
+    let history = load_history::load_history(store, &keyspace)?;
     keyspace.restore_history(history);
     Ok(keyspace)
 }
@@ -58,6 +60,6 @@ fn load_node(keyspace: &mut Keyspace, key: &[u8], bytes: &[u8]) -> Result<(), Da
     if keyspace.restore(&path, node) { Ok(()) } else { Err(Damage::Orphan) }
 }
 
-pub(crate) fn damaged(key: &[u8], damage: Damage) -> OpenError {
+pub(crate) fn damaged_row_error(key: &[u8], damage: Damage) -> OpenError {
     OpenError::Damaged { key: String::from_utf8_lossy(key).into_owned(), damage }
 }

@@ -13,7 +13,7 @@ use crate::INDEX_FIRST;
 use crate::history::{EventRow, History};
 use crate::keyspace::Keyspace;
 use crate::legacy_events;
-use crate::load::{OpenError, damaged};
+use crate::load::{OpenError, damaged_row_error};
 use crate::node::Content;
 use crate::record::{self, END};
 use crate::row::{self, Damage};
@@ -27,22 +27,22 @@ struct StoredEvents {
 
 /// Loads the history, which must end at the keyspace's index. If the database was written by a version without history,
 /// the history starts after the current index.
-pub(crate) fn history(store: &Store, keyspace: &Keyspace) -> Result<History, OpenError> {
+pub(crate) fn load_history(store: &Store, keyspace: &Keyspace) -> Result<History, OpenError> {
     let mut stored = read(store)?;
     // Rows of the old format are sorted by slot, not by index.
     stored.rows.sort_by_key(|(_, events)| events.first().map(|event| event.index));
     let index = keyspace.index();
     let mut history = match stored.rows.first().and_then(|(_, events)| events.first()) {
-        Some(first) if first.index > INDEX_FIRST + 1 => History::cleared(first.index - 1),
-        None if index > INDEX_FIRST => History::cleared(index),
+        Some(first) if first.index > INDEX_FIRST + 1 => History::empty_at(first.index - 1),
+        None if index > INDEX_FIRST => History::empty_at(index),
         _ => History::new(index),
     };
     let events = || stored.rows.iter().flat_map(|(_, events)| events);
     let is_torn = events().zip(events().skip(1)).any(|(one, next)| one.index + 1 != next.index);
     if is_torn || events().last().is_some_and(|last| last.index != index) {
-        return Err(damaged(row::INDEX_KEY, Damage::Index));
+        return Err(damaged_row_error(row::INDEX_KEY, Damage::Index));
     }
-    stored.find_values(keyspace)?;
+    stored.fill_event_values(keyspace)?;
     for (row, events) in stored.rows {
         history.restore(row, events);
     }
@@ -54,7 +54,7 @@ fn read(store: &Store) -> Result<StoredEvents, OpenError> {
     let rows = Span { lower: None, upper: Some(END.to_vec()) };
     let mut cursor = store.scan(Family::V2, &rows, Direction::Forward);
     while let Some((key, bytes)) = cursor.row() {
-        stored.add_row(key, bytes).map_err(|damage| damaged(key, damage))?;
+        stored.add_row(key, bytes).map_err(|damage| damaged_row_error(key, damage))?;
         cursor.step();
     }
     cursor.finish()?;
@@ -79,14 +79,14 @@ impl StoredEvents {
     }
 
     /// Fills in the values, from the last event to the first, so that the following event is already known.
-    fn find_values(&mut self, keyspace: &Keyspace) -> Result<(), OpenError> {
+    fn fill_event_values(&mut self, keyspace: &Keyspace) -> Result<(), OpenError> {
         let mut followed: BTreeMap<String, (u64, Bytes)> = BTreeMap::new();
         for event in self.rows.iter_mut().rev().flat_map(|(_, events)| events.iter_mut().rev()) {
-            if record::leaves_file(event) && event.node.value.is_none() {
+            if record::results_in_file(event) && event.node.value.is_none() {
                 let next = followed.get(&event.node.key).filter(|(index, _)| *index == event.index);
                 let value = next.map(|(_, value)| value).or_else(|| self.kept.get(&event.index)).cloned();
                 let value = value.or_else(|| value_in_tree(keyspace, event));
-                let lost = || damaged(&record::key(event.index), Damage::Lost);
+                let lost = || damaged_row_error(&record::key(event.index), Damage::Lost);
                 event.node.value = Some(value.ok_or_else(lost)?);
             }
             if let Some(before) = &event.prev_node

@@ -44,7 +44,7 @@ pub(crate) type RemovedValue = (u64, Bytes);
 /// A decoded row.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// The events, in order. Files still lack the value that the event wrote; see [`leaves_file`].
+    /// The events, in order. Files still lack the value that the event wrote; see [`results_in_file`].
     pub(crate) events: Vec<Event>,
     /// See [`RemovedValue`].
     pub(crate) kept: Vec<RemovedValue>,
@@ -67,7 +67,7 @@ pub(crate) fn decode_key(key: &[u8]) -> Result<u64, Damage> {
 }
 
 /// Whether the event's node is a file after the event.
-pub(crate) fn leaves_file(event: &Event) -> bool {
+pub(crate) fn results_in_file(event: &Event) -> bool {
     !event.node.dir && !matches!(event.action, Action::Delete | Action::Expire | Action::CompareAndDelete)
 }
 
@@ -103,7 +103,7 @@ fn put_event(row: &mut Vec<u8>, event: &Event) {
     debug_assert_eq!(event.node.modified_index, event.index, "the event is the last change of its node");
     debug_assert_eq!(
         event.node.value.is_some(),
-        leaves_file(event),
+        results_in_file(event),
         "only files have a value, and all of them"
     );
     let action = ACTIONS.iter().position(|action| *action == event.action);
@@ -195,14 +195,14 @@ impl<'a> Reader<'a> {
         let key = std::str::from_utf8(self.bytes()?).map_err(|_| Damage::Key)?.to_owned();
         let flags = self.flags(DIRECTORY | EXPIRES)?;
         let mut node = Node { key, modified_index: index, ..Node::default() };
-        node.created_index = self.index_before(index)?;
+        node.created_index = self.read_relative_index(index)?;
         self.read_optional_fields(&mut node, flags)?;
         let mut prev_node = None;
         if what & REPLACES != 0 {
             let flags = self.flags(VALUE | DIRECTORY | EXPIRES)?;
             let mut before = Node { key: node.key.clone(), ..Node::default() };
-            before.modified_index = self.index_before(index)?;
-            before.created_index = self.index_before(before.modified_index)?;
+            before.modified_index = self.read_relative_index(index)?;
+            before.created_index = self.read_relative_index(before.modified_index)?;
             self.read_optional_fields(&mut before, flags)?;
             prev_node = Some(before);
         }
@@ -214,7 +214,7 @@ impl<'a> Reader<'a> {
         if flags & !known == 0 { Ok(flags) } else { Err(Damage::Flags) }
     }
 
-    fn index_before(&mut self, index: u64) -> Result<u64, Damage> {
+    fn read_relative_index(&mut self, index: u64) -> Result<u64, Damage> {
         index.checked_sub(self.varint()?).ok_or(Damage::Index)
     }
 
@@ -262,7 +262,7 @@ mod tests {
         }
         let kept = vec![(u64::MAX, Bytes::from("gone")), (7, Bytes::new())];
         let with_values = events.iter().cloned().map(|mut event| {
-            event.node.value = leaves_file(&event).then(|| "after".into());
+            event.node.value = results_in_file(&event).then(|| "after".into());
             event
         });
         let with_values: Vec<Event> = with_values.collect();

@@ -8,17 +8,17 @@ use crate::node::{Content, Node, is_hidden};
 impl Keyspace {
     /// Reads a file or lists a directory.
     pub(crate) fn get(&self, get: &Get, now: Timestamp) -> Result<Event, V2Error> {
-        Ok(self.get_event(get, self.require(&get.path)?, now))
+        Ok(self.get_event(get, self.require_node(&get.path)?, now))
     }
 
-    /// See [`crate::V2Store::get_within`].
-    pub(crate) fn get_within(
+    /// See [`crate::V2Store::get_with_byte_limit`].
+    pub(crate) fn get_with_byte_limit(
         &self,
         get: &Get,
         now: Timestamp,
         bytes_max: usize,
     ) -> Option<Result<Event, V2Error>> {
-        match self.require(&get.path) {
+        match self.require_node(&get.path) {
             Ok(node) => listing_bytes(get.path.as_str().len(), node, get.recursive, bytes_max)
                 .map(|_| Ok(self.get_event(get, node, now))),
             Err(refusal) => Some(Err(refusal)),
@@ -27,19 +27,19 @@ impl Keyspace {
 
     /// See [`crate::V2Store::response_bytes`].
     pub(crate) fn response_bytes(&self, get: &Get, bytes_max: usize) -> Option<usize> {
-        let Ok(node) = self.require(&get.path) else { return Some(0) };
+        let Ok(node) = self.require_node(&get.path) else { return Some(0) };
         let key_bytes = get.path.as_str().len();
         Some(node_bytes(key_bytes, node) + listing_bytes(key_bytes, node, get.recursive, bytes_max)?)
     }
 
     fn get_event(&self, get: &Get, node: &Node, now: Timestamp) -> Event {
         let mut response = response_node(&get.path, node, now);
-        response.nodes = list(&response.key, node, get.recursive, now);
+        response.nodes = list_children(&response.key, node, get.recursive, now);
         Event { action: Action::Get, node: response, prev_node: None, index: self.index(), refresh: false }
     }
 }
 
-/// The memory of what [`list`] returns, unless it exceeds `bytes_max`.
+/// The memory of what [`list_children`] returns, unless it exceeds `bytes_max`.
 fn listing_bytes(key_bytes: usize, node: &Node, recursive: bool, bytes_max: usize) -> Option<usize> {
     let mut left = bytes_max;
     for (name, child) in node.children().into_iter().flatten().filter(|(name, _)| !is_hidden(name)) {
@@ -86,13 +86,13 @@ pub(crate) fn removal_nodes(path: Path, node: Node, index: u64, now: Timestamp) 
 }
 
 /// The visible children; with `recursive`, the whole visible subtree.
-fn list(key: &str, node: &Node, recursive: bool, now: Timestamp) -> Vec<V2Node> {
+fn list_children(key: &str, node: &Node, recursive: bool, now: Timestamp) -> Vec<V2Node> {
     let children = node.children().into_iter().flatten();
     let seen = children.filter(|(name, _)| !is_hidden(name));
     seen.map(|(name, child)| {
         let mut response = response_node_for_key(format!("{key}/{name}"), child, now);
         if recursive {
-            response.nodes = list(&response.key, child, recursive, now);
+            response.nodes = list_children(&response.key, child, recursive, now);
         }
         response
     })

@@ -2,7 +2,7 @@
 
 mod histories;
 mod model;
-mod recorded;
+mod recorded_sessions;
 mod rows;
 mod stored_history;
 
@@ -16,7 +16,7 @@ use crate::V2Store;
 /// The start time of all tests.
 const EPOCH: Timestamp = Timestamp(1_795_132_800_000_000_000);
 
-fn after_ms(ms: i64) -> Timestamp {
+fn timestamp_at_ms(ms: i64) -> Timestamp {
     Timestamp(EPOCH.0 + ms * 1_000_000)
 }
 
@@ -56,7 +56,7 @@ impl Fixture {
         let is_refused = outcomes.iter().all(Result::is_err);
         assert!(!is_refused || batch.is_empty(), "refused writes staged something: {writes:?}");
         self.store().write(batch).expect("write");
-        self.v2.keyspace.read().check_bytes();
+        self.v2.keyspace.read().assert_byte_count();
         outcomes
     }
 
@@ -64,13 +64,13 @@ impl Fixture {
     fn history(&self) -> (u64, Vec<Event>) {
         let keyspace = self.v2.keyspace.read();
         let history = keyspace.history();
-        (history.oldest(), history.events().cloned().collect())
+        (history.oldest_index(), history.events().cloned().collect())
     }
 
     /// Loads the keyspace again, as at startup.
     fn reload(&mut self) {
         self.v2 = V2Store::open(self.store()).expect("open");
-        self.v2.keyspace.read().check_bytes();
+        self.v2.keyspace.read().assert_byte_count();
     }
 
     /// Closes the database and opens its files again.

@@ -6,7 +6,7 @@
 use crate::error::AppendError;
 use crate::record::{
     ENTRY_ID_RECORD_BYTES, EntryId, HardState, Kind, START_BYTES, SegmentStart, entry_bytes, entry_id_bytes,
-    hard_bytes, put_record, start_bytes,
+    hard_state_bytes, put_record, segment_start_bytes,
 };
 
 /// Space reserved before the records, for the records that only the WAL can add: the start record of a segment, and the
@@ -21,7 +21,7 @@ const MAX_BYTES: usize = 1 << 30;
 pub struct Batch {
     buffer: Vec<u8>,
     entries: Vec<EntryOffset>,
-    hard: Option<HardState>,
+    last_hard_state: Option<HardState>,
     reset: Option<EntryId>,
     error: Option<BatchError>,
 }
@@ -49,7 +49,13 @@ impl Default for Batch {
 impl Batch {
     /// An empty batch.
     pub fn new() -> Self {
-        Self { buffer: vec![0; PREFIX_BYTES], entries: Vec::new(), hard: None, reset: None, error: None }
+        Self {
+            buffer: vec![0; PREFIX_BYTES],
+            entries: Vec::new(),
+            last_hard_state: None,
+            reset: None,
+            error: None,
+        }
     }
 
     /// Adds the next entry. `kind`, `context` and `data` are returned unchanged by reads.
@@ -74,8 +80,8 @@ impl Batch {
 
     /// Sets the hard state. If it is set more than once, the last one applies.
     pub fn hard_state(&mut self, hard: HardState) {
-        self.hard = Some(hard);
-        put_record(&mut self.buffer, Kind::Hard, &[&hard_bytes(&hard)]);
+        self.last_hard_state = Some(hard);
+        put_record(&mut self.buffer, Kind::Hard, &[&hard_state_bytes(&hard)]);
     }
 
     /// Clears the batch. The buffer keeps its capacity, up to a limit.
@@ -83,7 +89,7 @@ impl Batch {
         self.buffer.truncate(PREFIX_BYTES);
         self.buffer.shrink_to(RETAINED_BYTES_MAX);
         self.entries.clear();
-        self.hard = None;
+        self.last_hard_state = None;
         self.reset = None;
         self.error = None;
     }
@@ -121,23 +127,23 @@ impl Batch {
         &self.entries
     }
 
-    pub(crate) fn hard(&self) -> Option<HardState> {
-        self.hard
+    pub(crate) fn last_hard_state(&self) -> Option<HardState> {
+        self.last_hard_state
     }
 
-    pub(crate) fn reset_id(&self) -> Option<EntryId> {
+    pub(crate) fn reset_entry_id(&self) -> Option<EntryId> {
         self.reset
     }
 
     /// Writes the records that only the WAL can add, and returns the start of the bytes to write and the bytes.
-    pub(crate) fn write_prefix(
+    pub(crate) fn prepend_control_records(
         &mut self,
         start: Option<&SegmentStart>,
         cut: Option<EntryId>,
     ) -> (usize, &mut [u8]) {
         let mut front = Vec::with_capacity(PREFIX_BYTES);
         if let Some(start) = start {
-            put_record(&mut front, Kind::SegmentStart, &[&start_bytes(start)]);
+            put_record(&mut front, Kind::SegmentStart, &[&segment_start_bytes(start)]);
         }
         if let Some(cut) = cut {
             put_record(&mut front, Kind::Cut, &[&entry_id_bytes(cut)]);

@@ -40,7 +40,7 @@ pub(crate) struct Segment {
 #[derive(Default)]
 pub(crate) struct Index {
     /// The position before the first entry.
-    base: EntryId,
+    base_entry_id: EntryId,
     positions: VecDeque<Position>,
     /// The first index of each term, ascending.
     term_starts: VecDeque<EntryId>,
@@ -48,25 +48,25 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    pub(crate) fn base(&self) -> EntryId {
-        self.base
+    pub(crate) fn base_entry_id(&self) -> EntryId {
+        self.base_entry_id
     }
 
-    pub(crate) fn first(&self) -> u64 {
-        self.base.index + 1
+    pub(crate) fn first_index(&self) -> u64 {
+        self.base_entry_id.index + 1
     }
 
-    pub(crate) fn last(&self) -> EntryId {
-        let index = self.base.index + self.positions.len() as u64;
-        EntryId { index, term: self.term_starts.back().map_or(self.base.term, |run| run.term) }
+    pub(crate) fn last_entry_id(&self) -> EntryId {
+        let index = self.base_entry_id.index + self.positions.len() as u64;
+        EntryId { index, term: self.term_starts.back().map_or(self.base_entry_id.term, |run| run.term) }
     }
 
     /// The term at `index`. Known from the base to the last entry.
     pub(crate) fn term(&self, index: u64) -> Option<u64> {
-        if index == self.base.index {
-            return Some(self.base.term);
+        if index == self.base_entry_id.index {
+            return Some(self.base_entry_id.term);
         }
-        if index < self.base.index || index > self.last().index {
+        if index < self.base_entry_id.index || index > self.last_entry_id().index {
             return None;
         }
         let run = self.term_starts.partition_point(|run| run.index <= index).checked_sub(1)?;
@@ -76,7 +76,7 @@ impl Index {
     /// Adds the next entry.
     pub(crate) fn push(&mut self, term: u64, position: Position) {
         debug_assert!(self.positions.back().is_none_or(|last| *last < position), "places ascend");
-        let index = self.last().index + 1;
+        let index = self.last_entry_id().index + 1;
         if self.term_starts.back().is_none_or(|run| run.term != term) {
             self.term_starts.push_back(EntryId { index, term });
         }
@@ -85,7 +85,7 @@ impl Index {
 
     /// Drops all entries after `index`.
     pub(crate) fn truncate(&mut self, index: u64) {
-        self.positions.truncate(index.saturating_sub(self.base.index) as usize);
+        self.positions.truncate(index.saturating_sub(self.base_entry_id.index) as usize);
         while self.term_starts.back().is_some_and(|run| run.index > index) {
             self.term_starts.pop_back();
         }
@@ -93,17 +93,17 @@ impl Index {
 
     /// Drops all entries. The next one follows `base`.
     pub(crate) fn reset(&mut self, base: EntryId) {
-        self.base = base;
+        self.base_entry_id = base;
         self.positions.clear();
         self.term_starts.clear();
     }
 
     /// Drops the entries up to and including `index`.
     pub(crate) fn release(&mut self, index: u64) {
-        let index = index.min(self.last().index);
+        let index = index.min(self.last_entry_id().index);
         let Some(term) = self.term(index) else { return };
-        self.positions.drain(..(index - self.base.index) as usize);
-        self.base = EntryId { index, term };
+        self.positions.drain(..(index - self.base_entry_id.index) as usize);
+        self.base_entry_id = EntryId { index, term };
         while self.term_starts.get(1).is_some_and(|run| run.index <= index + 1) {
             self.term_starts.pop_front();
         }
@@ -119,7 +119,7 @@ impl Index {
     }
 
     pub(crate) fn position(&self, index: u64) -> Option<Position> {
-        self.positions.get(index.checked_sub(self.first())? as usize).copied()
+        self.positions.get(index.checked_sub(self.first_index())? as usize).copied()
     }
 
     pub(crate) fn add_segment(&mut self, segment: Segment) {
@@ -132,17 +132,17 @@ impl Index {
     }
 
     /// Whether the oldest segment is no longer needed by any entry, and is not the newest one.
-    pub(crate) fn has_obsolete(&self) -> bool {
-        self.segments.front().is_some_and(|segment| segment.id < self.oldest_needed())
+    pub(crate) fn has_obsolete_segment(&self) -> bool {
+        self.segments.front().is_some_and(|segment| segment.id < self.oldest_needed_segment())
     }
 
     /// Removes and returns the oldest segment if it is no longer needed.
-    pub(crate) fn take_obsolete(&mut self) -> Option<Segment> {
-        if self.has_obsolete() { self.segments.pop_front() } else { None }
+    pub(crate) fn take_obsolete_segment(&mut self) -> Option<Segment> {
+        if self.has_obsolete_segment() { self.segments.pop_front() } else { None }
     }
 
     /// The oldest segment that is still needed. The newest always is: its start record replaces all older segments.
-    fn oldest_needed(&self) -> u32 {
+    fn oldest_needed_segment(&self) -> u32 {
         let newest = self.segments.back().map_or(0, |segment| segment.id);
         self.positions.front().map_or(newest, |position| position.segment())
     }
@@ -173,9 +173,9 @@ mod tests {
         index.release(3);
         index.truncate(4);
         assert_eq!(terms(&index), [None, None, None, Some(2), Some(2), None, None]);
-        assert_eq!(index.last(), EntryId { index: 4, term: 2 });
+        assert_eq!(index.last_entry_id(), EntryId { index: 4, term: 2 });
         index.release(9);
-        assert_eq!((index.first(), index.last()), (5, EntryId { index: 4, term: 2 }));
+        assert_eq!((index.first_index(), index.last_entry_id()), (5, EntryId { index: 4, term: 2 }));
         index.push(5, Position::new(1, 9));
         assert_eq!(terms(&index)[4..], [Some(2), Some(5), None]);
         index.reset(EntryId { index: 6, term: 6 });

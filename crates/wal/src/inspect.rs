@@ -20,10 +20,10 @@ use crate::log::WalEnd;
 use crate::preallocate::segment_id;
 use crate::reader::WalReader;
 use crate::record::CrcSeed;
-use crate::recover::{Recovered, SegmentScan};
+use crate::recover::{RecoveredState, SegmentScan};
 
 /// The result of inspecting a WAL.
-pub struct Inspection {
+pub struct InspectionReport {
     /// The owner of the WAL, or `None` if it cannot be read.
     pub identity: Option<Identity>,
     /// The number of segments, including those that are prepared but unused.
@@ -31,18 +31,20 @@ pub struct Inspection {
     /// The size of all segments.
     pub bytes: u64,
     /// The state that a start would recover, or the error that it would report.
-    pub found: Result<Recovered, OpenError>,
+    pub found: Result<RecoveredState, OpenError>,
     /// Reads all intact entries: those before the damage, if there is any. `None` if the identity cannot be read.
     pub reader: Option<WalReader>,
 }
 
 /// Inspects the WAL in the directory `path`. `None` if there is no WAL.
-pub fn inspect(path: PathBuf) -> Result<Option<Inspection>, OpenError> {
-    Ok(inspect_with_end(path)?.map(|(inspection, _)| inspection))
+pub fn inspect(path: PathBuf) -> Result<Option<InspectionReport>, OpenError> {
+    Ok(inspect_with_end_position(path)?.map(|(inspection, _)| inspection))
 }
 
 /// Like [`inspect()`], with the end of the WAL, unless it is damaged.
-pub fn inspect_with_end(path: PathBuf) -> Result<Option<(Inspection, Option<WalEnd>)>, OpenError> {
+pub fn inspect_with_end_position(
+    path: PathBuf,
+) -> Result<Option<(InspectionReport, Option<WalEnd>)>, OpenError> {
     let disk = ReadOnlyDisk { path };
     let names = disk.list().context("list", "the files")?;
     let mut ids: Vec<u32> = names.iter().filter_map(|name| segment_id(name)).collect();
@@ -61,7 +63,7 @@ pub fn inspect_with_end(path: PathBuf) -> Result<Option<(Inspection, Option<WalE
         Ok(identity) => identity,
         Err(error) => {
             return Ok(Some((
-                Inspection { identity: None, segments, bytes, found: Err(error), reader: None },
+                InspectionReport { identity: None, segments, bytes, found: Err(error), reader: None },
                 None,
             )));
         }
@@ -71,7 +73,10 @@ pub fn inspect_with_end(path: PathBuf) -> Result<Option<(Inspection, Option<WalE
     let reader = WalReader::new(Arc::new(Mutex::new(index)), seed);
     let end = found.as_ref().ok().map(|(_, end)| *end);
     let found = found.map(|(recovered, _)| recovered);
-    Ok(Some((Inspection { identity: Some(identity), segments, bytes, found, reader: Some(reader) }, end)))
+    Ok(Some((
+        InspectionReport { identity: Some(identity), segments, bytes, found, reader: Some(reader) },
+        end,
+    )))
 }
 
 /// A read-only directory.

@@ -16,15 +16,17 @@ use crate::identity::Identity;
 use crate::index::{Index, Position, Segment};
 use crate::preallocate::{SegmentAllocator, SegmentSource, segment_name};
 use crate::reader::WalReader;
-use crate::record::{CrcSeed, ENTRY_ID_RECORD_BYTES, EntryId, HardState, START_BYTES, SegmentStart, chain};
-use crate::recover::{Recovered, recover};
+use crate::record::{
+    CrcSeed, ENTRY_ID_RECORD_BYTES, EntryId, HardState, START_BYTES, SegmentStart, fill_record_headers,
+};
+use crate::recover::{RecoveredState, recover};
 
 /// The configuration of a WAL.
 #[derive(Clone)]
 pub struct Config {
     /// The size of a segment file, at least 4 KiB. A larger batch gets a longer segment.
     pub segment_bytes: u64,
-    /// The identity for a new WAL. An existing WAL keeps its own: see [`Recovered::identity`].
+    /// The identity for a new WAL. An existing WAL keeps its own: see [`RecoveredState::identity`].
     pub identity: Identity,
     /// Whether a thread prepares segments. If not, the call that needs a segment creates it, which is deterministic.
     pub background: bool,
@@ -113,7 +115,7 @@ pub struct Wal {
 
 impl Wal {
     /// Opens the WAL on `disk`, or creates it.
-    pub fn open(disk: Arc<dyn Disk>, config: &Config) -> Result<(Self, Recovered), OpenError> {
+    pub fn open(disk: Arc<dyn Disk>, config: &Config) -> Result<(Self, RecoveredState), OpenError> {
         let found = recover(disk.as_ref(), config)?;
         let next = found.segment.id.saturating_add(1);
         let segment_bytes = config.segment_bytes.clamp(4096, u64::from(u32::MAX / 2));
@@ -141,21 +143,26 @@ impl Wal {
     /// Appends `batch` with one write and, if `durability` requires it, one sync. Entries at or before the last index
     /// replace the existing entry and everything after it.
     pub fn append(&mut self, batch: &mut Batch, durability: Durability) -> Result<(), AppendError> {
-        self.fail_stop(|wal| wal.append_or_fail(batch, durability))
+        self.fail_stop(|wal| wal.try_append(batch, durability))
     }
 
     /// Makes everything appended so far durable.
     pub fn sync(&mut self) -> Result<(), AppendError> {
-        self.fail_stop(|wal| Ok(wal.sync_current()?))
+        self.fail_stop(|wal| Ok(wal.sync_current_segment()?))
     }
 
     /// Durably empties the WAL, because a snapshot up to `index` and `term` has replaced its entries. The next entry is
     /// `index + 1`.
-    pub fn reset_to(&mut self, index: u64, term: u64, hard: Option<HardState>) -> Result<(), AppendError> {
+    pub fn reset_to_snapshot(
+        &mut self,
+        index: u64,
+        term: u64,
+        hard: Option<HardState>,
+    ) -> Result<(), AppendError> {
         let mut batch = Batch::reset(EntryId { index, term }, hard);
         self.fail_stop(|wal| {
-            wal.append_or_fail(&mut batch, Durability::Synced)?;
-            wal.retire_obsolete()
+            wal.try_append(&mut batch, Durability::Synced)?;
+            wal.retire_obsolete_segments()
         })
     }
 
@@ -163,14 +170,14 @@ impl Wal {
     pub fn release(&mut self, index: u64) -> Result<(), AppendError> {
         self.fail_stop(|wal| {
             wal.index.lock().release(index);
-            wal.retire_obsolete()
+            wal.retire_obsolete_segments()
         })
     }
 
     /// A handle for reading, usable on any thread.
     pub fn reader(&self) -> WalReader {
         WalReader::new(Arc::clone(&self.index), self.seed)
-            .with_preallocator(Arc::clone(&self.preallocated), self.segments.shared())
+            .with_preallocator(Arc::clone(&self.preallocated), self.segments.preallocator_handle())
     }
 
     /// The last hard state that was appended.
@@ -180,12 +187,12 @@ impl Wal {
 
     /// The first entry that can be read.
     pub fn first_index(&self) -> u64 {
-        self.index.lock().first()
+        self.index.lock().first_index()
     }
 
     /// The index of the last entry, or the one before the first if the WAL is empty.
     pub fn last_index(&self) -> u64 {
-        self.index.lock().last().index
+        self.index.lock().last_entry_id().index
     }
 
     /// Runs `call` unless a disk error occurred earlier, and remembers a new disk error.
@@ -201,12 +208,12 @@ impl Wal {
         result
     }
 
-    fn append_or_fail(&mut self, batch: &mut Batch, durability: Durability) -> Result<(), AppendError> {
+    fn try_append(&mut self, batch: &mut Batch, durability: Durability) -> Result<(), AppendError> {
         batch.check()?;
-        let cut = self.check_follows(batch)?;
+        let cut = self.find_truncation_point(batch)?;
         let start = self.roll_segment_if_full(batch.bytes())?;
-        let (begin, bytes) = batch.write_prefix(start.as_ref(), cut);
-        let chain = chain(bytes, self.seed, self.current.id, self.synced, self.chain);
+        let (begin, bytes) = batch.prepend_control_records(start.as_ref(), cut);
+        let chain = fill_record_headers(bytes, self.seed, self.current.id, self.synced, self.chain);
         self.current.file.pwrite(u64::from(self.tail), bytes).context("write", &self.name)?;
         self.observer.wrote(bytes.len() as u64);
         let written_at = self.tail;
@@ -216,7 +223,7 @@ impl Wal {
         // The start of a segment replaces all older segments, so it is always synced.
         let is_synced = durability == Durability::Synced || start.is_some();
         if is_synced {
-            self.sync_current()?;
+            self.sync_current_segment()?;
         }
         self.index_batch(batch, cut, |at| written_at + (at - begin) as u32);
         if is_synced {
@@ -226,16 +233,16 @@ impl Wal {
     }
 
     /// Returns where the WAL must be cut before the entries of `batch` are appended, if necessary.
-    fn check_follows(&self, batch: &Batch) -> Result<Option<EntryId>, AppendError> {
+    fn find_truncation_point(&self, batch: &Batch) -> Result<Option<EntryId>, AppendError> {
         let Some(entry) = batch.entries().first() else { return Ok(None) };
         let index = self.index.lock();
-        let last = index.last();
+        let last = index.last_entry_id();
         let before = entry.index.wrapping_sub(1);
         if entry.index > last.index.saturating_add(1) {
             return Err(AppendError::Gap { index: entry.index, last: last.index });
         }
         match index.term(before) {
-            None => Err(AppendError::Released { index: entry.index, first: index.first() }),
+            None => Err(AppendError::Released { index: entry.index, first: index.first_index() }),
             Some(term) if term > entry.term => Err(AppendError::Gap { index: entry.index, last: before }),
             Some(term) => Ok((before < last.index).then_some(EntryId { index: before, term })),
         }
@@ -248,12 +255,12 @@ impl Wal {
             return Ok(None);
         }
         // The next segment's start record declares this segment complete.
-        self.sync_current()?;
+        self.sync_current_segment()?;
         let start = SegmentStart {
             previous_end: self.tail,
             previous_chain: self.chain,
             hard: self.hard,
-            last: self.index.lock().last(),
+            last: self.index.lock().last_entry_id(),
         };
         let mut segment = self.segments.take()?;
         self.preallocated
@@ -274,7 +281,7 @@ impl Wal {
         Ok(Some(start))
     }
 
-    fn sync_current(&mut self) -> Result<(), DiskError> {
+    fn sync_current_segment(&mut self) -> Result<(), DiskError> {
         if self.synced < self.tail {
             self.observer.sync_begins();
             fail::fail_point!("before-sync");
@@ -290,7 +297,7 @@ impl Wal {
     /// Adds the written entries to the index. `offset` maps a position in the batch's buffer to one in the file.
     fn index_batch(&mut self, batch: &Batch, cut: Option<EntryId>, offset: impl Fn(usize) -> u32) {
         let mut index = self.index.lock();
-        if let Some(entry_id) = batch.reset_id() {
+        if let Some(entry_id) = batch.reset_entry_id() {
             index.reset(entry_id);
         }
         if let Some(entry_id) = cut {
@@ -300,17 +307,17 @@ impl Wal {
             index.push(entry.term, Position::new(self.current.id, offset(entry.at)));
         }
         drop(index);
-        self.hard = batch.hard().unwrap_or(self.hard);
+        self.hard = batch.last_hard_state().unwrap_or(self.hard);
     }
 
-    fn retire_obsolete(&mut self) -> Result<(), AppendError> {
-        if !self.index.lock().has_obsolete() {
+    fn retire_obsolete_segments(&mut self) -> Result<(), AppendError> {
+        if !self.index.lock().has_obsolete_segment() {
             return Ok(());
         }
         // The records that make these segments unnecessary may not be durable yet.
-        self.sync_current()?;
+        self.sync_current_segment()?;
         loop {
-            let obsolete = self.index.lock().take_obsolete();
+            let obsolete = self.index.lock().take_obsolete_segment();
             match obsolete {
                 Some(segment) => {
                     fail::fail_point!("before-log-deletion");

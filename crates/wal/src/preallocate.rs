@@ -79,7 +79,7 @@ impl SegmentAllocator {
 
     /// Like [`Self::allocate`], but leaves the last free space of a disk to the database, for which a failed write is fatal.
     fn preallocate(&mut self) -> Result<Segment, DiskError> {
-        if self.spares.is_empty() && self.has_less_free_than(2) {
+        if self.spares.is_empty() && self.lacks_space_for_segments(2) {
             return Err(ErrorKind::StorageFull.into()).context("create", SEGMENT_NEW);
         }
         self.allocate()
@@ -107,18 +107,18 @@ impl SegmentAllocator {
     }
 
     /// Whether less than `segments` fit on the disk.
-    fn has_less_free_than(&self, segments: u64) -> bool {
+    fn lacks_space_for_segments(&self, segments: u64) -> bool {
         self.disk.free_bytes().is_some_and(|free| free < segments * self.segment_bytes)
     }
 
-    /// See [`crate::WalReader::release_unused`].
-    fn release_unused(&mut self, shared: &PreallocatorState) -> Result<(), DiskError> {
-        while self.has_less_free_than(SPARES_MAX as u64 + 1)
+    /// See [`crate::WalReader::remove_spare_segments`].
+    fn remove_spare_segments(&mut self, shared: &PreallocatorState) -> Result<(), DiskError> {
+        while self.lacks_space_for_segments(SPARES_MAX as u64 + 1)
             && let Some((name, _)) = self.spares.pop_front()
         {
             self.disk.remove(&name).context("remove", &name)?;
         }
-        let is_full = self.has_less_free_than(1);
+        let is_full = self.lacks_space_for_segments(1);
         let mut segments = shared.segments.lock();
         let has_two = segments.ready.len() > 1;
         let Some(last) = segments.ready.pop_back_if(|_| is_full && has_two) else { return Ok(()) };
@@ -173,8 +173,8 @@ impl SegmentSource {
         }
     }
 
-    /// A handle for [`PreallocatorState::release_unused`]. Without a thread, nothing is prepared in advance.
-    pub(crate) fn shared(&self) -> Weak<PreallocatorState> {
+    /// A handle for [`PreallocatorState::remove_spare_segments`]. Without a thread, nothing is prepared in advance.
+    pub(crate) fn preallocator_handle(&self) -> Weak<PreallocatorState> {
         match self {
             Self::Inline(_) => Weak::new(),
             Self::Thread(preallocator) => Arc::downgrade(&preallocator.shared),
@@ -215,7 +215,7 @@ pub(crate) struct PreallocatorState {
 
 impl PreallocatorState {
     /// Has the thread remove the files that the WAL can do without, and waits for that.
-    pub(crate) fn release_unused(&self) {
+    pub(crate) fn remove_spare_segments(&self) {
         let mut segments = self.segments.lock();
         segments.release_wanted = true;
         self.changed.notify_all();
@@ -308,7 +308,7 @@ fn run_preallocator(mut allocator: SegmentAllocator, shared: &PreallocatorState)
         };
         let done = match &retired {
             Some(segment) => allocator.retire(segment).map(|()| None),
-            None if releases => allocator.release_unused(shared).map(|()| None),
+            None if releases => allocator.remove_spare_segments(shared).map(|()| None),
             None if was_wanted => allocator.allocate().map(Some),
             None => allocator.preallocate().map(Some),
         };

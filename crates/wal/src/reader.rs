@@ -93,9 +93,9 @@ impl WalReader {
 
     /// If the disk is almost full, removes the old segments that are kept for reuse, and if necessary all prepared
     /// segments but one. They are prepared again when there is free space. No entry is affected.
-    pub fn release_unused(&self) {
+    pub fn remove_spare_segments(&self) {
         if let Some(preallocator) = self.preallocator.upgrade() {
-            preallocator.release_unused();
+            preallocator.remove_spare_segments();
         }
     }
 
@@ -106,12 +106,12 @@ impl WalReader {
 
     /// The first entry that can be read.
     pub fn first_index(&self) -> u64 {
-        self.index.lock().first()
+        self.index.lock().first_index()
     }
 
     /// The index of the last entry, or the one before the first if the WAL is empty.
     pub fn last_index(&self) -> u64 {
-        self.index.lock().last().index
+        self.index.lock().last_entry_id().index
     }
 
     /// The term of the entry at `index`. Known from the entry before the first one to the last one.
@@ -123,7 +123,7 @@ impl WalReader {
     /// about every `step_bytes` in between. Empty if the WAL is empty.
     pub fn size_samples(&self, step_bytes: u64) -> Vec<(u64, u64)> {
         let index = self.index.lock();
-        let (first, last) = (index.first(), index.last().index);
+        let (first, last) = (index.first_index(), index.last_entry_id().index);
         let (mut samples, mut bytes) = (Vec::new(), 0);
         let mut before: Option<Position> = None;
         for (at, position) in (first..=last).map_while(|at| Some((at, index.position(at)?))) {
@@ -180,10 +180,10 @@ impl WalReader {
         max_bytes: u64,
     ) -> Result<(Vec<Position>, Vec<Segment>), ReadError> {
         let index = self.index.lock();
-        if low < index.first() {
-            return Err(ReadError::Released { first: index.first() });
+        if low < index.first_index() {
+            return Err(ReadError::Released { first: index.first_index() });
         }
-        let last = index.last().index;
+        let last = index.last_entry_id().index;
         if high > last.saturating_add(1) {
             return Err(ReadError::Unwritten { last });
         }

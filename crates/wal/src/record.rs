@@ -175,11 +175,11 @@ impl<'a> Record<'a> {
             kind if kind == Kind::SegmentStart as u8 => Payload::SegmentStart(SegmentStart {
                 previous_end: bytes.try_get_u32_le().ok()?,
                 previous_chain: bytes.try_get_u32_le().ok()?,
-                hard: take_hard(&mut bytes)?,
+                hard: take_hard_state(&mut bytes)?,
                 last: take_entry_id(&mut bytes)?,
             }),
             kind if kind == Kind::Entry as u8 => return take_entry(bytes).map(Payload::Entry),
-            kind if kind == Kind::Hard as u8 => Payload::Hard(take_hard(&mut bytes)?),
+            kind if kind == Kind::Hard as u8 => Payload::Hard(take_hard_state(&mut bytes)?),
             kind if kind == Kind::Cut as u8 => Payload::Cut(take_entry_id(&mut bytes)?),
             kind if kind == Kind::Reset as u8 => Payload::Reset(take_entry_id(&mut bytes)?),
             _ => return None,
@@ -191,7 +191,13 @@ impl<'a> Record<'a> {
 /// Completes the head of every record in `buffer`, and returns the chain value after the last one.
 ///
 /// The records must have the layout that [`put_record`] creates.
-pub(crate) fn chain(buffer: &mut [u8], seed: CrcSeed, segment: u32, synced: u32, mut previous: u32) -> u32 {
+pub(crate) fn fill_record_headers(
+    buffer: &mut [u8],
+    seed: CrcSeed,
+    segment: u32,
+    synced: u32,
+    mut previous: u32,
+) -> u32 {
     let segment_seed = seed.segment(segment);
     let mut rest = buffer;
     while let Some(total) = claimed_size(rest) {
@@ -225,16 +231,16 @@ pub(crate) fn put_record(buffer: &mut Vec<u8>, kind: Kind, parts: &[&[u8]]) {
     buffer.extend_from_slice(&[0; ALIGN][..padding]);
 }
 
-pub(crate) fn start_bytes(start: &SegmentStart) -> [u8; 48] {
+pub(crate) fn segment_start_bytes(start: &SegmentStart) -> [u8; 48] {
     let mut bytes = [0; 48];
     bytes[..4].copy_from_slice(&start.previous_end.to_le_bytes());
     bytes[4..8].copy_from_slice(&start.previous_chain.to_le_bytes());
-    bytes[8..32].copy_from_slice(&hard_bytes(&start.hard));
+    bytes[8..32].copy_from_slice(&hard_state_bytes(&start.hard));
     bytes[32..].copy_from_slice(&entry_id_bytes(start.last));
     bytes
 }
 
-pub(crate) fn hard_bytes(hard: &HardState) -> [u8; 24] {
+pub(crate) fn hard_state_bytes(hard: &HardState) -> [u8; 24] {
     let mut bytes = [0; 24];
     bytes[..8].copy_from_slice(&hard.term.to_le_bytes());
     bytes[8..16].copy_from_slice(&hard.vote.to_le_bytes());
@@ -262,7 +268,7 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     bytes.get(at..)?.first_chunk::<4>().map(|word| u32::from_le_bytes(*word))
 }
 
-fn take_hard(bytes: &mut &[u8]) -> Option<HardState> {
+fn take_hard_state(bytes: &mut &[u8]) -> Option<HardState> {
     Some(HardState {
         term: bytes.try_get_u64_le().ok()?,
         vote: bytes.try_get_u64_le().ok()?,
@@ -293,7 +299,7 @@ mod tests {
         for (kind, payload) in parts {
             put_record(&mut buffer, *kind, &[payload]);
         }
-        chain(&mut buffer, seed, 7, 0, seed.segment(7));
+        fill_record_headers(&mut buffer, seed, 7, 0, seed.segment(7));
         (buffer, seed)
     }
 
@@ -302,8 +308,10 @@ mod tests {
         let hard = HardState { term: 1, vote: 2, commit: 3 };
         let start =
             SegmentStart { previous_end: 9, previous_chain: 8, hard, last: EntryId { index: 4, term: 5 } };
-        let (bytes, seed) =
-            encode_records(&[(Kind::SegmentStart, &start_bytes(&start)), (Kind::Hard, &hard_bytes(&hard))]);
+        let (bytes, seed) = encode_records(&[
+            (Kind::SegmentStart, &segment_start_bytes(&start)),
+            (Kind::Hard, &hard_state_bytes(&hard)),
+        ]);
         let first = parse(&bytes, seed, 7).expect("just written");
         assert_eq!(first.decode(), Some(Payload::SegmentStart(start)));
         assert_eq!(first.total, START_BYTES);

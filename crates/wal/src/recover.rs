@@ -16,10 +16,10 @@ use crate::index::{Index, Position, Segment};
 use crate::log::{Config, WalEnd};
 use crate::preallocate::{SEGMENT_NEW, is_spare, segment_id, segment_name};
 use crate::record::{
-    ALIGN, CrcSeed, EntryId, HEAD_BYTES, HardState, Kind, Payload, Record, START_BYTES, SegmentStart, chain,
-    claimed_size, has_segment_id, parse, put_record, start_bytes,
+    ALIGN, CrcSeed, EntryId, HEAD_BYTES, HardState, Kind, Payload, Record, START_BYTES, SegmentStart,
+    claimed_size, fill_record_headers, has_segment_id, parse, put_record, segment_start_bytes,
 };
-use crate::search::{claims_synced, has_synced_record};
+use crate::synced_record_search::{has_synced_record, looks_like_synced_record};
 use crate::window::SegmentWindow;
 
 /// The first segment of a WAL is small, so that a new member starts quickly. The thread creates the large ones.
@@ -31,7 +31,7 @@ const PAGE_BYTES: usize = 4096;
 
 /// The recovered state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredState {
     /// The owner of the WAL. The caller compares it with its own identity.
     pub identity: Identity,
     /// Whether the WAL was newly created.
@@ -59,7 +59,7 @@ pub struct TornTail {
 
 /// The recovered WAL, ready for appending.
 pub(crate) struct RecoveredWal {
-    pub(crate) recovered: Recovered,
+    pub(crate) recovered: RecoveredState,
     pub(crate) seed: CrcSeed,
     pub(crate) index: Index,
     pub(crate) segment: Segment,
@@ -112,8 +112,8 @@ fn create(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<(), Open
         hard: HardState::default(),
         last: EntryId::default(),
     };
-    put_record(&mut start, Kind::SegmentStart, &[&start_bytes(&nothing)]);
-    chain(&mut start, seed, 1, 0, seed.segment(1));
+    put_record(&mut start, Kind::SegmentStart, &[&segment_start_bytes(&nothing)]);
+    fill_record_headers(&mut start, seed, 1, 0, seed.segment(1));
     segment.pwrite(0, &start).context("write", SEGMENT_NEW)?;
     segment.fdatasync().context("sync", SEGMENT_NEW)?;
     disk.sync_dir().context("sync", "the directory")?;
@@ -167,7 +167,7 @@ impl<'a> SegmentScan<'a> {
         mut self,
         identity: Identity,
         ids: &[u32],
-    ) -> (Index, Result<(Recovered, WalEnd), OpenError>) {
+    ) -> (Index, Result<(RecoveredState, WalEnd), OpenError>) {
         let read = self.count_used_segments(ids).and_then(|used_count| self.read_all(ids, used_count));
         match read {
             Ok((current, _)) => {
@@ -188,7 +188,7 @@ impl<'a> SegmentScan<'a> {
             if parse(first, self.seed, *id).is_some() {
                 break;
             }
-            self.refuse_if_synced(*id, &mut window, 0)?;
+            self.reject_damage_in_synced_data(*id, &mut window, 0)?;
             used_count -= 1;
         }
         if used_count == 0 {
@@ -268,7 +268,7 @@ impl<'a> SegmentScan<'a> {
 
     fn apply(&mut self, id: u32, offset: usize, record: &Record<'_>) -> Result<(), OpenError> {
         let refuse = |why| Err(damaged_error(id, offset as u64, why));
-        let last = self.index.last();
+        let last = self.index.last_entry_id();
         match record.decode() {
             None => return refuse("a record of unknown kind or layout"),
             Some(Payload::SegmentStart(SegmentStart { last: entry_id, .. }) | Payload::Reset(entry_id))
@@ -299,7 +299,7 @@ impl<'a> SegmentScan<'a> {
                 return refuse("a cut beyond the end");
             }
             // The replaced entries may have been in segments that were released since.
-            Some(Payload::Cut(entry_id)) if entry_id.index < self.index.base().index => {
+            Some(Payload::Cut(entry_id)) if entry_id.index < self.index.base_entry_id().index => {
                 self.index.reset(entry_id);
             }
             Some(Payload::Cut(entry_id)) if self.index.term(entry_id.index) != Some(entry_id.term) => {
@@ -315,7 +315,7 @@ impl<'a> SegmentScan<'a> {
     fn repair(&mut self, segment: Segment, extent: &ValidExtent) -> Result<TailSegment, OpenError> {
         let name = segment_name(segment.id);
         let mut window = SegmentWindow::new(&segment);
-        self.refuse_if_synced(segment.id, &mut window, extent.tail)?;
+        self.reject_damage_in_synced_data(segment.id, &mut window, extent.tail)?;
         if has_segment_id(window.read_at(extent.tail, HEAD_BYTES).context("read", &name)?, segment.id) {
             self.cut = Some(TornTail { file: name.clone(), offset: extent.tail as u64 });
         }
@@ -331,7 +331,7 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Searches after `tail` for a record that was written after the data at `tail` had been synced.
-    fn refuse_if_synced(
+    fn reject_damage_in_synced_data(
         &self,
         id: u32,
         window: &mut SegmentWindow<'_>,
@@ -341,7 +341,7 @@ impl<'a> SegmentScan<'a> {
         let end = window.len();
         for at in (tail.next_multiple_of(ALIGN)..end).step_by(ALIGN) {
             let head = window.read_at(at, HEAD_BYTES).context("read", &name)?;
-            if !claims_synced(head, (at, end - at), tail, id) {
+            if !looks_like_synced_record(head, (at, end - at), tail, id) {
                 continue;
             }
             // This is rare, so reading everything after `tail` to decide it is acceptable.
@@ -371,13 +371,13 @@ impl<'a> SegmentScan<'a> {
         created: bool,
         spares: Vec<String>,
     ) -> RecoveredWal {
-        let recovered = Recovered {
+        let recovered = RecoveredState {
             identity,
             created,
             hard_state: self.hard,
-            first_index: self.index.first(),
-            last_index: self.index.last().index,
-            base_term: self.index.base().term,
+            first_index: self.index.first_index(),
+            last_index: self.index.last_entry_id().index,
+            base_term: self.index.base_entry_id().term,
             cut: self.cut,
         };
         let TailSegment { segment, tail, chain } = current;

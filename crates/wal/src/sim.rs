@@ -16,7 +16,7 @@ use crate::disk::{Disk, File};
 
 /// Which of the unsynced changes survive a power loss, oldest first.
 #[derive(Clone, Copy, Debug)]
-pub enum Loss {
+pub enum PowerLossPolicy {
     /// None of them.
     All,
     /// All of them.
@@ -102,12 +102,12 @@ impl SimDisk {
     }
 
     /// The number of changes that a power loss could lose now.
-    pub fn pending(&self) -> usize {
+    pub fn unsynced_change_count(&self) -> usize {
         self.state.lock().pending.len()
     }
 
     /// The number of modifying calls so far (writes, syncs, creates, renames, removals, directory syncs).
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.state.lock().changes
     }
 
@@ -136,12 +136,12 @@ impl SimDisk {
 
     /// Returns the disk as it is after a power loss. `self` is not changed, so that other losses can be tried.
     #[must_use]
-    pub fn power_loss(&self, loss: Loss) -> Self {
+    pub fn power_loss(&self, loss: PowerLossPolicy) -> Self {
         let state = self.state.lock();
-        let mut picker = LossPicker::new(loss);
+        let mut picker = SurvivorPicker::new(loss);
         let mut names = state.durable_names.clone();
         let mut files = state.files.clone();
-        for change in state.pending.iter().filter(|_| picker.keeps()) {
+        for change in state.pending.iter().filter(|_| picker.next_change_survives()) {
             change.persist(&mut names, &mut files);
         }
         for content in files.values_mut() {
@@ -196,7 +196,7 @@ impl SimDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn handle(&self, file: u64) -> Arc<dyn File> {
+    fn file_handle(&self, file: u64) -> Arc<dyn File> {
         Arc::new(SimFile { disk: self.clone(), file })
     }
 }
@@ -210,13 +210,13 @@ impl Disk for SimDisk {
         state.files.insert(file, FileContent::default());
         state.names.insert(name.to_owned(), file);
         state.pending.push(UnsyncedChange::Create { name: name.to_owned(), file });
-        dies.then_some(()).map_or_else(|| Ok(self.handle(file)), |()| Err(power_off_error()))
+        dies.then_some(()).map_or_else(|| Ok(self.file_handle(file)), |()| Err(power_off_error()))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let state = self.state.lock();
         state.check_power()?;
-        state.names.get(name).map(|file| self.handle(*file)).ok_or_else(|| not_found_error(name))
+        state.names.get(name).map(|file| self.file_handle(*file)).ok_or_else(|| not_found_error(name))
     }
 
     fn rename(&self, source: &str, target: &str) -> io::Result<()> {
@@ -390,27 +390,27 @@ impl File for SimFile {
 }
 
 /// Decides for each change whether it survives.
-enum LossPicker {
+enum SurvivorPicker {
     Always(bool),
     Bits(u64),
     Seed { state: u64, threshold: u64 },
 }
 
-impl LossPicker {
-    fn new(loss: Loss) -> Self {
+impl SurvivorPicker {
+    fn new(loss: PowerLossPolicy) -> Self {
         match loss {
-            Loss::All => Self::Always(false),
-            Loss::Nothing => Self::Always(true),
-            Loss::Keep(bits) => Self::Bits(bits),
-            Loss::Seed(seed) => {
+            PowerLossPolicy::All => Self::Always(false),
+            PowerLossPolicy::Nothing => Self::Always(true),
+            PowerLossPolicy::Keep(bits) => Self::Bits(bits),
+            PowerLossPolicy::Seed(seed) => {
                 let mut state = seed;
-                let threshold = split_mix(&mut state);
+                let threshold = splitmix64(&mut state);
                 Self::Seed { state, threshold }
             }
         }
     }
 
-    fn keeps(&mut self) -> bool {
+    fn next_change_survives(&mut self) -> bool {
         match self {
             Self::Always(keeps) => *keeps,
             Self::Bits(bits) => {
@@ -418,13 +418,13 @@ impl LossPicker {
                 *bits >>= 1;
                 keeps
             }
-            Self::Seed { state, threshold } => split_mix(state) < *threshold,
+            Self::Seed { state, threshold } => splitmix64(state) < *threshold,
         }
     }
 }
 
 /// SplitMix64: random enough to choose a subset, and the same on every machine.
-fn split_mix(state: &mut u64) -> u64 {
+fn splitmix64(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let mut mixed = *state;
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

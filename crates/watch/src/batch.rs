@@ -52,8 +52,8 @@ struct BatchItem {
     change: Change,
     previous: PrevKv,
     need: LoadLevel,
-    without_prev: Option<Arc<SharedEvent>>,
-    with_prev: Option<Arc<SharedEvent>>,
+    event_without_prev_kv: Option<Arc<SharedEvent>>,
+    event_with_prev_kv: Option<Arc<SharedEvent>>,
 }
 
 /// A batch of changes; see the module documentation. It contains all changes of each of its revisions.
@@ -67,17 +67,23 @@ impl Batch {
     pub(crate) fn new(changes: Vec<Change>, lookup_bytes_max: usize) -> Self {
         let item = |change: Change| {
             let previous = if change.is_creation() { PrevKv::Known(None) } else { PrevKv::Unknown };
-            BatchItem { change, previous, need: LoadLevel::Nothing, without_prev: None, with_prev: None }
+            BatchItem {
+                change,
+                previous,
+                need: LoadLevel::Nothing,
+                event_without_prev_kv: None,
+                event_with_prev_kv: None,
+            }
         };
         Self { items: changes.into_iter().map(item).collect(), lookup_bytes_left: lookup_bytes_max }
     }
 
     /// Notes what is needed of a change. Returns whether some of that is still to be loaded.
-    pub(crate) fn need(&mut self, at: u32, need: LoadLevel) -> bool {
+    pub(crate) fn require_load_level(&mut self, at: u32, need: LoadLevel) -> bool {
         let item = &mut self.items[at as usize];
         item.need = item.need.max(need);
         need >= LoadLevel::Value && !item.change.is_loaded()
-            || need == LoadLevel::PrevKv && item.lacks_previous()
+            || need == LoadLevel::PrevKv && item.lacks_prev_kv()
     }
 
     /// Reads what is needed, up to the end of the revision in which `bytes_max` is reached. If that is not the last one,
@@ -121,9 +127,9 @@ impl Batch {
             };
             is_kind_wanted && item.change.revision() >= from
         };
-        if event_filter.wants_previous() {
+        if event_filter.wants_prev_kv() {
             let items = hits.iter().map(|(_, at)| &self.items[*at as usize]);
-            let lookups = items.filter(|item| is_wanted(item) && item.lacks_previous()).count();
+            let lookups = items.filter(|item| is_wanted(item) && item.lacks_prev_kv()).count();
             if lookups > self.lookup_bytes_left.div_ceil(LOOKUP_BYTES) {
                 return Ok(Err(SkipReason::TooCostly));
             }
@@ -135,15 +141,19 @@ impl Batch {
             if !is_wanted(item) {
                 continue;
             }
-            if event_filter.wants_previous() && item.lacks_previous() {
+            if event_filter.wants_prev_kv() && item.lacks_prev_kv() {
                 if self.lookup_bytes_left == 0 {
                     return Ok(Err(SkipReason::TooCostly));
                 }
-                item.previous = PrevKv::Known(mvcc.before_revision(&item.change)?);
-                let bytes = LOOKUP_BYTES + item.previous_bytes();
+                item.previous = PrevKv::Known(mvcc.kv_before_revision(&item.change)?);
+                let bytes = LOOKUP_BYTES + item.prev_value_bytes();
                 self.lookup_bytes_left = self.lookup_bytes_left.saturating_sub(bytes);
             }
-            let event = if event_filter.wants_previous() { item.with_prev() } else { item.without_prev() };
+            let event = if event_filter.wants_prev_kv() {
+                item.event_with_prev_kv()
+            } else {
+                item.event_without_prev_kv()
+            };
             bytes += EVENT_BYTES + event_bytes(&event.event);
             events.push(event);
         }
@@ -152,38 +162,40 @@ impl Batch {
 }
 
 impl BatchItem {
-    fn without_prev(&mut self) -> Arc<SharedEvent> {
+    fn event_without_prev_kv(&mut self) -> Arc<SharedEvent> {
         let change = &self.change;
-        Arc::clone(self.without_prev.get_or_insert_with(|| to_shared_event(change, None)))
+        Arc::clone(self.event_without_prev_kv.get_or_insert_with(|| to_shared_event(change, None)))
     }
 
-    fn lacks_previous(&self) -> bool {
+    fn lacks_prev_kv(&self) -> bool {
         matches!(self.previous, PrevKv::Unknown)
     }
 
-    fn previous_bytes(&self) -> usize {
+    fn prev_value_bytes(&self) -> usize {
         if let PrevKv::Known(Some(previous)) = &self.previous { previous.value.len() } else { 0 }
     }
 
     /// The event with the previous value, which must have been looked up.
-    fn with_prev(&mut self) -> Arc<SharedEvent> {
-        let PrevKv::Known(previous @ Some(_)) = &self.previous else { return self.without_prev() };
-        Arc::clone(self.with_prev.get_or_insert_with(|| to_shared_event(&self.change, previous.clone())))
+    fn event_with_prev_kv(&mut self) -> Arc<SharedEvent> {
+        let PrevKv::Known(previous @ Some(_)) = &self.previous else { return self.event_without_prev_kv() };
+        Arc::clone(
+            self.event_with_prev_kv.get_or_insert_with(|| to_shared_event(&self.change, previous.clone())),
+        )
     }
 }
 
 /// Reads what is needed of the changes of one revision. Returns its size in bytes.
 fn load_revision(items: &mut [BatchItem], mvcc: &Mvcc) -> Result<usize, ReadError> {
-    mvcc.load_each(
+    mvcc.load_values(
         items.iter_mut().filter(|item| item.need >= LoadLevel::Value).map(|item| &mut item.change),
     )?;
-    let lacking = items.iter_mut().filter(|item| item.need == LoadLevel::PrevKv && item.lacks_previous());
+    let lacking = items.iter_mut().filter(|item| item.need == LoadLevel::PrevKv && item.lacks_prev_kv());
     let (changes, targets): (Vec<_>, Vec<_>) = lacking.map(|item| (&item.change, &mut item.previous)).unzip();
-    for (target, previous) in targets.into_iter().zip(mvcc.before_revision_of_each(&changes)?) {
+    for (target, previous) in targets.into_iter().zip(mvcc.kvs_before_revision(&changes)?) {
         *target = PrevKv::Known(previous);
     }
     let needed = items.iter().filter(|item| item.need >= LoadLevel::Value);
-    Ok(needed.map(|item| item.change.key().len() + item.change.value().len() + item.previous_bytes()).sum())
+    Ok(needed.map(|item| item.change.key().len() + item.change.value().len() + item.prev_value_bytes()).sum())
 }
 
 fn to_shared_event(change: &Change, prev: Option<KeyValue>) -> Arc<SharedEvent> {

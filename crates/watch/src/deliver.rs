@@ -29,7 +29,7 @@ impl Hub {
     }
 
     /// Some or all changes up to the last publication were dropped: synced watches read them from the history.
-    pub fn changes_lost(&mut self) {
+    pub fn on_changes_dropped(&mut self) {
         self.mark_lagging(self.mvcc.revision());
     }
 
@@ -37,11 +37,11 @@ impl Hub {
     /// there.
     pub(crate) fn deliver(&mut self, batch: &mut Batch, until: Option<Revision>) -> Result<(), ReadError> {
         let index = if until.is_some() { &self.lagging } else { &self.synced };
-        for of_group in index.matches(batch.keys()).chunk_by(|one, other| one.0 == other.0) {
+        for of_group in index.matching_groups(batch.keys()).chunk_by(|one, other| one.0 == other.0) {
             for (slot, from) in self.deliver_to_group(batch, of_group, until)? {
                 // The thread for the history reads their previous values, and other watches do not wait for that.
                 self.move_to_index(slot, true);
-                self.enter_cohort(slot, from);
+                self.enter_unsynced_group(slot, from);
             }
         }
         self.flush();
@@ -62,8 +62,8 @@ impl Hub {
         let first = batch.revision(first);
         // Watches with the same filters share their events.
         let mut shared: [Option<Result<Events, SkipReason>>; EventFilter::COUNT] = Default::default();
-        let sharers = index.members(group).len();
-        for &slot in index.members(group) {
+        let sharers = index.group_watchers(group).len();
+        for &slot in index.group_watchers(group) {
             let watcher = &mut watchers[slot as usize];
             let mut from = watcher.from;
             if until.is_some() {
@@ -104,14 +104,15 @@ impl Hub {
         for at in touched.drain(..) {
             let stream = &mut self.streams[at as usize];
             let mut pending = std::mem::take(&mut stream.pending);
-            if let Some(waker) = stream.outbox.offer(&mut pending, &self.limits, &self.total_bytes) {
+            if let Some(waker) = stream.outbox.try_push_events(&mut pending, &self.limits, &self.total_bytes)
+            {
                 self.wake_batch.wake(waker, stream.outbox.local_waker());
             }
             for PendingReply { slot, reply, .. } in pending.drain(..) {
                 if let Body::Events { events, .. } = reply.body
                     && let Some(first) = events.first()
                 {
-                    self.block(slot, first.event.kv.mod_revision);
+                    self.block_watcher(slot, first.event.kv.mod_revision);
                 }
             }
             // Keep the vector for reuse, unless it has become large.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use mvcc::Mvcc;
+use mvcc::{Mvcc, ReadError};
 
-use crate::{CloseReason, HistoryFetch, Hub, Outbox, StreamId};
+use crate::{CloseReason, FetchedHistory, HistoryFetch, Hub, Outbox, StreamId};
 
 #[deprecated(note = "use `HistoryFetch`")]
 pub type Fetch = HistoryFetch;
@@ -17,9 +17,9 @@ pub use crate::TakeResult as Taken;
 
 #[doc(hidden)]
 impl Hub {
-    #[deprecated(note = "use `changes_lost`")]
+    #[deprecated(note = "use `on_changes_dropped`")]
     pub fn lost(&mut self) {
-        self.changes_lost();
+        self.on_changes_dropped();
     }
 
     #[deprecated(note = "use `end_streams`")]
@@ -56,6 +56,16 @@ impl Hub {
     pub fn settle(&mut self) {
         self.flush_progress();
     }
+
+    #[deprecated(note = "use `pending_event_totals`")]
+    pub fn events_pending(&self) -> (usize, usize) {
+        self.pending_event_totals()
+    }
+
+    #[deprecated(note = "use `on_history_fetched`")]
+    pub fn fetched(&mut self, fetched: FetchedHistory) -> Result<(), ReadError> {
+        self.on_history_fetched(fetched)
+    }
 }
 
 #[doc(hidden)]
@@ -65,3 +75,6 @@ impl Outbox {
         Self::for_current_thread()
     }
 }
+
+#[deprecated(note = "use `HubCounts`")]
+pub type Counts = crate::HubCounts;

@@ -13,7 +13,7 @@ use types::{Revision, WatchId, WatchSpec};
 use crate::arena::Arena;
 use crate::id_table::WatchIdTable;
 use crate::index::{Index, long_key_bytes};
-use crate::lagging::Cohorts;
+use crate::lagging::UnsyncedGroups;
 use crate::outbox::PendingReply;
 use crate::watcher::{NO_SLOT, Watcher};
 use crate::{Body, CloseReason, Limits, Outbox, Reply};
@@ -29,7 +29,7 @@ pub struct StreamId(pub u64);
 
 /// The numbers of streams and watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct HubCounts {
     /// Open streams.
     pub streams: usize,
     /// Watches.
@@ -94,7 +94,7 @@ pub struct Hub {
     pub(crate) watchers: Arena<Watcher>,
     pub(crate) synced: Index,
     pub(crate) lagging: Index,
-    pub(crate) cohorts: Cohorts,
+    pub(crate) cohorts: UnsyncedGroups,
     pub(crate) streams: Slab<Stream>,
     by_id: HashMap<StreamId, u32>,
     hasher: DefaultHashBuilder,
@@ -118,7 +118,7 @@ impl Hub {
             watchers: Arena::default(),
             synced: Index::default(),
             lagging: Index::default(),
-            cohorts: Cohorts::default(),
+            cohorts: UnsyncedGroups::default(),
             streams: Slab::new(),
             by_id: HashMap::new(),
             hasher: DefaultHashBuilder::default(),
@@ -131,8 +131,8 @@ impl Hub {
     }
 
     /// Current numbers of streams and watches.
-    pub fn counts(&self) -> Counts {
-        Counts {
+    pub fn counts(&self) -> HubCounts {
+        HubCounts {
             streams: self.streams.len(),
             watches: self.watchers.len(),
             lagging: self.lagging.len(),
@@ -142,8 +142,8 @@ impl Hub {
 
     /// The number of events that wait in outboxes and their size in bytes. Events that wait in several streams are
     /// counted for each. Visits every stream.
-    pub fn events_pending(&self) -> (usize, usize) {
-        let pending = self.streams.iter().map(|(_, stream)| stream.outbox.pending());
+    pub fn pending_event_totals(&self) -> (usize, usize) {
+        let pending = self.streams.iter().map(|(_, stream)| stream.outbox.pending_event_totals());
         pending.fold((0, 0), |(events, bytes), (more, more_bytes)| (events + more, bytes + more_bytes))
     }
 
@@ -207,16 +207,21 @@ impl Hub {
     pub fn create(&mut self, stream: StreamId, spec: &WatchSpec, now: Instant) {
         let Some(&at) = self.by_id.get(&stream) else { return };
         let current = self.refresh_revision();
-        let id = match self.admit(at, spec) {
+        let id = match self.validate_new_watch(at, spec) {
             Ok(id) => id,
-            Err(why) => return self.send_control(at, WatchId::NONE, current, Body::Refused(why)),
+            Err(why) => return self.send_control_reply(at, WatchId::NONE, current, Body::Refused(why)),
         };
         let from = spec.start.unwrap_or(current.next());
-        self.send_control(at, id, current, Body::Created);
-        let compacted = self.mvcc.compacted();
+        self.send_control_reply(at, id, current, Body::Created);
+        let compacted = self.mvcc.compacted_revision();
         // Start revision 0 is always compacted.
         if from < compacted || from == Revision(0) {
-            return self.send_control(at, id, Revision(0), Body::Canceled { compacted: Some(compacted) });
+            return self.send_control_reply(
+                at,
+                id,
+                Revision(0),
+                Body::Canceled { compacted: Some(compacted) },
+            );
         }
         let slot = self.watchers.insert(Watcher::new(id, at, from, spec)) as u32;
         let stream = &mut self.streams[at as usize];
@@ -232,7 +237,7 @@ impl Hub {
         }
         self.add_to_index(slot, &spec.range, from <= current);
         if from <= current {
-            self.enter_cohort(slot, from);
+            self.enter_unsynced_group(slot, from);
         }
     }
 
@@ -241,7 +246,7 @@ impl Hub {
         let Some(&at) = self.by_id.get(&stream) else { return };
         if let Some(slot) = self.streams[at as usize].watches.remove(id, &self.watchers, &self.hasher) {
             self.remove_watch(slot);
-            self.send_control(at, id, self.mvcc.revision(), Body::Canceled { compacted: None });
+            self.send_control_reply(at, id, self.mvcc.revision(), Body::Canceled { compacted: None });
         }
     }
 
@@ -250,7 +255,7 @@ impl Hub {
         let Some(&at) = self.by_id.get(&stream) else { return };
         for slot in std::mem::take(&mut self.streams[at as usize].blocked) {
             self.watchers[slot as usize].set_blocked(false);
-            self.enter_cohort(slot, self.watchers[slot as usize].from);
+            self.enter_unsynced_group(slot, self.watchers[slot as usize].from);
         }
     }
 
@@ -267,7 +272,7 @@ impl Hub {
         current
     }
 
-    fn admit(&mut self, at: u32, spec: &WatchSpec) -> Result<WatchId, &'static str> {
+    fn validate_new_watch(&mut self, at: u32, spec: &WatchSpec) -> Result<WatchId, &'static str> {
         let Self { watchers, hasher, streams, limits, synced, lagging, .. } = self;
         let stream = &mut streams[at as usize];
         let is_taken = |stream: &Stream, id| stream.watches.contains(id, watchers, hasher);
@@ -294,7 +299,7 @@ impl Hub {
     }
 
     /// Adds a reply without events to the outbox of a stream.
-    pub(crate) fn send_control(&self, at: u32, id: WatchId, revision: Revision, body: Body) {
+    pub(crate) fn send_control_reply(&self, at: u32, id: WatchId, revision: Revision, body: Body) {
         self.streams[at as usize].outbox.push_control(Reply { id, revision, body }, &self.limits);
     }
 
@@ -303,7 +308,7 @@ impl Hub {
         let Watcher { id, stream, .. } = self.watchers[slot as usize];
         self.streams[stream as usize].watches.remove(id, &self.watchers, &self.hasher);
         self.remove_watch(slot);
-        self.send_control(stream, id, Revision(0), Body::Canceled { compacted: Some(compacted) });
+        self.send_control_reply(stream, id, Revision(0), Body::Canceled { compacted: Some(compacted) });
     }
 
     /// Adds a watch to the index of synced or of lagging watches.
@@ -335,15 +340,15 @@ impl Hub {
     pub(crate) fn move_to_index(&mut self, slot: u32, lags: bool) {
         let watcher = &self.watchers[slot as usize];
         let index = if watcher.is_lagging() { &self.lagging } else { &self.synced };
-        let range = index.range_of(watcher.group);
+        let range = index.group_range(watcher.group);
         self.remove_from_index(slot);
         self.add_to_index(slot, &range, lags);
     }
 
     /// Removes a watch everywhere except from the table of its stream.
     fn remove_watch(&mut self, slot: u32) {
-        self.leave_cohort(slot);
-        self.leave_blocked(slot);
+        self.leave_unsynced_group(slot);
+        self.remove_from_blocked_list(slot);
         self.remove_from_index(slot);
         let watcher = self.watchers.remove(slot as usize);
         self.streams[watcher.stream as usize].future_starts.remove(&(watcher.from, slot));
@@ -353,7 +358,7 @@ impl Hub {
     }
 
     /// Removes a watch from the blocked list of its stream.
-    pub(crate) fn leave_blocked(&mut self, slot: u32) {
+    pub(crate) fn remove_from_blocked_list(&mut self, slot: u32) {
         let watcher = &mut self.watchers[slot as usize];
         if !watcher.is_blocked() {
             return;
@@ -368,9 +373,9 @@ impl Hub {
     }
 
     /// Blocks a watch until there is space in its outbox. `from` is the revision of its first undelivered event.
-    pub(crate) fn block(&mut self, slot: u32, from: Revision) {
+    pub(crate) fn block_watcher(&mut self, slot: u32, from: Revision) {
         if self.watchers[slot as usize].is_lagging() {
-            self.leave_cohort(slot);
+            self.leave_unsynced_group(slot);
         } else {
             self.move_to_index(slot, true);
         }

@@ -106,7 +106,7 @@ impl Index {
     pub(crate) fn remove(&mut self, group: u32, group_pos: u32) -> Option<u32> {
         self.count -= 1;
         if self.long_key_bytes > 0 {
-            self.long_key_bytes -= long_key_bytes(&self.range_of(group));
+            self.long_key_bytes -= long_key_bytes(&self.group_range(group));
         }
         if group & RANGE_FLAG != 0 {
             return self.ranges.remove(group & !RANGE_FLAG, group_pos);
@@ -124,24 +124,24 @@ impl Index {
     }
 
     /// The range of a group.
-    pub(crate) fn range_of(&self, group: u32) -> KeyRange {
+    pub(crate) fn group_range(&self, group: u32) -> KeyRange {
         if group & RANGE_FLAG != 0 {
-            return self.ranges.range_of(group & !RANGE_FLAG);
+            return self.ranges.group_range(group & !RANGE_FLAG);
         }
         let key = self.singles[group as usize].key.clone();
         KeyRange { start: key.into(), end: RangeEnd::Single }
     }
 
     /// The watches of a group.
-    pub(crate) fn members(&self, group: u32) -> &[u32] {
+    pub(crate) fn group_watchers(&self, group: u32) -> &[u32] {
         if group & RANGE_FLAG != 0 {
-            return self.ranges.members(group & !RANGE_FLAG);
+            return self.ranges.group_watchers(group & !RANGE_FLAG);
         }
         self.singles[group as usize].members.as_slice()
     }
 
     /// Each group with the number of each key that its range contains, sorted.
-    pub(crate) fn matches<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<(u32, u32)> {
+    pub(crate) fn matching_groups<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<(u32, u32)> {
         let mut hits = Vec::new();
         for (at, key) in (0..).zip(keys) {
             self.find(key, &mut |group| hits.push((group, at)));

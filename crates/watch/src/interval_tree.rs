@@ -55,7 +55,7 @@ impl IntervalTree {
             left: NONE,
             right: NONE,
             max_end: NONE,
-            priority: priority_for(self.inserted),
+            priority: treap_priority(self.inserted),
         };
         let at = self.nodes.insert(node) as u32;
         self.update_max_end(at);
@@ -73,38 +73,38 @@ impl IntervalTree {
         moved
     }
 
-    pub(crate) fn range_of(&self, group: u32) -> KeyRange {
+    pub(crate) fn group_range(&self, group: u32) -> KeyRange {
         let node = &self.nodes[group as usize];
         let end = node.end.as_ref().map_or(RangeEnd::Unbounded, |end| RangeEnd::Before(end.clone().into()));
         KeyRange { start: node.start.clone().into(), end }
     }
 
-    pub(crate) fn members(&self, group: u32) -> &[u32] {
+    pub(crate) fn group_watchers(&self, group: u32) -> &[u32] {
         self.nodes[group as usize].members.as_slice()
     }
 
     /// Calls `visit` for each group whose range contains a key.
     pub(crate) fn find(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
-        self.find_below(self.root, key, visit);
+        self.find_in_subtree(self.root, key, visit);
     }
 
     // The recursion is as deep as the tree: a small multiple of the logarithm of its size.
-    fn find_below(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(u32)) {
+    fn find_in_subtree(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(u32)) {
         let Some(node) = self.nodes.get(at as usize) else { return };
-        if !self.ends_after(node.max_end, key) {
+        if !self.ends_after_key(node.max_end, key) {
             return;
         }
-        self.find_below(node.left, key, visit);
+        self.find_in_subtree(node.left, key, visit);
         if *node.start <= *key {
-            if self.ends_after(at, key) {
+            if self.ends_after_key(at, key) {
                 visit(at);
             }
-            self.find_below(node.right, key, visit);
+            self.find_in_subtree(node.right, key, visit);
         }
     }
 
     /// Whether the range of a node ends after a key.
-    fn ends_after(&self, at: u32, key: &[u8]) -> bool {
+    fn ends_after_key(&self, at: u32, key: &[u8]) -> bool {
         self.nodes[at as usize].end.as_ref().is_none_or(|end| **end > *key)
     }
 
@@ -233,7 +233,7 @@ fn compare_ends(one: Option<&[u8]>, other: Option<&[u8]>) -> Ordering {
 }
 
 /// A pseudo-random number derived from `number`.
-fn priority_for(number: u64) -> u32 {
+fn treap_priority(number: u64) -> u32 {
     let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     (mixed >> 32) as u32

@@ -18,7 +18,7 @@ use crate::watcher::NO_SLOT;
 use crate::{Hub, Limits};
 
 /// Watches that have received everything before the same revision.
-pub(crate) struct Cohort {
+pub(crate) struct UnsyncedGroup {
     /// The next revision they need.
     pub(crate) next: Revision,
     members: Vec<u32>,
@@ -28,8 +28,8 @@ pub(crate) struct Cohort {
 
 /// All cohorts.
 #[derive(Default)]
-pub(crate) struct Cohorts {
-    pub(crate) all: Slab<Cohort>,
+pub(crate) struct UnsyncedGroups {
+    pub(crate) all: Slab<UnsyncedGroup>,
     by_next: BTreeMap<Revision, u32>,
     /// The position of the next read, and whether a read is in progress.
     position: Revision,
@@ -48,14 +48,16 @@ struct HistoryChunk {
 impl HistoryChunk {
     fn read_keys(mvcc: &Mvcc, from: Revision, limits: &Limits) -> Result<Self, ReadError> {
         let (changes, _) =
-            mvcc.change_keys(from, 0, limits.piece_changes_max, limits.piece_bytes_max, |_| false)?;
+            mvcc.changes_without_values(from, 0, limits.piece_changes_max, limits.piece_bytes_max, |_| {
+                false
+            })?;
         Ok(Self { from, until: changes.until, batch: Batch::new(changes.list, usize::MAX) })
     }
 
     fn read_values(mut self, mvcc: &Mvcc, limits: &Limits) -> Result<Self, ReadError> {
         self.until = self.batch.load(mvcc, limits.piece_bytes_max)?.unwrap_or(self.until);
         // Previous values may be missing after a compaction in between.
-        if self.from < mvcc.compacted() { Err(ReadError::Compacted) } else { Ok(self) }
+        if self.from < mvcc.compacted_revision() { Err(ReadError::Compacted) } else { Ok(self) }
     }
 }
 
@@ -82,7 +84,7 @@ impl HistoryFetch {
 
 impl Hub {
     /// The next part of the history to read for lagging watches, unless a read is in progress. Pass the result to
-    /// [`Hub::fetched`].
+    /// [`Hub::on_history_fetched`].
     pub fn next_fetch(&mut self) -> Option<HistoryFetch> {
         let cohorts = &mut self.cohorts;
         if cohorts.is_reading {
@@ -103,26 +105,26 @@ impl Hub {
     }
 
     /// Delivers a part of the history. An error means damaged data, and the member must stop.
-    pub fn fetched(&mut self, fetched: FetchedHistory) -> Result<(), ReadError> {
+    pub fn on_history_fetched(&mut self, fetched: FetchedHistory) -> Result<(), ReadError> {
         self.cohorts.is_reading = false;
         let mut chunk = match fetched.0 {
             Ok(chunk) => chunk,
             Err(ReadError::Compacted) => {
-                self.cancel_compacted_cohorts();
+                self.cancel_compacted_groups();
                 return Ok(());
             }
             Err(error) => return Err(error),
         };
         // Also after the values were read, because watches may have joined meanwhile.
-        if self.mark_needed(&mut chunk) {
+        if self.mark_values_to_load(&mut chunk) {
             self.cohorts.unloaded = Some(chunk);
             return Ok(());
         }
-        let Some((cohort, until)) = self.advance(chunk)? else { return Ok(()) };
+        let Some((cohort, until)) = self.deliver_history_chunk(chunk)? else { return Ok(()) };
         if until >= self.synced_revision {
             self.mark_synced(cohort, until);
         } else if self.synced_revision.0 - until.0 <= self.limits.join_revisions_max {
-            self.close_gap(cohort, until)?;
+            self.read_remaining_history(cohort, until)?;
         }
         Ok(())
     }
@@ -149,17 +151,17 @@ impl Hub {
         let next = self.synced_revision.next();
         for slot in slots {
             self.move_to_index(slot, true);
-            self.enter_cohort(slot, self.watchers[slot as usize].from.max(next));
+            self.enter_unsynced_group(slot, self.watchers[slot as usize].from.max(next));
         }
         self.synced_revision = until;
     }
 
     /// Adds a lagging watch to the cohort that needs everything from `next` on.
-    pub(crate) fn enter_cohort(&mut self, slot: u32, next: Revision) {
-        let Cohorts { all, by_next, .. } = &mut self.cohorts;
-        let cohort = *by_next
-            .entry(next)
-            .or_insert_with(|| all.insert(Cohort { next, members: Vec::new(), is_receiving: false }) as u32);
+    pub(crate) fn enter_unsynced_group(&mut self, slot: u32, next: Revision) {
+        let UnsyncedGroups { all, by_next, .. } = &mut self.cohorts;
+        let cohort = *by_next.entry(next).or_insert_with(|| {
+            all.insert(UnsyncedGroup { next, members: Vec::new(), is_receiving: false }) as u32
+        });
         let members = &mut all[cohort as usize].members;
         let watcher = &mut self.watchers[slot as usize];
         (watcher.cohort, watcher.list_pos) = (cohort, members.len() as u32);
@@ -167,7 +169,7 @@ impl Hub {
     }
 
     /// Removes a watch from its cohort, if it has one.
-    pub(crate) fn leave_cohort(&mut self, slot: u32) {
+    pub(crate) fn leave_unsynced_group(&mut self, slot: u32) {
         let watcher = &mut self.watchers[slot as usize];
         let (cohort, list_pos) = (watcher.cohort, watcher.list_pos);
         if cohort == NO_SLOT {
@@ -175,7 +177,7 @@ impl Hub {
         }
         watcher.cohort = NO_SLOT;
         let cohorts = &mut self.cohorts;
-        let Cohort { next, members, is_receiving } = &mut cohorts.all[cohort as usize];
+        let UnsyncedGroup { next, members, is_receiving } = &mut cohorts.all[cohort as usize];
         members.swap_remove(list_pos as usize);
         if let Some(&moved) = members.get(list_pos as usize) {
             self.watchers[moved as usize].list_pos = list_pos;
@@ -186,22 +188,22 @@ impl Hub {
     }
 
     /// Notes what the cohorts that a part serves need of it. Returns whether something is still to be read.
-    fn mark_needed(&self, chunk: &mut HistoryChunk) -> bool {
+    fn mark_values_to_load(&self, chunk: &mut HistoryChunk) -> bool {
         let served = chunk.from..=chunk.until;
         let need = |slot: &u32| {
             let watcher = &self.watchers[*slot as usize];
             let cohort = self.cohorts.all.get(watcher.cohort as usize);
             match cohort.filter(|cohort| served.contains(&cohort.next)) {
                 None => LoadLevel::Nothing,
-                Some(_) if watcher.event_filter().wants_previous() => LoadLevel::PrevKv,
+                Some(_) if watcher.event_filter().wants_prev_kv() => LoadLevel::PrevKv,
                 Some(_) => LoadLevel::Value,
             }
         };
         let mut is_unloaded = false;
-        for hits in self.lagging.matches(chunk.batch.keys()).chunk_by(|one, other| one.0 == other.0) {
-            let need = self.lagging.members(hits[0].0).iter().map(need).max().unwrap_or_default();
+        for hits in self.lagging.matching_groups(chunk.batch.keys()).chunk_by(|one, other| one.0 == other.0) {
+            let need = self.lagging.group_watchers(hits[0].0).iter().map(need).max().unwrap_or_default();
             for (_, at) in hits {
-                is_unloaded |= chunk.batch.need(*at, need);
+                is_unloaded |= chunk.batch.require_load_level(*at, need);
             }
         }
         is_unloaded
@@ -209,7 +211,7 @@ impl Hub {
 
     /// Delivers a part of the history to all cohorts that need it and merges them. Returns the merged cohort and its
     /// revision.
-    fn advance(&mut self, chunk: HistoryChunk) -> Result<Option<(u32, Revision)>, ReadError> {
+    fn deliver_history_chunk(&mut self, chunk: HistoryChunk) -> Result<Option<(u32, Revision)>, ReadError> {
         let HistoryChunk { from, until, mut batch } = chunk;
         let cohorts = &mut self.cohorts;
         let reached: Vec<u32> = cohorts.by_next.range(from..=until.max(from)).map(|(_, at)| *at).collect();
@@ -223,12 +225,12 @@ impl Hub {
             return Ok(None);
         }
         self.deliver(&mut batch, Some(until))?;
-        Ok(self.merge_cohorts(reached, until.next()).map(|cohort| (cohort, until)))
+        Ok(self.merge_unsynced_groups(reached, until.next()).map(|cohort| (cohort, until)))
     }
 
     /// Merges cohorts with each other and with the one that is already at `next`. Returns `None` if no members are
     /// left.
-    fn merge_cohorts(&mut self, mut cohorts: Vec<u32>, next: Revision) -> Option<u32> {
+    fn merge_unsynced_groups(&mut self, mut cohorts: Vec<u32>, next: Revision) -> Option<u32> {
         cohorts.extend(self.cohorts.by_next.remove(&next));
         let all = &mut self.cohorts.all;
         let size = |at: &&u32| all[**at as usize].members.len();
@@ -252,14 +254,14 @@ impl Hub {
     }
 
     /// Few changes arrived during the last read: reads them immediately, so that the cohort can become synced.
-    fn close_gap(&mut self, cohort: u32, until: Revision) -> Result<(), ReadError> {
+    fn read_remaining_history(&mut self, cohort: u32, until: Revision) -> Result<(), ReadError> {
         let from = until.next();
         debug_assert_eq!(self.cohorts.all[cohort as usize].next, from, "it continues after the last read");
         let mut chunk = match HistoryChunk::read_keys(&self.mvcc, from, &self.limits) {
             Err(ReadError::Compacted) => return Ok(()),
             read => read?,
         };
-        self.mark_needed(&mut chunk);
+        self.mark_values_to_load(&mut chunk);
         if chunk.batch.keys().count() > self.limits.piece_changes_max {
             // It ends with a large revision, for whose values other watches must not wait.
             self.cohorts.unloaded = Some(chunk);
@@ -267,7 +269,7 @@ impl Hub {
         }
         match chunk.read_values(&self.mvcc, &self.limits) {
             Ok(chunk) => {
-                if let Some((cohort, until)) = self.advance(chunk)?
+                if let Some((cohort, until)) = self.deliver_history_chunk(chunk)?
                     && until >= self.synced_revision
                 {
                     self.mark_synced(cohort, until);
@@ -282,7 +284,7 @@ impl Hub {
 
     /// The cohort has caught up: its watches become synced.
     fn mark_synced(&mut self, cohort: u32, until: Revision) {
-        let Cohort { next, members, .. } = self.cohorts.all.remove(cohort as usize);
+        let UnsyncedGroup { next, members, .. } = self.cohorts.all.remove(cohort as usize);
         self.cohorts.by_next.remove(&next);
         for slot in members {
             let watcher = &mut self.watchers[slot as usize];
@@ -296,8 +298,8 @@ impl Hub {
     }
 
     /// Cancels all watches that need compacted revisions.
-    fn cancel_compacted_cohorts(&mut self) {
-        let compacted = self.mvcc.compacted();
+    fn cancel_compacted_groups(&mut self) {
+        let compacted = self.mvcc.compacted_revision();
         while let Some((&next, &at)) = self.cohorts.by_next.first_key_value()
             && next < compacted
         {

@@ -36,7 +36,7 @@ mod tests;
 
 #[doc(hidden)]
 pub use deprecated::*;
-pub use hub::{Counts, Hub, StreamId};
+pub use hub::{Hub, HubCounts, StreamId};
 pub use lagging::{FetchedHistory, HistoryFetch};
 pub use limits::Limits;
 pub use outbox::{Body, CloseReason, Outbox, Reply, TakeResult};

@@ -126,7 +126,7 @@ struct MemoryUsage {
 }
 
 impl MemoryUsage {
-    fn is_excessive(&self, total: &TotalBytes) -> bool {
+    fn exceeds_fair_share(&self, total: &TotalBytes) -> bool {
         self.waiting + self.taken >= FAIR_SHARE_BYTES && total.load(Ordering::Relaxed) >= TOTAL_BYTES_MAX
     }
 
@@ -193,7 +193,7 @@ impl Outbox {
     }
 
     /// The number of waiting events and their size in bytes.
-    pub(crate) fn pending(&self) -> (usize, usize) {
+    pub(crate) fn pending_event_totals(&self) -> (usize, usize) {
         let state = self.state.lock();
         (state.pending, state.bytes)
     }
@@ -214,7 +214,7 @@ impl Outbox {
     /// Adds replies with events while there is space. The rest stays in `pending` and must wait. The caller must wake
     /// the returned waker.
     #[must_use]
-    pub(crate) fn offer(
+    pub(crate) fn try_push_events(
         &self,
         pending: &mut Vec<PendingReply>,
         limits: &Limits,
@@ -229,7 +229,7 @@ impl Outbox {
         for PendingReply { reply, bytes, own_bytes, .. } in pending.iter() {
             if state.events >= limits.replies_max
                 || state.bytes >= limits.bytes_max
-                || state.memory.is_excessive(total)
+                || state.memory.exceeds_fair_share(total)
             {
                 state.has_blocked = true;
                 break;
@@ -284,12 +284,12 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// Offers replies of `bytes` until one is refused, and returns how many fitted.
-    fn fill(outbox: &Outbox, bytes: usize, total: &TotalBytes) -> usize {
+    fn fill_until_rejected(outbox: &Outbox, bytes: usize, total: &TotalBytes) -> usize {
         let reply = Reply { id: WatchId(1), revision: Revision(1), body: Body::Progress };
         let mut pending = (0..100)
             .map(|_| PendingReply { slot: 0, reply: reply.clone(), bytes, own_bytes: bytes })
             .collect();
-        drop(outbox.offer(&mut pending, &Limits::default(), total));
+        drop(outbox.try_push_events(&mut pending, &Limits::default(), total));
         100 - pending.len()
     }
 
@@ -301,16 +301,17 @@ mod tests {
     fn stalled_streams_are_limited_once_total_memory_is_exceeded() {
         let total = TotalBytes::default();
         let stalled: Vec<Outbox> = (0..100).map(|_| Outbox::default()).collect();
-        let accepted: Vec<usize> = stalled.iter().map(|outbox| fill(outbox, MIB, &total)).collect();
+        let accepted: Vec<usize> =
+            stalled.iter().map(|outbox| fill_until_rejected(outbox, MIB, &total)).collect();
         assert_eq!(accepted, [[4; 16].as_slice(), &[1; 84]].concat());
-        assert_eq!(fill(&Outbox::default(), 1000, &total), 100, "small events go on");
+        assert_eq!(fill_until_rejected(&Outbox::default(), 1000, &total), 100, "small events go on");
 
         // What a reader has taken counts until it comes back. Then the hub learns of the free space, also without a reply.
         assert_eq!(take(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
-        assert_eq!(fill(&stalled[99], MIB, &total), 0);
+        assert_eq!(fill_until_rejected(&stalled[99], MIB, &total), 0);
         assert_eq!(take(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
         assert_eq!(take(&stalled[99]), Poll::Pending);
-        assert_eq!(fill(&stalled[99], MIB, &total), 1);
+        assert_eq!(fill_until_rejected(&stalled[99], MIB, &total), 1);
         drop(stalled);
         assert_eq!(total.load(Ordering::Relaxed), 0);
     }

@@ -35,7 +35,7 @@ impl Hub {
         for at in ready {
             self.progress_requests.remove(&at);
             self.streams[at as usize].progress_requested = None;
-            self.send_control(at, WatchId::NONE, seen, Body::Progress);
+            self.send_control_reply(at, WatchId::NONE, seen, Body::Progress);
         }
     }
 
@@ -68,7 +68,7 @@ impl Hub {
             // A watch that starts in the future would start too early if its client resumed it from this revision.
             if !had_events && !watcher.is_lagging() && watcher.from <= seen.next() {
                 let id = watcher.id;
-                self.send_control(at, id, seen, Body::Progress);
+                self.send_control_reply(at, id, seen, Body::Progress);
             }
         }
     }

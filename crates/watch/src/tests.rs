@@ -31,7 +31,7 @@ struct IndexWithModel {
 impl IndexWithModel {
     fn insert(&mut self, range: KeyRange) {
         let (group, group_pos) = self.index.insert(&range, self.list.len() as u32);
-        assert_eq!(self.index.range_of(group), range);
+        assert_eq!(self.index.group_range(group), range);
         self.list.push(Some((range, group, group_pos)));
     }
 
@@ -46,7 +46,7 @@ impl IndexWithModel {
 
     fn check(&self, key: &[u8]) {
         let mut found = Vec::new();
-        self.index.find(key, &mut |group| found.extend_from_slice(self.index.members(group)));
+        self.index.find(key, &mut |group| found.extend_from_slice(self.index.group_watchers(group)));
         found.sort_unstable();
         let holds =
             |entry: &Option<(KeyRange, u32, u32)>| entry.as_ref().is_some_and(|entry| entry.0.contains(key));
@@ -96,7 +96,7 @@ fn lookup_among_100k_prefixes_is_not_linear() {
     for number in (0..100_000_u32).cycle().take(1_000_000) {
         let mut found = Vec::new();
         let key = format!("/registry/{number:06}/name");
-        index.find(key.as_bytes(), &mut |group| found.extend_from_slice(index.members(group)));
+        index.find(key.as_bytes(), &mut |group| found.extend_from_slice(index.group_watchers(group)));
         assert_eq!(found, [number]);
     }
 }

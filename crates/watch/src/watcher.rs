@@ -52,7 +52,7 @@ impl EventFilter {
         self.0 & WITHOUT_DELETES == 0
     }
 
-    pub(crate) fn wants_previous(self) -> bool {
+    pub(crate) fn wants_prev_kv(self) -> bool {
         self.0 & PREVIOUS != 0
     }
 }

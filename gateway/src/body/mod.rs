@@ -57,7 +57,7 @@ pub(crate) trait BodyStream: std::fmt::Debug + Send {
     fn is_done(&self) -> bool;
 
     /// Keeps the request marked as in progress while this exists.
-    fn hold_call(&mut self, guard: activity::CallGuard);
+    fn attach_call_guard(&mut self, guard: activity::CallGuard);
 }
 
 /// Aborts the transfer of a response, so that its client does not take it for complete.
@@ -92,11 +92,15 @@ impl Body {
 
     /// A body that is encoded while it is sent, with the memory that the current request has reserved. It has a `length`,
     /// unless it is a gRPC message, which a status follows.
-    pub(crate) fn large(shared: &GatewayState, response: impl ChunkSource, length: Option<usize>) -> Self {
+    pub(crate) fn from_chunk_source(
+        shared: &GatewayState,
+        response: impl ChunkSource,
+        length: Option<usize>,
+    ) -> Self {
         let request = Request::current();
         // Without a reservation, as after most writes, it is backlog if it would have to wait.
         if let Some(request) = &request {
-            request.try_reserve(response.memory_bytes());
+            request.try_reserve_memory(response.memory_bytes());
         }
         let transfer = ResponseTransfer::for_current_request(shared);
         transfer.push(response, true);
@@ -116,11 +120,15 @@ impl Body {
         if length <= Queue::UNQUEUED_RESPONSE_BYTES_MAX {
             return request.count_sent(length);
         }
-        *self = Self::large(shared, EncodedChunks::new(std::mem::take(data)), (!is_grpc).then_some(length));
+        *self = Self::from_chunk_source(
+            shared,
+            EncodedChunks::new(std::mem::take(data)),
+            (!is_grpc).then_some(length),
+        );
     }
 
     /// The body of a stream.
-    pub(crate) fn streamed(streamed: impl BodyStream + 'static) -> Self {
+    pub(crate) fn from_stream(streamed: impl BodyStream + 'static) -> Self {
         Self::Streamed(Box::new(streamed))
     }
 
@@ -134,7 +142,7 @@ impl Body {
     }
 
     /// Keeps the request marked as in progress until the body is sent.
-    pub(crate) fn hold_call(&mut self, guard: activity::CallGuard) {
+    pub(crate) fn attach_call_guard(&mut self, guard: activity::CallGuard) {
         match self {
             Self::Complete { data, call, .. } if guard.is_held_until_read() => {
                 *data = data.take().map(|data| guard.count_as_backlog(data));
@@ -142,7 +150,7 @@ impl Body {
             }
             Self::Large(large) if guard.is_held_until_read() => large.call = Some(guard),
             Self::Complete { .. } | Self::Large(_) => {}
-            Self::Streamed(streamed) => streamed.hold_call(guard),
+            Self::Streamed(streamed) => streamed.attach_call_guard(guard),
         }
     }
 }

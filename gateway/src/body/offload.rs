@@ -15,7 +15,7 @@ pub(crate) async fn run<T: Send + 'static>(
     // Boxed, so that small messages do not need memory for it.
     Box::pin(async move {
         // A full queue is no reason to fail: this may be the response to a write that was executed.
-        let Ok(thread) = request.acquire(Queue::for_work(bytes), 1).await else { return Ok(work()) };
+        let Ok(thread) = request.acquire(Queue::for_blocking_work(bytes), 1).await else { return Ok(work()) };
         let done = request.run_blocking(thread, work).await;
         done.ok_or_else(|| RpcError::new(Code::Internal, "the message could not be converted"))
     })

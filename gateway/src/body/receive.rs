@@ -60,7 +60,7 @@ impl BodyReceiver {
         // The queue counts what it has received, and what HTTP/2 lets its client send meanwhile.
         let held = bytes.min(self.received + shared.limits.stream_window_bytes as usize);
         self.backlog = None;
-        let permit = request.acquire_holding(Queue::Uploads, bytes, |_| held).await;
+        let permit = request.acquire_with_held_memory(Queue::Uploads, bytes, |_| held).await;
         (self.permit, self.step) = (Some(permit.map_err(|_| BodyError::TooMany)?), None);
         Ok(())
     }
@@ -93,7 +93,7 @@ impl BodyReceiver {
     /// Turns its memory into backlog, for a call that may wait forever.
     pub(crate) fn release_permit(&mut self) {
         if let (Some(permit), Some(request)) = (self.permit.take(), Request::current()) {
-            self.backlog = Some(request.new_charge().sibling(permit.amount()));
+            self.backlog = Some(request.new_charge().new_on_same_account(permit.amount()));
         }
     }
 
@@ -109,7 +109,7 @@ impl BodyReceiver {
             let charge = |request: Arc<Request>| request.new_charge();
             let backlog =
                 self.backlog.get_or_insert_with(|| Request::current().map(charge).unwrap_or_default());
-            if backlog.is_excessive() {
+            if backlog.holds_half_of_limit() {
                 shared.metrics.limits.upload_bytes.increment(1);
                 return Err(BodyError::TooMany);
             }

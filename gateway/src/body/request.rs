@@ -82,7 +82,7 @@ pub(crate) struct RequestBody {
 
 impl RequestBody {
     /// Takes the body out of a request.
-    pub(crate) fn split(request: Request<Incoming>) -> (Request<()>, Self) {
+    pub(crate) fn split_request(request: Request<Incoming>) -> (Request<()>, Self) {
         let (head, incoming) = request.into_parts();
         let is_http2 = head.version == Version::HTTP_2;
         let expects_continue = !is_http2 && head.headers.contains_key(EXPECT);
@@ -107,7 +107,7 @@ impl RequestBody {
     pub(crate) fn take_stream(&mut self, connection: &Connection) -> Option<RequestStream> {
         Some(match self.take()? {
             RequestStream::Http(body) if self.is_http2 => {
-                RequestStream::ReadAhead(ReadAheadBody::new(body, connection.charge()))
+                RequestStream::ReadAhead(ReadAheadBody::new(body, connection.new_memory_charge()))
             }
             // What these do not read stays in the socket.
             other => other,
@@ -120,7 +120,7 @@ impl RequestBody {
     }
 
     /// Takes back the body from [`RequestBody::take_stream`] if it is not needed any more.
-    pub(crate) fn put_back(&mut self, incoming: RequestStream) {
+    pub(crate) fn restore_stream(&mut self, incoming: RequestStream) {
         self.incoming = Some(incoming);
     }
 
@@ -140,7 +140,7 @@ impl RequestBody {
             shared.metrics.limits.large_body.increment(1);
         }
         if matches!(collected, Err(BodyError::TooLarge | BodyError::TooMany)) {
-            self.put_back(incoming);
+            self.restore_stream(incoming);
         }
         collected
     }

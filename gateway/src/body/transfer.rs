@@ -136,11 +136,11 @@ impl TransferState {
 
     fn record_progress(&mut self) {
         self.permit.iter().for_each(Permit::record_progress);
-        self.release_unused();
+        self.release_unused_memory();
     }
 
     /// Returns what is not needed any more.
-    fn release_unused(&mut self) {
+    fn release_unused_memory(&mut self) {
         let bytes = self.bytes();
         match &mut self.permit {
             _ if self.is_open => {}
@@ -156,7 +156,7 @@ impl TransferState {
             return false;
         }
         self.is_truncated = self.rest.take().is_some() || self.is_open;
-        self.release_unused();
+        self.release_unused_memory();
         self.is_truncated
     }
 }
@@ -165,7 +165,7 @@ impl Drop for ResponseTransfer {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         (state.rest, state.is_open) = (None, false);
-        state.release_unused();
+        state.release_unused_memory();
     }
 }
 

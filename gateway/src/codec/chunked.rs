@@ -79,7 +79,7 @@ impl ChunkedResponse {
     ) -> Result<Result<Self, A>, RpcError> {
         let Some(mut response) = take_response(&mut message) else { return Ok(Err(message)) };
         let mut lists = Vec::new();
-        take_lists(&mut response, &mut lists);
+        take_key_value_lists(&mut response, &mut lists);
         let text = match &response {
             Response::ResponseRange(range) => codec.encode(range),
             Response::ResponsePut(put) => codec.encode(put),
@@ -89,7 +89,7 @@ impl ChunkedResponse {
         let (mut chunks, mut lists) = (Self::default(), lists.into_iter());
         for between in String::from_utf8_lossy(&text).split(PLACEHOLDER_JSON) {
             chunks.push(Bytes::copy_from_slice(between.as_bytes()));
-            chunks.push_pairs(lists.next().unwrap_or_default(), Format::Json);
+            chunks.push_key_values(lists.next().unwrap_or_default(), Format::Json);
         }
         Ok(Ok(chunks))
     }
@@ -113,7 +113,7 @@ impl ChunkedResponse {
         }
     }
 
-    fn push_pairs(&mut self, pairs: Vec<KeyValue>, format: Format) {
+    fn push_key_values(&mut self, pairs: Vec<KeyValue>, format: Format) {
         if !pairs.is_empty() {
             self.memory_bytes += size_of_val(pairs.as_slice()) + pairs.iter().map(data_bytes).sum::<usize>();
             let count = pairs.len();
@@ -132,18 +132,18 @@ impl ChunkedResponse {
         match response {
             Response::ResponseRange(RangeResponse { header, kvs, more, count }) => {
                 self.push(RangeResponse { header, ..Default::default() }.encode_to_vec().into());
-                self.push_pairs(kvs, Format::Protobuf(2));
+                self.push_key_values(kvs, Format::Protobuf(2));
                 self.push(RangeResponse { more, count, ..Default::default() }.encode_to_vec().into());
             }
             Response::ResponsePut(mut put) => {
                 let pairs = Vec::from_iter(put.prev_kv.take());
                 self.push(put.encode_to_vec().into());
-                self.push_pairs(pairs, Format::Protobuf(2));
+                self.push_key_values(pairs, Format::Protobuf(2));
             }
             Response::ResponseDeleteRange(mut delete) => {
                 let pairs = take(&mut delete.prev_kvs);
                 self.push(delete.encode_to_vec().into());
-                self.push_pairs(pairs, Format::Protobuf(3));
+                self.push_key_values(pairs, Format::Protobuf(3));
             }
             Response::ResponseTxn(mut txn) => {
                 let ops = take(&mut txn.responses);
@@ -165,7 +165,7 @@ impl ChunkedResponse {
     }
 
     /// Writes a pair that may not fit into the chunk. What is large of it becomes the next segments.
-    fn put_large_pair(&mut self, out: &mut BytesMut, pair: KeyValue, format: Format) {
+    fn put_large_key_value(&mut self, out: &mut BytesMut, pair: KeyValue, format: Format) {
         const KEY: u32 = 1;
         const VALUE: u32 = 5;
         let mut parts = Self::default();
@@ -236,7 +236,7 @@ impl Iterator for ChunkedResponse {
                     }
                     match format {
                         _ if data_bytes(&pair) > PAIR_BYTES_MAX => {
-                            self.put_large_pair(&mut out, pair, format);
+                            self.put_large_key_value(&mut out, pair, format);
                         }
                         Format::Json => json_codec::put_key_value(&mut out, &pair),
                         Format::Protobuf(field) => prost::encoding::message::encode(field, &pair, &mut out),
@@ -286,7 +286,7 @@ fn take_response(message: &mut dyn Any) -> Option<Response> {
 }
 
 /// Moves the pairs of a response to `lists`, in the order of its encoding, and leaves a placeholder for each list.
-fn take_lists(response: &mut Response, lists: &mut Vec<Vec<KeyValue>>) {
+fn take_key_value_lists(response: &mut Response, lists: &mut Vec<Vec<KeyValue>>) {
     let placeholder = KeyValue { version: PLACEHOLDER_VERSION, ..Default::default() };
     match response {
         Response::ResponseRange(RangeResponse { kvs, .. })
@@ -302,7 +302,7 @@ fn take_lists(response: &mut Response, lists: &mut Vec<Vec<KeyValue>>) {
             txn.responses
                 .iter_mut()
                 .filter_map(|op| op.response.as_mut())
-                .for_each(|inner| take_lists(inner, lists));
+                .for_each(|inner| take_key_value_lists(inner, lists));
         }
     }
 }
@@ -319,7 +319,7 @@ mod tests {
     const HEADER: Option<ResponseHeader> =
         Some(ResponseHeader { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 });
 
-    fn any_pairs() -> impl Strategy<Value = Vec<KeyValue>> {
+    fn arb_key_values() -> impl Strategy<Value = Vec<KeyValue>> {
         let data = || {
             prop::sample::select(vec![0, 1, 100, PAIR_BYTES_MAX, 2 * CHUNK_BYTES])
                 .prop_map(|length| vec![7; length])
@@ -335,19 +335,19 @@ mod tests {
         prop::collection::vec(pair, 0..4)
     }
 
-    fn any_response() -> impl Strategy<Value = Response> {
+    fn arb_response() -> impl Strategy<Value = Response> {
         let leaves = prop_oneof![
-            any_pairs().prop_map(|kvs| Response::ResponseRange(RangeResponse {
+            arb_key_values().prop_map(|kvs| Response::ResponseRange(RangeResponse {
                 header: HEADER,
                 kvs,
                 more: true,
                 count: 5
             })),
-            any_pairs().prop_map(|mut kvs| Response::ResponsePut(PutResponse {
+            arb_key_values().prop_map(|mut kvs| Response::ResponsePut(PutResponse {
                 header: HEADER,
                 prev_kv: kvs.pop()
             })),
-            any_pairs().prop_map(|prev_kvs| {
+            arb_key_values().prop_map(|prev_kvs| {
                 Response::ResponseDeleteRange(DeleteRangeResponse { header: HEADER, deleted: 2, prev_kvs })
             }),
         ];
@@ -396,7 +396,7 @@ mod tests {
         })]
 
         #[test]
-        fn joined_chunks_equal_unchunked_encoding(response in any_response()) {
+        fn joined_chunks_equal_unchunked_encoding(response in arb_response()) {
             match response {
                 Response::ResponseRange(range) => {
                     check_grpc_and_json(Rpc::Range, &range);

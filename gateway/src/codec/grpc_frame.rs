@@ -80,11 +80,11 @@ impl Reader {
     /// The next message; `None` if it is incomplete.
     #[expect(clippy::should_implement_trait, reason = "more messages can follow `None`")]
     pub fn next(&mut self) -> Result<Option<Bytes>, RpcError> {
-        self.next_framed()?.map(|framed| self.unpack(framed)).transpose()
+        self.next_raw_frame()?.map(|framed| self.decode_frame(framed)).transpose()
     }
 
     /// Like [`Reader::next`], but the message has its prefix, and is not decompressed.
-    pub(crate) fn next_framed(&mut self) -> Result<Option<Bytes>, RpcError> {
+    pub(crate) fn next_raw_frame(&mut self) -> Result<Option<Bytes>, RpcError> {
         if !self.partial.is_empty() {
             if self.partial.len() < PREFIX_BYTES {
                 return Ok(None);
@@ -125,7 +125,7 @@ impl Reader {
     }
 
     /// Whether the last message is incomplete.
-    pub(crate) fn has_partial(&self) -> bool {
+    pub(crate) fn has_partial_message(&self) -> bool {
         !self.unread.is_empty() || !self.partial.is_empty()
     }
 
@@ -148,7 +148,7 @@ impl Reader {
     }
 
     /// The content of a complete message with its prefix.
-    pub(crate) fn unpack(&self, mut message: Bytes) -> Result<Bytes, RpcError> {
+    pub(crate) fn decode_frame(&self, mut message: Bytes) -> Result<Bytes, RpcError> {
         let compressed = message.first() != Some(&0);
         message.advance(PREFIX_BYTES);
         if compressed { self.decompress(&message) } else { Ok(message) }

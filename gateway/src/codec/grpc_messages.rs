@@ -43,7 +43,7 @@ impl MessageReader {
     ) -> Poll<Result<Option<Q>, RpcError>> {
         loop {
             if let Some(message) = self.reader.next()? {
-                self.shared.metrics.count_received(self.shared.metrics.call(self.rpc), message.len());
+                self.shared.metrics.count_received(self.shared.metrics.for_rpc(self.rpc), message.len());
                 self.charge.resize(self.reader.buffered_bytes() + message.len());
                 return Poll::Ready(decode(message).map(Some));
             }
@@ -56,7 +56,7 @@ impl MessageReader {
                 Some(Err(_)) => return Poll::Ready(Err(RpcError::canceled())),
                 None => {
                     self.ended = true;
-                    if self.reader.has_partial() {
+                    if self.reader.has_partial_message() {
                         return Poll::Ready(Err(RpcError::new(Code::Internal, "unexpected EOF")));
                     }
                 }

@@ -56,7 +56,7 @@ impl JsonReader {
     }
 
     /// Waits for the first value. If it is invalid, the whole request is rejected.
-    pub(crate) async fn read_first(&mut self) -> Result<(), RpcError> {
+    pub(crate) async fn read_first_value(&mut self) -> Result<(), RpcError> {
         self.first = std::future::poll_fn(|cx| self.poll_value(cx)).await?;
         Ok(())
     }
@@ -91,7 +91,7 @@ impl JsonReader {
         if bytes > bytes_max {
             return Err(RpcError::message_too_large(bytes, bytes_max));
         }
-        self.shared.metrics.count_received(self.shared.metrics.call(self.rpc), bytes);
+        self.shared.metrics.count_received(self.shared.metrics.for_rpc(self.rpc), bytes);
         value.transcode_to().map_err(|error| RpcError::new(Code::InvalidArgument, error.to_string()))
     }
 
@@ -120,7 +120,7 @@ impl JsonReader {
                     }
                 }
                 Some(Err(_)) => return Poll::Ready(Err(RpcError::canceled())),
-                None if self.objects.has_partial() => {
+                None if self.objects.has_partial_value() => {
                     return Poll::Ready(Err(invalid_value("unexpected EOF")));
                 }
                 None => self.ended = true,
@@ -155,7 +155,7 @@ impl ObjectSplitter {
     }
 
     /// Whether the last value is incomplete.
-    fn has_partial(&self) -> bool {
+    fn has_partial_value(&self) -> bool {
         !self.buffer.trim_ascii_start().is_empty()
     }
 
@@ -232,7 +232,7 @@ mod tests {
                 }
             }
         }
-        (found, objects.has_partial())
+        (found, objects.has_partial_value())
     }
 
     #[test]

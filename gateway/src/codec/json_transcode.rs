@@ -15,15 +15,15 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use crate::descriptors::POOL;
 
 /// The layouts of all messages.
-static LAYOUTS: LazyLock<Layouts> = LazyLock::new(Layouts::build);
+static LAYOUTS: LazyLock<MessageLayouts> = LazyLock::new(MessageLayouts::build);
 
-struct Layouts {
-    messages: Vec<Layout>,
+struct MessageLayouts {
+    messages: Vec<MessageLayout>,
     numbers: HashMap<String, usize>,
 }
 
 /// The fields of a message by their numbers.
-struct Layout(Vec<Option<Field>>);
+struct MessageLayout(Vec<Option<Field>>);
 
 struct Field {
     /// The name, with quotes and a colon.
@@ -58,7 +58,7 @@ pub(crate) fn put_json(out: &mut BytesMut, layout: usize, message: &[u8]) -> Opt
     LAYOUTS.put_json(out, layout, message)
 }
 
-impl Layouts {
+impl MessageLayouts {
     fn build() -> Self {
         let all: Vec<_> = POOL.all_messages().collect();
         let numbers: HashMap<_, _> = all
@@ -66,12 +66,12 @@ impl Layouts {
             .enumerate()
             .map(|(number, message)| (message.full_name().to_owned(), number))
             .collect();
-        let messages = all.iter().map(|message| Layout::new(message, &numbers)).collect();
+        let messages = all.iter().map(|message| MessageLayout::new(message, &numbers)).collect();
         Self { messages, numbers }
     }
 
     fn put_json(&self, out: &mut BytesMut, layout: usize, mut message: &[u8]) -> Option<()> {
-        let Layout(fields) = self.messages.get(layout)?;
+        let MessageLayout(fields) = self.messages.get(layout)?;
         out.put_u8(b'{');
         // The elements of a list follow each other.
         let (mut last, mut in_list) = (0, false);
@@ -108,7 +108,7 @@ impl Layouts {
     }
 }
 
-impl Layout {
+impl MessageLayout {
     fn new(message: &MessageDescriptor, numbers: &HashMap<String, usize>) -> Self {
         let mut fields: Vec<Option<Field>> = Vec::new();
         for field in message.fields() {

@@ -40,7 +40,7 @@ pub(crate) enum CloseReason {
 
 /// The state of one connection, shared by its socket and its requests.
 #[derive(Debug)]
-pub(crate) struct Activity {
+pub(crate) struct ConnectionActivity {
     /// The limit for the calls of all connections.
     call_limit: Arc<CallLimit>,
     /// The connection is HTTP/2, which has pings instead.
@@ -59,7 +59,7 @@ pub(crate) struct Activity {
     upgrade: Mutex<Option<WebSocketUpgrade>>,
 }
 
-impl Activity {
+impl ConnectionActivity {
     /// A new connection without traffic.
     pub(crate) fn new(call_limit: Arc<CallLimit>, account: Arc<MemoryAccount>) -> Self {
         let no = AtomicBool::default;
@@ -140,7 +140,7 @@ impl Activity {
 /// A request in progress.
 #[derive(Debug)]
 pub(crate) struct CallGuard {
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
     slot: CallSlot,
     head: MemoryCharge,
 }
@@ -201,7 +201,7 @@ pub(crate) struct MonitoredSocket<S> {
     socket: S,
     /// What was read ahead, and is still to be delivered.
     ahead: BytesMut,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
     /// The rest of HTTP/2's preface that is expected; `None` once the protocol is known.
     preface_left: Option<&'static [u8]>,
     wrote: bool,
@@ -219,7 +219,12 @@ pub(crate) struct MonitoredSocket<S> {
 
 impl<S> MonitoredSocket<S> {
     /// Wraps a socket from which only `ahead` has been read yet.
-    pub(crate) fn new(socket: S, ahead: BytesMut, activity: Arc<Activity>, limits: &Limits) -> Self {
+    pub(crate) fn new(
+        socket: S,
+        ahead: BytesMut,
+        activity: Arc<ConnectionActivity>,
+        limits: &Limits,
+    ) -> Self {
         Self {
             socket,
             ahead,
@@ -304,7 +309,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MonitoredSocket<S> {
     }
 
     /// Skips the bytes of `buf` that were sent in advance, and returns their number.
-    fn skip_probed(&mut self, buf: &[u8]) -> usize {
+    fn skip_bytes_sent_as_probe(&mut self, buf: &[u8]) -> usize {
         let skipped = self.probed.min(buf.len());
         self.probed -= skipped;
         self.record_write();
@@ -369,7 +374,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for MonitoredSocket<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MonitoredSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if self.probed > 0 {
-            return Poll::Ready(Ok(self.skip_probed(buf)));
+            return Poll::Ready(Ok(self.skip_bytes_sent_as_probe(buf)));
         }
         let written = ready!(Pin::new(&mut self.socket).poll_write(cx, buf))?;
         self.record_write();
@@ -385,7 +390,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MonitoredSocket<S> {
             return Poll::Ready(Ok(bufs
                 .iter()
                 .find(|buf| !buf.is_empty())
-                .map_or(0, |buf| self.skip_probed(buf))));
+                .map_or(0, |buf| self.skip_bytes_sent_as_probe(buf))));
         }
         let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, bufs))?;
         self.record_write();

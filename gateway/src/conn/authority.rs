@@ -84,7 +84,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFixer<S> {
                 // The stream has ended, possibly within a frame.
                 this.ready.append(&mut filter.partial);
                 this.filter = None;
-            } else if filter.push(read.filled(), &mut this.ready) == Inspection::Done {
+            } else if filter.push(read.filled(), &mut this.ready) == FilterState::Done {
                 this.filter = None;
             }
         }
@@ -123,7 +123,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityFixer<S> {
 
 /// Whether the rest of a connection must be inspected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Inspection {
+enum FilterState {
     Continue,
     Done,
 }
@@ -143,36 +143,36 @@ struct FrameFilter {
 
 impl FrameFilter {
     /// Takes received bytes, and appends those that can be passed on to `out`.
-    fn push(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Inspection {
+    fn push(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> FilterState {
         self.partial.extend_from_slice(bytes);
         let held = std::mem::take(&mut self.partial);
         let mut rest = held.as_slice();
         let inspection = self.filter_frames(&mut rest, out);
         match inspection {
-            Inspection::Continue => rest.clone_into(&mut self.partial),
-            Inspection::Done => out.extend_from_slice(rest),
+            FilterState::Continue => rest.clone_into(&mut self.partial),
+            FilterState::Done => out.extend_from_slice(rest),
         }
         inspection
     }
 
-    fn filter_frames(&mut self, rest: &mut &[u8], out: &mut Vec<u8>) -> Inspection {
+    fn filter_frames(&mut self, rest: &mut &[u8], out: &mut Vec<u8>) -> FilterState {
         if !self.has_preface {
             let length = rest.len().min(PREFACE.len());
             if rest[..length] != PREFACE[..length] {
-                return Inspection::Done;
+                return FilterState::Done;
             }
             if length < PREFACE.len() {
-                return Inspection::Continue;
+                return FilterState::Continue;
             }
-            out.extend_from_slice(split_front(rest, length));
+            out.extend_from_slice(take_bytes(rest, length));
             self.has_preface = true;
         }
         loop {
-            let skipped = split_front(rest, self.skip.min(rest.len()));
+            let skipped = take_bytes(rest, self.skip.min(rest.len()));
             out.extend_from_slice(skipped);
             self.skip -= skipped.len();
             if self.skip > 0 || rest.len() < HEAD_BYTES {
-                return Inspection::Continue;
+                return FilterState::Continue;
             }
             let length = u32::from_be_bytes([0, rest[0], rest[1], rest[2]]) as usize;
             if rest[3] != TYPE_HEADERS {
@@ -180,12 +180,12 @@ impl FrameFilter {
                 continue;
             }
             if length > FRAME_BYTES_MAX {
-                return Inspection::Done;
+                return FilterState::Done;
             }
             if rest.len() < HEAD_BYTES + length {
-                return Inspection::Continue;
+                return FilterState::Continue;
             }
-            let frame = split_front(rest, HEAD_BYTES + length);
+            let frame = take_bytes(rest, HEAD_BYTES + length);
             if let Some(fixed) = fix_headers(frame) {
                 self.has_fixed = true;
                 out.extend(fixed);
@@ -193,13 +193,13 @@ impl FrameFilter {
             }
             out.extend_from_slice(frame);
             if !self.has_fixed {
-                return Inspection::Done;
+                return FilterState::Done;
             }
         }
     }
 }
 
-fn split_front<'a>(rest: &mut &'a [u8], length: usize) -> &'a [u8] {
+fn take_bytes<'a>(rest: &mut &'a [u8], length: usize) -> &'a [u8] {
     let (taken, after) = rest.split_at(length);
     *rest = after;
     taken
@@ -207,7 +207,8 @@ fn split_front<'a>(rest: &mut &'a [u8], length: usize) -> &'a [u8] {
 
 /// Fixes the authority and the path in a HEADERS frame; `None` if they are correct or cannot be parsed.
 fn fix_headers(frame: &[u8]) -> Option<Vec<u8>> {
-    let with_host = replace_field(frame, AUTHORITY, |field| Some(host_of(&field.value)?.into()));
+    let with_host =
+        replace_field(frame, AUTHORITY, |field| Some(host_from_url_authority(&field.value)?.into()));
     let escape = |field: &HpackField| {
         request_target::escape(field.value.as_bytes()).filter(|_| !field.is_indexed).map(Vec::from)
     };
@@ -243,7 +244,7 @@ fn replace_field(
 }
 
 /// The host in a URL, or in the first one of a list; `None` if the authority is already correct.
-fn host_of(authority: &str) -> Option<&str> {
+fn host_from_url_authority(authority: &str) -> Option<&str> {
     let list = authority.strip_prefix("#initially=[").and_then(|list| list.strip_suffix(']'));
     let first = list.and_then(|list| list.split(';').next()).unwrap_or(authority);
     let address = first.split_once("://").map_or(first, |(_, address)| address);
@@ -420,13 +421,13 @@ mod tests {
     }
 
     /// The output for input that arrives in chunks of `size` bytes.
-    fn pass(bytes: &[u8], size: usize) -> (Vec<u8>, Inspection) {
+    fn filter_in_chunks(bytes: &[u8], size: usize) -> (Vec<u8>, FilterState) {
         let (mut filter, mut out, mut inspection) =
-            (FrameFilter::default(), Vec::new(), Inspection::Continue);
+            (FrameFilter::default(), Vec::new(), FilterState::Continue);
         for chunk in bytes.chunks(size) {
             match inspection {
-                Inspection::Continue => inspection = filter.push(chunk, &mut out),
-                Inspection::Done => out.extend_from_slice(chunk),
+                FilterState::Continue => inspection = filter.push(chunk, &mut out),
+                FilterState::Done => out.extend_from_slice(chunk),
             }
         }
         out.extend(filter.partial);
@@ -440,8 +441,8 @@ mod tests {
         let host = before.strip_prefix("http://").expect("a URL");
         let bytes = etcdctl_request();
         for size in [1, 2, 7, 24, 50, 4096] {
-            let (out, inspection) = pass(&bytes, size);
-            assert_eq!(inspection, Inspection::Continue, "the next request must be inspected");
+            let (out, inspection) = filter_in_chunks(&bytes, size);
+            assert_eq!(inspection, FilterState::Continue, "the next request must be inspected");
             let head = PREFACE.len() + 18;
             assert_eq!(out[..head], bytes[..head], "{size}");
             let length = u32::from_be_bytes([0, out[head], out[head + 1], out[head + 2]]) as usize;
@@ -465,18 +466,18 @@ mod tests {
         right.extend(b"localhost:1");
         let cut = [PREFACE, &hex("00000f0104000000014190")].concat();
         for (bytes, expect) in [
-            (b"GET /v2/keys HTTP/1.1\r\n\r\n".to_vec(), Inspection::Done),
-            (b"PRINT".to_vec(), Inspection::Done),
-            (cut, Inspection::Continue),
-            ([PREFACE, &hex("ffffff0104000000014190")].concat(), Inspection::Done),
-            ([PREFACE, &hex("0000020104000000014190"), b"more"].concat(), Inspection::Done),
-            ([PREFACE, &hex("0000010108000000014190"), b"more"].concat(), Inspection::Done),
+            (b"GET /v2/keys HTTP/1.1\r\n\r\n".to_vec(), FilterState::Done),
+            (b"PRINT".to_vec(), FilterState::Done),
+            (cut, FilterState::Continue),
+            ([PREFACE, &hex("ffffff0104000000014190")].concat(), FilterState::Done),
+            ([PREFACE, &hex("0000020104000000014190"), b"more"].concat(), FilterState::Done),
+            ([PREFACE, &hex("0000010108000000014190"), b"more"].concat(), FilterState::Done),
         ] {
             for size in [1, 9, 4096] {
-                assert_eq!(pass(&bytes, size), (bytes.clone(), expect), "{size}");
+                assert_eq!(filter_in_chunks(&bytes, size), (bytes.clone(), expect), "{size}");
             }
         }
-        let (out, _) = pass(&right, 5);
+        let (out, _) = filter_in_chunks(&right, 5);
         assert_eq!(out, right);
     }
 
@@ -512,7 +513,7 @@ mod tests {
             ("a:1", None),
             ("[::1]:1", None),
         ] {
-            assert_eq!(host_of(authority), expect, "{authority}");
+            assert_eq!(host_from_url_authority(authority), expect, "{authority}");
         }
         // `#initially=[a:1]`, Huffman-coded by Go's encoder.
         assert_eq!(huffman_decode(&hex(HUFFMAN_SAMPLE)).as_deref(), Some(&b"#initially=[a:1]"[..]));

@@ -82,7 +82,7 @@ impl ChunkQueue {
                 last.extend_from_slice(data);
                 charge.resize(last.capacity());
             }
-            _ => self.chunks.push_back((data.into(), charge.sibling(data.len()))),
+            _ => self.chunks.push_back((data.into(), charge.new_on_same_account(data.len()))),
         }
     }
 }

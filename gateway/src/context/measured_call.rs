@@ -20,7 +20,7 @@ pub(crate) struct MeasuredCall<'a> {
 
 impl<'a> MeasuredCall<'a> {
     pub(crate) fn start(shared: &'a GatewayState, rpc: Rpc, time_left: Option<Duration>) -> Self {
-        shared.metrics.call(rpc).count_started();
+        shared.metrics.for_rpc(rpc).count_started();
         // The client's timer started earlier than this one.
         let deadline_after = time_left.map_or(Duration::MAX, |left| left / 2).min(shared.limits.slow_after);
         Self { shared, rpc, began: Instant::now(), deadline_after, code: None }
@@ -34,7 +34,7 @@ impl<'a> MeasuredCall<'a> {
 
 impl Drop for MeasuredCall<'_> {
     fn drop(&mut self) {
-        let (metrics, took) = (self.shared.metrics.call(self.rpc), self.began.elapsed());
+        let (metrics, took) = (self.shared.metrics.for_rpc(self.rpc), self.began.elapsed());
         let left = if took >= self.deadline_after && !self.rpc.is_blocking() {
             Code::DeadlineExceeded
         } else {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use admission::{MemoryCharge, Scheduler};
 use api::{Caller, Member};
 
-use crate::conn::activity::Activity;
+use crate::conn::activity::ConnectionActivity;
 use crate::cors::CorsConfig;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
@@ -37,12 +37,12 @@ pub struct Connection {
     /// Whether it serves the web console.
     pub(crate) has_console: bool,
     /// Its activity, once it is being served.
-    pub(crate) activity: Option<Arc<Activity>>,
+    pub(crate) activity: Option<Arc<ConnectionActivity>>,
 }
 
 impl Connection {
     /// An empty charge on its account.
-    pub(crate) fn charge(&self) -> MemoryCharge {
+    pub(crate) fn new_memory_charge(&self) -> MemoryCharge {
         self.activity.as_ref().map(|activity| activity.account.new_charge()).unwrap_or_default()
     }
 }
@@ -91,7 +91,7 @@ impl GatewayState {
 
     /// The member for a request that has arrived completely. `authenticated` is only created while authentication is
     /// enabled.
-    pub(crate) fn member_for<'a>(
+    pub(crate) fn member_for_caller<'a>(
         &'a self,
         authenticated: &'a OnceLock<Arc<dyn Member>>,
         caller: impl FnOnce() -> Caller,

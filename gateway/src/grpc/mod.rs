@@ -19,7 +19,7 @@ use crate::context::{Connection, GatewayState};
 use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
-use crate::stream::{RequestReader, ResponseFormat, ResponseWriter, SendHead, StreamBody, StreamCall};
+use crate::stream::{HeaderTiming, RequestReader, ResponseFormat, ResponseWriter, StreamBody, StreamCall};
 use crate::v3::dispatch::{BoxFuture, with_unary};
 use crate::v3::streams;
 
@@ -44,12 +44,12 @@ pub(crate) fn handle<'a>(
     let not_served = |path: &str| -> BoxFuture<'a, _> {
         Box::pin(std::future::ready(unimplemented_response(shared, path)))
     };
-    let Some(rpc) = Rpc::at_path(head.uri.path()) else { return not_served(head.uri.path()) };
+    let Some(rpc) = Rpc::from_grpc_path(head.uri.path()) else { return not_served(head.uri.path()) };
     let metadata = Metadata::from_grpc(head.headers);
     if rpc.is_streaming() {
         return Box::pin(handle_stream(shared, rpc, metadata, connection, body, shutdown));
     }
-    let metrics = shared.metrics.call(rpc);
+    let metrics = shared.metrics.for_rpc(rpc);
     with_unary!(
         rpc,
         handler => Box::pin(async move {
@@ -76,16 +76,25 @@ async fn handle_stream(
     let caller = metadata.caller(connection.peer_name.as_ref(), connection.address);
     shared.member.identify_caller(&caller);
     let member = shared.authenticated_member(caller);
-    let body = ReadAheadBody::new(body, connection.charge());
-    let requests =
-        RequestReader::Grpc(MessageReader::new(Arc::clone(shared), rpc, body, encoding, connection.charge()));
-    let responses =
-        ResponseWriter::new(Arc::clone(shared), rpc, ResponseFormat::Grpc { gzip }, connection.charge());
+    let body = ReadAheadBody::new(body, connection.new_memory_charge());
+    let requests = RequestReader::Grpc(MessageReader::new(
+        Arc::clone(shared),
+        rpc,
+        body,
+        encoding,
+        connection.new_memory_charge(),
+    ));
+    let responses = ResponseWriter::new(
+        Arc::clone(shared),
+        rpc,
+        ResponseFormat::Grpc { gzip },
+        connection.new_memory_charge(),
+    );
     let call = StreamCall { shared: Arc::clone(shared), member, rpc, metadata, requests, responses };
     let mut streamed = StreamBody::new(call, shutdown, streams::start_call);
-    let head = if rpc.is_endless() { SendHead::Immediately } else { SendHead::WithFirst };
+    let head = if rpc.is_long_lived_stream() { HeaderTiming::Immediately } else { HeaderTiming::WithFirst };
     match streamed.start(head).await {
-        Ok(()) => ok_response(Body::streamed(streamed), gzip),
+        Ok(()) => ok_response(Body::from_stream(streamed), gzip),
         Err(error) => error_response(&error),
     }
 }
@@ -108,7 +117,7 @@ pub(crate) fn error_response(error: &RpcError) -> Response<Body> {
 }
 
 fn unimplemented_response(shared: &GatewayState, path: &str) -> Response<Body> {
-    let error = if let Some(metrics) = shared.metrics.unimplemented(path) {
+    let error = if let Some(metrics) = shared.metrics.for_unimplemented_rpc(path) {
         metrics.count_started();
         metrics.count_handled(Code::Unimplemented as usize);
         RpcError::unimplemented(path.rsplit('/').next().unwrap_or(path))

@@ -70,7 +70,7 @@ impl<'a> UnaryCall<'a> {
             answer = match ChunkedResponse::from_grpc(answer, length) {
                 Ok(chunks) => {
                     self.shared.metrics.count_sent(self.metrics, 1, length as u64);
-                    return Ok(Body::large(self.shared, chunks, None));
+                    return Ok(Body::from_chunk_source(self.shared, chunks, None));
                 }
                 Err(answer) => answer,
             };
@@ -105,7 +105,7 @@ impl<'a> UnaryCall<'a> {
         let request = decode(message)?;
         let connection = self.connection;
         let caller = || self.metadata.caller(connection.peer_name.as_ref(), connection.address);
-        handler(self.shared.member_for(self.authenticated, caller), request).await
+        handler(self.shared.member_for_caller(self.authenticated, caller), request).await
     }
 
     /// Reads the single message of a call, and the end of the stream.
@@ -118,11 +118,11 @@ impl<'a> UnaryCall<'a> {
         let mut reader = Reader::new(shared.message_bytes_max, encoding);
         let framed = loop {
             let Some(chunk) = receiver.next_chunk(shared, &mut self.body).await.map_err(body_error)? else {
-                let text = if reader.has_partial() { "unexpected EOF" } else { "EOF" };
+                let text = if reader.has_partial_message() { "unexpected EOF" } else { "EOF" };
                 return Err(RpcError::new(Code::Internal, text));
             };
             reader.push(chunk);
-            if let Some(framed) = reader.next_framed()? {
+            if let Some(framed) = reader.next_raw_frame()? {
                 break framed;
             }
             if receiver.needs_permit() {
@@ -131,17 +131,17 @@ impl<'a> UnaryCall<'a> {
             }
         };
         let is_ended = self.body.is_end_stream();
-        if reader.has_partial()
+        if reader.has_partial_message()
             || (!is_ended && receiver.next_chunk(shared, &mut self.body).await.map_err(body_error)?.is_some())
         {
             return Err(RpcError::new(Code::Internal, "a unary call must have exactly one message"));
         }
-        let mut message = reader.unpack(framed.clone())?;
+        let mut message = reader.decode_frame(framed.clone())?;
         if message.len() > framed.len().max(STEP_BYTES) && !receiver.has_permit() {
             // It waits in its compressed form.
             let length = std::mem::take(&mut message).len();
             self.reserve(receiver, length).await?;
-            message = reader.unpack(framed)?;
+            message = reader.decode_frame(framed)?;
         }
         receiver.finish(message.len());
         Ok(message)

@@ -33,7 +33,7 @@ use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
 use crate::stream;
-use crate::stream::{RequestReader, ResponseWriter, SendHead, StreamBody};
+use crate::stream::{HeaderTiming, RequestReader, ResponseWriter, StreamBody};
 use crate::v3::dispatch::{BoxFuture, with_unary};
 use crate::v3::streams;
 
@@ -82,7 +82,7 @@ pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
 }
 
 fn find_rpc(method: &Method, path: &str) -> Result<Rpc, RpcError> {
-    let found = Rpc::at_json_path(path).ok_or_else(|| RpcError::new(Code::NotFound, "Not Found"))?;
+    let found = Rpc::from_json_path(path).ok_or_else(|| RpcError::new(Code::NotFound, "Not Found"))?;
     if method != Method::POST {
         return Err(RpcError::new(Code::Unimplemented, "Method Not Allowed"));
     }
@@ -120,9 +120,10 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
     let bytes_max = body_bytes_max(&shared);
     let metadata = Metadata::from_json(request.headers)?;
     let Some(body) = request.upload.take_stream(request.connection) else { return Err(RpcError::canceled()) };
-    let mut values = JsonReader::new(Arc::clone(&shared), rpc, body, bytes_max, request.connection.charge());
-    if let Err(error) = values.read_first().await {
-        request.upload.put_back(values.into_body());
+    let mut values =
+        JsonReader::new(Arc::clone(&shared), rpc, body, bytes_max, request.connection.new_memory_charge());
+    if let Err(error) = values.read_first_value().await {
+        request.upload.restore_stream(values.into_body());
         return Err(error);
     }
     let lines = LineEncoder(JsonCodec::for_rpc(rpc));
@@ -133,7 +134,7 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
             Arc::clone(&shared),
             rpc,
             stream::ResponseFormat::Json(lines),
-            request.connection.charge(),
+            request.connection.new_memory_charge(),
         ),
         requests: RequestReader::Json(values),
         member: shared.authenticated_member(caller),
@@ -142,10 +143,10 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
         rpc,
     };
     let mut streamed = StreamBody::new(call, request.shutdown, streams::start_call);
-    let mut response = match streamed.start(SendHead::WithFirst).await {
+    let mut response = match streamed.start(HeaderTiming::WithFirst).await {
         Ok(()) => {
             let has_answers = streamed.has_output();
-            let mut response = Response::new(Body::streamed(streamed));
+            let mut response = Response::new(Body::from_stream(streamed));
             if has_answers {
                 response.headers_mut().insert(METADATA, METADATA_VALUE);
             }
@@ -208,7 +209,7 @@ impl<'a> UnaryCall<'a> {
             codec.decode(&body)
         });
         let request: Q = parsing.await??;
-        let metrics = self.shared.metrics.call(self.rpc);
+        let metrics = self.shared.metrics.for_rpc(self.rpc);
         let started = MeasuredCall::start(self.shared, self.rpc, self.metadata.time_left());
         let (bytes, bytes_max) = (request.encoded_len(), self.shared.message_bytes_max);
         let outcome = if bytes > bytes_max {
@@ -226,7 +227,7 @@ impl<'a> UnaryCall<'a> {
             response = match ChunkedResponse::from_json(response, codec)? {
                 Ok(chunks) => {
                     let length = chunks.json_length();
-                    return Ok(Body::large(self.shared, chunks, Some(length)));
+                    return Ok(Body::from_chunk_source(self.shared, chunks, Some(length)));
                 }
                 Err(response) => response,
             };
@@ -244,7 +245,8 @@ impl<'a> UnaryCall<'a> {
     {
         self.metadata.check(self.shared.member.as_ref())?;
         handler(
-            self.shared.member_for(self.authenticated, || self.metadata.caller(self.peer_name, self.address)),
+            self.shared
+                .member_for_caller(self.authenticated, || self.metadata.caller(self.peer_name, self.address)),
             request,
         )
         .await

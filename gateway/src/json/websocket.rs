@@ -106,7 +106,7 @@ impl WebSocketUpgrade {
             frames: FrameDecoder::default(),
             next: None,
             data: Some(data),
-            is_single: Rpc::at_json_path(&path).is_none_or(|rpc| !many.contains(&rpc)),
+            is_single: Rpc::from_json_path(&path).is_none_or(|rpc| !many.contains(&rpc)),
             shutdown: shutdown.signal(),
         };
         let mut outbound = MessageWriter { writer: BufWriter::new(writer), in_message: false };
@@ -213,12 +213,12 @@ impl MessageReader {
                 Ok(Some(FrameEvent::Close)) => return ControlEvent::Close(NORMAL_CLOSURE),
                 Err(ProtocolError) => return ControlEvent::Close(PROTOCOL_ERROR),
                 Ok(None) => {
-                    let is_silent = self.frames.is_unused();
+                    let is_silent = self.frames.is_before_first_message();
                     self.frames.bytes.reserve(READ_BYTES);
                     let read = tokio::select! {
                         read = self.reader.read_buf(&mut self.frames.bytes) => read,
                         // A client that has not asked for anything does not delay the shutdown.
-                        () = self.shutdown.begun(), if is_silent => return ControlEvent::Close(GOING_AWAY),
+                        () = self.shutdown.wait_begun(), if is_silent => return ControlEvent::Close(GOING_AWAY),
                     };
                     if !matches!(read, Ok(1..)) {
                         return ControlEvent::Disconnected;

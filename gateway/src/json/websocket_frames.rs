@@ -71,7 +71,7 @@ struct FrameHeader {
 
 impl FrameDecoder {
     /// Whether no message has begun to arrive.
-    pub(crate) fn is_unused(&self) -> bool {
+    pub(crate) fn is_before_first_message(&self) -> bool {
         self.bytes.is_empty() && !self.has_message
     }
 

@@ -64,7 +64,7 @@ impl ConnectionLimit {
     }
 
     /// Counts an accepted connection until the result is dropped.
-    pub(crate) fn count_open(&self, permit: OwnedSemaphorePermit) -> ConnectionSlot {
+    pub(crate) fn track_open_connection(&self, permit: OwnedSemaphorePermit) -> ConnectionSlot {
         self.open.increment(1.0);
         ConnectionSlot { _permit: permit, open: self.open.clone() }
     }

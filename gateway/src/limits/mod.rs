@@ -89,7 +89,7 @@ impl Limits {
     }
 
     /// Maximum number of connections to the listeners for metrics, in addition to [`Self::connections_max`].
-    pub fn monitors_max(&self) -> usize {
+    pub fn metrics_connections_max(&self) -> usize {
         (self.connections_max / 16).clamp(8, 256)
     }
 }

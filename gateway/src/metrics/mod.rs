@@ -35,7 +35,7 @@ const CODES: [&str; 17] = [
 pub(crate) struct Metrics {
     calls: Vec<CallMetrics>,
     /// By path, for known methods that are not supported.
-    unimplemented: Vec<(String, CallMetrics)>,
+    for_unimplemented_rpc: Vec<(String, CallMetrics)>,
     received_bytes: Counter,
     sent_bytes: Counter,
     unary_versions: VersionCounters,
@@ -82,7 +82,7 @@ pub(crate) struct LimitMetrics {
 
 impl LimitMetrics {
     fn register(registry: &Registry) -> Self {
-        let counter = |limit| admission::limit_counter(registry, limit);
+        let counter = |limit| admission::rejection_counter(registry, limit);
         Self {
             connections: counter("connections"),
             slow_head: counter("slow-head"),
@@ -142,7 +142,7 @@ impl Metrics {
         let network = |name, help| registry.counter(name, help, &[]);
         Self {
             calls: calls.collect(),
-            unimplemented: unserved(registry),
+            for_unimplemented_rpc: unimplemented_call_metrics(registry),
             received_bytes: network(
                 "etcd_network_client_grpc_received_bytes_total",
                 "The total number of bytes received from grpc clients.",
@@ -168,13 +168,13 @@ impl Metrics {
     }
 
     /// The metrics of a supported call.
-    pub(crate) fn call(&self, rpc: Rpc) -> &CallMetrics {
+    pub(crate) fn for_rpc(&self, rpc: Rpc) -> &CallMetrics {
         &self.calls[rpc as usize]
     }
 
     /// The metrics of a known method that is not supported, by its path.
-    pub(crate) fn unimplemented(&self, path: &str) -> Option<&CallMetrics> {
-        self.unimplemented.iter().find(|(known, _)| known == path).map(|(_, metrics)| metrics)
+    pub(crate) fn for_unimplemented_rpc(&self, path: &str) -> Option<&CallMetrics> {
+        self.for_unimplemented_rpc.iter().find(|(known, _)| known == path).map(|(_, metrics)| metrics)
     }
 
     /// Counts the request of a unary call. `version` is the API version that the client reports.
@@ -201,11 +201,11 @@ impl Metrics {
     }
 }
 
-fn unserved(registry: &Registry) -> Vec<(String, CallMetrics)> {
+fn unimplemented_call_metrics(registry: &Registry) -> Vec<(String, CallMetrics)> {
     proto::METHODS
         .iter()
         .map(|method| (format!("/{}/{}", method.service, method.name), method))
-        .filter(|(path, _)| Rpc::at_path(path).is_none())
+        .filter(|(path, _)| Rpc::from_grpc_path(path).is_none())
         .map(|(path, method)| {
             (path, CallMetrics::register(registry, method.service, method.name, grpc_type(method)))
         })
@@ -237,7 +237,7 @@ impl CallMetrics {
                 "grpc_server_msg_sent_total",
                 "Total number of gRPC stream messages sent by the server.",
             ),
-            handled: CODES.iter().map(|code| handled(registry, code, &labels)).collect(),
+            handled: CODES.iter().map(|code| handled_counter(registry, code, &labels)).collect(),
         }
     }
 
@@ -275,7 +275,7 @@ impl CallMetrics {
     }
 }
 
-fn handled(registry: &Registry, code: &str, labels: &[(&'static str, &str); 3]) -> Counter {
+fn handled_counter(registry: &Registry, code: &str, labels: &[(&'static str, &str); 3]) -> Counter {
     const HELP: &str = "Total number of RPCs completed on the server, regardless of success or failure.";
     let [method, service, kind] = *labels;
     registry.counter("grpc_server_handled_total", HELP, &[("grpc_code", code), method, service, kind])
@@ -330,20 +330,20 @@ impl V2Metrics {
         Self { methods: Self::METHODS.map(method).into(), registry: registry.clone() }
     }
 
-    fn method(&self, method: &str) -> Option<&V2MethodMetrics> {
+    fn for_method(&self, method: &str) -> Option<&V2MethodMetrics> {
         self.methods.iter().find(|(known, _)| *known == method).map(|(_, metrics)| metrics)
     }
 
     /// Counts a valid request.
-    pub(crate) fn received(&self, method: &str) {
-        if let Some(metrics) = self.method(method) {
+    pub(crate) fn count_received(&self, method: &str) {
+        if let Some(metrics) = self.for_method(method) {
             metrics.received.increment(1);
         }
     }
 
     /// Records the duration of a successful request.
     pub(crate) fn record_success(&self, method: &str, seconds: f64) {
-        if let Some(metrics) = self.method(method) {
+        if let Some(metrics) = self.for_method(method) {
             metrics.seconds.record(seconds);
         }
     }

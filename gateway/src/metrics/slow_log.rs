@@ -34,7 +34,7 @@ impl SlowLog {
         if LONG_RUNNING_METHODS.contains(&what) {
             return;
         }
-        let Some(suppressed) = self.admit(Instant::now()) else { return };
+        let Some(suppressed) = self.check_rate_limit(Instant::now()) else { return };
         let StageLatencies { log_sync, apply, log_sync_p99 } = member.stages(took);
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let rest = took.saturating_sub(log_sync).saturating_sub(apply);
@@ -62,7 +62,7 @@ impl SlowLog {
     }
 
     /// Whether another line can be logged now. Returns the number of requests that were not logged since the last one.
-    fn admit(&self, now: Instant) -> Option<u64> {
+    fn check_rate_limit(&self, now: Instant) -> Option<u64> {
         let mut second = self.window.lock();
         if second.began.is_none_or(|began| now.saturating_duration_since(began) >= Duration::from_secs(1)) {
             (second.began, second.lines) = (Some(now), 0);
@@ -100,10 +100,10 @@ mod tests {
     #[test]
     fn lines_above_rate_limit_are_counted_not_logged() {
         let (log, now) = (SlowLog::default(), Instant::now());
-        let logged = (0..100).filter(|_| log.admit(now).is_some()).count();
+        let logged = (0..100).filter(|_| log.check_rate_limit(now).is_some()).count();
         assert_eq!(logged, LINES_MAX as usize);
-        assert_eq!(log.admit(now + Duration::from_secs(1)), Some(100 - u64::from(LINES_MAX)));
-        assert_eq!(log.admit(now + Duration::from_secs(1)), Some(0));
+        assert_eq!(log.check_rate_limit(now + Duration::from_secs(1)), Some(100 - u64::from(LINES_MAX)));
+        assert_eq!(log.check_rate_limit(now + Duration::from_secs(1)), Some(0));
     }
 
     #[test]

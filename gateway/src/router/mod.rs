@@ -61,7 +61,7 @@ pub(crate) async fn handle(
         return error(StatusCode::MISDIRECTED_REQUEST, &text);
     }
     if connection.has_certificate
-        && shared.cors.misuses_certificate(&request)
+        && shared.cors.is_cross_origin_cert_use(&request)
         && !(connection.has_console && console::is_link_to_start_page(&request))
     {
         return error(StatusCode::FORBIDDEN, CorsConfig::CERTIFICATE_MISUSED);

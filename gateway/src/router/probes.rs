@@ -53,7 +53,7 @@ pub(crate) fn handle_while_starting<B>(shared: &GatewayState, request: &Request<
 }
 
 fn is_serializable(query: &Form) -> bool {
-    query.first("serializable").is_some_and(|value| value == "true")
+    query.get_first("serializable").is_some_and(|value| value == "true")
 }
 
 #[derive(Clone, Copy)]
@@ -117,7 +117,7 @@ async fn health(shared: &GatewayState, query: &Form) -> Response<Body> {
 async fn first_active_alarm(member: &dyn Member, query: &Form) -> Option<String> {
     let status = member.status().await.ok()?;
     let mut raised =
-        member_alarms(&status).filter(|alarm| !query.all("exclude").any(|excluded| excluded == *alarm));
+        member_alarms(&status).filter(|alarm| !query.get_all("exclude").any(|excluded| excluded == *alarm));
     raised.next().map(|alarm| match alarm {
         "NOSPACE" | "CORRUPT" => format!("ALARM {alarm}"),
         _ => "ALARM UNKNOWN".to_owned(),
@@ -215,7 +215,7 @@ impl Probe {
         let mut failed = false;
         for check in self.checks {
             let name = check.name();
-            if self.runs_all && query.all("exclude").any(|excluded| excluded == name) {
+            if self.runs_all && query.get_all("exclude").any(|excluded| excluded == name) {
                 continue;
             }
             let result = check.run(shared.member.as_ref()).await;
@@ -234,7 +234,7 @@ impl Probe {
             error!({ "path" } = path, { "reason" } = lines, { "status-code" } = 503, "Health check error");
             return text::error(StatusCode::SERVICE_UNAVAILABLE, &lines);
         }
-        let shown = if query.first("verbose").is_some() { lines } else { String::new() };
+        let shown = if query.get_first("verbose").is_some() { lines } else { String::new() };
         // The same headers as for a failure.
         text::error(StatusCode::OK, &(shown + "ok"))
     }

@@ -48,12 +48,12 @@ impl Form {
     }
 
     /// The first value of a name.
-    pub(crate) fn first(&self, name: &str) -> Option<&Bytes> {
+    pub(crate) fn get_first(&self, name: &str) -> Option<&Bytes> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
     /// All values of a name.
-    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn get_all(&self, name: &str) -> impl Iterator<Item = &Bytes> {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value)
     }
 }
@@ -169,10 +169,10 @@ mod tests {
     fn pairs_are_split_and_unescaped() {
         let (form, error) = Form::parse(b"a=1&b+c=%41%ff&a=2&d&&=e");
         assert_eq!(error, None);
-        assert_eq!(form.first("a"), Some(&Bytes::from_static(b"1")));
-        assert_eq!(form.first("b c"), Some(&Bytes::from_static(b"A\xff")));
-        assert_eq!(form.first("d"), Some(&Bytes::new()));
-        assert_eq!(form.all("a").count(), 2);
+        assert_eq!(form.get_first("a"), Some(&Bytes::from_static(b"1")));
+        assert_eq!(form.get_first("b c"), Some(&Bytes::from_static(b"A\xff")));
+        assert_eq!(form.get_first("d"), Some(&Bytes::new()));
+        assert_eq!(form.get_all("a").count(), 2);
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
         let check = |text: &str, expected: &str| {
             let (form, error) = Form::parse(text.as_bytes());
             assert_eq!(error.as_deref(), Some(expected), "{text}");
-            assert!(form.first("ok").is_some(), "{text}");
+            assert!(form.get_first("ok").is_some(), "{text}");
         };
         check("a=%zz&ok", "invalid URL escape \"%zz\"");
         check("ok=&a=%2", "invalid URL escape \"%2\"");

@@ -132,7 +132,7 @@ async fn execute(
     shutdown: &Shutdown,
 ) -> Response<Body> {
     let name = operation.metric_label(method);
-    shared.metrics.v2.received(name);
+    shared.metrics.v2.count_received(name);
     let measured;
     let (result, quiet) = match operation {
         Operation::Watch(watch) => return start_watch(shared, watch, reader(), shutdown).await,

@@ -86,7 +86,7 @@ pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<Operation
 
 /// The checks are in etcd's order, because only the first error is reported.
 fn validate(method: &Method, form: &Form) -> Result<Params, RequestError> {
-    let value = form.first("value").cloned().unwrap_or_default();
+    let value = form.get_first("value").cloned().unwrap_or_default();
     let prev_index = parse_number(form, "prevIndex", 203)?.unwrap_or(0);
     // Zero means that there is no index.
     let wait_index = parse_number(form, "waitIndex", 203)?.filter(|index| *index > 0);
@@ -99,17 +99,17 @@ fn validate(method: &Method, form: &Form) -> Result<Params, RequestError> {
     if wait && method != Method::GET {
         return Err(RequestError::new(209, "\"wait\" can only be used with GET requests"));
     }
-    let prev_value = form.first("prevValue").cloned();
+    let prev_value = form.get_first("prevValue").cloned();
     if prev_value.as_ref().is_some_and(Bytes::is_empty) {
         return Err(RequestError::new(201, "\"prevValue\" cannot be empty"));
     }
     let quiet = parse_flag(form, "noValueOnSuccess")?;
-    let seconds = match form.first("ttl") {
+    let seconds = match form.get_first("ttl") {
         Some(text) if !text.is_empty() => parse_number(form, "ttl", 202)?,
         _ => None,
     };
     let invalid = |name: &str| RequestError::new(209, format!("invalid value for {name}"));
-    let optional = |name: &str| match form.first(name) {
+    let optional = |name: &str| match form.get_first(name) {
         None => Ok(None),
         Some(text) => parse_go_bool(text).map(Some).ok_or_else(|| invalid(name)),
     };
@@ -147,7 +147,7 @@ pub(crate) fn is_recursive(form: &Form) -> bool {
 }
 
 fn parse_number(form: &Form, name: &str, code: u16) -> Result<Option<u64>, RequestError> {
-    let Some(text) = form.first(name) else { return Ok(None) };
+    let Some(text) = form.get_first(name) else { return Ok(None) };
     // Go accepts no sign here, but Rust accepts a plus.
     let digits = std::str::from_utf8(text).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     let number = digits.and_then(|digits| digits.parse().ok());
@@ -155,7 +155,7 @@ fn parse_number(form: &Form, name: &str, code: u16) -> Result<Option<u64>, Reque
 }
 
 fn parse_flag(form: &Form, name: &str) -> Result<bool, RequestError> {
-    let Some(text) = form.first(name) else { return Ok(false) };
+    let Some(text) = form.get_first(name) else { return Ok(false) };
     parse_go_bool(text).ok_or_else(|| RequestError::new(209, format!("invalid value for \"{name}\"")))
 }
 

@@ -56,7 +56,7 @@ pub(crate) async fn event_response(
 async fn encode_listing(shared: &GatewayState, event: Arc<Event>) -> Result<String, ApiError> {
     let (bytes, bytes_max) = (event.node.memory_bytes(), shared.limits.leaving_bytes_max);
     let encoding = offload::run(bytes, LARGE_BYTES_MIN, move || {
-        Some(encode_event_up_to(&event, false, bytes_max)).filter(|text| text.len() <= bytes_max)
+        Some(encode_event_with_limit(&event, false, bytes_max)).filter(|text| text.len() <= bytes_max)
     });
     encoding.await.map_err(|_| ApiError::Unsent)?.ok_or_else(|| {
         shared.metrics.limits.response_bytes.increment(1);
@@ -121,11 +121,11 @@ fn estimate_length(node: &Node) -> usize {
 
 /// Encodes an event as JSON; `quiet` omits what the writer already knows.
 pub(crate) fn encode_event(event: &Event, quiet: bool) -> String {
-    encode_event_up_to(event, quiet, usize::MAX)
+    encode_event_with_limit(event, quiet, usize::MAX)
 }
 
 /// Gives up after `bytes_max`, so a longer result is incomplete.
-fn encode_event_up_to(event: &Event, quiet: bool, bytes_max: usize) -> String {
+fn encode_event_with_limit(event: &Event, quiet: bool, bytes_max: usize) -> String {
     let mut out = String::with_capacity(
         NODE_OVERHEAD_BYTES
             + estimate_length(&event.node)

@@ -68,7 +68,7 @@ pub(crate) fn respond(
         shutdown,
         guard: None,
     };
-    let mut response = Response::new(Body::streamed(waiting));
+    let mut response = Response::new(Body::from_stream(waiting));
     response::add_headers(response.headers_mut(), cluster, index, raft_index, raft_term);
     response
 }
@@ -112,7 +112,7 @@ impl BodyStream for WatchBody {
         self.next.is_none()
     }
 
-    fn hold_call(&mut self, guard: activity::CallGuard) {
+    fn attach_call_guard(&mut self, guard: activity::CallGuard) {
         self.guard = Some(guard);
     }
 }

@@ -178,7 +178,7 @@ async fn execute(
 ) -> Result<(Option<pb::ResponseHeader>, AuthReply), RpcError> {
     require_voter(member)?;
     let reply = member.auth(request).await?;
-    Ok((Some(convert::header(reply.header)), reply.body))
+    Ok((Some(convert::header_to_proto(reply.header)), reply.body))
 }
 
 /// Executes a request that sets a password. If `hashed` is not empty, it is the new password's hash in base64.
@@ -197,7 +197,7 @@ async fn set_password(
     let hash = hash.filter(|hash| is_bcrypt(hash)).ok_or_else(|| {
         RpcError::new(api::Code::InvalidArgument, "kvorum: hashedPassword is not a bcrypt hash in base64")
     })?;
-    Ok(Some(convert::header(member.auth_with_hash(request, hash).await?.header)))
+    Ok(Some(convert::header_to_proto(member.auth_with_hash(request, hash).await?.header)))
 }
 
 /// `$2a$COST$`, and 53 characters of salt and hash.

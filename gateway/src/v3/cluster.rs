@@ -16,7 +16,10 @@ pub(crate) async fn member_list(
 ) -> Result<pb::MemberListResponse, RpcError> {
     require_voter(member)?;
     let reply = member.members(consistency(!request.linearizable)).await?;
-    Ok(pb::MemberListResponse { header: header(reply.header), members: members_to_proto(reply.body) })
+    Ok(pb::MemberListResponse {
+        header: header_without_revision(reply.header),
+        members: members_to_proto(reply.body),
+    })
 }
 
 pub(crate) async fn member_add(
@@ -27,8 +30,8 @@ pub(crate) async fn member_add(
     let urls = parse_urls(request.peer_ur_ls.iter().map(String::as_str));
     let reply = member.member_add(urls.map_err(|_| ApiError::BadMemberUrls)?, request.is_learner).await?;
     Ok(pb::MemberAddResponse {
-        header: header(reply.header),
-        member: Some(convert::member(reply.body.member)),
+        header: header_without_revision(reply.header),
+        member: Some(convert::member_to_proto(reply.body.member)),
         members: members_to_proto(reply.body.members),
     })
 }
@@ -39,7 +42,10 @@ pub(crate) async fn member_remove(
 ) -> Result<pb::MemberRemoveResponse, RpcError> {
     require_voter(member)?;
     let reply = member.member_remove(MemberId(request.id)).await?;
-    Ok(pb::MemberRemoveResponse { header: header(reply.header), members: members_to_proto(reply.body) })
+    Ok(pb::MemberRemoveResponse {
+        header: header_without_revision(reply.header),
+        members: members_to_proto(reply.body),
+    })
 }
 
 pub(crate) async fn member_update(
@@ -54,7 +60,10 @@ pub(crate) async fn member_update(
         return Err(ApiError::BadMemberUrls.into());
     }
     let reply = member.member_update(MemberId(request.id), urls).await?;
-    Ok(pb::MemberUpdateResponse { header: header(reply.header), members: members_to_proto(reply.body) })
+    Ok(pb::MemberUpdateResponse {
+        header: header_without_revision(reply.header),
+        members: members_to_proto(reply.body),
+    })
 }
 
 pub(crate) async fn member_promote(
@@ -63,7 +72,10 @@ pub(crate) async fn member_promote(
 ) -> Result<pb::MemberPromoteResponse, RpcError> {
     require_voter(member)?;
     let reply = member.member_promote(MemberId(request.id)).await?;
-    Ok(pb::MemberPromoteResponse { header: header(reply.header), members: members_to_proto(reply.body) })
+    Ok(pb::MemberPromoteResponse {
+        header: header_without_revision(reply.header),
+        members: members_to_proto(reply.body),
+    })
 }
 
 pub(crate) async fn move_leader(
@@ -88,16 +100,16 @@ pub(crate) async fn alarm(
         (Ok(Wire::Get), kind) => AlarmAction::Get(kind),
         (Ok(Wire::Activate), Some(kind)) => AlarmAction::Raise(one(kind)),
         (Ok(Wire::Deactivate), Some(kind)) => AlarmAction::Lower(one(kind)),
-        (Err(_), _) => return Err(unknown_value("alarm")),
+        (Err(_), _) => return Err(unknown_value_error("alarm")),
         (Ok(Wire::Activate | Wire::Deactivate), None) => {
             // Every alarm has a kind, so nothing changes. The read refuses a caller without a valid token.
-            let header = convert::header(member.alarm(AlarmAction::Get(None)).await?.header);
+            let header = convert::header_to_proto(member.alarm(AlarmAction::Get(None)).await?.header);
             return Ok(pb::AlarmResponse { header: Some(header), alarms: Vec::new() });
         }
     };
     let reply = member.alarm(action).await?;
     let alarms = reply.body.into_iter().map(alarm_member).collect();
-    Ok(pb::AlarmResponse { header: Some(convert::header(reply.header)), alarms })
+    Ok(pb::AlarmResponse { header: Some(convert::header_to_proto(reply.header)), alarms })
 }
 
 fn parse_alarm_kind(number: i32) -> Result<Option<AlarmKind>, RpcError> {
@@ -105,7 +117,7 @@ fn parse_alarm_kind(number: i32) -> Result<Option<AlarmKind>, RpcError> {
         Ok(pb::AlarmType::None) => Ok(None),
         Ok(pb::AlarmType::Nospace) => Ok(Some(AlarmKind::NoSpace)),
         Ok(pb::AlarmType::Corrupt) => Ok(Some(AlarmKind::Corrupt)),
-        Err(_) => Err(unknown_value("alarm")),
+        Err(_) => Err(unknown_value_error("alarm")),
     }
 }
 
@@ -117,16 +129,16 @@ fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id: alarm.member.0, alarm: kind.into() }
 }
 
-fn unknown_value(what: &str) -> RpcError {
+fn unknown_value_error(what: &str) -> RpcError {
     RpcError::new(Code::InvalidArgument, format!("kvorum: unknown {what}"))
 }
 
 /// Responses of the Cluster service have no revision in their headers.
 #[allow(clippy::unnecessary_wraps, reason = "messages have their header in an Option")]
-fn header(header: Header) -> Option<pb::ResponseHeader> {
-    Some(convert::header(Header { revision: types::Revision::default(), ..header }))
+fn header_without_revision(header: Header) -> Option<pb::ResponseHeader> {
+    Some(convert::header_to_proto(Header { revision: types::Revision::default(), ..header }))
 }
 
 fn members_to_proto(members: Vec<MemberRecord>) -> Vec<pb::Member> {
-    members.into_iter().map(convert::member).collect()
+    members.into_iter().map(convert::member_to_proto).collect()
 }

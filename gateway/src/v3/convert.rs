@@ -13,14 +13,14 @@ use types::{
 
 use crate::v3::txn_check;
 
-fn key(bytes: Bytes) -> Result<Key, ApiError> {
+fn key_from_proto(bytes: Bytes) -> Result<Key, ApiError> {
     Key::new(bytes).ok_or(ApiError::EmptyKey)
 }
 
 /// A range request, also within a transaction.
-pub(crate) fn range(request: pb::RangeRequest) -> Result<RangeQuery, ApiError> {
+pub(crate) fn range_from_proto(request: pb::RangeRequest) -> Result<RangeQuery, ApiError> {
     use pb::range_request::{SortOrder as WireOrder, SortTarget as WireTarget};
-    let key = key(request.key)?;
+    let key = key_from_proto(request.key)?;
     let order = WireOrder::try_from(request.sort_order).map_err(|_| ApiError::InvalidSortOption)?;
     let target = WireTarget::try_from(request.sort_target).map_err(|_| ApiError::InvalidSortOption)?;
     Ok(RangeQuery {
@@ -55,8 +55,8 @@ fn revision_bounds(min: i64, max: i64) -> RevisionBounds {
 }
 
 /// A put request, also within a transaction.
-pub(crate) fn put(request: pb::PutRequest) -> Result<Put, ApiError> {
-    let key = key(request.key)?;
+pub(crate) fn put_from_proto(request: pb::PutRequest) -> Result<Put, ApiError> {
+    let key = key_from_proto(request.key)?;
     if request.ignore_value && !request.value.is_empty() {
         return Err(ApiError::ValueProvided);
     }
@@ -74,21 +74,21 @@ pub(crate) fn put(request: pb::PutRequest) -> Result<Put, ApiError> {
 }
 
 /// A delete request, also within a transaction.
-pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> Result<DeleteRange, ApiError> {
-    let range = KeyRange::from_wire(key(request.key)?, request.range_end);
+pub(crate) fn delete_range_from_proto(request: pb::DeleteRangeRequest) -> Result<DeleteRange, ApiError> {
+    let range = KeyRange::from_wire(key_from_proto(request.key)?, request.range_end);
     Ok(DeleteRange { range, prev_kv: request.prev_kv })
 }
 
 /// A transaction, and whether all of its ranges are serializable reads.
-pub(crate) fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<(Txn, bool), ApiError> {
+pub(crate) fn txn_from_proto(request: pb::TxnRequest, ops_max: usize) -> Result<(Txn, bool), ApiError> {
     let mut serializable = true;
-    let txn = nested_txn(request, ops_max, TXN_DEPTH_MAX, &mut serializable)?;
+    let txn = nested_txn_from_proto(request, ops_max, TXN_DEPTH_MAX, &mut serializable)?;
     txn_check::check(&txn)?;
     Ok((txn, serializable))
 }
 
 /// A nested transaction can have as many operations as its parent leaves.
-fn nested_txn(
+fn nested_txn_from_proto(
     request: pb::TxnRequest,
     ops_max: usize,
     depth_max: usize,
@@ -97,14 +97,14 @@ fn nested_txn(
     let Some(depth_left) = depth_max.checked_sub(1) else { return Err(ApiError::TooManyOps) };
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let Some(ops_left) = ops_max.checked_sub(longest) else { return Err(ApiError::TooManyOps) };
-    let compare = request.compare.into_iter().map(self::compare).collect::<Result<_, _>>()?;
+    let compare = request.compare.into_iter().map(self::compare_from_proto).collect::<Result<_, _>>()?;
     let mut branch = |ops: Vec<pb::RequestOp>| -> Result<Vec<TxnOp>, ApiError> {
-        ops.into_iter().map(|op| txn_op(op, ops_left, depth_left, serializable)).collect()
+        ops.into_iter().map(|op| txn_op_from_proto(op, ops_left, depth_left, serializable)).collect()
     };
     Ok(Txn { compare, success: branch(request.success)?, failure: branch(request.failure)? })
 }
 
-fn txn_op(
+fn txn_op_from_proto(
     op: pb::RequestOp,
     ops_max: usize,
     depth_max: usize,
@@ -114,21 +114,21 @@ fn txn_op(
     Ok(match op.request {
         Some(Request::RequestRange(request)) => {
             *serializable &= request.serializable;
-            TxnOp::Range(range(request)?)
+            TxnOp::Range(range_from_proto(request)?)
         }
-        Some(Request::RequestPut(request)) => TxnOp::Put(put(request)?),
-        Some(Request::RequestDeleteRange(request)) => TxnOp::Delete(delete_range(request)?),
+        Some(Request::RequestPut(request)) => TxnOp::Put(put_from_proto(request)?),
+        Some(Request::RequestDeleteRange(request)) => TxnOp::Delete(delete_range_from_proto(request)?),
         Some(Request::RequestTxn(request)) => {
-            TxnOp::Txn(nested_txn(request, ops_max, depth_max, serializable)?)
+            TxnOp::Txn(nested_txn_from_proto(request, ops_max, depth_max, serializable)?)
         }
         None => return Err(ApiError::KeyNotFound),
     })
 }
 
 /// A missing value, or one for another target, counts as zero or empty.
-fn compare(compare: pb::Compare) -> Result<Compare, ApiError> {
+fn compare_from_proto(compare: pb::Compare) -> Result<Compare, ApiError> {
     use pb::compare::{CompareResult as WireResult, CompareTarget as WireTarget, TargetUnion as Union};
-    let range = KeyRange::from_wire(key(compare.key)?, compare.range_end);
+    let range = KeyRange::from_wire(key_from_proto(compare.key)?, compare.range_end);
     let result = match WireResult::try_from(compare.result) {
         Ok(WireResult::Equal) => Some(CompareResult::Equal),
         Ok(WireResult::Greater) => Some(CompareResult::Greater),
@@ -175,7 +175,7 @@ fn unknown_target_compare(range: KeyRange, result: Option<CompareResult>) -> Com
 }
 
 /// The header of a response.
-pub(crate) fn header(header: Header) -> pb::ResponseHeader {
+pub(crate) fn header_to_proto(header: Header) -> pb::ResponseHeader {
     pb::ResponseHeader {
         cluster_id: header.cluster.0,
         member_id: header.member.0,
@@ -185,7 +185,7 @@ pub(crate) fn header(header: Header) -> pb::ResponseHeader {
 }
 
 /// The header of a response within a transaction only has the revision. For nested transactions, it is empty.
-fn nested_header(revision: Revision) -> pb::ResponseHeader {
+fn txn_op_header(revision: Revision) -> pb::ResponseHeader {
     pb::ResponseHeader { revision: revision.to_wire(), ..Default::default() }
 }
 
@@ -194,7 +194,7 @@ fn saturating_i64(count: u64) -> i64 {
 }
 
 /// A key-value pair.
-pub(crate) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
+pub(crate) fn key_value_to_proto(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key,
         create_revision: kv.create_revision.to_wire(),
@@ -206,49 +206,54 @@ pub(crate) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
 }
 
 /// The response to a range request.
-pub(crate) fn range_reply(header: pb::ResponseHeader, reply: RangeReply) -> pb::RangeResponse {
+pub(crate) fn range_reply_to_proto(header: pb::ResponseHeader, reply: RangeReply) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header),
-        kvs: reply.kvs.into_iter().map(key_value).collect(),
+        kvs: reply.kvs.into_iter().map(key_value_to_proto).collect(),
         more: reply.more,
         count: saturating_i64(reply.count),
     }
 }
 
 /// The response to a put request.
-pub(crate) fn put_reply(header: pb::ResponseHeader, reply: PutReply) -> pb::PutResponse {
-    pb::PutResponse { header: Some(header), prev_kv: reply.prev_kv.map(key_value) }
+pub(crate) fn put_reply_to_proto(header: pb::ResponseHeader, reply: PutReply) -> pb::PutResponse {
+    pb::PutResponse { header: Some(header), prev_kv: reply.prev_kv.map(key_value_to_proto) }
 }
 
 /// The response to a delete request.
-pub(crate) fn delete_reply(header: pb::ResponseHeader, reply: DeleteReply) -> pb::DeleteRangeResponse {
+pub(crate) fn delete_reply_to_proto(
+    header: pb::ResponseHeader,
+    reply: DeleteReply,
+) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: Some(header),
         deleted: saturating_i64(reply.deleted),
-        prev_kvs: reply.prev_kvs.into_iter().map(key_value).collect(),
+        prev_kvs: reply.prev_kvs.into_iter().map(key_value_to_proto).collect(),
     }
 }
 
 /// The response to a transaction.
-pub(crate) fn txn_reply(header: pb::ResponseHeader, reply: TxnReply) -> pb::TxnResponse {
-    let responses = reply.responses.into_iter().map(txn_response).collect();
+pub(crate) fn txn_reply_to_proto(header: pb::ResponseHeader, reply: TxnReply) -> pb::TxnResponse {
+    let responses = reply.responses.into_iter().map(op_response_to_proto).collect();
     pb::TxnResponse { header: Some(header), succeeded: reply.succeeded, responses }
 }
 
-fn txn_response(TxnResponse { revision, reply }: TxnResponse) -> pb::ResponseOp {
+fn op_response_to_proto(TxnResponse { revision, reply }: TxnResponse) -> pb::ResponseOp {
     use pb::response_op::Response;
-    let header = nested_header(revision);
+    let header = txn_op_header(revision);
     let response = match reply {
-        OpReply::Range(reply) => Response::ResponseRange(range_reply(header, reply)),
-        OpReply::Put(reply) => Response::ResponsePut(put_reply(header, reply)),
-        OpReply::Delete(reply) => Response::ResponseDeleteRange(delete_reply(header, reply)),
-        OpReply::Txn(reply) => Response::ResponseTxn(txn_reply(nested_header(Revision::default()), reply)),
+        OpReply::Range(reply) => Response::ResponseRange(range_reply_to_proto(header, reply)),
+        OpReply::Put(reply) => Response::ResponsePut(put_reply_to_proto(header, reply)),
+        OpReply::Delete(reply) => Response::ResponseDeleteRange(delete_reply_to_proto(header, reply)),
+        OpReply::Txn(reply) => {
+            Response::ResponseTxn(txn_reply_to_proto(txn_op_header(Revision::default()), reply))
+        }
     };
     pb::ResponseOp { response: Some(response) }
 }
 
 /// A member of the cluster.
-pub(crate) fn member(record: MemberRecord) -> pb::Member {
+pub(crate) fn member_to_proto(record: MemberRecord) -> pb::Member {
     pb::Member {
         id: record.id.0,
         name: record.name,

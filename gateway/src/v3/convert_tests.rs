@@ -31,7 +31,7 @@ fn txn_op_with(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> pb::
 #[allow(clippy::needless_pass_by_value, reason = "makes the tests shorter")]
 fn check(success: Vec<pb::RequestOp>, expected: Result<(), ApiError>) {
     let request = pb::TxnRequest { success, ..Default::default() };
-    assert_eq!(txn(request.clone(), 128).map(|_| ()), expected, "{request:?}");
+    assert_eq!(txn_from_proto(request.clone(), 128).map(|_| ()), expected, "{request:?}");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn nested_txn_shares_op_limit_with_parent() {
         let inner = vec![range_op("k", false); inner];
         let mut success = vec![range_op("k", false); outer - 1];
         success.push(txn_op_with(vec![], inner));
-        txn(pb::TxnRequest { success, ..Default::default() }, 128).map(|_| ())
+        txn_from_proto(pb::TxnRequest { success, ..Default::default() }, 128).map(|_| ())
     };
     assert_eq!(of(64, 64), Ok(()));
     assert_eq!(of(64, 65), Err(ApiError::TooManyOps));
@@ -102,7 +102,7 @@ fn transactions_nest_up_to_a_limit() {
             success: vec![txn_op_with(inner.success, vec![])],
             ..Default::default()
         });
-        txn(request, 128).map(|_| ())
+        txn_from_proto(request, 128).map(|_| ())
     };
     assert_eq!(of(types::TXN_DEPTH_MAX), Ok(()));
     assert_eq!(of(types::TXN_DEPTH_MAX + 1), Err(ApiError::TooManyOps));
@@ -113,26 +113,26 @@ fn txn_errors_are_reported_in_etcd_order() {
     let empty = pb::RequestOp { request: None };
     // The number of operations is checked before their contents.
     let many = pb::TxnRequest { success: vec![empty.clone(); 129], ..Default::default() };
-    assert_eq!(txn(many, 128).map(|_| ()), Err(ApiError::TooManyOps));
+    assert_eq!(txn_from_proto(many, 128).map(|_| ()), Err(ApiError::TooManyOps));
     // Compares are checked before operations, success before failure, and fields before duplicates.
     let compares = pb::TxnRequest {
         compare: vec![pb::Compare::default()],
         success: vec![empty.clone()],
         ..Default::default()
     };
-    assert_eq!(txn(compares, 128).map(|_| ()), Err(ApiError::EmptyKey));
+    assert_eq!(txn_from_proto(compares, 128).map(|_| ()), Err(ApiError::EmptyKey));
     check(vec![put_op("a"), put_op("a"), empty], Err(ApiError::KeyNotFound));
     let branches = pb::TxnRequest {
         success: vec![put_op("a"), put_op("a")],
         failure: vec![put_op("")],
         ..Default::default()
     };
-    assert_eq!(txn(branches, 128).map(|_| ()), Err(ApiError::EmptyKey));
+    assert_eq!(txn_from_proto(branches, 128).map(|_| ()), Err(ApiError::EmptyKey));
 }
 
 #[test]
 fn put_with_ignored_value_or_lease_is_refused() {
-    let check = |request: pb::PutRequest, expected| assert_eq!(put(request).map(|_| ()), expected);
+    let check = |request: pb::PutRequest, expected| assert_eq!(put_from_proto(request).map(|_| ()), expected);
     let bad = pb::PutRequest {
         value: static_bytes("v"),
         lease: 1,
@@ -160,13 +160,13 @@ fn range_normalizes_negative_numbers_and_rejects_bad_sort() {
         max_create_revision: 9,
         ..Default::default()
     };
-    let query = range(request.clone()).expect("a valid request");
+    let query = range_from_proto(request.clone()).expect("a valid request");
     assert_eq!((query.limit, query.at), (0, None));
     assert_eq!(query.mod_bounds, RevisionBounds { min: Some(Revision::FIRST), max: Some(Revision::FIRST) });
     assert_eq!(query.create_bounds, RevisionBounds { min: None, max: Some(Revision(9)) });
     for (sort_order, sort_target) in [(3, 0), (0, 5), (-1, 0)] {
         let request = pb::RangeRequest { sort_order, sort_target, ..request.clone() };
-        assert_eq!(range(request), Err(ApiError::InvalidSortOption));
+        assert_eq!(range_from_proto(request), Err(ApiError::InvalidSortOption));
     }
 }
 
@@ -174,7 +174,7 @@ fn range_normalizes_negative_numbers_and_rejects_bad_sort() {
 fn txn_is_serializable_only_if_all_ranges_are() {
     let of = |ops: Vec<pb::RequestOp>| {
         let request = pb::TxnRequest { success: ops, ..Default::default() };
-        txn(request, 128).expect("a valid transaction").1
+        txn_from_proto(request, 128).expect("a valid transaction").1
     };
     assert!(of(vec![range_op("a", true), txn_op_with(vec![], vec![range_op("b", true)])]));
     assert!(!of(vec![range_op("a", true), txn_op_with(vec![], vec![range_op("b", false)])]));
@@ -184,7 +184,7 @@ fn txn_is_serializable_only_if_all_ranges_are() {
 fn unknown_compare_target_or_result_matches_etcd() {
     let of = |result: i32, target: i32| {
         let request = pb::Compare { result, target, key: static_bytes("k"), ..Default::default() };
-        let compare = compare(request).expect("it has a key");
+        let compare = compare_from_proto(request).expect("it has a key");
         (compare.result, compare.target)
     };
     // All versions are above -1, and none is below it.
@@ -199,6 +199,6 @@ fn unknown_compare_target_or_result_matches_etcd() {
         target_union: Some(pb::compare::TargetUnion::Version(7)),
         ..Default::default()
     };
-    let compare = compare(request).expect("it has a key");
+    let compare = compare_from_proto(request).expect("it has a key");
     assert_eq!((compare.result, compare.target), (Equal, CompareTarget::Mod(0)));
 }

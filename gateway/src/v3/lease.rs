@@ -19,7 +19,7 @@ pub(crate) async fn grant(
 ) -> Result<pb::LeaseGrantResponse, RpcError> {
     require_voter(member)?;
     let reply = member.lease_grant(LeaseId(request.id), request.ttl).await?;
-    let header = Some(convert::header(reply.header));
+    let header = Some(convert::header_to_proto(reply.header));
     Ok(pb::LeaseGrantResponse { header, id: reply.body.id.0, ttl: reply.body.ttl, error: String::new() })
 }
 
@@ -29,7 +29,7 @@ pub(crate) async fn revoke(
 ) -> Result<pb::LeaseRevokeResponse, RpcError> {
     require_voter(member)?;
     let reply = member.lease_revoke(LeaseId(request.id)).await?;
-    Ok(pb::LeaseRevokeResponse { header: Some(convert::header(reply.header)) })
+    Ok(pb::LeaseRevokeResponse { header: Some(convert::header_to_proto(reply.header)) })
 }
 
 pub(crate) async fn time_to_live(
@@ -39,7 +39,7 @@ pub(crate) async fn time_to_live(
     require_voter(member)?;
     let reply = member.lease_time_to_live(LeaseId(request.id), request.keys).await?;
     Ok(pb::LeaseTimeToLiveResponse {
-        header: Some(convert::header(reply.header)),
+        header: Some(convert::header_to_proto(reply.header)),
         id: reply.body.id.0,
         ttl: reply.body.ttl,
         granted_ttl: reply.body.granted_ttl,
@@ -54,7 +54,7 @@ pub(crate) async fn list(
     require_voter(member)?;
     let reply = member.leases().await?;
     let leases = reply.body.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
-    Ok(pb::LeaseLeasesResponse { header: Some(convert::header(reply.header)), leases })
+    Ok(pb::LeaseLeasesResponse { header: Some(convert::header_to_proto(reply.header)), leases })
 }
 
 /// The maximum number of keep-alives of one stream that are forwarded together.
@@ -98,7 +98,7 @@ pub(crate) async fn keep_alive(mut call: StreamCall) -> Result<(), RpcError> {
 }
 
 fn write_responses(call: &mut StreamCall, ids: &[LeaseId], reply: Reply<Vec<i64>>) -> Result<(), RpcError> {
-    let header = convert::header(reply.header);
+    let header = convert::header_to_proto(reply.header);
     for (id, ttl) in ids.iter().zip(reply.body) {
         call.responses.write(&pb::LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl })?;
     }

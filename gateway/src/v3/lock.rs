@@ -17,9 +17,9 @@ pub(crate) async fn lock(
     request: pb::LockRequest,
 ) -> Result<pb::LockResponse, RpcError> {
     require_voter(member)?;
-    set_blocking();
+    mark_request_blocking();
     let held = concurrency::lock(member, request.name, LeaseId(request.lease)).await?;
-    Ok(pb::LockResponse { header: Some(convert::header(held.header)), key: held.key })
+    Ok(pb::LockResponse { header: Some(convert::header_to_proto(held.header)), key: held.key })
 }
 
 pub(crate) async fn unlock(
@@ -28,7 +28,7 @@ pub(crate) async fn unlock(
 ) -> Result<pb::UnlockResponse, RpcError> {
     require_voter(member)?;
     let header = concurrency::unlock(member, request.key).await?;
-    Ok(pb::UnlockResponse { header: Some(convert::header(header)) })
+    Ok(pb::UnlockResponse { header: Some(convert::header_to_proto(header)) })
 }
 
 pub(crate) async fn campaign(
@@ -37,11 +37,14 @@ pub(crate) async fn campaign(
 ) -> Result<election::CampaignResponse, RpcError> {
     require_voter(member)?;
     let lease = LeaseId(request.lease);
-    set_blocking();
+    mark_request_blocking();
     let elected = concurrency::campaign(member, request.name, lease, request.value).await?;
     let LeaderKey { name, key, rev, lease } = elected.leader;
     let leader = election::LeaderKey { name, key, rev: rev.to_wire(), lease: lease.0 };
-    Ok(election::CampaignResponse { header: Some(convert::header(elected.header)), leader: Some(leader) })
+    Ok(election::CampaignResponse {
+        header: Some(convert::header_to_proto(elected.header)),
+        leader: Some(leader),
+    })
 }
 
 pub(crate) async fn proclaim(
@@ -50,7 +53,7 @@ pub(crate) async fn proclaim(
 ) -> Result<election::ProclaimResponse, RpcError> {
     require_voter(member)?;
     let header = concurrency::proclaim(member, &leader_key(request.leader)?, request.value).await?;
-    Ok(election::ProclaimResponse { header: Some(convert::header(header)) })
+    Ok(election::ProclaimResponse { header: Some(convert::header_to_proto(header)) })
 }
 
 pub(crate) async fn leader(
@@ -59,7 +62,10 @@ pub(crate) async fn leader(
 ) -> Result<election::LeaderResponse, RpcError> {
     require_voter(member)?;
     let (header, kv) = concurrency::leader(member, request.name).await?;
-    Ok(election::LeaderResponse { header: Some(convert::header(header)), kv: Some(convert::key_value(kv)) })
+    Ok(election::LeaderResponse {
+        header: Some(convert::header_to_proto(header)),
+        kv: Some(convert::key_value_to_proto(kv)),
+    })
 }
 
 pub(crate) async fn resign(
@@ -68,25 +74,26 @@ pub(crate) async fn resign(
 ) -> Result<election::ResignResponse, RpcError> {
     require_voter(member)?;
     let header = concurrency::resign(member, &leader_key(request.leader)?).await?;
-    Ok(election::ResignResponse { header: Some(convert::header(header)) })
+    Ok(election::ResignResponse { header: Some(convert::header_to_proto(header)) })
 }
 
 /// Sends the leader and its value, and every change, until the client disconnects.
 pub(crate) async fn observe(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let request: election::LeaderRequest = call.single_request().await?;
-    set_blocking();
+    mark_request_blocking();
     let mut observer = concurrency::observe(Arc::clone(&call.member), request.name);
     loop {
         let (header, kv) = observer.next().await?;
-        let header = Some(convert::header(header));
-        call.responses.write(&election::LeaderResponse { header, kv: Some(convert::key_value(kv)) })?;
+        let header = Some(convert::header_to_proto(header));
+        call.responses
+            .write(&election::LeaderResponse { header, kv: Some(convert::key_value_to_proto(kv)) })?;
         call.responses.flush().await;
     }
 }
 
 /// Tells the scheduler that this call may wait forever.
-fn set_blocking() {
+fn mark_request_blocking() {
     admission::Request::with_current(admission::Request::set_blocking);
 }
 

@@ -16,10 +16,10 @@ pub(crate) async fn range_stream(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let request: pb::RangeRequest = call.single_request().await?;
     let consistency = unary::consistency(request.serializable);
-    let mut parts = call.member.range_stream(convert::range(request)?, consistency).await?;
+    let mut parts = call.member.range_stream(convert::range_from_proto(request)?, consistency).await?;
     let transfer = ResponseTransfer::for_current_request(&call.shared);
     while let Some(part) = parts.next().await? {
-        let range = convert::range_reply(convert::header(part.header), part.body);
+        let range = convert::range_reply_to_proto(convert::header_to_proto(part.header), part.body);
         call.responses
             .send_chunked(&transfer, pb::RangeStreamResponse { range_response: Some(range) })
             .await?;
@@ -40,7 +40,8 @@ pub(crate) async fn snapshot(mut call: StreamCall) -> Result<(), RpcError> {
             blob: Bytes::new(),
             version: types::SNAPSHOT_STORAGE_VERSION.to_owned(),
         };
-        call.responses.write_with_field(answer, BLOB, chunk.body.bytes, |answer, blob| answer.blob = blob)?;
+        call.responses
+            .write_with_large_field(answer, BLOB, chunk.body.bytes, |answer, blob| answer.blob = blob)?;
         call.responses.flush().await;
     }
     Ok(())

@@ -53,13 +53,13 @@ impl<'a> WriteSet<'a> {
     fn delete(&mut self, range: &'a KeyRange) {
         match &range.end {
             RangeEnd::Single => drop(self.single_deletes.insert(&range.start)),
-            RangeEnd::Before(end) if end > &range.start => self.delete_between(&range.start, end),
+            RangeEnd::Before(end) if end > &range.start => self.add_deleted_range(&range.start, end),
             RangeEnd::Before(_) | RangeEnd::Unbounded => {}
         }
     }
 
     /// Adds a range, and merges it with those that it overlaps or touches, each of which is removed.
-    fn delete_between(&mut self, start: &'a [u8], end: &'a [u8]) {
+    fn add_deleted_range(&mut self, start: &'a [u8], end: &'a [u8]) {
         let (mut start, mut end) = (start, end);
         while let Some((&other_start, &other_end)) = self.range_deletes.range(..=end).next_back() {
             if other_end < start {
@@ -95,7 +95,7 @@ impl<'a> WriteSet<'a> {
             self.single_deletes.extend(deletes);
         }
         for (start, end) in then.range_deletes.into_iter().chain(otherwise.range_deletes) {
-            self.delete_between(start, end);
+            self.add_deleted_range(start, end);
         }
         Ok(())
     }

@@ -27,8 +27,8 @@ pub(crate) async fn range(
     if consistency == Consistency::Linearizable {
         require_voter(member)?;
     }
-    let reply = member.range(convert::range(request)?, consistency).await?;
-    Ok(convert::range_reply(convert::header(reply.header), reply.body))
+    let reply = member.range(convert::range_from_proto(request)?, consistency).await?;
+    Ok(convert::range_reply_to_proto(convert::header_to_proto(reply.header), reply.body))
 }
 
 pub(crate) async fn put(
@@ -36,8 +36,8 @@ pub(crate) async fn put(
     request: pb::PutRequest,
 ) -> Result<pb::PutResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.put(convert::put(request)?).await?;
-    Ok(convert::put_reply(convert::header(reply.header), reply.body))
+    let reply = member.put(convert::put_from_proto(request)?).await?;
+    Ok(convert::put_reply_to_proto(convert::header_to_proto(reply.header), reply.body))
 }
 
 pub(crate) async fn delete_range(
@@ -45,8 +45,8 @@ pub(crate) async fn delete_range(
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.delete_range(convert::delete_range(request)?).await?;
-    Ok(convert::delete_reply(convert::header(reply.header), reply.body))
+    let reply = member.delete_range(convert::delete_range_from_proto(request)?).await?;
+    Ok(convert::delete_reply_to_proto(convert::header_to_proto(reply.header), reply.body))
 }
 
 pub(crate) async fn txn(
@@ -54,9 +54,9 @@ pub(crate) async fn txn(
     request: pb::TxnRequest,
 ) -> Result<pb::TxnResponse, RpcError> {
     require_voter(member)?;
-    let (txn, serializable) = convert::txn(request, member.limits().txn_ops_max)?;
+    let (txn, serializable) = convert::txn_from_proto(request, member.limits().txn_ops_max)?;
     let reply = member.txn(txn, serializable).await?;
-    Ok(convert::txn_reply(convert::header(reply.header), reply.body))
+    Ok(convert::txn_reply_to_proto(convert::header_to_proto(reply.header), reply.body))
 }
 
 pub(crate) async fn compact(
@@ -66,7 +66,7 @@ pub(crate) async fn compact(
     require_voter(member)?;
     let compact = Compact { revision: request.revision, physical: request.physical };
     let reply = member.compact(compact).await?;
-    Ok(pb::CompactionResponse { header: Some(convert::header(reply.header)) })
+    Ok(pb::CompactionResponse { header: Some(convert::header_to_proto(reply.header)) })
 }
 
 pub(crate) async fn status(
@@ -77,7 +77,7 @@ pub(crate) async fn status(
     let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let status = reply.body;
     Ok(pb::StatusResponse {
-        header: Some(convert::header(reply.header)),
+        header: Some(convert::header_to_proto(reply.header)),
         version: api::version::SERVER.to_owned(),
         db_size: bytes(status.db_bytes),
         leader: status.leader.0,
@@ -99,7 +99,7 @@ pub(crate) async fn hash(
 ) -> Result<pb::HashResponse, RpcError> {
     require_voter(member)?;
     let reply = member.hash().await?;
-    Ok(pb::HashResponse { header: Some(convert::header(reply.header)), hash: reply.body })
+    Ok(pb::HashResponse { header: Some(convert::header_to_proto(reply.header)), hash: reply.body })
 }
 
 pub(crate) async fn hash_kv(
@@ -111,7 +111,7 @@ pub(crate) async fn hash_kv(
     let KvHash { hash, compacted, revision } = reply.body;
     // etcd returns -1 before the first compaction.
     let compact_revision = if compacted == Revision::default() { -1 } else { compacted.to_wire() };
-    let header = Some(convert::header(reply.header));
+    let header = Some(convert::header_to_proto(reply.header));
     Ok(pb::HashKvResponse { header, hash, compact_revision, hash_revision: revision.to_wire() })
 }
 
@@ -138,5 +138,5 @@ pub(crate) async fn downgrade(
         Err(_) => return Err(RpcError::new(Code::Unknown, "etcdserver: unknown method")),
     };
     let reply = member.downgrade(action).await?;
-    Ok(pb::DowngradeResponse { header: Some(convert::header(reply.header)), version: reply.body })
+    Ok(pb::DowngradeResponse { header: Some(convert::header_to_proto(reply.header)), version: reply.body })
 }

@@ -27,7 +27,7 @@ pub(crate) async fn usage(
     member.require_root().await?;
     let call = Request::current().ok_or(ApiError::Unserved)?;
     let shows_v2 =
-        has_v3_auth && member.auth_enabled() || may_see_v2(member.as_ref(), request, &call).await?;
+        has_v3_auth && member.auth_enabled() || may_read_v2_usage(member.as_ref(), request, &call).await?;
     let heaviest = call.scheduler().top_usage(usize::MAX);
     let clients = heaviest.clients.iter().filter(|(who, _)| shows_v2 || !matches!(who, Client::V2User(_)));
     let prefixes = heaviest.prefixes.iter().filter(|(prefix, _)| shows_v2 || !prefix.is_v2());
@@ -37,7 +37,7 @@ pub(crate) async fn usage(
         usage: Some(usage_to_proto(usage)),
     });
     Ok(pb::UsageResponse {
-        header: Some(convert::header(member.header())),
+        header: Some(convert::header_to_proto(member.header())),
         period_micros: micros(heaviest.period),
         clients: clients.map(client_to_proto).take(ROWS_MAX).collect(),
         prefixes: prefixes.take(ROWS_MAX).collect(),
@@ -45,7 +45,7 @@ pub(crate) async fn usage(
     })
 }
 
-async fn may_see_v2(
+async fn may_read_v2_usage(
     member: &dyn Member,
     request: pb::UsageRequest,
     call: &Request,

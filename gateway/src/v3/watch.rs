@@ -72,10 +72,10 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
                 let mut reply = Some(reply);
                 while let Some(answer) = reply.take() {
                     counts.record(&answer.body);
-                    let flushes = responses.flushes();
+                    let flushes = responses.flush_count();
                     write_reply(&mut responses, &answer, message_bytes_max).await?;
                     // Permissions may have changed while it waited for the client, which only polling finds out.
-                    if !responses.is_full() && responses.flushes() == flushes {
+                    if !responses.is_full() && responses.flush_count() == flushes {
                         reply = watches.next_buffered();
                     }
                 }
@@ -193,7 +193,7 @@ fn reject_create(
         CreateError::NegativeRevision => ApiError::Compacted.text(),
     };
     responses.write(&pb::WatchResponse {
-        header: Some(convert::header(shared.member.header())),
+        header: Some(convert::header_to_proto(shared.member.header())),
         watch_id: NO_WATCH,
         created: true,
         canceled: true,
@@ -231,7 +231,7 @@ async fn write_reply(
     message_bytes_max: usize,
 ) -> Result<(), RpcError> {
     let mut head = pb::WatchResponse {
-        header: Some(convert::header(reply.header)),
+        header: Some(convert::header_to_proto(reply.header)),
         watch_id: reply.id.0,
         ..Default::default()
     };
@@ -267,8 +267,10 @@ async fn write_events(
     loop {
         head.fragment = true;
         let (count, bytes) = match fragment_bytes {
-            Some(bytes_max) => count_fitting(events.chunks(1), bytes_max.saturating_sub(head.encoded_len())),
-            None => count_fitting(events.chunk_by(is_same_revision), BATCH_BYTES_MAX),
+            Some(bytes_max) => {
+                count_events_within_limit(events.chunks(1), bytes_max.saturating_sub(head.encoded_len()))
+            }
+            None => count_events_within_limit(events.chunk_by(is_same_revision), BATCH_BYTES_MAX),
         };
         let (now, later) = events.split_at(count);
         head.fragment = fragment_bytes.is_some() && !later.is_empty();
@@ -286,7 +288,7 @@ fn is_same_revision(one: &Arc<SharedEvent>, other: &Arc<SharedEvent>) -> bool {
 }
 
 /// The number and the size of the events in as many of `groups` as stay below `bytes_max`, but in one at least.
-fn count_fitting<'e>(
+fn count_events_within_limit<'e>(
     groups: impl Iterator<Item = &'e [Arc<SharedEvent>]>,
     bytes_max: usize,
 ) -> (usize, usize) {
@@ -342,7 +344,7 @@ fn event_to_proto(event: &Event) -> mvccpb::Event {
     };
     mvccpb::Event {
         r#type: kind.into(),
-        kv: Some(convert::key_value(event.kv.clone())),
-        prev_kv: event.prev.clone().map(convert::key_value),
+        kv: Some(convert::key_value_to_proto(event.kv.clone())),
+        prev_kv: event.prev.clone().map(convert::key_value_to_proto),
     }
 }

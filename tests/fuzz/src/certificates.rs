@@ -51,19 +51,19 @@ struct TlsServer {
 
 /// The first byte determines how the rest is used: as raw data; as a certificate chain in the format of TLS 1.2, each
 /// certificate with a length of two bytes; or as the content of a certificate (`TBSCertificate`), which the CA signs.
-pub(crate) fn handshake(input: &[u8]) {
+pub(crate) fn fuzz_handshake(input: &[u8]) {
     let Some((form, rest)) = input.split_first() else { return };
     let sent = match form % 3 {
         0 => rest.to_vec(),
         1 => certificate_flight(&parse_chain(rest)),
         _ => certificate_flight(&[SERVER.sign(rest)]),
     };
-    assert!(!SERVER.accepts(&sent), "a client without a key is accepted");
+    assert!(!SERVER.accepts_handshake(&sent), "a client without a key is accepted");
 }
 
 /// A file from the configuration. The first byte determines the kind of file, and whether the rest is the PEM file or
 /// its content.
-pub(crate) fn pem(input: &[u8]) {
+pub(crate) fn fuzz_pem(input: &[u8]) {
     let Some((form, rest)) = input.split_first() else { return };
     let wrap = |label: &str| {
         let text = format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(rest));
@@ -73,13 +73,13 @@ pub(crate) fn pem(input: &[u8]) {
     let (mut settings, file) = (SERVER.settings(), raw.path());
     let wrapped;
     match form % 8 {
-        0 => settings.rules = Some(client_rules(file, None)),
-        1 => settings.rules = Some(client_rules(SERVER.ca.path(), Some(file))),
+        0 => settings.rules = Some(client_cert_policy(file, None)),
+        1 => settings.rules = Some(client_cert_policy(SERVER.ca.path(), Some(file))),
         2 => settings.pair.cert = file,
         3 => settings.pair.key = file,
         4 => {
             wrapped = wrap("CERTIFICATE");
-            settings.rules = Some(client_rules(wrapped.path(), None));
+            settings.rules = Some(client_cert_policy(wrapped.path(), None));
         }
         5 => {
             wrapped = wrap("CERTIFICATE");
@@ -97,7 +97,7 @@ pub(crate) fn pem(input: &[u8]) {
     let _ = Server::new(settings, &Registry::new());
 }
 
-fn client_rules(ca: PathBuf, crl: Option<PathBuf>) -> ClientCertPolicy {
+fn client_cert_policy(ca: PathBuf, crl: Option<PathBuf>) -> ClientCertPolicy {
     ClientCertPolicy {
         trust: Trust::File(ca),
         crl,
@@ -138,7 +138,7 @@ impl TlsServer {
         let ca = MemFile::new(ca.pem().as_bytes());
         let pair = (MemFile::new(certificate.pem().as_bytes()), MemFile::new(own.serialize_pem().as_bytes()));
         let mut settings = settings(&pair);
-        settings.rules = Some(client_rules(ca.path(), None));
+        settings.rules = Some(client_cert_policy(ca.path(), None));
         let server = Server::new(settings, &Registry::new()).expect("its files are good");
         Self { runtime, server, key, ca, pair }
     }
@@ -152,10 +152,10 @@ impl TlsServer {
         let signature = self.key.sign(content).expect("any bytes can be signed");
         let mut bits = vec![0];
         bits.extend(signature);
-        der(0x30, &[content, ALGORITHM, &der(3, &bits)].concat())
+        encode_der(0x30, &[content, ALGORITHM, &encode_der(3, &bits)].concat())
     }
 
-    fn accepts(&self, sent: &[u8]) -> bool {
+    fn accepts_handshake(&self, sent: &[u8]) -> bool {
         let (mut ours, theirs) = duplex(BUFFER_BYTES);
         let remote = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let sending = async {
@@ -184,7 +184,7 @@ fn settings(pair: &(MemFile, MemFile)) -> ServerSettings {
     }
 }
 
-fn der(tag: u8, content: &[u8]) -> Vec<u8> {
+fn encode_der(tag: u8, content: &[u8]) -> Vec<u8> {
     let mut out = vec![tag, 0x83];
     out.extend(u24_length(content));
     out.extend(content);
@@ -210,8 +210,8 @@ fn parse_chain(mut rest: &[u8]) -> Vec<Vec<u8>> {
 /// The start of a TLS 1.2 handshake, followed by a message with these certificates.
 fn certificate_flight(chain: &[Vec<u8>]) -> Vec<u8> {
     let list = chain.iter().flat_map(|one| [&u24_length(one)[..], one].concat()).collect::<Vec<u8>>();
-    let mut out = records(CLIENT_HELLO, &client_hello());
-    out.extend(records(CERTIFICATE, &[&u24_length(&list)[..], &list].concat()));
+    let mut out = tls_records(CLIENT_HELLO, &client_hello());
+    out.extend(tls_records(CERTIFICATE, &[&u24_length(&list)[..], &list].concat()));
     out
 }
 
@@ -229,7 +229,7 @@ fn client_hello() -> Vec<u8> {
     hello
 }
 
-fn records(kind: u8, content: &[u8]) -> Vec<u8> {
+fn tls_records(kind: u8, content: &[u8]) -> Vec<u8> {
     let message = [&[kind][..], &u24_length(content), content].concat();
     let mut out = Vec::new();
     for chunk in message.chunks(RECORD_BYTES_MAX) {

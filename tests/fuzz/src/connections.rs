@@ -43,12 +43,12 @@ struct TestGateway {
 }
 
 /// A raw connection, HTTP/1 or HTTP/2.
-pub(crate) fn http(input: &[u8]) {
+pub(crate) fn fuzz_http(input: &[u8]) {
     GATEWAY.with(|gateway| gateway.exchange(input));
 }
 
 /// An HTTP/1 request: the first line is the method and the path with its query, the rest is a form or JSON.
-pub(crate) fn v2(input: &[u8]) {
+pub(crate) fn fuzz_v2(input: &[u8]) {
     let (line, body) = split_first_line(input);
     let kind =
         if body.first() == Some(&b'{') { "application/json" } else { "application/x-www-form-urlencoded" };
@@ -64,7 +64,7 @@ pub(crate) fn v2(input: &[u8]) {
 
 /// The `Authorization` header of a v2 request. If the first byte is odd, the rest is the decoded content of `Basic`,
 /// and must be passed to the member unchanged. Otherwise it is the raw header.
-pub(crate) fn basic_auth(input: &[u8]) {
+pub(crate) fn fuzz_basic_auth(input: &[u8]) {
     let Some((form, rest)) = input.split_first() else { return };
     let (is_plain, header) = (form % 2 == 1, format!("Basic {}", STANDARD.encode(rest)));
     let header = if is_plain { header.as_bytes() } else { rest };
@@ -88,7 +88,7 @@ pub(crate) fn basic_auth(input: &[u8]) {
 }
 
 /// A v3 call as JSON: the first line is the path after `/v3/`, the rest is the request.
-pub(crate) fn json(input: &[u8]) {
+pub(crate) fn fuzz_json(input: &[u8]) {
     let (line, body) = split_first_line(input);
     let mut request = b"POST /v3/".to_vec();
     request.extend_from_slice(line);
@@ -107,7 +107,7 @@ pub(crate) fn json(input: &[u8]) {
 
 /// A gRPC call: the first line is the path, the rest is the frames. If the path starts with `=`, the rest is a single
 /// message instead. With `z`, messages may be compressed.
-pub(crate) fn grpc(input: &[u8]) {
+pub(crate) fn fuzz_grpc(input: &[u8]) {
     let (line, body) = split_first_line(input);
     let (framed, line) = line.strip_prefix(b"=").map_or((false, line), |line| (true, line));
     let (gzip, line) = line.strip_prefix(b"z").map_or((false, line), |line| (true, line));

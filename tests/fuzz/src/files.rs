@@ -16,7 +16,7 @@ use wal::{Batch, Config, Disk, Durability, Identity, Wal};
 
 /// A snapshot file; if the first byte is odd, without its checksums.
 #[expect(deprecated, reason = "the old archive format is still read")]
-pub(crate) fn archive(input: &[u8]) {
+pub(crate) fn fuzz_archive(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };
     if form % 2 == 0 {
         let _ = snap::verify(bytes);
@@ -60,7 +60,7 @@ fn checksummed_archive(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// The manifest of a snapshot without its checksum, decoded with the numbers that it contains.
-pub(crate) fn manifest(input: &[u8]) {
+pub(crate) fn fuzz_manifest(input: &[u8]) {
     let checksummed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
     let mut numbers = input.get(16..).unwrap_or_default();
     let mut number = || numbers.try_get_u64_le().unwrap_or(0);
@@ -75,7 +75,7 @@ pub(crate) fn manifest(input: &[u8]) {
 
 /// A bbolt file. If the first byte is odd, only the variable parts are given: the root's page number in one byte,
 /// then the pages from the third on, each with a length of two bytes and without its number.
-pub(crate) fn bolt(input: &[u8]) {
+pub(crate) fn fuzz_bolt(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };
     let file = if form % 2 == 0 { bytes.to_vec() } else { checksummed_pages(bytes) };
     let Ok(reader) = Reader::open(file) else { return };
@@ -134,7 +134,7 @@ const HEAD_BYTES: usize = 24;
 
 /// A WAL segment. If the first byte is odd, only its records are given, without checksums: kind, length in two
 /// bytes, payload.
-pub(crate) fn wal_segment(input: &[u8]) {
+pub(crate) fn fuzz_wal_segment(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };
     let disk = SimDisk::default();
     let config = Config { segment_bytes: 4096, background: false, ..Config::new(IDENTITY) };

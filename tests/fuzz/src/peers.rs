@@ -9,11 +9,11 @@ use types::MemberId;
 /// A stream of frames. The first byte is the size of the chunks in which it arrives. If the second is odd, the rest
 /// consists of payloads with a length byte each, which are packed and must be unpacked unchanged. Otherwise it is the
 /// stream.
-pub(crate) fn frames(input: &[u8]) {
+pub(crate) fn fuzz_frames(input: &[u8]) {
     let [chunk, form, rest @ ..] = input else { return };
     let size = usize::from(*chunk).max(1);
     if form % 2 == 0 {
-        let _ = unpack(rest, size);
+        let _ = decode_frames(rest, size);
         return;
     }
     let mut payloads = Vec::new();
@@ -26,10 +26,10 @@ pub(crate) fn frames(input: &[u8]) {
     let mut packer = FrameEncoder::default();
     payloads.iter().cloned().for_each(|payload| packer.push(payload));
     let stream: Vec<u8> = packer.chunks().flat_map(|chunk| chunk.to_vec()).collect();
-    assert_eq!(unpack(&stream, size).as_ref(), Some(&payloads), "unpacking changes the payloads");
+    assert_eq!(decode_frames(&stream, size).as_ref(), Some(&payloads), "unpacking changes the payloads");
 }
 
-fn unpack(stream: &[u8], size: usize) -> Option<Vec<Bytes>> {
+fn decode_frames(stream: &[u8], size: usize) -> Option<Vec<Bytes>> {
     let (mut unpacker, mut ready) = (FrameDecoder::default(), Vec::new());
     for chunk in stream.chunks(size) {
         unpacker.push(Bytes::copy_from_slice(chunk), &mut ready).ok()?;
@@ -38,7 +38,7 @@ fn unpack(stream: &[u8], size: usize) -> Option<Vec<Bytes>> {
 }
 
 /// A message from member 1 to member 2.
-pub(crate) fn envelope(input: &[u8]) {
+pub(crate) fn fuzz_envelope(input: &[u8]) {
     let (from, to) = (MemberId(1), MemberId(2));
     let Ok(envelope) = Envelope::decode(from, to, Bytes::copy_from_slice(input)) else { return };
     let (described, encoded) = (envelope.describe(), envelope.encode());
@@ -52,11 +52,11 @@ pub(crate) fn envelope(input: &[u8]) {
 }
 
 /// The data of a log entry.
-pub(crate) fn command(input: &[u8]) {
+pub(crate) fn fuzz_command(input: &[u8]) {
     let Ok(signed) = decode_authored(Bytes::copy_from_slice(input)) else { return };
     let mut encoded = Vec::new();
     for one in &signed {
-        encoded.extend_from_slice(&one.command.encode_by(&one.author));
+        encoded.extend_from_slice(&one.command.encode_with_author(&one.author));
     }
     let again = decode_authored(encoded.into()).expect("what was encoded is decoded");
     assert_eq!(again, signed, "encoding decoded commands changes them");

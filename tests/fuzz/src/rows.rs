@@ -20,10 +20,10 @@ const BUCKETS: [&[u8]; 9] =
 type Buckets<'a> = BTreeMap<&'a [u8], BTreeMap<&'a [u8], &'a [u8]>>;
 
 /// Rows, each with its bucket, the key length in one byte, and the value length in two.
-pub(crate) fn rows(input: &[u8]) {
+pub(crate) fn fuzz_rows(input: &[u8]) {
     let buckets = parse_buckets(input);
-    let written = write(Writer::measure(), &buckets)
-        .and_then(|(_, measured)| write(Writer::begin(Vec::new(), measured)?, &buckets));
+    let written = write_buckets(Writer::for_measuring(), &buckets)
+        .and_then(|(_, measured)| write_buckets(Writer::begin(Vec::new(), measured)?, &buckets));
     let (file, _) = written.expect("rows in their order are written");
     let reader = Reader::open(file).expect("what was written is opened");
     let _ = etcdfile::digest(&reader);
@@ -31,7 +31,7 @@ pub(crate) fn rows(input: &[u8]) {
     let _ = etcdfile::consistent_index(&reader);
     let store = Store::open(Path::new("/rows"), &Options::in_memory()).expect("memory takes it");
     if matches!(etcdfile::read_header(&reader), Ok(Some(_))) {
-        let taken = etcdfile::import_kvorum(&reader, &store);
+        let taken = etcdfile::import_bucket(&reader, &store);
         // A damaged database with valid checksums is detected when it is opened.
         let _ = taken.map(|()| Mvcc::open(Arc::new(store)).map(drop));
         return;
@@ -60,7 +60,7 @@ fn parse_buckets(mut input: &[u8]) -> Buckets<'_> {
     buckets
 }
 
-fn write<W: std::io::Write>(
+fn write_buckets<W: std::io::Write>(
     mut file: Writer<W>,
     buckets: &Buckets<'_>,
 ) -> Result<(W, bolt::FileLayout), WriteError> {

@@ -40,22 +40,22 @@ pub struct Target {
 
 /// All targets.
 pub const TARGETS: &[Target] = &[
-    Target { name: "http", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::http },
-    Target { name: "v2", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::v2 },
-    Target { name: "json", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::json },
-    Target { name: "grpc", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::grpc },
-    Target { name: "basic", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::basic_auth },
-    Target { name: "handshake", limit_bytes: HANDSHAKE_BYTES_MAX, decode: certificates::handshake },
-    Target { name: "pem", limit_bytes: HANDSHAKE_BYTES_MAX, decode: certificates::pem },
-    Target { name: "token", limit_bytes: 128 << 10, decode: tokens::token },
-    Target { name: "frames", limit_bytes: FRAME_PREALLOC_BYTES, decode: peers::frames },
-    Target { name: "envelope", limit_bytes: MESSAGE_BYTES_MAX, decode: peers::envelope },
-    Target { name: "command", limit_bytes: MESSAGE_BYTES_MAX, decode: peers::command },
-    Target { name: "archive", limit_bytes: CHUNK_BYTES_MAX, decode: files::archive },
-    Target { name: "manifest", limit_bytes: CHUNK_BYTES_MAX, decode: files::manifest },
-    Target { name: "bolt", limit_bytes: BOLT_BYTES_MAX, decode: files::bolt },
-    Target { name: "rows", limit_bytes: BOLT_BYTES_MAX, decode: rows::rows },
-    Target { name: "log", limit_bytes: SEGMENT_BYTES_MAX, decode: files::wal_segment },
+    Target { name: "http", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::fuzz_http },
+    Target { name: "v2", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::fuzz_v2 },
+    Target { name: "json", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::fuzz_json },
+    Target { name: "grpc", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::fuzz_grpc },
+    Target { name: "basic", limit_bytes: MESSAGE_BYTES_MAX, decode: connections::fuzz_basic_auth },
+    Target { name: "handshake", limit_bytes: HANDSHAKE_BYTES_MAX, decode: certificates::fuzz_handshake },
+    Target { name: "pem", limit_bytes: HANDSHAKE_BYTES_MAX, decode: certificates::fuzz_pem },
+    Target { name: "token", limit_bytes: 128 << 10, decode: tokens::fuzz_token },
+    Target { name: "frames", limit_bytes: FRAME_PREALLOC_BYTES, decode: peers::fuzz_frames },
+    Target { name: "envelope", limit_bytes: MESSAGE_BYTES_MAX, decode: peers::fuzz_envelope },
+    Target { name: "command", limit_bytes: MESSAGE_BYTES_MAX, decode: peers::fuzz_command },
+    Target { name: "archive", limit_bytes: CHUNK_BYTES_MAX, decode: files::fuzz_archive },
+    Target { name: "manifest", limit_bytes: CHUNK_BYTES_MAX, decode: files::fuzz_manifest },
+    Target { name: "bolt", limit_bytes: BOLT_BYTES_MAX, decode: files::fuzz_bolt },
+    Target { name: "rows", limit_bytes: BOLT_BYTES_MAX, decode: rows::fuzz_rows },
+    Target { name: "log", limit_bytes: SEGMENT_BYTES_MAX, decode: files::fuzz_wal_segment },
 ];
 
 /// Memory is measured for the whole process, so inputs run one after the other.

@@ -40,7 +40,7 @@ static RSA_SIGNER: LazyLock<Signer> =
 static SIMPLE: LazyLock<SimpleTokens> = LazyLock::new(|| SimpleTokens::new(TTL));
 
 /// A token. If the input has no full stop, it contains the claims of a token that is signed with the correct secret.
-pub(crate) fn token(input: &[u8]) {
+pub(crate) fn fuzz_token(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     assert_eq!(SIMPLE.owner_of(&text, Instant::now()), None, "an unknown token is accepted");
     assert!(

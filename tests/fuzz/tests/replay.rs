@@ -33,7 +33,7 @@ fn inputs(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 /// The input, some truncated versions of it, and some versions with one changed byte.
-fn variants(input: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+fn mutated_inputs(input: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let step = input.len().div_ceil(VARIANTS).max(1);
     let places = (0..input.len()).step_by(step);
     let beginnings = places.clone().map(|end| input[..end].to_vec());
@@ -58,7 +58,7 @@ fn fuzz_corpus_causes_no_panic() {
     for target in TARGETS {
         target.warm_up();
         for (path, input) in inputs(target) {
-            for variant in variants(&input) {
+            for variant in mutated_inputs(&input) {
                 let panics = PANICS.load(Ordering::Relaxed);
                 let passed = panic::catch_unwind(AssertUnwindSafe(|| target.run(&variant))).is_ok();
                 if !passed || PANICS.load(Ordering::Relaxed) != panics {

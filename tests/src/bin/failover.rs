@@ -68,7 +68,7 @@ fn main() -> anyhow::Result<()> {
     for (heartbeat_ms, election_ms) in TIMINGS {
         for end in [StopSignal::Kill, StopSignal::Terminate] {
             let settings =
-                |program: &Program| ClusterConfig::new(program, 3).timing(heartbeat_ms, election_ms);
+                |program: &Program| ClusterConfig::new(program, 3).with_timing(heartbeat_ms, election_ms);
             let mut subjects = [
                 MeasuredCluster::start("etcd 3.4.23", &settings(&Program::etcd()?))?,
                 MeasuredCluster::start("kvorum", &settings(&Program::kvorum()?))?,
@@ -82,15 +82,15 @@ fn main() -> anyhow::Result<()> {
             }
             for subject in subjects {
                 let MeasuredCluster { name, cluster, downtimes } = subject;
-                print(name, cluster.settings(), end, downtimes)?;
-                cluster.done()?;
+                print_downtimes(name, cluster.settings(), end, downtimes)?;
+                cluster.mark_passed()?;
             }
         }
     }
     Ok(())
 }
 
-fn print(
+fn print_downtimes(
     name: &str,
     settings: &ClusterConfig,
     end: StopSignal,
@@ -131,21 +131,21 @@ impl MeasuredCluster {
     fn measure(&mut self, end: StopSignal, round: usize) -> anyhow::Result<()> {
         let cluster = &mut self.cluster;
         let leader = cluster.wait_leader()?;
-        let survivor = cluster.others(leader).get(round % 2).copied().context("a survivor")?;
+        let survivor = cluster.other_members(leader).get(round % 2).copied().context("a survivor")?;
         let client = Client::start(cluster.member(survivor).address())?;
-        client.wait_answers(WRITES_PER_PHASE)?;
+        client.wait_responses(WRITES_PER_PHASE)?;
         match end {
             StopSignal::Kill => cluster.member_mut(leader).kill()?,
             StopSignal::Terminate => cluster.member(leader).send_sigterm()?,
         }
-        client.wait_answers(client.answers() + WRITES_PER_PHASE)?;
+        client.wait_responses(client.response_count() + WRITES_PER_PHASE)?;
         if matches!(end, StopSignal::Terminate) {
             cluster.member_mut(leader).wait_exit()?;
-            client.wait_answers(client.answers() + WRITES_PER_PHASE)?;
+            client.wait_responses(client.response_count() + WRITES_PER_PHASE)?;
         }
         self.downtimes.push(client.finish()?);
         cluster.restart(leader)?;
-        cluster.wait_equal(&[0, 1, 2])?;
+        cluster.wait_equal_hashes(&[0, 1, 2])?;
         Ok(())
     }
 }
@@ -153,7 +153,7 @@ impl MeasuredCluster {
 /// The client, which runs on its own threads.
 struct Client {
     stop: Arc<AtomicBool>,
-    answers: Arc<std::sync::Mutex<Vec<Instant>>>,
+    response_count: Arc<std::sync::Mutex<Vec<Instant>>>,
     failed: Arc<std::sync::Mutex<Vec<String>>>,
     thread: thread::JoinHandle<()>,
 }
@@ -162,10 +162,11 @@ impl Client {
     fn start(address: SocketAddr) -> anyhow::Result<Self> {
         let client = KvClient::new(channel(address, TIMEOUT)?);
         let stop = Arc::new(AtomicBool::new(false));
-        let answers: Arc<std::sync::Mutex<Vec<Instant>>> = Arc::default();
+        let response_count: Arc<std::sync::Mutex<Vec<Instant>>> = Arc::default();
         let failed: Arc<std::sync::Mutex<Vec<String>>> = Arc::default();
         let thread = thread::spawn({
-            let (stop, answers, failed) = (Arc::clone(&stop), Arc::clone(&answers), Arc::clone(&failed));
+            let (stop, response_count, failed) =
+                (Arc::clone(&stop), Arc::clone(&response_count), Arc::clone(&failed));
             move || {
                 runtime().block_on(async move {
                     let mut waiting = JoinSet::new();
@@ -175,8 +176,8 @@ impl Client {
                         while waiting.len() >= IN_FLIGHT_MAX {
                             waiting.join_next().await;
                         }
-                        let (mut client, answers, failed) =
-                            (client.clone(), Arc::clone(&answers), Arc::clone(&failed));
+                        let (mut client, response_count, failed) =
+                            (client.clone(), Arc::clone(&response_count), Arc::clone(&failed));
                         waiting.spawn(async move {
                             let request = PutRequest {
                                 key: "k".to_owned().into(),
@@ -184,7 +185,9 @@ impl Client {
                                 ..PutRequest::default()
                             };
                             match client.put(request).await {
-                                Ok(_) => answers.lock().expect("nobody panics here").push(Instant::now()),
+                                Ok(_) => {
+                                    response_count.lock().expect("nobody panics here").push(Instant::now());
+                                }
                                 Err(status) => {
                                     failed.lock().expect("nobody panics here").push(status.to_string());
                                 }
@@ -195,22 +198,24 @@ impl Client {
                 });
             }
         });
-        Ok(Self { stop, answers, failed, thread })
+        Ok(Self { stop, response_count, failed, thread })
     }
 
-    fn answers(&self) -> usize {
-        self.answers.lock().expect("nobody panics here").len()
+    fn response_count(&self) -> usize {
+        self.response_count.lock().expect("nobody panics here").len()
     }
 
-    fn wait_answers(&self, goal: usize) -> anyhow::Result<()> {
-        let reached = until(Duration::from_mins(1), || (self.answers() >= goal).then_some(()));
-        reached.with_context(|| format!("{} writes were answered in a minute, not {goal}", self.answers()))
+    fn wait_responses(&self, goal: usize) -> anyhow::Result<()> {
+        let reached = until(Duration::from_mins(1), || (self.response_count() >= goal).then_some(()));
+        reached.with_context(|| {
+            format!("{} writes were answered in a minute, not {goal}", self.response_count())
+        })
     }
 
     fn finish(self) -> anyhow::Result<Downtime> {
         self.stop.store(true, Ordering::Relaxed);
         ensure!(self.thread.join().is_ok(), "the client panicked");
-        let mut answers = self.answers.lock().expect("the client has ended").clone();
+        let mut answers = self.response_count.lock().expect("the client has ended").clone();
         answers.sort_unstable();
         let gaps = answers.iter().zip(answers.iter().skip(1)).map(|(one, next)| next.duration_since(*one));
         let failed = self.failed.lock().expect("the client has ended");

@@ -64,7 +64,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 }
 "#;
 
-/// What [`super::Member::inject`] delays.
+/// What [`super::Member::inject_lag`] delays.
 #[derive(Clone, Copy, Debug)]
 pub enum LagKind {
     /// Each sync.
@@ -93,13 +93,13 @@ impl LagInjector {
     }
 
     /// Loads the library into this member at its next start.
-    pub fn load(&self, setup: &mut MemberConfig) {
+    pub fn preload(&self, setup: &mut MemberConfig) {
         setup.environment.push(("LD_PRELOAD".to_owned(), self.0.to_string_lossy().into_owned()));
     }
 
     /// Delays each sync of this member by `by`, from its next start.
     pub fn delay_syncs(&self, setup: &mut MemberConfig, by: Duration) {
-        self.load(setup);
+        self.preload(setup);
         setup.environment.push(("TESTS_SYNC_LAG_MS".to_owned(), by.as_millis().to_string()));
     }
 }

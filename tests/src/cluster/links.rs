@@ -77,7 +77,7 @@ impl Links {
 
     /// Creates the link to `member`, which listens on `port`. Returns the port to advertise.
     pub(crate) fn open(&self, member: usize, port: u16) -> anyhow::Result<u16> {
-        self.listen(member, port, LinkTable::owner)
+        self.listen(member, port, LinkTable::connection_owner)
     }
 
     /// The same for the client port, which no member calls.
@@ -120,7 +120,7 @@ impl Links {
     }
 
     /// Sets the state of the link in both directions.
-    pub fn set_both(&self, one: usize, other: usize, link: Link) {
+    pub fn set_both_directions(&self, one: usize, other: usize, link: Link) {
         self.set(one, other, link);
         self.set(other, one, link);
     }
@@ -129,7 +129,7 @@ impl Links {
     pub fn partition(&self, one: &[usize], other: &[usize], link: Link) {
         for left in one {
             for right in other {
-                self.set_both(*left, *right, link);
+                self.set_both_directions(*left, *right, link);
             }
         }
     }
@@ -137,9 +137,9 @@ impl Links {
     /// Makes a member unreachable for everybody who uses a link, as if its machine was off: the kernel drops the packets
     /// of new connections, and open ones are silent.
     pub fn drop_packets(&self, member: usize) -> anyhow::Result<()> {
-        self.set_both(member, NON_MEMBER, Link::Silent);
+        self.set_both_directions(member, NON_MEMBER, Link::Silent);
         for (number, listener) in self.listeners.lock().expect("nobody panics while holding it").iter() {
-            self.set_both(member, *number, Link::Silent);
+            self.set_both_directions(member, *number, Link::Silent);
             if *number == member {
                 SockRef::from(&**listener).attach_filter(&DROP_ALL).context("attach a socket filter")?;
             }
@@ -175,10 +175,13 @@ impl LinkTable {
     }
 
     /// The member whose process owns the local end of a connection, given both ports on loopback.
-    fn owner(&self, local: u16, remote: u16) -> Option<usize> {
+    fn connection_owner(&self, local: u16, remote: u16) -> Option<usize> {
         let inode = sockets::inode(local, remote).ok()?;
         let processes = self.processes.lock().expect("nobody panics while holding it").clone();
-        processes.into_iter().find(|(_, pid)| sockets::owns(*pid, inode)).map(|(member, _)| member)
+        processes
+            .into_iter()
+            .find(|(_, pid)| sockets::process_owns_socket(*pid, inode))
+            .map(|(member, _)| member)
     }
 }
 
@@ -220,7 +223,7 @@ async fn copy_bytes(
             _ = changes.wait_for(|link| *link == Link::Cut) => return,
         };
         let Some(bytes) = read.ok().and_then(|length| chunk.get(..length)) else { return };
-        if bytes.is_empty() || !wait_passable(&mut line).await || to.write_all(bytes).await.is_err() {
+        if bytes.is_empty() || !wait_link_open(&mut line).await || to.write_all(bytes).await.is_err() {
             return;
         }
         if let Some(count) = count {
@@ -230,7 +233,7 @@ async fn copy_bytes(
 }
 
 /// Waits until bytes may be forwarded; returns `false` if the link is cut.
-async fn wait_passable(line: &mut watch::Receiver<Link>) -> bool {
+async fn wait_link_open(line: &mut watch::Receiver<Link>) -> bool {
     loop {
         let link = *line.borrow_and_update();
         match link {

@@ -109,7 +109,7 @@ impl Member {
     }
 
     /// Delays something from now on, if [`super::LagInjector`] is loaded.
-    pub fn inject(&self, what: super::LagKind, by: std::time::Duration) -> anyhow::Result<()> {
+    pub fn inject_lag(&self, what: super::LagKind, by: std::time::Duration) -> anyhow::Result<()> {
         Ok(fs::write(self.dir().join(format!("{what:?}")), by.as_millis().to_string())?)
     }
 
@@ -129,7 +129,7 @@ impl Member {
     }
 
     /// The time of the first log line that contains `text`.
-    pub fn logged_at(&self, text: &str) -> anyhow::Result<OffsetDateTime> {
+    pub fn log_line_time(&self, text: &str) -> anyhow::Result<OffsetDateTime> {
         let log = self.log();
         let line =
             log.lines().find(|line| line.contains(text)).with_context(|| format!("{text} is not logged"))?;

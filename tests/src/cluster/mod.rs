@@ -1,7 +1,7 @@
 //! A cluster of Kvorum or etcd processes on loopback, in which members can be killed, paused, disconnected, replaced
 //! and restarted.
 //!
-//! INVARIANT: all processes are stopped when the cluster goes out of scope. If [`Cluster::done`] was not called, the
+//! INVARIANT: all processes are stopped when the cluster goes out of scope. If [`Cluster::mark_passed`] was not called, the
 //! test has failed: then the directory with data and logs is kept, and its path is printed.
 
 mod lag;
@@ -24,7 +24,7 @@ pub use proxy::{Proxy, ProxyKind};
 pub use writer::{WriteReport, Writer};
 
 use crate::etcdctl;
-use crate::node::{Flavor, Program};
+use crate::node::{Program, ServerKind};
 use crate::port;
 use crate::wait::{TIMEOUT, until};
 
@@ -42,13 +42,13 @@ pub struct ClusterConfig {
     /// The initial number of members.
     pub size: usize,
     /// Whether members are connected through links that a test can cut.
-    pub linked: bool,
+    pub with_links: bool,
     /// `--heartbeat-interval`, in milliseconds.
     pub heartbeat_ms: u64,
     /// `--election-timeout`, in milliseconds.
     pub election_ms: u64,
     /// Additional flags for every member.
-    pub flags: Vec<String>,
+    pub with_flags: Vec<String>,
     /// Whether data is stored on a real disk instead of in memory.
     pub on_disk: bool,
     /// The host in the peer URLs.
@@ -61,10 +61,10 @@ impl ClusterConfig {
         Self {
             program: program.clone(),
             size,
-            linked: false,
+            with_links: false,
             heartbeat_ms: 100,
             election_ms: 1000,
-            flags: Vec::new(),
+            with_flags: Vec::new(),
             on_disk: false,
             peer_host: "127.0.0.1",
         }
@@ -72,8 +72,8 @@ impl ClusterConfig {
 
     /// Connects the members through links that can be cut.
     #[must_use]
-    pub fn linked(self) -> Self {
-        Self { linked: true, ..self }
+    pub fn with_links(self) -> Self {
+        Self { with_links: true, ..self }
     }
 
     /// Gives the members a name instead of an address, which they have to look up.
@@ -90,14 +90,14 @@ impl ClusterConfig {
 
     /// Sets heartbeat interval and election timeout, in milliseconds.
     #[must_use]
-    pub fn timing(self, heartbeat_ms: u64, election_ms: u64) -> Self {
+    pub fn with_timing(self, heartbeat_ms: u64, election_ms: u64) -> Self {
         Self { heartbeat_ms, election_ms, ..self }
     }
 
     /// Adds flags for every member.
     #[must_use]
-    pub fn flags(mut self, flags: &[&str]) -> Self {
-        self.flags.extend(flags.iter().map(ToString::to_string));
+    pub fn with_flags(mut self, flags: &[&str]) -> Self {
+        self.with_flags.extend(flags.iter().map(ToString::to_string));
         self
     }
 
@@ -114,7 +114,7 @@ pub struct Cluster {
     members: Vec<Member>,
     links: Option<Links>,
     created: usize,
-    done: bool,
+    mark_passed: bool,
     dir: Option<TempDir>,
 }
 
@@ -142,10 +142,10 @@ impl Cluster {
             .prefix("kvorum-cluster-")
             .tempdir_in(temp_root(settings.on_disk))
             .context("make a directory")?;
-        let links = settings.linked.then(Links::new).transpose()?;
+        let links = settings.with_links.then(Links::new).transpose()?;
         let settings = settings.clone();
         let mut cluster =
-            Self { settings, members: Vec::new(), links, created: 0, done: false, dir: Some(dir) };
+            Self { settings, members: Vec::new(), links, created: 0, mark_passed: false, dir: Some(dir) };
         for _ in 0..cluster.settings.size {
             cluster.add_process("new")?;
         }
@@ -158,7 +158,7 @@ impl Cluster {
 
     /// Adds a process without starting it. Its `--initial-cluster` contains all members. Returns its number.
     pub fn add_process(&mut self, state: &'static str) -> anyhow::Result<usize> {
-        let (client_port, peer_port) = port::free_pair().context("find free ports")?;
+        let (client_port, peer_port) = port::free_port_pair().context("find free ports")?;
         let advertised_port = match &self.links {
             Some(links) => links.open(self.members.len(), peer_port)?,
             None => peer_port,
@@ -185,8 +185,8 @@ impl Cluster {
     }
 
     /// Marks the test as successful, so that the files are deleted.
-    pub fn done(mut self) -> anyhow::Result<()> {
-        self.done = true;
+    pub fn mark_passed(mut self) -> anyhow::Result<()> {
+        self.mark_passed = true;
         Ok(())
     }
 
@@ -216,11 +216,11 @@ impl Cluster {
     }
 
     /// The numbers of all other members.
-    pub fn others(&self, number: usize) -> Vec<usize> {
+    pub fn other_members(&self, number: usize) -> Vec<usize> {
         (0..self.members.len()).filter(|other| *other != number).collect()
     }
 
-    /// The links of a cluster that was created with [`ClusterConfig::linked`].
+    /// The links of a cluster that was created with [`ClusterConfig::with_links`].
     pub fn links(&self) -> &Links {
         self.links.as_ref().expect("the test asked for links")
     }
@@ -306,7 +306,7 @@ impl Cluster {
 
     /// Waits until these members have the same hash of the v3 keyspace at one revision: the latest that any of them
     /// has now. Returns both. Clients may continue to write.
-    pub fn wait_equal(&self, members: &[usize]) -> anyhow::Result<(i64, u32)> {
+    pub fn wait_equal_hashes(&self, members: &[usize]) -> anyhow::Result<(i64, u32)> {
         let mut revision = 0;
         for number in members {
             let reply = self.member(*number).client()?.hash_kv(0)?;
@@ -351,14 +351,14 @@ impl Cluster {
             format!("--heartbeat-interval={}", self.settings.heartbeat_ms),
             format!("--election-timeout={}", self.settings.election_ms),
         ];
-        flags.extend(self.settings.flags.iter().cloned());
+        flags.extend(self.settings.with_flags.iter().cloned());
         flags
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if !self.done {
+        if !self.mark_passed {
             eprint!("{}", self.logs());
             if let Some(dir) = self.dir.take() {
                 eprintln!("data and logs stay in {}", dir.keep().display());
@@ -382,7 +382,7 @@ pub fn program() -> anyhow::Result<Program> {
 
 /// Whether the program is etcd.
 pub fn is_etcd(program: &Program) -> bool {
-    program.flavor == Flavor::Etcd
+    program.flavor == ServerKind::Etcd
 }
 
 /// The parent of temporary directories. /tmp is in memory on many systems, but /var/tmp must survive a reboot.

@@ -38,7 +38,7 @@ pub struct Proxy {
 
 impl Proxy {
     /// Starts a linked cluster that is only prepared, and then the proxy. Waits until that is healthy.
-    pub fn start_with(cluster: &mut Cluster, kind: ProxyKind) -> anyhow::Result<Self> {
+    pub fn start_with_cluster(cluster: &mut Cluster, kind: ProxyKind) -> anyhow::Result<Self> {
         let mut endpoints = Vec::new();
         for number in 0..cluster.len() {
             let port = cluster.links().open_for_clients(number, cluster.member(number).setup.client_port)?;
@@ -80,7 +80,7 @@ impl Proxy {
             ProxyKind::Grpc => ("/proxy/metrics", "grpc_server_handled_total", "\"OK\""),
             ProxyKind::V2 => ("/metrics", "etcd_proxy_handled_total", "\"200\""),
         };
-        Ok(json::metric_at(self.metrics, path, name, label)? as u64)
+        Ok(json::metric_at_path(self.metrics, path, name, label)? as u64)
     }
 }
 

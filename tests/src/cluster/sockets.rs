@@ -50,7 +50,7 @@ pub(super) fn inode(local: u16, remote: u16) -> anyhow::Result<u32> {
 }
 
 /// Whether the process has the socket with this inode open.
-pub(super) fn owns(pid: u32, inode: u32) -> bool {
+pub(super) fn process_owns_socket(pid: u32, inode: u32) -> bool {
     let socket = format!("socket:[{inode}]");
     let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     files.filter_map(|file| fs::read_link(file.path()).ok()).any(|target| target.to_string_lossy() == socket)
@@ -68,8 +68,8 @@ mod tests {
         let ours = TcpStream::connect(listener.local_addr()?)?;
         let (local, remote) = (ours.local_addr()?.port(), ours.peer_addr()?.port());
         let inode = inode(local, remote)?;
-        anyhow::ensure!(owns(std::process::id(), inode), "it is ours");
-        anyhow::ensure!(!owns(1, inode), "it is nobody else's");
+        anyhow::ensure!(process_owns_socket(std::process::id(), inode), "it is ours");
+        anyhow::ensure!(!process_owns_socket(1, inode), "it is nobody else's");
         drop(ours);
         anyhow::ensure!(super::inode(local, 1).is_err(), "there is no such connection");
         Ok(())

@@ -47,12 +47,12 @@ impl Writer {
             move || write(&client, prefix, &stop, &acknowledged)
         });
         let writer = Self { stop, acknowledged, thread };
-        writer.wait_more(1).context("the first write")?;
+        writer.wait_more_writes(1).context("the first write")?;
         Ok(writer)
     }
 
     /// Waits until this many more writes are acknowledged.
-    pub fn wait_more(&self, count: u64) -> anyhow::Result<()> {
+    pub fn wait_more_writes(&self, count: u64) -> anyhow::Result<()> {
         let goal = self.acknowledged.load(Ordering::Relaxed) + count;
         let reached = until(TIMEOUT, || (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(()));
         reached.with_context(|| format!("{count} more writes were not acknowledged within {TIMEOUT:?}"))

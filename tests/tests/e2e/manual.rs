@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::{Node, Program, http1, root};
+use ::tests::{Node, Program, http1, repository_root};
 use anyhow::{Context as _, ensure};
 
 /// Printed after each command.
@@ -31,7 +31,8 @@ fn examples(guide: &str) -> Vec<(String, String)> {
 fn api_guide_shows_the_real_answers() -> anyhow::Result<()> {
     let program = Program::kvorum()?;
     let node = Node::start(&program, &["--bcrypt-cost=4"])?;
-    let guide = fs::read_to_string(root().join("docs/API.md"))?.replace("http://127.0.0.1:2379", &node.url());
+    let guide = fs::read_to_string(repository_root().join("docs/API.md"))?
+        .replace("http://127.0.0.1:2379", &node.url());
     let examples = examples(&guide);
     let script: Vec<String> =
         examples.iter().map(|(command, _)| format!("{command}\necho '{SEPARATOR}'")).collect();
@@ -59,11 +60,11 @@ fn flag_reference_is_the_output_of_help() -> anyhow::Result<()> {
          etcd's.\n\n```text\n{}\n```\n",
         help.trim_matches('\n')
     );
-    check_generated("FLAGS.md", &page)
+    check_generated_page("FLAGS.md", &page)
 }
 
-fn check_generated(name: &str, page: &str) -> anyhow::Result<()> {
-    let path = root().join("docs").join(name);
+fn check_generated_page(name: &str, page: &str) -> anyhow::Result<()> {
+    let path = repository_root().join("docs").join(name);
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&path, page)?;
     }
@@ -85,7 +86,7 @@ fn metrics_in_source() -> anyhow::Result<BTreeMap<String, String>> {
             "crates/tls",
             "gateway/src",
         ])
-        .current_dir(root())
+        .current_dir(repository_root())
         .output()?;
     let pair = |found: &str| {
         let mut texts = found.split('"').skip(1).step_by(2).map(str::to_owned);
@@ -124,5 +125,5 @@ fn metric_reference_is_what_a_member_exports() -> anyhow::Result<()> {
         ensure!(help.contains(' '), "{name} is not exported, and its help text does not follow its name");
         page.extend(["| `", name, "` | ", help, " |\n"]);
     }
-    check_generated("METRICS.md", &page)
+    check_generated_page("METRICS.md", &page)
 }

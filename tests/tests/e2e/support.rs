@@ -33,7 +33,7 @@ pub(crate) fn make_leader(cluster: &mut Cluster, target: usize) -> anyhow::Resul
 
 /// Writes large values through the first of these members until all of them have truncated their WAL. Then a member
 /// that lags needs a snapshot.
-pub(crate) fn write_until_truncated(cluster: &Cluster, members: [usize; 2]) -> anyhow::Result<()> {
+pub(crate) fn write_until_wal_truncated(cluster: &Cluster, members: [usize; 2]) -> anyhow::Result<()> {
     let client =
         ::tests::Client::with_timeout(cluster.member(members[0]).address(), Duration::from_secs(20))?;
     let (large, mut number) = ("x".repeat(1 << 20), 0);

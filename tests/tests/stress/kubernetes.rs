@@ -11,7 +11,7 @@ use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::node::cache_dir;
 use ::tests::rehearsal::{self, TrialServer};
-use ::tests::{Cluster, Program, Release, free_port, json, root, until};
+use ::tests::{Cluster, Program, Release, free_port, json, repository_root, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -74,7 +74,7 @@ fn start_api_server(dir: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Result
 
 fn spawn_api_server(dir: &Path, servers: &str, flags: &[&str], port: u16) -> anyhow::Result<KillOnDrop> {
     ensure!(
-        Command::new(root().join(".ci/kubernetes")).status()?.success(),
+        Command::new(repository_root().join(".ci/kubernetes")).status()?.success(),
         "kube-apiserver is not installed"
     );
     fs::write(dir.join("tokens.csv"), "secret,admin,1,system:masters\n")?;
@@ -186,7 +186,7 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
     let dir = &prepare_dir()?;
     let ports =
         (0..3).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut members = start_members(&Program::release(Release::V3_5)?, dir, &ports)?;
+    let mut members = start_members(&Program::etcd_release(Release::V3_5)?, dir, &ports)?;
     let (port, events) = (free_port()?, dir.join("events"));
     let mut api_server = start_api_server(dir, &ports, port)?;
     get_with_retry(port, "/readyz")?;
@@ -198,8 +198,11 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
 
     for member in &members {
         let mut command = rehearsal::command(Some(member.0.id()), &dir.join("scratch"))?;
-        let report =
-            rehearsal::expect(&mut command, 0, &["on m0, m1, m2", "like etcd's HashKV", "Verdict: READY"])?;
+        let report = rehearsal::expect_report(
+            &mut command,
+            0,
+            &["on m0, m1, m2", "like etcd's HashKV", "Verdict: READY"],
+        )?;
         let trial = TrialServer::start(&report, &[])?;
         ensure!(trial.read("")?.contains("/registry/configmaps/default/before"));
         trial.delete()?;
@@ -230,8 +233,8 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
 /// Each member is the leader once, so that the proxy also loses the one that has its watches.
 #[test]
 fn api_server_behind_grpc_proxy_survives_leader_loss() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
-    let proxy = Proxy::start_with(&mut cluster, ProxyKind::Grpc)?;
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
+    let proxy = Proxy::start_with_cluster(&mut cluster, ProxyKind::Grpc)?;
     let (port, events) = (free_port()?, cluster.dir().join("events"));
     let mut api_server = spawn_api_server(cluster.dir(), &format!("http://{}", proxy.address), &[], port)?;
     get_with_retry(port, "/readyz")?;
@@ -249,7 +252,7 @@ fn api_server_behind_grpc_proxy_survives_leader_loss() -> anyhow::Result<()> {
         until(TIMEOUT, is_leader).context("the leadership does not move")?;
         cluster.links().drop_packets(number)?;
         cluster.member(number).pause()?;
-        cluster.wait_leader_among(&cluster.others(number))?;
+        cluster.wait_leader_among(&cluster.other_members(number))?;
         let name = format!("without-{number}");
         create_config_map(port, &name)?;
         wait_event(&events, &name)?;
@@ -274,5 +277,5 @@ fn api_server_behind_grpc_proxy_survives_leader_loss() -> anyhow::Result<()> {
     ensure!(seen.lines().count() == 1 + 3 * 11, "events are missing or repeated: {seen}");
     ensure!(api_server.0.try_wait()?.is_none(), "kube-apiserver has exited");
     drop((watch, api_server, proxy));
-    cluster.done()
+    cluster.mark_passed()
 }

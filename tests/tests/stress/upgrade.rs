@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::node::Flavor;
-use ::tests::{Cluster, Program, root, until};
+use ::tests::node::ServerKind;
+use ::tests::{Cluster, Program, repository_root, until};
 use anyhow::{Context, ensure};
 
 use crate::torture::storage::load::Load;
@@ -17,9 +17,9 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const OPERATIONS: u64 = 2_000;
 
 fn build_release(commit: &str) -> anyhow::Result<Program> {
-    let built = Command::new(root().join(".ci/released")).arg(commit).output()?;
+    let built = Command::new(repository_root().join(".ci/released")).arg(commit).output()?;
     ensure!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    Ok(Program { path: String::from_utf8(built.stdout)?.trim().into(), flavor: Flavor::Kvorum })
+    Ok(Program { path: String::from_utf8(built.stdout)?.trim().into(), flavor: ServerKind::Kvorum })
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
     let (old, new) = (build_release(commit)?, Program::kvorum()?);
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().join("archive").display());
-    let settings = ClusterConfig::new(&old, 3).on_disk().flags(&[
+    let settings = ClusterConfig::new(&old, 3).on_disk().with_flags(&[
         "--bcrypt-cost=4",
         "--corrupt-check-time=1s",
         &archive,
@@ -62,7 +62,7 @@ fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
     // The old version can answer from an old state after its start, so nobody reads at single members.
     let load = Load::start(&cluster, 1, false)?;
     for (number, program) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
-        load.wait_more(OPERATIONS)?;
+        load.wait_more_operations(OPERATIONS)?;
         ensure!(format(&cluster, 1)? == old_format, "the level was raised while an old member ran");
         ensure_restorable(&cluster)?;
         cluster.member_mut(number).terminate()?;
@@ -70,7 +70,7 @@ fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
         cluster.restart(number)?;
     }
     wait_for_format(&cluster, "kvorum 3\n")?;
-    load.wait_more(OPERATIONS)?;
+    load.wait_more_operations(OPERATIONS)?;
     ensure_restorable(&cluster)?;
     let doctor =
         kvorumctl(&["--endpoints", &cluster.member(0).setup.client_url(), "--user=root:secret", "doctor"]);
@@ -83,7 +83,7 @@ fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
     ensure!(cluster.restart(2).is_err_and(|error| error.to_string().contains("written by a newer Kvorum")));
     cluster.member_mut(2).set_program(&new);
     cluster.restart(2)?;
-    load.wait_more(OPERATIONS)?;
+    load.wait_more_operations(OPERATIONS)?;
     load.finish()?;
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -6,16 +6,16 @@ use crate::tree::{Finding, Source};
 const ORDERS: [(&str, &str); 5] = [
     (
         "crates/server/src/",
-        "config metrics state storage auth lease watch raft node tasks backup member service bootstrap deprecated",
+        "config metrics state storage auth lease watch raft node tasks backup member service bootstrap",
     ),
     (
         "gateway/src/",
         "cors descriptors rpc shutdown status limits metrics conn context body codec stream v3 grpc json v2 router \
-         server deprecated",
+         server",
     ),
     (
         "crates/consensus/src/",
-        "logger sync mailbox proposal snapshot status message entry_context storage replica driver deprecated",
+        "logger sync mailbox proposal snapshot status message entry_context storage replica driver",
     ),
     ("crates/kvorum/src/", "flags config runtime proxy demo commands deprecated"),
     (
@@ -32,7 +32,7 @@ pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
         let order: Vec<&str> = order.split_whitespace().collect();
         for source in sources {
             let Some(module) = source.path.strip_prefix(folder).map(first_word) else { continue };
-            if ["lib", "main", "tests"].contains(&module) {
+            if ["lib", "main", "tests", "deprecated"].contains(&module) {
                 continue;
             }
             let Some(place) = order.iter().position(|known| *known == module) else {
@@ -42,7 +42,7 @@ pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
             let code =
                 (1..).zip(source.text.lines()).filter(|(_, text)| !text.trim_start().starts_with("//"));
             for (line, text) in code {
-                let mut used = text.split("crate::").skip(1).flat_map(modules);
+                let mut used = text.split("crate::").skip(1).flat_map(top_level_modules);
                 if used.any(|used| !order[..=place].contains(&used)) {
                     let what = format!(
                         "`{module}` may use only the modules {:?}, each by its path",
@@ -57,7 +57,7 @@ pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
 }
 
 /// The first word of a path, or of each path in a group.
-fn modules(path: &str) -> Vec<&str> {
+fn top_level_modules(path: &str) -> Vec<&str> {
     match path.strip_prefix('{') {
         Some(group) => group.split(',').map(|path| first_word(path.trim_start())).collect(),
         None => vec![first_word(path)],

@@ -55,7 +55,7 @@ impl CrateTable {
         let mut findings = Vec::new();
         let mut seen = Vec::new();
         for package in packages {
-            let Some(name) = manifests::name(&package.text) else {
+            let Some(name) = manifests::package_name(&package.text) else {
                 findings.push(Finding::new(&package.path, 0, "has no name"));
                 continue;
             };

@@ -12,21 +12,21 @@ mod names;
 mod sources;
 mod tree;
 
-use tree::{Finding, Source, Tree};
+use tree::{Finding, Source, SourceTree};
 
 fn assert_no_findings(findings: &[Finding]) {
     let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
     assert!(lines.is_empty(), "\n{}\n", lines.join("\n"));
 }
 
-fn read_tree() -> Tree {
-    Tree::read(&::tests::root()).expect("the work tree can be read")
+fn read_tree() -> SourceTree {
+    SourceTree::read(&::tests::repository_root()).expect("the work tree can be read")
 }
 
 #[test]
 fn crate_dependencies_match_the_layer_table() {
-    let document =
-        std::fs::read_to_string(::tests::root().join("docs/ARCHITECTURE.md")).expect("it can be read");
+    let document = std::fs::read_to_string(::tests::repository_root().join("docs/ARCHITECTURE.md"))
+        .expect("it can be read");
     let crate_table = layers::CrateTable::read(&document).expect("the table of crates can be read");
     assert_no_findings(&crate_table.findings(&read_tree().packages));
 }
@@ -43,13 +43,15 @@ fn source_files_follow_the_style_rules() {
 
 #[test]
 fn every_advisory_names_existing_tests() {
-    let document = std::fs::read_to_string(::tests::root().join("docs/SECURITY.md")).expect("it can be read");
+    let document =
+        std::fs::read_to_string(::tests::repository_root().join("docs/SECURITY.md")).expect("it can be read");
     assert_no_findings(&advisories::findings(&document, &read_tree().sources));
 }
 
 #[test]
 fn every_message_is_in_the_list_of_errors() {
-    let document = std::fs::read_to_string(::tests::root().join("docs/ERRORS.md")).expect("it can be read");
+    let document =
+        std::fs::read_to_string(::tests::repository_root().join("docs/ERRORS.md")).expect("it can be read");
     assert_no_findings(&errors::findings(&document, &read_tree().sources, errors::TEXTS_MIN));
 }
 
@@ -60,7 +62,7 @@ fn subsystems_import_only_lower_ones() {
 
 #[test]
 fn every_name_in_the_design_docs_exists() {
-    let (root, sources) = (::tests::root(), read_tree().sources);
+    let (root, sources) = (::tests::repository_root(), read_tree().sources);
     let decisions = std::fs::read_dir(root.join("docs/decisions")).expect("it can be listed");
     let decisions = decisions.map(|entry| entry.expect("an entry").path());
     let mut findings = Vec::new();

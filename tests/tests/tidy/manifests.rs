@@ -44,7 +44,7 @@ pub(crate) fn entries(manifest: &str) -> Vec<Entry<'_>> {
 }
 
 /// The name of the package.
-pub(crate) fn name(manifest: &str) -> Option<&str> {
+pub(crate) fn package_name(manifest: &str) -> Option<&str> {
     let entries = entries(manifest);
     let name = entries.iter().find(|entry| entry.section == "package" && entry.key == "name")?;
     Some(name.value.trim_matches('"'))
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn valid_manifest_passes() {
         assert_eq!(check_text(GOOD), Vec::<String>::new());
-        assert_eq!(name(GOOD), Some("x"));
+        assert_eq!(package_name(GOOD), Some("x"));
     }
 
     #[test]

@@ -50,11 +50,11 @@ fn has_path(module: &str, path: &[&str], sources: &[Source]) -> bool {
 /// Whether `files` declare an item, or a type with that member.
 fn has_item(files: &[&Source], path: &[&str]) -> bool {
     match path {
-        [item] => files.iter().any(|file| declares(&file.text, item)),
+        [item] => files.iter().any(|file| declares_item(&file.text, item)),
         [owner, member] => files.iter().flat_map(|file| file.text.split("\n}")).any(|block| {
-            let is_header = |line: &&str| line.starts_with("impl") || declares(line, owner);
+            let is_header = |line: &&str| line.starts_with("impl") || declares_item(line, owner);
             block.lines().filter(is_header).any(|line| identifiers(line).any(|word| word == *owner))
-                && declares(block, member)
+                && declares_item(block, member)
         }),
         _ => false,
     }
@@ -64,7 +64,7 @@ fn identifiers(text: &str) -> impl Iterator<Item = &str> {
     text.split(|char: char| !char.is_alphanumeric() && char != '_')
 }
 
-fn declares(text: &str, name: &str) -> bool {
+fn declares_item(text: &str, name: &str) -> bool {
     let is_keyword = |word| ["fn", "struct", "enum", "trait", "type", "const"].contains(&word);
     let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     code.any(|line| {
@@ -75,7 +75,7 @@ fn declares(text: &str, name: &str) -> bool {
 }
 
 #[test]
-fn only_existing_paths_files_and_functions_pass() {
+fn missing_paths_and_functions_in_docs_are_reported() {
     let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
     let sources = [
         source("crates/a/src/b.rs", "struct B;\nimpl B {\n    fn run() {}\n}\n// fn walk\nfn free() {}"),

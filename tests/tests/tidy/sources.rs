@@ -39,7 +39,7 @@ fn check_module_doc(source: &Source) -> Vec<Finding> {
 }
 
 fn check_forbidden_words(source: &Source) -> Vec<Finding> {
-    lines(source)
+    numbered_lines(source)
         .flat_map(|(line, text)| {
             FORBIDDEN
                 .iter()
@@ -50,7 +50,7 @@ fn check_forbidden_words(source: &Source) -> Vec<Finding> {
 }
 
 fn check_unbounded_queues(source: &Source) -> Vec<Finding> {
-    lines(source)
+    numbered_lines(source)
         .filter(|(_, text)| !text.trim_start().starts_with("//") && makes_unbounded_queue(text))
         .map(|(line, _)| Finding::new(&source.path, line, "a queue without a limit; add a named limit"))
         .collect()
@@ -74,7 +74,7 @@ fn makes_unbounded_queue(text: &str) -> bool {
 
 /// Sleeping in a test relies on timing. Where it is necessary, a comment above must explain it.
 fn check_sleeps(source: &Source) -> Vec<Finding> {
-    let all: Vec<(usize, &str)> = lines(source).collect();
+    let all: Vec<(usize, &str)> = numbered_lines(source).collect();
     let tests_from = if is_test(&source.path) {
         Some(0)
     } else {
@@ -101,7 +101,7 @@ fn is_test(path: &str) -> bool {
     path.starts_with("tests/") || path.contains("/tests/") || path.ends_with("/tests.rs")
 }
 
-fn lines(source: &Source) -> impl Iterator<Item = (usize, &str)> {
+fn numbered_lines(source: &Source) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(source.text.lines())
 }
 

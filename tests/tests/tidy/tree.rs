@@ -43,14 +43,14 @@ pub(crate) struct Source {
 
 /// The files that are checked.
 #[derive(Debug, Default)]
-pub(crate) struct Tree {
+pub(crate) struct SourceTree {
     /// The manifests of all packages.
     pub(crate) packages: Vec<Source>,
     /// Every `.rs` file.
     pub(crate) sources: Vec<Source>,
 }
 
-impl Tree {
+impl SourceTree {
     /// Reads the files below `root`.
     pub(crate) fn read(root: &Path) -> anyhow::Result<Self> {
         let mut tree = Self::default();

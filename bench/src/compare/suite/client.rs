@@ -86,7 +86,7 @@ impl Client {
 
     /// The current revision, from a linearizable read.
     pub(super) async fn revision(&self) -> Result<i64> {
-        revision_of(
+        header_revision(
             self.range(RangeRequest { key: "revision".into(), ..RangeRequest::default() }).await?.header,
         )
     }
@@ -101,7 +101,7 @@ impl Client {
         loop {
             let page = self.range(request.clone()).await?;
             if request.revision == 0 {
-                request.revision = revision_of(page.header)?;
+                request.revision = header_revision(page.header)?;
             }
             on_page(request.revision, &page)?;
             if !page.more {
@@ -128,7 +128,7 @@ impl Client {
         let requests = tokio_stream::once(request).chain(tokio_stream::pending());
         let mut client = WatchClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
         let mut watch = Watch(client.watch(requests).await?.into_inner());
-        ensure!(watch.response().await?.created, "the watch was not created");
+        ensure!(watch.next_response().await?.created, "the watch was not created");
         Ok(watch)
     }
 }
@@ -138,18 +138,18 @@ pub(super) struct Watch(Streaming<WatchResponse>);
 
 impl Watch {
     /// The events of the next response.
-    pub(super) async fn events(&mut self) -> Result<Vec<Event>> {
-        Ok(self.response().await?.events)
+    pub(super) async fn next_events(&mut self) -> Result<Vec<Event>> {
+        Ok(self.next_response().await?.events)
     }
 
-    async fn response(&mut self) -> Result<WatchResponse> {
+    async fn next_response(&mut self) -> Result<WatchResponse> {
         let response = self.0.message().await?.context("the watch stream ended")?;
         ensure!(!response.canceled, "the watch was canceled: {}", response.cancel_reason);
         Ok(response)
     }
 }
 
-pub(super) fn revision_of(header: Option<ResponseHeader>) -> Result<i64> {
+pub(super) fn header_revision(header: Option<ResponseHeader>) -> Result<i64> {
     Ok(header.context("a response has no header")?.revision)
 }
 

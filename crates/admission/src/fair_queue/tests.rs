@@ -10,7 +10,7 @@ fn flow(client: u8, connection: u64) -> Flow {
 }
 
 fn take_all<W>(queue: &mut FairQueue<W>, flow: &Flow) -> usize {
-    (0..1000).take_while(|_| queue.try_take(flow, 1)).count()
+    (0..1000).take_while(|_| queue.try_acquire(flow, 1)).count()
 }
 
 #[test]
@@ -19,7 +19,7 @@ fn connection_and_client_shares_leave_capacity_free() {
     assert_eq!(take_all(&mut queue, &flow(1, 0)), 128);
     assert_eq!((1..100).map(|connection| take_all(&mut queue, &flow(1, connection))).sum::<usize>(), 64);
     assert_eq!((0..100).map(|connection| take_all(&mut queue, &flow(2, connection))).sum::<usize>(), 48);
-    assert!(queue.try_take(&flow(3, 0), 16));
+    assert!(queue.try_acquire(&flow(3, 0), 16));
     assert_eq!(queue.heaviest_client(), Some(&flow(1, 0).client));
 }
 
@@ -27,7 +27,7 @@ fn connection_and_client_shares_leave_capacity_free() {
 fn waiters_are_served_in_turn_by_client_and_connection() {
     let mut queue = FairQueue::new(1, 1000);
     let mut holder = flow(9, 9);
-    assert!(queue.try_take(&holder, 1));
+    assert!(queue.try_acquire(&holder, 1));
     let arrivals = [(1, 1), (1, 1), (1, 1), (1, 2), (2, 3), (2, 3), (3, 4)];
     for (position, (client, connection)) in arrivals.into_iter().enumerate() {
         let flow = flow(client, connection);
@@ -48,7 +48,7 @@ fn smaller_requests_pass_a_larger_one_a_limited_number_of_times() {
     for (client, connection) in [(2, 2), (1, 2)] {
         let mut queue = FairQueue::new(1, 1000);
         let mut holder = (flow(9, 9), 1);
-        assert!(queue.try_take(&holder.0, 1));
+        assert!(queue.try_acquire(&holder.0, 1));
         let arrivals = [(flow(1, 1), 35)].into_iter().chain(vec![(flow(client, connection), 10); 7]);
         for (flow, amount) in arrivals {
             queue.push(&flow, amount, 1, (flow.clone(), amount)).expect("the queue is short");
@@ -77,9 +77,9 @@ fn small_request_overtakes_many_large_waiters() {
 #[test]
 fn request_above_capacity_is_served_alone() {
     let mut queue = FairQueue::new(100, 1000);
-    assert!(queue.try_take(&flow(1, 1), 10));
+    assert!(queue.try_acquire(&flow(1, 1), 10));
     queue.push(&flow(2, 2), 500, 1, "large").expect("the queue is short");
-    assert!(queue.pop().is_none() && !queue.try_take(&flow(3, 3), 1));
+    assert!(queue.pop().is_none() && !queue.try_acquire(&flow(3, 3), 1));
     queue.release(&flow(1, 1), 10);
     assert_eq!(queue.pop().map(|(_, name)| name), Some("large"));
 }
@@ -87,17 +87,17 @@ fn request_above_capacity_is_served_alone() {
 #[test]
 fn waiters_over_their_share_do_not_block_other_flows() {
     let mut queue = FairQueue::new(100, 1000);
-    assert!(queue.try_take(&flow(1, 1), 50));
+    assert!(queue.try_acquire(&flow(1, 1), 50));
     queue.push(&flow(1, 1), 25, 1, ()).expect("the queue is short");
-    assert!(queue.pop().is_none() && queue.try_take(&flow(1, 2), 25));
+    assert!(queue.pop().is_none() && queue.try_acquire(&flow(1, 2), 25));
     queue.push(&flow(1, 3), 25, 1, ()).expect("the queue is short");
-    assert!(queue.pop().is_none() && queue.try_take(&flow(2, 4), 25));
+    assert!(queue.pop().is_none() && queue.try_acquire(&flow(2, 4), 25));
 }
 
 #[test]
 fn full_queue_refuses_only_the_flow_that_filled_it() {
     let mut queue = FairQueue::new(1, 100);
-    assert!(queue.try_take(&flow(1, 1), 1));
+    assert!(queue.try_acquire(&flow(1, 1), 1));
     assert_eq!((0..200).filter_map(|_| queue.push(&flow(1, 1), 1, 1, ())).count(), 50);
     assert!(queue.push(&flow(1, 2), 1, 1, ()).is_some() && queue.push(&flow(2, 3), 1, 1, ()).is_some());
 }
@@ -125,15 +125,15 @@ proptest! {
                     prop_assert!(queue.cancel(&flow, number));
                 }
                 0 | 1 => {}
-                _ if queue.try_take(&flow, amount) => holders.push((flow, amount)),
+                _ if queue.try_acquire(&flow, amount) => holders.push((flow, amount)),
                 _ => waiters.extend(queue.push(&flow, amount, 1, (flow.clone(), amount)).map(|number| (number, flow))),
             }
             while let Some((number, holder)) = queue.pop() {
                 waiters.retain(|(waiter, _)| *waiter != number);
                 holders.push(holder);
             }
-            prop_assert_eq!(queue.used(), holders.iter().map(|(_, amount)| amount).sum::<usize>());
-            prop_assert!(queue.used() <= 100 || holders.len() == 1);
+            prop_assert_eq!(queue.used_capacity(), holders.iter().map(|(_, amount)| amount).sum::<usize>());
+            prop_assert!(queue.used_capacity() <= 100 || holders.len() == 1);
             prop_assert!(waiters.is_empty() || !holders.is_empty());
         }
         prop_assert!(waiters.is_empty() && queue.clients.is_empty() && queue.turns.is_empty());

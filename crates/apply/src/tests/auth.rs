@@ -94,14 +94,14 @@ impl Model {
         self.keys.iter().filter(|key| range.contains(key)).all(|key| Self::permits_key(known, write, key))
     }
 
-    fn attached(&self, id: LeaseId) -> &[Vec<u8>] {
+    fn attached_keys(&self, id: LeaseId) -> &[Vec<u8>] {
         self.leases.iter().find(|(known, _)| *known == id).map_or(&[], |(_, keys)| keys)
     }
 
     fn permits_put(&self, known: &ModelUser, put: &Put) -> bool {
         let own = KeyRange::single(put.key.clone());
         self.permits_range(known, true, &own)
-            && self.attached(put.lease).iter().all(|key| Self::permits_key(known, true, key))
+            && self.attached_keys(put.lease).iter().all(|key| Self::permits_key(known, true, key))
             && (!put.prev_kv || self.permits_range(known, false, &own))
     }
 
@@ -137,7 +137,7 @@ impl Model {
             Command::Txn(txn) => of_keys(&|known| self.permits_txn(known, txn)),
             Command::GrantLease { .. } | Command::Auth(AuthChange::Authenticate { .. }) => true,
             Command::RevokeLeases(leases) => leases.iter().all(|lease| {
-                let keys = self.attached(lease.id);
+                let keys = self.attached_keys(lease.id);
                 keys.is_empty()
                     || is_root
                     || of_keys(&|known| keys.iter().all(|key| Self::permits_key(known, true, key)))
@@ -232,7 +232,7 @@ fn change_auth(machine: &mut StateMachine, change: AuthChange) -> Result<Effect,
     let entry = Entry {
         index: Index(machine.position().index.0 + 1),
         term: Term(2),
-        data: signed.command.encode_by(&signed.author),
+        data: signed.command.encode_with_author(&signed.author),
         awaited: vec![0],
     };
     let outcomes = machine.apply(&[entry]).expect("well-formed").outcomes;
@@ -311,7 +311,7 @@ fn authorization_agrees_with_per_key_model() {
     let (mut allowed, mut refused) = (0, 0);
     while allowed + refused < COMBINATIONS {
         let options = Options::in_memory();
-        let mut machine = bootstrapped("/guarded", &options);
+        let mut machine = bootstrapped_machine("/guarded", &options);
         let leases = attach_random_keys(&mut machine, rng);
         let model = Model { leases, ..random_accounts(rng, &mut machine) };
         let auth: &Auth = machine.auth();
@@ -330,13 +330,13 @@ fn authorization_agrees_with_per_key_model() {
 #[test]
 fn users_and_roles_survive_restart() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped("/kept", &options);
+    let mut machine = bootstrapped_machine("/kept", &options);
     let model = random_accounts(&mut StdRng::seed_from_u64(0), &mut machine);
     let kept = |machine: &StateMachine| {
         let auth = machine.auth();
         let rights = ["root", "alice", "bob", "carol", "dave"].map(|user| auth.rights(user));
         let permissions = ROLES.map(|role| auth.permissions(role).expect("the role exists"));
-        (auth.enabled_revision(), auth.users(), auth.roles(), rights, permissions)
+        (auth.revision_if_enabled(), auth.users(), auth.roles(), rights, permissions)
     };
     let before = kept(&machine);
     assert_eq!(before.0, Some(model.revision));
@@ -353,7 +353,7 @@ fn cve_2026_33343_nested_transactions_need_permissions() {
         success: vec![TxnOp::Txn(Txn { failure: vec![op], ..Txn::default() })],
         ..Txn::default()
     };
-    let put = Put { key: key("secret"), ..put_of("k") };
+    let put = Put { key: key("secret"), ..put_request("k") };
     for op in [
         TxnOp::Range(RangeQuery::new(secret())),
         TxnOp::Put(put),
@@ -361,7 +361,7 @@ fn cve_2026_33343_nested_transactions_need_permissions() {
     ] {
         assert_eq!(authorize_alice(&Command::Txn(nested(op))), Err(AuthOpError::Denied));
     }
-    assert_eq!(authorize_alice(&Command::Txn(nested(TxnOp::Put(put_of("k"))))), Ok(()));
+    assert_eq!(authorize_alice(&Command::Txn(nested(TxnOp::Put(put_request("k"))))), Ok(()));
 }
 
 // CVE-2026-44283: a transaction must not reveal previous values, or attach a key to somebody else's lease.
@@ -371,19 +371,25 @@ fn cve_2026_44283_prev_kv_and_lease_in_txn_need_permissions() {
     for make in [Command::Put as fn(Put) -> Command, |put| {
         Command::Txn(Txn { success: vec![TxnOp::Put(put)], ..Txn::default() })
     }] {
-        assert_eq!(authorize_alice(&make(put_of("k"))), Ok(()), "alice may write it");
-        assert_eq!(authorize_alice(&make(Put { prev_kv: true, ..put_of("k") })), Err(AuthOpError::Denied));
+        assert_eq!(authorize_alice(&make(put_request("k"))), Ok(()), "alice may write it");
         assert_eq!(
-            authorize_alice(&make(Put { lease: LeaseId(1), ..put_of("k") })),
+            authorize_alice(&make(Put { prev_kv: true, ..put_request("k") })),
             Err(AuthOpError::Denied)
         );
         assert_eq!(
-            authorize_alice(&make(Put { lease: LeaseId(2), ..put_of("k") })),
+            authorize_alice(&make(Put { lease: LeaseId(1), ..put_request("k") })),
+            Err(AuthOpError::Denied)
+        );
+        assert_eq!(
+            authorize_alice(&make(Put { lease: LeaseId(2), ..put_request("k") })),
             Ok(()),
             "the lease has no keys"
         );
     }
-    assert_eq!(authorize_alice(&txn(Put { lease: LeaseId(1), ..put_of("k") })), Err(AuthOpError::Denied));
+    assert_eq!(
+        authorize_alice(&txn(Put { lease: LeaseId(1), ..put_request("k") })),
+        Err(AuthOpError::Denied)
+    );
 }
 
 // CVE-2026-33413: compactions, alarms and leases require permissions.
@@ -472,7 +478,7 @@ fn permissions_are_enforced_during_nospace_alarm() {
     ];
     for (signed, refusal) in steps {
         let index = Index(machine.position().index.0 + 1);
-        let data = signed.command.encode_by(&signed.author);
+        let data = signed.command.encode_with_author(&signed.author);
         let entry = Entry { index, term: Term(2), data, awaited: vec![0] };
         let outcomes = machine.apply(&[entry]).expect("well-formed").outcomes;
         let outcome = outcomes.into_iter().flatten().next().expect("one").result;
@@ -480,7 +486,7 @@ fn permissions_are_enforced_during_nospace_alarm() {
     }
 }
 
-fn put_of(text: &'static str) -> Put {
+fn put_request(text: &'static str) -> Put {
     Put {
         key: key(text),
         value: Bytes::new(),
@@ -494,8 +500,8 @@ fn put_of(text: &'static str) -> Put {
 /// alice may only write `k`. The key `secret` is attached to lease 1, and lease 2 has no keys.
 fn machine_with_auth() -> StateMachine {
     let options = Options::in_memory();
-    let mut machine = bootstrapped("/alice", &options);
-    let secret = Put { key: key("secret"), lease: LeaseId(1), ..put_of("k") };
+    let mut machine = bootstrapped_machine("/alice", &options);
+    let secret = Put { key: key("secret"), lease: LeaseId(1), ..put_request("k") };
     let commands = [
         Command::GrantLease { id: LeaseId(1), ttl: 9 },
         Command::GrantLease { id: LeaseId(2), ttl: 9 },

@@ -1,7 +1,7 @@
 //! Tests the id of a history, and that a restore removes what refers to the old log.
 
 use command::Checkpoint;
-use types::{History, HistoryId};
+use types::{ClusterHistory, HistoryId};
 
 use super::*;
 
@@ -18,9 +18,12 @@ fn apply_encoded(machine: &mut StateMachine, steps: &[Bytes]) {
 
 #[test]
 fn first_history_id_wins_even_in_one_batch() {
-    let mut machine = bootstrapped("/history", &Options::in_memory());
+    let mut machine = bootstrapped_machine("/history", &Options::in_memory());
     apply_encoded(&mut machine, &[7, 8].map(|id| command::encode_history(HistoryId(id))));
-    assert_eq!(history(machine.store()).expect("read"), Some(History::new(HistoryId(7), Index(2), None)));
+    assert_eq!(
+        history(machine.store()).expect("read"),
+        Some(ClusterHistory::new(HistoryId(7), Index(2), None))
+    );
     assert_eq!(cluster_level(machine.store()).expect("read"), 3);
 }
 
@@ -28,7 +31,7 @@ fn first_history_id_wins_even_in_one_batch() {
 fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases() {
     let (id, position) = (LeaseId(5), Position { index: Index(2), term: Term(9) });
     let restored = |commands: &[Command]| {
-        let mut machine = bootstrapped("/rebase", &Options::in_memory());
+        let mut machine = bootstrapped_machine("/rebase", &Options::in_memory());
         apply(&mut machine, commands);
         apply_encoded(&mut machine, &[command::encode_history(HistoryId(7))]);
         let store = Arc::clone(machine.store());
@@ -38,7 +41,7 @@ fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases()
         let remaining = machine.leases().get(id).expect("kept").remaining;
         apply_encoded(&mut machine, &[command::encode_level(3)]);
         let content = content_hash(&store.snapshot(), &mut || true).expect("read");
-        (remaining, (restore_hash(&store).expect("read"), content, machine.fingerprints().newest()))
+        (remaining, (restored_data_hash(&store).expect("read"), content, machine.fingerprints().newest()))
     };
     let grant = |ttl| Command::GrantLease { id, ttl };
     let checkpoint = Command::CheckpointLeases(vec![Checkpoint { id, born: Index(3), remaining: 30 }]);

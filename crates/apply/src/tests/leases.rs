@@ -10,7 +10,7 @@ use types::{
     TxnOp,
 };
 
-use super::{bootstrapped, entries, open};
+use super::{bootstrapped_machine, entries, open};
 use crate::*;
 
 #[derive(Clone, Debug)]
@@ -201,7 +201,12 @@ fn txn(number: u8, lease: i64, deleted: u8, there: bool) -> Txn {
 }
 
 /// Compares the outcome of a command, and the whole state.
-fn check(machine: &StateMachine, outcome: &Outcome, model: &Model, expect: &Result<Effect, CommandError>) {
+fn check_outcome_and_state(
+    machine: &StateMachine,
+    outcome: &Outcome,
+    model: &Model,
+    expect: &Result<Effect, CommandError>,
+) {
     match (&outcome.result, expect) {
         (Ok(Effect::Txn(got)), Ok(Effect::Txn(expect))) => assert_eq!(got.succeeded, expect.succeeded),
         (got, expect) => assert_eq!(got, expect),
@@ -231,7 +236,7 @@ proptest! {
     #[test]
     fn leases_agree_with_the_model(steps in arb_ops(), run_length in 1..8usize) {
         let options = Options::in_memory();
-        let mut machine = bootstrapped("/model", &options);
+        let mut machine = bootstrapped_machine("/model", &options);
         let mut model = Model::default();
         let mut run: Vec<(LeaseOp, Command)> = Vec::new();
         for step in steps.into_iter().chain([LeaseOp::Restart]) {
@@ -267,7 +272,7 @@ fn apply_and_check(machine: &mut StateMachine, model: &mut Model, run: &mut Vec<
     for (at, ((step, _), outcome)) in run.drain(..).zip(outcomes.into_iter().flatten()).enumerate() {
         let expect = model.apply(&step, Index(before + 1 + at as u64));
         if at + 1 == last {
-            check(machine, &outcome, model, &expect);
+            check_outcome_and_state(machine, &outcome, model, &expect);
         } else if !matches!(expect, Ok(Effect::Txn(_))) {
             assert_eq!(outcome.result, expect);
         }
@@ -278,7 +283,7 @@ fn apply_and_check(machine: &mut StateMachine, model: &mut Model, run: &mut Vec<
 fn revoke_deletes_many_keys_in_one_revision() {
     const KEYS: u32 = 100_000;
     let options = Options::in_memory();
-    let mut machine = bootstrapped("/many", &options);
+    let mut machine = bootstrapped_machine("/many", &options);
     let put = |number: u32| {
         let key = Key::new(number.to_be_bytes().to_vec().into()).expect("not empty");
         Command::Put(Put { key, lease: LeaseId(7), ..put(0, 7, false) })

@@ -39,7 +39,7 @@ pub(super) fn parse_private(method: Method, block: &Pem) -> Option<PrivateKey> {
             let pkcs1 = if block.tag() == "RSA PRIVATE KEY" {
                 block.contents().to_vec()
             } else {
-                pkcs1_of(block.contents())?
+                pkcs8_to_pkcs1(block.contents())?
             };
             Some(PrivateKey::Rsa { pkcs1, public_pkcs1 })
         }
@@ -60,7 +60,7 @@ pub(super) fn parse_private(method: Method, block: &Pem) -> Option<PrivateKey> {
 }
 
 /// The algorithm of an ECDSA method.
-pub(super) fn curve(method: Method) -> Option<&'static EcdsaSigningAlgorithm> {
+pub(super) fn ecdsa_algorithm(method: Method) -> Option<&'static EcdsaSigningAlgorithm> {
     match method {
         Method::Es256 => Some(&ECDSA_P256_SHA256_FIXED_SIGNING),
         Method::Es384 => Some(&ECDSA_P384_SHA384_FIXED_SIGNING),
@@ -70,7 +70,7 @@ pub(super) fn curve(method: Method) -> Option<&'static EcdsaSigningAlgorithm> {
 }
 
 fn parse_ecdsa(method: Method, block: &Pem) -> Option<EcdsaKeyPair> {
-    let curve = curve(method)?;
+    let curve = ecdsa_algorithm(method)?;
     match block.tag() {
         "EC PRIVATE KEY" => EcdsaKeyPair::from_private_key_der(curve, block.contents()).ok(),
         _ => EcdsaKeyPair::from_pkcs8(curve, block.contents()).ok(),
@@ -92,7 +92,7 @@ fn key_bits(info: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
 }
 
 /// The key in PKCS#8, after the version and the algorithm.
-fn pkcs1_of(pkcs8: &[u8]) -> Option<Vec<u8>> {
+fn pkcs8_to_pkcs1(pkcs8: &[u8]) -> Option<Vec<u8>> {
     let (_, fields) = parse_der(pkcs8).ok()?;
     Some(fields.as_sequence().ok()?.get(2)?.as_slice().ok()?.to_vec())
 }

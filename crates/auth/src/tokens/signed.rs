@@ -76,9 +76,9 @@ struct Claims<'a> {
 struct ReceivedClaims {
     username: String,
     revision: Number,
-    #[serde(default, deserialize_with = "number")]
+    #[serde(default, deserialize_with = "deserialize_non_null_number")]
     exp: Option<Number>,
-    #[serde(default, deserialize_with = "number")]
+    #[serde(default, deserialize_with = "deserialize_non_null_number")]
     nbf: Option<Number>,
 }
 
@@ -89,7 +89,7 @@ struct JwtHeader {
 }
 
 /// A time must be a number if it is there: `null` does not mean that there is no limit.
-fn number<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Number>, D::Error> {
+fn deserialize_non_null_number<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Number>, D::Error> {
     Number::deserialize(source).map(Some)
 }
 
@@ -178,7 +178,7 @@ fn signing_key(method: Method, private: &PrivateKey) -> Result<SigningKey, SetUp
         PrivateKey::Rsa { pkcs1, .. } => SigningKey::Library(EncodingKey::from_rsa_der(pkcs1)),
         PrivateKey::Ed25519 { pkcs8, .. } => SigningKey::Library(EncodingKey::from_ed_der(pkcs8)),
         PrivateKey::Ecdsa { pkcs8, .. } if method == Method::Es512 => {
-            let curve = keys::curve(method).ok_or(SetUpError::BadPrivateKey)?;
+            let curve = keys::ecdsa_algorithm(method).ok_or(SetUpError::BadPrivateKey)?;
             let pair = EcdsaKeyPair::from_pkcs8(curve, pkcs8).map_err(|_| SetUpError::BadPrivateKey)?;
             SigningKey::P521(pair)
         }

@@ -40,10 +40,10 @@ fn arb_requests() -> impl Strategy<Value = Vec<RandomRequest>> {
     prop::collection::vec(step, 1..60)
 }
 
-fn write_of(step: &RandomRequest, fixture: &Fixture, now: Timestamp) -> Write {
+fn to_v2_write(step: &RandomRequest, fixture: &Fixture, now: Timestamp) -> Write {
     let path = Path::clean(step.path);
     let value = Bytes::from_static(step.value.as_bytes());
-    let expiry = if step.ttl < 5 { Expiry::after(now, u64::from(step.ttl) + 1) } else { Expiry::Never };
+    let expiry = if step.ttl < 5 { Expiry::from_ttl(now, u64::from(step.ttl) + 1) } else { Expiry::Never };
     let (dir, refresh) = (step.flags & 1 > 0, step.flags & 6 == 6);
     let here = fixture.get(step.path, false, now).map(|event| event.node);
     let condition = Condition {
@@ -79,7 +79,7 @@ fn normalize_event(event: &Event) -> Event {
 }
 
 /// An event as received by a watcher, without times, since those of ended leases are unknown.
-fn as_watched(event: &Event) -> Event {
+fn to_watch_event(event: &Event) -> Event {
     let timeless = |node: Node| Node { expiration: None, ttl: 0, ..node };
     let event = normalize_event(event);
     let replaces_file = event.action == Action::Set && event.node.dir;
@@ -105,7 +105,7 @@ proptest! {
             now.0 += i64::from(step.wait_s) * SECOND_NS + 1;
             own(&Write::Expire { now, nodes_max: u64::MAX }, now).expect("expired");
             fixture.expire(now);
-            let write = write_of(step, &fixture, now);
+            let write = to_v2_write(step, &fixture, now);
             let revision = fixture.mvcc.revision();
             let (ours, theirs) = (fixture.write(&write, now), own(&write, now));
             let theirs = theirs.map(|events| normalize_event(&events[0]));
@@ -123,12 +123,12 @@ proptest! {
             }
         }
         let everything = Watch { path: Path::clean("/"), recursive: true, stream: true, since: Some(4) };
-        let theirs = v2.seek(&everything, 4, usize::MAX).expect("remembered").events;
+        let theirs = v2.events_since(&everything, 4, usize::MAX).expect("remembered").events;
         let is_hidden = |event: &Event| event.node.key.contains("/_");
-        let theirs: Vec<Event> = theirs.iter().filter(|event| !is_hidden(event)).map(|event| as_watched(event)).collect();
+        let theirs: Vec<Event> = theirs.iter().filter(|event| !is_hidden(event)).map(|event| to_watch_event(event)).collect();
         for events_max in [1, 3, 1000] {
             let ours = fixture.events_since(4, events_max);
-            let ours: Vec<Event> = ours.iter().filter(|event| !is_hidden(event)).map(|event| as_watched(event)).collect();
+            let ours: Vec<Event> = ours.iter().filter(|event| !is_hidden(event)).map(|event| to_watch_event(event)).collect();
             prop_assert_eq!(&ours, &theirs, "by {}", events_max);
         }
     }

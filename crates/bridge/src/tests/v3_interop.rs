@@ -7,13 +7,13 @@ use super::*;
 const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
 
 fn listing(fixture: &Fixture, path: &str) -> Vec<(String, Option<String>)> {
-    fn flat(node: &types::v2::Node, into: &mut Vec<(String, Option<String>)>) {
+    fn flatten_nodes(node: &types::v2::Node, into: &mut Vec<(String, Option<String>)>) {
         let value = node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned());
         into.push((node.key.clone(), value));
-        node.nodes.iter().for_each(|node| flat(node, into));
+        node.nodes.iter().for_each(|node| flatten_nodes(node, into));
     }
     let mut all = Vec::new();
-    flat(&fixture.get(path, true, NOW).expect("there").node, &mut all);
+    flatten_nodes(&fixture.get(path, true, NOW).expect("there").node, &mut all);
     all
 }
 
@@ -21,7 +21,7 @@ fn names(listing: &[(String, Option<String>)]) -> Vec<&str> {
     listing.iter().map(|(name, _)| name.as_str()).collect()
 }
 
-fn refused(result: Result<Event, V2Error>) -> (u16, String) {
+fn error_code_and_cause(result: Result<Event, V2Error>) -> (u16, String) {
     let refusal = result.expect_err("refused");
     (refusal.code, refusal.cause)
 }
@@ -32,14 +32,20 @@ fn directory_hides_v3_value_at_its_path_and_delete_keeps_it() {
     fixture.put("/reg/a", "value");
     assert_eq!(listing(&fixture, "/a"), [("/a".to_owned(), Some("value".to_owned()))]);
     // v2 writes cannot create a node below a file.
-    assert_eq!(refused(fixture.write(&set("/a/b", "x"), NOW)), (code::NOT_A_DIRECTORY, "/a".to_owned()));
+    assert_eq!(
+        error_code_and_cause(fixture.write(&set("/a/b", "x"), NOW)),
+        (code::NOT_A_DIRECTORY, "/a".to_owned())
+    );
     fixture.put("/reg/a/b", "below");
     fixture.put("/reg/a/b/c", "deep");
     fixture.put("/reg/a-b", "beside");
     assert_eq!(names(&listing(&fixture, "/")), ["", "/a", "/a/b", "/a/b/c", "/a-b"]);
-    assert_eq!(refused(fixture.write(&set("/a", "x"), NOW)), (code::NOT_A_FILE, "/a".to_owned()));
     assert_eq!(
-        refused(fixture.write(&delete("/a", true, false), NOW)),
+        error_code_and_cause(fixture.write(&set("/a", "x"), NOW)),
+        (code::NOT_A_FILE, "/a".to_owned())
+    );
+    assert_eq!(
+        error_code_and_cause(fixture.write(&delete("/a", true, false), NOW)),
         (code::DIRECTORY_NOT_EMPTY, "/a".to_owned())
     );
     let event = fixture.write(&delete("/a", true, true), NOW).expect("removed");
@@ -57,11 +63,11 @@ fn keys_without_valid_v2_path_are_hidden_and_untouched() {
     let invalid: [&[u8]; 7] =
         [b"/reg/", b"/reg//x", b"/reg/d//x", b"/reg/d/../x", b"/reg/d/.", b"/reg/d/\xff", b"/reg/d/x//"];
     for key in invalid {
-        fixture.edit(key, Some("odd"));
+        fixture.write_v3_key(key, Some("odd"));
     }
     assert_eq!(names(&listing(&fixture, "/")), [""]);
     assert!(is_empty(&fixture.layout, &fixture.mvcc, &fixture.leases).expect("readable"));
-    assert_eq!(refused(fixture.get("/d", false, NOW)), (code::KEY_NOT_FOUND, "/d".to_owned()));
+    assert_eq!(error_code_and_cause(fixture.get("/d", false, NOW)), (code::KEY_NOT_FOUND, "/d".to_owned()));
     fixture.write(&set("/d/x", "even"), NOW).expect("set");
     assert_eq!(names(&listing(&fixture, "/")), ["", "/d", "/d/x"]);
     fixture.write(&delete("/d", true, true), NOW).expect("removed");
@@ -82,17 +88,20 @@ fn v3_writes_appear_as_ordered_v2_events_and_indexes() {
         expiry: Expiry::Never,
         refresh: false,
     };
-    assert_eq!(refused(fixture.write(&swap(4), NOW)), (code::COMPARE_FAILED, "[4 != 5]".to_owned()));
+    assert_eq!(
+        error_code_and_cause(fixture.write(&swap(4), NOW)),
+        (code::COMPARE_FAILED, "[4 != 5]".to_owned())
+    );
     let event = fixture.write(&swap(5), NOW).expect("swapped");
     assert_eq!((event.node.created_index, event.node.modified_index, event.index), (4, 6, 6));
-    fixture.edit(b"/reg/a", None);
-    fixture.in_context(|context| {
-        let edit = |key: &'static [u8], value: &'static str| Edit {
+    fixture.write_v3_key(b"/reg/a", None);
+    fixture.with_write_context(|context| {
+        let edit = |key: &'static [u8], value: &'static str| KeyEdit {
             key: key.into(),
             content: Some((value.into(), LeaseId::NONE)),
-            note: Note::default(),
+            note: ChangeTag::default(),
         };
-        context.edit(vec![edit(b"/reg/d/", ""), edit(b"/reg/d/x", "1"), edit(b"/reg/d/y", "2")], &[])
+        context.apply_edits(vec![edit(b"/reg/d/", ""), edit(b"/reg/d/x", "1"), edit(b"/reg/d/y", "2")], &[])
     });
     let watched = |events_max| {
         let events = fixture.events_since(4, events_max);
@@ -121,10 +130,10 @@ fn v3_writes_appear_as_ordered_v2_events_and_indexes() {
 fn v3_lease_shows_as_ttl_and_survives_v2_overwrite() {
     let mut fixture = Fixture::new();
     let info = lease::LeaseInfo { ttl: 30, ..lease::LeaseInfo::default() };
-    fixture.in_context(|context| {
+    fixture.with_write_context(|context| {
         context.leases.apply_grant(LeaseId(7), info, context.batch).expect("granted");
         let content = Some(("v".into(), LeaseId(7)));
-        context.edit(vec![Edit { key: "/reg/a".into(), content, note: Note::default() }], &[])
+        context.apply_edits(vec![KeyEdit { key: "/reg/a".into(), content, note: ChangeTag::default() }], &[])
     });
     let node = fixture.get("/a", false, NOW).expect("there").node;
     assert_eq!((node.ttl, node.expiration), (30, Some(Timestamp(NOW.0 + 30_000_000_000))));
@@ -137,14 +146,14 @@ fn v3_lease_shows_as_ttl_and_survives_v2_overwrite() {
 fn compacted_index_is_refused_and_taken_lease_id_is_skipped() {
     let mut fixture = Fixture::new();
     let info = lease::LeaseInfo { ttl: 30, ..lease::LeaseInfo::default() };
-    fixture.in_context(|context| {
+    fixture.with_write_context(|context| {
         context.leases.apply_grant(LeaseId(1000), info, context.batch).expect("granted");
     });
-    let expiry = Expiry::after(NOW, 5);
+    let expiry = Expiry::from_ttl(NOW, 5);
     let write = Write::Set { path: Path::clean("/a"), value: "v".into(), dir: false, expiry, refresh: false };
     fixture.write(&write, NOW).expect("set");
     assert_eq!(fixture.leases.keys(LeaseId(1001)), [Bytes::from_static(b"/reg/a")]);
-    fixture.in_context(|context| context.writer.compact(4).expect("compacted"));
+    fixture.with_write_context(|context| context.writer.compact(4).expect("compacted"));
     let refusal =
         fixture.event_builder(NOW).seek(3, 0, 10, &|_| true).expect("readable").expect_err("compacted");
     let expect =
@@ -156,20 +165,21 @@ fn compacted_index_is_refused_and_taken_lease_id_is_skipped() {
 fn large_revision_is_read_in_parts_at_linear_cost() {
     let cost = |keys: usize| {
         let mut fixture = Fixture::new();
-        let edit = |key: String, value: Option<&'static str>| Edit {
+        let edit = |key: String, value: Option<&'static str>| KeyEdit {
             key: key.into(),
             content: value.map(|value| (value.into(), LeaseId::NONE)),
-            note: Note::default(),
+            note: ChangeTag::default(),
         };
         let edits = |value| (0..keys).map(move |number| edit(format!("/reg/d/{number:05}"), value));
-        fixture.in_context(|context| context.writer.edit(edits(Some("v")).collect()));
+        fixture.with_write_context(|context| context.writer.apply_edits(edits(Some("v")).collect()));
         // The marker has no event, because the other end of the revision writes into its directory.
-        let marker = String::from_utf8(fixture.layout.marker(&Path::clean("/e")).to_vec()).expect("text");
+        let marker =
+            String::from_utf8(fixture.layout.dir_marker_key(&Path::clean("/e")).to_vec()).expect("text");
         let mixed = [edit(marker, Some(""))]
             .into_iter()
             .chain(edits(None))
             .chain([edit("/reg/e/a".into(), Some("w"))]);
-        fixture.in_context(|context| context.writer.edit(mixed.collect()));
+        fixture.with_write_context(|context| context.writer.apply_edits(mixed.collect()));
         let since = fixture.mvcc.revision().0;
         let (events, effort) = store::ReadStats::measure(|| fixture.events_since(since, 100));
         let whole =

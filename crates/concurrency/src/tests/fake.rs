@@ -56,7 +56,7 @@ impl FakeStore {
     }
 
     /// Waits until `condition` is true for the keys.
-    pub(crate) async fn until_keys(&self, condition: impl Fn(&[String]) -> bool) {
+    pub(crate) async fn wait_for_keys(&self, condition: impl Fn(&[String]) -> bool) {
         let mut changes = self.changed.subscribe();
         while !condition(&self.keys()) {
             changes.changed().await.expect("the fake exists");
@@ -64,7 +64,7 @@ impl FakeStore {
     }
 
     /// Waits until this many watches are open, which means that calls are waiting.
-    pub(crate) async fn until_watches(&self, count: usize) {
+    pub(crate) async fn wait_for_watches(&self, count: usize) {
         let mut changes = self.changed.subscribe();
         while self.state.lock().watches != count {
             changes.changed().await.expect("the fake exists");

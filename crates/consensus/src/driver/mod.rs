@@ -128,7 +128,7 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
     }
 
     /// The state machine has accepted a membership change. Must be called before the entry is reported as applied.
-    pub fn change_applied(&self, change: MemberChange) {
+    pub fn apply_conf_change(&self, change: MemberChange) {
         self.submit(Input::ConfChanged(change));
     }
 
@@ -143,7 +143,7 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
     }
 
     /// Messages to a member were lost.
-    pub fn unreachable(&self, member: MemberId) {
+    pub fn report_unreachable(&self, member: MemberId) {
         self.submit(Input::Unreachable(member));
     }
 
@@ -272,7 +272,7 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
     }
 
     /// Entries up to `index` are no longer needed here, because their effects are on disk.
-    pub fn release(&self, index: Index) {
+    pub fn release_wal_entries(&self, index: Index) {
         // If the WAL has stopped, there is nothing to release.
         let _ = self.jobs.put(WalJob::Release(index.0));
     }

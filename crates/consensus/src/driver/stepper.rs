@@ -20,7 +20,7 @@ use crate::driver::{DriverError, QueueError, Sink};
 use crate::mailbox::{Closed, Mailbox};
 use crate::message::Envelope;
 use crate::proposal::{MemberChange, Proposal};
-use crate::replica::{Append, Output, Replica};
+use crate::replica::{Output, Replica, WalAppend};
 use crate::snapshot::SnapshotOffer;
 use crate::status::{RaftState, ReplicaStatus};
 use crate::storage::fetch::{EntryFetch, FetchedEntries};
@@ -218,7 +218,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     pub(crate) fn step_after_failure(&self, error: DriverError) {
         // First report the failure, then close the mailbox: a step that finds it closed does not ask for the reason.
         self.push_no_wake(Input::Failed(error));
-        self.step_all();
+        self.step_until_idle();
         self.jobs.close();
     }
 
@@ -226,7 +226,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     /// write, it also applies the committed entries (docs/decisions/0014-apply-without-hand-off.md).
     pub(crate) fn step_after_write(&self, number: u64) {
         self.push_no_wake(Input::Persisted(number));
-        if self.step_all().committed {
+        if self.step_until_idle().committed {
             if self.jobs.is_empty() {
                 self.wal_thread_applies.store(true, Ordering::Relaxed);
                 self.sink.apply_here();
@@ -264,7 +264,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
 
     /// Steps the replica, and wakes the threads that have to continue.
     pub(crate) fn step_and_wake(&self) {
-        let result = self.step_all();
+        let result = self.step_until_idle();
         if result.has_appends {
             self.jobs.wake();
         }
@@ -274,7 +274,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     }
 
     /// Steps the replica until no events are queued.
-    fn step_all(&self) -> StepResult {
+    fn step_until_idle(&self) -> StepResult {
         let mut result = StepResult::default();
         for _ in 0..STEPS_MAX {
             // The thread that is stepping checks for new events after it has released the lock.
@@ -366,17 +366,17 @@ impl<W: 'static, R: 'static> StepState<W, R> {
                         self.replica.receive(message);
                     }
                 }
-                Input::ConfChanged(change) => self.replica.change_applied(change),
+                Input::ConfChanged(change) => self.replica.apply_conf_change(change),
                 Input::SnapshotFetched(offer) => self.replica.snapshot_fetched(offer),
                 Input::SnapshotFailed(offer) => self.replica.snapshot_failed(offer),
-                Input::EntriesFetched(fetched) => self.replica.fetched(fetched),
-                Input::Unreachable(member) => self.replica.unreachable(member),
+                Input::EntriesFetched(fetched) => self.replica.on_entries_fetched(fetched),
+                Input::Unreachable(member) => self.replica.report_unreachable(member),
                 Input::PeerDown(member) => self.replica.report_peer_down(member),
                 Input::BroadcastHeartbeat => self.replica.broadcast_heartbeat(),
                 Input::Transfer(member) => self.replica.transfer_leadership(member),
                 Input::DiskFull(full) => self.replica.set_disk_full(full),
                 Input::FullDiskAllowance(bytes) => self.replica.set_full_disk_allowance(bytes),
-                Input::Persisted(number) => self.replica.persisted(number),
+                Input::Persisted(number) => self.replica.report_persisted(number),
                 Input::Failed(error) => {
                     self.sink.failed(error);
                     return false;
@@ -387,19 +387,19 @@ impl<W: 'static, R: 'static> StepState<W, R> {
             self.sink.failed(error.into());
             return false;
         }
-        self.replica.applied(applied);
+        self.replica.report_applied(applied);
         if !self.proposals.is_empty() {
             self.replica.propose(&mut self.proposals);
         }
         if !self.reads.is_empty() {
             self.replica.read(&mut self.reads);
         }
-        while let Some(output) = self.replica.output() {
+        while let Some(output) = self.replica.next_output() {
             if !self.handle_ready(output) {
                 return false;
             }
         }
-        for fetch in self.replica.fetches() {
+        for fetch in self.replica.take_entry_fetches() {
             // It is closed only when the member stops.
             let _ = self.fetches.put(fetch);
         }
@@ -436,7 +436,7 @@ impl<W: 'static, R: 'static> StepState<W, R> {
         true
     }
 
-    fn queue_append(&mut self, append: Append) -> Result<(), Closed> {
+    fn queue_append(&mut self, append: WalAppend) -> Result<(), Closed> {
         if !self.replica.is_single_voter() {
             return self.jobs.put(WalJob::Append(append));
         }

@@ -10,14 +10,14 @@ use wal::{AppendError, Batch, Durability, HardState, Wal};
 use crate::driver::DriverError;
 use crate::driver::stepper::Stepper;
 use crate::mailbox::Mailbox;
-use crate::replica::Append;
+use crate::replica::WalAppend;
 use crate::snapshot::SnapshotMeta;
 use crate::sync::Stopwatch;
 
 /// A job for the WAL.
 pub(crate) enum WalJob {
     /// Write this and make it durable.
-    Append(Append),
+    Append(WalAppend),
     /// Entries up to this index are no longer needed.
     Release(u64),
 }
@@ -127,7 +127,7 @@ fn run_jobs(
 pub fn persist(
     wal: &mut Wal,
     batch: &mut Batch,
-    appends: impl Iterator<Item = Append>,
+    appends: impl Iterator<Item = WalAppend>,
     mut install: impl FnMut(&SnapshotMeta) -> Result<(), String>,
 ) -> Result<Option<u64>, DriverError> {
     let mut durable = None;
@@ -151,7 +151,7 @@ pub fn persist(
             wal.append(batch, Durability::Later)?;
             batch.clear();
         }
-        append.write_into(batch);
+        append.add_to_batch(batch);
         last = append.entries.last().map(|entry| entry.index).or(last);
     }
     if durable.is_some() {
@@ -169,7 +169,7 @@ pub(crate) fn reset_to_snapshot(
     let Index(index) = mark.index;
     let hard_state = hard_state.unwrap_or(wal.hard_state());
     let commit = hard_state.commit.max(index);
-    wal.reset_to(index, mark.term.0, Some(HardState { commit, ..hard_state }))
+    wal.reset_to_snapshot(index, mark.term.0, Some(HardState { commit, ..hard_state }))
 }
 
 #[cfg(test)]
@@ -190,9 +190,9 @@ mod tests {
         Wal::open(Arc::new(SimDisk::default()), &config).expect("the log opens").0
     }
 
-    fn append(number: u64, term: u64, indexes: std::ops::RangeInclusive<u64>) -> Append {
+    fn append(number: u64, term: u64, indexes: std::ops::RangeInclusive<u64>) -> WalAppend {
         let entries = indexes.map(|index| Entry { index, term, ..Entry::default() }).collect();
-        Append { number, snapshot: None, entries, hard_state: None }
+        WalAppend { number, snapshot: None, entries, hard_state: None }
     }
 
     #[test]
@@ -217,8 +217,8 @@ mod tests {
             id: Bytes::new(),
         };
         let appends = [
-            Append { hard_state: Some(vote), ..append(1, 1, 1..=2) },
-            Append { snapshot: Some(mark), ..append(2, 5, 10..=10) },
+            WalAppend { hard_state: Some(vote), ..append(1, 1, 1..=2) },
+            WalAppend { snapshot: Some(mark), ..append(2, 5, 10..=10) },
         ];
         persist(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
         let kept = wal.hard_state();

@@ -25,7 +25,7 @@ pub(crate) struct Backpressure {
 
 impl Backpressure {
     /// Records entries that were delivered as committed.
-    pub(crate) fn add(&mut self, entries: &[Entry]) {
+    pub(crate) fn record_committed(&mut self, entries: &[Entry]) {
         if let Some(last) = entries.last() {
             let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
             self.unapplied.push_back((last.index, bytes));
@@ -34,7 +34,7 @@ impl Backpressure {
     }
 
     /// Everything up to `applied` has been applied.
-    pub(crate) fn remove(&mut self, applied: u64) {
+    pub(crate) fn record_applied(&mut self, applied: u64) {
         while let Some((_, bytes)) = self.unapplied.pop_front_if(|(last, _)| *last <= applied) {
             self.unapplied_bytes -= bytes;
         }
@@ -48,18 +48,18 @@ impl Backpressure {
 
     /// Sets how many bytes of entries are accepted on a full disk. `bytes` does not account for entries that are not
     /// written yet, so it raises the allowance only if the log `is_written`.
-    pub(crate) fn set_allowance(&mut self, bytes: usize, is_written: bool) {
+    pub(crate) fn set_full_disk_allowance(&mut self, bytes: usize, is_written: bool) {
         self.allowance = if is_written { bytes } else { bytes.min(self.allowance) };
     }
 
     /// Whether all entries that were delivered have been applied.
-    pub(crate) fn is_applied(&self) -> bool {
+    pub(crate) fn is_all_applied(&self) -> bool {
         self.unapplied.is_empty()
     }
 
     /// Whether a message with these entries from the leader is accepted. On a full disk, they use up the allowance.
     pub(crate) fn admit(&mut self, entries: &[Entry]) -> bool {
-        if self.is_behind() {
+        if self.is_apply_lagging() {
             return false;
         }
         if self.disk_full {
@@ -72,7 +72,7 @@ impl Backpressure {
     }
 
     /// Whether too much is committed and not applied.
-    pub(crate) fn is_behind(&self) -> bool {
+    pub(crate) fn is_apply_lagging(&self) -> bool {
         self.unapplied_bytes > UNAPPLIED_BYTES_MAX
     }
 

@@ -15,8 +15,9 @@ impl<W, R> Replica<W, R> {
     /// applies what is on its own disk, and until then nobody gets an answer from it. The database can be on another disk
     /// than the WAL.
     pub(crate) fn step_down_if_stalled(&mut self) {
-        if self.is_leader() && !self.is_single_voter() && (self.disk_hangs() || self.applying_hangs()) {
-            let disk = if self.disk_hangs() { "log" } else { "database" };
+        if self.is_leader() && !self.is_single_voter() && (self.is_disk_stalled() || self.is_apply_stalled())
+        {
+            let disk = if self.is_disk_stalled() { "log" } else { "database" };
             tracing::warn!("the disk of the {disk} does not respond; this member gives up the leadership");
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -49,14 +50,14 @@ impl<W, R> Replica<W, R> {
         let log = &self.node.raft.raft_log;
         let is_replaced = log.applied + 1 < log.first_index();
         let lacks_entries = self.is_single_voter() && log.persisted != log.last_index();
-        !(is_replaced || lacks_entries || self.disk_hangs() || self.applying_hangs())
+        !(is_replaced || lacks_entries || self.is_disk_stalled() || self.is_apply_stalled())
     }
 
-    fn disk_hangs(&self) -> bool {
+    fn is_disk_stalled(&self) -> bool {
         self.disk_stall_ticks() > DISK_HANG_ELECTIONS * self.election_ticks
     }
 
-    fn applying_hangs(&self) -> bool {
+    fn is_apply_stalled(&self) -> bool {
         self.now - self.applied_at > APPLY_HANG_ELECTIONS * self.election_ticks
     }
 }

@@ -70,8 +70,8 @@ pub struct ReplicaConfig {
 }
 
 /// Data to be written to the WAL.
-pub struct Append {
-    /// Must be passed to [`Replica::persisted`] when the data is durable.
+pub struct WalAppend {
+    /// Must be passed to [`Replica::report_persisted`] when the data is durable.
     pub number: u64,
     /// If present, this snapshot first replaces the whole state machine and the whole log.
     pub snapshot: Option<SnapshotMeta>,
@@ -82,9 +82,9 @@ pub struct Append {
     pub hard_state: Option<HardState>,
 }
 
-impl Append {
+impl WalAppend {
     /// Adds the entries and the hard state to a batch.
-    pub fn write_into(&self, batch: &mut wal::Batch) {
+    pub fn add_to_batch(&self, batch: &mut wal::Batch) {
         for entry in &self.entries {
             batch.entry(entry.index, entry.term, wal_entry_kind(entry), &entry.context, &entry.data);
         }
@@ -103,7 +103,7 @@ impl Append {
 /// The work after a step.
 pub struct Output<W, R> {
     /// Data to be written to the WAL.
-    pub append: Option<Append>,
+    pub append: Option<WalAppend>,
     /// Messages to other members. They can be sent immediately, and any of them may be lost.
     pub messages: Vec<Envelope>,
     /// Entries for the state machine.
@@ -240,11 +240,11 @@ impl<W, R> Replica<W, R> {
         if self.writes.last_persisted >= self.writes.last_append {
             self.writes.progressed_at = self.now;
         }
-        if self.backpressure.is_applied() {
+        if self.backpressure.is_all_applied() {
             self.applied_at = self.now;
         }
         self.node.tick();
-        self.queue.withdraw_abandoned();
+        self.queue.drop_abandoned_proposals();
         self.step_down_if_stalled();
         self.campaign_if_due();
         self.resend_snapshot_offers(self.election_ticks);
@@ -301,7 +301,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// A message to this member could not be delivered.
-    pub fn unreachable(&mut self, member: MemberId) {
+    pub fn report_unreachable(&mut self, member: MemberId) {
         self.node.report_unreachable(member.0);
     }
 
@@ -309,7 +309,7 @@ impl<W, R> Replica<W, R> {
     /// of waiting for the timeout. If the assumption was wrong, the other members ignore the election, because they
     /// still hear from the leader, and the leader's next heartbeat restores the normal state.
     pub fn report_peer_down(&mut self, member: MemberId) {
-        self.unreachable(member);
+        self.report_unreachable(member);
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Follower && raft.leader_id == member.0 {
             let term = raft.term;
@@ -324,7 +324,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Everything up to this append is durable.
-    pub fn persisted(&mut self, number: u64) {
+    pub fn report_persisted(&mut self, number: u64) {
         let writes = &mut self.writes;
         (writes.last_persisted, writes.progressed_at) = (writes.last_persisted.max(number), self.now);
         if writes.last_snapshot != 0 && writes.last_persisted >= writes.last_snapshot {
@@ -355,8 +355,8 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// The state machine has applied entries up to this index. Call [`Replica::change_applied`] for changes first.
-    pub fn applied(&mut self, index: Index) {
+    /// The state machine has applied entries up to this index. Call [`Replica::apply_conf_change`] for changes first.
+    pub fn report_applied(&mut self, index: Index) {
         let log = &self.node.raft.raft_log;
         // A snapshot can be applied before the WAL is known to be durable.
         let index = index.0.min(log.committed).min(log.persisted);
@@ -365,13 +365,13 @@ impl<W, R> Replica<W, R> {
             self.applied_at = self.now;
             self.node.advance_apply_to(index);
         }
-        self.backpressure.remove(index);
+        self.backpressure.record_applied(index);
         let has_no_peers = self.node.raft.prs().iter().nth(1).is_none();
-        self.node.mut_store().trim(index.min(on_disk), has_no_peers);
+        self.node.mut_store().trim_cache(index.min(on_disk), has_no_peers);
     }
 
     /// The state machine has accepted a membership change, which now takes effect.
-    pub fn change_applied(&mut self, change: MemberChange) {
+    pub fn apply_conf_change(&mut self, change: MemberChange) {
         if self.writes.last_snapshot != 0 || self.node.raft.snap().is_some() {
             // raft already uses the members of the snapshot, which include this older change.
             return;
@@ -421,7 +421,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Returns the work to be done now. Call it until it returns `None`.
-    pub fn output(&mut self) -> Option<Output<W, R>> {
+    pub fn next_output(&mut self) -> Option<Output<W, R>> {
         self.step_fetched_snapshot();
         self.flush_proposals();
         self.flush_reads();
@@ -437,12 +437,13 @@ impl<W, R> Replica<W, R> {
         if ready {
             self.take_ready(&mut output);
         }
-        let idle = self.outbox.is_empty() && !self.queue.has_refused() && self.snapshots.offers.is_empty();
+        let idle =
+            self.outbox.is_empty() && !self.queue.has_refused_proposals() && self.snapshots.offers.is_empty();
         if !ready && idle {
             return None;
         }
         output.messages = std::mem::take(&mut self.outbox);
-        output.refused = self.queue.take_refused();
+        output.refused = self.queue.take_refused_tickets();
         output.offers = std::mem::take(&mut self.snapshots.offers);
         Some(output)
     }
@@ -465,7 +466,7 @@ impl<W, R> Replica<W, R> {
         if let Some(mark) = &snapshot {
             self.writes.last_snapshot = number;
             self.node.mut_store().begin_install(mark.index.0, mark.term.0);
-            self.queue.skip_to(mark.index.0, mark.term.0);
+            self.queue.skip_to_snapshot(mark.index.0, mark.term.0);
         }
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
@@ -487,13 +488,13 @@ impl<W, R> Replica<W, R> {
         let has_change = committed.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
         if must_sync || has_change && self.writes.deferred.is_some() {
             let hard_state = self.writes.deferred.take();
-            output.append = Some(Append { number, snapshot, entries, hard_state });
+            output.append = Some(WalAppend { number, snapshot, entries, hard_state });
             self.writes.last_append = number;
         } else if self.writes.last_persisted >= self.writes.last_append {
             self.confirm_persisted(number);
         }
-        self.backpressure.add(&committed);
-        output.committed = committed.into_iter().map(|entry| self.with_tickets(entry)).collect();
+        self.backpressure.record_committed(&committed);
+        output.committed = committed.into_iter().map(|entry| self.attach_tickets(entry)).collect();
         output.readable = read_states
             .into_iter()
             .filter_map(|state| self.handle_read_state(state.index, &state.request_ctx))
@@ -521,7 +522,7 @@ impl<W, R> Replica<W, R> {
         self.last_append_response.replace(answer) == Some(answer)
     }
 
-    fn with_tickets(&mut self, entry: Entry) -> CommittedEntry<W> {
+    fn attach_tickets(&mut self, entry: Entry) -> CommittedEntry<W> {
         let (index, term) = (entry.index, entry.term);
         let (data, change, runs) = entry_context::read(entry);
         let tickets = self.queue.commit((index, term), &runs, (self.id.0, self.boot_nonce));
@@ -569,7 +570,7 @@ impl<W, R> Replica<W, R> {
 
     /// The number of `Ready`s for which raft still keeps a record: at most those that are not durable.
     #[cfg(test)]
-    pub(crate) fn unconfirmed_readies(&self) -> u64 {
+    pub(crate) fn unconfirmed_ready_count(&self) -> u64 {
         self.writes.last_number - self.writes.last_confirmed
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use types::MemberId;
 
-use crate::entry_context::ForwardedRun;
+use crate::entry_context::ForwardedProposalRange;
 use crate::message::{Body, Envelope, ForwardRefused};
 use crate::proposal::{Proposal, ProposalKind, ProposeError};
 
@@ -130,12 +130,12 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Whether a condition is true for all waiting proposals.
-    pub(crate) fn all_pending(&self, condition: impl Fn(&PendingProposal<W>) -> bool) -> bool {
+    pub(crate) fn all_pending_match(&self, condition: impl Fn(&PendingProposal<W>) -> bool) -> bool {
         self.pending.iter().all(condition)
     }
 
     /// Drops the waiting proposals whose callers have left. They are in no log.
-    pub(crate) fn withdraw_abandoned(&mut self) {
+    pub(crate) fn drop_abandoned_proposals(&mut self) {
         self.pending.retain(|pending| {
             let is_abandoned =
                 matches!(&pending.proposer, Proposer::Local(ticket) if (self.is_abandoned)(ticket));
@@ -146,7 +146,7 @@ impl<W> ProposalQueue<W> {
 
     /// Removes all waiting proposals, and returns those whose callers have not left.
     pub(crate) fn take_pending(&mut self) -> VecDeque<PendingProposal<W>> {
-        self.withdraw_abandoned();
+        self.drop_abandoned_proposals();
         self.pending_bytes = 0;
         std::mem::take(&mut self.pending)
     }
@@ -169,11 +169,11 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Returns the tickets of proposals that have certainly not been executed.
-    pub(crate) fn take_refused(&mut self) -> Vec<(W, ProposeError)> {
+    pub(crate) fn take_refused_tickets(&mut self) -> Vec<(W, ProposeError)> {
         std::mem::take(&mut self.refused)
     }
 
-    pub(crate) fn has_refused(&self) -> bool {
+    pub(crate) fn has_refused_proposals(&self) -> bool {
         !self.refused.is_empty()
     }
 
@@ -223,7 +223,7 @@ impl<W> ProposalQueue<W> {
     }
 
     /// The leader has refused this proposal.
-    pub(crate) fn forward_refused(&mut self, sequence: u64, why: ProposeError) {
+    pub(crate) fn on_forward_refused(&mut self, sequence: u64, why: ProposeError) {
         if let Some(forwarded) = self.forwarded.remove(&sequence) {
             self.refused.push((forwarded.ticket, why));
         }
@@ -233,7 +233,7 @@ impl<W> ProposalQueue<W> {
     pub(crate) fn commit(
         &mut self,
         entry: (u64, u64),
-        runs: &[ForwardedRun],
+        runs: &[ForwardedProposalRange],
         process: (u64, u64),
     ) -> Vec<(usize, W)> {
         let (index, term) = entry;
@@ -277,7 +277,7 @@ impl<W> ProposalQueue<W> {
     }
 
     /// A snapshot has replaced the log up to an entry. The results of earlier proposals are unknown.
-    pub(crate) fn skip_to(&mut self, index: u64, term: u64) {
+    pub(crate) fn skip_to_snapshot(&mut self, index: u64, term: u64) {
         self.uncommitted.retain(|uncommitted| uncommitted.index > index);
         self.forwarded.retain(|_, forwarded| forwarded.term > term);
     }
@@ -309,7 +309,7 @@ pub(crate) struct EntryBuilder<W> {
     /// The size of its effect, see [`crate::ReplicaConfig::weigh`].
     pub(crate) weight: usize,
     commands: Vec<Bytes>,
-    pub(crate) runs: Vec<ForwardedRun>,
+    pub(crate) runs: Vec<ForwardedProposalRange>,
     pub(crate) tickets: Vec<(usize, W)>,
 }
 
@@ -333,7 +333,7 @@ impl<W> EntryBuilder<W> {
             Proposer::Local(ticket) => self.tickets.push((position, ticket)),
             Proposer::Remote { origin, nonce, sequence } => {
                 let position = position as u32;
-                let follows = |run: &ForwardedRun| {
+                let follows = |run: &ForwardedProposalRange| {
                     (run.origin, run.nonce) == (origin, nonce)
                         && run.first + u64::from(run.count) == sequence
                         && run.position + run.count == position
@@ -341,7 +341,13 @@ impl<W> EntryBuilder<W> {
                 if let Some(run) = self.runs.last_mut().filter(|run| follows(run)) {
                     run.count += 1;
                 } else {
-                    self.runs.push(ForwardedRun { origin, nonce, first: sequence, position, count: 1 });
+                    self.runs.push(ForwardedProposalRange {
+                        origin,
+                        nonce,
+                        first: sequence,
+                        position,
+                        count: 1,
+                    });
                 }
             }
         }
@@ -355,9 +361,9 @@ impl<W> EntryBuilder<W> {
 }
 
 /// Refuses all forwarded proposals in an entry that is being built.
-pub(crate) fn refusals(
+pub(crate) fn refusal_messages(
     from: MemberId,
-    runs: &[ForwardedRun],
+    runs: &[ForwardedProposalRange],
     why: ProposeError,
 ) -> impl Iterator<Item = Envelope> {
     runs.iter().map(move |run| {
@@ -379,6 +385,6 @@ mod tests {
         queue.track_entry(10, 5, vec![(0, "new")]);
         assert_eq!(queue.commit((9, 4), &[], (1, 1)), []);
         assert_eq!(queue.commit((10, 5), &[], (1, 1)), [(0, "new")]);
-        assert_eq!(queue.take_refused(), [("old", ProposeError::Overtaken)]);
+        assert_eq!(queue.take_refused_tickets(), [("old", ProposeError::Overtaken)]);
     }
 }

@@ -6,10 +6,10 @@ use raft::StateRole;
 use types::MemberId;
 
 use crate::entry_context;
-use crate::entry_context::ForwardedRun;
-use crate::message::{Body, Envelope, Forward, ForwardRefused, conf_change_of};
+use crate::entry_context::ForwardedProposalRange;
+use crate::message::{Body, Envelope, ForwardRefused, ForwardedProposals, to_member_change};
 use crate::proposal::{MemberChange, Proposal, ProposalKind, ProposeError};
-use crate::replica::proposal_queue::{EntryBuilder, PendingProposal, Proposer, refusals};
+use crate::replica::proposal_queue::{EntryBuilder, PendingProposal, Proposer, refusal_messages};
 use crate::replica::{Replica, UNCOMMITTED_BYTES_MAX};
 
 /// The maximum size of an entry with several proposals, and of its effect, so that a large batch blocks neither the log
@@ -35,7 +35,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Sets the test for proposals whose callers have left. They are dropped unless they are in the log or forwarded.
-    pub fn withdraw_if(&mut self, is_abandoned: fn(&W) -> bool) {
+    pub fn set_abandonment_check(&mut self, is_abandoned: fn(&W) -> bool) {
         self.queue.is_abandoned = is_abandoned;
     }
 
@@ -45,12 +45,12 @@ impl<W, R> Replica<W, R> {
             return;
         }
         if self.is_leader() {
-            if self.node.raft.lead_transferee.is_none() && self.can_propose_first() {
+            if self.node.raft.lead_transferee.is_none() && self.can_propose_next() {
                 self.propose_pending();
             }
             return;
         }
-        self.refuse_leader_only();
+        self.refuse_leader_only_proposals();
         if self.leader() != MemberId(0) && self.node.raft.state == StateRole::Follower {
             self.forward_pending();
         }
@@ -58,10 +58,10 @@ impl<W, R> Replica<W, R> {
 
     // Checks only the first proposal, so that a busy leader does not go through the whole queue each time. The others may
     // commit and apply faster than this member applies, so that its own clients' limits do not protect its memory.
-    fn can_propose_first(&self) -> bool {
+    fn can_propose_next(&self) -> bool {
         let fits =
             self.queue.first_pending().is_some_and(|pending| self.fits_uncommitted_limit(pending.data.len()));
-        fits && !self.backpressure.is_behind()
+        fits && !self.backpressure.is_apply_lagging()
     }
 
     fn fits_uncommitted_limit(&self, bytes: usize) -> bool {
@@ -112,7 +112,7 @@ impl<W, R> Replica<W, R> {
         } else {
             // raft rejects it only if the leader is overloaded or is stepping down. The data is not in the log.
             tracing::warn!(error = proposed.err().map(|error| error.to_string()), "raft refused a proposal");
-            self.outbox.extend(refusals(self.id, &entry.runs, ProposeError::NoRoom));
+            self.outbox.extend(refusal_messages(self.id, &entry.runs, ProposeError::NoRoom));
             for (_, ticket) in entry.tickets {
                 self.refuse(Proposer::Local(ticket), ProposeError::NoRoom);
             }
@@ -143,9 +143,13 @@ impl<W, R> Replica<W, R> {
         }
         let run = match &pending.proposer {
             Proposer::Local(_) => None,
-            Proposer::Remote { origin, nonce, sequence } => {
-                Some(ForwardedRun { origin: *origin, nonce: *nonce, first: *sequence, position: 0, count: 1 })
-            }
+            Proposer::Remote { origin, nonce, sequence } => Some(ForwardedProposalRange {
+                origin: *origin,
+                nonce: *nonce,
+                first: *sequence,
+                position: 0,
+                count: 1,
+            }),
         };
         let (context, raft_change) = entry_context::encode_conf_change(&pending.data, change, run);
         let before = self.node.raft.raft_log.last_index();
@@ -173,11 +177,11 @@ impl<W, R> Replica<W, R> {
 
     /// Called if this member is not the leader. Refuses internal tasks. Drops proposals that others forwarded, because
     /// the term for which they were sent is over; the other members learn this from the log.
-    fn refuse_leader_only(&mut self) {
+    fn refuse_leader_only_proposals(&mut self) {
         let is_local = |pending: &PendingProposal<W>| {
             matches!((&pending.proposer, pending.kind), (Proposer::Local(_), ProposalKind::Normal))
         };
-        if self.queue.all_pending(is_local) {
+        if self.queue.all_pending_match(is_local) {
             return;
         }
         for pending in self.queue.take_pending() {
@@ -191,7 +195,8 @@ impl<W, R> Replica<W, R> {
 
     fn forward_pending(&mut self) {
         let (term, leader) = (self.node.raft.term, self.leader());
-        let mut message = Forward { term, nonce: self.boot_nonce, first: 0, proposals: Vec::new() };
+        let mut message =
+            ForwardedProposals { term, nonce: self.boot_nonce, first: 0, proposals: Vec::new() };
         let mut bytes = 0;
         for pending in self.queue.take_pending() {
             let Proposer::Local(ticket) = pending.proposer else { continue };
@@ -201,11 +206,11 @@ impl<W, R> Replica<W, R> {
             }
             if bytes > 0 && bytes + pending.data.len() > FORWARD_BYTES_MAX {
                 let proposals = std::mem::take(&mut message.proposals);
-                self.send_forward(leader, Forward { proposals, ..message });
+                self.send_forward(leader, ForwardedProposals { proposals, ..message });
                 bytes = 0;
             }
             bytes += pending.data.len();
-            let proposal = (conf_change_of(pending.kind), pending.data.clone());
+            let proposal = (to_member_change(pending.kind), pending.data.clone());
             let sequence = self.queue.forward(pending.data, pending.kind, ticket, term, self.now);
             if message.proposals.is_empty() {
                 message.first = sequence;
@@ -217,7 +222,7 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    fn send_forward(&mut self, leader: MemberId, message: Forward) {
+    fn send_forward(&mut self, leader: MemberId, message: ForwardedProposals) {
         self.queue.record_forward_sent(self.now);
         self.send(leader, Body::Forward(message));
     }
@@ -241,8 +246,8 @@ impl<W, R> Replica<W, R> {
 
     /// Proposals forwarded by another member. Only the leader of the term for which they were sent accepts them, and
     /// only once.
-    pub(crate) fn receive_forward(&mut self, from: MemberId, forward: Forward) {
-        let Forward { term, nonce, first, proposals } = forward;
+    pub(crate) fn receive_forward(&mut self, from: MemberId, forward: ForwardedProposals) {
+        let ForwardedProposals { term, nonce, first, proposals } = forward;
         if !self.is_leader() || term != self.node.raft.term {
             return;
         }
@@ -267,7 +272,7 @@ impl<W, R> Replica<W, R> {
     pub(crate) fn receive_forward_refused(&mut self, refused: &ForwardRefused) {
         if refused.nonce == self.boot_nonce {
             for sequence in &refused.sequences {
-                self.queue.forward_refused(*sequence, refused.why);
+                self.queue.on_forward_refused(*sequence, refused.why);
             }
         }
     }

@@ -48,7 +48,7 @@ impl<W, R> Replica<W, R> {
             // The log already contains the snapshot, so raft only acknowledges it.
             return self.step_raft(message);
         }
-        if !mark.is_valid_for(self.id) {
+        if !mark.is_valid_for_member(self.id) {
             tracing::warn!(from = %MemberId(message.from), "ignored a snapshot that excludes this member");
             return;
         }
@@ -74,7 +74,7 @@ impl<W, R> Replica<W, R> {
     /// in which most disks are full can then still commit the deletes and compactions that free them.
     pub fn set_full_disk_allowance(&mut self, bytes: usize) {
         let log = &self.node.raft.raft_log;
-        self.backpressure.set_allowance(bytes, log.persisted >= log.last_index());
+        self.backpressure.set_full_disk_allowance(bytes, log.persisted >= log.last_index());
     }
 
     /// Passes a fetched snapshot to raft, as if the current leader had sent it: a snapshot contains only committed
@@ -86,7 +86,7 @@ impl<W, R> Replica<W, R> {
         if self.snapshots.fetched.is_none()
             || raft.state != StateRole::Follower
             || self.leader() == MemberId(0)
-            || !self.backpressure.is_applied()
+            || !self.backpressure.is_all_applied()
             || raft.snap().is_some()
         {
             return;
@@ -150,20 +150,20 @@ impl<W, R> Replica<W, R> {
 }
 
 impl<W, R> Replica<W, R> {
-    /// From now on, entries for other members are read through [`Replica::fetches`].
+    /// From now on, entries for other members are read through [`Replica::take_entry_fetches`].
     pub fn enable_async_fetch(&mut self) {
         self.node.mut_store().async_reads.enable();
     }
 
-    /// Returns the reads to be done. Each result must be passed to [`Replica::fetched`].
-    pub fn fetches(&mut self) -> Vec<EntryFetch> {
+    /// Returns the reads to be done. Each result must be passed to [`Replica::on_entries_fetched`].
+    pub fn take_entry_fetches(&mut self) -> Vec<EntryFetch> {
         let view = self.node.mut_store();
         let reader = view.reader().clone();
         view.async_reads.take_fetches(&reader)
     }
 
     /// Accepts the result of a read.
-    pub fn fetched(&mut self, fetched: FetchedEntries) {
+    pub fn on_entries_fetched(&mut self, fetched: FetchedEntries) {
         let (error, waiting) = self.node.mut_store().async_reads.accept(fetched);
         if let Some(error) = error {
             self.set_fatal_error(error);

@@ -47,7 +47,7 @@ pub(crate) struct AsyncReads {
     enabled: bool,
     // Incremented when entries are replaced, because older reads are then invalid.
     generation: u64,
-    blocks: VecDeque<Vec<Entry>>,
+    fetched_batches: VecDeque<Vec<Entry>>,
     // A `RefCell`, because raft requests entries through a shared reference.
     requests: RefCell<FetchRequests>,
 }
@@ -78,8 +78,8 @@ impl AsyncReads {
         let FetchedEntries { low, generation, entries } = fetched;
         let error = match entries {
             Ok(entries) if generation == self.generation => {
-                self.blocks.push_front(entries);
-                self.blocks.truncate(BLOCKS_MAX);
+                self.fetched_batches.push_front(entries);
+                self.fetched_batches.truncate(BLOCKS_MAX);
                 None
             }
             // Replaced or released in the meantime: raft requests them again, and gets the appropriate error.
@@ -97,7 +97,7 @@ impl AsyncReads {
         bytes_max: Option<u64>,
         context: GetEntriesContext,
     ) -> Option<Vec<Entry>> {
-        let block = self.blocks.iter().find(|block| {
+        let block = self.fetched_batches.iter().find(|block| {
             let (first, last) = (block.first(), block.last());
             first.is_some_and(|first| first.index <= low) && last.is_some_and(|last| low <= last.index)
         });
@@ -120,8 +120,8 @@ impl AsyncReads {
     }
 
     /// The entries that have been read.
-    pub(crate) fn blocks(&self) -> impl Iterator<Item = &Vec<Entry>> {
-        self.blocks.iter()
+    pub(crate) fn fetched_batches(&self) -> impl Iterator<Item = &Vec<Entry>> {
+        self.fetched_batches.iter()
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -131,6 +131,6 @@ impl AsyncReads {
     /// Discards all reads, because entries were replaced.
     pub(crate) fn invalidate(&mut self) {
         self.generation += 1;
-        self.blocks.clear();
+        self.fetched_batches.clear();
     }
 }

@@ -139,7 +139,7 @@ impl RaftStorage {
     }
 
     /// Removes applied entries that are on disk from memory, oldest first, down to the limit.
-    pub(crate) fn trim(&mut self, applied: u64, has_no_peers: bool) {
+    pub(crate) fn trim_cache(&mut self, applied: u64, has_no_peers: bool) {
         let bytes_max = if has_no_peers { CACHE_BYTES_MAX_NO_PEERS } else { CACHE_BYTES_MAX };
         while self.cache_bytes > bytes_max && self.cache.front().is_some_and(|entry| entry.index <= applied) {
             if let Some(entry) = self.cache.pop_front() {
@@ -154,7 +154,7 @@ impl RaftStorage {
         self.cache_bytes
             + self
                 .async_reads
-                .blocks()
+                .fetched_batches()
                 .map(|block| block.iter().map(entry_bytes).sum::<usize>())
                 .sum::<usize>()
     }
@@ -222,7 +222,7 @@ pub(crate) fn from_wal(read: wal::Entry) -> Entry {
 }
 
 /// The commands in a log entry, for callers that apply entries without a replica.
-pub fn commands_in(entry: wal::Entry) -> bytes::Bytes {
+pub fn entry_commands(entry: wal::Entry) -> bytes::Bytes {
     crate::entry_context::read(from_wal(entry)).0
 }
 
@@ -309,7 +309,9 @@ impl Storage for RaftStorage {
         let at_least = Index(request_index.max(self.first_index()? - 1));
         self.source
             .latest(at_least, MemberId(to))
-            .filter(|mark| mark.index >= at_least && mark.index.0 > 0 && mark.is_valid_for(MemberId(to)))
+            .filter(|mark| {
+                mark.index >= at_least && mark.index.0 > 0 && mark.is_valid_for_member(MemberId(to))
+            })
             .map(|mark| mark.to_raft())
             .ok_or(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }

@@ -28,7 +28,7 @@ fn follower_forwards_writes_and_requests_read_index() {
          3 reads r at 2
          3 reads s at 4",
     );
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn leader_steps_down_when_disk_hangs() {
     }
     sim.nodes.get_mut(&1).expect("there").slow_disk = false;
     sim.tick(20);
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn leader_steps_down_when_state_machine_hangs() {
     sim.propose(2, "c");
     sim.run();
     sim.tick(20);
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn partitioned_leader_commits_no_write_and_serves_no_stale_read() {
         "1 refused lost: Overtaken
          1 reads old at 5",
     );
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 #[test]
@@ -225,8 +225,8 @@ fn lost_messages_are_retried() {
     sim.propose(1, "a");
     sim.drain_all();
     sim.in_flight.clear();
-    sim.replica(1).unreachable(MemberId(2));
-    sim.replica(1).unreachable(MemberId(3));
+    sim.replica(1).report_unreachable(MemberId(2));
+    sim.replica(1).report_unreachable(MemberId(3));
     sim.tick(2);
     check_events(&mut sim, "1 got a at 3");
     sim.read(2, "r");
@@ -234,15 +234,15 @@ fn lost_messages_are_retried() {
     sim.in_flight.clear();
     sim.tick(4);
     check_events(&mut sim, "2 reads r at 3");
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 #[test]
 fn internal_proposal_is_refused_outside_its_leaders_term() {
     let mut sim = three_voters();
-    sim.propose_as(1, "a", ProposalKind::Chore(Term(2)));
-    sim.propose_as(1, "b", ProposalKind::Chore(Term(1)));
-    sim.propose_as(2, "c", ProposalKind::Chore(Term(2)));
+    sim.propose_with_kind(1, "a", ProposalKind::Chore(Term(2)));
+    sim.propose_with_kind(1, "b", ProposalKind::Chore(Term(1)));
+    sim.propose_with_kind(2, "c", ProposalKind::Chore(Term(2)));
     sim.run();
     check_events(
         &mut sim,
@@ -272,7 +272,7 @@ fn proposals_during_leadership_transfer_commit_afterwards() {
          1 got b at 5
          2 got c at 6",
     );
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 #[test]
@@ -293,8 +293,8 @@ fn learner_gets_snapshot_and_is_promoted() {
     sim.events();
     sim.join(4, &[1, 2, 3]);
     let add = ProposalKind::Change(MemberChange::AddLearner(MemberId(4)));
-    sim.propose_as(2, "add4", add);
-    sim.propose_as(1, "add5", ProposalKind::Change(MemberChange::AddLearner(MemberId(5))));
+    sim.propose_with_kind(2, "add4", add);
+    sim.propose_with_kind(1, "add5", ProposalKind::Change(MemberChange::AddLearner(MemberId(5))));
     sim.run();
     sim.tick(3);
     check_events(
@@ -302,7 +302,7 @@ fn learner_gets_snapshot_and_is_promoted() {
         "1 got add5 at 4
          2 refused add4: ChangePending",
     );
-    sim.propose_as(2, "add4-again", add);
+    sim.propose_with_kind(2, "add4-again", add);
     sim.run();
     sim.tick(2);
     check_events(
@@ -311,7 +311,7 @@ fn learner_gets_snapshot_and_is_promoted() {
          4 fetched 5 from 1
          4 installed 5",
     );
-    sim.propose_as(4, "promote", ProposalKind::Change(MemberChange::Promote(MemberId(4))));
+    sim.propose_with_kind(4, "promote", ProposalKind::Change(MemberChange::Promote(MemberId(4))));
     sim.read(4, "r");
     sim.run();
     check_events(
@@ -321,9 +321,9 @@ fn learner_gets_snapshot_and_is_promoted() {
     );
     assert_eq!(sim.replica(4).raft_state().membership, Membership::Voter);
     sim.tick(2);
-    sim.check_same(&[1, 2, 3, 4]);
+    sim.check_same_state(&[1, 2, 3, 4]);
     // It is a voter: with it, two of the other members can fail.
-    sim.propose_as(1, "remove5", ProposalKind::Change(MemberChange::Remove(MemberId(5))));
+    sim.propose_with_kind(1, "remove5", ProposalKind::Change(MemberChange::Remove(MemberId(5))));
     sim.run();
     sim.crash(2);
     sim.propose(4, "b");
@@ -338,7 +338,7 @@ fn learner_gets_snapshot_and_is_promoted() {
 #[test]
 fn removed_member_starts_no_election() {
     let mut sim = three_voters();
-    sim.propose_as(1, "remove3", ProposalKind::Change(MemberChange::Remove(MemberId(3))));
+    sim.propose_with_kind(1, "remove3", ProposalKind::Change(MemberChange::Remove(MemberId(3))));
     sim.tick(2);
     assert_eq!(sim.replica(3).raft_state().membership, Membership::None);
     sim.tick(50);
@@ -349,14 +349,14 @@ fn removed_member_starts_no_election() {
 #[test]
 fn removed_leader_steps_down_and_cluster_continues() {
     let mut sim = three_voters();
-    sim.propose_as(1, "remove1", ProposalKind::Change(MemberChange::Remove(MemberId(1))));
+    sim.propose_with_kind(1, "remove1", ProposalKind::Change(MemberChange::Remove(MemberId(1))));
     sim.run();
     assert_eq!(sim.replica(1).raft_state().role, Role::Follower);
     sim.tick(30);
     sim.propose(2, "b");
     sim.propose(3, "c");
     sim.tick(1);
-    sim.check_same(&[2, 3]);
+    sim.check_same_state(&[2, 3]);
     let events = sim.events();
     assert!(events.contains("got b") && events.contains("got c"), "{events}");
     assert_eq!(sim.replica(1).raft_state().membership, Membership::None);
@@ -370,7 +370,11 @@ fn cluster_grows_to_three_and_shrinks_to_one() {
     sim.events();
     for id in [2, 3] {
         sim.join(id, &[1]);
-        sim.propose_as(1, &format!("add{id}"), ProposalKind::Change(MemberChange::AddVoter(MemberId(id))));
+        sim.propose_with_kind(
+            1,
+            &format!("add{id}"),
+            ProposalKind::Change(MemberChange::AddVoter(MemberId(id))),
+        );
         sim.tick(3);
     }
     check_events(
@@ -382,11 +386,15 @@ fn cluster_grows_to_three_and_shrinks_to_one() {
          3 fetched 4 from 1
          3 installed 4",
     );
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
     sim.replica(1).transfer_leadership(MemberId(2));
     sim.run();
     for id in [1, 3] {
-        sim.propose_as(2, &format!("remove{id}"), ProposalKind::Change(MemberChange::Remove(MemberId(id))));
+        sim.propose_with_kind(
+            2,
+            &format!("remove{id}"),
+            ProposalKind::Change(MemberChange::Remove(MemberId(id))),
+        );
         sim.tick(2);
     }
     sim.propose(2, "alone");
@@ -408,7 +416,7 @@ fn follower_behind_compacted_log_gets_snapshot_and_restarts() {
         sim.propose(1, command);
         sim.run();
     }
-    sim.flush_and_release(1);
+    sim.flush_and_release_wal(1);
     sim.events();
     sim.start(3);
     sim.tick(2);
@@ -419,11 +427,11 @@ fn follower_behind_compacted_log_gets_snapshot_and_restarts() {
     );
     sim.propose(3, "d");
     sim.run();
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
     sim.crash(3);
     sim.start(3);
     sim.tick(2);
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
     check_events(&mut sim, "3 got d at 6");
 }
 
@@ -433,7 +441,7 @@ fn lost_snapshot_offer_is_resent() {
     sim.crash(3);
     sim.propose(1, "a");
     sim.run();
-    sim.flush_and_release(1);
+    sim.flush_and_release_wal(1);
     sim.events();
     sim.fetches = false;
     sim.start(3);
@@ -450,7 +458,7 @@ fn lost_snapshot_offer_is_resent() {
         "3 fetched 3 from 1
          3 installed 3",
     );
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 /// A late rejection can make raft go back to entries that a member has acknowledged, and that are no longer in the log.
@@ -459,7 +467,7 @@ fn replication_resumes_after_redundant_snapshot_offer() {
     let mut sim = three_voters();
     sim.propose(1, "a");
     sim.run();
-    sim.flush_and_release(1);
+    sim.flush_and_release_wal(1);
     let progress = sim.replica(1).node.raft.mut_prs().get_mut(3).expect("a follower");
     progress.become_probe();
     progress.next_idx = 2;
@@ -470,7 +478,7 @@ fn replication_resumes_after_redundant_snapshot_offer() {
     sim.propose(1, "c");
     sim.run();
     assert_eq!(sim.replica(1).status().peers[1].state, PeerState::Replicate);
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 #[test]
@@ -479,7 +487,7 @@ fn entries_after_snapshot_wait_for_its_installation() {
     sim.crash(3);
     sim.propose(1, "a");
     sim.run();
-    sim.flush_and_release(1);
+    sim.flush_and_release_wal(1);
     sim.start(3);
     sim.nodes.get_mut(&3).expect("there").slow_disk = true;
     sim.tick(3);
@@ -493,7 +501,7 @@ fn entries_after_snapshot_wait_for_its_installation() {
     sim.nodes.get_mut(&3).expect("there").slow_disk = false;
     sim.tick(2);
     check_events(&mut sim, "3 installed 3");
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
 }
 
 #[test]
@@ -519,6 +527,6 @@ fn slow_wal_read_delays_only_lagging_follower() {
     assert!(sim.nodes[&3].machine.index < 5);
     sim.nodes.get_mut(&2).expect("there").slow_reading = false;
     sim.tick(2);
-    sim.check_same(&[1, 2, 3]);
+    sim.check_same_state(&[1, 2, 3]);
     check_events(&mut sim, "");
 }

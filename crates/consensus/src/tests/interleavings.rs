@@ -45,7 +45,7 @@ impl Sink<Ticket, Ticket> for LazySink {
 
     fn wake_applier(&self) {
         let mut tickets = Vec::new();
-        self.unapplied.take_now(&mut tickets);
+        self.unapplied.try_take(&mut tickets);
         for ticket in tickets {
             ticket.put(()).expect("open");
         }
@@ -78,7 +78,7 @@ fn start(id: u64, voters: u64, sink: LazySink) -> Driver<Ticket, Ticket> {
     let wal_config = wal::Config { background: false, segment_bytes: 8192, ..wal::Config::new(identity) };
     let (mut wal, _) = Wal::open(Arc::new(SimDisk::default()), &wal_config).expect("the WAL opens");
     let hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
-    wal.reset_to(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("the disk works");
+    wal.reset_to_snapshot(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("the disk works");
     let voter_ids = (1..=voters).map(MemberId).collect();
     let config = ReplicaConfig { member: MemberId(id), voters: voter_ids, ..config(BOOTSTRAP_INDEX) };
     let mut replica = Replica::new(&config, wal.reader(), hard_state, Arc::new(NoSnapshots)).expect("starts");

@@ -56,7 +56,7 @@ impl FaultRun {
             13 => {
                 self.sim.cut.clear();
             }
-            14 => self.sim.flush_and_release(id),
+            14 => self.sim.flush_and_release_wal(id),
             15 => self.sim.fetches = !self.sim.fetches,
             16 if self.is_running(id) => {
                 let to = self.random_member();
@@ -74,7 +74,7 @@ impl FaultRun {
             30 if self.is_running(id) => {
                 let name = self.next_command();
                 let term = self.sim.replica(id).raft_state().term;
-                self.sim.propose_as(id, &name, ProposalKind::Chore(term));
+                self.sim.propose_with_kind(id, &name, ProposalKind::Chore(term));
             }
             31 => {
                 self.sim.write_one_if_running(id);
@@ -107,7 +107,11 @@ impl FaultRun {
             // The second assumption is usually wrong.
             let gone = self.rng.random_ratio(1, 2);
             return self.sim.replica_if_running(envelope.from.0, |replica| {
-                if gone { replica.report_peer_down(envelope.to) } else { replica.unreachable(envelope.to) }
+                if gone {
+                    replica.report_peer_down(envelope.to);
+                } else {
+                    replica.report_unreachable(envelope.to);
+                }
             });
         }
         if self.rng.random_ratio(1, 20) {
@@ -144,7 +148,7 @@ impl FaultRun {
                 None => return,
             },
         };
-        self.sim.propose_as(id, &name, ProposalKind::Change(change));
+        self.sim.propose_with_kind(id, &name, ProposalKind::Change(change));
     }
 
     /// Ends all failures. There must be a leader, and all members must have all entries and answer requests.
@@ -181,7 +185,7 @@ impl FaultRun {
             assert!(self.sim.answered.contains_key(&write), "{write} of {id} was not answered: {status:?}");
             assert!(self.sim.released.contains(&read), "{read} of {id} was not released: {status:?}");
         }
-        self.sim.check_same(&members);
+        self.sim.check_same_state(&members);
         for id in self.removed.clone() {
             let state = self.sim.replica(id).raft_state();
             assert!(

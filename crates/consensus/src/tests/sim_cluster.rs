@@ -8,13 +8,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use types::{Index, MemberId, Term};
-use wal::sim::{Loss, SimDisk};
+use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{Batch, Durability, HardState, Identity, Wal};
 
 use crate::driver::wal_writer::reset_to_snapshot;
 use crate::{
-    Append, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, EntryFetch, Envelope, MemberChange, Proposal,
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, EntryFetch, Envelope, MemberChange, Proposal,
     ProposalKind, ReadyReads, Replica, ReplicaConfig, Role, SnapshotMeta, SnapshotOffer, SnapshotSource,
+    WalAppend,
 };
 
 type SimReplica = Replica<String, String>;
@@ -41,7 +42,7 @@ struct SimSnapshots(Arc<Mutex<SnapshotStore>>);
 impl SnapshotSource for SimSnapshots {
     fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
         let mut snapshots = self.0.lock();
-        let fits = |machine: &&StateMachine| machine.index >= at_least.0 && machine.has(to);
+        let fits = |machine: &&StateMachine| machine.index >= at_least.0 && machine.has_member(to);
         let mark = snapshots.newest.as_ref().filter(fits).map(StateMachine::snapshot_meta);
         snapshots.wanted |= mark.is_none();
         mark
@@ -49,7 +50,7 @@ impl SnapshotSource for SimSnapshots {
 }
 
 impl StateMachine {
-    fn has(&self, member: MemberId) -> bool {
+    fn has_member(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.learners.contains(&member)
     }
 
@@ -83,7 +84,7 @@ pub(crate) struct Node {
     pub(crate) machine: StateMachine,
     flushed: StateMachine,
     snapshots: Arc<Mutex<SnapshotStore>>,
-    appends: VecDeque<Append>,
+    appends: VecDeque<WalAppend>,
     reads: Vec<ReadyReads<String>>,
     offers: Vec<SnapshotOffer>,
     fetches: Vec<EntryFetch>,
@@ -189,7 +190,7 @@ impl SimCluster {
                 vote: hard_state.vote,
                 commit: hard_state.commit.max(index),
             };
-            wal.reset_to(index, term, Some(hard_state)).expect("the disk works");
+            wal.reset_to_snapshot(index, term, Some(hard_state)).expect("the disk works");
         }
         let config = ReplicaConfig {
             member: MemberId(id),
@@ -216,7 +217,7 @@ impl SimCluster {
     pub(crate) fn crash(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         (node.replica, node.wal) = (None, None);
-        node.disk = node.disk.power_loss(Loss::All);
+        node.disk = node.disk.power_loss(PowerLossPolicy::All);
         node.appends.clear();
         node.reads.clear();
         node.offers.clear();
@@ -224,7 +225,7 @@ impl SimCluster {
     }
 
     /// Flushes the state machine, and releases the WAL up to that point.
-    pub(crate) fn flush_and_release(&mut self, id: u64) {
+    pub(crate) fn flush_and_release_wal(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         node.flushed = node.machine.clone();
         if let Some(wal) = &mut node.wal {
@@ -249,10 +250,10 @@ impl SimCluster {
     }
 
     pub(crate) fn propose(&mut self, id: u64, command: &str) {
-        self.propose_as(id, command, ProposalKind::Normal);
+        self.propose_with_kind(id, command, ProposalKind::Normal);
     }
 
-    pub(crate) fn propose_as(&mut self, id: u64, command: &str, kind: ProposalKind) {
+    pub(crate) fn propose_with_kind(&mut self, id: u64, command: &str, kind: ProposalKind) {
         let data = Bytes::from(format!("{command} "));
         let proposal = Proposal { data, ticket: command.to_owned(), kind };
         self.replica(id).propose(&mut vec![proposal]);
@@ -329,7 +330,7 @@ impl SimCluster {
         while self.nodes[&id].replica.is_some() && !self.nodes[&id].paused {
             self.check_node(id);
             self.fetch_entries(id);
-            let Some(output) = self.replica(id).output() else {
+            let Some(output) = self.replica(id).next_output() else {
                 if self.write(id) {
                     continue;
                 }
@@ -375,9 +376,9 @@ impl SimCluster {
     fn fetch_entries(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         let replica = node.replica.as_mut().expect("running");
-        node.fetches.extend(replica.fetches());
+        node.fetches.extend(replica.take_entry_fetches());
         if !node.slow_reading {
-            node.fetches.drain(..).for_each(|fetch| replica.fetched(fetch.run()));
+            node.fetches.drain(..).for_each(|fetch| replica.on_entries_fetched(fetch.run()));
         }
     }
 
@@ -394,10 +395,10 @@ impl SimCluster {
         let replica = node.replica.as_mut().expect("running");
         if let Some(change) = change {
             node.machine.apply_change(change);
-            replica.change_applied(change);
+            replica.apply_conf_change(change);
         }
         if !node.slow_apply {
-            replica.applied(index);
+            replica.report_applied(index);
         }
         let mut unique = BTreeSet::new();
         let twice = node.machine.commands.iter().find(|command| !unique.insert((*command).clone()));
@@ -469,14 +470,14 @@ impl SimCluster {
             installed = Some(mark.index);
         }
         let mut batch = Batch::new();
-        append.write_into(&mut batch);
+        append.add_to_batch(&mut batch);
         wal.append(&mut batch, Durability::Synced).expect("the disk works");
         let applied = if node.slow_apply { 0 } else { node.machine.index };
         let replica = node.replica.as_mut().expect("running");
         // Like the driver, which may report the applied index first.
-        replica.applied(Index(applied));
-        replica.persisted(append.number);
-        replica.applied(Index(applied));
+        replica.report_applied(Index(applied));
+        replica.report_persisted(append.number);
+        replica.report_applied(Index(applied));
         if let Some(index) = installed {
             self.record(&format!("{id} installed {index}"));
         }
@@ -500,7 +501,7 @@ impl SimCluster {
     }
 
     /// Checks that these members have the same state.
-    pub(crate) fn check_same(&self, ids: &[u64]) {
+    pub(crate) fn check_same_state(&self, ids: &[u64]) {
         for id in ids {
             assert_eq!(self.nodes[id].machine, self.nodes[&ids[0]].machine, "{id} and {} differ", ids[0]);
         }

@@ -11,7 +11,7 @@ use types::{Index, MemberId, Term};
 use wal::sim::SimDisk;
 use wal::{HardState, Identity, Wal};
 
-use super::{put, step_if_asked};
+use super::{put, step_if_needed};
 use crate::{
     BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, Driver, DriverConfig, DriverError, Envelope, Mailbox,
     MemberChange, ProposalKind, ProposeError, QueueError, ReadyReads, Replica, ReplicaConfig, ReplicaHandle,
@@ -43,7 +43,7 @@ impl Sink<(), ()> for CountingSink {
         for entry in entries {
             assert_eq!(self.applied.load(Ordering::Relaxed) + 1, entry.index.0, "a gap");
             if let Some(change) = entry.change {
-                self.replica_handle.change_applied(change);
+                self.replica_handle.apply_conf_change(change);
             }
             self.term.store(entry.term.0, Ordering::Relaxed);
             self.applied.store(entry.index.0, Ordering::Release);
@@ -108,7 +108,7 @@ fn start(id: u64, inboxes: &Inboxes, is_bootstrap: bool) -> Member {
     let mut hard_state = recovered.hard_state;
     if is_bootstrap {
         hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
-        wal.reset_to(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("begins");
+        wal.reset_to_snapshot(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("begins");
     }
     let first = if is_bootstrap { BOOTSTRAP_INDEX } else { 0 };
     let config = ReplicaConfig {
@@ -183,7 +183,7 @@ fn wait(what: &str, members: &[Member], until: impl Fn() -> bool) {
 fn send_request(driver: &Driver<(), ()>, number: u64) {
     loop {
         let taken = if number.is_multiple_of(4) {
-            step_if_asked(driver, driver.queue_read(()))
+            step_if_needed(driver, driver.queue_read(()))
         } else {
             put(driver, ())
         };
@@ -218,11 +218,11 @@ fn threaded_cluster_answers_all_requests_and_adds_learner() {
     let Some(leader) = members.iter().position(leads) else { panic!("the leader has changed") };
     // A fast member puts thousands of commands into a few entries.
     let applied = members[leader].sink.applied.load(Ordering::Acquire);
-    members[leader].driver.release(Index(applied.saturating_sub(10)));
+    members[leader].driver.release_wal_entries(Index(applied.saturating_sub(10)));
     members.push(start(4, &inboxes, false));
     let add = ProposalKind::Change(MemberChange::AddLearner(MemberId(4)));
     let driver = &members[leader].driver;
-    step_if_asked(driver, driver.queue_proposal(Bytes::from_static(b"add"), add, ())).expect("queued");
+    step_if_needed(driver, driver.queue_proposal(Bytes::from_static(b"add"), add, ())).expect("queued");
     wait("the snapshot", &members, || members[3].sink.installed.load(Ordering::Acquire) > 0);
     (0..100).for_each(|number| send_request(&members[3].driver, number));
     wait("its own", &members, || members[3].sink.answered.load(Ordering::Relaxed) == 100);

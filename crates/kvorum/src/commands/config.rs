@@ -64,7 +64,7 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
 
 /// Checks the settings as a start does, and reads the TLS files.
 pub(super) fn validate(settings: &mut Settings, environment: &[(String, String)]) -> Result<Config, String> {
-    crate::proxy::v2::Role::choose(settings).map_err(|refused| refused.to_string())?;
+    crate::proxy::v2::ProcessRole::choose(settings).map_err(|refused| refused.to_string())?;
     traces::read_settings(settings, environment).map_err(|refused| refused.to_string())?;
     let config = Config::read(settings).map_err(|refused| refused.to_string())?;
     Discovery::read(settings).map_err(|refused| refused.to_string())?;

@@ -6,9 +6,9 @@ pub mod config;
 pub mod health;
 mod process;
 mod proxy;
+mod ready_summary;
 mod rehearse;
 pub(crate) mod reload;
-mod summary;
 pub mod verify;
 
 use std::error::Error;
@@ -36,13 +36,13 @@ use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
 use crate::flags::precedence::ignored_etcd_dir;
 use crate::flags::settings::{Notice, Settings};
 use crate::proxy::flags::Command;
-use crate::proxy::v2::{self, Role};
+use crate::proxy::v2::{self, ProcessRole};
 use crate::runtime::launch::RunningMember;
 use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
 
 /// Replaces this process by the command-line client.
-fn exec_client(invocation: &Invocation, name: &str) -> ExitCode {
+fn exec_cli_client(invocation: &Invocation, name: &str) -> ExitCode {
     let beside = std::env::current_exe().map(|own| own.with_file_name(name));
     let error = match beside {
         Ok(path) => std::process::Command::new(path).args(&invocation.arguments).exec(),
@@ -55,7 +55,7 @@ fn exec_client(invocation: &Invocation, name: &str) -> ExitCode {
 /// Runs the program to its end.
 pub fn run(mut invocation: Invocation) -> ExitCode {
     match invocation.take_program_name() {
-        Some(name) if CLIENT_NAMES.contains(&name.as_str()) => return exec_client(&invocation, &name),
+        Some(name) if CLIENT_NAMES.contains(&name.as_str()) => return exec_cli_client(&invocation, &name),
         Some(name) => invocation.name = name,
         None => {}
     }
@@ -142,7 +142,7 @@ struct MemberOptions {
 }
 
 fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
-    let role = match Role::choose(&mut settings) {
+    let role = match ProcessRole::choose(&mut settings) {
         Ok(role) => role,
         Err(error) => {
             log_to_stderr();
@@ -173,7 +173,7 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
         discovery,
         compact_hash_check: crate::flags::feature_gates::compact_hash_check(&settings, &config.gates),
         has_console: crate::config::bool_flag(&settings, "enable-ui"),
-        has_summary: summary::is_enabled(&invocation.name, &settings),
+        has_summary: ready_summary::is_enabled(&invocation.name, &settings),
     };
     let init = if options.has_summary { init_terminal_log } else { init_queued_log };
     let log = match init(&config.log) {
@@ -190,7 +190,7 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
     for notice in &settings.notices {
         log_notice(notice);
     }
-    if !settings.is_given("data-dir") {
+    if !settings.is_set("data-dir") {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
     rlimit::raise_to_max();
@@ -218,15 +218,15 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
 
 /// Runs a member or a v2 proxy. Returns the number of the signal that ended it, if one did.
 async fn serve(
-    role: &Role,
+    role: &ProcessRole,
     config: &Config,
     options: &MemberOptions,
     manager: &Manager,
 ) -> Result<Option<i32>, Box<dyn Error>> {
     let proxy_options = match role {
-        Role::Proxy(options) => options,
+        ProcessRole::Proxy(options) => options,
         role => match (serve_member(config, options, manager).await, role) {
-            (Err(error), Role::Fallback(options)) if v2::is_cluster_full(error.as_ref()) => {
+            (Err(error), ProcessRole::Fallback(options)) if v2::is_cluster_full(error.as_ref()) => {
                 warn!("discovery cluster is full, falling back to proxy");
                 options
             }
@@ -250,26 +250,26 @@ async fn serve_member(
         { "max-txn-ops" } = config.limits.txn_ops_max, { "enable-v2" } = config.enable_v2,
         "starting an etcd server"
     );
-    manager.status("opening the data, or waiting for other members to bootstrap");
-    let is_conversion = folder::is_etcd(&config.data_dir, config.wal_dir.as_deref());
+    manager.notify_status("opening the data, or waiting for other members to bootstrap");
+    let is_conversion = folder::has_etcd_data(&config.data_dir, config.wal_dir.as_deref());
     let mut running = tokio::select! {
-        running = RunningMember::launch_with(config, &options.discovery, options.has_console) => running?,
+        running = RunningMember::launch_with_discovery(config, &options.discovery, options.has_console) => running?,
         // etcd's units may have a time limit for the start, which a conversion would exceed again and again.
-        () = manager.extend_start(), if is_conversion => unreachable!("it never completes"),
+        () = manager.extend_start_timeout(), if is_conversion => unreachable!("it never completes"),
         // Bootstrapping waits for the other initial members without a time limit.
         signal = wait_for_signal(&mut signals) => return Ok(Some(signal)),
     };
     let member = running.member().clone();
     if let Some(every) = options.compact_hash_check {
-        member.check_after_compactions(every);
+        member.enable_compact_hash_check(every);
     }
     if !options.has_summary {
         log_urls(config, &member);
     }
-    manager.status("waiting for a leader, and catching up with the log");
+    manager.notify_status("waiting for a leader, and catching up with the log");
     let ended = tokio::select! {
-        () = member.ready() => None,
-        ended = wait_for_end(&member, &mut signals) => Some(ended),
+        () = member.wait_ready() => None,
+        ended = wait_for_member_stop(&member, &mut signals) => Some(ended),
     };
     let ended = if let Some(ended) = ended {
         ended
@@ -277,18 +277,18 @@ async fn serve_member(
         running.serve_clients();
         if options.has_summary {
             flush_log();
-            write(&mut std::io::stderr(), &summary::ready_text(config, &member, options.has_console));
+            write(&mut std::io::stderr(), &ready_summary::ready_text(config, &member, options.has_console));
         } else {
             log_ready(config, &member);
         }
         let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
-        manager.ready(&format!("serving clients at {}", urls.join(", ")));
+        manager.notify_ready(&format!("serving clients at {}", urls.join(", ")));
         let ping_interval = tokio::spawn(ping_watchdog(manager.clone(), Arc::clone(&member)));
-        let ended = wait_for_end(&member, &mut signals).await;
+        let ended = wait_for_member_stop(&member, &mut signals).await;
         ping_interval.abort();
         ended
     };
-    manager.stopping("transferring leadership and finishing open requests");
+    manager.notify_stopping("transferring leadership and finishing open requests");
     let stopping = async {
         if matches!(ended, Ok(Some(_))) {
             // Clients are still served, so that they do not notice the change of the leader.
@@ -314,13 +314,13 @@ async fn serve_member(
 
 /// Waits for the end of the member: the number of a signal, `None` if it was removed from the cluster, or the reason of
 /// its failure.
-async fn wait_for_end(
+async fn wait_for_member_stop(
     member: &server::Member,
     signals: &mut (Signal, Signal),
 ) -> Result<Option<i32>, String> {
     tokio::select! {
         signal = wait_for_signal(signals) => Ok(Some(signal)),
-        end = member.ended() => match end {
+        end = member.wait_stop_reason() => match end {
             StopReason::Failed(reason) => Err(reason),
             StopReason::Removed => {
                 warn!("data-dir used by this member must be removed");

@@ -32,7 +32,7 @@ pub(super) fn run(command: Command, invocation: &Invocation) -> ExitCode {
             return log_fatal("failed to start", &error);
         }
     };
-    options.warn_of_ignored();
+    options.warn_of_ignored_flags();
     rlimit::raise_to_max();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -57,7 +57,7 @@ pub(super) async fn serve(
         running = Box::pin(starting) => running?,
         signal = wait_for_signal(&mut signals) => return Ok(signal),
     };
-    manager.ready("forwarding the requests of clients");
+    manager.notify_ready("forwarding the requests of clients");
     let pings = async {
         while let Some(ping_interval) = manager.ping_interval() {
             manager.ping_watchdog();
@@ -69,7 +69,7 @@ pub(super) async fn serve(
         signal = wait_for_signal(&mut signals) => signal,
         never = pings => never,
     };
-    manager.stopping("finishing open requests");
+    manager.notify_stopping("finishing open requests");
     tokio::select! {
         () = running.server.stop() => {}
         _ = wait_for_signal(&mut signals) => {}

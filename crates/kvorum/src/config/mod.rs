@@ -23,7 +23,9 @@ use crate::config::tls::{Security, TlsFlagError};
 use crate::config::urls::advertised_urls;
 use crate::flags::feature_gates::Gates;
 use crate::flags::settings::{Origin, Settings};
-use crate::flags::values::{parse_bool, parse_bytes, parse_count_of, parse_time, parse_unsigned, parse_urls};
+use crate::flags::values::{
+    parse_bool, parse_bytes, parse_duration, parse_duration_in_units, parse_unsigned, parse_urls,
+};
 use crate::flags::{Effect, Flag, Kind};
 
 /// Flags in which a Unix socket must be a name in the working directory: only that can be dialed, as in etcd.
@@ -289,7 +291,7 @@ impl Config {
             request_bytes_max: usize::try_from(bytes_flag(settings, "max-request-bytes"))
                 .unwrap_or(usize::MAX),
             txn_ops_max: usize_flag(settings, "max-txn-ops"),
-            response_bytes_max: storage::response_max(settings),
+            response_bytes_max: storage::response_bytes_max(settings),
         };
         let state = settings.value("initial-cluster-state");
         let gates = feature_gates(settings);
@@ -306,15 +308,15 @@ impl Config {
                 "initial-advertise-peer-urls",
                 "listen-peer-urls",
             )?,
-            peer_urls_are_given: settings.is_given("initial-advertise-peer-urls"),
-            initial: initial_source(settings)?,
+            peer_urls_are_given: settings.is_set("initial-advertise-peer-urls"),
+            initial: initial_cluster_source(settings)?,
             initial_state: if state == "existing" { InitialState::Existing } else { InitialState::New },
             token: settings.value("initial-cluster-token").to_owned(),
             reuse_port: bool_flag(settings, "socket-reuse-port"),
             json_is_served: bool_flag(settings, "enable-grpc-gateway"),
             enable_v2: bool_flag(settings, "enable-v2"),
             v2_bridge_prefix: v2_bridge_prefix(settings)?,
-            backups: backups(settings)?,
+            backups: backup_config(settings)?,
             quota_bytes: storage::quota(settings),
             database_memory_bytes: storage::database_memory(settings),
             auto_disarm: bool_flag(settings, "auto-disarm"),
@@ -331,13 +333,13 @@ impl Config {
                 "InitialCorruptCheck",
                 "experimental-initial-corrupt-check",
             )?,
-            corrupt_check_every: corrupt_check_every(settings),
-            watch_progress_every: watch_progress_every(settings),
+            corrupt_check_every: corrupt_check_interval(settings),
+            watch_progress_every: watch_progress_interval(settings),
             client_security: Security::for_clients(settings)?,
             peer_security: Security::for_peers(settings)?,
             gateway_limits: gateway_limits(settings),
             browsers: cors_config(settings)?,
-            lease_checkpoints: lease_checkpoints(settings, &gates)?,
+            lease_checkpoints: lease_checkpoints_enabled(settings, &gates)?,
             gates,
             auth_tokens: auth_tokens(settings)?,
             auth_token_ttl: duration_flag(settings, "auth-token-ttl"),
@@ -373,13 +375,13 @@ fn gateway_limits(settings: &Settings) -> gateway::Limits {
     }
 }
 
-fn backups(settings: &Settings) -> Result<Option<server::BackupConfig>, ConfigError> {
+fn backup_config(settings: &Settings) -> Result<Option<server::BackupConfig>, ConfigError> {
     let archive = settings.path("archive-dir");
     let Some(snapshots) = settings.path("snapshot-dir").or_else(|| archive.clone()) else {
-        let alone = ["snapshot-every", "snapshot-keep"].into_iter().find(|flag| settings.is_given(flag));
+        let alone = ["snapshot-every", "snapshot-keep"].into_iter().find(|flag| settings.is_set(flag));
         return alone.map_or(Ok(None), |flag| Err(ConfigError::NoBackupFolder(flag)));
     };
-    let every = parse_time(settings.value("snapshot-every")).expect(CHECKED);
+    let every = parse_duration(settings.value("snapshot-every")).expect(CHECKED);
     let keep = usize_flag(settings, "snapshot-keep");
     if every < Duration::from_secs(1) || keep == 0 {
         return Err(ConfigError::BackupsTooFew);
@@ -396,7 +398,7 @@ fn v2_bridge_prefix(settings: &Settings) -> Result<Option<String>, ConfigError> 
 }
 
 /// Whether the leader records the remaining TTL of leases. Unlike in etcd, these records are always persisted.
-fn lease_checkpoints(settings: &Settings, gates: &Gates) -> Result<bool, ConfigError> {
+fn lease_checkpoints_enabled(settings: &Settings, gates: &Gates) -> Result<bool, ConfigError> {
     let flag = "experimental-enable-lease-checkpoint";
     let enabled = is_feature_enabled(settings, gates, "LeaseCheckpoint", flag)?;
     let flag = "experimental-enable-lease-checkpoint-persist";
@@ -419,7 +421,7 @@ fn is_feature_enabled(
     flag: &'static str,
 ) -> Result<bool, ConfigError> {
     let (is_open, set) = (gates.is_enabled(gate), bool_flag(settings, flag));
-    if gates.is_given(gate) && settings.is_given(flag) {
+    if gates.is_set_explicitly(gate) && settings.is_set(flag) {
         return Err(ConfigError::FlagAndGate { flag, set, gate, is_open });
     }
     Ok(is_open || set)
@@ -439,7 +441,7 @@ fn cors_config(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> 
 }
 
 fn auth_tokens(settings: &Settings) -> Result<auth::tokens::Options, ConfigError> {
-    auth::tokens::Options::parse(settings.value("auth-token"), parse_time).map_err(ConfigError::AuthToken)
+    auth::tokens::Options::parse(settings.value("auth-token"), parse_duration).map_err(ConfigError::AuthToken)
 }
 
 /// The heartbeat interval and the election timeout, in ms.
@@ -458,7 +460,7 @@ fn raft_timeouts(settings: &Settings) -> Result<(u64, u64), ConfigError> {
     Ok((heartbeat, election))
 }
 
-fn initial_source(settings: &Settings) -> Result<ClusterSource, ConfigError> {
+fn initial_cluster_source(settings: &Settings) -> Result<ClusterSource, ConfigError> {
     match settings.value("proxy") {
         "off" => {}
         other => return Err(ConfigError::Proxy(other.to_owned())),
@@ -475,12 +477,12 @@ fn initial_source(settings: &Settings) -> Result<ClusterSource, ConfigError> {
     }
 }
 
-fn corrupt_check_every(settings: &Settings) -> Option<Duration> {
+fn corrupt_check_interval(settings: &Settings) -> Option<Duration> {
     Some(duration_flag(settings, "corrupt-check-time")).filter(|every| !every.is_zero())
 }
 
 /// As in etcd, the minimum is 100 ms, and 0 means the default.
-fn watch_progress_every(settings: &Settings) -> Duration {
+fn watch_progress_interval(settings: &Settings) -> Duration {
     let every = duration_flag(settings, "watch-progress-notify-interval");
     let every = if every.is_zero() { Duration::from_mins(10) } else { every };
     every.max(Duration::from_millis(100))
@@ -490,7 +492,7 @@ fn watch_progress_every(settings: &Settings) -> Duration {
 fn check_conflicts(settings: &Settings) -> Result<(), ConfigError> {
     // etcd does not check this for settings from a file.
     let is_said = matches!(settings.origin("listen-client-urls"), Origin::Flag | Origin::Variable(_));
-    if is_said && !settings.is_given("advertise-client-urls") {
+    if is_said && !settings.is_set("advertise-client-urls") {
         return Err(ConfigError::AdvertiseMissing);
     }
     if let Some((older, newer)) = settings.duplicate_names() {
@@ -506,7 +508,7 @@ fn check_conflicts(settings: &Settings) -> Result<(), ConfigError> {
     Ok(())
 }
 
-pub(crate) fn urls(settings: &Settings, flag: &'static str) -> Result<Vec<MemberUrl>, ConfigError> {
+pub(crate) fn urls_flag(settings: &Settings, flag: &'static str) -> Result<Vec<MemberUrl>, ConfigError> {
     // An empty list means the default, as in etcd.
     let value = match settings.value(flag) {
         "" => Flag::named(flag).map_or("", |flag| flag.default),
@@ -524,7 +526,7 @@ pub(crate) fn urls(settings: &Settings, flag: &'static str) -> Result<Vec<Member
 }
 
 fn listen_urls(settings: &Settings, flag: &'static str) -> Result<Vec<MemberUrl>, ConfigError> {
-    let urls = urls(settings, flag)?;
+    let urls = urls_flag(settings, flag)?;
     urls.iter()
         .try_for_each(MemberUrl::check_bindable)
         .map_err(|error| ConfigError::NotBindable(error, flag))?;
@@ -552,10 +554,10 @@ pub(crate) fn duration_flag(settings: &Settings, flag: &str) -> Duration {
     let value = settings.value(flag);
     match Flag::named(flag).map(|flag| flag.kind) {
         Some(Kind::CountOf(unit)) => {
-            let count = parse_count_of(unit, value).expect(CHECKED);
+            let count = parse_duration_in_units(unit, value).expect(CHECKED);
             unit.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
         }
-        _ => parse_time(value).expect(CHECKED),
+        _ => parse_duration(value).expect(CHECKED),
     }
 }
 
@@ -567,7 +569,7 @@ fn log_settings(settings: &Settings) -> Result<LogSettings, ConfigError> {
     let outputs = log_outputs(settings.value("log-outputs"))?;
     let level = settings.value("log-level").parse().unwrap_or_default();
     // The old flag applies only if the new one is not set.
-    let debug = bool_flag(settings, "debug") && !settings.is_given("log-level");
+    let debug = bool_flag(settings, "debug") && !settings.is_set("log-level");
     let rotation =
         bool_flag(settings, "enable-log-rotation").then(|| settings.value("log-rotation-config-json"));
     let rotation = rotation.map(Rotation::parse).transpose().map_err(ConfigError::Rotation)?;

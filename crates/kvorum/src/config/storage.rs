@@ -6,7 +6,7 @@ use server::Retention;
 
 use crate::config::{CHECKED, ConfigError, bytes_flag};
 use crate::flags::settings::Settings;
-use crate::flags::values::{parse_signed_bytes, parse_time};
+use crate::flags::values::{parse_duration, parse_signed_bytes};
 
 /// etcd's default quota, in bytes.
 const QUOTA_BYTES: u64 = 2 << 30;
@@ -27,7 +27,7 @@ pub(crate) fn response_memory(settings: &Settings) -> usize {
 }
 
 /// The maximum size of one response, in bytes.
-pub(crate) fn response_max(settings: &Settings) -> usize {
+pub(crate) fn response_bytes_max(settings: &Settings) -> usize {
     response_memory(settings).min(RESPONSE_BYTES_MAX)
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn retention(settings: &Settings) -> Result<Retention, ConfigError> {
             let hours = u32::try_from(hours).map_err(|_| refused("too long:"))?;
             Ok(Retention::Time(HOUR * hours))
         }
-        (false, None) => match parse_time(value) {
+        (false, None) => match parse_duration(value) {
             Some(time) if time.is_zero() => Ok(Retention::All),
             Some(time) => Ok(Retention::Time(time)),
             None => Err(refused("time: invalid duration")),

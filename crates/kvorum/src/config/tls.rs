@@ -139,7 +139,7 @@ impl Security {
     }
 
     /// The TLS configuration for accepting connections, or `None` if none of `urls` is https.
-    pub(crate) fn server(
+    pub(crate) fn server_tls(
         &self,
         urls: &[MemberUrl],
         data_dir: &Path,
@@ -166,7 +166,7 @@ impl Security {
         let settings = ServerSettings {
             side: self.side,
             pair,
-            rules: asks.then(|| self.verify_rules()),
+            rules: asks.then(|| self.client_cert_policy()),
             protocol: self.protocol.clone(),
             inside,
             handshakes_max,
@@ -183,7 +183,7 @@ impl Security {
 
     /// The TLS configuration for connections to other members. `server_name` replaces the host of the URL when their
     /// certificates are verified.
-    pub(crate) fn client(
+    pub(crate) fn client_tls(
         &self,
         urls: &[MemberUrl],
         data_dir: &Path,
@@ -192,7 +192,7 @@ impl Security {
     ) -> Result<Option<Arc<Client>>, SecurityError> {
         let own = match &self.client_pair {
             (None, None) => self.key_pair(urls, data_dir)?,
-            (cert, key) => require_pair(cert.as_ref(), key.as_ref())?,
+            (cert, key) => require_cert_and_key(cert.as_ref(), key.as_ref())?,
         };
         let trust = match &self.trusted_ca {
             _ if self.uses_auto_tls() => Trust::Blindly,
@@ -217,7 +217,7 @@ impl Security {
         }
     }
 
-    fn verify_rules(&self) -> ClientCertPolicy {
+    fn client_cert_policy(&self) -> ClientCertPolicy {
         ClientCertPolicy {
             trust: self.trusted_ca.clone().map_or(Trust::System, Trust::File),
             crl: self.crl.clone(),
@@ -233,15 +233,15 @@ impl Security {
 
     fn key_pair(&self, urls: &[MemberUrl], data_dir: &Path) -> Result<Option<CertPair>, SecurityError> {
         if !self.uses_auto_tls() {
-            return require_pair(self.cert.as_ref(), self.key.as_ref());
+            return require_cert_and_key(self.cert.as_ref(), self.key.as_ref());
         }
-        let hosts: Vec<String> = urls.iter().map(host_of).collect();
+        let hosts: Vec<String> = urls.iter().map(url_host_name).collect();
         let folder = match self.side {
             PortKind::Client => "client",
             PortKind::Peer => "peer",
         };
         let folder = data_dir.join("fixtures").join(folder);
-        let made = tls::self_signed(&folder, &hosts, self.cert_validity);
+        let made = tls::load_or_create_self_signed(&folder, &hosts, self.cert_validity);
         made.map(Some).map_err(|source| self.files_error(source))
     }
 
@@ -254,7 +254,7 @@ impl Security {
     }
 
     /// Warns about settings that have no effect on `urls`.
-    pub(crate) fn warn_of_ignored(&self, urls: &[MemberUrl]) {
+    pub(crate) fn warn_of_ignored_flags(&self, urls: &[MemberUrl]) {
         if self.auto && !self.is_empty() {
             warn!(listener = ?self.side, "ignoring auto TLS since certs given");
         }
@@ -274,7 +274,7 @@ impl Security {
 }
 
 /// The name by which a URL is called. That of a Unix socket may end with a port.
-fn host_of(url: &MemberUrl) -> String {
+fn url_host_name(url: &MemberUrl) -> String {
     let file = url.scheme().is_file().then(|| url.host().rsplit(['/']).next()?.split(':').next()).flatten();
     file.unwrap_or(url.host()).to_owned()
 }
@@ -283,7 +283,10 @@ fn path_text(path: Option<&PathBuf>) -> String {
     path.map(|path| path.display().to_string()).unwrap_or_default()
 }
 
-fn require_pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<CertPair>, SecurityError> {
+fn require_cert_and_key(
+    cert: Option<&PathBuf>,
+    key: Option<&PathBuf>,
+) -> Result<Option<CertPair>, SecurityError> {
     match (cert, key) {
         (None, None) => Ok(None),
         (Some(cert), Some(key)) => Ok(Some(CertPair { cert: cert.clone(), key: key.clone() })),

@@ -96,11 +96,11 @@ mod tests {
     use super::*;
     use crate::flags::parse::{ParsedArgs, parse};
 
-    fn read_valid_traces(words: &[&str], environment: &[(&str, &str)]) -> Option<TraceSettings> {
-        read_traces(words, environment).expect("supported")
+    fn expect_trace_settings(words: &[&str], environment: &[(&str, &str)]) -> Option<TraceSettings> {
+        parse_trace_settings(words, environment).expect("supported")
     }
 
-    fn read_traces(
+    fn parse_trace_settings(
         words: &[&str],
         environment: &[(&str, &str)],
     ) -> Result<Option<TraceSettings>, TraceConfigError> {
@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn etcd_flags_and_their_old_names_enable_tracing() {
-        assert_eq!(read_valid_traces(&[], &[]), None);
-        let found = read_valid_traces(
+        assert_eq!(expect_trace_settings(&[], &[]), None);
+        let found = expect_trace_settings(
             &[
                 "--experimental-enable-distributed-tracing",
                 "--experimental-distributed-tracing-sampling-rate=100",
@@ -136,39 +136,42 @@ mod tests {
     #[test]
     fn otel_variables_alone_enable_tracing() {
         let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://collector:4317");
-        let found = read_valid_traces(&[], &[endpoint]);
+        let found = expect_trace_settings(&[], &[endpoint]);
         let expect = TraceSettings { service: Some("kvorum".to_owned()), ..TraceSettings::default() };
         assert_eq!(found, Some(expect));
-        let named = read_valid_traces(&[], &[endpoint, ("OTEL_SERVICE_NAME", "kv")]);
+        let named = expect_trace_settings(&[], &[endpoint, ("OTEL_SERVICE_NAME", "kv")]);
         assert_eq!(named, Some(TraceSettings::default()));
-        assert_eq!(read_valid_traces(&[], &[endpoint, ("OTEL_TRACES_EXPORTER", "none")]), None);
-        assert_eq!(read_valid_traces(&[], &[endpoint, ("OTEL_SDK_DISABLED", "true")]), None);
-        assert_eq!(read_valid_traces(&[], &[("OTEL_EXPORTER_OTLP_ENDPOINT", "")]), None);
+        assert_eq!(expect_trace_settings(&[], &[endpoint, ("OTEL_TRACES_EXPORTER", "none")]), None);
+        assert_eq!(expect_trace_settings(&[], &[endpoint, ("OTEL_SDK_DISABLED", "true")]), None);
+        assert_eq!(expect_trace_settings(&[], &[("OTEL_EXPORTER_OTLP_ENDPOINT", "")]), None);
     }
 
     #[test]
     fn collector_over_tls_or_http_is_refused() {
         let tls = |what: &str| Err(TraceConfigError::Tls(what.to_owned()));
         let flags = ["--enable-distributed-tracing", "--distributed-tracing-address=https://collector:4317"];
-        assert_eq!(read_traces(&flags, &[]), tls("--distributed-tracing-address=https://collector:4317"));
+        assert_eq!(
+            parse_trace_settings(&flags, &[]),
+            tls("--distributed-tracing-address=https://collector:4317")
+        );
         let endpoint = |value| ("OTEL_EXPORTER_OTLP_ENDPOINT", value);
         for address in ["https://collector:4317", "HTTPS://collector", "collector:4317"] {
             let expect = tls(&format!("OTEL_EXPORTER_OTLP_ENDPOINT={address}"));
-            assert_eq!(read_traces(&[], &[endpoint(address)]), expect);
+            assert_eq!(parse_trace_settings(&[], &[endpoint(address)]), expect);
         }
         let insecure = ("OTEL_EXPORTER_OTLP_INSECURE", "true");
-        assert!(read_valid_traces(&[], &[endpoint("collector:4317"), insecure]).is_some());
+        assert!(expect_trace_settings(&[], &[endpoint("collector:4317"), insecure]).is_some());
         let collector = endpoint("http://collector:4318");
         let http = ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf");
-        let refused = read_traces(&[], &[collector, http]).expect_err("OTLP over HTTP is rejected");
+        let refused = parse_trace_settings(&[], &[collector, http]).expect_err("OTLP over HTTP is rejected");
         let text = "OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf is not supported: traces are sent over gRPC only; set \
             OTEL_EXPORTER_OTLP_PROTOCOL=grpc and use the gRPC port of the collector (usually 4317)";
         assert_eq!(refused.to_string(), text);
         assert!(
-            read_valid_traces(&[], &[collector, http, ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "grpc")])
+            expect_trace_settings(&[], &[collector, http, ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "grpc")])
                 .is_some()
         );
         // A protocol alone does not enable traces, so it does not prevent the start.
-        assert_eq!(read_valid_traces(&[], &[http]), None);
+        assert_eq!(expect_trace_settings(&[], &[http]), None);
     }
 }

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use members::MemberUrl;
 
-use crate::config::{ConfigError, urls};
+use crate::config::{ConfigError, urls_flag};
 use crate::flags::Flag;
 use crate::flags::settings::Settings;
 use crate::flags::values::parse_urls;
@@ -15,13 +15,13 @@ pub(crate) fn advertised_urls(
     flag: &'static str,
     listen_flag: &'static str,
 ) -> Result<Vec<MemberUrl>, ConfigError> {
-    let urls = urls(settings, flag)?;
+    let urls = urls_flag(settings, flag)?;
     for url in &urls {
         let refused = |reason| ConfigError::NotAdvertisable { flag, url: url.to_string(), reason };
         url.check_advertisable().map_err(refused)?;
     }
     let is_default = Flag::named(flag).is_some_and(|flag| settings.value(flag.name) == flag.default);
-    let listened = crate::config::urls(settings, listen_flag)?;
+    let listened = crate::config::urls_flag(settings, listen_flag)?;
     let Some(listened) = listened.first().filter(|url| is_default && url.host() == ANY_ADDRESS) else {
         return Ok(urls);
     };

@@ -2,7 +2,7 @@
 
 use crate::flags::Kind::{Bool, Choice, Duration, Gates, Text, Unsigned, Urls};
 use crate::flags::Section::Clustering;
-use crate::flags::{Flag, flag, ignored, old_name};
+use crate::flags::{Flag, flag, ignored_flag, renamed_flag};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 
@@ -103,7 +103,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "true",
         "Reject membership changes that would cause a loss of quorum.",
     ),
-    ignored(
+    ignored_flag(
         Clustering,
         "pre-vote",
         Bool,
@@ -111,7 +111,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "members always run a pre-vote, so that one that reconnects does not disrupt the cluster",
     ),
     flag(Clustering, "max-learners", Unsigned, "1", "Maximum number of learners in the cluster."),
-    old_name(Clustering, "experimental-max-learners", Unsigned, "1", "max-learners"),
+    renamed_flag(Clustering, "experimental-max-learners", Unsigned, "1", "max-learners"),
     flag(
         Clustering,
         "auto-compaction-mode",
@@ -127,22 +127,22 @@ pub(super) static FLAGS: &[Flag] = &[
         "History to keep: hours (1) or a duration (5m, 72h); in revision mode, a number of revisions.\n\
          0 disables automatic compaction.",
     ),
-    ignored(
+    ignored_flag(
         Clustering,
         "compaction-batch-limit",
         Unsigned,
         "0",
         "compactions run in steps that are limited by data size",
     ),
-    old_name(Clustering, "experimental-compaction-batch-limit", Unsigned, "0", "compaction-batch-limit"),
-    ignored(
+    renamed_flag(Clustering, "experimental-compaction-batch-limit", Unsigned, "0", "compaction-batch-limit"),
+    ignored_flag(
         Clustering,
         "compaction-sleep-interval",
         Duration,
         "0s",
         "compactions give way to requests automatically",
     ),
-    old_name(
+    renamed_flag(
         Clustering,
         "experimental-compaction-sleep-interval",
         Duration,
@@ -184,7 +184,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "0s",
         "Interval at which all members hash and compare their stored data. 0s means one hour.",
     ),
-    old_name(Clustering, "experimental-corrupt-check-time", Duration, "0s", "corrupt-check-time"),
+    renamed_flag(Clustering, "experimental-corrupt-check-time", Duration, "0s", "corrupt-check-time"),
     flag(
         Clustering,
         "experimental-compact-hash-check-enabled",
@@ -199,7 +199,13 @@ pub(super) static FLAGS: &[Flag] = &[
         "1m0s",
         "Shortest time between two such comparisons.",
     ),
-    old_name(Clustering, "experimental-compact-hash-check-time", Duration, "1m0s", "compact-hash-check-time"),
+    renamed_flag(
+        Clustering,
+        "experimental-compact-hash-check-time",
+        Duration,
+        "1m0s",
+        "compact-hash-check-time",
+    ),
     flag(
         Clustering,
         "watch-progress-notify-interval",
@@ -207,24 +213,30 @@ pub(super) static FLAGS: &[Flag] = &[
         "10m0s",
         "Interval of progress notifications for idle watches that request them.",
     ),
-    old_name(
+    renamed_flag(
         Clustering,
         "experimental-watch-progress-notify-interval",
         Duration,
         "10m0s",
         "watch-progress-notify-interval",
     ),
-    ignored(Clustering, "downgrade-check-time", Duration, "5s", "there is no older version to downgrade to"),
-    old_name(Clustering, "experimental-downgrade-check-time", Duration, "5s", "downgrade-check-time"),
-    ignored(
+    ignored_flag(
+        Clustering,
+        "downgrade-check-time",
+        Duration,
+        "5s",
+        "there is no older version to downgrade to",
+    ),
+    renamed_flag(Clustering, "experimental-downgrade-check-time", Duration, "5s", "downgrade-check-time"),
+    ignored_flag(
         Clustering,
         "next-cluster-version-compatible",
         Bool,
         "false",
         "there is no older data format to read",
     ),
-    ignored(Clustering, "experimental-txn-mode-write-with-shared-buffer", Bool, "true", BBOLT),
-    ignored(
+    ignored_flag(Clustering, "experimental-txn-mode-write-with-shared-buffer", Bool, "true", BBOLT),
+    ignored_flag(
         Clustering,
         "experimental-stop-grpc-service-on-defrag",
         Bool,

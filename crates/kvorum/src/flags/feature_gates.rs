@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::flags::settings::Settings;
-use crate::flags::values::{parse_bool, parse_time};
+use crate::flags::values::{parse_bool, parse_duration};
 
 /// The maturity of a feature in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub struct GateState {
 pub(crate) fn compact_hash_check(settings: &Settings, gates: &Gates) -> Option<Duration> {
     let flag = parse_bool(settings.value("experimental-compact-hash-check-enabled"));
     let is_enabled = gates.is_enabled("CompactHashCheck") || flag == Some(true);
-    parse_time(settings.value("compact-hash-check-time")).filter(|_| is_enabled)
+    parse_duration(settings.value("compact-hash-check-time")).filter(|_| is_enabled)
 }
 
 /// The parsed value of `--feature-gates`.
@@ -90,7 +90,7 @@ impl Gates {
     }
 
     /// Whether this gate itself was set, not only its stage.
-    pub fn is_given(&self, name: &str) -> bool {
+    pub fn is_set_explicitly(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
@@ -109,7 +109,7 @@ impl Gates {
     }
 
     /// The gates that were changed from their default, and that nothing here reads.
-    pub(crate) fn without_effect(&self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn ignored_gates(&self) -> impl Iterator<Item = &'static str> {
         const UNUSED: [&str; 4] = [
             "FastLeaseKeepAlive",
             "PriorityRequest",

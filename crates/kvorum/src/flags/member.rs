@@ -2,7 +2,7 @@
 
 use crate::flags::Kind::{Bool, Bytes, Choice, Duration, Signed, SignedBytes, Text, Unsigned, Urls};
 use crate::flags::Section::Member;
-use crate::flags::{Flag, MILLISECONDS, flag, ignored, old_name, unsupported};
+use crate::flags::{Flag, MILLISECONDS, flag, ignored_flag, renamed_flag, unsupported_flag};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 const RAFT: &str = "lost connections between members are detected by missing heartbeats";
@@ -25,22 +25,34 @@ pub(super) static FLAGS: &[Flag] = &[
         "Configuration file, in the YAML format of etcd or in TOML.\n\
          Flags override environment variables, and both override the file.",
     ),
-    ignored(
+    ignored_flag(
         Member,
         "snapshot-count",
         Unsigned,
         "10000",
         "the log is truncated when its changes are in the database, not after a number of entries",
     ),
-    ignored(
+    ignored_flag(
         Member,
         "snapshot-catchup-entries",
         Unsigned,
         "5000",
         "the log that is kept for slow members is limited by size, not by entries",
     ),
-    old_name(Member, "experimental-snapshot-catchup-entries", Unsigned, "5000", "snapshot-catchup-entries"),
-    old_name(Member, "experimental-snapshot-catch-up-entries", Unsigned, "5000", "snapshot-catchup-entries"),
+    renamed_flag(
+        Member,
+        "experimental-snapshot-catchup-entries",
+        Unsigned,
+        "5000",
+        "snapshot-catchup-entries",
+    ),
+    renamed_flag(
+        Member,
+        "experimental-snapshot-catch-up-entries",
+        Unsigned,
+        "5000",
+        "snapshot-catchup-entries",
+    ),
     flag(Member, "heartbeat-interval", MILLISECONDS, "100", "Interval of the leader's heartbeats, in ms."),
     flag(
         Member,
@@ -49,7 +61,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "1000",
         "Time without heartbeats after which members elect a new leader, in ms.\nAt least five heartbeat intervals.",
     ),
-    ignored(
+    ignored_flag(
         Member,
         "initial-election-tick-advance",
         Bool,
@@ -72,14 +84,20 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Additional URLs to listen on for /metrics and /health. https uses the client TLS settings.",
     ),
-    ignored(
+    ignored_flag(
         Member,
         "max-snapshots",
         Unsigned,
         "5",
         "snapshots are created when a member needs one, and deleted afterwards",
     ),
-    ignored(Member, "max-wals", Unsigned, "5", "log files are reused as soon as they are no longer needed"),
+    ignored_flag(
+        Member,
+        "max-wals",
+        Unsigned,
+        "5",
+        "log files are reused as soon as they are no longer needed",
+    ),
     flag(
         Member,
         "quota-backend-bytes",
@@ -108,38 +126,38 @@ pub(super) static FLAGS: &[Flag] = &[
         "256MiB",
         "Memory for unread responses above 32MiB; as much again for smaller ones, and for streams; at least 256MiB.",
     ),
-    ignored(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
-    old_name(
+    ignored_flag(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
+    renamed_flag(
         Member,
         "experimental-backend-bbolt-freelist-type",
         Choice(&["array", "map", ""]),
         "map",
         "backend-bbolt-freelist-type",
     ),
-    ignored(Member, "backend-batch-interval", Duration, "0s", BBOLT),
-    ignored(Member, "backend-batch-limit", Signed, "0", BBOLT),
-    ignored(
+    ignored_flag(Member, "backend-batch-interval", Duration, "0s", BBOLT),
+    ignored_flag(Member, "backend-batch-limit", Signed, "0", BBOLT),
+    ignored_flag(
         Member,
         "bootstrap-defrag-threshold-megabytes",
         Unsigned,
         "0",
         "free space is reclaimed without a defragmentation",
     ),
-    old_name(
+    renamed_flag(
         Member,
         "experimental-bootstrap-defrag-threshold-megabytes",
         Unsigned,
         "0",
         "bootstrap-defrag-threshold-megabytes",
     ),
-    ignored(
+    ignored_flag(
         Member,
         "memory-mlock",
         Bool,
         "false",
         "the database uses its own caches and does not map files into memory",
     ),
-    old_name(Member, "experimental-memory-mlock", Bool, "false", "memory-mlock"),
+    renamed_flag(Member, "experimental-memory-mlock", Bool, "false", "memory-mlock"),
     flag(
         Member,
         "max-txn-ops",
@@ -155,7 +173,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "100000",
         "Maximum number of concurrent gRPC calls per connection.",
     ),
-    ignored(Member, "grpc-keepalive-min-time", Duration, "5s", "clients may send pings at any rate"),
+    ignored_flag(Member, "grpc-keepalive-min-time", Duration, "5s", "clients may send pings at any rate"),
     flag(
         Member,
         "grpc-keepalive-interval",
@@ -177,9 +195,9 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "Let several processes listen on the same port (SO_REUSEPORT).",
     ),
-    ignored(Member, "socket-reuse-address", Bool, "false", "SO_REUSEADDR is always set"),
-    ignored(Member, "raft-read-timeout", Duration, "5s", RAFT),
-    ignored(Member, "raft-write-timeout", Duration, "5s", RAFT),
+    ignored_flag(Member, "socket-reuse-address", Bool, "false", "SO_REUSEADDR is always set"),
+    ignored_flag(Member, "raft-read-timeout", Duration, "5s", RAFT),
+    ignored_flag(Member, "raft-write-timeout", Duration, "5s", RAFT),
     flag(Member, "enable-grpc-gateway", Bool, "true", "Serve the JSON API under /v3/."),
     flag(Member, "enable-ui", Bool, "true", "Serve the web console under /ui/."),
     flag(Member, "enable-v2", Bool, "true", "Serve the v2 API. Unlike in etcd, it is enabled by default."),
@@ -208,14 +226,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "Make v2 read and write the v3 keys with this prefix, instead of separate v2 keys.\n\
          Must be the same on all members.",
     ),
-    unsupported(
+    unsupported_flag(
         Member,
         "experimental-enable-v2v3",
         Text,
         "",
         "use --v2-bridge-prefix instead; it does not read the v2 data that etcd stored in v3 keys",
     ),
-    ignored(
+    ignored_flag(
         Member,
         "v2-deprecation",
         Choice(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone", ""]),

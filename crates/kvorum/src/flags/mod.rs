@@ -123,19 +123,19 @@ impl Flag {
     }
 
     /// The environment variable, such as `ETCD_DATA_DIR` for `data-dir`.
-    pub fn variable(&self) -> String {
+    pub fn env_var_name(&self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
     /// Whether etcd takes this value for the default.
-    pub(crate) fn means_default(&self, value: &str) -> bool {
+    pub(crate) fn is_alias_for_default(&self, value: &str) -> bool {
         const EMPTY: [&str; 6] =
             ["auto-compaction-mode", "log-format", "log-level", "log-outputs", "logger", "metrics"];
         const ZERO: [&str; 3] =
             ["auth-token-ttl", "max-concurrent-streams", "warning-unary-request-duration"];
         let name = if let Effect::Older(newer) = self.effect { newer } else { self.name };
         let is_zero =
-            values::parse_unsigned(value) == Some(0) || values::parse_time(value) == Some(Time::ZERO);
+            values::parse_unsigned(value) == Some(0) || values::parse_duration(value) == Some(Time::ZERO);
         value.is_empty() && (EMPTY.contains(&name) || self.kind == Kind::Urls)
             || is_zero && ZERO.contains(&name)
     }
@@ -178,7 +178,7 @@ const fn flag(
     Flag { name, section, kind, default, help, effect: Effect::Honoured }
 }
 
-const fn ignored(
+const fn ignored_flag(
     section: Section,
     name: &'static str,
     kind: Kind,
@@ -191,7 +191,7 @@ const fn ignored(
     }
 }
 
-const fn unsupported(
+const fn unsupported_flag(
     section: Section,
     name: &'static str,
     kind: Kind,
@@ -201,7 +201,7 @@ const fn unsupported(
     Flag { effect: Effect::Refused(reason), ..flag(section, name, kind, default, "Not supported.") }
 }
 
-const fn old_name(
+const fn renamed_flag(
     section: Section,
     name: &'static str,
     kind: Kind,

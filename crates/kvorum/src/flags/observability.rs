@@ -2,10 +2,10 @@
 
 use crate::flags::Kind::{Bool, Choice, Duration, Text, Unsigned};
 use crate::flags::Section::{Logging, Observing, Unsafe};
-use crate::flags::{Flag, flag, ignored, old_name};
+use crate::flags::{Flag, flag, ignored_flag, renamed_flag};
 
 pub(super) static FLAGS: &[Flag] = &[
-    ignored(
+    ignored_flag(
         Logging,
         "logger",
         Choice(&["zap", "capnslog"]),
@@ -19,7 +19,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "default",
         "Log destinations: stderr (default), stdout, systemd/journal, or file paths.",
     ),
-    old_name(Logging, "log-output", Text, "default", "log-outputs"),
+    renamed_flag(Logging, "log-output", Text, "default", "log-outputs"),
     flag(
         Logging,
         "log-level",
@@ -31,7 +31,13 @@ pub(super) static FLAGS: &[Flag] = &[
         "Minimum level of log messages: debug, info, warn, error, panic or fatal.",
     ),
     flag(Logging, "debug", Bool, "false", "Old form of --log-level=debug."),
-    ignored(Logging, "log-package-levels", Text, "", "there is one level for the whole log: --log-level"),
+    ignored_flag(
+        Logging,
+        "log-package-levels",
+        Text,
+        "",
+        "there is one level for the whole log: --log-level",
+    ),
     flag(
         Logging,
         "log-format",
@@ -68,7 +74,13 @@ pub(super) static FLAGS: &[Flag] = &[
         "100ms",
         "Report requests that take longer than this to apply.",
     ),
-    old_name(Observing, "experimental-warning-apply-duration", Duration, "100ms", "warning-apply-duration"),
+    renamed_flag(
+        Observing,
+        "experimental-warning-apply-duration",
+        Duration,
+        "100ms",
+        "warning-apply-duration",
+    ),
     flag(
         Observing,
         "warning-unary-request-duration",
@@ -76,14 +88,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "300ms",
         "Log requests that take longer than this, with the time spent in each stage.",
     ),
-    old_name(
+    renamed_flag(
         Observing,
         "experimental-warning-unary-request-duration",
         Duration,
         "300ms",
         "warning-unary-request-duration",
     ),
-    ignored(Observing, "enable-pprof", Bool, "false", "pprof is for Go programs; use perf"),
+    ignored_flag(Observing, "enable-pprof", Bool, "false", "pprof is for Go programs; use perf"),
     flag(
         Observing,
         "enable-distributed-tracing",
@@ -91,7 +103,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "Send traces over OTLP (gRPC). OTEL_EXPORTER_OTLP_ENDPOINT also enables it.",
     ),
-    old_name(
+    renamed_flag(
         Observing,
         "experimental-enable-distributed-tracing",
         Bool,
@@ -105,7 +117,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "localhost:4317",
         "HOST:PORT of the trace collector.",
     ),
-    old_name(
+    renamed_flag(
         Observing,
         "experimental-distributed-tracing-address",
         Text,
@@ -119,7 +131,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "etcd",
         "Service name in traces. The same for all members.",
     ),
-    old_name(
+    renamed_flag(
         Observing,
         "experimental-distributed-tracing-service-name",
         Text,
@@ -133,7 +145,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Instance ID in traces. Different for each member.",
     ),
-    old_name(
+    renamed_flag(
         Observing,
         "experimental-distributed-tracing-instance-id",
         Text,
@@ -147,7 +159,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "0",
         "Number of requests per million to trace. Requests that clients trace are always included.",
     ),
-    old_name(
+    renamed_flag(
         Observing,
         "experimental-distributed-tracing-sampling-rate",
         Unsigned,
@@ -162,5 +174,5 @@ pub(super) static FLAGS: &[Flag] = &[
         "Start a new cluster of only this member from its existing data, and remove all other members.\n\
          Use it only if a majority is permanently lost.",
     ),
-    ignored(Unsafe, "unsafe-no-fsync", Bool, "false", "acknowledged writes are always on disk"),
+    ignored_flag(Unsafe, "unsafe-no-fsync", Bool, "false", "acknowledged writes are always on disk"),
 ];

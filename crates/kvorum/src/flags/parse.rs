@@ -142,7 +142,7 @@ fn read_environment(
     mut variables: BTreeMap<String, String>,
 ) -> Result<(), CommandLineError> {
     for flag in Flag::all() {
-        let name = flag.variable();
+        let name = flag.env_var_name();
         let of_package = name.replacen("ETCD_", PACKAGE_PREFIX, 1);
         if let Some(value) = take_variable(flag, &of_package, &mut variables)? {
             settings.set(flag, value, Origin::Package(of_package));

@@ -12,26 +12,26 @@ use crate::flags::values::parse_bool;
 
 /// Whether a variable that sets the flag `name` must be ignored. `file` has the settings without variables, and `all`
 /// those with them.
-pub(crate) fn file_wins(name: &str, file: &Settings, all: &Settings) -> bool {
+pub(crate) fn file_overrides_variable(name: &str, file: &Settings, all: &Settings) -> bool {
     let (wanted, value) = (file.value(name), all.value(name));
     let is_on = |value| parse_bool(value) == Some(true);
     let has_tls = |prefix: &str| {
-        file.is_given(&format!("{prefix}cert-file")) || is_on(file.value(&format!("{prefix}auto-tls")))
+        file.is_set(&format!("{prefix}cert-file")) || is_on(file.value(&format!("{prefix}auto-tls")))
     };
     let hides_data = || data_dir(file).join("member").exists() && !data_dir(all).join("member").exists();
     match name {
         "data-dir" => hides_data(),
-        "name" => !file.is_given("data-dir") && hides_data(),
+        "name" => !file.is_set("data-dir") && hides_data(),
         "wal-dir" => {
             data_dir(file).join("member").exists() && is_empty_dir(value) && !has_other_data_dir(file, all)
         }
         "listen-client-urls" | "advertise-client-urls" | "listen-client-http-urls" => {
-            has_tls("") && adds_plain_url(wanted, value)
+            has_tls("") && adds_non_tls_url(wanted, value)
         }
         "listen-peer-urls" | "initial-advertise-peer-urls" => {
-            has_tls("peer-") && adds_plain_url(wanted, value)
+            has_tls("peer-") && adds_non_tls_url(wanted, value)
         }
-        "listen-metrics-urls" => wanted.contains("https://") && adds_plain_url(wanted, value),
+        "listen-metrics-urls" => wanted.contains("https://") && adds_non_tls_url(wanted, value),
         "client-cert-auth" | "peer-client-cert-auth" => is_on(wanted) && !is_on(value),
         "auto-tls" => has_tls("") && is_on(value) != is_on(wanted),
         "peer-auto-tls" => has_tls("peer-") && is_on(value) != is_on(wanted),
@@ -41,11 +41,11 @@ pub(crate) fn file_wins(name: &str, file: &Settings, all: &Settings) -> bool {
         | "enable-grpc-gateway"
         | "enable-ui"
         | "discovery-insecure-transport"
-        | "discovery-insecure-skip-tls-verify" => file.is_given(name) && is_on(value) && !is_on(wanted),
+        | "discovery-insecure-skip-tls-verify" => file.is_set(name) && is_on(value) && !is_on(wanted),
         // "TLS1.2" sorts before "TLS1.3".
         "tls-min-version" => value < wanted,
-        "bcrypt-cost" => file.is_given(name) && value.parse::<u32>().ok() < wanted.parse().ok(),
-        "auth-token-ttl" => file.is_given(name) && value.parse::<u64>().ok() > wanted.parse().ok(),
+        "bcrypt-cost" => file.is_set(name) && value.parse::<u32>().ok() < wanted.parse().ok(),
+        "auth-token-ttl" => file.is_set(name) && value.parse::<u64>().ok() > wanted.parse().ok(),
         // Another value may admit others.
         "trusted-ca-file"
         | "peer-trusted-ca-file"
@@ -60,7 +60,7 @@ pub(crate) fn file_wins(name: &str, file: &Settings, all: &Settings) -> bool {
         | "cors"
         | "ui-cert-users"
         | "host-whitelist"
-        | "discovery-cacert" => file.is_given(name) && value != wanted,
+        | "discovery-cacert" => file.is_set(name) && value != wanted,
         _ => false,
     }
 }
@@ -85,7 +85,7 @@ pub(crate) fn ignored_etcd_dir(settings: &Settings) -> Option<PathBuf> {
     ["", "/var/lib/etcd"]
         .into_iter()
         .map(|parent| PathBuf::from(parent).join(&name))
-        .find(|path| folder::is_etcd(path, None))
+        .find(|path| folder::has_etcd_data(path, None))
 }
 
 /// Whether the variables name other data that exists, and so stay in force.
@@ -98,7 +98,7 @@ fn is_empty_dir(folder: &str) -> bool {
 }
 
 /// Whether `urls` has a URL without TLS that `known` lacks.
-fn adds_plain_url(known: &str, urls: &str) -> bool {
+fn adds_non_tls_url(known: &str, urls: &str) -> bool {
     let is_plain = |url: &str| !url.starts_with("https://") && !url.starts_with("unixs://");
     urls.split(',')
         .map(str::trim)

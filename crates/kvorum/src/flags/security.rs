@@ -2,7 +2,7 @@
 
 use crate::flags::Kind::{Bool, Text, Unsigned};
 use crate::flags::Section::Security;
-use crate::flags::{Flag, SECONDS, flag, ignored, old_name};
+use crate::flags::{Flag, SECONDS, flag, ignored_flag, renamed_flag};
 
 pub(super) static FLAGS: &[Flag] = &[
     flag(
@@ -94,8 +94,8 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "Generate a self-signed certificate for client connections if none is given.",
     ),
-    ignored(Security, "client-cert-file", Text, "", "the member does not connect to itself"),
-    ignored(Security, "client-key-file", Text, "", "the member does not connect to itself"),
+    ignored_flag(Security, "client-cert-file", Text, "", "the member does not connect to itself"),
+    ignored_flag(Security, "client-key-file", Text, "", "the member does not connect to itself"),
     flag(
         Security,
         "peer-cert-file",
@@ -150,7 +150,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "Do not check that the certificate of a member matches the address that it connects from.",
     ),
-    old_name(
+    renamed_flag(
         Security,
         "experimental-peer-skip-client-san-verification",
         Bool,
@@ -179,6 +179,6 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Maximum TLS version: TLS1.2 or TLS1.3. Default: the newest.",
     ),
-    old_name(Security, "ca-file", Text, "", "trusted-ca-file"),
-    old_name(Security, "peer-ca-file", Text, "", "peer-trusted-ca-file"),
+    renamed_flag(Security, "ca-file", Text, "", "trusted-ca-file"),
+    renamed_flag(Security, "peer-ca-file", Text, "", "peer-trusted-ca-file"),
 ];

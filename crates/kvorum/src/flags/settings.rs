@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::flags::precedence::file_wins;
+use crate::flags::precedence::file_overrides_variable;
 use crate::flags::{Effect, Flag, Kind};
 
 /// Where a value comes from.
@@ -102,7 +102,7 @@ pub enum Notice {
 /// All settings.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    given: BTreeMap<&'static str, (String, Origin)>,
+    value_and_origin: BTreeMap<&'static str, (String, Origin)>,
     /// Messages for the log.
     pub notices: Vec<Notice>,
 }
@@ -111,7 +111,7 @@ impl Settings {
     /// The value of a setting, or its default.
     pub fn value(&self, name: &str) -> &str {
         let default = || Flag::named(name).map_or("", |flag| flag.default);
-        self.given(name).map_or_else(default, |(value, _)| value)
+        self.value_and_origin(name).map_or_else(default, |(value, _)| value)
     }
 
     /// The value of a setting as a path, unless it is empty.
@@ -130,20 +130,20 @@ impl Settings {
     }
 
     /// Whether any source sets this setting.
-    pub fn is_given(&self, name: &str) -> bool {
-        self.given(name).is_some()
+    pub fn is_set(&self, name: &str) -> bool {
+        self.value_and_origin(name).is_some()
     }
 
     /// Where the value of a setting comes from.
     pub fn origin(&self, name: &str) -> &Origin {
-        self.given(name).map_or(&Origin::Default, |(_, origin)| origin)
+        self.value_and_origin(name).map_or(&Origin::Default, |(_, origin)| origin)
     }
 
     /// A setting that is given under two names by the same kind of source: the old name and the new one.
     pub fn duplicate_names(&self) -> Option<(&'static str, &'static str)> {
-        self.given.iter().find_map(|(older, (value, origin))| match Flag::named(older)?.effect {
+        self.value_and_origin.iter().find_map(|(older, (value, origin))| match Flag::named(older)?.effect {
             Effect::Older(newer) => {
-                let (other_value, other) = self.given.get(newer)?;
+                let (other_value, other) = self.value_and_origin.get(newer)?;
                 // etcd 3.3 took both names of the CA file.
                 let is_same_file = older.ends_with("ca-file") && value == other_value;
                 (origin.rank() == other.rank() && !is_same_file).then_some((*older, newer))
@@ -153,17 +153,17 @@ impl Settings {
     }
 
     /// The value under this name or an old one, from the source with the highest precedence.
-    fn given(&self, name: &str) -> Option<&(String, Origin)> {
+    fn value_and_origin(&self, name: &str) -> Option<&(String, Origin)> {
         let older = Flag::all().filter(|flag| matches!(flag.effect, Effect::Older(newer) if newer == name));
         let names = older.map(|flag| flag.name).chain([name]);
-        names.filter_map(|name| self.given.get(name)).max_by_key(|(_, origin)| origin.rank())
+        names.filter_map(|name| self.value_and_origin.get(name)).max_by_key(|(_, origin)| origin.rank())
     }
 
     /// A copy without what the environment's `ETCD_` variables have set.
     pub(crate) fn without_variables(&self) -> Self {
-        let mut given = self.given.clone();
-        given.retain(|_, (_, origin)| !matches!(origin, Origin::Variable(_)));
-        Self { given, notices: Vec::new() }
+        let mut value_and_origin = self.value_and_origin.clone();
+        value_and_origin.retain(|_, (_, origin)| !matches!(origin, Origin::Variable(_)));
+        Self { value_and_origin, notices: Vec::new() }
     }
 
     /// Takes back each variable against which the file at `path` wins. `file` has the settings without variables.
@@ -172,13 +172,14 @@ impl Settings {
             Some(Effect::Older(newer)) => newer,
             _ => name,
         };
-        let variables = self.given.iter().filter(|(_, (_, origin))| matches!(origin, Origin::Variable(_)));
-        let dropped = variables.filter(|(name, _)| file_wins(current_name(**name), file, self));
+        let variables =
+            self.value_and_origin.iter().filter(|(_, (_, origin))| matches!(origin, Origin::Variable(_)));
+        let dropped = variables.filter(|(name, _)| file_overrides_variable(current_name(**name), file, self));
         let dropped: Vec<_> = dropped.map(|(name, (_, origin))| (*name, origin.clone())).collect();
         for (name, loser) in dropped {
-            match file.given.get(name) {
-                Some(given) => self.given.insert(name, given.clone()),
-                None => self.given.remove(name),
+            match file.value_and_origin.get(name) {
+                Some(given) => self.value_and_origin.insert(name, given.clone()),
+                None => self.value_and_origin.remove(name),
             };
             self.notices.retain(|notice| match notice {
                 Notice::Overruled { winner, .. } => *winner != loser,
@@ -196,15 +197,15 @@ impl Settings {
     }
 
     pub(crate) fn set(&mut self, flag: &'static Flag, value: String, origin: Origin) {
-        let value = match self.given.get(flag.name) {
+        let value = match self.value_and_origin.get(flag.name) {
             // As in etcd, repeated feature gates add up.
             Some((known, Origin::Flag)) if flag.kind == Kind::Gates && origin == Origin::Flag => {
                 format!("{known},{value}")
             }
-            _ if flag.means_default(&value) => flag.default.to_owned(),
+            _ if flag.is_alias_for_default(&value) => flag.default.to_owned(),
             _ => value,
         };
-        if let Some((known, winner)) = self.given.get(flag.name)
+        if let Some((known, winner)) = self.value_and_origin.get(flag.name)
             && winner.rank() > origin.rank()
         {
             // A package cannot know what its user sets.
@@ -214,7 +215,7 @@ impl Settings {
             }
             return;
         }
-        if !self.given.contains_key(flag.name) {
+        if !self.value_and_origin.contains_key(flag.name) {
             match flag.effect {
                 // A value that equals the default needs no warning.
                 Effect::Ignored(reason) if value != flag.default => {
@@ -224,6 +225,6 @@ impl Settings {
                 _ => {}
             }
         }
-        self.given.insert(flag.name, (value, origin));
+        self.value_and_origin.insert(flag.name, (value, origin));
     }
 }

@@ -84,7 +84,7 @@ pub(crate) fn parse_signed_bytes(word: &str) -> Option<i64> {
 }
 
 /// A duration in Go's notation (`90s`, `1h30m`), or also with days and weeks (`1d`, `2w`) and with spaces.
-pub(crate) fn parse_time(word: &str) -> Option<Duration> {
+pub(crate) fn parse_duration(word: &str) -> Option<Duration> {
     if let Some(time) = stdx::parse_duration(word) {
         return Some(time);
     }
@@ -115,12 +115,12 @@ pub(crate) fn parse_time(word: &str) -> Option<Duration> {
 }
 
 /// An integer number of `unit`s, as in etcd, or a duration that is a multiple of `unit`.
-pub(crate) fn parse_count_of(unit: Duration, word: &str) -> Option<u64> {
+pub(crate) fn parse_duration_in_units(unit: Duration, word: &str) -> Option<u64> {
     let whole = |time: Duration| {
         let (time, unit) = (time.as_nanos(), unit.as_nanos());
         if time.is_multiple_of(unit) { u64::try_from(time / unit).ok() } else { None }
     };
-    parse_unsigned(word).or_else(|| parse_time(word).and_then(whole))
+    parse_unsigned(word).or_else(|| parse_duration(word).and_then(whole))
 }
 
 /// Comma-separated URLs, sorted and without duplicates. An empty string is an empty list.
@@ -166,15 +166,15 @@ pub(crate) fn describe_kind(kind: Kind) -> String {
 pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
     let number = |parsed: bool| if parsed { Ok(()) } else { Err("parse error".to_owned()) };
     match flag.kind {
-        _ if flag.means_default(value) => Ok(()),
+        _ if flag.is_alias_for_default(value) => Ok(()),
         Kind::Text => Ok(()),
         Kind::Bool => number(parse_bool(value).is_some()),
         Kind::Unsigned => number(parse_unsigned(value).is_some()),
         Kind::Signed => number(parse_signed(value).is_some()),
         Kind::Bytes => number(parse_bytes(value).is_some()),
         Kind::SignedBytes => number(parse_signed_bytes(value).is_some()),
-        Kind::Duration => number(parse_time(value).is_some()),
-        Kind::CountOf(unit) => number(parse_count_of(unit, value).is_some()),
+        Kind::Duration => number(parse_duration(value).is_some()),
+        Kind::CountOf(unit) => number(parse_duration_in_units(unit, value).is_some()),
         Kind::Gates => Gates::read(value).map(drop),
         Kind::Urls => parse_urls(value).map(drop).map_err(|error| error.to_string()),
         Kind::Choice(words) if words.contains(&value) => Ok(()),
@@ -220,11 +220,11 @@ mod tests {
             ("1y", None),
             ("d", None),
         ] {
-            assert_eq!(parse_time(word).map(|time| time.as_secs()), expect_s, "{word}");
+            assert_eq!(parse_duration(word).map(|time| time.as_secs()), expect_s, "{word}");
         }
         let ms = Duration::from_millis(1);
         assert_eq!(
-            ["100", "100ms", "2s", "1.5ms"].map(|word| parse_count_of(ms, word)),
+            ["100", "100ms", "2s", "1.5ms"].map(|word| parse_duration_in_units(ms, word)),
             [Some(100), Some(100), Some(2000), None]
         );
     }

@@ -13,7 +13,7 @@ use tracing::warn;
 use crate::config::CHECKED;
 use crate::flags::Kind::{self, Bool, SignedBytes, Text, Unsigned};
 use crate::flags::values::{
-    check, describe_kind, nearest_name, parse_bool, parse_signed_bytes, parse_time, parse_unsigned,
+    check, describe_kind, nearest_name, parse_bool, parse_duration, parse_signed_bytes, parse_unsigned,
 };
 use crate::flags::{Effect, Flag, Section};
 
@@ -23,7 +23,7 @@ const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'sta
     Flag { name, section: Section::Clustering, kind, default, help, effect: Effect::Honoured }
 }
 
-const fn without_effect(name: &'static str, kind: Kind, default: &'static str, effect: Effect) -> Flag {
+const fn flag_without_effect(name: &'static str, kind: Kind, default: &'static str, effect: Effect) -> Flag {
     Flag { effect, ..flag(name, kind, default, "") }
 }
 
@@ -100,26 +100,26 @@ const GRPC_PROXY_FLAGS: &[Flag] = &[
     flag("tls-min-version", Text, "TLS1.2", "Lowest TLS version for clients."),
     flag("tls-max-version", Text, "", "Highest TLS version for clients."),
     flag("debug", Bool, "false", "Log at the level debug."),
-    without_effect(
+    flag_without_effect(
         "grpc-keepalive-min-time",
         Kind::Duration,
         "5s",
         Effect::Ignored("clients may ping as often as they like"),
     ),
-    without_effect("enable-pprof", Bool, "false", Effect::Ignored("there is no Go runtime to profile")),
-    without_effect(
+    flag_without_effect("enable-pprof", Bool, "false", Effect::Ignored("there is no Go runtime to profile")),
+    flag_without_effect(
         "experimental-enable-grpc-logging",
         Bool,
         "false",
         Effect::Refused("calls contain values and passwords, and are not logged"),
     ),
-    without_effect(
+    flag_without_effect(
         "experimental-serializable-ordering",
         Bool,
         "false",
         Effect::Refused("serializable reads go to any member; use linearizable reads"),
     ),
-    without_effect(
+    flag_without_effect(
         "experimental-leasing-prefix",
         Text,
         "",
@@ -206,7 +206,7 @@ impl Command {
         }
         let options = Options { command: self, given };
         for flag in self.flags() {
-            if let (Effect::Refused(reason), true) = (flag.effect, options.is_changed(flag)) {
+            if let (Effect::Refused(reason), true) = (flag.effect, options.differs_from_default(flag)) {
                 return Err(ArgumentError::Refused(flag.name, reason));
             }
         }
@@ -251,25 +251,27 @@ impl Options {
 
     /// `None` if it is zero.
     pub(super) fn duration(&self, name: &str) -> Option<Duration> {
-        Some(parse_time(self.text(name)).expect(CHECKED)).filter(|time| !time.is_zero())
+        Some(parse_duration(self.text(name)).expect(CHECKED)).filter(|time| !time.is_zero())
     }
 
     /// Warns about the flags that never have an effect.
-    pub(crate) fn warn_of_ignored(&self) {
+    pub(crate) fn warn_of_ignored_flags(&self) {
         for flag in self.command.flags() {
             if let Effect::Ignored(reason) = flag.effect {
-                self.warn_if_given(&[flag.name], reason);
+                self.warn_if_set(&[flag.name], reason);
             }
         }
     }
 
-    pub(super) fn warn_if_given(&self, names: &[&str], reason: &str) {
-        for flag in self.command.flags().filter(|flag| names.contains(&flag.name) && self.is_changed(flag)) {
+    pub(super) fn warn_if_set(&self, names: &[&str], reason: &str) {
+        for flag in
+            self.command.flags().filter(|flag| names.contains(&flag.name) && self.differs_from_default(flag))
+        {
             warn!({ "flag-name" } = flag.name, reason, "flag has no effect");
         }
     }
 
-    fn is_changed(&self, flag: &Flag) -> bool {
+    fn differs_from_default(&self, flag: &Flag) -> bool {
         if flag.kind == Bool { self.is_true(flag.name) } else { self.text(flag.name) != flag.default }
     }
 }
@@ -291,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_add_up_and_other_flags_take_the_last_value() {
+    fn repeated_list_flags_append_and_others_take_the_last_value() {
         let words = "--namespace a start --endpoints=a:1,b:1 --debug --endpoints c:1 --namespace=b --dial-keepalive-time 0";
         let options = parse(words).expect("valid").expect("it starts");
         assert_eq!(options.list("endpoints").collect::<Vec<_>>(), ["a:1", "b:1", "c:1"]);

@@ -97,13 +97,13 @@ fn client_config(options: &Options) -> Result<client::Config, StartError> {
 fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::Server>>, StartError> {
     let (given, trusted) = (key_pair(options, "cert-file", "key-file")?, options.path("trusted-ca-file"));
     if given.is_some() || !options.is_true("auto-tls") {
-        options.warn_if_given(
+        options.warn_if_set(
             &["auto-tls", "self-signed-cert-validity", "data-dir"],
             "no certificate is generated",
         );
     }
     if trusted.is_none() {
-        options.warn_if_given(&["client-crl-file"], "--trusted-ca-file is not set");
+        options.warn_if_set(&["client-crl-file"], "--trusted-ca-file is not set");
     }
     let protocol = tls_protocol(options).map_err(TlsFlagError::from)?;
     let pair = match given {
@@ -114,7 +114,7 @@ fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::
         }
         None => {
             let flags = ["listen-cipher-suites", "tls-min-version", "tls-max-version"];
-            options.warn_if_given(&flags, "clients connect without TLS");
+            options.warn_if_set(&flags, "clients connect without TLS");
             return Ok(None);
         }
     };
@@ -146,7 +146,7 @@ fn generate_cert(options: &Options) -> Result<CertPair, StartError> {
         options.text("listen-addr").rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
     let hosts = [if host.is_empty() { "localhost" } else { host }.to_owned()];
     let folder = Path::new(options.text("data-dir")).join("fixtures/proxy");
-    Ok(tls::self_signed(&folder, &hosts, YEAR * years as u32)?)
+    Ok(tls::load_or_create_self_signed(&folder, &hosts, YEAR * years as u32)?)
 }
 
 fn tls_protocol(options: &Options) -> Result<Protocol, tls::ProtocolError> {

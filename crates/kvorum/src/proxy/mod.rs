@@ -124,7 +124,7 @@ impl Options {
         endpoints.srv = (!domain.is_empty()).then(|| (domain.to_owned(), suffix.to_owned()));
         endpoints.accepts_insecure = self.is_true("insecure-discovery");
         if domain.is_empty() {
-            self.warn_if_given(&["discovery-srv-name", "insecure-discovery"], "--discovery-srv is not set");
+            self.warn_if_set(&["discovery-srv-name", "insecure-discovery"], "--discovery-srv is not set");
         }
         Ok(endpoints)
     }

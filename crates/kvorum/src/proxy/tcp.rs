@@ -13,7 +13,7 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
     let listener = options.bind("listen-addr", address).await?;
     let mut endpoints = options.endpoints(listener.local_addr()?)?;
     if endpoints.srv.is_none() || endpoints.accepts_insecure {
-        options.warn_if_given(
+        options.warn_if_set(
             &["trusted-ca-file"],
             "it applies only to --discovery-srv without --insecure-discovery",
         );

@@ -51,7 +51,7 @@ const USED_FLAGS: [&str; 26] = [
 const USED_PREFIXES: [&str; 6] = ["client-cert-allowed-", "grpc-keepalive-", "log", "peer-", "proxy", "tls-"];
 
 /// What a process with the flags of a member is.
-pub(crate) enum Role {
+pub(crate) enum ProcessRole {
     Member,
     /// A member, unless discovery finds the cluster complete.
     Fallback(Options),
@@ -73,7 +73,7 @@ pub(crate) struct Options {
     unused: Vec<&'static str>,
 }
 
-impl Role {
+impl ProcessRole {
     /// Decides the role, and changes `settings` to those of a member, from which a [`Config`] can be read.
     pub(crate) fn choose(settings: &mut Settings) -> Result<Self, StartError> {
         let data_dir = crate::flags::precedence::data_dir(settings);
@@ -98,7 +98,7 @@ impl Role {
             settings.notices.extend(set.iter().map(|flag| Notice::FlagIgnored { name: flag.name, reason }));
         }
         let may_be_proxy = is_wanted || was_proxy || falls_back;
-        let lacks_urls = may_be_proxy && !settings.is_given("advertise-client-urls");
+        let lacks_urls = may_be_proxy && !settings.is_set("advertise-client-urls");
         for (name, is_reset) in [("proxy", is_wanted), ("advertise-client-urls", lacks_urls)] {
             if let Some(flag) = Flag::named(name).filter(|_| is_reset) {
                 settings.set(flag, flag.default.to_owned(), Origin::Flag);
@@ -158,8 +158,8 @@ pub(crate) async fn start(
     let known = file.open()?;
     let urls = [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
     let all_urls = [&urls[..], &config.listen_metrics_urls].concat();
-    config.client_security.warn_of_ignored(&urls);
-    let tls = config.client_security.server(&all_urls, &folder, &registry)?;
+    config.client_security.warn_of_ignored_flags(&urls);
+    let tls = config.client_security.server_tls(&all_urls, &folder, &registry)?;
     spawn_tls_reload(tls.as_ref());
     let bind = async |urls, flag| {
         let listening = ports(listen_to_clients(urls, flag, config.reuse_port).await?, tls.as_ref());
@@ -184,11 +184,12 @@ pub(crate) async fn start(
     (proxy.read_timeout, proxy.write_timeout) = (options.read_timeout, options.write_timeout);
     proxy.dial_timeout = options.dial_timeout;
     proxy.browsers = config.browsers.clone();
-    proxy.peer_tls = config.peer_security.client(&config.advertise_peer_urls, &folder, None, &registry)?;
+    proxy.peer_tls =
+        config.peer_security.client_tls(&config.advertise_peer_urls, &folder, None, &registry)?;
     proxy.client_tls = if options.uses_peer_tls {
         proxy.peer_tls.clone()
     } else {
-        config.client_security.client(&all_urls, &folder, None, &registry)?
+        config.client_security.client_tls(&all_urls, &folder, None, &registry)?
     };
     options.certificate.as_deref().map(warn_of_common_name).transpose()?;
     let running = RunningProxy::new(&registry, &config.gateway_limits)?;

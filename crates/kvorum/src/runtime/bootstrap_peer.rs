@@ -51,17 +51,17 @@ pub(crate) enum Stream {
 }
 
 /// A listening socket.
-pub(crate) trait Accept {
+pub(crate) trait ListeningSocket {
     fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>>;
 }
 
-impl Accept for TcpListener {
+impl ListeningSocket for TcpListener {
     fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
         self.poll_accept(context).map_ok(|(stream, _)| Stream::Tcp(stream))
     }
 }
 
-impl Accept for Listener {
+impl ListeningSocket for Listener {
     fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
         match self {
             Self::Tcp(listener) => listener.poll_stream(context),
@@ -72,14 +72,14 @@ impl Accept for Listener {
 
 /// Answers on these listeners until the future is dropped.
 pub async fn serve(ports: &[Port]) {
-    serve_with(ports, Arc::new(|_| None)).await;
+    serve_with_routes(ports, Arc::new(|_| None)).await;
 }
 
 /// Like [`serve`], with further pages.
-pub(crate) async fn serve_with(ports: &[Port<impl Accept>], pages: Routes) {
+pub(crate) async fn serve_with_routes(ports: &[Port<impl ListeningSocket>], pages: Routes) {
     let mut tasks = JoinSet::new();
     loop {
-        let accepted = accept_any(ports).await;
+        let accepted = accept_on_any_port(ports).await;
         // Removes finished connections.
         while tasks.try_join_next().is_some() {}
         match accepted {
@@ -95,7 +95,9 @@ pub(crate) async fn serve_with(ports: &[Port<impl Accept>], pages: Routes) {
     }
 }
 
-async fn accept_any(ports: &[Port<impl Accept>]) -> io::Result<(Stream, Option<Arc<Server>>)> {
+async fn accept_on_any_port(
+    ports: &[Port<impl ListeningSocket>],
+) -> io::Result<(Stream, Option<Arc<Server>>)> {
     poll_fn(|context| {
         let mut polled = ports
             .iter()

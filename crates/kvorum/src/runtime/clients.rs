@@ -51,7 +51,7 @@ impl ClientPorts {
         let clients = gateway().with_tracer(tracer).with_readiness_gate(is_open.subscribe());
         let clients = if config.json_is_served { clients } else { clients.without_json() };
         let clients = if has_console { clients.with_console() } else { clients };
-        let monitors = gateway().for_metrics().with_metrics_of(&clients);
+        let monitors = gateway().for_metrics().with_client_queue_metrics(&clients);
         let gateways = [clients, monitors];
         Ok(Self {
             gateways,
@@ -83,13 +83,13 @@ impl ClientPorts {
     }
 
     /// From now on, `member` answers the probes.
-    pub(crate) fn attach(&self, member: &Arc<server::Member>) {
+    pub(crate) fn attach_member(&self, member: &Arc<server::Member>) {
         for gateway in &self.gateways {
-            gateway.attach(member.clone());
+            gateway.attach_member(member.clone());
         }
     }
 
-    /// Serves clients. Must come after [`Self::attach`].
+    /// Serves clients. Must come after [`Self::attach_member`].
     pub(crate) fn open(&self) {
         self.is_open.send_replace(true);
     }
@@ -109,7 +109,7 @@ impl ClientPorts {
 /// The limits for clients, which also depend on the limit of open files.
 fn limits(config: &Config) -> gateway::Limits {
     let (limits, descriptors) = (config.gateway_limits, rlimit::client_files_max());
-    let monitors_max = gateway::Limits { connections_max: descriptors, ..limits }.monitors_max();
+    let monitors_max = gateway::Limits { connections_max: descriptors, ..limits }.metrics_connections_max();
     let connections_max = limits.connections_max.min(descriptors.saturating_sub(monitors_max).max(1));
     gateway::Limits { connections_max, ..limits }
 }

@@ -69,7 +69,7 @@ pub enum LaunchError {
     #[error(transparent)]
     Auth(#[from] crate::config::tokens::AuthError),
     /// The member itself.
-    #[error("{}{}", error_chain(.0), hint(.0))]
+    #[error("{}{}", error_chain(.0), start_error_hint(.0))]
     Start(#[from] StartError),
     /// Traces.
     #[error(transparent)]
@@ -83,7 +83,7 @@ pub enum LaunchError {
 }
 
 /// The next step if the data cannot be opened.
-fn hint(error: &StartError) -> &'static str {
+fn start_error_hint(error: &StartError) -> &'static str {
     match error {
         // RocksDB only reports this as text.
         _ if error_chain(error).contains("No space left on device") => {
@@ -113,11 +113,11 @@ impl RunningMember {
     /// Binds the ports, locks the data directory, bootstraps or joins a cluster if there is no data, and starts the
     /// member. From now on, clients can connect, but only probes are answered.
     pub async fn launch(config: &Config) -> Result<Self, LaunchError> {
-        Self::launch_with(config, &Discovery::default(), false).await
+        Self::launch_with_discovery(config, &Discovery::default(), false).await
     }
 
     /// Like [`Self::launch`], with further ways to find the initial members, and optionally the web console.
-    pub(crate) async fn launch_with(
+    pub(crate) async fn launch_with_discovery(
         config: &Config,
         discovery: &Discovery,
         has_console: bool,
@@ -131,7 +131,7 @@ impl RunningMember {
         let staging = conversion::find_etcd_data(config)?;
         // The ports are bound first, so that a second start with the same settings fails before it touches the data.
         let Sockets { peers, clients, also_plain, monitors } = Sockets::open(config).await?;
-        use_local_address(config);
+        set_peer_source_address(config);
         let mut params = bootstrap_params(config);
         let mut folder = None;
         if early.is_none() && staging.is_none() {
@@ -168,7 +168,7 @@ impl RunningMember {
             } else {
                 tokio::select! {
                     initial = bootstrap_with_retry(&mut params, discovery) => initial?,
-                    () = bootstrap_peer::serve_with(&peers, Arc::new(|_| None)) => unreachable!("it never completes"),
+                    () = bootstrap_peer::serve_with_routes(&peers, Arc::new(|_| None)) => unreachable!("it never completes"),
                 }
             };
             let mut settings = server_config(config, initial, registry.clone(), peer_runtime.clone(), tokens);
@@ -188,14 +188,14 @@ impl RunningMember {
         let started = tokio::select! {
             started = start => started,
             // Until the member answers itself, the others must see that it has the result.
-            () = bootstrap_peer::serve_with(&peers, conversion::routes(pages)), if is_conversion => unreachable!("it never completes"),
+            () = bootstrap_peer::serve_with_routes(&peers, conversion::routes(pages)), if is_conversion => unreachable!("it never completes"),
         };
         if started.is_err() {
             // A surplus member of a discovery binds the same ports again, as a proxy.
             client_ports.abort().await;
         }
         let (member, folder, has_data) = started?;
-        client_ports.attach(&member);
+        client_ports.attach_member(&member);
         for Port { listener, tls } in peers {
             match listener {
                 Listener::Tcp(listener) => member.serve_peers(listener.into_std()?, tls)?,
@@ -222,7 +222,7 @@ impl RunningMember {
         &self.member
     }
 
-    /// Starts serving clients. Await [`Member::ready`] first.
+    /// Starts serving clients. Await [`Member::wait_ready`] first.
     pub fn serve_clients(&mut self) {
         self.ports.open();
     }
@@ -298,7 +298,7 @@ async fn bootstrap_with_retry(
             | BootstrapError::ClusterRuns { .. }
             | BootstrapError::Differs { .. },
         ) = begun
-            && let Some(initial) = conversion::join_empty(params).await
+            && let Some(initial) = conversion::join_with_empty_dir(params).await
         {
             return Ok(initial);
         }
@@ -318,7 +318,7 @@ async fn bootstrap_with_retry(
 }
 
 /// With etcd's feature gate, connections to peers come from the first advertised address that is not a loopback address.
-fn use_local_address(config: &Config) {
+fn set_peer_source_address(config: &Config) {
     if config.gates.is_enabled("SetMemberLocalAddr") {
         let mut addresses =
             config.advertise_peer_urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
@@ -336,7 +336,7 @@ async fn open_data_dir(config: &Config, params: &BootstrapParams) -> Result<Data
     let has_wal =
         tokio::task::spawn_blocking(move || check_before_start(&data_dir, wal_dir.as_deref())).await??;
     if !has_wal {
-        bootstrap::check(params)?;
+        bootstrap::validate_params(params)?;
     }
     Ok(folder::open_with_wal(&config.data_dir, config.wal_dir.as_deref())?)
 }
@@ -354,7 +354,7 @@ fn socket_files(config: &Config) -> Vec<PathBuf> {
 
 /// Reports the enabled features as a metric, as etcd does since 3.6.
 fn report_feature_gates(registry: &Registry, gates: &Gates) {
-    for name in gates.without_effect() {
+    for name in gates.ignored_gates() {
         warn!(
             { "flag-name" } = format!("feature-gates={name}"),
             reason = "it tunes etcd's own design",
@@ -404,13 +404,13 @@ impl TlsConfigs {
         let folder = &config.data_dir;
         let (clients, http) = (&config.listen_client_urls[..], &config.listen_client_http_urls[..]);
         // No warning for metrics URLs: they serve no keys, and kubeadm always has one without TLS for its probes.
-        of_clients.warn_of_ignored(&[clients, http].concat());
-        of_peers.warn_of_ignored(&config.listen_peer_urls);
+        of_clients.warn_of_ignored_flags(&[clients, http].concat());
+        of_peers.warn_of_ignored_flags(&config.listen_peer_urls);
         let listened = [clients, http, &config.listen_metrics_urls[..]].concat();
         Ok(Self {
-            clients: of_clients.server(&listened, folder, registry)?,
-            peers: of_peers.server(&config.listen_peer_urls, folder, registry)?,
-            peer_client: of_peers.client(&config.listen_peer_urls, folder, domain, registry)?,
+            clients: of_clients.server_tls(&listened, folder, registry)?,
+            peers: of_peers.server_tls(&config.listen_peer_urls, folder, registry)?,
+            peer_client: of_peers.client_tls(&config.listen_peer_urls, folder, domain, registry)?,
         })
     }
 }

@@ -149,15 +149,15 @@ async fn bind(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
     let address =
         *address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the host name has no address"))?;
     if address.ip() == Ipv4Addr::UNSPECIFIED {
-        match bind_to((Ipv6Addr::UNSPECIFIED, address.port()).into(), reuse_port) {
+        match bind_tcp((Ipv6Addr::UNSPECIFIED, address.port()).into(), reuse_port) {
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => {}
             bound => return bound,
         }
     }
-    bind_to(address, reuse_port)
+    bind_tcp(address, reuse_port)
 }
 
-fn bind_to(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
+fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if address.is_ipv6() && address.ip().is_unspecified() {
         SockRef::from(&socket).set_only_v6(false)?;

@@ -41,12 +41,12 @@ impl Manager {
     }
 
     /// Sets the status text that `systemctl status` shows.
-    pub fn status(&self, text: &str) {
+    pub fn notify_status(&self, text: &str) {
         self.notify(&format!("STATUS={text}"));
     }
 
     /// Keeps the time limit for the start from expiring. Never returns.
-    pub(crate) async fn extend_start(&self) {
+    pub(crate) async fn extend_start_timeout(&self) {
         const EXTENSION: Duration = Duration::from_secs(90);
         loop {
             self.notify(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
@@ -55,12 +55,12 @@ impl Manager {
     }
 
     /// Reports that the member serves.
-    pub fn ready(&self, text: &str) {
+    pub fn notify_ready(&self, text: &str) {
         self.notify(&format!("READY=1\nSTATUS={text}"));
     }
 
     /// Reports that the member stops.
-    pub fn stopping(&self, text: &str) {
+    pub fn notify_stopping(&self, text: &str) {
         self.notify(&format!("STOPPING=1\nSTATUS={text}"));
     }
 
@@ -111,9 +111,9 @@ mod tests {
         for (path, socket) in sockets {
             let manager = manager_with_env(&[("NOTIFY_SOCKET", &path)]);
             for (act, expect) in [
-                (Manager::ready as fn(&Manager, &str), "READY=1\nSTATUS=x"),
-                (Manager::status, "STATUS=x"),
-                (Manager::stopping, "STOPPING=1\nSTATUS=x"),
+                (Manager::notify_ready as fn(&Manager, &str), "READY=1\nSTATUS=x"),
+                (Manager::notify_status, "STATUS=x"),
+                (Manager::notify_stopping, "STOPPING=1\nSTATUS=x"),
                 (|manager, _| manager.ping_watchdog(), "WATCHDOG=1"),
             ] {
                 act(&manager, "x");

@@ -21,7 +21,7 @@ use crate::config::discovery::V3Discovery;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-struct Service {
+struct DiscoveryClient {
     client: Client,
     timeout: Option<Duration>,
     prefix: String,
@@ -35,7 +35,7 @@ pub(crate) async fn discover_members(
     if params.joins {
         return Err(BootstrapError::DiscoveryJoins);
     }
-    let service = Service::new(discovery)?;
+    let service = DiscoveryClient::new(discovery)?;
     let urls: Vec<String> = params.peer_urls.iter().map(ToString::to_string).collect();
     let own = format!("{}/members/{}", service.prefix, member_id(&urls, &discovery.token));
     let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", params.name)).collect();
@@ -63,7 +63,7 @@ pub(crate) async fn discover_members(
     Ok(())
 }
 
-impl Service {
+impl DiscoveryClient {
     fn new(discovery: &V3Discovery) -> Result<Self, DiscoveryError> {
         let mut config = discovery.client.clone();
         if config.endpoints.iter().any(|endpoint| endpoint.is_secure(config.prefers_tls)) {
@@ -109,7 +109,7 @@ impl Service {
         loop {
             match self.client.call(request.clone(), self.timeout).await {
                 Ok(reply) => return Ok(reply),
-                Err(denied) if is_final(&denied) => {
+                Err(denied) if is_permanent_error(&denied) => {
                     return Err(DiscoveryError::Refused(format!("discovery: {denied}")));
                 }
                 Err(error) => tracing::warn!(%error, "failed to get from discovery server"),
@@ -120,7 +120,7 @@ impl Service {
 }
 
 /// Whether the service has refused this member's credentials or its request.
-fn is_final(fault: &ClientError) -> bool {
+fn is_permanent_error(fault: &ClientError) -> bool {
     matches!(
         fault.code(),
         Some(Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated | Code::Unimplemented)

@@ -251,16 +251,16 @@ fn flags_and_variables_override_package_defaults() {
 #[test]
 fn every_flag_has_a_variable_and_a_valid_default() {
     for flag in Flag::all() {
-        let variable = flag.variable();
+        let variable = flag.env_var_name();
         assert!(variable.starts_with("ETCD_") && !variable.contains(['-', ' ']), "{variable}");
         let given = [(variable.as_str(), flag.default)];
         let read = settings("", &given);
         assert_eq!(read.value(flag.name), flag.default);
-        assert_eq!(read.is_given(flag.name), !flag.default.is_empty(), "{variable}");
+        assert_eq!(read.is_set(flag.name), !flag.default.is_empty(), "{variable}");
     }
     assert!(
         Flag::named("initial-cluster-state")
-            .is_some_and(|flag| flag.variable() == "ETCD_INITIAL_CLUSTER_STATE")
+            .is_some_and(|flag| flag.env_var_name() == "ETCD_INITIAL_CLUSTER_STATE")
     );
 }
 

@@ -202,7 +202,7 @@ fn variable_cannot_weaken_the_security_of_the_file() {
         ("cert-file", "renewed", "renewed"),
         ("log-level", "debug", "debug"),
     ] {
-        let variable = kvorum::flags::Flag::named(flag).expect("a flag").variable();
+        let variable = kvorum::flags::Flag::named(flag).expect("a flag").env_var_name();
         let settings = settings_with_variable(&variable, value, file);
         assert_eq!(settings.value(flag), result, "{variable}={value}");
         let loser = format!("loser: Variable({variable:?})");

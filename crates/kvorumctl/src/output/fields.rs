@@ -19,30 +19,30 @@ impl Fields {
     /// Starts with the fields of the response header.
     pub(crate) fn from_header(header: Option<&ResponseHeader>) -> Self {
         let mut fields = Self::default();
-        fields.header(header);
+        fields.push_header(header);
         fields
     }
 
-    pub(crate) fn header(&mut self, header: Option<&ResponseHeader>) {
+    pub(crate) fn push_header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
-        self.member_id("ClusterID", header.cluster_id);
-        self.member_id("MemberID", header.member_id);
-        self.value("Revision", header.revision);
-        self.value("RaftTerm", header.raft_term);
+        self.push_member_id("ClusterID", header.cluster_id);
+        self.push_member_id("MemberID", header.member_id);
+        self.push_value("Revision", header.revision);
+        self.push_value("RaftTerm", header.raft_term);
     }
 
     /// Adds a value without quotes.
-    pub(crate) fn value(&mut self, name: &str, value: impl Display) {
+    pub(crate) fn push_value(&mut self, name: &str, value: impl Display) {
         self.push_line(name, &value, &value);
     }
 
     /// Adds the ID of a member or a cluster.
-    pub(crate) fn member_id(&mut self, name: &str, id: u64) {
+    pub(crate) fn push_member_id(&mut self, name: &str, id: u64) {
         self.push_line(name, id, format_args!("{id:x}"));
     }
 
     /// Adds the ID of a lease.
-    pub(crate) fn lease_id(&mut self, name: &str, id: i64) {
+    pub(crate) fn push_lease_id(&mut self, name: &str, id: i64) {
         self.push_line(name, id, format_args!("{id:016x}"));
     }
 
@@ -52,13 +52,13 @@ impl Fields {
     }
 
     /// Adds bytes in quotes.
-    pub(crate) fn quoted(&mut self, name: &str, bytes: &[u8]) {
-        self.value(name, go::quoted(bytes));
+    pub(crate) fn push_quoted(&mut self, name: &str, bytes: &[u8]) {
+        self.push_value(name, go::quote(bytes));
     }
 
     /// Adds texts in quotes, on one line.
-    pub(crate) fn list(&mut self, name: &str, values: &[String]) {
-        let words = values.iter().map(|value| go::quoted(value.as_bytes()));
+    pub(crate) fn push_list(&mut self, name: &str, values: &[String]) {
+        let words = values.iter().map(|value| go::quote(value.as_bytes()));
         let line = std::iter::once(format!("\"{name}\" :")).chain(words).collect::<Vec<_>>().join(" ");
         self.decimal.push_str(&line);
         self.hex.push_str(&line);
@@ -66,13 +66,13 @@ impl Fields {
     }
 
     /// Adds all fields of a key; `prefix` is prepended to their names.
-    pub(crate) fn key_value(&mut self, prefix: &str, pair: &KeyValue) {
-        self.quoted(&format!("{prefix}Key"), &pair.key);
-        self.value(&format!("{prefix}CreateRevision"), pair.create_revision);
-        self.value(&format!("{prefix}ModRevision"), pair.mod_revision);
-        self.value(&format!("{prefix}Version"), pair.version);
-        self.quoted(&format!("{prefix}Value"), &pair.value);
-        self.lease_id(&format!("{prefix}Lease"), pair.lease);
+    pub(crate) fn push_key_value(&mut self, prefix: &str, pair: &KeyValue) {
+        self.push_quoted(&format!("{prefix}Key"), &pair.key);
+        self.push_value(&format!("{prefix}CreateRevision"), pair.create_revision);
+        self.push_value(&format!("{prefix}ModRevision"), pair.mod_revision);
+        self.push_value(&format!("{prefix}Version"), pair.version);
+        self.push_quoted(&format!("{prefix}Value"), &pair.value);
+        self.push_lease_id(&format!("{prefix}Lease"), pair.lease);
     }
 
     /// Adds an empty line.

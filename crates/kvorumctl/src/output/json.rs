@@ -15,15 +15,15 @@ static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("the build wrote the descriptors"));
 
 /// The JSON of a message with this full name, such as `etcdserverpb.PutResponse`.
-pub(crate) fn message(name: &str, message: &impl Message) -> Value {
+pub(crate) fn message_to_json(name: &str, message: &impl Message) -> Value {
     let descriptor = POOL.get_message_by_name(name);
     let decoded = descriptor
         .and_then(|descriptor| DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice()).ok());
-    decoded.map_or(Value::Null, |message| object(&message))
+    decoded.map_or(Value::Null, |message| dynamic_message_to_json(&message))
 }
 
 /// A value on a single line, with the HTML escapes of Go.
-pub(crate) fn line(value: &Value) -> String {
+pub(crate) fn to_line(value: &Value) -> String {
     let mut line = String::new();
     for char in value.to_string().chars() {
         match char {
@@ -37,13 +37,13 @@ pub(crate) fn line(value: &Value) -> String {
     line
 }
 
-fn object(message: &DynamicMessage) -> Value {
+fn dynamic_message_to_json(message: &DynamicMessage) -> Value {
     let mut object = Map::new();
     for field in message.descriptor().fields() {
         if !message.has_field(&field) {
             continue;
         }
-        let value = value(&message.get_field(&field));
+        let value = field_to_json(&message.get_field(&field));
         match field.containing_oneof() {
             Some(choice) => {
                 let inner = Map::from_iter([(field.name().to_owned(), value)]);
@@ -55,7 +55,7 @@ fn object(message: &DynamicMessage) -> Value {
     Value::Object(object)
 }
 
-fn value(value: &Field) -> Value {
+fn field_to_json(value: &Field) -> Value {
     match value {
         Field::Bool(value) => Value::from(*value),
         Field::I32(number) | Field::EnumNumber(number) => Value::from(*number),
@@ -66,8 +66,8 @@ fn value(value: &Field) -> Value {
         Field::F64(number) => Value::from(*number),
         Field::String(text) => Value::from(text.as_str()),
         Field::Bytes(bytes) => Value::from(base64(bytes)),
-        Field::Message(message) => object(message),
-        Field::List(list) => list.iter().map(self::value).collect(),
+        Field::Message(message) => dynamic_message_to_json(message),
+        Field::List(list) => list.iter().map(self::field_to_json).collect(),
         // No message of the API has a map.
         Field::Map(_) => Value::Null,
     }

@@ -2,7 +2,7 @@
 //!
 //! This is the only module that writes to stdout.
 
-pub(crate) mod etcd_tool;
+pub(crate) mod etcdctl_compat;
 mod fields;
 mod json;
 mod table;
@@ -13,7 +13,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use serde_json::Value;
 
 pub(crate) use fields::Fields;
-pub(crate) use json::{base64, line as json_line, message};
+pub(crate) use json::{base64, message_to_json, to_line as json_line};
 pub(crate) use table::Table;
 pub(crate) use text::{columns, pluralize, wrap_words};
 
@@ -88,16 +88,16 @@ impl Output {
         let text = match self.format {
             Format::Simple => result.simple(self),
             Format::Fields => result.fields(self).into_text(self.hex).into_bytes(),
-            Format::Json => json::line(&result.json(self)).into_bytes(),
+            Format::Json => json::to_line(&result.json(self)).into_bytes(),
             Format::JsonLines => {
-                result.json_lines(self).iter().map(json::line).collect::<String>().into_bytes()
+                result.json_lines(self).iter().map(json::to_line).collect::<String>().into_bytes()
             }
             Format::Yaml => serde_norway::to_string(&result.json(self))
                 .map_err(|error| CliError::io(error.to_string()))?
                 .into_bytes(),
             Format::Protobuf => result.protobuf().ok_or_else(|| unsupported("protobuf"))?,
             Format::Table => {
-                let is_terminal = io::stdout().is_terminal() && !etcd_tool::is_active();
+                let is_terminal = io::stdout().is_terminal() && !etcdctl_compat::is_active();
                 let columns =
                     is_terminal.then(|| columns(std::env::var("COLUMNS").ok().as_deref(), io::stdout()));
                 result.table(self).ok_or_else(|| unsupported("table"))?.into_text(columns).into_bytes()
@@ -107,7 +107,7 @@ impl Output {
     }
 
     /// A key or value, in hex if selected.
-    pub(crate) fn bytes(self, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn format_bytes(self, bytes: &[u8]) -> Vec<u8> {
         if self.hex {
             bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect()
         } else {

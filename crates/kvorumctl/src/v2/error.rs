@@ -14,7 +14,7 @@ pub(super) const EXIT_UNHEALTHY: u8 = 5;
 
 /// Invalid arguments.
 pub(super) fn usage_error(text: &str) -> CliError {
-    CliError::error(format!(" {text}"))
+    CliError::general(format!(" {text}"))
 }
 
 /// Converts an error into a message without the prefix `Error:`.

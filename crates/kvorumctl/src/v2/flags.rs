@@ -7,7 +7,7 @@ use crate::flags::parse_duration;
 /// The flags that all commands share.
 #[derive(Clone, Debug, Args)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
-pub(super) struct Globals {
+pub(super) struct GlobalFlags {
     /// Print each request on stderr.
     #[arg(long)]
     pub(super) debug: bool,

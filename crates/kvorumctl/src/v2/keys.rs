@@ -204,7 +204,7 @@ fn ttl_param(ttl: i64) -> Option<(&'static str, String)> {
 }
 
 /// The conditions that were given.
-fn conditions(value: &str, index: u64) -> Params {
+fn condition_params(value: &str, index: u64) -> Params {
     let mut fields = Params::new();
     if !value.is_empty() {
         fields.push(("prevValue", value.to_owned()));
@@ -267,7 +267,7 @@ impl Set {
         let (key, value) = self.pair.read()?;
         let mut body = vec![("value", value)];
         body.extend(ttl_param(self.expiry.ttl));
-        let conditions = conditions(&self.swap_with_value, self.swap_with_index);
+        let conditions = condition_params(&self.swap_with_value, self.swap_with_index);
         session.format.show(&session.put(&key, conditions, body).await?)
     }
 }
@@ -298,7 +298,7 @@ impl Update {
 impl Rm {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
-        let mut query = conditions(&self.with_value, self.with_index);
+        let mut query = condition_params(&self.with_value, self.with_index);
         for (name, is_set) in [("recursive", self.recursive), ("dir", self.dir)] {
             if is_set {
                 query.push((name, "true".to_owned()));

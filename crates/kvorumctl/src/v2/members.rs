@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::error::plain_error;
 use super::output::str_field;
-use super::session::{Body, Reply, V2Session, named_path, string_list};
+use super::session::{Body, Reply, V2Session, resource_path, string_list};
 use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
 
@@ -115,7 +115,7 @@ async fn remove(session: &V2Session, args: &[String]) -> CliResult {
     if !fetch_members(session).await?.iter().any(|member| str_field(member, "id") == id) {
         return Err(plain_error(format!("Couldn't find a member in the cluster with an ID of {id}.")));
     }
-    check_reply(session.send(Method::DELETE, &named_path(MEMBERS_PATH, id), Body::Empty).await?)?;
+    check_reply(session.send(Method::DELETE, &resource_path(MEMBERS_PATH, id), Body::Empty).await?)?;
     print_line(&format!("Removed member {id} from cluster"))
 }
 
@@ -130,6 +130,6 @@ async fn update(session: &V2Session, args: &[String]) -> CliResult {
     }
     urls.iter().try_for_each(|url| check_peer_url(url))?;
     let body = Body::Json(json!({"peerURLs": urls}));
-    check_reply(session.send(Method::PUT, &named_path(MEMBERS_PATH, id), body).await?)?;
+    check_reply(session.send(Method::PUT, &resource_path(MEMBERS_PATH, id), body).await?)?;
     print_line(&format!("Updated member with ID {id} in cluster"))
 }

@@ -27,7 +27,7 @@ use crate::help::{print_if_help, strip_bool_values, with_help};
 use crate::invocation::{Invocation, block_on};
 use crate::output::{eprint_line, print, print_line};
 
-use flags::Globals;
+use flags::GlobalFlags;
 use session::V2Session;
 
 /// The command line for `ETCDCTL_API=2`.
@@ -43,7 +43,7 @@ use session::V2Session;
 )]
 struct CommandLine {
     #[command(flatten)]
-    globals: Globals,
+    globals: GlobalFlags,
     #[command(subcommand)]
     action: Option<V2Command>,
 }
@@ -151,7 +151,7 @@ pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
         Err(error) => return help_or_error(&root, &error),
     };
     if parsed.globals.version {
-        print_line(&format!("{name} version: {}\nAPI version: 2", version::for_program(name)))?;
+        print_line(&format!("{name} version: {}\nAPI version: 2", version::version_for_program(name)))?;
         return Ok(());
     }
     let Some(command) = parsed.action else {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::error::plain_error;
 use super::output::str_field;
-use super::session::{Body, V2Session, named_path, string_list};
+use super::session::{Body, V2Session, resource_path, string_list};
 use super::users::{NameArgs, check_reply};
 use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
@@ -61,7 +61,7 @@ impl RoleCommand {
         match self {
             Self::Add(words) => {
                 let name = role_arg(&words.args)?;
-                let path = named_path(ROLES_PATH, &name);
+                let path = resource_path(ROLES_PATH, &name);
                 if session.send(Method::GET, &path, Body::Empty).await?.status == 200 {
                     return Err(plain_error(format!("Role {name} already exists")));
                 }
@@ -73,7 +73,7 @@ impl RoleCommand {
             Self::Get(words) => {
                 let name = role_arg(&words.args)?;
                 let reply = check_reply(
-                    session.send(Method::GET, &named_path(ROLES_PATH, &name), Body::Empty).await?,
+                    session.send(Method::GET, &resource_path(ROLES_PATH, &name), Body::Empty).await?,
                 )?;
                 let kv = &reply.body["permissions"]["kv"];
                 let paths = |field: &str| -> String {
@@ -101,18 +101,18 @@ impl RoleCommand {
             Self::Remove(words) => {
                 let name = role_arg(&words.args)?;
                 check_reply(
-                    session.send(Method::DELETE, &named_path(ROLES_PATH, &name), Body::Empty).await?,
+                    session.send(Method::DELETE, &resource_path(ROLES_PATH, &name), Body::Empty).await?,
                 )?;
                 print_line(&format!("Role {name} removed"))
             }
-            Self::Grant(verb) => verb.change(session, "grant").await,
-            Self::Revoke(verb) => verb.change(session, "revoke").await,
+            Self::Grant(verb) => verb.grant_or_revoke(session, "grant").await,
+            Self::Revoke(verb) => verb.grant_or_revoke(session, "revoke").await,
         }
     }
 }
 
 impl Permission {
-    async fn change(self, session: &V2Session, how: &str) -> CliResult {
+    async fn grant_or_revoke(self, session: &V2Session, how: &str) -> CliResult {
         let name = role_arg(&self.args)?;
         if self.path.is_empty() {
             return Err(plain_error("No path specified; please use `--path`"));
@@ -127,7 +127,7 @@ impl Permission {
         let kv = json!({"kv": {"read": paths(read), "write": paths(write)}});
         let nothing = json!({"kv": {"read": null, "write": null}});
         let body = Body::Json(json!({"role": name, "permissions": nothing, how: kv}));
-        check_reply(session.send(Method::PUT, &named_path(ROLES_PATH, &name), body).await?)?;
+        check_reply(session.send(Method::PUT, &resource_path(ROLES_PATH, &name), body).await?)?;
         print_line(&format!("Role {name} updated"))
     }
 }

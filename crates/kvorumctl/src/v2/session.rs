@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::error::{self, usage_error};
-use super::flags::Globals;
+use super::flags::GlobalFlags;
 use super::output::Format;
 use crate::error::{CliError, exit};
 use crate::output::eprint_line;
@@ -52,7 +52,7 @@ pub(super) struct Reply {
 impl V2Session {
     /// Determines the endpoints.
     pub(super) async fn open(
-        globals: &Globals,
+        globals: &GlobalFlags,
         environment: &BTreeMap<String, String>,
     ) -> Result<Self, CliError> {
         let variable = |name: &str| {
@@ -169,7 +169,7 @@ fn parse_reply(page: &HttpResponse) -> Reply {
     }
 }
 
-fn config(endpoints: &[String], files: &TlsFiles, globals: &Globals) -> Result<Config, CliError> {
+fn config(endpoints: &[String], files: &TlsFiles, globals: &GlobalFlags) -> Result<Config, CliError> {
     let endpoints: Vec<Endpoint> = endpoints
         .iter()
         .filter(|text| !text.is_empty())
@@ -214,7 +214,7 @@ pub(super) fn key_path(key: &str, query: &[(&'static str, String)]) -> String {
 }
 
 /// The path of a named object.
-pub(super) fn named_path(dir: &str, name: &str) -> String {
+pub(super) fn resource_path(dir: &str, name: &str) -> String {
     format!("{dir}/{}", utf8_percent_encode(name, FORM_ESCAPES))
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::error::plain_error;
 use super::output::str_field;
-use super::session::{Body, Reply, V2Session, named_path, string_list};
+use super::session::{Body, Reply, V2Session, resource_path, string_list};
 use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
 use crate::password;
@@ -61,7 +61,7 @@ impl UserCommand {
             Self::Get(words) => {
                 let name = user_arg(&words.args)?;
                 let reply = check_reply(
-                    session.send(Method::GET, &named_path(USERS_PATH, &name), Body::Empty).await?,
+                    session.send(Method::GET, &resource_path(USERS_PATH, &name), Body::Empty).await?,
                 )?;
                 let roles: String = role_names(&reply.body["roles"])
                     .iter()
@@ -81,15 +81,15 @@ impl UserCommand {
             Self::Remove(words) => {
                 let name = user_arg(&words.args)?;
                 check_reply(
-                    session.send(Method::DELETE, &named_path(USERS_PATH, &name), Body::Empty).await?,
+                    session.send(Method::DELETE, &resource_path(USERS_PATH, &name), Body::Empty).await?,
                 )?;
                 print_line(&format!("User {name} removed"))
             }
-            Self::Grant(verb) => verb.change(session, "grant").await,
-            Self::Revoke(verb) => verb.change(session, "revoke").await,
+            Self::Grant(verb) => verb.grant_or_revoke(session, "grant").await,
+            Self::Revoke(verb) => verb.grant_or_revoke(session, "revoke").await,
             Self::Passwd(words) => {
                 let name = user_arg(&words.args)?;
-                let reply = session.send(Method::GET, &named_path(USERS_PATH, &name), Body::Empty).await?;
+                let reply = session.send(Method::GET, &resource_path(USERS_PATH, &name), Body::Empty).await?;
                 check_reply(reply)?;
                 let password = password::prompt("New password: ")?;
                 put(session, &name, json!({"user": name, "password": password})).await?;
@@ -100,7 +100,7 @@ impl UserCommand {
 }
 
 impl UserRolesArgs {
-    async fn change(self, session: &V2Session, how: &str) -> CliResult {
+    async fn grant_or_revoke(self, session: &V2Session, how: &str) -> CliResult {
         let name = user_arg(&self.args)?;
         if self.roles.is_empty() {
             return Err(plain_error("No roles specified; please use `--roles`"));
@@ -115,7 +115,7 @@ fn user_arg(args: &[String]) -> Result<String, CliError> {
 }
 
 async fn put(session: &V2Session, name: &str, body: Value) -> Result<Reply, CliError> {
-    check_reply(session.send(Method::PUT, &named_path(USERS_PATH, name), Body::Json(body)).await?)
+    check_reply(session.send(Method::PUT, &resource_path(USERS_PATH, name), Body::Json(body)).await?)
 }
 
 /// Returns the response, or a failure with the message of the member.

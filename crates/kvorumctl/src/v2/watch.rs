@@ -10,7 +10,7 @@ use super::error::usage_error;
 use super::keys::check_reply;
 use super::output::str_field;
 use super::session::{Body, Reply, V2Session, key_path};
-use crate::commands::concurrency::lock::execute;
+use crate::commands::concurrency::lock::run_child_process;
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{eprint_line, print_line};
@@ -140,15 +140,15 @@ impl ExecWatch {
                 ("ETCD_WATCH_VALUE", str_field(node, "value").to_owned()),
                 ("ETCD_WATCH_MODIFIED_INDEX", node["modifiedIndex"].to_string()),
             ];
-            running.spawn(run_for_event(command.clone(), variables));
+            running.spawn(run_event_command(command.clone(), variables));
         }
     }
 }
 
 /// Runs the command for a change. Fails if it cannot be started.
-async fn run_for_event(command: Vec<String>, variables: [(&'static str, String); 4]) -> CliResult {
+async fn run_event_command(command: Vec<String>, variables: [(&'static str, String); 4]) -> CliResult {
     let words: Vec<OsString> = command.iter().map(OsString::from).collect();
-    match execute(&words, &variables).await {
+    match run_child_process(&words, &variables).await {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {
             eprint_line(&format!("{}: {status}", command.join(" ")));

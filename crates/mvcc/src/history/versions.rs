@@ -21,7 +21,7 @@ const LOOKUPS: (usize, usize) = (8, 256);
 const BATCH_MAX: usize = 32;
 
 /// The key and the position of the version that an item stands for.
-type LocateFn<T> = fn(&T) -> (&[u8], Position);
+type KeyAndPositionFn<T> = fn(&T) -> (&[u8], Position);
 /// Receives an item with its record, or `None` if it has no row.
 type RecordVisitor<'a, T> = dyn FnMut(&mut T, Option<&Record<'_>>) -> Result<ControlFlow<()>, ReadError> + 'a;
 
@@ -29,7 +29,7 @@ type RecordVisitor<'a, T> = dyn FnMut(&mut T, Option<&Record<'_>>) -> Result<Con
 pub(crate) fn read<T>(
     snapshot: &ReadSnapshot<'_>,
     mut rest: &mut [T],
-    locate: LocateFn<T>,
+    locate: KeyAndPositionFn<T>,
     take: &mut RecordVisitor<'_, T>,
 ) -> Result<(), ReadError> {
     let mut lookups = LOOKUPS.0;
@@ -39,7 +39,8 @@ pub(crate) fn read<T>(
             lower: Some(row_key(locate(first))),
             upper: Some(row_key((locate(last).0, Position::default()))),
         };
-        cursor = Some(snapshot.scan_within(Family::Keys, &span, Direction::Forward, TOMBSTONES_MAX));
+        cursor =
+            Some(snapshot.scan_with_tombstone_limit(Family::Keys, &span, Direction::Forward, TOMBSTONES_MAX));
     }
     while !rest.is_empty() {
         if let Some(cursor) = &mut cursor {
@@ -62,7 +63,7 @@ pub(crate) fn read<T>(
 fn read_by_cursor<T>(
     cursor: &mut Cursor<'_>,
     items: &mut [T],
-    locate: LocateFn<T>,
+    locate: KeyAndPositionFn<T>,
     take: &mut RecordVisitor<'_, T>,
 ) -> Result<Option<usize>, ReadError> {
     let mut wanted = Vec::new();
@@ -72,7 +73,7 @@ fn read_by_cursor<T>(
         if at == 0 && cursor.key() != Some(&wanted) {
             cursor.seek(&wanted);
         }
-        if !step_to(cursor, &wanted) {
+        if !try_step_to_row(cursor, &wanted) {
             if !cursor.hit_skip_limit() {
                 cursor.finish()?;
             }
@@ -87,7 +88,7 @@ fn read_by_cursor<T>(
 }
 
 /// Whether a few steps bring a forward cursor exactly to the row `wanted`.
-fn step_to(cursor: &mut Cursor<'_>, wanted: &[u8]) -> bool {
+fn try_step_to_row(cursor: &mut Cursor<'_>, wanted: &[u8]) -> bool {
     for _ in 0..STEPS_MAX {
         match cursor.key() {
             Some(row_key) if row_key < wanted => cursor.step(),
@@ -101,7 +102,7 @@ fn step_to(cursor: &mut Cursor<'_>, wanted: &[u8]) -> bool {
 fn read_by_lookups<T>(
     snapshot: &ReadSnapshot<'_>,
     items: &mut [T],
-    locate: LocateFn<T>,
+    locate: KeyAndPositionFn<T>,
     take: &mut RecordVisitor<'_, T>,
 ) -> Result<ControlFlow<()>, ReadError> {
     let wanted: Vec<Vec<u8>> = items.iter().map(|item| row_key(locate(item))).collect();

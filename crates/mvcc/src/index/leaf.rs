@@ -76,17 +76,17 @@ impl Leaf {
     }
 
     pub(super) fn key(&self, at: usize) -> &[u8] {
-        split_key(self.bytes_from(at)).0
+        split_key(self.tail_bytes(at)).0
     }
 
     pub(super) fn entry(&self, at: usize) -> (&[u8], KeyMeta) {
-        let (key, mut rest) = split_key(self.bytes_from(at));
+        let (key, mut rest) = split_key(self.tail_bytes(at));
         (key, take_meta(&mut rest))
     }
 
     /// Inserts an entry at the position returned by `find`.
     pub(super) fn insert(&mut self, at: usize, key: &[u8], meta: &KeyMeta) {
-        let start = self.start(at);
+        let start = self.entry_offset(at);
         if self.starts.len() == self.starts.capacity() {
             self.starts.reserve_exact(8);
         }
@@ -96,11 +96,11 @@ impl Leaf {
 
     /// Replaces the entry with the same key.
     pub(super) fn replace(&mut self, at: usize, key: &[u8], meta: &KeyMeta) {
-        self.splice(at, self.start(at), self.start(at + 1), key, meta);
+        self.splice(at, self.entry_offset(at), self.entry_offset(at + 1), key, meta);
     }
 
     pub(super) fn remove(&mut self, at: usize) {
-        let (start, end) = (self.start(at), self.start(at + 1));
+        let (start, end) = (self.entry_offset(at), self.entry_offset(at + 1));
         self.bytes.drain(start..end);
         self.starts.remove(at);
         self.shift_offsets(at, start, end, 0);
@@ -108,7 +108,7 @@ impl Leaf {
 
     /// Splits off all entries from `at` on.
     pub(super) fn split_off(&mut self, at: usize) -> Self {
-        let cut = self.start(at);
+        let cut = self.entry_offset(at);
         let bytes = self.bytes.split_off(cut);
         let mut starts = self.starts.split_off(at);
         for start in &mut starts {
@@ -157,12 +157,12 @@ impl Leaf {
         }
     }
 
-    fn start(&self, at: usize) -> usize {
+    fn entry_offset(&self, at: usize) -> usize {
         self.starts.get(at).map_or(self.bytes.len(), |start| *start as usize)
     }
 
-    fn bytes_from(&self, at: usize) -> &[u8] {
-        self.bytes.get(self.start(at)..).unwrap_or_default()
+    fn tail_bytes(&self, at: usize) -> &[u8] {
+        self.bytes.get(self.entry_offset(at)..).unwrap_or_default()
     }
 }
 

@@ -12,7 +12,7 @@ const CHILDREN_MIN: usize = 16;
 
 pub(super) enum Node {
     Leaf(Leaf),
-    InnerNode(Box<InnerNode>),
+    Inner(Box<InnerNode>),
 }
 
 /// Children in key order.
@@ -35,7 +35,7 @@ impl Node {
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.memory_bytes(),
-            Self::InnerNode(inner) => inner.memory_bytes(),
+            Self::Inner(inner) => inner.memory_bytes(),
         }
     }
 
@@ -44,7 +44,7 @@ impl Node {
         match self {
             Self::Leaf(leaf) if leaf.len() == 0 => {}
             Self::Leaf(leaf) => leaves.push(leaf),
-            Self::InnerNode(inner) => inner.children.into_iter().for_each(|child| child.into_leaves(leaves)),
+            Self::Inner(inner) => inner.children.into_iter().for_each(|child| child.into_leaves(leaves)),
         }
     }
 
@@ -71,12 +71,12 @@ impl Node {
         level.pop().map_or_else(|| Self::Leaf(Leaf::default()), |(_, node)| node)
     }
 
-    pub(super) fn leaf_of(&self, key: &[u8]) -> &Leaf {
+    pub(super) fn find_leaf(&self, key: &[u8]) -> &Leaf {
         let mut node = self;
         loop {
             match node {
                 Self::Leaf(leaf) => return leaf,
-                Self::InnerNode(inner) => node = &inner.children[inner.child_of(key)],
+                Self::Inner(inner) => node = &inner.children[inner.child_index(key)],
             }
         }
     }
@@ -96,7 +96,7 @@ impl Node {
                     (true, leaf.is_too_large().then(|| split_leaf(leaf, append)))
                 }
             },
-            Self::InnerNode(inner) => inner.insert(key, meta, last),
+            Self::Inner(inner) => inner.insert(key, meta, last),
         }
     }
 
@@ -110,25 +110,25 @@ impl Node {
                 }
                 found.is_ok()
             }
-            Self::InnerNode(inner) => inner.remove(key),
+            Self::Inner(inner) => inner.remove(key),
         }
     }
 
     /// Adds a level above a root that was split.
-    pub(super) fn grow(&mut self, split: Split) {
+    pub(super) fn grow_root(&mut self, split: Split) {
         let left = std::mem::replace(self, Self::Leaf(Leaf::default()));
         let counts = vec![left.count(), split.right.count()];
         let inner =
             InnerNode { children: vec![left, split.right], counts, separators: vec![split.separator] };
-        *self = Self::InnerNode(Box::new(inner));
+        *self = Self::Inner(Box::new(inner));
     }
 
     /// Removes levels with a single child.
-    pub(super) fn shrink(&mut self, count: u64) {
+    pub(super) fn collapse_root(&mut self, count: u64) {
         if count == 0 {
             *self = Self::Leaf(Leaf::default());
         }
-        while let Self::InnerNode(inner) = self
+        while let Self::Inner(inner) = self
             && inner.children.len() == 1
             && let Some(child) = inner.children.pop()
         {
@@ -142,8 +142,8 @@ impl Node {
         loop {
             match node {
                 Self::Leaf(leaf) => return below + leaf.lower_bound(key) as u64,
-                Self::InnerNode(inner) => {
-                    let at = inner.child_of(key);
+                Self::Inner(inner) => {
+                    let at = inner.child_index(key);
                     below += inner.counts[..at].iter().sum::<u64>();
                     node = &inner.children[at];
                 }
@@ -154,7 +154,7 @@ impl Node {
     pub(super) fn select(&self, mut rank: u64) -> Option<(&[u8], KeyMeta)> {
         match self {
             Self::Leaf(leaf) => (rank < leaf.len() as u64).then(|| leaf.entry(rank as usize)),
-            Self::InnerNode(inner) => {
+            Self::Inner(inner) => {
                 for (child, count) in inner.children.iter().zip(&inner.counts) {
                     let Some(later) = rank.checked_sub(*count) else { return child.select(rank) };
                     rank = later;
@@ -176,8 +176,8 @@ impl Node {
                     visit(key, meta)?;
                 }
             }
-            Self::InnerNode(inner) => {
-                let first = from.map_or(0, |from| inner.child_of(from));
+            Self::Inner(inner) => {
+                let first = from.map_or(0, |from| inner.child_index(from));
                 let mut from = from;
                 for child in &inner.children[first..] {
                     child.ascend(from.take(), visit)?;
@@ -199,8 +199,8 @@ impl Node {
                     visit(key, meta)?;
                 }
             }
-            Self::InnerNode(inner) => {
-                let last = before.map_or(inner.children.len() - 1, |before| inner.child_of(before));
+            Self::Inner(inner) => {
+                let last = before.map_or(inner.children.len() - 1, |before| inner.child_index(before));
                 let mut before = before;
                 for child in inner.children[..=last].iter().rev() {
                     child.descend(before.take(), visit)?;
@@ -213,21 +213,21 @@ impl Node {
     fn count(&self) -> u64 {
         match self {
             Self::Leaf(leaf) => leaf.len() as u64,
-            Self::InnerNode(inner) => inner.counts.iter().sum(),
+            Self::Inner(inner) => inner.counts.iter().sum(),
         }
     }
 
     fn is_small(&self) -> bool {
         match self {
             Self::Leaf(leaf) => leaf.is_small(),
-            Self::InnerNode(inner) => inner.children.len() < CHILDREN_MIN,
+            Self::Inner(inner) => inner.children.len() < CHILDREN_MIN,
         }
     }
 
     fn can_merge(&self, right: &Self) -> bool {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => left.can_merge(right),
-            (Self::InnerNode(left), Self::InnerNode(right)) => {
+            (Self::Inner(left), Self::Inner(right)) => {
                 left.children.len() + right.children.len() <= CHILDREN_MAX * 3 / 4
             }
             // All leaves have the same depth.
@@ -239,7 +239,7 @@ impl Node {
     fn merge(&mut self, separator: Box<[u8]>, right: Self) {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => left.append(&right),
-            (Self::InnerNode(left), Self::InnerNode(right)) => {
+            (Self::Inner(left), Self::Inner(right)) => {
                 left.separators.push(separator);
                 left.separators.extend(right.separators);
                 left.counts.extend(right.counts);
@@ -251,7 +251,7 @@ impl Node {
 
     #[cfg(test)]
     pub(super) fn check(&self) -> u64 {
-        let Self::InnerNode(inner) = self else { return self.count() };
+        let Self::Inner(inner) = self else { return self.count() };
         assert_eq!(inner.children.len(), inner.counts.len());
         assert_eq!(inner.children.len(), inner.separators.len() + 1);
         assert!(inner.children.len() <= CHILDREN_MAX);
@@ -264,14 +264,14 @@ impl Node {
 }
 
 impl InnerNode {
-    fn child_of(&self, key: &[u8]) -> usize {
+    fn child_index(&self, key: &[u8]) -> usize {
         self.separators.partition_point(|separator| separator.as_ref() <= key)
     }
 
     fn insert(&mut self, key: &[u8], meta: &KeyMeta, last: bool) -> (bool, Option<Split>) {
         // Keys that are inserted in order, as at start, do not need a search.
         let append = last && self.separators.last().is_some_and(|separator| **separator <= *key);
-        let at = if append { self.children.len() - 1 } else { self.child_of(key) };
+        let at = if append { self.children.len() - 1 } else { self.child_index(key) };
         let last = last && at + 1 == self.children.len();
         let (new, split) = self.children[at].insert(key, meta, last);
         self.counts[at] += u64::from(new);
@@ -292,11 +292,11 @@ impl InnerNode {
             separators: self.separators.split_off(at),
         };
         let separator = self.separators.pop().expect("a node that is split has at least two children");
-        Split { separator, right: Node::InnerNode(Box::new(right)) }
+        Split { separator, right: Node::Inner(Box::new(right)) }
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        let at = self.child_of(key);
+        let at = self.child_index(key);
         if !self.children[at].remove(key) {
             return false;
         }
@@ -352,7 +352,7 @@ fn inner_from_children(children: impl Iterator<Item = (Box<[u8]>, Node)>) -> (Bo
         inner.counts.push(child.count());
         inner.children.push(child);
     }
-    (divider.unwrap_or_default(), Node::InnerNode(Box::new(inner)))
+    (divider.unwrap_or_default(), Node::Inner(Box::new(inner)))
 }
 
 fn split_leaf(leaf: &mut Leaf, append: bool) -> Split {

@@ -27,7 +27,7 @@ impl Keyspace {
     }
 
     fn put_all(&self, keys: impl Iterator<Item = String>, value: &Bytes) {
-        let mut writer = self.mvcc.begin();
+        let mut writer = self.mvcc.begin_write();
         for key in keys {
             let key = Key::new(key.into()).expect("not empty");
             let (value, lease) = (value.clone(), LeaseId::NONE);
@@ -39,7 +39,7 @@ impl Keyspace {
 
     /// Deletes keys in one batch, with one request per key.
     fn delete(&self, keys: impl Iterator<Item = String>) {
-        let mut writer = self.mvcc.begin();
+        let mut writer = self.mvcc.begin_write();
         for key in keys {
             let range = KeyRange::single(Key::new(key.into()).expect("not empty"));
             writer.delete_range(&DeleteRange { range, prev_kv: false }).expect("deleted");
@@ -158,12 +158,12 @@ fn compacted_rows_barely_raise_read_cost() {
         keyspace.put((0..KEYS).map(key_name));
     }
     let revision = keyspace.mvcc.revision();
-    let mut writer = keyspace.mvcc.begin();
+    let mut writer = keyspace.mvcc.begin_write();
     writer.compact(revision.to_wire()).expect("compact");
     keyspace.publish(writer);
     let mut removed = 0;
     loop {
-        let swept = keyspace.mvcc.sweep(1_000).expect("sweep");
+        let swept = keyspace.mvcc.physical_compaction_step(1_000).expect("sweep");
         removed += swept.removed as u64;
         if swept.done {
             break;
@@ -205,10 +205,10 @@ fn oversized_page_is_truncated() {
     let mut query = RangeQuery::new(KeyRange::all());
     query.limit = 4_000;
     let bytes_max = 60_000;
-    assert!(matches!(keyspace.mvcc.range_within(&query, bytes_max), Err(mvcc::ReadError::TooLarge)));
+    assert!(matches!(keyspace.mvcc.range_with_byte_limit(&query, bytes_max), Err(mvcc::ReadError::TooLarge)));
     let (mut seen, mut pages) = (0, 0);
     loop {
-        let (_, part) = keyspace.mvcc.range_part(&query, bytes_max).expect("it is cut");
+        let (_, part) = keyspace.mvcc.range_or_truncate(&query, bytes_max).expect("it is cut");
         assert_eq!(part.count, 5_000 - seen);
         (seen, pages) = (seen + part.kvs.len() as u64, pages + 1);
         let last = part.kvs.last().expect("at least one page");
@@ -219,7 +219,7 @@ fn oversized_page_is_truncated() {
     }
     assert!(seen == 5_000 && pages > 2, "{seen} keys in {pages} pages");
     query = RangeQuery::new(KeyRange::all());
-    assert!(matches!(keyspace.mvcc.range_part(&query, bytes_max), Err(mvcc::ReadError::TooLarge)));
+    assert!(matches!(keyspace.mvcc.range_or_truncate(&query, bytes_max), Err(mvcc::ReadError::TooLarge)));
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn page_of_few_large_values_is_truncated() {
     keyspace.put_all((0..500).map(key_name), &vec![b'v'; 4_000].into());
     let mut query = RangeQuery::new(KeyRange::all());
     query.limit = 400;
-    let (_, part) = keyspace.mvcc.range_part(&query, 600_000).expect("it is cut");
+    let (_, part) = keyspace.mvcc.range_or_truncate(&query, 600_000).expect("it is cut");
     assert!(part.more && part.count == 500 && (100..300).contains(&part.kvs.len()), "{}", part.kvs.len());
     for (kv, number) in part.kvs.iter().zip(0..) {
         assert_eq!((&kv.key[..], kv.value.len()), (key_name(number).as_bytes(), 4_000));
@@ -253,7 +253,7 @@ fn values_are_read_once_within_the_limit_of_the_cache() {
 }
 
 #[test]
-fn head_of_a_queue_at_an_old_revision_does_not_visit_the_deleted_keys() {
+fn limited_range_at_old_revision_skips_deleted_keys() {
     let keyspace = Keyspace::new();
     keyspace.put((0..30_000).map(key_name));
     keyspace.delete((0..28_000).map(key_name));
@@ -269,7 +269,7 @@ fn head_of_a_queue_at_an_old_revision_does_not_visit_the_deleted_keys() {
 
 /// Whether index and changes answer, or rows, or one after the other, depends on the number of changes since.
 #[test]
-fn old_revision_reads_the_same_after_any_number_of_changes() {
+fn old_revision_range_is_unchanged_by_later_writes() {
     let keyspace = Keyspace::new();
     keyspace.put((0..6_000).map(key_name));
     keyspace.delete((0..6_000).filter(|number| number % 3 != 0 || *number < 900).map(key_name));
@@ -314,7 +314,7 @@ fn delete_reads_prev_kvs_in_one_pass() {
     let keyspace = Keyspace::new();
     keyspace.put((0..KEYS).map(key_name));
     keyspace.store.flush().expect("flushed");
-    let mut writer = keyspace.mvcc.begin();
+    let mut writer = keyspace.mvcc.begin_write();
     let (key, value) =
         (Key::new(key_name(5_000).into()).expect("not empty"), Bytes::from_static(b"unpublished"));
     let put =
@@ -345,11 +345,12 @@ fn batched_change_reads_equal_single_reads() {
     keyspace.delete((100..200).rev().map(key_name));
     keyspace.put((150..250).map(key_name));
     let whole = keyspace.mvcc.changes(from, usize::MAX, usize::MAX, true).expect("read");
-    let (mut chunk, _) = keyspace.mvcc.change_keys(from, 0, usize::MAX, usize::MAX, |_| false).expect("read");
-    keyspace.mvcc.load_each(chunk.list.iter_mut()).expect("loaded");
+    let (mut chunk, _) =
+        keyspace.mvcc.changes_without_values(from, 0, usize::MAX, usize::MAX, |_| false).expect("read");
+    keyspace.mvcc.load_values(chunk.list.iter_mut()).expect("loaded");
     let pair = |change: &Change| change.to_kv(Bytes::copy_from_slice(change.key()), change.value().clone());
     assert_eq!(chunk.list.len(), 1_100);
     assert!(chunk.list.iter().map(pair).eq(whole.list.iter().map(pair)));
     let changes: Vec<&Change> = chunk.list.iter().collect();
-    assert_eq!(keyspace.mvcc.before_revision_of_each(&changes).expect("read"), whole.previous);
+    assert_eq!(keyspace.mvcc.kvs_before_revision(&changes).expect("read"), whole.previous);
 }

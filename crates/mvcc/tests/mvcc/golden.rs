@@ -144,14 +144,14 @@ fn parse_compare(text: &str) -> Compare {
 }
 
 /// Splits at the `else` that is not inside parentheses.
-fn split_else(text: &str) -> (&str, &str) {
+fn split_txn_branches(text: &str) -> (&str, &str) {
     let outside = |at: &usize| text[..*at].matches('(').count() == text[..*at].matches(')').count();
     let at = text.match_indices(" else").map(|(at, _)| at).find(outside);
     at.map_or((text, ""), |at| (&text[..at], &text[at + " else".len()..]))
 }
 
 fn parse_txn(text: &str) -> Txn {
-    let (head, failure) = split_else(text);
+    let (head, failure) = split_txn_branches(text);
     let (compares, success) = head.split_once("then").expect("then");
     let compares = compares.trim().strip_prefix("if").unwrap_or_default();
     let compare = compares.split(" and ").filter(|text| !text.trim().is_empty()).map(parse_compare).collect();
@@ -221,7 +221,7 @@ fn run_step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
     let (verb, rest) = text.split_once(' ').unwrap_or((text, ""));
     match verb {
         "sweep" => {
-            let swept = mvcc.sweep(parse_number(rest)).expect("sweep");
+            let swept = mvcc.physical_compaction_step(parse_number(rest)).expect("sweep");
             return format!("removed={}{}\n", swept.removed, if swept.done { " done" } else { "" });
         }
         "get" => {
@@ -232,7 +232,7 @@ fn run_step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
         }
         _ => {}
     }
-    let mut writer = mvcc.begin();
+    let mut writer = mvcc.begin_write();
     let reply = match verb {
         "compact" => writer.compact(parse_number(rest)).map(|()| String::from("compacted\n")),
         _ => write(&mut writer, &parse_op(text)).map(|reply| show_reply(&reply)),
@@ -268,22 +268,22 @@ fn run_script(script: &str) -> String {
     actual
 }
 
-fn check(script: &str) {
+fn assert_script_output(script: &str) {
     let actual = run_script(script);
     assert!(actual.trim_end() == script.trim_end(), "the answers differ:\n{actual}");
 }
 
 #[test]
 fn ranges_match_golden_file() {
-    check(include_str!("../golden/ranges.txt"));
+    assert_script_output(include_str!("../golden/ranges.txt"));
 }
 
 #[test]
 fn transactions_match_golden_file() {
-    check(include_str!("../golden/transactions.txt"));
+    assert_script_output(include_str!("../golden/transactions.txt"));
 }
 
 #[test]
 fn compaction_matches_golden_file() {
-    check(include_str!("../golden/compaction.txt"));
+    assert_script_output(include_str!("../golden/compaction.txt"));
 }

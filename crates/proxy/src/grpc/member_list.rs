@@ -135,7 +135,7 @@ pub(super) async fn sync_endpoints(upstream: &Upstream, initial: &Endpoints, int
                 let targets: Vec<WeightedEndpoint> =
                     urls.filter_map(|url| Endpoint::parse(url).ok()).map(WeightedEndpoint::from).collect();
                 if !targets.is_empty() {
-                    upstream.members.set(targets);
+                    upstream.members.set_endpoints(targets);
                 }
                 is_failing = false;
             }
@@ -144,9 +144,9 @@ pub(super) async fn sync_endpoints(upstream: &Upstream, initial: &Endpoints, int
                     warn!(error = &*error.text, "failed to update the endpoints; keeping the known ones");
                 }
                 // The initial endpoints may still lead to the cluster, for example through DNS.
-                let mut targets = upstream.members.targets();
-                targets.extend(initial.find().await.unwrap_or_default());
-                upstream.members.set(targets);
+                let mut targets = upstream.members.weighted_endpoints();
+                targets.extend(initial.discover_and_check().await.unwrap_or_default());
+                upstream.members.set_endpoints(targets);
             }
         }
     }

@@ -96,7 +96,7 @@ impl GrpcProxy {
         let upstream =
             Upstream::new(self.client, self.has_certificate, self.pings_when_idle, server.limits());
         let upstream = Arc::new(upstream);
-        upstream.members.set(self.endpoints.find().await?);
+        upstream.members.set_endpoints(self.endpoints.discover_and_check().await?);
         let monitored = Arc::clone(&upstream);
         tokio::spawn(async move {
             let upstream = Arc::clone(&monitored);
@@ -137,7 +137,7 @@ impl GrpcProxy {
 impl Handler {
     async fn handle(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let path = request.uri().path();
-        if self.upstream.via.is_in(request.headers()) {
+        if self.upstream.via.is_in_headers(request.headers()) {
             return body::unavailable(request.headers(), LOOP_ERROR.to_owned());
         }
         if !body::is_grpc(request.headers()) {
@@ -177,7 +177,7 @@ impl Handler {
             let reply = self.upstream.forward_stream(method, &headers, body::boxed(requests)).await?;
             return Ok(RelayBody::pass_through(reply));
         }
-        let buffered = self.budget.read(requests, request_bytes_max.saturating_add(PREFIX_BYTES)).await;
+        let buffered = self.budget.read_body(requests, request_bytes_max.saturating_add(PREFIX_BYTES)).await;
         // Clients know these errors by their texts.
         let buffered = buffered.map_err(|error| match error {
             ReadError::Incomplete => RpcError::new(Code::Canceled, error.to_string()),
@@ -216,7 +216,7 @@ impl Handler {
     async fn handle_http(self: Arc<Self>, path: String) -> Response<Body> {
         match path.as_str() {
             "/health" | "/proxy/health" => body::health_response(self.health().await),
-            "/proxy/metrics" => body::own_metrics(&self.registry),
+            "/proxy/metrics" => body::proxy_metrics_response(&self.registry),
             // As in etcd, these are the metrics of a member.
             "/metrics" => {
                 let mut members = self.upstream.members.candidates();

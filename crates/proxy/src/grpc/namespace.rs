@@ -26,23 +26,25 @@ impl Namespace {
             this.prefix_range_checked(&mut request.key, &mut request.range_end)
         };
         match method.name {
-            "Range" => self.convert(message, range, Self::strip_range),
-            "RangeStream" => self.convert(message, range, |this, response: &mut pb::RangeStreamResponse| {
-                response.range_response.iter_mut().for_each(|response| this.strip_range(response));
-            }),
-            "Put" => self.convert(
+            "Range" => self.rewrite_call(message, range, Self::strip_range),
+            "RangeStream" => {
+                self.rewrite_call(message, range, |this, response: &mut pb::RangeStreamResponse| {
+                    response.range_response.iter_mut().for_each(|response| this.strip_range(response));
+                })
+            }
+            "Put" => self.rewrite_call(
                 message,
                 |this, request: &mut pb::PutRequest| this.prefix_key_checked(&mut request.key),
-                |this, response: &mut pb::PutResponse| this.strip_all(&mut response.prev_kv),
+                |this, response: &mut pb::PutResponse| this.strip_kvs(&mut response.prev_kv),
             ),
-            "DeleteRange" => self.convert(
+            "DeleteRange" => self.rewrite_call(
                 message,
                 |this, request: &mut pb::DeleteRangeRequest| {
                     this.prefix_range_checked(&mut request.key, &mut request.range_end)
                 },
-                |this, response: &mut pb::DeleteRangeResponse| this.strip_all(&mut response.prev_kvs),
+                |this, response: &mut pb::DeleteRangeResponse| this.strip_kvs(&mut response.prev_kvs),
             ),
-            "Txn" => self.convert(
+            "Txn" => self.rewrite_call(
                 message,
                 |this, txn| {
                     this.prefix_txn(txn);
@@ -50,7 +52,7 @@ impl Namespace {
                 },
                 Self::strip_txn,
             ),
-            "LeaseTimeToLive" => self.convert(
+            "LeaseTimeToLive" => self.rewrite_call(
                 message,
                 |_, _: &mut pb::LeaseTimeToLiveRequest| Ok(()),
                 |this, response: &mut pb::LeaseTimeToLiveResponse| {
@@ -58,17 +60,17 @@ impl Namespace {
                     response.keys.iter_mut().for_each(|key| this.strip(key));
                 },
             ),
-            "Lock" => self.convert(
+            "Lock" => self.rewrite_call(
                 message,
                 |this, request: &mut lock::LockRequest| this.prefix_key_checked(&mut request.name),
                 |this, response: &mut lock::LockResponse| this.strip(&mut response.key),
             ),
-            "Unlock" => self.convert(
+            "Unlock" => self.rewrite_call(
                 message,
                 |this, request: &mut lock::UnlockRequest| this.prefix_key_checked(&mut request.key),
                 |_, _: &mut lock::UnlockResponse| (),
             ),
-            "Campaign" => self.convert(
+            "Campaign" => self.rewrite_call(
                 message,
                 |this, request: &mut election::CampaignRequest| this.prefix_key_checked(&mut request.name),
                 |this, response: &mut election::CampaignResponse| {
@@ -78,22 +80,22 @@ impl Namespace {
                     }
                 },
             ),
-            "Proclaim" => self.convert(
+            "Proclaim" => self.rewrite_call(
                 message,
                 |this, request: &mut election::ProclaimRequest| {
                     this.prefix_leader_key(request.leader.as_mut())
                 },
                 |_, _: &mut election::ProclaimResponse| (),
             ),
-            "Resign" => self.convert(
+            "Resign" => self.rewrite_call(
                 message,
                 |this, request: &mut election::ResignRequest| this.prefix_leader_key(request.leader.as_mut()),
                 |_, _: &mut election::ResignResponse| (),
             ),
-            "Leader" | "Observe" => self.convert(
+            "Leader" | "Observe" => self.rewrite_call(
                 message,
                 |this, request: &mut election::LeaderRequest| this.prefix_key_checked(&mut request.name),
-                |this, response: &mut election::LeaderResponse| this.strip_all(&mut response.kv),
+                |this, response: &mut election::LeaderResponse| this.strip_kvs(&mut response.kv),
             ),
             // The response would name keys outside the prefix, and the clients of other namespaces.
             "Usage" => Err(RpcError::new(
@@ -121,11 +123,11 @@ impl Namespace {
         self.prefix(key);
     }
 
-    pub(super) fn strip_all<'a>(&self, pairs: impl IntoIterator<Item = &'a mut mvccpb::KeyValue>) {
+    pub(super) fn strip_kvs<'a>(&self, pairs: impl IntoIterator<Item = &'a mut mvccpb::KeyValue>) {
         pairs.into_iter().for_each(|pair| self.strip(&mut pair.key));
     }
 
-    fn convert<Q: Message + Default, R: Message + Default + 'static>(
+    fn rewrite_call<Q: Message + Default, R: Message + Default + 'static>(
         &self,
         message: Bytes,
         add: fn(&Self, &mut Q) -> Result<(), RpcError>,
@@ -184,7 +186,7 @@ impl Namespace {
     }
 
     fn strip_range(&self, response: &mut pb::RangeResponse) {
-        self.strip_all(&mut response.kvs);
+        self.strip_kvs(&mut response.kvs);
     }
 
     fn strip_txn(&self, txn: &mut pb::TxnResponse) {
@@ -192,8 +194,8 @@ impl Namespace {
         for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
             match response {
                 Response::ResponseRange(range) => self.strip_range(range),
-                Response::ResponsePut(put) => self.strip_all(&mut put.prev_kv),
-                Response::ResponseDeleteRange(delete) => self.strip_all(&mut delete.prev_kvs),
+                Response::ResponsePut(put) => self.strip_kvs(&mut put.prev_kv),
+                Response::ResponseDeleteRange(delete) => self.strip_kvs(&mut delete.prev_kvs),
                 Response::ResponseTxn(txn) => self.strip_txn(txn),
             }
         }

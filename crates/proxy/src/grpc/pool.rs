@@ -22,7 +22,7 @@ pub(super) struct Pool {
 struct Connection {
     sender: SendRequest<Body>,
     /// Each call has a copy.
-    calls: StreamSlot,
+    active_calls: StreamSlot,
     is_used: bool,
 }
 
@@ -31,8 +31,8 @@ struct Connection {
 pub(super) struct StreamSlot(Arc<()>);
 
 impl Connection {
-    fn calls(&self) -> usize {
-        Arc::strong_count(&self.calls.0) - 1
+    fn active_calls(&self) -> usize {
+        Arc::strong_count(&self.active_calls.0) - 1
     }
 }
 
@@ -40,22 +40,23 @@ impl Pool {
     /// A slot on the first connection that has one.
     pub(super) fn take_slot(&self) -> Option<(SendRequest<Body>, StreamSlot)> {
         let mut connections = self.connections.lock();
-        let free =
-            connections.iter_mut().find(|open| open.calls() < STREAMS_MAX && !open.sender.is_closed())?;
+        let free = connections
+            .iter_mut()
+            .find(|open| open.active_calls() < STREAMS_MAX && !open.sender.is_closed())?;
         free.is_used = true;
-        Some((free.sender.clone(), free.calls.clone()))
+        Some((free.sender.clone(), free.active_calls.clone()))
     }
 
     /// Adds a connection, and returns a slot on it.
     pub(super) fn add(&self, sender: SendRequest<Body>) -> StreamSlot {
         let calls = StreamSlot::default();
-        self.connections.lock().push(Connection { sender, calls: calls.clone(), is_used: true });
+        self.connections.lock().push(Connection { sender, active_calls: calls.clone(), is_used: true });
         calls
     }
 
     /// Gives the connection of `slot` no further calls. It closes after its last one.
     pub(super) fn retire(&self, slot: &StreamSlot) {
-        self.connections.lock().retain(|open| !Arc::ptr_eq(&open.calls.0, &slot.0));
+        self.connections.lock().retain(|open| !Arc::ptr_eq(&open.active_calls.0, &slot.0));
     }
 
     /// Like [`Self::retire`], for all connections.
@@ -65,7 +66,7 @@ impl Pool {
 
     /// Closes the connections that have had no call since the last time.
     pub(super) fn close_unused(&self) {
-        let is_needed = |open: &mut Connection| std::mem::take(&mut open.is_used) || open.calls() > 0;
+        let is_needed = |open: &mut Connection| std::mem::take(&mut open.is_used) || open.active_calls() > 0;
         self.connections.lock().retain_mut(|open| is_needed(open) && !open.sender.is_closed());
     }
 }

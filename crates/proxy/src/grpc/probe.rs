@@ -24,13 +24,14 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Pool>>) -> Pr
     let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
     upstream.connection(member).await.map_err(|reason| (Health::Unreachable, reason))?;
     let end = end.max(Instant::now() + PROBE_TIME_MAX / 2);
-    let mut linearizable = pin!(read(upstream, member, false));
+    let mut linearizable = pin!(probe_with_range(upstream, member, false));
     if let Ok(probed) = timeout(PROBE_TIME_MAX / 4, &mut linearizable).await {
         return probed;
     }
     let mut is_reachable = false;
     let serializable = async {
-        is_reachable = !matches!(read(upstream, member, true).await, Err((Health::Unreachable, _)));
+        is_reachable =
+            !matches!(probe_with_range(upstream, member, true).await, Err((Health::Unreachable, _)));
         std::future::pending().await
     };
     let either = async {
@@ -50,7 +51,11 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Pool>>) -> Pr
     Err((Health::Unreachable, "it does not answer".to_owned()))
 }
 
-async fn read(upstream: &Upstream, member: &Arc<Member<Pool>>, serializable: bool) -> ProbeResult {
+async fn probe_with_range(
+    upstream: &Upstream,
+    member: &Arc<Member<Pool>>,
+    serializable: bool,
+) -> ProbeResult {
     let method = upstream::find_method("/etcdserverpb.KV/Range").expect("it is in the .proto files");
     let request =
         RangeRequest { key: Bytes::from_static(b"a"), count_only: true, serializable, ..Default::default() };

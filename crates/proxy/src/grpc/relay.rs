@@ -13,7 +13,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
 
 use crate::body::{self, Body};
-use crate::grpc::upstream::{Reply, ResponseBody, connection_lost};
+use crate::grpc::upstream::{Reply, ResponseBody, connection_lost_error};
 
 /// Converts a message, and returns it with its prefix.
 pub(super) type RewriteFn = Box<dyn Fn(Bytes) -> Result<Bytes, RpcError> + Send>;
@@ -68,8 +68,10 @@ impl RelayBody {
             let frame = match self.first.take() {
                 Some(first) => first,
                 None => match ready!(Pin::new(rest).poll_frame(cx)) {
-                    Some(frame) => frame.map_err(|error| connection_lost(&stdx::error_chain(&error)))?,
-                    None => return Poll::Ready(Err(connection_lost("the response has ended"))),
+                    Some(frame) => {
+                        frame.map_err(|error| connection_lost_error(&stdx::error_chain(&error)))?
+                    }
+                    None => return Poll::Ready(Err(connection_lost_error("the response has ended"))),
                 },
             };
             match (frame.into_data(), &mut self.reader) {

@@ -91,10 +91,10 @@ pub(super) struct Reply {
 impl Reply {
     /// The error, if the response consists of one.
     pub(super) fn error(&self) -> Option<RpcError> {
-        parse_status(self.last_headers())?.err()
+        parse_status(self.trailers_or_headers())?.err()
     }
 
-    fn last_headers(&self) -> &HeaderMap {
+    fn trailers_or_headers(&self) -> &HeaderMap {
         self.first.as_ref().and_then(Frame::trailers_ref).unwrap_or(self.response.headers())
     }
 }
@@ -204,7 +204,7 @@ impl Upstream {
             let exchanged = tokio::select! {
                 biased;
                 exchanged = self.send_unary(&member, method, headers, framed.clone(), is_untried) => exchanged,
-                () = self.members.wait_failover_to(&member, is_untried), if is_idempotent && !attempts.is_empty() => {
+                () = self.members.wait_failover_to_untried(&member, is_untried), if is_idempotent && !attempts.is_empty() => {
                     Err(SendError { reason: "it is not healthy".to_owned(), delivery: DeliveryState::Unknown })
                 }
             };
@@ -254,7 +254,7 @@ impl Upstream {
             }
             return match self.open_stream(&member, method, headers.clone(), requests).await {
                 Ok(response) => Ok(Reply { response, first: None }),
-                Err(error) => Err(connection_lost(&error.reason)),
+                Err(error) => Err(connection_lost_error(&error.reason)),
             };
         }
         Err(unreachable_error(&failures))
@@ -294,7 +294,7 @@ impl Upstream {
         let mut sends = 1..SENDS_MAX;
         let mut response = loop {
             match self
-                .send_request(member, method, headers.clone(), body::full(framed.clone()), &is_untried)
+                .send_request(member, method, headers.clone(), body::full_body(framed.clone()), &is_untried)
                 .await
             {
                 Err(error) if error.delivery == DeliveryState::Unprocessed && sends.next().is_some() => {}
@@ -342,12 +342,12 @@ impl Upstream {
         } else {
             tokio::select! {
                 opened = Box::pin(self.connection(member)) => opened.map_err(unsent)?,
-                () = self.members.wait_failover_to(member, is_untried) => return Err(unsent("it is not healthy".to_owned())),
+                () = self.members.wait_failover_to_untried(member, is_untried) => return Err(unsent("it is not healthy".to_owned())),
             }
         };
         headers.insert(TE, HeaderValue::from_static("trailers"));
         headers.entry(CONTENT_TYPE).or_insert(body::GRPC_CONTENT_TYPE);
-        self.via.add_to(&mut headers);
+        self.via.add_to_headers(&mut headers);
         let endpoint = member.endpoint();
         let uri =
             format!("http://{}/{}/{}", endpoint.authority(), method.service, method.name).parse::<Uri>();
@@ -390,7 +390,7 @@ impl Upstream {
             return Ok(open);
         }
         // Those who have waited for an attempt share its failure. Otherwise, each would wait for the timeout in turn.
-        if let Some(reason) = member.failure_after(since) {
+        if let Some(reason) = member.failure_reason_since(since) {
             return Err(reason);
         }
         let opened = client::open_http2(member.endpoint(), &self.config, |http2| {
@@ -409,7 +409,7 @@ impl Upstream {
 }
 
 /// The end of a stream whose connection has failed. Clients open it again.
-pub(super) fn connection_lost(reason: &str) -> RpcError {
+pub(super) fn connection_lost_error(reason: &str) -> RpcError {
     RpcError::new(Code::Unavailable, format!("proxy: the connection to the member was lost: {reason}"))
 }
 
@@ -426,7 +426,8 @@ impl MessageReader {
 
     /// The member's own status, after [`Self::next`] has failed.
     pub(super) fn status(&self) -> Option<HeaderMap> {
-        let all = self.reply.last_headers().iter().filter(|(name, _)| name.as_str().starts_with("grpc-"));
+        let all =
+            self.reply.trailers_or_headers().iter().filter(|(name, _)| name.as_str().starts_with("grpc-"));
         let status: HeaderMap = all.map(|(name, value)| (name.clone(), value.clone())).collect();
         status.contains_key(wire::STATUS).then_some(status)
     }
@@ -446,7 +447,7 @@ impl MessageReader {
                     .frame()
                     .await
                     .transpose()
-                    .map_err(|error| connection_lost(&stdx::error_chain(&error)))?,
+                    .map_err(|error| connection_lost_error(&stdx::error_chain(&error)))?,
             };
             match frame.map(Frame::into_data) {
                 Some(Ok(chunk)) => self.reader.push(chunk),
@@ -455,7 +456,7 @@ impl MessageReader {
                     return Err(self
                         .reply
                         .error()
-                        .unwrap_or_else(|| connection_lost("the response has ended")));
+                        .unwrap_or_else(|| connection_lost_error("the response has ended")));
                 }
             }
         }

@@ -67,14 +67,14 @@ impl TcpProxy {
             forwarded: counter("forwarded"),
             refused: counter("refused"),
         });
-        forwarder.members.set(self.endpoints.find().await?);
+        forwarder.members.set_endpoints(self.endpoints.discover_and_check().await?);
         if let Some(monitor) = monitor {
             let forwarder = Arc::clone(&forwarder);
             server.serve_metrics(monitor, move |path| {
                 let forwarder = Arc::clone(&forwarder);
                 async move {
                     match path.as_str() {
-                        "/metrics" => body::own_metrics(forwarder.server.registry()),
+                        "/metrics" => body::proxy_metrics_response(forwarder.server.registry()),
                         "/health" => body::health_response(forwarder.health().await),
                         _ => body::not_found(),
                     }
@@ -127,14 +127,14 @@ impl Forwarder {
         while !untried.is_empty() {
             let member = untried.remove(0);
             let opening = async {
-                let admitted = member.connections.admit().await;
+                let admitted = member.connections.admit_connection().await;
                 admitted.map_err(|reason| format!("{}: {reason}", member.endpoint()))?;
                 let opened = client::open_socket(member.endpoint(), &client::Config::default()).await;
                 opened.map_err(|reason| member.mark_unreachable(&reason))
             };
             let left = self
                 .members
-                .wait_failover_to(&member, |other| untried.iter().any(|one| Arc::ptr_eq(one, other)));
+                .wait_failover_to_untried(&member, |other| untried.iter().any(|one| Arc::ptr_eq(one, other)));
             let opened = tokio::select! {
                 biased;
                 opened = opening => opened,
@@ -156,7 +156,7 @@ impl Forwarder {
         // Clients speak first in TLS and in HTTP.
         let start = timeout(self.server.limits().idle_time_max, from_client.fill_buf()).await??;
         let Some(&first) = start.first() else { return Ok(()) };
-        if let Some(response) = self.prober.response_to(start) {
+        if let Some(response) = self.prober.loop_detected_response(start) {
             return to_client.write_all(response.as_bytes()).await;
         }
         let (member, stream) = match self.connect().await {
@@ -189,12 +189,12 @@ impl Forwarder {
         tokio::select! {
             biased;
             copied = async { tokio::try_join!(requests, responses) } => copied.map(drop),
-            () = self.wait_until_lost(&member) => Ok(()),
+            () = self.wait_until_member_hangs(&member) => Ok(()),
         }
     }
 
     /// Returns when the connections to `member` hang, and their clients would get a healthy one.
-    async fn wait_until_lost(&self, member: &Member<ConnectionTracker>) {
+    async fn wait_until_member_hangs(&self, member: &Member<ConnectionTracker>) {
         let mut are_lost = member.connections.are_lost.subscribe();
         while are_lost.wait_for(|are_lost| *are_lost).await.is_ok() {
             self.members.wait_failover(member).await;

@@ -43,7 +43,7 @@ pub(super) struct ConnectionTracker {
 
 impl ConnectionTracker {
     /// Counts a new connection, once it may be forwarded.
-    pub(super) async fn admit(&self) -> Result<(), String> {
+    pub(super) async fn admit_connection(&self) -> Result<(), String> {
         let (mut answers, mut count) = (self.unanswered.subscribe(), 0);
         self.unanswered.send_if_modified(|unanswered| {
             *unanswered += 1;
@@ -60,11 +60,11 @@ impl ConnectionTracker {
         self.unanswered.send_replace(0);
     }
 
-    async fn are_answered(&self) -> bool {
+    async fn wait_all_answered(&self) -> bool {
         timeout(REQUEST_DELAY, self.unanswered.subscribe().wait_for(|count| *count == 0)).await.is_ok()
     }
 
-    fn set_lost(&self, are_lost: bool) {
+    fn set_hanging(&self, are_lost: bool) {
         self.are_lost.send_if_modified(|before| std::mem::replace(before, are_lost) != are_lost);
     }
 }
@@ -77,12 +77,12 @@ pub(super) struct Prober {
 impl Prober {
     pub(super) fn new() -> Self {
         let mut headers = HeaderMap::new();
-        ViaHeader::new().add_to(&mut headers);
+        ViaHeader::new().add_to_headers(&mut headers);
         Self { via: headers.values().filter_map(|value| value.to_str().ok()).collect() }
     }
 
     /// The response to a connection that begins with `start`, if that is a probe of this gateway.
-    pub(super) fn response_to(&self, start: &[u8]) -> Option<String> {
+    pub(super) fn loop_detected_response(&self, start: &[u8]) -> Option<String> {
         let head = "HTTP/1.1 508 Loop Detected\r\nConnection: close\r\nContent-Length: 0";
         self.contains_own_via(start).then(|| format!("{head}\r\nVia: {}\r\n\r\n", self.via))
     }
@@ -103,7 +103,7 @@ impl Prober {
                     matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable);
                 return (Err((Health::Unreachable, format!("connect: {error}"))), is_lost);
             }
-            if member.health() == Health::Healthy && connections.are_answered().await {
+            if member.health() == Health::Healthy && connections.wait_all_answered().await {
                 return (Ok(()), false);
             }
             let probed = self.request_version(member.endpoint()).await;
@@ -115,10 +115,10 @@ impl Prober {
         let (probed, is_lost) = if let Ok(ended) = timeout(PROBE_TIME_MAX * 9 / 10, &mut probing).await {
             ended
         } else {
-            connections.set_lost(true);
+            connections.set_hanging(true);
             probing.await
         };
-        connections.set_lost(is_lost);
+        connections.set_hanging(is_lost);
         probed
     }
 
@@ -145,7 +145,7 @@ pub(super) async fn check_port(endpoint: &Endpoint) -> io::Result<()> {
         let opened = client::open_socket(endpoint, &client::Config::default()).await;
         return opened.map(drop).map_err(|reason| io::Error::other(reason.trim_start_matches("connect: ")));
     };
-    let addresses = dial::addresses_of(endpoint.host()).await?;
+    let addresses = dial::resolve_host(endpoint.host()).await?;
     let mut attempts: JoinSet<_> =
         addresses.into_iter().map(|ip| connect_half_open((ip, port).into())).collect();
     let mut error = io::Error::new(ErrorKind::NotFound, "the host name has no address");

@@ -120,7 +120,7 @@ impl MemberRefresher {
             // A learner refuses most requests.
             let urls = members.iter().filter(|member| !member.learner).flat_map(|member| &member.client_urls);
             let endpoints = urls.filter_map(|url| Endpoint::parse(url).ok());
-            self.upstream.members.set(endpoints.map(WeightedEndpoint::from).collect());
+            self.upstream.members.set_endpoints(endpoints.map(WeightedEndpoint::from).collect());
             self.peer_urls = members.into_iter().flat_map(|member| member.peer_urls).collect();
             self.peer_urls.sort();
             self.is_failing = false;

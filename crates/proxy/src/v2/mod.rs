@@ -143,7 +143,7 @@ impl Handler {
         let origin = self.cors.origin(&request);
         let empty = |status| body::text_response(status, "text/plain; charset=utf-8", "");
         let mut response = match (request.method(), request.uri().path()) {
-            (_, "/metrics") => return body::own_metrics(&self.registry),
+            (_, "/metrics") => return body::proxy_metrics_response(&self.registry),
             (_, path) if wire::is_console_path(path) => body::http_error(
                 StatusCode::NOT_FOUND,
                 "httpproxy: the console is not served through a proxy; open /ui/ at a member",
@@ -176,7 +176,7 @@ impl Handler {
             return failure;
         }
         match request.uri().path() {
-            "/metrics" => body::own_metrics(&self.registry),
+            "/metrics" => body::proxy_metrics_response(&self.registry),
             "/health" => {
                 let mut outgoing = OutgoingRequest::get("/health");
                 let earlier = request.headers().get_all(header::VIA).iter();
@@ -193,18 +193,18 @@ impl Handler {
     /// A response that cannot continue at another member, such as a v3 watch in JSON, breaks when its member is lost.
     fn relay(&self, Reply { response, member }: Reply) -> Response<Body> {
         let upstream = Arc::clone(&self.upstream);
-        let lost = async move { upstream.wait_until_lost(&member, Health::NoLeader).await };
+        let lost = async move { upstream.wait_until_member_fails(&member, Health::NoLeader).await };
         response.map(|body| body::boxed(ReplyBody::new(body, lost)))
     }
 
     async fn forward(&self, request: Request<RequestBody>, address: Option<IpAddr>) -> Response<Body> {
         let (started, (mut head, body)) = (Instant::now(), request.into_parts());
-        self.cors.remove_named_origin(&mut head.headers);
+        self.cors.strip_listed_origin(&mut head.headers);
         // Clients choose the method, so others are not labels.
         let methods = ["GET", "PUT", "POST", "DELETE", "HEAD"];
         let method = ("method", methods.into_iter().find(|name| head.method == *name).unwrap_or("other"));
         self.registry.counter("etcd_proxy_requests_total", "Requests by method.", &[method]).increment(1);
-        let buffered = match self.budget.read(body, self.body_bytes_max).await {
+        let buffered = match self.budget.read_body(body, self.body_bytes_max).await {
             Ok(buffered) => buffered,
             // Clients know a member's answer.
             Err(ReadError::TooLarge(..)) if head.uri.path().starts_with("/v2/keys") => {

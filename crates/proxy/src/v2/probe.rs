@@ -67,12 +67,14 @@ async fn get(
     target: &'static str,
 ) -> Result<(StatusCode, bytes::Bytes), (Health, String)> {
     let response =
-        upstream.send_to(member, &OutgoingRequest::get(target)).await.map_err(|error| match error {
-            AttemptError::Unsent(health, reason) => (health, reason),
-            AttemptError::Unanswered(reason) | AttemptError::Failover(reason) => {
-                (Health::Unreachable, reason)
-            }
-        })?;
+        upstream.send_to_member(member, &OutgoingRequest::get(target)).await.map_err(
+            |error| match error {
+                AttemptError::Unsent(health, reason) => (health, reason),
+                AttemptError::Unanswered(reason) | AttemptError::Failover(reason) => {
+                    (Health::Unreachable, reason)
+                }
+            },
+        )?;
     let status = response.status();
     // Only a connection whose response was read to its end can be used again.
     let text = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;

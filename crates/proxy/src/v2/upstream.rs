@@ -50,7 +50,7 @@ impl OutgoingRequest {
         Self { method: Method::GET, target, headers: HeaderMap::new(), body: Bytes::new() }
     }
 
-    fn is_repeatable(&self) -> bool {
+    fn is_retryable(&self) -> bool {
         matches!(self.method, Method::GET | Method::HEAD)
     }
 }
@@ -107,10 +107,10 @@ impl Upstream {
 
     /// The response to a request with these headers, if this proxy has sent it.
     pub(super) fn reject_loop(&self, headers: &HeaderMap) -> Option<Response<Body>> {
-        self.via.is_in(headers).then(|| {
+        self.via.is_in_headers(headers).then(|| {
             let mut response = body::http_error(StatusCode::LOOP_DETECTED, LOOP_ERROR);
             // Other proxies in the loop only pass it on.
-            self.via.add_to(response.headers_mut());
+            self.via.add_to_headers(response.headers_mut());
             response
         })
     }
@@ -124,13 +124,13 @@ impl Upstream {
             .find(|member| !failed.iter().any(|one| Arc::ptr_eq(one, member)))
         {
             let described = |reason| format!("{}: {reason}", member.endpoint());
-            failures.push(match self.attempt(&member, outgoing, Some(&failed)).await {
+            failures.push(match self.try_send(&member, outgoing, Some(&failed)).await {
                 Ok(response) => return Ok(Reply { response, member }),
                 Err(AttemptError::Unsent(health, reason)) => {
                     self.failed.notify_one();
                     member.mark_failed(health, &reason)
                 }
-                Err(AttemptError::Unanswered(reason)) if !outgoing.is_repeatable() => {
+                Err(AttemptError::Unanswered(reason)) if !outgoing.is_retryable() => {
                     return Err(ForwardError::Unanswered(described(reason)));
                 }
                 Err(AttemptError::Failover(_)) if moves < FAILOVERS_MAX => {
@@ -144,14 +144,17 @@ impl Upstream {
         // Only loops are not tried.
         if failures.is_empty() {
             failures.extend(
-                self.members.targets().iter().map(|target| format!("{}: {LOOP_ERROR}", target.endpoint)),
+                self.members
+                    .weighted_endpoints()
+                    .iter()
+                    .map(|target| format!("{}: {LOOP_ERROR}", target.endpoint)),
             );
         }
         Err(if failures.is_empty() { ForwardError::NoMembers } else { ForwardError::Unreachable(failures) })
     }
 
     /// Returns when a failover from `member` is due, and it has the health `limit` or a worse one after [`GRACE_TIME`].
-    pub(super) async fn wait_until_lost(&self, member: &Member<IdleConnections>, limit: Health) {
+    pub(super) async fn wait_until_member_fails(&self, member: &Member<IdleConnections>, limit: Health) {
         loop {
             self.members.wait_failover(member).await;
             sleep(GRACE_TIME).await;
@@ -162,16 +165,16 @@ impl Upstream {
     }
 
     /// Sends a request to this member, whatever its health is.
-    pub(super) async fn send_to(
+    pub(super) async fn send_to_member(
         &self,
         member: &Arc<Member<IdleConnections>>,
         outgoing: &OutgoingRequest,
     ) -> Result<Response<Incoming>, AttemptError> {
-        self.attempt(member, outgoing, None).await
+        self.try_send(member, outgoing, None).await
     }
 
     /// With `failed`, it fails over from `member` to a healthy one that is not among them.
-    async fn attempt(
+    async fn try_send(
         &self,
         member: &Arc<Member<IdleConnections>>,
         outgoing: &OutgoingRequest,
@@ -181,17 +184,17 @@ impl Upstream {
             let Some(failed) = failed else { return std::future::pending().await };
             if is_final {
                 // Without a leader, the member ends the request itself.
-                self.wait_until_lost(member, Health::Unreachable).await;
+                self.wait_until_member_fails(member, Health::Unreachable).await;
                 return AttemptError::Unanswered("it does not answer".to_owned());
             }
             self.members
-                .wait_failover_to(member, |other| !failed.iter().any(|one| Arc::ptr_eq(one, other)))
+                .wait_failover_to_untried(member, |other| !failed.iter().any(|one| Arc::ptr_eq(one, other)))
                 .await;
             AttemptError::Failover("it is not healthy".to_owned())
         };
         let mut may_reuse = true;
         loop {
-            let idle = may_reuse.then(|| take_idle(member)).flatten();
+            let idle = may_reuse.then(|| take_idle_connection(member)).flatten();
             let is_new = idle.is_none();
             let mut sender = if let Some(sender) = idle {
                 sender
@@ -208,12 +211,12 @@ impl Upstream {
             let sent = tokio::select! {
                 biased;
                 sent = sender.try_send_request(request) => sent,
-                error = shutdown(!outgoing.is_repeatable()) => return Err(error),
+                error = shutdown(!outgoing.is_retryable()) => return Err(error),
             };
             let mut error = match sent {
                 Ok(response)
                     if response.status() == StatusCode::LOOP_DETECTED
-                        && self.via.is_in(response.headers()) =>
+                        && self.via.is_in_headers(response.headers()) =>
                 {
                     return Err(AttemptError::Unsent(Health::Loop, LOOP_ERROR.to_owned()));
                 }
@@ -224,7 +227,7 @@ impl Upstream {
                 Err(error) => error,
             };
             let (is_sent, reason) = (error.take_message().is_none(), stdx::error_chain(&error.into_error()));
-            if is_sent && (is_new || !outgoing.is_repeatable()) {
+            if is_sent && (is_new || !outgoing.is_retryable()) {
                 return Err(AttemptError::Unanswered(reason));
             }
             if is_new {
@@ -244,7 +247,7 @@ impl Upstream {
         *request.method_mut() = outgoing.method.clone();
         *request.uri_mut() = outgoing.target.clone().into();
         request.headers_mut().clone_from(&outgoing.headers);
-        self.via.add_to(request.headers_mut());
+        self.via.add_to_headers(request.headers_mut());
         if let Ok(host) = member.endpoint().authority().parse() {
             request.headers_mut().entry(HOST).or_insert(host);
         }
@@ -262,7 +265,7 @@ impl Upstream {
     }
 }
 
-fn take_idle(member: &Member<IdleConnections>) -> Option<SendRequest<Full<Bytes>>> {
+fn take_idle_connection(member: &Member<IdleConnections>) -> Option<SendRequest<Full<Bytes>>> {
     let mut idle = member.connections.lock();
     idle.retain(|(sender, since)| sender.is_ready() && since.elapsed() < IDLE_TIME_MAX);
     idle.pop().map(|(sender, _)| sender)

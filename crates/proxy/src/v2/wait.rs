@@ -82,7 +82,7 @@ impl ResumableWait {
             let (mut buffer, mut body) = (BytesMut::new(), reply.response.into_body());
             let (mut left, mut moved) = (Box::pin(upstream.members.wait_failover(&reply.member)), None);
             let (mut lost, mut must_stay) =
-                (Box::pin(upstream.wait_until_lost(&reply.member, Health::NoLeader)), false);
+                (Box::pin(upstream.wait_until_member_fails(&reply.member, Health::NoLeader)), false);
             loop {
                 let frame = tokio::select! {
                     biased;

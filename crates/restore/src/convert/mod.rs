@@ -134,15 +134,15 @@ impl Conversion {
     }
 
     /// The member for which results are completed here.
-    pub fn owner(&self) -> MemberIdentity {
+    pub fn member_identity(&self) -> MemberIdentity {
         MemberIdentity { cluster: self.summary.cluster, member: self.summary.member, term: self.summary.term }
     }
 
     /// The digest of the state after entry `index`, and that index. It is a later one if the database already has later
     /// entries, which that of etcd 3.4 does not record. This replaces a result in the staging directory.
-    pub fn digest_at(&self, index: Index) -> Result<(Index, Digest), ConvertError> {
-        let (mut import, store) = self.import_before(index)?;
-        import.advance(index).map_err(data_error)?;
+    pub fn digest_at_index(&self, index: Index) -> Result<(Index, Digest), ConvertError> {
+        let (mut import, store) = self.resume_or_restart_import(index)?;
+        import.replay_until(index).map_err(data_error)?;
         fail::fail_point!("amid-comparison");
         let digest = (import.position().index, import.digest().map_err(data_error)?);
         *self.partial_import() = Some((import, store));
@@ -151,19 +151,19 @@ impl Conversion {
 
     /// Converts the database and the whole WAL, committed or not, into a complete result with this id.
     pub fn complete(&self, id: u64) -> Result<(), ConvertError> {
-        let (import, store) = self.import_before(self.summary.last.index)?;
+        let (import, store) = self.resume_or_restart_import(self.summary.last.index)?;
         let position = import.finish().map_err(data_error)?;
         let mut machine = StateMachine::open(Arc::clone(&store)).map_err(data_error)?;
         let mut batch = store.batch();
         let awaited = self.summary.members.iter().map(|member| member.id).collect();
         ConversionMark::new(position.index, Some(id), awaited).stage(&mut batch);
         for id in &self.summary.removed {
-            machine.members().apply_removed(*id, &mut batch);
+            machine.members().mark_removed(*id, &mut batch);
         }
         store.write(batch).map_err(data_error)?;
         machine.bootstrap(position, &self.summary.members).map_err(data_error)?;
         drop((machine, store));
-        self.staging.complete(self.owner(), position)
+        self.staging.complete(self.member_identity(), position)
     }
 
     /// Discards what was converted.
@@ -174,10 +174,10 @@ impl Conversion {
 
     /// Converts everything, and puts it in the place of etcd's data. Only one member of a cluster may do this.
     pub fn convert(&self) -> Result<(), ConvertError> {
-        self.replace(|| self.complete(rand::random()))
+        self.complete_and_activate(|| self.complete(rand::random()))
     }
 
-    pub(crate) fn replace(
+    pub(crate) fn complete_and_activate(
         &self,
         complete: impl FnOnce() -> Result<(), ConvertError>,
     ) -> Result<(), ConvertError> {
@@ -187,7 +187,7 @@ impl Conversion {
     }
 
     /// The import so far, or a new one if that has passed `index`.
-    fn import_before(&self, index: Index) -> Result<PartialImport, ConvertError> {
+    fn resume_or_restart_import(&self, index: Index) -> Result<PartialImport, ConvertError> {
         let unfinished = self.partial_import().take();
         if let Some(usable) = unfinished.filter(|(import, _)| import.position().index <= index) {
             return Ok(usable);

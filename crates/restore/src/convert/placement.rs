@@ -131,11 +131,11 @@ impl DirLayout {
 
     /// Fails if a disk is too small for both versions of the data.
     pub fn check_space(&self) -> Result<(), ConvertError> {
-        self.check_space_with(0)
+        self.check_space_counting_reusable(0)
     }
 
     /// Like [`Self::check_space`], where `reusable` bytes of an earlier attempt count as free.
-    pub(super) fn check_space_with(&self, reusable: u64) -> Result<(), ConvertError> {
+    pub(super) fn check_space_counting_reusable(&self, reusable: u64) -> Result<(), ConvertError> {
         let segments =
             dir_entries(&self.etcd_wal).filter(|path| path.extension().is_some_and(|end| end == "wal"));
         let needed = space_needed(self.database_bytes(), segments.map(|path| total_bytes(&path)).sum());

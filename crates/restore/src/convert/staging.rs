@@ -51,7 +51,7 @@ pub struct StagingDir {
 impl StagingDir {
     /// `None` if the data directory is not etcd's. Reads none of etcd's data, and changes nothing.
     pub fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<Self>, ConvertError> {
-        if !folder::is_etcd(data_dir, wal_dir) {
+        if !folder::has_etcd_data(data_dir, wal_dir) {
             return Ok(None);
         }
         let layout = DirLayout::find(data_dir, wal_dir)?;
@@ -68,8 +68,9 @@ impl StagingDir {
         }
         layout.check_access()?;
         layout.file_system()?;
-        let dir = first_usable(&parent, if layout.is_nested { NESTED } else { ETCD_BACKUP }, is_staging_dir);
-        layout.check_space_with(total_bytes(&dir))?;
+        let dir =
+            first_usable_dir(&parent, if layout.is_nested { NESTED } else { ETCD_BACKUP }, is_staging_dir);
+        layout.check_space_counting_reusable(total_bytes(&dir))?;
         Ok(Some(Self { layout, dir, _locks: locks }))
     }
 
@@ -79,7 +80,7 @@ impl StagingDir {
     }
 
     /// What [`Self::save_ballots`] has saved last, unless etcd's database was written or replaced since.
-    pub fn ballots(&self) -> Result<Option<Vec<u8>>, ConvertError> {
+    pub fn load_ballots(&self) -> Result<Option<Vec<u8>>, ConvertError> {
         let path = self.dir.join(BALLOTS);
         match fs::read(&path) {
             Ok(bytes) => Ok(bytes.strip_prefix(self.database_stamp().as_bytes()).map(<[u8]>::to_vec)),
@@ -104,7 +105,7 @@ impl StagingDir {
 
     /// Discards the result, complete or not, unless it was activated.
     pub fn clear(&self) -> Result<(), ConvertError> {
-        if !folder::is_etcd(&self.layout.data_dir, Some(&self.layout.etcd_wal)) {
+        if !folder::has_etcd_data(&self.layout.data_dir, Some(&self.layout.etcd_wal)) {
             return Ok(());
         }
         let (complete, incomplete) = (self.dir.join(MEMBER), self.dir.join(INCOMPLETE));
@@ -155,7 +156,7 @@ impl StagingDir {
 
     fn build(&self, owner: MemberIdentity, position: Position) -> Result<(), RestoreError> {
         let is_unused = |log: &Path| dir_entries(log).next().is_none();
-        let log = first_usable(&self.layout.etcd_wal, CONVERTED_WAL, is_unused);
+        let log = first_usable_dir(&self.layout.etcd_wal, CONVERTED_WAL, is_unused);
         let log = self.layout.has_separate_wal.then_some(log);
         let folder = folder::open_with_wal(&self.dir.join(INCOMPLETE), log.as_deref())?;
         let (generations, staged) = (folder.generations(), self.staged_database());
@@ -166,18 +167,18 @@ impl StagingDir {
             let first = generations.current()?.path;
             fs::rename(&staged, &first).map_err(|source| RestoreError::Disk { path: first, source })?;
         } else {
-            generations.adopt(&staged, position.index)?;
+            generations.move_in_snapshot_db(&staged, position.index)?;
             generations.activate(position)?;
             let hard_state =
                 HardState { term: owner.term.max(position.term).0, vote: 0, commit: position.index.0 };
-            wal.reset_to(position.index.0, position.term.0, Some(hard_state))?;
+            wal.reset_to_snapshot(position.index.0, position.term.0, Some(hard_state))?;
         }
-        folder.keep_etcd_out()?;
+        folder.prevent_etcd_start()?;
         Ok(folder.mark_wal_created()?)
     }
 
     /// Completes a member that only knows its peers, and gets the data from them once it runs.
-    pub fn complete_empty(
+    pub fn complete_without_data(
         &self,
         (cluster, member): (ClusterId, MemberId),
         members: &[MemberRecord],
@@ -205,9 +206,9 @@ impl StagingDir {
     pub fn activate(&self) -> Result<(), ConvertError> {
         let parent = self.layout.database_dir();
         if self.layout.is_nested {
-            self.keep_database()?;
+            self.link_etcd_database_backup()?;
             fail::fail_point!("before-exchange");
-            folder::link_nested(&parent, self.dir.strip_prefix(&parent).unwrap_or(&self.dir))
+            folder::link_inner_data_dir(&parent, self.dir.strip_prefix(&parent).unwrap_or(&self.dir))
                 .map_err(data_error)?;
         } else {
             fail::fail_point!("before-exchange");
@@ -224,7 +225,7 @@ impl StagingDir {
     }
 
     /// Gives etcd's database a second name, because its first one is about to be replaced.
-    fn keep_database(&self) -> Result<(), ConvertError> {
+    fn link_etcd_database_backup(&self) -> Result<(), ConvertError> {
         let (database, backup) = (self.layout.etcd_database(), self.backup_dir());
         let kept = backup.join(ETCD_DATABASE);
         if database.exists() && !kept.exists() {
@@ -242,11 +243,11 @@ impl StagingDir {
         }
         let database = self.layout.etcd_database();
         let is_usable = |backup: &Path| dir_entries(backup).all(|kept| is_same_file(&kept, &database));
-        first_usable(&self.layout.database_dir(), ETCD_BACKUP, is_usable)
+        first_usable_dir(&self.layout.database_dir(), ETCD_BACKUP, is_usable)
     }
 
     /// Where etcd's files will be after [`Self::activate`], as paths and patterns.
-    pub fn kept_files(&self) -> Vec<PathBuf> {
+    pub fn etcd_backup_paths(&self) -> Vec<PathBuf> {
         let snapshots = self.layout.is_nested.then(|| self.layout.database_dir().join("*.snap"));
         let log = self.layout.has_separate_wal.then(|| self.layout.etcd_wal.join("*-*.wal"));
         [self.backup_dir()].into_iter().chain(snapshots).chain(log).collect()
@@ -254,7 +255,7 @@ impl StagingDir {
 }
 
 /// The first of `name`, `name-2`, `name-3` and so on in `parent` that is missing, or a directory that is usable.
-fn first_usable(parent: &Path, name: &str, is_usable: impl Fn(&Path) -> bool) -> PathBuf {
+fn first_usable_dir(parent: &Path, name: &str, is_usable: impl Fn(&Path) -> bool) -> PathBuf {
     let mut path = parent.join(name);
     let mut number = 1;
     // `symlink_metadata` does not follow a link, which may lead to another disk.

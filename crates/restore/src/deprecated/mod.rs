@@ -5,6 +5,8 @@ mod archive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use types::MemberRecord;
+
 use crate::{Conversion, ConvertError, RestoreError, RestorePlan, RestoreReport, StagingDir, WalArchive};
 
 #[deprecated(note = "use `DefragReport`")]
@@ -56,7 +58,7 @@ impl Conversion {
         StagingDir::find(data_dir, wal_dir)?.map(|staging| Self::read(Arc::new(staging))).transpose()
     }
 
-    #[deprecated(note = "use `StagingDir::kept_files`")]
+    #[deprecated(note = "use `StagingDir::etcd_backup_paths`")]
     pub fn backup(&self) -> PathBuf {
         self.staging.backup_dir()
     }
@@ -66,10 +68,15 @@ impl Conversion {
         self.staging.progress()
     }
 
-    #[deprecated(note = "use `StagingDir::complete_empty` and `StagingDir::activate`")]
+    #[deprecated(note = "use `StagingDir::complete_without_data` and `StagingDir::activate`")]
     pub fn follow(&self) -> Result<(), ConvertError> {
         let etcdfolder::Summary { cluster, member, members, .. } = self.summary();
         self.discard()?;
-        self.replace(|| self.staging.complete_empty((*cluster, *member), members, None))
+        self.complete_and_activate(|| self.staging.complete_without_data((*cluster, *member), members, None))
     }
+}
+
+#[deprecated(note = "use `owning_member`")]
+pub fn member_of(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
+    crate::owning_member(path, log)
 }

@@ -56,7 +56,7 @@ impl Authenticator {
             Tokens::Signed(signer) => signer.verify(token, self.now_s()),
         });
         let proof = proof.ok_or(ApiError::InvalidAuthToken)?;
-        let still_proves = auth.is_still_valid(&proof);
+        let still_proves = auth.is_identity_valid(&proof);
         match self.tokens() {
             // The token is about to be removed.
             Tokens::Simple(_) if !still_proves => Err(ApiError::InvalidAuthToken),

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flooding_key_gets_half_and_keys_are_served_in_turn() {
+    fn one_key_fills_at_most_half_the_queue_and_keys_are_served_round_robin() {
         let mut queue = FairQueue::new(8);
         let entered = (0..20).filter(|number| queue.push('a', *number).is_ok()).count();
         assert_eq!(entered, 4);

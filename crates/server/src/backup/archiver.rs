@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use apply::Position;
 use chronicle::{Entry, FileHeader, Writer, last_entry, log_files};
-use consensus::{Mailbox, commands_in};
+use consensus::{Mailbox, entry_commands};
 use stdx::{Clock, error_chain};
 use telemetry::{Counter, Gauge, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
@@ -107,7 +107,7 @@ impl Archiver {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(failed)?;
         let files = log_files(&self.dir).map_err(failed)?;
         // Entries after damage are written again.
-        Ok(last_entry(files.iter().filter(|file| owner.owns(file.member, file.history()))))
+        Ok(last_entry(files.iter().filter(|file| owner.owns_file(file.member, file.history()))))
     }
 }
 
@@ -157,7 +157,7 @@ impl ArchiveState<'_> {
         self.owner = Some(owner);
         let end = applied.index.0.min(wal.last_index());
         while next.0 <= end {
-            let (history, last) = owner.id_of_entries(next, Index(end));
+            let (history, last) = owner.history_id_for_entries(next, Index(end));
             let read = match wal.entries(next.0, last.0 + 1, CHUNK_BYTES_MAX) {
                 Ok(read) => read,
                 Err(ReadError::Released { .. }) => {
@@ -169,13 +169,13 @@ impl ArchiveState<'_> {
             let entry = |read: wal::Entry| Entry {
                 index: Index(read.index),
                 term: Term(read.term),
-                data: commands_in(read),
+                data: entry_commands(read),
             };
             let entries: Vec<Entry> = read.into_iter().map(entry).collect();
             self.write_entries(wall_ns, history, next, &entries)?;
             next = Index(next.0 + entries.len() as u64);
             self.next = Some(next);
-            node.shared.set_archived(Index(next.0 - 1));
+            node.shared.set_archived_index(Index(next.0 - 1));
             metrics.entries.increment(entries.len() as u64);
             metrics.index.set((next.0 - 1) as f64);
         }
@@ -198,21 +198,21 @@ impl ArchiveState<'_> {
         }
         let next = Index(last.0 + 1);
         (self.next, self.writer) = (Some(next), None);
-        self.archiver.node.shared.set_archived(last);
+        self.archiver.node.shared.set_archived_index(last);
         Ok(next)
     }
 
     /// Continues with what is applied from now on, and requests a snapshot.
     fn restart_with_snapshot(&mut self, reason: &str) -> Index {
         let Archiver { node, signals, metrics, .. } = self.archiver;
-        let applied = node.shared.applied();
+        let applied = node.shared.applied_index();
         if self.next.is_some() {
             metrics.gaps.increment(1);
         }
         tracing::warn!(behind = applied.0, reason, "the archive starts here, with a new snapshot");
         let next = Index(applied.0 + 1);
         (self.next, self.writer) = (Some(next), None);
-        node.shared.set_archived(applied);
+        node.shared.set_archived_index(applied);
         signals.base_wanted.store(true, Ordering::Release);
         next
     }

@@ -7,13 +7,13 @@
 
 use sha2::{Digest, Sha256};
 use store::{Store, StoreError};
-use types::{History, HistoryId, Index, MemberId};
+use types::{ClusterHistory, HistoryId, Index, MemberId};
 
 /// A member at one point of its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BackupOwner {
     pub(crate) member: MemberId,
-    pub(crate) history: History,
+    pub(crate) history: ClusterHistory,
     provisional: HistoryId,
 }
 
@@ -24,8 +24,8 @@ pub(crate) fn provisional_id(salt: u64) -> HistoryId {
 }
 
 /// The history of the data in `store`.
-pub(crate) fn load_history(store: &Store, provisional: HistoryId) -> Result<History, StoreError> {
-    Ok(apply::history(store)?.unwrap_or(History::provisional(provisional)))
+pub(crate) fn load_history(store: &Store, provisional: HistoryId) -> Result<ClusterHistory, StoreError> {
+    Ok(apply::history(store)?.unwrap_or(ClusterHistory::provisional(provisional)))
 }
 
 impl BackupOwner {
@@ -34,7 +34,7 @@ impl BackupOwner {
     }
 
     /// Whether a file with these ids in its name is this member's own.
-    pub(crate) fn owns(&self, member: MemberId, history: Option<HistoryId>) -> bool {
+    pub(crate) fn owns_file(&self, member: MemberId, history: Option<HistoryId>) -> bool {
         // A forced member may run on a copy of the directory, whose original has the same provisional id.
         let is_earlier_id = |id| id == self.provisional && self.history.parent.is_none();
         member == self.member && history.is_some_and(|id| id == self.history.id || is_earlier_id(id))
@@ -42,7 +42,7 @@ impl BackupOwner {
 
     /// The id under which entry `first` is archived, and the last entry up to `end` with the same id. The entry that names
     /// the history still has the provisional id, so that a restore can follow from one to the other.
-    pub(crate) fn id_of_entries(&self, first: Index, end: Index) -> (HistoryId, Index) {
+    pub(crate) fn history_id_for_entries(&self, first: Index, end: Index) -> (HistoryId, Index) {
         if first <= self.history.since {
             (self.provisional, end.min(self.history.since))
         } else {

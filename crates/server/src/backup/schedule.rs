@@ -136,7 +136,7 @@ impl SnapshotWriter {
     fn save_if_due(&self, last: &mut LastSnapshot) -> Result<(), String> {
         let shared = &self.node.shared;
         // A joining member has no data yet, and the data of a corrupt one is not worth keeping.
-        if shared.applied() == Index(0) || shared.is_corrupt() {
+        if shared.applied_index() == Index(0) || shared.is_corrupt() {
             return Ok(());
         }
         // A snapshot from before the archive's first entry would be useless for the archive.
@@ -151,7 +151,7 @@ impl SnapshotWriter {
         if last.history != Some(owner.history.id) {
             *last = LastSnapshot { saved_at: None, history: Some(owner.history.id) };
             self.remove_partial_files(owner);
-            self.log_other_histories(owner);
+            self.warn_about_foreign_snapshots(owner);
         }
         let now = self.clock.now();
         let is_due = if let Some(at) = last.saved_at {
@@ -183,9 +183,9 @@ impl SnapshotWriter {
     }
 
     /// Warns about snapshots with this member's id that only the operator can delete.
-    fn log_other_histories(&self, owner: BackupOwner) {
+    fn warn_about_foreign_snapshots(&self, owner: BackupOwner) {
         let mut files = snapshot_files(&self.backups.snapshots).unwrap_or_default();
-        files.retain(|file| file.member == self.member && !owner.owns(file.member, file.history()));
+        files.retain(|file| file.member == self.member && !owner.owns_file(file.member, file.history()));
         if let Some(newest) = files.iter().max_by_key(|file| file.seconds)
             && !owner.history.is_provisional()
         {
@@ -202,7 +202,7 @@ impl SnapshotWriter {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.backups.snapshots)?;
         let mut own = snapshot_files(&self.backups.snapshots)?;
         let owner = self.owner()?;
-        own.retain(|file| owner.owns(file.member, file.history()));
+        own.retain(|file| owner.owns_file(file.member, file.history()));
         let wall_s = self.now_s();
         own.sort_by_key(|file| (!is_in_future(file, wall_s), file.seconds, file.index));
         Ok(own)
@@ -291,7 +291,7 @@ impl SnapshotWriter {
         let oldest = kept.iter().min_by_key(|file| file.index);
         let (Some(dir), Some(oldest)) = (&self.backups.archive, oldest) else { return Ok(()) };
         let (mut logs, owner) = (log_files(dir)?, self.owner()?);
-        logs.retain(|file| owner.owns(file.member, file.history()));
+        logs.retain(|file| owner.owns_file(file.member, file.history()));
         for (file, next) in logs.iter().zip(logs.iter().skip(1)) {
             if next.first.0 <= oldest.index.0 + 1 {
                 remove_old_file(&file.path)?;
@@ -306,7 +306,7 @@ impl SnapshotWriter {
         for entry in entries.flatten() {
             if entry.path().extension().is_some_and(|extension| extension == "tmp")
                 && let Some(file) = SnapshotFile::parse(&entry.path().with_extension(""))
-                && owner.owns(file.member, file.history())
+                && owner.owns_file(file.member, file.history())
                 && let Err(error) = fs::remove_file(entry.path())
             {
                 tracing::warn!(

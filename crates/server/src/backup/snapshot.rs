@@ -26,12 +26,12 @@ use stdx::error_chain;
 use store::{Options, Store};
 use telemetry::Histogram;
 use tokio::sync::mpsc::{self, Receiver, Sender};
-use types::{ClusterId, History, HistoryId, MemberId};
+use types::{ClusterHistory, ClusterId, HistoryId, MemberId};
 
 use crate::backup::owner::load_history;
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
-use crate::state::space::WriteSpace;
+use crate::state::space::SpaceBudget;
 use crate::tasks::disk_monitor::backup_free_bytes;
 
 /// The maximum size of a chunk for the client, in bytes.
@@ -125,7 +125,7 @@ pub(crate) struct DbCopy {
     // Must be dropped before its files.
     store: Store,
     pub(crate) head: SnapshotHeader,
-    pub(crate) history: History,
+    pub(crate) history: ClusterHistory,
     measured: FileLayout,
     _files: Option<CheckpointDir>,
 }
@@ -143,24 +143,24 @@ impl Drop for CheckpointDir {
 /// Captures the current state. If the disk has space, its files are linked into `dir`, which must not exist yet.
 pub(crate) fn copy_database(
     replicated: &ReplicatedState,
-    write_space: &WriteSpace,
+    write_space: &SpaceBudget,
     dir: PathBuf,
     (cluster, member, provisional): (ClusterId, MemberId, HistoryId),
 ) -> Result<DbCopy, String> {
     // The last check of the disk can be too old: a flush that fails stops the member.
     let spare = dir.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
     let (store, files) = if write_space.is_disk_low() || spare < replicated.store.unflushed_bytes() {
-        (replicated.store.freeze(), None)
+        (replicated.store.read_only_view(), None)
     } else {
         let (store, files) = checkpoint(&replicated.store, dir)?;
         (store, Some(files))
     };
     let position = Position::load(&store).map_err(|error| error_chain(&error))?.unwrap_or_default();
-    let revision = mvcc::revision_in(&store).map_err(|error| error_chain(&error))?;
+    let revision = mvcc::stored_revision(&store).map_err(|error| error_chain(&error))?;
     let id = SnapshotId { index: position.index, term: position.term };
     let head = SnapshotHeader { cluster, member, id, revision };
     let history = load_history(&store, provisional).map_err(|error| error_chain(&error))?;
-    let (_, measured) = etcdfile::write_with_history(&store, &head, Some(history), Writer::measure())
+    let (_, measured) = etcdfile::write_with_history(&store, &head, Some(history), Writer::for_measuring())
         .map_err(|error| error_chain(&error))?;
     Ok(DbCopy { store, head, history, measured, _files: files })
 }
@@ -170,7 +170,7 @@ fn checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), Str
     let files = CheckpointDir(dir);
     store.checkpoint(&files.0).map_err(|error| error_chain(&error))?;
     let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
-    let store = Store::open_to_read(&files.0, &options).map_err(|error| error_chain(&error))?;
+    let store = Store::open_read_only(&files.0, &options).map_err(|error| error_chain(&error))?;
     Ok((store, files))
 }
 
@@ -260,7 +260,7 @@ impl Write for ChunkWriter<'_> {
 impl SnapshotStream for ExportStream {
     async fn next(&mut self) -> Result<Option<Reply<SnapshotChunk>>, ApiError> {
         self.permit.iter().for_each(Permit::record_progress);
-        if self.node.shared.has_ended() {
+        if self.node.shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
         let Some(chunk) = self.chunks.recv().await else {

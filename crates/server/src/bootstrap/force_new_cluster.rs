@@ -7,7 +7,7 @@
 //! INVARIANT: this can be repeated safely, even after a crash in the middle.
 
 use apply::{ApplyError, Entry, ForceNewClusterError, StateMachine};
-use consensus::commands_in;
+use consensus::entry_commands;
 use types::{FORCED_TERMS, HistoryId, Index, MemberId, Term};
 use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
 
@@ -49,7 +49,7 @@ pub(crate) fn force_new_cluster(
             .map(|entry| Entry {
                 index: Index(entry.index),
                 term: Term(entry.term),
-                data: commands_in(entry),
+                data: entry_commands(entry),
                 awaited: Vec::new(),
             })
             .collect();

@@ -42,9 +42,9 @@ use crate::raft::messages::{RaftReceiver, RaftSender};
 use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::peer::PeerApiHandler;
-use crate::state::lock_calls::LockCalls;
-use crate::state::replicated::{CurrentState, ReplicatedState};
-use crate::state::space::WriteSpace;
+use crate::state::lock_calls::LockServiceState;
+use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
+use crate::state::space::SpaceBudget;
 use crate::state::status::{REMOVED_MESSAGE, SharedStatus};
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::Databases;
@@ -52,7 +52,7 @@ use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::storage::load;
 use crate::tasks::defragment::Defragmenter;
 use crate::tasks::disk_monitor::DiskMonitor;
-use crate::tasks::gc::{GcComponents, InitialWalSize, SweepMetrics, WalLimits};
+use crate::tasks::gc::{CompactionMetrics, GcComponents, InitialWalSize, WalLimits};
 use crate::tasks::periodic::PeriodicConfig;
 use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
 use crate::tasks::{background, control, gc, lease_expiry, periodic};
@@ -135,12 +135,12 @@ struct DriverComponents {
 
 impl Member {
     /// Starts the member with the data in `data_dir`. The caller must keep `data_dir` while the member runs. Returns as
-    /// soon as the threads run; [`Member::ready`] waits until the member can serve.
+    /// soon as the threads run; [`Member::wait_ready`] waits until the member can serve.
     pub fn start(config: &Config, data_dir: &DataDir) -> Result<Arc<Self>, StartError> {
         let options =
             store::Options { memory_bytes: config.database_memory_bytes, ..store::Options::default() };
         let generations = data_dir.generations();
-        let live = generations.clean()?;
+        let live = generations.remove_stale_databases()?;
         let store = Store::open(&live.path, &options)?;
         let databases = Databases::new(generations, options, live.path);
         let disk = Arc::new(wal::OsDisk::new(data_dir.wal()));
@@ -158,7 +158,7 @@ impl Member {
     fn start_control_thread(&self, data_dir: &DataDir) -> Result<(), StartError> {
         let identity = wal::read_identity(&data_dir.wal()).ok_or(wal::OpenError::NoIdentity)?;
         let work = self.metrics.work.clone();
-        let file = data_dir.control_file(identity, work.syncs.log_end())?;
+        let file = data_dir.control_file(identity, work.syncs.durable_wal_end())?;
         let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
         let thread = self.start_thread("control", move || control::run(&node, &work, file, &stop_signal))?;
         self.threads.lock().push(thread);
@@ -178,7 +178,7 @@ impl Member {
         let metrics = Metrics::new(config.registry.clone(), config.slow_apply);
         let machine = load::open_state_machine(
             Arc::new(store),
-            databases.as_ref().map(|databases| databases.live()).as_deref(),
+            databases.as_ref().map(|databases| databases.live_dir()).as_deref(),
         )?;
         let opened = open_storage(config, machine, snapshot, disk, &metrics)?;
         set_info_gauges(&config.registry, opened.id);
@@ -210,7 +210,7 @@ impl Member {
             recovered.hard_state,
             Arc::clone(&outgoing_snapshots) as _,
         )?;
-        replica.withdraw_if(WriteTicket::is_abandoned);
+        replica.set_abandonment_check(WriteTicket::is_abandoned);
         tracing::info!(
             { "cluster-id" } = %cluster, { "local-member-id" } = %id, applied = applied.0,
             last = recovered.last_index,
@@ -238,19 +238,19 @@ impl Member {
     ) -> Result<Arc<Self>, StartError> {
         let BaseComponents { cluster, id, ref metrics, .. } = base;
         let shared = Arc::new(SharedStatus::new(machine.position().index));
-        let state = Arc::new(CurrentState::new(ReplicatedState::new(&machine)));
+        let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
         let watch_queue =
             Arc::new(WatchQueue::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
-        let leader_leases = leader_leases(config);
+        let leader_leases = build_leader_leases(config);
         let wal_reader = wal.reader();
         let initial_wal =
             InitialWalSize::measure(&wal_reader, machine.position().index, config.log_bytes_kept);
         let v2_bridge =
             Arc::new(V2Bridge::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
-        v2_bridge.log_enabled(&state.load());
+        v2_bridge.log_startup_notice(&state.load());
         let v2_watches = Arc::new(V2Watches::new(Arc::clone(&v2_bridge)));
-        let write_space = Arc::new(WriteSpace::new(config.quota_bytes));
-        write_space.measure_v3(machine.store());
+        let write_space = Arc::new(SpaceBudget::new(config.quota_bytes));
+        write_space.measure_v3_size(machine.store());
         let authenticator =
             Arc::new(Authenticator::new(Arc::clone(&config.tokens), Arc::clone(&config.clock)));
         let (peer_api, content_hashes) = peer_api(&base, &state, &shared, &write_space);
@@ -268,7 +268,7 @@ impl Member {
                     Arc::clone(&peer_api) as _,
                     &config.peers,
                 );
-                let fetcher = fetcher(&base, &transport, replica_handle.clone(), &shared);
+                let fetcher = build_snapshot_fetcher(&base, &transport, replica_handle.clone(), &shared);
                 let raft_sender = RaftSender::new(
                     Arc::clone(&transport),
                     Arc::clone(&shared),
@@ -299,19 +299,19 @@ impl Member {
                 created = Some(Arc::clone(&applier));
                 applier
             },
-            shared.applied_atomic(),
+            shared.shared_applied_index(),
         )?;
         let applier = created.expect("the driver creates its sink before it runs");
         let node = Self::build_node(config, &base, driver, applier.context());
         peer_api.attach_node(&node);
-        let member = Arc::new(Self::assemble(
+        let member = Arc::new(Self::from_components(
             config,
             base,
             DriverComponents { node, watch_queue, applier },
             wal_reader.clone(),
         ));
         member.start_threads(config, initial_wal, wal_reader)?;
-        member.warn_if_v2_is_open();
+        member.warn_if_v2_lacks_auth();
         Ok(member)
     }
 
@@ -342,7 +342,7 @@ impl Member {
         })
     }
 
-    fn assemble(
+    fn from_components(
         config: &Config,
         base: BaseComponents,
         driver: DriverComponents,
@@ -360,7 +360,7 @@ impl Member {
             outgoing_snapshots: base.outgoing_snapshots,
             databases: base.databases,
             exporter: SnapshotExporter::default(),
-            lock_calls: LockCalls::default(),
+            lock_calls: LockServiceState::default(),
             defragmenter: Arc::new(Defragmenter::new(wal_reader)),
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
             background_jobs: base.background_jobs,
@@ -390,7 +390,7 @@ impl Member {
         let (node, stop_signal, outgoing_snapshots) =
             (Arc::clone(&self.node), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
         let components = GcComponents {
-            sweeps: SweepMetrics { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
+            sweeps: CompactionMetrics { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
             defragmenter: Arc::clone(&self.defragmenter),
             defrag_seconds: self.metrics.backend_defragment.clone(),
             inventory_writer: KeyIndexCacheWriter::new(
@@ -412,7 +412,7 @@ impl Member {
         let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
         let periodic_config = PeriodicConfig {
             clock: Arc::clone(&self.clock),
-            this_member: self.own_record(config),
+            this_member: self.local_member_record(config),
             background_jobs: Arc::clone(&self.background_jobs),
             compare_every: config
                 .corrupt_check_every
@@ -466,7 +466,7 @@ impl Member {
         let signals = Arc::new(BackupSignals::default());
         if let Some(dir) = &backups.archive {
             // Keeps all log entries until it is known how far the archive goes.
-            self.node.shared.set_archived(Index(0));
+            self.node.shared.set_archived_index(Index(0));
             let archiver = Archiver {
                 node: Arc::clone(&self.node),
                 wal,
@@ -498,7 +498,7 @@ impl Member {
 
     // What this member publishes about itself: its name and client URLs as configured now. Its peer URLs only change
     // by request.
-    fn own_record(&self, config: &Config) -> MemberRecord {
+    fn local_member_record(&self, config: &Config) -> MemberRecord {
         let known = self.node.state.load().members.get(self.id);
         MemberRecord {
             id: self.id,
@@ -513,16 +513,16 @@ impl Member {
 /// The handler of other members' requests, and the content hashes that it serves.
 fn peer_api(
     base: &BaseComponents,
-    state: &Arc<CurrentState>,
+    state: &Arc<ReplicatedStateCell>,
     shared: &Arc<SharedStatus>,
-    write_space: &Arc<WriteSpace>,
+    write_space: &Arc<SpaceBudget>,
 ) -> (Arc<PeerApiHandler>, Arc<ContentHashes>) {
     let (jobs, snapshots) = (Arc::clone(&base.background_jobs), Arc::clone(&base.outgoing_snapshots));
     let hashes = Arc::new(ContentHashes::new(Arc::clone(shared), Arc::clone(write_space), jobs));
     (Arc::new(PeerApiHandler::new(Arc::clone(state), snapshots, base.id, Arc::clone(&hashes))), hashes)
 }
 
-fn fetcher(
+fn build_snapshot_fetcher(
     base: &BaseComponents,
     transport: &Arc<Transport>,
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
@@ -539,7 +539,7 @@ fn fetcher(
     ))
 }
 
-fn leader_leases(config: &Config) -> Arc<LeaderLeases> {
+fn build_leader_leases(config: &Config) -> Arc<LeaderLeases> {
     let metrics = LeaseMetrics::new(&config.registry);
     Arc::new(LeaderLeases::new(Arc::clone(&config.clock), config.lease_checkpoint_every, metrics))
 }

@@ -10,7 +10,7 @@ use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use parking_lot::Mutex;
 use telemetry::{Gauge, Histogram};
 use types::{ClusterId, Index, MemberId, Term};
-use wal::{Disk, HardState, Identity, Observer, Recovered, Wal};
+use wal::{Disk, HardState, Identity, Observer, RecoveredState, Wal};
 
 use crate::backup::owner::provisional_id;
 use crate::bootstrap::StartError;
@@ -23,7 +23,7 @@ use crate::metrics::wal_sync::{RecentSyncs, SyncRecord};
 pub(crate) struct OpenedStorage {
     pub(crate) machine: StateMachine,
     pub(crate) wal: Wal,
-    pub(crate) recovered: Recovered,
+    pub(crate) recovered: RecoveredState,
     pub(crate) cluster: ClusterId,
     pub(crate) id: MemberId,
 }
@@ -67,9 +67,9 @@ pub(crate) fn open_storage(
         None if machine.position() == Position::default() => Position::default(),
         None => Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) },
     };
-    if !wal_covers(&wal, base) {
-        let hard_state = hard_state_after(recovered.hard_state, base);
-        wal.reset_to(base.index.0, base.term.0, Some(hard_state))?;
+    if !wal_covers_snapshot(&wal, base) {
+        let hard_state = hard_state_after_snapshot(recovered.hard_state, base);
+        wal.reset_to_snapshot(base.index.0, base.term.0, Some(hard_state))?;
         recovered.hard_state = hard_state;
         recovered.first_index = base.index.0 + 1;
         recovered.last_index = base.index.0;
@@ -93,12 +93,12 @@ pub(crate) fn open_storage(
 
 /// Whether the WAL continues from `base` or a later entry. It does not if the process ended after a snapshot's
 /// database was installed, but before the WAL was reset.
-fn wal_covers(wal: &Wal, base: Position) -> bool {
+fn wal_covers_snapshot(wal: &Wal, base: Position) -> bool {
     let (first, last) = (wal.first_index(), wal.last_index());
     base.index.0 + 1 < first || base.index.0 <= last && wal.reader().term(base.index.0) == Some(base.term.0)
 }
 
-fn hard_state_after(hard_state: HardState, base: Position) -> HardState {
+fn hard_state_after_snapshot(hard_state: HardState, base: Position) -> HardState {
     let commit = hard_state.commit.max(base.index.0);
     if hard_state.term < base.term.0 {
         HardState { term: base.term.0, vote: 0, commit }
@@ -154,7 +154,7 @@ impl Observer for WalSyncObserver {
     }
 
     fn synced_to(&self, end: wal::WalEnd) {
-        self.syncs.set_log_end(end);
+        self.syncs.set_durable_wal_end(end);
     }
 
     fn durable(&self, index: u64) {

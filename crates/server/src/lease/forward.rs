@@ -76,11 +76,11 @@ impl LeaseForwarder {
         if leader == MemberId(0) {
             return None;
         }
-        let request = self.transport.inquire(leader, encode(query, ids));
+        let request = self.transport.query_peer(leader, encode(query, ids));
         let answer = tokio::select! {
             answer = request => answer,
-            () = self.shared.until_leader_changes(leader) => return None,
-            _ = self.shared.ended() => return None,
+            () = self.shared.wait_for_leader_change(leader) => return None,
+            _ = self.shared.wait_stop_reason() => return None,
         };
         match answer {
             Ok(answer) => decode_answers(&answer).filter(|answers| answers.len() == ids.len()),

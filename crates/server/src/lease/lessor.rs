@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::{Effect, GrantedLease, Outcome};
-use lease::{LeaseInfo, LeaseRef, Lessor, Renewal};
+use lease::{LeaseInfo, LeaseRef, Lessor, RenewalResult};
 use parking_lot::Mutex;
 use stdx::Clock;
 use types::v2::Timestamp;
@@ -60,12 +60,12 @@ impl LeaderLeases {
         }
         let now_ms = self.now_ms();
         let mut lessor = self.lessor.lock();
-        lessor.set_wall(now_ms, Timestamp(self.clock.wall_ns()));
+        lessor.set_wall_clock(now_ms, Timestamp(self.clock.wall_ns()));
         for effect in effects() {
             match effect {
                 Effect::Granted { id, ttl, born } => {
                     self.metrics.record_grant(*ttl);
-                    lessor.granted(
+                    lessor.on_lease_granted(
                         *id,
                         &LeaseInfo { ttl: *ttl, remaining: 0, born: *born, deadline: None },
                         now_ms,
@@ -74,24 +74,27 @@ impl LeaderLeases {
                 Effect::Revoked(leases) => {
                     self.metrics.revoked.increment(leases.len() as u64);
                     for (id, born) in leases {
-                        lessor.ended(LeaseRef { id: *id, born: *born });
+                        lessor.on_lease_revoked(LeaseRef { id: *id, born: *born });
                     }
                 }
                 Effect::Bridged(bridged) => {
                     if let Some(GrantedLease { id, ttl, born, deadline }) = bridged.granted {
                         self.metrics.record_grant(ttl);
                         let info = LeaseInfo { ttl, remaining: 0, born, deadline: Some(deadline) };
-                        lessor.granted(id, &info, now_ms);
+                        lessor.on_lease_granted(id, &info, now_ms);
                     }
                     self.metrics.revoked.increment(bridged.ended.len() as u64);
                     for (id, born) in &bridged.ended {
-                        lessor.ended(LeaseRef { id: *id, born: *born });
+                        lessor.on_lease_revoked(LeaseRef { id: *id, born: *born });
                     }
                 }
                 Effect::Checkpointed(leases) => {
                     for checkpoint in leases {
                         let lease = LeaseRef { id: checkpoint.id, born: checkpoint.born };
-                        lessor.checkpointed(&lease::Checkpoint { lease, remaining: checkpoint.remaining });
+                        lessor.on_checkpoint_applied(&lease::Checkpoint {
+                            lease,
+                            remaining: checkpoint.remaining,
+                        });
                     }
                 }
                 _ => {}
@@ -128,10 +131,10 @@ impl LeaderLeases {
         let mut answer = |id: &LeaseId| match query {
             LeaseQuery::TimeLeft => lessor.remaining_ms(*id, now_ms).map_or(MISSING, |ms| (ms / 1000) as i64),
             LeaseQuery::KeepAlive => match lessor.renew(*id, now_ms) {
-                Renewal::Renewed(seconds) => seconds,
-                Renewal::Missing => MISSING,
-                Renewal::Pending => RETRY,
-                Renewal::Checkpointed(lease) => {
+                RenewalResult::Renewed(seconds) => seconds,
+                RenewalResult::Missing => MISSING,
+                RenewalResult::Pending => RETRY,
+                RenewalResult::Checkpointed(lease) => {
                     checkpointed.push(lease);
                     RETRY
                 }

@@ -60,7 +60,7 @@ pub(crate) struct DurationMetrics {
 pub(crate) struct RequestTimer<'a> {
     durations: &'a DurationMetrics,
     label: &'static str,
-    began: Instant,
+    start_time: Instant,
     /// When it succeeded.
     ended: Option<Instant>,
 }
@@ -77,7 +77,7 @@ impl DurationMetrics {
 
     /// Starts to measure a request.
     pub(crate) fn start_request(&self, label: &'static str) -> RequestTimer<'_> {
-        RequestTimer { durations: self, label, began: Instant::now(), ended: None }
+        RequestTimer { durations: self, label, start_time: Instant::now(), ended: None }
     }
 
     /// Records the read of a range, without the wait for the leader.
@@ -90,7 +90,7 @@ impl DurationMetrics {
     }
 
     /// Records the commands of a batch, with one label for each outcome.
-    pub(crate) fn record_applied(
+    pub(crate) fn record_apply_durations(
         &self,
         labels: &[Option<&'static str>],
         outcomes: &[Vec<Outcome>],
@@ -114,8 +114,8 @@ impl DurationMetrics {
 
 impl RequestTimer<'_> {
     /// When the request began.
-    pub(crate) fn began(&self) -> Instant {
-        self.began
+    pub(crate) fn start_time(&self) -> Instant {
+        self.start_time
     }
 
     /// Ends a request that succeeded at this time.
@@ -134,7 +134,7 @@ impl Drop for RequestTimer<'_> {
             let labels = [("success", bool_label(success)), ("type", self.label)];
             registry.histogram("etcd_server_request_duration_seconds", help, &labels, Buckets::WAIT)
         };
-        let took = self.ended.unwrap_or_else(Instant::now) - self.began;
+        let took = self.ended.unwrap_or_else(Instant::now) - self.start_time;
         series[usize::from(success)].get_or_init(new).record(took);
     }
 }

@@ -140,13 +140,13 @@ impl MaintenanceMetrics {
     }
 
     /// Records that a step removed compacted versions.
-    pub(crate) fn record_sweep_step(&self, took: Duration, versions: usize) {
+    pub(crate) fn record_compaction_step(&self, took: Duration, versions: usize) {
         self.sweep_pause.record(took.as_secs_f64() * 1e3);
         self.sweep_keys.increment(versions as u64);
     }
 
     /// Records that the removal of compacted history has ended, at `wall_ns` since 1970.
-    pub(crate) fn record_sweep(&self, took: Duration, wall_ns: i64) {
+    pub(crate) fn record_physical_compaction(&self, took: Duration, wall_ns: i64) {
         self.sweep_total.record(took.as_secs_f64() * 1e3);
         self.sweep_last.set((wall_ns / 1_000_000_000) as f64);
     }

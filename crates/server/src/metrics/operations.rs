@@ -158,7 +158,7 @@ impl OperationCounters {
     }
 
     /// Counts a batch of applied entries.
-    pub(crate) fn count_applied(&self, applied: &AppliedBatch) {
+    pub(crate) fn count_applied_batch(&self, applied: &AppliedBatch) {
         let mut removed = 0;
         for Outcome { result, .. } in applied.outcomes.iter().flatten() {
             let ops = match result {
@@ -245,7 +245,7 @@ impl OperationCounters {
 }
 
 /// The action of a write.
-pub(crate) fn action_of(write: &v2::Write) -> Action {
+pub(crate) fn v2_write_action(write: &v2::Write) -> Action {
     match write {
         v2::Write::Set { .. } => Action::Set,
         v2::Write::Create { .. } => Action::Create,

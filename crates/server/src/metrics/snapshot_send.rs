@@ -68,7 +68,7 @@ impl SnapshotSendMetrics {
     }
 
     /// Counts transfers as failed that made no progress for this long.
-    pub(crate) fn fail_idle(&self, idle_max: Duration) {
+    pub(crate) fn fail_idle_transfers(&self, idle_max: Duration) {
         let is_idle = |_: &MemberId, transfer: &mut Transfer| transfer.used.elapsed() > idle_max;
         let idle: Vec<MemberId> = self.transfers.lock().extract_if(.., is_idle).map(|(to, _)| to).collect();
         for to in idle {

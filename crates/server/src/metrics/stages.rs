@@ -28,7 +28,7 @@ thread_local! {
 #[derive(Debug)]
 pub(crate) struct RequestTimings {
     requested: Instant,
-    committed: Option<Instant>,
+    record_commit: Option<Instant>,
     is_counted: bool,
     trace: Option<Trace>,
 }
@@ -42,12 +42,12 @@ impl RequestTimings {
         SAMPLED.set(Some(recent.map_or((1, requested), |(count, at)| (count + 1, at))));
         let (trace, is_counted) = (telemetry::current_trace(), recent.is_none());
         (is_counted || trace.is_some())
-            .then(|| Box::new(Self { requested, committed: None, is_counted, trace }))
+            .then(|| Box::new(Self { requested, record_commit: None, is_counted, trace }))
     }
 
     /// Records that a majority has the entry.
-    pub(crate) fn committed(&mut self, now: Instant) {
-        self.committed = Some(now);
+    pub(crate) fn record_commit(&mut self, now: Instant) {
+        self.record_commit = Some(now);
     }
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct StageHistograms {
 
 /// The durations of the four consecutive stages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct StageSplit {
+struct StageDurations {
     queue: Duration,
     log: Duration,
     peers: Duration,
@@ -89,10 +89,10 @@ impl StageHistograms {
         syncs: &RecentSyncs,
         applied: Instant,
     ) {
-        let RequestTimings { requested, committed, is_counted, trace } = timings;
-        let committed = committed.unwrap_or(applied);
+        let RequestTimings { requested, record_commit, is_counted, trace } = timings;
+        let record_commit = record_commit.unwrap_or(applied);
         let sync = syncs.find_for_index(index, requested).map(|sync| (sync.began, sync.began + sync.took));
-        let stages = split_into_stages(requested, sync, committed, applied);
+        let stages = split_into_stages(requested, sync, record_commit, applied);
         if is_counted {
             self.queue.record(stages.queue);
             self.log.record(stages.log);
@@ -101,9 +101,9 @@ impl StageHistograms {
         }
         if let Some(trace) = trace {
             let log = requested + stages.queue;
-            let consensus = trace.span("consensus", requested, committed);
+            let consensus = trace.span("consensus", requested, record_commit);
             consensus.span("log", log, log + stages.log);
-            trace.span("apply", committed, applied);
+            trace.span("apply", record_commit, applied);
         }
     }
 }
@@ -114,10 +114,10 @@ fn split_into_stages(
     sync: Option<(Instant, Instant)>,
     committed: Instant,
     applied: Instant,
-) -> StageSplit {
+) -> StageDurations {
     let within = |at: Instant| at.clamp(requested, committed.max(requested));
     let (began, ended) = sync.map_or((requested, requested), |(began, ended)| (within(began), within(ended)));
-    StageSplit {
+    StageDurations {
         queue: began - requested,
         log: ended - began,
         peers: committed.saturating_duration_since(ended),
@@ -137,7 +137,7 @@ mod tests {
             let sync = sync.map(|(began, ended)| (at(began), at(ended)));
             let stages = split_into_stages(at(10), sync, at(60), at(65));
             let [queue, log, peers, apply] = expect.map(Duration::from_millis);
-            assert_eq!(stages, StageSplit { queue, log, peers, apply });
+            assert_eq!(stages, StageDurations { queue, log, peers, apply });
             assert_eq!(stages.queue + stages.log + stages.peers + stages.apply, Duration::from_millis(55));
         };
         check(Some((12, 42)), [2, 30, 18, 5]);

@@ -15,7 +15,7 @@ pub(crate) struct V2StatsCounters {
     appends_received: Mutex<AppendSamples>,
     appends_sent: Mutex<AppendSamples>,
     latencies: Mutex<Vec<(MemberId, Latency)>>,
-    keyspace: Mutex<KeyspaceStats>,
+    keyspace_stats: Mutex<KeyspaceStats>,
 }
 
 /// The rates are those of the last so many messages, as in etcd.
@@ -73,8 +73,8 @@ impl V2StatsCounters {
             .map_or_else(Latency::default, |(_, known)| *known)
     }
 
-    pub(crate) fn keyspace(&self) -> KeyspaceStats {
-        *self.keyspace.lock()
+    pub(crate) fn keyspace_stats(&self) -> KeyspaceStats {
+        *self.keyspace_stats.lock()
     }
 
     /// See [`api::Member::append_rates`].
@@ -96,12 +96,12 @@ impl V2StatsCounters {
 
     /// Counts a read on this member.
     pub(crate) fn count_read(&self, found: bool) {
-        count(&mut self.keyspace.lock().gets, found);
+        count_outcome(&mut self.keyspace_stats.lock().gets, found);
     }
 
     /// Counts applied writes, whichever member received the request.
-    pub(crate) fn count_applied(&self, events: &[Arc<Event>]) {
-        let mut keyspace = self.keyspace.lock();
+    pub(crate) fn count_applied_writes(&self, events: &[Arc<Event>]) {
+        let mut keyspace = self.keyspace_stats.lock();
         for event in events {
             match event.action {
                 Action::Get => {}
@@ -117,8 +117,8 @@ impl V2StatsCounters {
     }
 
     /// Counts a write that this member received and the keyspace rejected.
-    pub(crate) fn count_rejected(&self, write: Action) {
-        let mut keyspace = self.keyspace.lock();
+    pub(crate) fn count_rejected_write(&self, write: Action) {
+        let mut keyspace = self.keyspace_stats.lock();
         let tally = match write {
             Action::Set => &mut keyspace.sets,
             Action::Create => &mut keyspace.creates,
@@ -132,7 +132,7 @@ impl V2StatsCounters {
     }
 }
 
-fn count(tally: &mut OpCounts, done: bool) {
+fn count_outcome(tally: &mut OpCounts, done: bool) {
     if done {
         tally.done += 1;
     } else {

@@ -18,7 +18,7 @@ const SYNCS_MAX: usize = 512;
 pub(crate) struct RecentSyncs {
     longest: RecentDurations,
     recent: Mutex<VecDeque<SyncRecord>>,
-    log_end: Mutex<WalEnd>,
+    durable_wal_end: Mutex<WalEnd>,
 }
 
 /// A successful sync.
@@ -32,16 +32,16 @@ pub(crate) struct SyncRecord {
 
 impl RecentSyncs {
     pub(crate) fn new() -> Self {
-        Self { longest: RecentDurations::new(), recent: Mutex::default(), log_end: Mutex::default() }
+        Self { longest: RecentDurations::new(), recent: Mutex::default(), durable_wal_end: Mutex::default() }
     }
 
     /// How far the files of the WAL are durable.
-    pub(crate) fn log_end(&self) -> WalEnd {
-        *self.log_end.lock()
+    pub(crate) fn durable_wal_end(&self) -> WalEnd {
+        *self.durable_wal_end.lock()
     }
 
-    pub(crate) fn set_log_end(&self, end: WalEnd) {
-        *self.log_end.lock() = end;
+    pub(crate) fn set_durable_wal_end(&self, end: WalEnd) {
+        *self.durable_wal_end.lock() = end;
     }
 
     /// Records a successful sync.

@@ -22,7 +22,7 @@ impl RecentDurations {
 
     /// Records that something began at this time and took this long.
     pub(crate) fn record(&self, began: Instant, took: Duration) {
-        let second = self.second(began + took);
+        let second = self.seconds_since_start(began + took);
         let micros = u64::from(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
         // The number of a later second outweighs any duration of an earlier one.
         self.slot(second).fetch_max(second << 32 | micros, Ordering::Relaxed);
@@ -30,7 +30,7 @@ impl RecentDurations {
 
     /// The longest duration of what ended within this span before `now`, accurate to a second.
     pub(crate) fn longest(&self, now: Instant, span: Duration) -> Duration {
-        let last = self.second(now);
+        let last = self.seconds_since_start(now);
         let seconds = span.as_secs().saturating_add(1).min(WINDOW_SECONDS as u64 - 1);
         let of = |second: u64| {
             let word = self.slot(second).load(Ordering::Relaxed);
@@ -40,7 +40,7 @@ impl RecentDurations {
         Duration::from_micros(micros)
     }
 
-    fn second(&self, at: Instant) -> u64 {
+    fn seconds_since_start(&self, at: Instant) -> u64 {
         // Starts at 1, because an empty slot belongs to second 0.
         at.saturating_duration_since(self.began).as_secs() + 1
     }

@@ -36,7 +36,7 @@ impl Node {
     /// Returns the caller's current permissions for keys.
     pub(crate) fn authorize(&self, caller: &Caller) -> Result<Authorization, ApiError> {
         let replicated = self.state.load();
-        let stamp = replicated.auth.enabled_revision();
+        let stamp = replicated.auth.revision_if_enabled();
         if stamp.is_none() {
             return Ok(Authorization { author: Author::Nobody, permissions: Permissions::All, stamp });
         }
@@ -47,7 +47,7 @@ impl Node {
 
     /// Whether users and roles have not changed since the caller was authorized.
     pub(crate) fn is_auth_current(&self, authorization: &Authorization) -> bool {
-        self.state.load().auth.enabled_revision() == authorization.stamp
+        self.state.load().auth.revision_if_enabled() == authorization.stamp
     }
 
     /// Checks a command against the local state. It is checked again when it is applied.

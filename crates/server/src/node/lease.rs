@@ -50,7 +50,7 @@ fn reset_checkpoints(leases: &[LeaseRef]) -> Command {
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers a query of another member. `None` if it is not valid, or if this member is not confirmed as the leader.
-pub(crate) async fn answer_peer(node: &Node, me: MemberId, query: Bytes) -> Option<Bytes> {
+pub(crate) async fn answer_peer_query(node: &Node, me: MemberId, query: Bytes) -> Option<Bytes> {
     let (query, ids) = decode(query)?;
     let confirmation = async {
         timeout(READ_INDEX_TIMEOUT, node.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())

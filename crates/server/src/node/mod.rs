@@ -19,8 +19,8 @@ use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::raft::content_hash::ContentHashes;
 use crate::state::in_flight::InFlightRequests;
-use crate::state::replicated::CurrentState;
-use crate::state::space::WriteSpace;
+use crate::state::replicated::ReplicatedStateCell;
+use crate::state::space::SpaceBudget;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ConfirmedLeader, ReadTicket, WriteTicket};
 use crate::watch::v2::V2Watches;
@@ -29,9 +29,9 @@ use crate::watch::v2_bridge::V2Bridge;
 /// The components of a member that requests and background tasks share: state, Raft, connections, and more.
 pub(crate) struct Node {
     pub(crate) driver: Driver<WriteTicket, ReadTicket>,
-    pub(crate) state: Arc<CurrentState>,
+    pub(crate) state: Arc<ReplicatedStateCell>,
     pub(crate) shared: Arc<SharedStatus>,
-    pub(crate) write_space: Arc<WriteSpace>,
+    pub(crate) write_space: Arc<SpaceBudget>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) v2_watches: Arc<V2Watches>,
     pub(crate) v2_bridge: Arc<V2Bridge>,
@@ -50,7 +50,7 @@ impl Node {
     pub(crate) async fn read_index(&self) -> Result<Option<ConfirmedLeader>, QueueError> {
         let (release, released) = oneshot::channel();
         if self.driver.queue_read(ReadTicket(release))? {
-            self.step_soon();
+            self.schedule_raft_step();
         }
         Ok(released.await.ok())
     }
@@ -72,10 +72,10 @@ impl Node {
 
     /// Proposes a command of the member's own, for which no client waits.
     pub(crate) fn propose_background(&self, command: &Command, kind: ProposalKind, ticket: WriteTicket) {
-        self.propose_now(command.encode_by(&Author::Member), kind, ticket);
+        self.propose_and_step(command.encode_with_author(&Author::Member), kind, ticket);
     }
 
-    fn propose_now(&self, data: bytes::Bytes, kind: ProposalKind, ticket: WriteTicket) {
+    fn propose_and_step(&self, data: bytes::Bytes, kind: ProposalKind, ticket: WriteTicket) {
         match self.driver.queue_proposal(data, kind, ticket) {
             Ok(true) => self.driver.step(),
             Ok(false) => {}
@@ -87,7 +87,7 @@ impl Node {
 
     /// Steps Raft after this thread's other tasks have run: they may queue requests too, and one step serves them all.
     /// It is a task of its own, because the caller is dropped when its client leaves.
-    pub(crate) fn step_soon(&self) {
+    pub(crate) fn schedule_raft_step(&self) {
         let replica = self.driver.replica_handle();
         tokio::spawn(async move {
             tokio::task::yield_now().await;
@@ -97,7 +97,7 @@ impl Node {
 
     /// Proposes an encoded step that is no command. Its caller proposes it again if it has no effect.
     pub(crate) fn propose_encoded(&self, step: bytes::Bytes) {
-        self.propose_now(step, ProposalKind::Normal, WriteTicket::without_reply());
+        self.propose_and_step(step, ProposalKind::Normal, WriteTicket::without_reply());
     }
 }
 

@@ -32,8 +32,8 @@ use crate::raft::content_hash::ContentHashes;
 use crate::raft::job::BackgroundJob;
 use crate::raft::messages::RaftSender;
 use crate::raft::snapshot_recv::SnapshotFetcher;
-use crate::state::replicated::{CurrentState, ReplicatedState};
-use crate::state::space::WriteSpace;
+use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
+use crate::state::space::SpaceBudget;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::Databases;
@@ -46,7 +46,7 @@ use crate::watch::v2_bridge::V2Bridge;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// What consensus delivers.
-enum Delivery {
+enum ApplierInput {
     Committed(Vec<CommittedEntry<WriteTicket>>),
     Readable(Vec<ReadyReads<ReadTicket>>),
 }
@@ -55,7 +55,7 @@ enum Delivery {
 pub(crate) struct Applier {
     apply_state: Mutex<ApplyState>,
     // Bounded by admission: consensus only delivers what was proposed and is not applied yet.
-    deliveries: Mailbox<Delivery>,
+    deliveries: Mailbox<ApplierInput>,
     context: ApplyContext,
 }
 
@@ -63,9 +63,9 @@ pub(crate) struct Applier {
 pub(crate) struct ApplyContext {
     pub(crate) member: MemberId,
     pub(crate) shared: Arc<SharedStatus>,
-    pub(crate) write_space: Arc<WriteSpace>,
+    pub(crate) write_space: Arc<SpaceBudget>,
     pub(crate) leader_leases: Arc<LeaderLeases>,
-    pub(crate) state: Arc<CurrentState>,
+    pub(crate) state: Arc<ReplicatedStateCell>,
     pub(crate) watch_queue: Arc<WatchQueue>,
     pub(crate) replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
     pub(crate) transport: Arc<Transport>,
@@ -153,11 +153,11 @@ impl Applier {
 
     /// Makes this member's data differ from the others', which only a bug could do.
     #[cfg(test)]
-    pub(crate) fn corrupt_with(&self, put: &types::Put) {
+    pub(crate) fn inject_corruption(&self, put: &types::Put) {
         let apply_state = self.apply_state.lock();
         let store = apply_state.machine.store();
         let mut batch = store.batch();
-        let mut writer = apply_state.machine.mvcc().begin();
+        let mut writer = apply_state.machine.mvcc().begin_write();
         writer.put(put).expect("written");
         writer.stage(&mut batch);
         store.write(batch).expect("written");
@@ -178,11 +178,11 @@ impl Applier {
         self.context.v2_watches.resume(&old, &replicated);
         apply_state.machine = machine;
         self.context.watch_queue.replace_mvcc(apply_state.machine.mvcc());
-        self.context.write_space.measure_v3(apply_state.machine.store());
+        self.context.write_space.measure_v3_size(apply_state.machine.store());
         self.context.watch_queue.wake_streams();
         self.update_peers();
         self.check_corrupt_alarm();
-        self.context.shared.set_applied(id.index, 0);
+        self.context.shared.set_applied_index(id.index, 0);
         Self::release_reads(&mut apply_state);
         drop(apply_state);
         self.deliveries.wake();
@@ -192,13 +192,13 @@ impl Applier {
     /// Applies what is in the queue now. Returns whether to continue.
     fn apply_queued(&self, apply_state: &mut ApplyState) -> bool {
         let mut taken = Vec::new();
-        let is_open = self.deliveries.take_now(&mut taken);
+        let is_open = self.deliveries.try_take(&mut taken);
         if is_open {
             let mut entries = Vec::new();
             for delivery in taken.drain(..) {
                 match delivery {
-                    Delivery::Committed(more) => entries.extend(more),
-                    Delivery::Readable(reads) => apply_state.waiting.extend(reads),
+                    ApplierInput::Committed(more) => entries.extend(more),
+                    ApplierInput::Readable(reads) => apply_state.waiting.extend(reads),
                 }
             }
             // A panic must stop the member, whichever thread it happens on: the entries are lost, and the state may be
@@ -249,7 +249,7 @@ impl Applier {
         }
         // Clients give up after some time. A member that cannot apply anything must not collect their reads forever.
         apply_state.waiting.retain_mut(|read| {
-            read.tickets.retain(ReadTicket::is_awaited);
+            read.tickets.retain(ReadTicket::has_waiter);
             !read.tickets.is_empty()
         });
     }
@@ -261,13 +261,13 @@ impl Applier {
     ) -> Result<(), ApplyError> {
         // Several rounds are only needed if the responses are large.
         while !batch.is_empty() {
-            self.apply_prefix(machine, batch)?;
+            self.apply_first_entries(machine, batch)?;
         }
         Ok(())
     }
 
     /// Applies the first entries, removes them, and answers their tickets.
-    fn apply_prefix(
+    fn apply_first_entries(
         &self,
         machine: &mut StateMachine,
         batch: &mut Vec<CommittedEntry<WriteTicket>>,
@@ -285,24 +285,24 @@ impl Applier {
             changes.extend(entry.change.map(|change| (tickets.len(), change)));
             tickets.push(entry.tickets);
         }
-        self.context.write_space.record_written(machine.store().logical_put_bytes());
-        self.context.operations.count_applied(&applied);
+        self.context.write_space.record_written_bytes(machine.store().keyspace_logical_bytes_written());
+        self.context.operations.count_applied_batch(&applied);
         let AppliedBatch { outcomes, changes: changed } = applied;
         self.notify_outcomes(&changes, &outcomes);
         self.context.leader_leases.on_applied(&outcomes);
-        self.context.shared.set_applied(machine.position().index, bytes);
+        self.context.shared.set_applied_index(machine.position().index, bytes);
         self.notify_v2_watches(&changed);
         self.context.watch_queue.queue_changes(changed);
         let took = began.elapsed();
         self.context.work.record_apply(began, took, entries.len());
-        self.context.work.durations.record_applied(machine.labels(), &outcomes, took);
+        self.context.work.durations.record_apply_durations(machine.command_labels(), &outcomes, took);
         for ((tickets, outcomes), entry) in tickets.into_iter().zip(outcomes).zip(&entries) {
             let mut outcomes = outcomes.into_iter().enumerate();
             for (number, mut ticket) in tickets {
                 let timings = ticket.take_timings();
                 // Both are in ascending order. A ticket whose command has no outcome is dropped without an answer.
                 if let Some((_, outcome)) = outcomes.find(|(at, _)| *at == number) {
-                    ticket.answer(outcome);
+                    ticket.send_outcome(outcome);
                 }
                 if let Some(timings) = timings {
                     self.context.work.stage_durations.record(
@@ -319,7 +319,7 @@ impl Applier {
             self.context.content_hashes.start(
                 machine.store(),
                 machine.position().index,
-                machine.mvcc().compacted(),
+                machine.mvcc().compacted_revision(),
             );
         }
         Ok(())
@@ -334,7 +334,7 @@ impl Applier {
                     %change, { "local-member-id" } = %self.context.member,
                     "applied a configuration change through raft"
                 );
-                self.context.replica_handle.change_applied(*change);
+                self.context.replica_handle.apply_conf_change(*change);
             }
         }
         let (mut members, mut alarms) = (false, false);
@@ -345,7 +345,7 @@ impl Applier {
                     self.context.v2_watches.notify(events);
                 }
                 Ok(Effect::Bridged(BridgedWrite { result: Ok(event), .. })) => {
-                    self.context.shared.v2_stats.count_applied(std::slice::from_ref(event));
+                    self.context.shared.v2_stats.count_applied_writes(std::slice::from_ref(event));
                 }
                 _ => {}
             }
@@ -359,7 +359,7 @@ impl Applier {
             members |= matches!(outcome.result, Ok(Effect::Members(_)));
             alarms |= matches!(outcome.result, Ok(Effect::Alarms(_)));
             if let Ok(Effect::V2(Ok(events))) = &outcome.result {
-                self.context.shared.v2_stats.count_applied(events);
+                self.context.shared.v2_stats.count_applied_writes(events);
             }
         }
         if members {
@@ -416,7 +416,7 @@ impl Applier {
         }
         self.context.shared.set_corrupt(corrupt);
         if corrupt {
-            self.context.v2_watches.end_all();
+            self.context.v2_watches.cancel_all();
         }
     }
 }
@@ -426,10 +426,10 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
         let tickets = entries.iter_mut().flat_map(|entry| &mut entry.tickets);
         let mut now = None;
         for timings in tickets.filter_map(|(_, ticket)| ticket.timings()) {
-            timings.committed(*now.get_or_insert_with(Instant::now));
+            timings.record_commit(*now.get_or_insert_with(Instant::now));
         }
         // The queue is closed only when the member stops. Dropping the tickets then notifies their owners.
-        let _ = self.deliveries.push_no_wake(Delivery::Committed(entries));
+        let _ = self.deliveries.push_no_wake(ApplierInput::Committed(entries));
     }
 
     fn wake_applier(&self) {
@@ -448,7 +448,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn readable(&self, reads: Vec<ReadyReads<ReadTicket>>) {
-        let applied = self.context.shared.applied();
+        let applied = self.context.shared.applied_index();
         let (now, later): (Vec<_>, Vec<_>) = reads.into_iter().partition(|read| read.index <= applied);
         for ReadyReads { leader, tickets, .. } in now {
             for ticket in tickets {
@@ -457,7 +457,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
         }
         if !later.is_empty() {
             // Queued after the entries that it waits for, which were delivered earlier.
-            let _ = self.deliveries.push_no_wake(Delivery::Readable(later));
+            let _ = self.deliveries.push_no_wake(ApplierInput::Readable(later));
         }
     }
 
@@ -472,7 +472,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn offer(&self, offer: SnapshotOffer) {
-        self.context.fetcher.set_wanted(offer);
+        self.context.fetcher.set_wanted_snapshot(offer);
         // The queue is closed only when the member stops.
         let _ = self.context.background_jobs.put(BackgroundJob::FetchSnapshot);
     }
@@ -504,7 +504,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
 }
 
 fn to_apply_entry(committed: &CommittedEntry<WriteTicket>) -> Entry {
-    let awaited = committed.tickets.iter().filter(|(_, ticket)| ticket.is_awaited());
+    let awaited = committed.tickets.iter().filter(|(_, ticket)| ticket.has_waiter());
     Entry {
         index: committed.index,
         term: committed.term,

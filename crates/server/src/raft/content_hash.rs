@@ -16,7 +16,7 @@ use store::Store;
 use types::{Index, Revision};
 
 use crate::raft::job::BackgroundJob;
-use crate::state::space::WriteSpace;
+use crate::state::space::SpaceBudget;
 use crate::state::status::SharedStatus;
 
 /// The maximum rate, in bytes per second.
@@ -27,7 +27,7 @@ const HASHES_MAX: usize = 8;
 /// The hashes of one member.
 pub(crate) struct ContentHashes {
     shared: Arc<SharedStatus>,
-    write_space: Arc<WriteSpace>,
+    write_space: Arc<SpaceBudget>,
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     /// The index of the newest request. A hash for another one is given up.
     wanted: AtomicU64,
@@ -49,7 +49,7 @@ struct HashState {
 impl ContentHashes {
     pub(crate) fn new(
         shared: Arc<SharedStatus>,
-        write_space: Arc<WriteSpace>,
+        write_space: Arc<SpaceBudget>,
         background_jobs: Arc<Mailbox<BackgroundJob>>,
     ) -> Self {
         let state = HashState {
@@ -119,7 +119,7 @@ impl ContentHashes {
     }
 
     /// The hash after entry `index`, if it is finished and still kept.
-    pub(crate) fn hash_at(&self, index: Index) -> Option<u32> {
+    pub(crate) fn hash_at_index(&self, index: Index) -> Option<u32> {
         self.state.lock().hashes.iter().find(|(at, _)| *at == index).map(|(_, hash)| *hash)
     }
 
@@ -138,7 +138,7 @@ impl ContentHashes {
     }
 
     /// Enables the checks that follow a compaction.
-    pub(crate) fn check_after_compactions(&self, every: Duration) {
+    pub(crate) fn enable_compact_hash_check(&self, every: Duration) {
         self.state.lock().after_compactions = Some(every);
     }
 }

@@ -104,7 +104,7 @@ impl Inbox for RaftReceiver {
     }
 
     fn unreachable(&self, peer: MemberId) {
-        self.replica_handle.unreachable(peer);
+        self.replica_handle.report_unreachable(peer);
     }
 
     fn peer_down(&self, peer: MemberId) {
@@ -113,7 +113,7 @@ impl Inbox for RaftReceiver {
 
     fn removed(&self, by: MemberId) {
         tracing::warn!({ "remote-peer-id" } = %by, "a peer says that this member was removed from the cluster");
-        self.shared.end(StopReason::Removed);
+        self.shared.stop_with_reason(StopReason::Removed);
     }
 
     fn round_trip(&self, peer: MemberId, time: Duration) {

@@ -79,7 +79,7 @@ impl SnapshotFetcher {
     }
 
     /// Sets the snapshot that is wanted, instead of any other. Returns immediately.
-    pub(crate) fn set_wanted(&self, offer: SnapshotOffer) {
+    pub(crate) fn set_wanted_snapshot(&self, offer: SnapshotOffer) {
         self.wanted.send_replace(Some(offer));
     }
 
@@ -89,15 +89,15 @@ impl SnapshotFetcher {
         let at = prepared.iter().position(|known| known.id() == id)?;
         let taken = prepared.swap_remove(at);
         drop(prepared);
-        self.discard_to(id.index);
+        self.discard_prepared_up_to(id.index);
         Some(taken)
     }
 
     /// Deletes snapshots whose entries have arrived through the log, and transfers that are not being resumed. Must
     /// not be called while a snapshot is being fetched.
     pub(crate) fn remove_stale(&self) {
-        let applied = self.shared.applied();
-        self.discard_to(applied);
+        let applied = self.shared.applied_index();
+        self.discard_prepared_up_to(applied);
         let Some(databases) = &self.databases else { return };
         let is_idle = self.idle_since.lock().elapsed() > IDLE_MAX;
         let is_kept = |name: &str| {
@@ -110,7 +110,7 @@ impl SnapshotFetcher {
     }
 
     // Raft never installs a snapshot of entries that are already applied, so these are not needed.
-    fn discard_to(&self, index: Index) {
+    fn discard_prepared_up_to(&self, index: Index) {
         let Some(databases) = &self.databases else { return };
         let useless: Vec<_> =
             self.prepared.lock().extract_if(.., |known| known.id().index <= index).collect();
@@ -170,8 +170,8 @@ impl SnapshotFetcher {
         let dir = databases.snap_dir();
         let receiving = self.work.start_snapshot_receive(offer.from);
         let fetched = tokio::select! {
-            fetched = self.fetch_into(&dir, offer, id) => fetched,
-            () = self.until_superseded(offer) => return Err(FetchError::Superseded),
+            fetched = self.fetch_with_retries(&dir, offer, id) => fetched,
+            () = self.wait_until_superseded(offer) => return Err(FetchError::Superseded),
         };
         let bytes = fetched.inspect_err(|_| receiving.record_failure())?;
         receiving.record_success(began.elapsed());
@@ -186,7 +186,12 @@ impl SnapshotFetcher {
         Ok(())
     }
 
-    async fn fetch_into(&self, dir: &Path, offer: &SnapshotOffer, id: SnapshotId) -> Result<u64, FetchError> {
+    async fn fetch_with_retries(
+        &self,
+        dir: &Path,
+        offer: &SnapshotOffer,
+        id: SnapshotId,
+    ) -> Result<u64, FetchError> {
         Self::remove_other_transfers(dir, id)?;
         let mut failures = 0;
         let mut received = 0;
@@ -269,7 +274,7 @@ impl SnapshotFetcher {
     }
 
     /// Waits until another snapshot is wanted.
-    async fn until_superseded(&self, offer: &SnapshotOffer) {
+    async fn wait_until_superseded(&self, offer: &SnapshotOffer) {
         let mut wanted = self.wanted.subscribe();
         // The sender lives as long as `self`.
         let _ = wanted.wait_for(|wanted| wanted.as_ref() != Some(offer)).await;

@@ -19,7 +19,7 @@ use types::{ClusterId, Index, MemberId};
 use crate::metrics::snapshot_send::SnapshotSendMetrics;
 use crate::raft::applier::Applier;
 use crate::raft::job::BackgroundJob;
-use crate::state::replicated::CurrentState;
+use crate::state::replicated::ReplicatedStateCell;
 
 /// A snapshot that nobody has requested for this long is deleted.
 const IDLE_MAX: Duration = Duration::from_mins(1);
@@ -84,10 +84,10 @@ impl OutgoingSnapshots {
     }
 
     /// Creates a snapshot of the current state. Runs on the thread `background`. Returns whether it succeeded.
-    pub(crate) fn create(&self, state: &CurrentState, applier: &Applier) -> bool {
+    pub(crate) fn create(&self, state: &ReplicatedStateCell, applier: &Applier) -> bool {
         let Some(dir) = &self.dir else { return false };
         let began = Instant::now();
-        let created = self.create_in(dir, state, applier);
+        let created = self.create_in_dir(dir, state, applier);
         let mut snapshots = self.snapshots.lock();
         snapshots.is_requested = false;
         match created {
@@ -108,15 +108,15 @@ impl OutgoingSnapshots {
         }
     }
 
-    fn create_in(
+    fn create_in_dir(
         &self,
         dir: &Path,
-        state: &CurrentState,
+        state: &ReplicatedStateCell,
         applier: &Applier,
     ) -> Result<OutgoingSnapshot, String> {
         // Flushed first, so that little is left to write while the state machine is blocked.
         let store = Arc::clone(&state.load_full().store);
-        applier.context().write_space.check_flush(&store)?;
+        applier.context().write_space.check_flush_fits_disk(&store)?;
         store.flush().map_err(|error| stdx::error_chain(&error))?;
         let draft = dir.join("draft");
         if draft.exists() {
@@ -166,7 +166,7 @@ impl OutgoingSnapshots {
     /// Deletes unused snapshots, but none that a member may be installing: it still needs the log after that. A member that
     /// only asks again and again, because its disk is full, must not fill this one.
     pub(crate) fn remove_unused(&self, status: &ReplicaStatus) {
-        self.metrics.fail_idle(IDLE_MAX);
+        self.metrics.fail_idle_transfers(IDLE_MAX);
         let Some(dir) = &self.dir else { return };
         let mut snapshots = self.snapshots.lock();
         if status.peers.iter().any(|peer| peer.active && peer.state == PeerState::Snapshot) {
@@ -236,7 +236,9 @@ impl SnapshotSource for OutgoingSnapshots {
     fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
         let mut snapshots = self.snapshots.lock();
         let is_fit = |item: &&mut OutgoingSnapshot| {
-            item.mark.index >= at_least && item.mark.has(to) && item.created.elapsed() < SNAPSHOT_AGE_MAX
+            item.mark.index >= at_least
+                && item.mark.has_member(to)
+                && item.created.elapsed() < SNAPSHOT_AGE_MAX
         };
         if let Some(item) = snapshots.items.iter_mut().rev().find(is_fit) {
             item.used = Instant::now();

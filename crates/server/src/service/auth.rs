@@ -14,7 +14,7 @@ use types::{Access, AuthChange, AuthOpError, AuthOutcome, Author, Permission, RO
 use crate::auth::authenticator::{ANONYMOUS, auth_error};
 use crate::auth::passwords::{BusyError, Login, PASSWORD_BYTES_MAX};
 use crate::member::Member;
-use crate::service::error::{effect_or_error, unexpected_outcome};
+use crate::service::error::{map_command_error, unexpected_outcome};
 
 /// How often a password is compared again because users or roles changed meanwhile.
 const LOGIN_ATTEMPTS_MAX: usize = 8;
@@ -27,7 +27,7 @@ const TOKEN_ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQR
 
 impl Member {
     /// Answers a request of `caller`.
-    pub(crate) async fn auth_for(
+    pub(crate) async fn handle_auth(
         &self,
         caller: &Caller,
         request: AuthRequest,
@@ -74,8 +74,8 @@ impl Member {
         self.change_auth(caller, change).await
     }
 
-    /// Like [`Self::auth_for`], for a request that sets a password whose hash the caller has computed.
-    pub(crate) async fn auth_with_hash_for(
+    /// Like [`Self::handle_auth`], for a request that sets a password whose hash the caller has computed.
+    pub(crate) async fn handle_auth_with_hash(
         &self,
         caller: &Caller,
         request: AuthRequest,
@@ -91,11 +91,11 @@ impl Member {
 
     async fn change_auth(&self, caller: &Caller, change: AuthChange) -> Result<Reply<AuthReply>, ApiError> {
         let is_enabling = matches!(change, AuthChange::Enable);
-        let outcome = self.write_for(caller, Command::Auth(change)).await?;
-        match effect_or_error(outcome.result)? {
+        let outcome = self.write_as_caller(caller, Command::Auth(change)).await?;
+        match map_command_error(outcome.result)? {
             Effect::Auth(_) => {
                 if is_enabling {
-                    self.warn_if_v2_is_open();
+                    self.warn_if_v2_lacks_auth();
                 }
                 Ok(self.reply(outcome.revision, AuthReply::Done))
             }
@@ -104,7 +104,7 @@ impl Member {
     }
 
     /// Warns if v3 requires authentication, but v2, which has its own users, does not.
-    pub(crate) fn warn_if_v2_is_open(&self) {
+    pub(crate) fn warn_if_v2_lacks_auth(&self) {
         let replicated = self.node.state.load();
         if self.settings.v2_enabled && replicated.auth.is_enabled() && !replicated.v2_auth.is_enabled() {
             tracing::warn!(
@@ -133,9 +133,9 @@ impl Member {
 
     async fn authenticate(&self, login: Login) -> Result<Reply<AuthReply>, ApiError> {
         let name = &login.name;
-        self.linearize(Consistency::Linearizable).await?;
+        self.wait_for_consistency(Consistency::Linearizable).await?;
         for _ in 0..LOGIN_ATTEMPTS_MAX {
-            let known = self.node.state.load().auth.hash_of(name);
+            let known = self.node.state.load().auth.password_hash(name);
             if matches!(known, Err(AuthOpError::Failed)) {
                 self.passwords
                     .verify_unknown_user(&login, self.settings.bcrypt_cost)
@@ -172,8 +172,8 @@ impl Member {
         let token = (0..PREFIX_CHARS).map(|_| letter()).collect();
         let issued_s = self.node.authenticator.now_s();
         let change = AuthChange::Authenticate { user: name.to_owned(), token, revision, issued_s };
-        let outcome = self.write_for(&ANONYMOUS, Command::Auth(change)).await?;
-        match effect_or_error(outcome.result)? {
+        let outcome = self.write_as_caller(&ANONYMOUS, Command::Auth(change)).await?;
+        match map_command_error(outcome.result)? {
             Effect::Auth(AuthOutcome::Token { token, .. }) => Ok(AuthReply::Token(token)),
             _ => Err(unexpected_outcome()),
         }
@@ -186,7 +186,7 @@ impl Member {
         label: &'static str,
     ) -> Result<Reply<AuthReply>, ApiError> {
         let timer = self.metrics.work.durations.start_request(label);
-        self.linearize(Consistency::Linearizable).await?;
+        self.wait_for_consistency(Consistency::Linearizable).await?;
         timer.record_success(Instant::now());
         let author = self.node.identify_caller(caller)?;
         let replicated = self.node.state.load_full();
@@ -212,7 +212,7 @@ impl Member {
             // Users may see their own roles and permissions.
             AuthRequest::UserGet { name } => {
                 require_root_or_self(root, name == user)?;
-                AuthReply::Names(auth.roles_of(&name).map_err(auth_error)?)
+                AuthReply::Names(auth.user_roles(&name).map_err(auth_error)?)
             }
             AuthRequest::RoleGet { role } => {
                 require_root_or_self(root, auth.has_role(user, &role))?;
@@ -240,14 +240,14 @@ pub(crate) fn busy_error(_: BusyError) -> ApiError {
 
 impl Member {
     /// If another member has just issued the caller's token, waits until it must be known here too.
-    pub(crate) async fn wait_for_token_of(&self, caller: &Caller) {
+    pub(crate) async fn wait_for_caller_token(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
-        let applied = self.node.shared.applied().0;
+        let applied = self.node.shared.applied_index().0;
         if self.node.state.load().auth.is_enabled()
             && self.node.authenticator.is_from_unapplied_entry(token, applied)
         {
             // If this fails, the caller's request fails with the right error.
-            let _ = self.catch_up(Consistency::Linearizable).await;
+            let _ = self.wait_until_caught_up(Consistency::Linearizable).await;
         }
     }
 }

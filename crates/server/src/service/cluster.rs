@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 use api::{AddedMember, ApiError, Caller, Consistency, Reply};
 use command::{Command, Effect};
 use consensus::ProposalKind;
-use members::{Change, HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strictly, joining_id};
+use members::{
+    Change, HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strict_reconfig, joining_member_id,
+};
 use types::{MemberId, MemberRecord, MemberUrl, Revision};
 
 use crate::member::Member;
-use crate::service::error::{effect_or_error, membership_error, unexpected_outcome};
+use crate::service::error::{map_command_error, membership_error, unexpected_outcome};
 use crate::service::read::is_connected;
 
 /// The polling interval while waiting for a new leader.
@@ -24,7 +26,7 @@ impl Member {
         &self,
         consistency: Consistency,
     ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
-        self.catch_up(consistency).await?;
+        self.wait_until_caught_up(consistency).await?;
         // The header of the Cluster service carries no revision.
         Ok(self.reply(Revision::default(), self.node.state.load().members.list()))
     }
@@ -40,7 +42,7 @@ impl Member {
             return Err(ApiError::BadMemberUrls);
         }
         let peer_urls: Vec<String> = peer_urls.iter().map(ToString::to_string).collect();
-        let id = joining_id(&peer_urls, self.clock.wall_ns() / 1_000_000_000);
+        let id = joining_member_id(&peer_urls, self.clock.wall_ns() / 1_000_000_000);
         let member = MemberRecord { id, name: String::new(), peer_urls, client_urls: Vec::new(), learner };
         let reply = self.change_membership(caller, Change::Add(member.clone())).await?;
         Ok(Reply { header: reply.header, body: AddedMember { member, members: reply.body } })
@@ -70,7 +72,7 @@ impl Member {
         // First checked on the local state, as in etcd: a cluster that waits for a member to start then reports this
         // immediately, and not a timeout.
         self.check_strict_reconfig(&change)?;
-        self.catch_up(Consistency::Linearizable).await?;
+        self.wait_until_caught_up(Consistency::Linearizable).await?;
         self.node.require_root(caller)?;
         self.validate_change(&change)?;
         self.check_strict_reconfig(&change)?;
@@ -98,8 +100,8 @@ impl Member {
             // The others then need not detect that their leader is gone.
             self.step_down().await;
         }
-        let outcome = self.propose_for(caller, command, kind, false).await?;
-        match effect_or_error(outcome.result)? {
+        let outcome = self.propose_as_caller(caller, command, kind, false).await?;
+        match map_command_error(outcome.result)? {
             // The header of the Cluster service carries no revision.
             Effect::Members(members) => Ok(self.reply(Revision::default(), members)),
             _ => Err(unexpected_outcome()),
@@ -122,7 +124,7 @@ impl Member {
             return Ok(());
         }
         let members = self.node.state.load_full().members.list();
-        check_strictly(&members, change, &self.peer_connectivity()).map_err(|risk| match risk {
+        check_strict_reconfig(&members, change, &self.peer_connectivity()).map_err(|risk| match risk {
             QuorumRisk::NotEnoughStarted => ApiError::NotEnoughStarted,
             QuorumRisk::Unhealthy => ApiError::Unhealthy,
         })
@@ -156,7 +158,7 @@ impl Member {
         );
         self.node.driver.transfer_leadership(target);
         while shared.leader() != target {
-            if shared.has_ended() {
+            if shared.has_failed_or_was_removed() {
                 return Err(ApiError::Stopped);
             }
             if Instant::now() > deadline {

@@ -13,7 +13,7 @@ pub(crate) fn queue_error(why: consensus::QueueError) -> ApiError {
     }
 }
 
-pub(crate) fn effect_or_error(result: Result<Effect, CommandError>) -> Result<Effect, ApiError> {
+pub(crate) fn map_command_error(result: Result<Effect, CommandError>) -> Result<Effect, ApiError> {
     result.map_err(|why| match why {
         CommandError::KeyNotFound => ApiError::KeyNotFound,
         CommandError::LeaseNotFound => ApiError::LeaseNotFound,

@@ -14,8 +14,8 @@ use types::{
 
 use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
 use crate::member::Member;
-use crate::service::admit::{first_txn_key, read_blocking, set_prefix};
-use crate::service::error::{effect_or_error, unexpected_outcome};
+use crate::service::admission_control::{first_txn_key, read_blocking, set_request_key_prefix};
+use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::read_cost::{ReadCost, range_bytes, txn_bytes};
 use crate::state::replicated::ReplicatedState;
 
@@ -29,17 +29,17 @@ fn read_range(
     bytes_max: usize,
 ) -> Result<(Revision, RangeReply), ReadError> {
     if query.limit > 0 && bytes_max > PAGE_BYTES_MAX {
-        match mvcc.range_part(query, PAGE_BYTES_MAX) {
+        match mvcc.range_or_truncate(query, PAGE_BYTES_MAX) {
             Err(ReadError::TooLarge) => {}
             part => return part,
         }
     }
-    mvcc.range_within(query, bytes_max)
+    mvcc.range_with_byte_limit(query, bytes_max)
 }
 
 impl Member {
     /// Reads a range.
-    pub(crate) async fn range_for(
+    pub(crate) async fn handle_range(
         &self,
         caller: &Caller,
         query: RangeQuery,
@@ -47,15 +47,17 @@ impl Member {
     ) -> Result<Reply<RangeReply>, ApiError> {
         let durations = &self.metrics.work.durations;
         let timer = durations.start_request("Range");
-        self.linearize(consistency).await?;
+        self.wait_for_consistency(consistency).await?;
         self.metrics.operations.count_range();
-        let began = if consistency == Consistency::Serializable { timer.began() } else { Instant::now() };
+        let began =
+            if consistency == Consistency::Serializable { timer.start_time() } else { Instant::now() };
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let authorization = self.node.authorize(caller)?;
-            authorization.permissions.read(&query.range).map_err(auth_error)?;
-            set_prefix(Some(&query.range.start));
+            authorization.permissions.check_read(&query.range).map_err(auth_error)?;
+            set_request_key_prefix(Some(&query.range.start));
             let cost = self.range_cost(&query);
-            let found = self.read_admitted(&query, cost, read_range, |(_, reply)| range_bytes(reply)).await?;
+            let found =
+                self.read_with_admission(&query, cost, read_range, |(_, reply)| range_bytes(reply)).await?;
             if self.node.is_auth_current(&authorization) {
                 let now = Instant::now();
                 durations.record_range(now - began, found.is_ok());
@@ -77,29 +79,29 @@ impl Member {
     }
 
     /// Writes a key.
-    pub(crate) async fn put_for(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError> {
-        let outcome = self.write_for(caller, Command::Put(put)).await?;
-        match effect_or_error(outcome.result)? {
+    pub(crate) async fn handle_put(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError> {
+        let outcome = self.write_as_caller(caller, Command::Put(put)).await?;
+        match map_command_error(outcome.result)? {
             Effect::Put(reply) => Ok(self.reply(outcome.revision, reply)),
             _ => Err(unexpected_outcome()),
         }
     }
 
     /// Deletes a range.
-    pub(crate) async fn delete_range_for(
+    pub(crate) async fn handle_delete_range(
         &self,
         caller: &Caller,
         delete: DeleteRange,
     ) -> Result<Reply<DeleteReply>, ApiError> {
-        let outcome = self.write_for(caller, Command::DeleteRange(delete)).await?;
-        match effect_or_error(outcome.result)? {
+        let outcome = self.write_as_caller(caller, Command::DeleteRange(delete)).await?;
+        match map_command_error(outcome.result)? {
             Effect::DeleteRange(reply) => Ok(self.reply(outcome.revision, reply)),
             _ => Err(unexpected_outcome()),
         }
     }
 
     /// Executes a transaction.
-    pub(crate) async fn txn_for(
+    pub(crate) async fn handle_txn(
         &self,
         caller: &Caller,
         txn: Txn,
@@ -109,16 +111,16 @@ impl Member {
             let timer = self.metrics.work.durations.start_request("ReadonlyTxn");
             let consistency =
                 if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
-            self.linearize(consistency).await?;
+            self.wait_for_consistency(consistency).await?;
             for _ in 0..AUTH_ATTEMPTS_MAX {
                 let authorization = self.node.authorize(caller)?;
                 authorize_txn(&authorization.permissions, &self.node.state.load().leases, &txn)
                     .map_err(auth_error)?;
-                set_prefix(first_txn_key(&txn));
+                set_request_key_prefix(first_txn_key(&txn));
                 let cost = ReadCost::for_txn(&self.node.state.load().mvcc, &txn);
                 let read =
                     |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);
-                let found = self.read_admitted(&txn, cost, read, |(_, reply)| txn_bytes(reply)).await?;
+                let found = self.read_with_admission(&txn, cost, read, |(_, reply)| txn_bytes(reply)).await?;
                 if self.node.is_auth_current(&authorization) {
                     let (revision, reply) = found.map_err(|error| self.read_error(error))?;
                     self.metrics.operations.count_read_txn(&reply);
@@ -128,23 +130,27 @@ impl Member {
             }
             return Err(ApiError::AuthOldRevision);
         }
-        let outcome = self.write_for(caller, Command::Txn(txn)).await?;
-        match effect_or_error(outcome.result)? {
+        let outcome = self.write_as_caller(caller, Command::Txn(txn)).await?;
+        match map_command_error(outcome.result)? {
             Effect::Txn(reply) => Ok(self.reply(outcome.revision, reply)),
             _ => Err(unexpected_outcome()),
         }
     }
 
     /// Compacts the history.
-    pub(crate) async fn compact_for(&self, caller: &Caller, compact: Compact) -> Result<Reply<()>, ApiError> {
-        let outcome = self.write_for(caller, Command::Compact(compact.revision)).await?;
-        effect_or_error(outcome.result)?;
+    pub(crate) async fn handle_compact(
+        &self,
+        caller: &Caller,
+        compact: Compact,
+    ) -> Result<Reply<()>, ApiError> {
+        let outcome = self.write_as_caller(caller, Command::Compact(compact.revision)).await?;
+        map_command_error(outcome.result)?;
         if compact.physical
             && let Some(revision) = Revision::from_wire(compact.revision)
         {
             tokio::select! {
-                () = self.node.shared.swept(revision) => {}
-                _ = self.node.shared.ended() => return Err(ApiError::Stopped),
+                () = self.node.shared.wait_physical_compaction(revision) => {}
+                _ = self.node.shared.wait_stop_reason() => return Err(ApiError::Stopped),
             }
         }
         Ok(self.reply(outcome.revision, ()))
@@ -173,7 +179,7 @@ impl Member {
     }
 
     /// Lists, raises or disarms alarms.
-    pub(crate) async fn alarm_for(
+    pub(crate) async fn handle_alarm(
         &self,
         caller: &Caller,
         action: AlarmAction,
@@ -182,7 +188,7 @@ impl Member {
             AlarmAction::Get(kind) => {
                 self.node.require_user(caller)?;
                 let timer = self.metrics.work.durations.start_request("Alarm");
-                self.catch_up(Consistency::Linearizable).await?;
+                self.wait_until_caught_up(Consistency::Linearizable).await?;
                 timer.record_success(Instant::now());
                 let mut alarms = self.node.state.load().alarms.list();
                 alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
@@ -193,8 +199,8 @@ impl Member {
         };
         let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
         self.node.require_root(caller)?;
-        let outcome = self.propose_for(caller, command, ProposalKind::Normal, false).await?;
-        match effect_or_error(outcome.result)? {
+        let outcome = self.propose_as_caller(caller, command, ProposalKind::Normal, false).await?;
+        match map_command_error(outcome.result)? {
             Effect::Alarms(alarms) => Ok(self.reply(outcome.revision, alarms)),
             _ => Err(unexpected_outcome()),
         }

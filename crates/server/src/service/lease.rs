@@ -13,8 +13,8 @@ use crate::lease::forward::FORWARDED_IDS_MAX;
 use crate::lease::lessor::{LeaseQuery, MISSING, RETRY};
 use crate::member::Member;
 use crate::node::lease::answer_as_leader;
-use crate::service::admit::{reserve, try_reserve};
-use crate::service::error::{effect_or_error, unexpected_outcome};
+use crate::service::admission_control::{reserve_response_memory, try_reserve_response_memory};
+use crate::service::error::{map_command_error, unexpected_outcome};
 
 /// The pause before asking again if the leader had no answer yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -29,8 +29,8 @@ impl Member {
     ) -> Result<Reply<GrantedLease>, ApiError> {
         let id = if id.is_some() { id } else { random_lease_id() };
         let ttl = ttl.max(self.ttl_min());
-        let outcome = self.write_for(caller, Command::GrantLease { id, ttl }).await?;
-        match effect_or_error(outcome.result)? {
+        let outcome = self.write_as_caller(caller, Command::GrantLease { id, ttl }).await?;
+        match map_command_error(outcome.result)? {
             Effect::Granted { id, ttl, .. } => Ok(self.reply(outcome.revision, GrantedLease { id, ttl })),
             _ => Err(unexpected_outcome()),
         }
@@ -39,8 +39,8 @@ impl Member {
     /// Revokes a lease, whatever time it has left.
     pub(crate) async fn revoke_lease(&self, caller: &Caller, id: LeaseId) -> Result<Reply<()>, ApiError> {
         let command = Command::RevokeLeases(vec![Revocation { id, born: None }]);
-        let outcome = self.write_for(caller, command).await?;
-        match effect_or_error(outcome.result)? {
+        let outcome = self.write_as_caller(caller, command).await?;
+        match map_command_error(outcome.result)? {
             Effect::Revoked(_) => Ok(self.reply(outcome.revision, ())),
             _ => Err(unexpected_outcome()),
         }
@@ -49,13 +49,13 @@ impl Member {
     /// Lists all leases.
     pub(crate) async fn list_leases(&self, caller: &Caller) -> Result<Reply<Vec<LeaseId>>, ApiError> {
         self.node.require_user(caller)?;
-        self.linearize(Consistency::Linearizable).await?;
+        self.wait_for_consistency(Consistency::Linearizable).await?;
         // The id, and its encoding.
         let bytes = self.node.state.load().leases.len() * 3 * size_of::<LeaseId>();
-        reserve(bytes).await?;
+        reserve_response_memory(bytes).await?;
         // The caller must be allowed to read every key that is attached to any lease.
         self.authorize_lease_keys(caller, |permissions, leases| {
-            leases.all_attached(|key| permissions.reads(key))
+            leases.all_attached_keys_match(|key| permissions.can_read_key(key))
         })?;
         let mut ids = self.node.state.load().leases.ids();
         self.node.leader_leases.sort_by_time_left(&mut ids);
@@ -70,7 +70,7 @@ impl Member {
     ) -> Result<Reply<Vec<i64>>, ApiError> {
         self.node.require_user(caller)?;
         self.authorize_lease_keys(caller, |permissions, leases| {
-            ids.iter().all(|id| leases.all_keys(*id, |key| permissions.writes(key)))
+            ids.iter().all(|id| leases.all_lease_keys_match(*id, |key| permissions.can_write_key(key)))
         })?;
         let mut times = self.query_leases(LeaseQuery::KeepAlive, ids).await?;
         // For a lease that does not exist, etcd returns 0.
@@ -91,7 +91,7 @@ impl Member {
             let has_no_leader = self.node.shared.leader() == MemberId(0);
             if has_no_leader && error == ApiError::TimedOut { ApiError::NoLeader } else { error }
         };
-        self.linearize(Consistency::Linearizable).await.map_err(leaderless)?;
+        self.wait_for_consistency(Consistency::Linearizable).await.map_err(leaderless)?;
         let mut status = LeaseStatus { id, ttl: -1, granted_ttl: 0, keys: Vec::new() };
         let info = self.node.state.load().leases.get(id);
         let left = match info {
@@ -107,8 +107,8 @@ impl Member {
         if keys {
             // Checks the returned keys, after they were read: the attached keys may have changed.
             self.authorize_lease_keys(caller, |permissions, leases| {
-                leases.all_keys(id, |key| permissions.reads(key))
-                    && status.keys.iter().all(|key| permissions.reads(key))
+                leases.all_lease_keys_match(id, |key| permissions.can_read_key(key))
+                    && status.keys.iter().all(|key| permissions.can_read_key(key))
             })?;
         }
         Ok(self.reply(self.revision(), status))
@@ -118,11 +118,11 @@ impl Member {
     async fn attached_keys(&self, id: LeaseId) -> Result<Vec<bytes::Bytes>, ApiError> {
         let keys = self.node.state.load().leases.keys(id);
         let bytes = keys.iter().map(|key| size_of_val(key) + key.len()).sum();
-        if try_reserve(bytes) {
+        if try_reserve_response_memory(bytes) {
             return Ok(keys);
         }
         drop(keys);
-        reserve(bytes).await?;
+        reserve_response_memory(bytes).await?;
         Ok(self.node.state.load().leases.keys(id))
     }
 
@@ -174,7 +174,7 @@ impl Member {
         deadline: Instant,
     ) -> Result<Vec<i64>, ApiError> {
         loop {
-            if self.node.shared.has_ended() {
+            if self.node.shared.has_failed_or_was_removed() {
                 return Err(ApiError::Stopped);
             }
             // Distinguishes the same cases as etcd.

@@ -9,7 +9,7 @@ impl Member {
     /// Defragments the database, and waits until that is done. It continues if the caller stops waiting.
     pub(crate) async fn run_defragment(&self) -> Result<(), ApiError> {
         let shared = &self.node.shared;
-        if shared.has_ended() {
+        if shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
         // A run that is under way may have begun before the caller's last compaction.
@@ -20,14 +20,14 @@ impl Member {
             result = self.defragmenter.wait() => {
                 result.map_err(|reason| ApiError::Broken(format!("kvorum: cannot defragment: {reason}")))
             }
-            _ = shared.ended() => Err(ApiError::Stopped),
-            () = shared.stopping() => Err(ApiError::Stopped),
+            _ = shared.wait_stop_reason() => Err(ApiError::Stopped),
+            () = shared.wait_stopping() => Err(ApiError::Stopped),
         }
     }
 
     /// Starts a snapshot of the current state.
     pub(crate) async fn export_snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
-        if self.node.shared.has_ended() {
+        if self.node.shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
         // With a full disk, this member may have stopped accepting entries long ago. Without a leader, there may be no
@@ -41,7 +41,7 @@ impl Member {
             let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
             return Err(ApiError::Broken(reason.to_owned()));
         }
-        let (dir, header) = (self.outgoing_snapshots.dir(), self.header_at(self.revision()));
+        let (dir, header) = (self.outgoing_snapshots.dir(), self.response_header(self.revision()));
         self.exporter.start(&self.node, dir, header, self.metrics.backend_snapshot.clone()).await
     }
 }

@@ -18,7 +18,7 @@ use types::{
 
 use crate::auth::authenticator::ANONYMOUS;
 use crate::member::Member;
-use crate::service::reports;
+use crate::service::member_reports;
 
 /// A member on behalf of a caller.
 struct AuthenticatedMember {
@@ -28,7 +28,7 @@ struct AuthenticatedMember {
 
 /// What is checked before a call is executed, while authentication is enabled.
 #[derive(Clone, Copy)]
-enum Check {
+enum AuthCheck {
     /// The caller must have the role root.
     Root,
     /// The caller must be a user. A direct call of [`Member`] is not checked: the public HTTP endpoints make it.
@@ -38,26 +38,26 @@ enum Check {
 }
 
 impl Member {
-    fn check_direct_call(&self, check: Check) -> Result<(), ApiError> {
+    fn authorize_anonymous_call(&self, check: AuthCheck) -> Result<(), ApiError> {
         match check {
-            Check::Root => self.node.require_root(&ANONYMOUS).map(drop),
-            Check::User | Check::InHandler => Ok(()),
+            AuthCheck::Root => self.node.require_root(&ANONYMOUS).map(drop),
+            AuthCheck::User | AuthCheck::InHandler => Ok(()),
         }
     }
 }
 
 impl AuthenticatedMember {
-    async fn check_call(&self, check: Check) -> Result<(), ApiError> {
-        self.member.wait_for_token_of(&self.caller).await;
+    async fn check_call(&self, check: AuthCheck) -> Result<(), ApiError> {
+        self.member.wait_for_caller_token(&self.caller).await;
         match check {
-            Check::Root => self.member.node.require_root(&self.caller).map(drop),
-            Check::User => self.member.node.require_user(&self.caller).map(drop),
-            Check::InHandler => Ok(()),
+            AuthCheck::Root => self.member.node.require_root(&self.caller).map(drop),
+            AuthCheck::User => self.member.node.require_user(&self.caller).map(drop),
+            AuthCheck::InHandler => Ok(()),
         }
     }
 }
 
-/// Implements the listed calls for both types. A `checked` call names its [`Check`], and its handler is given the member
+/// Implements the listed calls for both types. A `checked` call names its [`AuthCheck`], and its handler is given the member
 /// and the caller. The others are the same for every caller.
 macro_rules! implement_calls {
     (
@@ -78,7 +78,7 @@ macro_rules! implement_calls {
             }
 
             $(async fn $call(&self, $($arg: $type),*) -> Result<$reply, ApiError> {
-                self.check_direct_call(Check::$check)?;
+                self.authorize_anonymous_call(AuthCheck::$check)?;
                 #[allow(unused_variables, reason = "not every handler needs the caller")]
                 let ($member, $caller) = (self, &ANONYMOUS);
                 $handler
@@ -106,11 +106,11 @@ macro_rules! implement_calls {
             }
 
             async fn require_root(&self) -> Result<(), ApiError> {
-                self.check_call(Check::Root).await
+                self.check_call(AuthCheck::Root).await
             }
 
             async fn wait_for_token(&self) {
-                self.member.wait_for_token_of(&self.caller).await;
+                self.member.wait_for_caller_token(&self.caller).await;
             }
 
             // For callers that use the deprecated name.
@@ -119,7 +119,7 @@ macro_rules! implement_calls {
             }
 
             $(async fn $call(&self, $($arg: $type),*) -> Result<$reply, ApiError> {
-                self.check_call(Check::$check).await?;
+                self.check_call(AuthCheck::$check).await?;
                 #[allow(unused_variables, reason = "not every handler needs the caller")]
                 let ($member, $caller) = (&*self.member, &self.caller);
                 $handler
@@ -141,15 +141,15 @@ macro_rules! implement_calls {
 implement_calls! {
     checked |member, caller| {
         InHandler range(query: RangeQuery, consistency: Consistency) -> Reply<RangeReply> =
-            member.range_for(caller, query, consistency).await;
+            member.handle_range(caller, query, consistency).await;
         InHandler range_stream(query: RangeQuery, consistency: Consistency) -> Box<dyn RangeStream> =
-            member.range_stream_for(caller, query, consistency).await;
-        InHandler put(put: Put) -> Reply<PutReply> = member.put_for(caller, put).await;
+            member.handle_range_stream(caller, query, consistency).await;
+        InHandler put(put: Put) -> Reply<PutReply> = member.handle_put(caller, put).await;
         InHandler delete_range(delete: DeleteRange) -> Reply<DeleteReply> =
-            member.delete_range_for(caller, delete).await;
+            member.handle_delete_range(caller, delete).await;
         InHandler txn(txn: Txn, serializable_reads: bool) -> Reply<TxnReply> =
-            member.txn_for(caller, txn, serializable_reads).await;
-        InHandler compact(compact: Compact) -> Reply<()> = member.compact_for(caller, compact).await;
+            member.handle_txn(caller, txn, serializable_reads).await;
+        InHandler compact(compact: Compact) -> Reply<()> = member.handle_compact(caller, compact).await;
 
         InHandler lease_grant(id: LeaseId, ttl: i64) -> Reply<GrantedLease> =
             member.grant_lease(caller, id, ttl).await;
@@ -160,9 +160,9 @@ implement_calls! {
             member.time_to_live(caller, id, keys).await;
         InHandler leases() -> Reply<Vec<LeaseId>> = member.list_leases(caller).await;
 
-        InHandler auth(request: AuthRequest) -> Reply<AuthReply> = member.auth_for(caller, request).await;
+        InHandler auth(request: AuthRequest) -> Reply<AuthReply> = member.handle_auth(caller, request).await;
         InHandler auth_with_hash(request: AuthRequest, hash: String) -> Reply<AuthReply> =
-            member.auth_with_hash_for(caller, request, hash).await;
+            member.handle_auth_with_hash(caller, request, hash).await;
 
         User members(consistency: Consistency) -> Reply<Vec<MemberRecord>> =
             member.list_members(consistency).await;
@@ -178,7 +178,7 @@ implement_calls! {
             member.promote_member(caller, id).await;
 
         User status() -> Reply<Status> = Ok(member.collect_status());
-        InHandler alarm(action: AlarmAction) -> Reply<Vec<Alarm>> = member.alarm_for(caller, action).await;
+        InHandler alarm(action: AlarmAction) -> Reply<Vec<Alarm>> = member.handle_alarm(caller, action).await;
         Root hash() -> Reply<u32> = member.hash_keyspace().await;
         Root hash_kv(revision: Option<Revision>) -> Reply<KvHash> = member.hash_history(revision).await;
         Root move_leader(target: MemberId) -> () = member.transfer_leadership(target).await;
@@ -190,19 +190,19 @@ implement_calls! {
     // v2 has its own users, and health, statistics and metrics are public.
     unchecked {
         async fn v2_get(get: v2::Get, consistency: Consistency) -> Result<V2Reply, ApiError> =
-            member.get_v2(get, consistency).await;
+            member.handle_v2_get(get, consistency).await;
         async fn v2_write(write: v2::Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> =
-            member.change_v2(write, ttl).await;
+            member.handle_v2_write(write, ttl).await;
         async fn v2_watch(watch: v2::Watch) -> Result<Result<V2Watcher, v2::V2Error>, ApiError> =
-            member.watch_v2(watch);
+            member.handle_v2_watch(watch);
         async fn health(consistency: Consistency) -> Result<(), String> =
             member.check_health(consistency).await;
-        async fn reports() -> Vec<MemberReport> = reports::gather(&member.node, member.id).await;
-        async fn draining() -> () = member.lock_calls.draining().await;
+        async fn reports() -> Vec<MemberReport> = member_reports::collect_member_reports(&member.node, member.id).await;
+        async fn draining() -> () = member.lock_calls.wait_draining().await;
     }
 
     unchecked {
-        fn header() -> Header = member.header_at(member.revision());
+        fn header() -> Header = member.response_header(member.revision());
         fn limits() -> Limits = member.settings.limits;
         fn has_leader() -> bool = member.node.shared.leader() != MemberId(0);
         fn is_learner() -> bool = member.node.state.load().members.is_learner(member.id);

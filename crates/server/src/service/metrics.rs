@@ -9,7 +9,7 @@ use crate::metrics::Metrics;
 /// Reads all values, when the metrics are requested.
 pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
     let replicated = member.node.state.load_full();
-    let memory = replicated.store.memory();
+    let memory = replicated.store.memory_usage();
     let parts = [
         ("block_cache", memory.block_cache),
         ("memtables", memory.tables),
@@ -34,7 +34,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
         gauge(
             "kvorum_database_quota_used_ratio",
             "The fraction of --quota-backend-bytes that the database uses.",
-            replicated.store.counted_bytes() as f64 / quota.max(1) as f64,
+            replicated.store.db_size_bytes() as f64 / quota.max(1) as f64,
         );
     }
     gauge(
@@ -50,14 +50,14 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
     gauge(
         "kvorum_database_removed_bytes",
         "Deleted data that RocksDB has not removed from its files yet, in bytes.",
-        usage.dead() as f64,
+        usage.reclaimable_bytes() as f64,
     );
     gauge(
         "kvorum_database_pending_compaction_bytes",
         "Bytes that RocksDB has to write for outstanding compactions.",
         replicated.store.pending_compaction_bytes() as f64,
     );
-    if let Ok(left) = replicated.mvcc.sweep_left() {
+    if let Ok(left) = replicated.mvcc.physical_compaction_backlog() {
         gauge(
             "kvorum_compaction_waiting_revisions",
             "Compacted revisions whose history has not been removed from disk yet.",
@@ -89,7 +89,7 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     (
         "etcd_debugging_mvcc_db_total_size_in_bytes",
         "The name of etcd 3.4 for etcd_mvcc_db_total_size_in_bytes.",
-        |member| member.node.state.load().store.counted_bytes() as f64,
+        |member| member.node.state.load().store.db_size_bytes() as f64,
     ),
     ("kvorum_cluster_level", "The level that all members support, as recorded in the log.", |member| {
         member.node.state.load().level().into()
@@ -123,10 +123,10 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     (
         "etcd_server_proposals_committed_total",
         "The total number of consensus proposals committed.",
-        |member| member.node.shared.commit().0 as f64,
+        |member| member.node.shared.commit_index().0 as f64,
     ),
     ("etcd_server_proposals_applied_total", "The total number of consensus proposals applied.", |member| {
-        member.node.shared.applied().0 as f64
+        member.node.shared.applied_index().0 as f64
     }),
     ("etcd_server_proposals_pending", "The current number of pending proposals to commit.", |member| {
         member.node.in_flight.writes() as f64
@@ -138,12 +138,12 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     (
         "etcd_mvcc_db_total_size_in_bytes",
         "Size of the v3 keyspace that counts towards the quota, in bytes.",
-        |member| member.node.state.load().store.counted_bytes() as f64,
+        |member| member.node.state.load().store.db_size_bytes() as f64,
     ),
     (
         "etcd_mvcc_db_total_size_in_use_in_bytes",
         "Total size of the underlying database logically in use in bytes.",
-        |member| member.node.state.load().store.counted_bytes_in_use() as f64,
+        |member| member.node.state.load().store.db_size_in_use_bytes() as f64,
     ),
     ("etcd_debugging_mvcc_keys_total", "Total number of keys.", |member| {
         member.node.state.load().mvcc.key_count() as f64
@@ -164,7 +164,7 @@ const POLLED_GAUGES: &[PolledGauge] = &[
         member.node.state.load().mvcc.revision().0 as f64
     }),
     ("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction in store.", |member| {
-        member.node.state.load().mvcc.compacted().0 as f64
+        member.node.state.load().mvcc.compacted_revision().0 as f64
     }),
 ];
 
@@ -245,7 +245,7 @@ impl Metrics {
         let (local, peers) = (member.id.to_string(), transport.peers());
         let mut shown = self.members.lock();
         shown.extend(replicated.members.list().iter().map(|known| known.id));
-        shown.extend(replicated.members.removed());
+        shown.extend(replicated.members.removed_ids());
         for id in &*shown {
             let remote = id.to_string();
             let between = [("Local", local.as_str()), ("Remote", remote.as_str())];

@@ -1,6 +1,6 @@
 //! The handlers of requests, from clients and from other members.
 
-pub(crate) mod admit;
+pub(crate) mod admission_control;
 pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod downgrade;
@@ -9,13 +9,13 @@ pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod member_api;
+mod member_reports;
 pub(crate) mod metrics;
 pub(crate) mod peer;
 pub(crate) mod propose;
 pub(crate) mod range_stream;
 pub(crate) mod read;
 pub(crate) mod read_cost;
-mod reports;
 pub(crate) mod stats;
 pub(crate) mod v2;
 pub(crate) mod v2_auth;

@@ -11,11 +11,11 @@ use types::{Index, MemberId, MemberRecord};
 use crate::node::{Node, lease};
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::state::replicated::CurrentState;
+use crate::state::replicated::ReplicatedStateCell;
 
 /// Answers requests of other members.
 pub(crate) struct PeerApiHandler {
-    state: Arc<CurrentState>,
+    state: Arc<ReplicatedStateCell>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
     me: MemberId,
     /// Set when the member is complete. A stopped member is not kept alive by this.
@@ -25,7 +25,7 @@ pub(crate) struct PeerApiHandler {
 
 impl PeerApiHandler {
     pub(crate) fn new(
-        state: Arc<CurrentState>,
+        state: Arc<ReplicatedStateCell>,
         outgoing_snapshots: Arc<OutgoingSnapshots>,
         me: MemberId,
         content_hashes: Arc<ContentHashes>,
@@ -47,7 +47,7 @@ impl PeerApiHandler {
 impl PeerApi for PeerApiHandler {
     fn version(&self) -> String {
         crate::tasks::upgrade::version_json(
-            self.node.get().and_then(Weak::upgrade).map(|node| node.shared.applied()),
+            self.node.get().and_then(Weak::upgrade).map(|node| node.shared.applied_index()),
             self.restore_hash(),
         )
     }
@@ -74,7 +74,7 @@ impl PeerApi for PeerApiHandler {
     }
 
     fn content_hash(&self, index: Index) -> Option<u64> {
-        self.content_hashes.hash_at(index).map(u64::from)
+        self.content_hashes.hash_at_index(index).map(u64::from)
     }
 
     fn cluster_level(&self) -> u32 {
@@ -87,7 +87,7 @@ impl PeerApi for PeerApiHandler {
 
     fn inquire(&self, query: Bytes) -> InquiryFuture {
         let (node, me) = (self.node.get().and_then(Weak::upgrade), self.me);
-        Box::pin(async move { lease::answer_peer(&*node?, me, query).await })
+        Box::pin(async move { lease::answer_peer_query(&*node?, me, query).await })
     }
 
     fn snapshot(&self, peer: MemberId, id: &str) -> io::Result<Option<Bytes>> {

@@ -14,7 +14,7 @@ use types::{Alarm, AlarmKind, AuthOpError, Author, MemberId};
 
 use crate::auth::authenticator::{self, AUTH_ATTEMPTS_MAX};
 use crate::member::Member;
-use crate::service::admit::{first_key, set_prefix};
+use crate::service::admission_control::{first_key, set_request_key_prefix};
 use crate::service::error::queue_error;
 use crate::state::space::raise_alarm_command;
 use crate::state::ticket::WriteTicket;
@@ -33,19 +33,23 @@ impl Drop for FailedProposalGuard<'_> {
 impl Member {
     /// Executes a write of v2, whose users the gateway has checked.
     pub(crate) async fn write_v2(&self, command: Command) -> Result<Outcome, ApiError> {
-        self.check_corrupt(true)?;
+        self.reject_if_corrupt(true)?;
         self.check_space(&command).await?;
         self.propose(command.encode(), ProposalKind::Normal).await
     }
 
     /// Executes a write in the client's name.
-    pub(crate) async fn write_for(&self, caller: &Caller, command: Command) -> Result<Outcome, ApiError> {
-        self.propose_for(caller, command, ProposalKind::Normal, true).await
+    pub(crate) async fn write_as_caller(
+        &self,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<Outcome, ApiError> {
+        self.propose_as_caller(caller, command, ProposalKind::Normal, true).await
     }
 
     /// Proposes a command in the caller's name. Retries if users or roles changed before it was applied. With
     /// `served`, the command is rejected while this member is corrupt.
-    pub(crate) async fn propose_for(
+    pub(crate) async fn propose_as_caller(
         &self,
         caller: &Caller,
         command: Command,
@@ -53,16 +57,16 @@ impl Member {
         served: bool,
     ) -> Result<Outcome, ApiError> {
         // A corrupt member refuses invalid credentials too, and a caller with those raises no NOSPACE alarm.
-        self.check_corrupt(served)?;
+        self.reject_if_corrupt(served)?;
         let author = self.node.identify_caller(caller)?;
         let timer = command.label().map(|label| self.metrics.work.durations.start_request(label));
         self.check_space(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
-        set_prefix(first_key(&command));
-        self.reserve_rows(&command).await?;
+        set_request_key_prefix(first_key(&command));
+        self.reserve_write_response(&command).await?;
         let mut attempts = 1..AUTH_ATTEMPTS_MAX;
         let outcome = loop {
-            let outcome = self.propose(command.encode_by(&author), kind).await?;
+            let outcome = self.propose(command.encode_with_author(&author), kind).await?;
             if !matches!(outcome.result, Err(CommandError::Auth(AuthOpError::OldRevision)))
                 || attempts.next().is_none()
             {
@@ -80,13 +84,13 @@ impl Member {
         Ok(outcome)
     }
 
-    fn check_corrupt(&self, served: bool) -> Result<(), ApiError> {
+    fn reject_if_corrupt(&self, served: bool) -> Result<(), ApiError> {
         if served && self.node.shared.is_corrupt() { Err(ApiError::Corrupt) } else { Ok(()) }
     }
 
     async fn check_space(&self, command: &Command) -> Result<(), ApiError> {
         if self.node.write_space.is_full() && needs_space(command) {
-            Err(self.refuse_for_space().await)
+            Err(self.raise_no_space_error().await)
         } else {
             Ok(())
         }
@@ -103,7 +107,7 @@ impl Member {
             return Ok(author);
         }
         // The local state may be old.
-        self.catch_up(Consistency::Linearizable).await?;
+        self.wait_until_caught_up(Consistency::Linearizable).await?;
         let author = self.node.identify_caller(caller)?;
         match self.node.authorize_command(&author, command) {
             Ok(()) => Ok(author),
@@ -118,7 +122,7 @@ impl Member {
         if data.len() > self.settings.limits.request_bytes_max {
             return Err(ApiError::RequestTooLarge);
         }
-        if self.node.shared.has_ended() {
+        if self.node.shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
         let mut pending = self.node.in_flight.start_write(data.len());
@@ -126,7 +130,7 @@ impl Member {
         let (reply, outcome) = oneshot::channel();
         let ticket = WriteTicket::for_client(reply, pending);
         if self.node.driver.queue_proposal(data, kind, ticket).map_err(queue_error)? {
-            self.node.step_soon();
+            self.node.schedule_raft_step();
         }
         let mut unanswered = FailedProposalGuard(Some(&self.metrics.proposals_failed));
         let outcome = timeout(self.settings.request_timeout, outcome).await;
@@ -139,9 +143,11 @@ impl Member {
                 Err(self.propose_error(why))
             }
             // The ticket was dropped without an outcome: the member is stopping, or a snapshot replaced its state.
-            Ok(Err(_)) => {
-                Err(if self.node.shared.has_ended() { ApiError::Stopped } else { ApiError::TimedOut })
-            }
+            Ok(Err(_)) => Err(if self.node.shared.has_failed_or_was_removed() {
+                ApiError::Stopped
+            } else {
+                ApiError::TimedOut
+            }),
             Err(_) => {
                 self.metrics.proposals_failed.increment(1);
                 Err(self.timeout_error())
@@ -163,7 +169,7 @@ impl Member {
 impl Member {
     /// Returns the error for a write that needs space. If the quota is exceeded, raises the alarm first.
     #[cold]
-    pub(crate) async fn refuse_for_space(&self) -> ApiError {
+    pub(crate) async fn raise_no_space_error(&self) -> ApiError {
         let alarm = Alarm { member: self.id, kind: AlarmKind::NoSpace };
         let write_space = &self.node.write_space;
         if !write_space.needs_alarm() {
@@ -173,7 +179,7 @@ impl Member {
         if !is_raised && let Some(_raising) = write_space.try_begin_alarm() {
             // The client gets the same error if this fails, and the next write tries again.
             let _raised = self
-                .propose(raise_alarm_command(alarm).encode_by(&Author::Member), ProposalKind::Normal)
+                .propose(raise_alarm_command(alarm).encode_with_author(&Author::Member), ProposalKind::Normal)
                 .await;
         }
         ApiError::NoSpace

@@ -14,7 +14,9 @@ use types::{KeyRange, KeyValue, RangeQuery, RangeReply, Revision, SortOrder, Sor
 use crate::auth::authenticator::auth_error;
 use crate::member::Member;
 use crate::node::Node;
-use crate::service::admit::{queue_full_error, read_blocking, set_prefix, thread_queue};
+use crate::service::admission_control::{
+    blocking_read_queue, queue_full_error, read_blocking, set_request_key_prefix,
+};
 use crate::service::read_cost::ReadCost;
 
 /// A chunk ends with the pair that reaches this size, in bytes.
@@ -44,7 +46,7 @@ struct RangeChunks {
 
 impl Member {
     /// Starts to answer a range in chunks.
-    pub(crate) async fn range_stream_for(
+    pub(crate) async fn handle_range_stream(
         &self,
         caller: &Caller,
         query: RangeQuery,
@@ -57,23 +59,24 @@ impl Member {
         if query.mod_bounds.is_bounded() || query.create_bounds.is_bounded() {
             return Err(ApiError::StreamFiltered);
         }
-        let may_read = || self.node.authorize(caller)?.permissions.read(&query.range).map_err(auth_error);
+        let may_read =
+            || self.node.authorize(caller)?.permissions.check_read(&query.range).map_err(auth_error);
         if may_read().is_err() {
             // The local state may be old.
-            self.linearize(consistency).await?;
+            self.wait_for_consistency(consistency).await?;
             may_read()?;
         }
-        set_prefix(Some(&query.range.start));
+        set_request_key_prefix(Some(&query.range.start));
         let cost = ReadCost::for_range(&self.node.state.load().mvcc, &query);
         // Before the read index, which may release streams in another order than that in which their client reads them.
         reserve_chunk(cost).await?;
-        self.linearize(consistency).await?;
+        self.wait_for_consistency(consistency).await?;
         may_read()?;
         self.metrics.operations.count_range();
         let (range, limit, target) = (query.range.clone(), query.limit, query.target);
         let count_first = query.count_only || limit > 0;
         let queue = if count_first && query.at.is_some() {
-            thread_queue(ReadCost { bytes: 0, ..cost })
+            blocking_read_queue(ReadCost { bytes: 0, ..cost })
         } else {
             Queue::Reads
         };
@@ -90,7 +93,7 @@ impl Member {
             node: Arc::clone(&self.node),
             caller: caller.clone(),
             range: range.clone(),
-            header: self.header_at(current),
+            header: self.response_header(current),
             at,
             keys_only,
             target,
@@ -108,9 +111,9 @@ async fn reserve_chunk(cost: ReadCost) -> Result<(), ApiError> {
     let Some(request) = Request::current() else { return Ok(()) };
     let part_bytes = CHUNK_BYTES_MAX * 3 / 2 + cost.pair_bytes;
     let reserved = if cost.bytes <= part_bytes {
-        request.reserve(cost.bytes).await
+        request.reserve_memory(cost.bytes).await
     } else {
-        request.reserve_in(Some(Queue::LargeResponses), part_bytes).await
+        request.reserve_in_queue(Some(Queue::LargeResponses), part_bytes).await
     };
     reserved.map_err(queue_full_error)
 }
@@ -119,11 +122,11 @@ async fn reserve_chunk(cost: ReadCost) -> Result<(), ApiError> {
 impl RangeStream for RangeChunks {
     async fn next(&mut self) -> Result<Option<Reply<RangeReply>>, ApiError> {
         let Some(range) = self.rest.clone() else { return Ok(None) };
-        if self.node.shared.has_ended() {
+        if self.node.shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
         let authorization = self.node.authorize(&self.caller)?;
-        authorization.permissions.read(&self.range).map_err(auth_error)?;
+        authorization.permissions.check_read(&self.range).map_err(auth_error)?;
         let keys_max = self.left.map_or(CHUNK_KEYS_MAX, |left| CHUNK_KEYS_MAX.min(left as usize));
         let (kvs, rest) = if keys_max == 0 {
             (Vec::new(), None)
@@ -144,7 +147,7 @@ impl RangeStream for RangeChunks {
             .map_err(|error| self.node.read_error(error))?
         };
         if !self.node.is_auth_current(&authorization) {
-            self.node.authorize(&self.caller)?.permissions.read(&self.range).map_err(auth_error)?;
+            self.node.authorize(&self.caller)?.permissions.check_read(&self.range).map_err(auth_error)?;
         }
         self.sent += kvs.len() as u64;
         self.left = self.left.map(|left| left.saturating_sub(kvs.len() as u64));

@@ -29,16 +29,16 @@ impl Drop for FailedReadGuard<'_> {
 
 impl Member {
     /// Waits until this member may answer a client's read.
-    pub(crate) async fn linearize(&self, consistency: Consistency) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_consistency(&self, consistency: Consistency) -> Result<(), ApiError> {
         if self.node.shared.is_corrupt() {
             return Err(ApiError::Corrupt);
         }
-        self.catch_up(consistency).await
+        self.wait_until_caught_up(consistency).await
     }
 
     /// Waits until this member has applied everything that was committed when the read began.
-    pub(crate) async fn catch_up(&self, consistency: Consistency) -> Result<(), ApiError> {
-        if self.node.shared.has_ended() {
+    pub(crate) async fn wait_until_caught_up(&self, consistency: Consistency) -> Result<(), ApiError> {
+        if self.node.shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
         if consistency == Consistency::Serializable {
@@ -47,7 +47,7 @@ impl Member {
         self.read_index().await.map(|_| ())
     }
 
-    /// Like a linearizable [`Self::catch_up`], and returns the leader that was confirmed meanwhile.
+    /// Like a linearizable [`Self::wait_until_caught_up`], and returns the leader that was confirmed meanwhile.
     pub(crate) async fn read_index(&self) -> Result<ConfirmedLeader, ApiError> {
         let mut unconfirmed = FailedReadGuard(Some((self, Instant::now())));
         match timeout(self.settings.request_timeout, self.node.read_index()).await {
@@ -56,7 +56,7 @@ impl Member {
                 Ok(leader)
             }
             Ok(Err(why)) => Err(queue_error(why)),
-            Ok(Ok(None)) if self.node.shared.has_ended() => Err(ApiError::Stopped),
+            Ok(Ok(None)) if self.node.shared.has_failed_or_was_removed() => Err(ApiError::Stopped),
             // There was no leader for too long.
             Ok(Ok(None)) | Err(_) => Err(self.timeout_error()),
         }
@@ -80,7 +80,7 @@ impl Member {
             return ApiError::TimedOutLeaderFailed;
         }
         let is_reached = if leader == self.id {
-            self.reaches_quorum(waited)
+            self.is_connected_to_quorum(waited)
         } else {
             self.node.transport.peers().iter().any(|peer| peer.id == leader && is_connected(peer, waited))
         };
@@ -88,7 +88,7 @@ impl Member {
     }
 
     // Whether a majority of the voters has been connected for this long.
-    fn reaches_quorum(&self, span: Duration) -> bool {
+    fn is_connected_to_quorum(&self, span: Duration) -> bool {
         let voters = self.node.state.load().members.voters();
         let peers = self.node.transport.peers();
         let reached = peers.iter().filter(|peer| voters.contains(&peer.id) && is_connected(peer, span));
@@ -100,17 +100,17 @@ impl Member {
         self.node.state.load().mvcc.revision()
     }
 
-    pub(crate) fn header_at(&self, revision: Revision) -> Header {
+    pub(crate) fn response_header(&self, revision: Revision) -> Header {
         Header { cluster: self.cluster, member: self.id, revision, term: self.node.shared.term() }
     }
 
     pub(crate) fn reply<T>(&self, revision: Revision, body: T) -> Reply<T> {
-        Reply { header: self.header_at(revision), body }
+        Reply { header: self.response_header(revision), body }
     }
 
     pub(crate) fn v2_reply(&self, result: Result<Arc<v2::Event>, v2::V2Error>) -> V2Reply {
         let shared = &self.node.shared;
-        V2Reply { result, raft_index: shared.commit(), raft_term: shared.term() }
+        V2Reply { result, raft_index: shared.commit_index(), raft_term: shared.term() }
     }
 
     pub(crate) fn now(&self) -> Timestamp {

@@ -24,7 +24,7 @@ pub(crate) struct ReadCost {
 
 impl ReadCost {
     pub(crate) fn for_range(mvcc: &Mvcc, query: &RangeQuery) -> Self {
-        let estimate = mvcc.estimate(query);
+        let estimate = mvcc.estimate_range_cost(query);
         let bytes = (estimate.pairs as usize).saturating_mul(estimate.pair_bytes + PAIR_BYTES);
         let is_costly = query.at.is_some() || query.target == types::SortTarget::Value;
         Self {
@@ -109,7 +109,7 @@ impl ResponseQueries {
     }
 
     /// Whether it is at most one pair.
-    pub(crate) fn is_single(&self) -> bool {
+    pub(crate) fn is_single_key(&self) -> bool {
         matches!(self.0.as_slice(), [query] if query.range.as_single().is_some())
     }
 }

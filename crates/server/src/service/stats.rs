@@ -24,12 +24,12 @@ impl Member {
         let replicated = self.node.state.load_full();
         errors.extend(replicated.alarms.list().iter().map(ToString::to_string));
         let body = Status {
-            db_bytes_in_use: replicated.store.counted_bytes_in_use(),
-            db_bytes: replicated.store.counted_bytes(),
+            db_bytes_in_use: replicated.store.db_size_in_use_bytes(),
+            db_bytes: replicated.store.db_size_bytes(),
             leader,
-            raft_index: shared.commit(),
+            raft_index: shared.commit_index(),
             raft_term: shared.term(),
-            raft_applied_index: shared.applied(),
+            raft_applied_index: shared.applied_index(),
             errors,
             learner: replicated.members.is_learner(self.id),
             db_bytes_quota: self.node.write_space.quota_bytes().unwrap_or(0),
@@ -44,8 +44,8 @@ impl Member {
         }
         // A restart, which follows a failed liveness probe, does not help a member with the CORRUPT alarm.
         let ready = match consistency {
-            Consistency::Serializable => self.catch_up(consistency).await,
-            Consistency::Linearizable => self.linearize(consistency).await,
+            Consistency::Serializable => self.wait_until_caught_up(consistency).await,
+            Consistency::Linearizable => self.wait_for_consistency(consistency).await,
         };
         ready.map_err(|error| format!("RANGE ERROR:{error}"))?;
         if consistency == Consistency::Linearizable && !self.has_joined() {
@@ -81,7 +81,10 @@ impl Member {
             appends_received,
             appends_sent,
             peers,
-            keyspace: KeyspaceStats { watchers: self.node.v2_watches.count() as u64, ..counts.keyspace() },
+            keyspace: KeyspaceStats {
+                watchers: self.node.v2_watches.count() as u64,
+                ..counts.keyspace_stats()
+            },
         }
     }
 
@@ -118,7 +121,7 @@ impl Member {
                 Role::Candidate => RaftRole::Candidate,
                 Role::Leader => RaftRole::Leader,
             },
-            applied: self.node.shared.applied(),
+            applied: self.node.shared.applied_index(),
             progress,
             transferee: status.transferee,
         }

@@ -10,18 +10,22 @@ use types::v2::{Event, Expiry, Get, Timestamp, V2Error, Watch, Write};
 
 use crate::member::Member;
 use crate::metrics::operations;
-use crate::service::admit::{INLINE_BYTES_MAX, read_blocking, try_reserve};
-use crate::service::error::{effect_or_error, unexpected_outcome};
+use crate::service::admission_control::{INLINE_BYTES_MAX, read_blocking, try_reserve_response_memory};
+use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::read_cost::ReadCost;
 use crate::state::replicated::ReplicatedState;
 
 impl Member {
     /// Answers a v2 read, from v3 keys if the bridge is enabled.
-    pub(crate) async fn get_v2(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
+    pub(crate) async fn handle_v2_get(
+        &self,
+        get: Get,
+        consistency: Consistency,
+    ) -> Result<V2Reply, ApiError> {
         if self.node.v2_bridge.layout().is_some() {
             return self.bridged_get(get, consistency).await;
         }
-        self.linearize(consistency).await?;
+        self.wait_for_consistency(consistency).await?;
         let result = self.v2_read(&get).await?.map(Arc::new);
         self.node.shared.v2_stats.count_read(result.is_ok());
         self.metrics.operations.count_v2_read(get.recursive, result.is_ok());
@@ -29,11 +33,11 @@ impl Member {
     }
 
     /// Executes a v2 write, on v3 keys if the bridge is enabled.
-    pub(crate) async fn change_v2(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
+    pub(crate) async fn handle_v2_write(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
         let now = self.now();
         let expires = match ttl {
             V2Ttl::Never => Expiry::Never,
-            V2Ttl::Seconds(seconds) => Expiry::after(now, seconds),
+            V2Ttl::Seconds(seconds) => Expiry::from_ttl(now, seconds),
         };
         match &mut write {
             Write::Set { expiry, .. }
@@ -45,18 +49,18 @@ impl Member {
         if self.node.v2_bridge.layout().is_some() {
             return self.bridged_write(write, now).await;
         }
-        if self.node.write_space.refuses_v2(&write) {
+        if self.node.write_space.rejects_v2_write(&write) {
             return Err(ApiError::NoSpace);
         }
-        let action = operations::action_of(&write);
+        let action = operations::v2_write_action(&write);
         let outcome = self.write_v2(Command::V2 { write, now }).await?;
-        match effect_or_error(outcome.result)? {
+        match map_command_error(outcome.result)? {
             Effect::V2(Ok(events)) => {
                 Ok(self.v2_reply(Ok(events.into_iter().next().ok_or_else(unexpected_outcome)?)))
             }
             Effect::V2(Err(error)) => {
                 self.metrics.operations.count_v2_rejected(action);
-                self.node.shared.v2_stats.count_rejected(action);
+                self.node.shared.v2_stats.count_rejected_write(action);
                 Ok(self.v2_reply(Err(error)))
             }
             _ => Err(unexpected_outcome()),
@@ -64,7 +68,7 @@ impl Member {
     }
 
     /// Starts a v2 watch.
-    pub(crate) fn watch_v2(&self, watch: Watch) -> Result<Result<V2Watcher, V2Error>, ApiError> {
+    pub(crate) fn handle_v2_watch(&self, watch: Watch) -> Result<Result<V2Watcher, V2Error>, ApiError> {
         self.metrics.operations.count_v2_watch();
         let shared = &self.node.shared;
         if shared.is_corrupt() {
@@ -74,7 +78,7 @@ impl Member {
             self.node.v2_watches.start(watch, &self.node.state).map_err(|error| self.read_error(error))?;
         Ok(started.map(|(index, events)| V2Watcher {
             index,
-            raft_index: shared.commit(),
+            raft_index: shared.commit_index(),
             raft_term: shared.term(),
             events,
         }))
@@ -82,8 +86,8 @@ impl Member {
 
     /// Reads a file or lists a directory.
     async fn v2_read(&self, get: &Get) -> Result<Result<Event, V2Error>, ApiError> {
-        let small = self.node.state.load().v2.get_within(get, self.now(), INLINE_BYTES_MAX);
-        match small.filter(|found| try_reserve(result_bytes(found))) {
+        let small = self.node.state.load().v2.get_with_byte_limit(get, self.now(), INLINE_BYTES_MAX);
+        match small.filter(|found| try_reserve_response_memory(result_bytes(found))) {
             Some(found) => Ok(found),
             // Boxed, so that small reads need no memory for it.
             None => Box::pin(self.v2_read_large(get.clone())).await,
@@ -97,15 +101,15 @@ impl Member {
             if bytes.is_none() {
                 let get = get.clone();
                 let measure = move |state: &ReplicatedState| state.v2.response_bytes(&get, bytes_max);
-                bytes = read_blocking(&self.node, Queue::for_work(bytes_max), measure).await?;
+                bytes = read_blocking(&self.node, Queue::for_blocking_work(bytes_max), measure).await?;
             }
         }
         let bytes = bytes.unwrap_or(usize::MAX);
         let cost = ReadCost { bytes: bytes.saturating_add(bytes / 8), ..ReadCost::default() };
         let read = |state: &ReplicatedState, (get, now): &(Get, Timestamp), bytes_max| {
-            state.v2.get_within(get, *now, bytes_max).ok_or(ReadError::TooLarge)
+            state.v2.get_with_byte_limit(get, *now, bytes_max).ok_or(ReadError::TooLarge)
         };
-        let found = self.read_admitted(&(get, self.now()), cost, read, result_bytes).await?;
+        let found = self.read_with_admission(&(get, self.now()), cost, read, result_bytes).await?;
         found.map_err(|error| self.read_error(error))
     }
 }

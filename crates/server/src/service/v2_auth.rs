@@ -11,10 +11,10 @@ use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 use crate::auth::passwords::{COST, Login};
 use crate::member::Member;
 use crate::service::auth::busy_error;
-use crate::service::error::{effect_or_error, unexpected_outcome};
+use crate::service::error::{map_command_error, unexpected_outcome};
 
 /// Tells the scheduler whose request this is.
-fn set_user(name: &str) {
+fn set_admission_user(name: &str) {
     admission::Request::with_current(|request| request.set_user(admission::Client::V2User(name.into())));
 }
 
@@ -32,19 +32,19 @@ impl V2Auth for Member {
         Ok(match caller {
             V2Caller::Unreadable => false,
             V2Caller::Certificate(name) if users().v2_auth.user(&name).is_some() => {
-                set_user(&name);
-                users().v2_auth.permits_known(&name, &access)
+                set_admission_user(&name);
+                users().v2_auth.permits_authenticated(&name, &access)
             }
             V2Caller::Guest | V2Caller::Certificate(_) => users().v2_auth.permits_guest(&access),
             V2Caller::Password { name, password, address } => {
                 let login = Login { name, password, address };
-                let Some(hash) = users().v2_auth.hash(&login.name) else {
+                let Some(hash) = users().v2_auth.password_hash(&login.name) else {
                     self.passwords.verify_unknown_user(&login, COST).await.map_err(busy_error)?;
                     return Ok(false);
                 };
                 let is_right = self.passwords.verify(&login, hash.clone()).await.map_err(busy_error)?;
                 if is_right {
-                    set_user(&login.name);
+                    set_admission_user(&login.name);
                 }
                 is_right && users().v2_auth.permits_user(&login.name, &hash, &access)
             }
@@ -73,10 +73,11 @@ impl V2Auth for Member {
         password: Option<Secret>,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
         if let Some(password) = password.filter(|password| !password.is_empty()) {
-            change = change.with_hash(self.passwords.hash(password, COST).await.map_err(busy_error)?);
+            change =
+                change.with_password_hash(self.passwords.hash(password, COST).await.map_err(busy_error)?);
         }
         let outcome = self.write_v2(Command::V2Auth(change)).await?;
-        match effect_or_error(outcome.result)? {
+        match map_command_error(outcome.result)? {
             Effect::V2Auth(result) => Ok(result),
             _ => Err(unexpected_outcome()),
         }

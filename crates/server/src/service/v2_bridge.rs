@@ -9,8 +9,8 @@ use types::v2::{Get, Timestamp, Write};
 
 use crate::member::Member;
 use crate::metrics::operations;
-use crate::service::admit::try_reserve;
-use crate::service::error::{effect_or_error, unexpected_outcome};
+use crate::service::admission_control::try_reserve_response_memory;
+use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::lease::random_lease_id;
 use crate::service::read_cost::ReadCost;
 use crate::service::v2::result_bytes;
@@ -20,7 +20,7 @@ use crate::watch::v2_bridge::V2Bridge;
 impl Member {
     /// Executes a v2 read on v3 keys.
     pub(crate) async fn bridged_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
-        self.linearize(consistency).await?;
+        self.wait_for_consistency(consistency).await?;
         let now = self.now();
         let v2_bridge = Arc::clone(&self.node.v2_bridge);
         let layout = v2_bridge.layout().ok_or_else(unexpected_outcome)?;
@@ -30,7 +30,9 @@ impl Member {
         };
         let recursive = get.recursive;
         let file = file.map_err(|error| self.read_error(error))?;
-        let result = if let Some(event) = file.filter(|event| try_reserve(event.node.memory_bytes())) {
+        let result = if let Some(event) =
+            file.filter(|event| try_reserve_response_memory(event.node.memory_bytes()))
+        {
             Ok(event)
         } else {
             // A directory has any size.
@@ -41,7 +43,7 @@ impl Member {
                 let layout = v2_bridge.layout().expect("the layout does not change");
                 self::get(layout, &state.mvcc, &state.leases, get, *now, bytes_max)
             };
-            let found = self.read_admitted(&(v2_bridge, get, now), cost, read, result_bytes).await?;
+            let found = self.read_with_admission(&(v2_bridge, get, now), cost, read, result_bytes).await?;
             found.map_err(|error| self.read_error(error))?
         };
         self.node.shared.v2_stats.count_read(result.is_ok());
@@ -52,16 +54,16 @@ impl Member {
     /// Executes a v2 write on v3 keys; its expiry is absolute.
     pub(crate) async fn bridged_write(&self, write: Write, now: Timestamp) -> Result<V2Reply, ApiError> {
         let layout = self.node.v2_bridge.layout().ok_or_else(unexpected_outcome)?;
-        let action = operations::action_of(&write);
+        let action = operations::v2_write_action(&write);
         let command =
             Command::BridgedV2 { prefix: layout.prefix().clone(), write, now, lease: random_lease_id() };
         let outcome = self.write_v2(command).await?;
-        let Effect::Bridged(BridgedWrite { result, .. }) = effect_or_error(outcome.result)? else {
+        let Effect::Bridged(BridgedWrite { result, .. }) = map_command_error(outcome.result)? else {
             return Err(unexpected_outcome());
         };
         if result.is_err() {
             self.metrics.operations.count_v2_rejected(action);
-            self.node.shared.v2_stats.count_rejected(action);
+            self.node.shared.v2_stats.count_rejected_write(action);
         }
         Ok(self.v2_reply(result))
     }

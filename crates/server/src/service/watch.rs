@@ -36,7 +36,7 @@ impl Member {
         requires_leader: bool,
     ) -> Result<MemberWatchStream, ApiError> {
         let shared = &self.node.shared;
-        if shared.has_ended() {
+        if shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
         if shared.is_corrupt() {
@@ -90,7 +90,7 @@ impl MemberWatchStream {
 
     /// The next refusal, or the next reply that was taken from the outbox and that the client may see.
     fn pop_reply(&mut self) -> Option<Reply> {
-        if let Some(refused) = self.guard.take_refused() {
+        if let Some(refused) = self.guard.take_create_rejection() {
             let revision = self.node.state.load().mvcc.revision();
             return Some(Reply { id: WatchId::NONE, revision, body: Body::Refused(refused) });
         }

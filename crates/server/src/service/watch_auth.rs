@@ -45,11 +45,11 @@ enum PendingCreate {
 
 impl WatchAuthorizer {
     pub(crate) fn new(caller: Caller, node: &Node) -> Self {
-        let stamp = node.state.load().auth.enabled_revision();
+        let stamp = node.state.load().auth.revision_if_enabled();
         Self { caller, stamp, untracked: false, untracked_pending: 0, tracked: None }
     }
 
-    /// Whether a watch may be created. A refusal is kept for [`WatchAuthorizer::take_refused`].
+    /// Whether a watch may be created. A refusal is kept for [`WatchAuthorizer::take_create_rejection`].
     pub(crate) fn authorize_create(&mut self, node: &Node, range: &KeyRange) -> bool {
         if !node.state.load().auth.is_enabled() {
             self.untracked = true;
@@ -63,7 +63,7 @@ impl WatchAuthorizer {
         }
         let authorization = node.authorize(&self.caller);
         let authorized = authorization.and_then(|authorization| {
-            authorization.permissions.read(range).map_err(auth_error).map(|()| authorization)
+            authorization.permissions.check_read(range).map_err(auth_error).map(|()| authorization)
         });
         let tracked = self.tracked.get_or_insert_default();
         match authorized {
@@ -82,7 +82,7 @@ impl WatchAuthorizer {
     }
 
     /// The next refusal, once all earlier creations are answered: clients match answers to requests by their order.
-    pub(crate) fn take_refused(&mut self) -> Option<&'static str> {
+    pub(crate) fn take_create_rejection(&mut self) -> Option<&'static str> {
         let pending = &mut self.tracked.as_mut().filter(|_| self.untracked_pending == 0)?.pending;
         let &PendingCreate::Refused(reason) = pending.front()? else { return None };
         pending.pop_front();
@@ -92,7 +92,7 @@ impl WatchAuthorizer {
     /// Checks for changes, and returns the watches that are no longer permitted. An error ends the stream.
     pub(crate) fn recheck_permissions(&mut self, node: &Node) -> Result<Vec<WatchId>, ApiError> {
         let replicated = node.state.load();
-        let stamp = replicated.auth.enabled_revision();
+        let stamp = replicated.auth.revision_if_enabled();
         if stamp == self.stamp {
             return Ok(Vec::new());
         }
@@ -105,7 +105,8 @@ impl WatchAuthorizer {
         }
         let Some(tracked) = &mut self.tracked else { return Ok(Vec::new()) };
         // A token becomes invalid with the user's password; a certificate stands for a name in any case.
-        let is_known = |user: &&Identity| self.caller.token.is_none() || replicated.auth.is_still_valid(user);
+        let is_known =
+            |user: &&Identity| self.caller.token.is_none() || replicated.auth.is_identity_valid(user);
         let rights =
             tracked.user.as_ref().filter(is_known).and_then(|user| replicated.auth.rights(&user.user));
         let may = |range: &KeyRange| {

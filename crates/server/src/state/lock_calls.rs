@@ -11,17 +11,17 @@ const OWNERS_MAX: usize = 1024;
 
 /// See [`api::Member::draining`] and [`api::Member::report_owner`].
 #[derive(Default)]
-pub(crate) struct LockCalls {
+pub(crate) struct LockServiceState {
     is_draining: watch::Sender<bool>,
     owners: Mutex<VecDeque<Revision>>,
 }
 
-impl LockCalls {
-    pub(crate) fn drain(&self) {
+impl LockServiceState {
+    pub(crate) fn start_draining(&self) {
         self.is_draining.send_replace(true);
     }
 
-    pub(crate) async fn draining(&self) {
+    pub(crate) async fn wait_draining(&self) {
         // The sender lives as long as `self`.
         let _ = self.is_draining.subscribe().wait_for(|is_draining| *is_draining).await;
     }

@@ -31,7 +31,7 @@ pub(crate) struct ReplicatedState {
 }
 
 /// The current state.
-pub(crate) struct CurrentState(ArcSwap<ReplicatedState>);
+pub(crate) struct ReplicatedStateCell(ArcSwap<ReplicatedState>);
 
 impl ReplicatedState {
     pub(crate) fn new(machine: &StateMachine) -> Arc<Self> {
@@ -57,14 +57,14 @@ impl ReplicatedState {
         apply::cluster_level(&self.store).unwrap_or(types::FIRST_LEVEL)
     }
 
-    /// See [`apply::restore_hash`]. `None` for a member that has applied nothing: it can get its data from anybody.
+    /// See [`apply::restored_data_hash`]. `None` for a member that has applied nothing: it can get its data from anybody.
     pub(crate) fn restore_hash(&self) -> Option<u64> {
         let (applied, _) = self.fingerprints.newest()?;
-        apply::restore_hash(&self.store).ok().filter(|_| applied.0 > consensus::BOOTSTRAP_INDEX)
+        apply::restored_data_hash(&self.store).ok().filter(|_| applied.0 > consensus::BOOTSTRAP_INDEX)
     }
 }
 
-impl CurrentState {
+impl ReplicatedStateCell {
     pub(crate) fn new(replicated: Arc<ReplicatedState>) -> Self {
         Self(ArcSwap::new(replicated))
     }

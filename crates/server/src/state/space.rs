@@ -29,7 +29,7 @@ const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
 const FILLING_BYTES_MIN: u64 = 1 << 20;
 
 /// The space that is left for writes.
-pub(crate) struct WriteSpace {
+pub(crate) struct SpaceBudget {
     quota_bytes: Option<u64>,
     // Logical bytes put into the v3 keyspace since the database was opened, as of the last applied batch.
     written: AtomicU64,
@@ -54,7 +54,7 @@ impl Drop for RaiseAlarmGuard<'_> {
     }
 }
 
-impl WriteSpace {
+impl SpaceBudget {
     /// Lets one write at a time raise the alarm; `None` while another one does.
     pub(crate) fn try_begin_alarm(&self) -> Option<RaiseAlarmGuard<'_>> {
         (!self.raising.swap(true, Ordering::AcqRel)).then(|| RaiseAlarmGuard(&self.raising))
@@ -87,7 +87,7 @@ impl WriteSpace {
 
     /// Whether the disk is almost full, and its free space can be relied on for reclaiming. While another program is still
     /// filling it, the flush of a defragmentation may find no space, which stops the member.
-    pub(crate) fn may_reclaim(&self) -> bool {
+    pub(crate) fn may_reclaim_disk_space(&self) -> bool {
         self.is_disk_low() && !self.disk_filling.load(Ordering::Relaxed)
     }
 
@@ -107,19 +107,19 @@ impl WriteSpace {
     }
 
     /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
-    pub(crate) fn check_flush(&self, store: &Store) -> Result<(), String> {
-        check_fits(store.unflushed_bytes(), self.flush_budget())
+    pub(crate) fn check_flush_fits_disk(&self, store: &Store) -> Result<(), String> {
+        check_fits_budget(store.unflushed_bytes(), self.flush_budget())
     }
 
-    /// Like [`Self::check_flush`] with a closer estimate and almost no margin, for the flush before a defragmentation.
+    /// Like [`Self::check_flush_fits_disk`] with a closer estimate and almost no margin, for the flush before a defragmentation.
     /// Until the next check of the disk, the space counts as used.
     pub(crate) fn reserve_flush(&self, store: &Store) -> Result<(), String> {
-        let bytes = if self.check_flush(store).is_ok() {
+        let bytes = if self.check_flush_fits_disk(store).is_ok() {
             store.unflushed_bytes()
         } else {
             store.flush_bytes_max().map_err(|error| stdx::error_chain(&error))?
         };
-        check_fits(bytes.saturating_add(RECLAIM_FLUSH_BYTES), self.disk_free.load(Ordering::Relaxed))?;
+        check_fits_budget(bytes.saturating_add(RECLAIM_FLUSH_BYTES), self.disk_free.load(Ordering::Relaxed))?;
         self.maintenance_budget.store(self.maintenance_budget().saturating_sub(bytes), Ordering::Relaxed);
         Ok(())
     }
@@ -150,8 +150,8 @@ impl WriteSpace {
         self.over_quota.load(Ordering::Relaxed) && !self.is_disk_low()
     }
 
-    /// Records [`Store::logical_put_bytes`].
-    pub(crate) fn record_written(&self, bytes: u64) {
+    /// Records [`Store::keyspace_logical_bytes_written`].
+    pub(crate) fn record_written_bytes(&self, bytes: u64) {
         self.written.store(bytes, Ordering::Relaxed);
         if bytes >= self.written_max.load(Ordering::Relaxed) {
             self.over_quota.store(true, Ordering::Relaxed);
@@ -159,7 +159,7 @@ impl WriteSpace {
     }
 
     /// Whether a v2 write must be rejected. Deletes and refreshes of a TTL never are.
-    pub(crate) fn refuses_v2(&self, write: &Write) -> bool {
+    pub(crate) fn rejects_v2_write(&self, write: &Write) -> bool {
         let grows = match write {
             Write::Set { refresh, .. }
             | Write::Update { refresh, .. }
@@ -171,7 +171,7 @@ impl WriteSpace {
     }
 
     /// Measures the size of the v2 keyspace.
-    pub(crate) fn measure_v2(&self, replicated: &ReplicatedState) {
+    pub(crate) fn measure_v2_size(&self, replicated: &ReplicatedState) {
         let size = v2_bytes(replicated);
         let imported = replicated.imported_v2_bytes.min(IMPORTED_V2_BYTES_MAX);
         let is_full = self.quota_bytes.is_some_and(|quota| size >= quota.saturating_add(imported));
@@ -185,19 +185,19 @@ impl WriteSpace {
     }
 
     /// Measures the size of the v3 keyspace.
-    pub(crate) fn measure_v3(&self, store: &Store) -> u64 {
+    pub(crate) fn measure_v3_size(&self, store: &Store) -> u64 {
         // Read before the size, so that concurrent writes are counted twice rather than not at all.
-        let written = store.logical_put_bytes();
-        let size = store.counted_bytes();
+        let written = store.keyspace_logical_bytes_written();
+        let size = store.db_size_bytes();
         let written_max =
             self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
         self.written_max.store(written_max, Ordering::Relaxed);
-        self.over_quota.store(store.logical_put_bytes() >= written_max, Ordering::Relaxed);
+        self.over_quota.store(store.keyspace_logical_bytes_written() >= written_max, Ordering::Relaxed);
         size
     }
 }
 
-fn check_fits(bytes: u64, budget: u64) -> Result<(), String> {
+fn check_fits_budget(bytes: u64, budget: u64) -> Result<(), String> {
     if bytes < budget { Ok(()) } else { Err("the disk is almost full: free some space first".to_owned()) }
 }
 
@@ -223,20 +223,20 @@ mod tests {
     #[test]
     fn disk_that_has_space_again_raises_no_alarm() {
         let store = Store::open(Path::new("/disk"), &Options::in_memory()).expect("opens");
-        let write_space = WriteSpace::new(Some(1 << 20));
+        let write_space = SpaceBudget::new(Some(1 << 20));
         write_space.record_disk_space(0, 0, true);
-        write_space.measure_v3(&store);
+        write_space.measure_v3_size(&store);
         assert!(write_space.is_full() && !write_space.needs_alarm());
         write_space.record_disk_space(1 << 30, 1 << 30, false);
         assert!(!write_space.is_full() && !write_space.needs_alarm());
     }
 
     #[test]
-    fn space_is_reclaimed_only_after_it_has_stopped_falling() {
-        let write_space = WriteSpace::new(None);
+    fn space_is_reclaimed_only_after_free_disk_space_stops_falling() {
+        let write_space = SpaceBudget::new(None);
         let may_reclaim = |free_mib: u64| {
             write_space.record_disk_space(free_mib << 20, 0, free_mib < 64);
-            write_space.may_reclaim()
+            write_space.may_reclaim_disk_space()
         };
         assert_eq!([200, 200, 60, 13, 13, 40].map(may_reclaim), [false, false, false, false, true, true]);
         assert!(write_space.flush_budget() > 0);
@@ -246,14 +246,14 @@ mod tests {
     #[test]
     fn writes_between_measurements_count_towards_quota() {
         let store = Store::open(Path::new("/room"), &Options::in_memory()).expect("opens");
-        let write_space = WriteSpace::new(Some(1 << 20));
+        let write_space = SpaceBudget::new(Some(1 << 20));
         let write = |row: u8| {
             let mut batch = store.batch();
             batch.put(Family::Keys, &[row], &vec![row; 100 << 10]);
             store.write(batch).expect("written");
-            write_space.record_written(store.logical_put_bytes());
+            write_space.record_written_bytes(store.keyspace_logical_bytes_written());
         };
-        let size = write_space.measure_v3(&store);
+        let size = write_space.measure_v3_size(&store);
         assert!(size < 100 << 10 && !write_space.is_full(), "{size}");
         let mut rows = 0;
         while !write_space.is_full() {
@@ -261,10 +261,10 @@ mod tests {
             rows += 1;
         }
         assert!((9..=11).contains(&rows), "{rows} rows of 100 KiB in 1 MiB");
-        assert!(write_space.measure_v3(&store) >= 1 << 20 || !write_space.is_full());
-        let unlimited = WriteSpace::new(None);
-        unlimited.measure_v3(&store);
-        unlimited.record_written(u64::MAX - 1);
+        assert!(write_space.measure_v3_size(&store) >= 1 << 20 || !write_space.is_full());
+        let unlimited = SpaceBudget::new(None);
+        unlimited.measure_v3_size(&store);
+        unlimited.record_written_bytes(u64::MAX - 1);
         assert!(!unlimited.is_full());
     }
 }

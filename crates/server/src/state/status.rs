@@ -36,10 +36,10 @@ impl std::fmt::Display for StopReason {
 
 /// Values that any thread can read. Each is a copy, written by the component that owns the original.
 pub(crate) struct SharedStatus {
-    applied: Arc<AtomicU64>,
+    applied_index: Arc<AtomicU64>,
     term: AtomicU64,
     leader: AtomicU64,
-    commit: AtomicU64,
+    commit_index: AtomicU64,
     is_leader: AtomicBool,
     is_confirmed_leader: AtomicBool,
     corrupt: AtomicBool,
@@ -50,26 +50,26 @@ pub(crate) struct SharedStatus {
     // When the current leader was first known, in ms since `started`.
     elected_ms: AtomicU64,
     applied_bytes: AtomicU64,
-    released: AtomicU64,
+    released_index: AtomicU64,
     // All ones if there is no archive.
-    archived: AtomicU64,
+    archived_index: AtomicU64,
     /// Bytes of WAL applied since the start that are certainly in the archive.
     archived_bytes: AtomicU64,
-    end: watch::Sender<Option<StopReason>>,
-    stopping: watch::Sender<bool>,
+    stop_with_reason: watch::Sender<Option<StopReason>>,
+    wait_stopping: watch::Sender<bool>,
     // The same as `leader`, for tasks that wait for a change.
     leader_watch: watch::Sender<MemberId>,
-    swept: watch::Sender<Revision>,
+    wait_physical_compaction: watch::Sender<Revision>,
     pub(crate) v2_stats: V2StatsCounters,
 }
 
 impl SharedStatus {
     pub(crate) fn new(applied: Index) -> Self {
         Self {
-            applied: Arc::new(AtomicU64::new(applied.0)),
+            applied_index: Arc::new(AtomicU64::new(applied.0)),
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
-            commit: AtomicU64::new(applied.0),
+            commit_index: AtomicU64::new(applied.0),
             is_leader: AtomicBool::new(false),
             is_confirmed_leader: AtomicBool::new(false),
             corrupt: AtomicBool::new(false),
@@ -79,30 +79,30 @@ impl SharedStatus {
             started: Instant::now(),
             elected_ms: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
-            released: AtomicU64::new(0),
-            archived: AtomicU64::new(u64::MAX),
+            released_index: AtomicU64::new(0),
+            archived_index: AtomicU64::new(u64::MAX),
             archived_bytes: AtomicU64::new(0),
-            end: watch::Sender::new(None),
-            stopping: watch::Sender::new(false),
+            stop_with_reason: watch::Sender::new(None),
+            wait_stopping: watch::Sender::new(false),
             leader_watch: watch::Sender::new(MemberId(0)),
-            swept: watch::Sender::new(Revision::default()),
+            wait_physical_compaction: watch::Sender::new(Revision::default()),
             v2_stats: V2StatsCounters::default(),
         }
     }
 
     /// The applied index, shared with consensus.
-    pub(crate) fn applied_atomic(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.applied)
+    pub(crate) fn shared_applied_index(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.applied_index)
     }
 
-    pub(crate) fn applied(&self) -> Index {
-        Index(self.applied.load(Ordering::Acquire))
+    pub(crate) fn applied_index(&self) -> Index {
+        Index(self.applied_index.load(Ordering::Acquire))
     }
 
     /// Called when the effects are visible to readers.
-    pub(crate) fn set_applied(&self, index: Index, bytes: u64) {
+    pub(crate) fn set_applied_index(&self, index: Index, bytes: u64) {
         self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.applied.store(index.0, Ordering::Release);
+        self.applied_index.store(index.0, Ordering::Release);
     }
 
     /// Bytes of WAL applied since the start.
@@ -112,20 +112,20 @@ impl SharedStatus {
 
     /// The last log entry that was deleted since the start.
     #[cfg(test)]
-    pub(crate) fn released(&self) -> Index {
-        Index(self.released.load(Ordering::Relaxed))
+    pub(crate) fn released_index(&self) -> Index {
+        Index(self.released_index.load(Ordering::Relaxed))
     }
 
     /// The WAL after this entry is still needed for the archive, unless that is too far behind. The archive itself may be
     /// unable to say so, because its directory hangs.
-    pub(crate) fn archived(&self) -> Index {
+    pub(crate) fn archived_index(&self) -> Index {
         let is_lost = self.unarchived_bytes() > UNARCHIVED_BYTES_MAX;
-        if is_lost { Index(u64::MAX) } else { Index(self.archived.load(Ordering::Acquire)) }
+        if is_lost { Index(u64::MAX) } else { Index(self.archived_index.load(Ordering::Acquire)) }
     }
 
     /// The archive contains everything up to this entry.
-    pub(crate) fn set_archived(&self, index: Index) {
-        self.archived.store(index.0, Ordering::Release);
+    pub(crate) fn set_archived_index(&self, index: Index) {
+        self.archived_index.store(index.0, Ordering::Release);
     }
 
     /// Bytes of WAL that were applied and may not be in the archive.
@@ -138,8 +138,8 @@ impl SharedStatus {
         self.archived_bytes.store(applied_bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_released(&self, index: Index) {
-        self.released.store(index.0, Ordering::Relaxed);
+    pub(crate) fn set_released_index(&self, index: Index) {
+        self.released_index.store(index.0, Ordering::Relaxed);
     }
 
     /// Returns the previous leader, as far as this member knows.
@@ -153,7 +153,7 @@ impl SharedStatus {
             self.elected_ms.store(self.started.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
         self.term.store(raft_state.term.0, Ordering::Relaxed);
-        self.commit.store(raft_state.commit.0, Ordering::Relaxed);
+        self.commit_index.store(raft_state.commit.0, Ordering::Relaxed);
         self.is_leader.store(raft_state.role == Role::Leader, Ordering::Relaxed);
         self.is_confirmed_leader.store(raft_state.confirmed, Ordering::Release);
         MemberId(before)
@@ -168,15 +168,15 @@ impl SharedStatus {
     }
 
     /// Waits until `leader` is no longer the leader, as far as this member knows.
-    pub(crate) async fn until_leader_changes(&self, leader: MemberId) {
+    pub(crate) async fn wait_for_leader_change(&self, leader: MemberId) {
         let mut led = self.leader_watch.subscribe();
         // The sender lives as long as `self`.
         let _ = led.wait_for(|now| *now != leader).await;
     }
 
-    pub(crate) fn commit(&self) -> Index {
+    pub(crate) fn commit_index(&self) -> Index {
         // Everything applied is committed, even if the new commit index has not been set yet.
-        Index(self.commit.load(Ordering::Relaxed)).max(self.applied())
+        Index(self.commit_index.load(Ordering::Relaxed)).max(self.applied_index())
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -232,12 +232,12 @@ impl SharedStatus {
 
     /// Stops the member because of a failure.
     pub(crate) fn fail(&self, reason: String) {
-        self.end(StopReason::Failed(reason));
+        self.stop_with_reason(StopReason::Failed(reason));
     }
 
     /// Stops the member. Only the first reason counts.
-    pub(crate) fn end(&self, reason: StopReason) {
-        self.end.send_if_modified(|end| {
+    pub(crate) fn stop_with_reason(&self, reason: StopReason) {
+        self.stop_with_reason.send_if_modified(|end| {
             let first = end.is_none();
             if first {
                 match &reason {
@@ -254,35 +254,35 @@ impl SharedStatus {
     }
 
     /// Whether the member has failed or was removed.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.end.borrow().is_some()
+    pub(crate) fn has_failed_or_was_removed(&self) -> bool {
+        self.stop_with_reason.borrow().is_some()
     }
 
     /// From now on, there is no point in waiting for other members.
     pub(crate) fn set_stopping(&self) {
-        self.stopping.send_replace(true);
+        self.wait_stopping.send_replace(true);
     }
 
     /// Whether the member is stopping.
     pub(crate) fn is_stopping(&self) -> bool {
-        *self.stopping.borrow()
+        *self.wait_stopping.borrow()
     }
 
     /// Waits until the member is stopping.
-    pub(crate) async fn stopping(&self) {
-        let mut stopping = self.stopping.subscribe();
+    pub(crate) async fn wait_stopping(&self) {
+        let mut stopping = self.wait_stopping.subscribe();
         // The sender lives as long as `self`.
         let _ = stopping.wait_for(|stopping| *stopping).await;
     }
 
     /// Whether the member has failed, so that its files may be inconsistent.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(*self.end.borrow(), Some(StopReason::Failed(_)))
+        matches!(*self.stop_with_reason.borrow(), Some(StopReason::Failed(_)))
     }
 
     /// Waits until the member fails or is removed, and returns the reason.
-    pub(crate) async fn ended(&self) -> StopReason {
-        let mut end = self.end.subscribe();
+    pub(crate) async fn wait_stop_reason(&self) -> StopReason {
+        let mut end = self.stop_with_reason.subscribe();
         match end.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or(StopReason::Removed),
             // The sender lives as long as `self`.
@@ -291,18 +291,18 @@ impl SharedStatus {
     }
 
     /// Records that the history before `revision` was deleted from disk.
-    pub(crate) fn set_swept(&self, revision: Revision) {
-        self.swept.send_replace(revision);
+    pub(crate) fn set_physically_compacted(&self, revision: Revision) {
+        self.wait_physical_compaction.send_replace(revision);
     }
 
     /// The history before this revision was deleted from disk.
-    pub(crate) fn swept_up_to(&self) -> Revision {
-        *self.swept.borrow()
+    pub(crate) fn physically_compacted_revision(&self) -> Revision {
+        *self.wait_physical_compaction.borrow()
     }
 
     /// Waits until the history before `revision` is deleted from disk.
-    pub(crate) async fn swept(&self, revision: Revision) {
-        let mut swept = self.swept.subscribe();
+    pub(crate) async fn wait_physical_compaction(&self, revision: Revision) {
+        let mut swept = self.wait_physical_compaction.subscribe();
         // The sender lives as long as `self`.
         let _ = swept.wait_for(|done| *done >= revision).await;
     }

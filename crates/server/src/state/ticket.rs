@@ -35,13 +35,13 @@ impl WriteTicket {
     }
 
     /// Whether somebody still waits for the outcome.
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub(crate) fn has_waiter(&self) -> bool {
         self.reply.as_ref().is_some_and(|reply| !reply.is_closed())
     }
 
     /// Whether it is a client's write, and the client has left or has got an error.
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.pending.is_some() && !self.is_awaited()
+        self.pending.is_some() && !self.has_waiter()
     }
 
     /// The measured times, if this write is measured.
@@ -55,7 +55,7 @@ impl WriteTicket {
     }
 
     /// Sends the outcome, if the client is still waiting.
-    pub(crate) fn answer(self, outcome: Outcome) {
+    pub(crate) fn send_outcome(self, outcome: Outcome) {
         self.complete(Ok(outcome));
     }
 
@@ -82,7 +82,7 @@ pub(crate) struct ReadTicket(pub(crate) oneshot::Sender<ConfirmedLeader>);
 
 impl ReadTicket {
     /// Whether somebody still waits for the release.
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub(crate) fn has_waiter(&self) -> bool {
         !self.0.is_closed()
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct PreparedDatabase {
 pub(crate) struct Databases {
     generations: Generations,
     options: Options,
-    live: Mutex<PathBuf>,
+    live_dir: Mutex<PathBuf>,
     // Old databases that may still have readers.
     retired: Mutex<Vec<(Weak<Store>, PathBuf)>>,
 }
@@ -44,22 +44,23 @@ impl PreparedDatabase {
 
 impl Databases {
     pub(crate) fn new(generations: Generations, options: Options, live: PathBuf) -> Self {
-        Self { generations, options, live: Mutex::new(live), retired: Mutex::default() }
+        Self { generations, options, live_dir: Mutex::new(live), retired: Mutex::default() }
     }
 
     /// The directory for snapshots.
     pub(crate) fn snap_dir(&self) -> PathBuf {
-        self.generations.snap()
+        self.generations.snap_dir()
     }
 
     /// The directory of the live database.
-    pub(crate) fn live(&self) -> PathBuf {
-        self.live.lock().clone()
+    pub(crate) fn live_dir(&self) -> PathBuf {
+        self.live_dir.lock().clone()
     }
 
     /// Opens a received snapshot next to the live database. Takes as long as a start.
     pub(crate) fn prepare(&self, received: &Path, id: SnapshotId) -> Result<PreparedDatabase, String> {
-        let path = self.generations.adopt(received, id.index).map_err(|error| error_chain(&error))?;
+        let path =
+            self.generations.move_in_snapshot_db(received, id.index).map_err(|error| error_chain(&error))?;
         let store = Store::open(&path, &self.options).map_err(|error| error_chain(&error))?;
         let machine = load::open_state_machine(Arc::new(store), None).map_err(|error| error_chain(&error))?;
         let position = Position { index: id.index, term: id.term };
@@ -80,7 +81,7 @@ impl Databases {
         fail::fail_point!("before-snapshot-install");
         self.generations.activate(position).map_err(|error| error_chain(&error))?;
         fail::fail_point!("after-snapshot-install");
-        let dir = std::mem::replace(&mut *self.live.lock(), path);
+        let dir = std::mem::replace(&mut *self.live_dir.lock(), path);
         self.retire(old, dir);
         Ok(machine)
     }
@@ -92,7 +93,7 @@ impl Databases {
 
     /// Whether there is already a database with the state after this entry: live, prepared, or not deleted yet.
     pub(crate) fn exists(&self, id: SnapshotId) -> bool {
-        self.generations.path_of(id.index).exists()
+        self.generations.snapshot_db_path(id.index).exists()
     }
 
     fn retire(&self, store: &Arc<Store>, dir: PathBuf) {

@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use mvcc::{KeyInventory, Mvcc, OpenError};
+use mvcc::{KeyIndexLoader, Mvcc, OpenError};
 use stdx::error_chain;
 use store::Store;
 use types::Revision;
 
 use crate::state::replicated::ReplicatedState;
-use crate::state::space::WriteSpace;
+use crate::state::space::SpaceBudget;
 use crate::storage::databases::Databases;
 
 const FILE_NAME: &str = "inventory";
@@ -77,11 +77,11 @@ fn damaged_error() -> io::Error {
 
 /// Loads the key index cache next to the database in `dir`, if it is usable. Otherwise it is deleted, so that it cannot
 /// outlive a database that is replaced by an older one.
-pub(crate) fn read(dir: &Path, store: &Store) -> Result<Option<KeyInventory>, OpenError> {
+pub(crate) fn read(dir: &Path, store: &Store) -> Result<Option<KeyIndexLoader>, OpenError> {
     let path = dir.join(FILE_NAME);
     let opened = File::open(&path).and_then(|mut file| Ok((Header::read(&mut file)?, file)));
     let found = match opened {
-        Ok((header, file)) => match KeyInventory::begin(store, header.after, header.until)? {
+        Ok((header, file)) => match KeyIndexLoader::begin(store, header.after, header.until)? {
             Some(mut inventory) => {
                 read_chunks(&file, header.chunks, &mut inventory).map(|()| Some(inventory))
             }
@@ -105,7 +105,7 @@ pub(crate) fn read(dir: &Path, store: &Store) -> Result<Option<KeyInventory>, Op
     Ok(None)
 }
 
-fn read_chunks(file: &File, chunks: u64, inventory: &mut KeyInventory) -> io::Result<()> {
+fn read_chunks(file: &File, chunks: u64, inventory: &mut KeyIndexLoader) -> io::Result<()> {
     let mut chunk = Vec::new();
     for _ in 0..chunks {
         let [length, checksum] = [read_u32(file)?, read_u32(file)?];
@@ -183,7 +183,7 @@ fn cached_revision(dir: &Path) -> Option<Revision> {
 }
 
 /// Writes the whole file, unless nothing has changed since the last time. For a member that stops.
-pub(crate) fn write_all(dir: PathBuf, replicated: &ReplicatedState) {
+pub(crate) fn write_on_shutdown(dir: PathBuf, replicated: &ReplicatedState) {
     if cached_revision(&dir) == Some(replicated.mvcc.revision()) {
         return;
     }
@@ -192,10 +192,10 @@ pub(crate) fn write_all(dir: PathBuf, replicated: &ReplicatedState) {
         while partial.write_chunk(&replicated.mvcc)? {}
         partial.finish(replicated)
     };
-    write().unwrap_or_else(|error| warn_not_written(&error));
+    write().unwrap_or_else(|error| warn_write_failed(&error));
 }
 
-fn warn_not_written(error: &io::Error) {
+fn warn_write_failed(error: &io::Error) {
     tracing::warn!(
         error = error_chain(error),
         "the inventory of keys was not written; the next start may take longer"
@@ -221,14 +221,14 @@ impl KeyIndexCacheWriter {
         database_bytes_min: u64,
         store: &Arc<Store>,
     ) -> Self {
-        let found = databases.as_deref().and_then(|databases| cached_revision(&databases.live()));
+        let found = databases.as_deref().and_then(|databases| cached_revision(&databases.live_dir()));
         let known = found.map(|after| (Arc::downgrade(store), after));
         let now = Instant::now();
         Self { databases, database_bytes_min, known, partial: None, began: now, not_before: now }
     }
 
     /// Writes a chunk if one is due. Returns whether there are more.
-    pub(crate) fn write_if_due(&mut self, replicated: &ReplicatedState, write_space: &WriteSpace) -> bool {
+    pub(crate) fn write_if_due(&mut self, replicated: &ReplicatedState, write_space: &SpaceBudget) -> bool {
         // Installing a snapshot replaces the database.
         let is_other = |store: &Weak<Store>| !std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store));
         self.partial.take_if(|(store, _)| is_other(store));
@@ -243,16 +243,16 @@ impl KeyIndexCacheWriter {
         self.partial = None;
         self.not_before = Instant::now() + self.began.elapsed() * PAUSE_FACTOR;
         outcome.unwrap_or_else(|error| {
-            warn_not_written(&error);
+            warn_write_failed(&error);
             false
         })
     }
 
-    fn is_due(&self, replicated: &ReplicatedState, write_space: &WriteSpace) -> bool {
+    fn is_due(&self, replicated: &ReplicatedState, write_space: &SpaceBudget) -> bool {
         let known = self.known.as_ref().map_or(Revision::default(), |(_, after)| *after);
         // Removing compacted history makes older caches unusable.
         let is_old = replicated.mvcc.revision().0.saturating_sub(known.0) > CHANGES_MAX
-            || replicated.mvcc.compacted() > known;
+            || replicated.mvcc.compacted_revision() > known;
         is_old
             && self.databases.is_some()
             && Instant::now() >= self.not_before
@@ -266,7 +266,10 @@ impl KeyIndexCacheWriter {
             (None, None) => return Ok(false),
             (None, Some(databases)) => {
                 self.began = Instant::now();
-                (Arc::downgrade(&replicated.store), PartialFile::create(databases.live(), &replicated.mvcc)?)
+                (
+                    Arc::downgrade(&replicated.store),
+                    PartialFile::create(databases.live_dir(), &replicated.mvcc)?,
+                )
             }
         };
         if partial.write_chunk(&replicated.mvcc)? {

@@ -41,7 +41,7 @@ pub(crate) fn run(
                     tokio::select! {
                         () = run_job(&other, me, node, applier) => {}
                         // A member that stops does not wait for another one's answer.
-                        () = node.shared.stopping() => {}
+                        () = node.shared.wait_stopping() => {}
                     }
                 }),
             }
@@ -57,7 +57,7 @@ async fn run_job(job: &BackgroundJob, me: MemberId, node: &Node, applier: &Appli
         BackgroundJob::FetchSnapshot => applier.fetch_snapshot().await,
         BackgroundJob::CompareAll => corrupt_check::compare_fingerprints(node, me, None).await,
         BackgroundJob::CompareSelf => corrupt_check::compare_fingerprints(node, me, Some(me)).await,
-        BackgroundJob::CompareContent(index) => corrupt_check::compare_content(node, me, *index).await,
+        BackgroundJob::CompareContent(index) => corrupt_check::compare_content_hashes(node, me, *index).await,
         BackgroundJob::NegotiateLevel => upgrade::negotiate_level(node, me).await,
     }
 }

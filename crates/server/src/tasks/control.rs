@@ -15,11 +15,11 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// Runs until `stop` is closed. Nothing is ever sent to it.
 pub(crate) fn run(node: &Node, work: &MaintenanceMetrics, mut control: ControlFile, stop: &Mailbox<()>) {
     let mut is_running = true;
-    let mut recorded = work.syncs.log_end();
+    let mut recorded = work.syncs.durable_wal_end();
     while is_running {
         is_running = stop.take(&mut Vec::new(), Some(Instant::now() + UPDATE_INTERVAL));
-        let (end, began) = (work.syncs.log_end(), Instant::now());
-        if let Err(error) = control.advance(end) {
+        let (end, began) = (work.syncs.durable_wal_end(), Instant::now());
+        if let Err(error) = control.advance_wal_end(end) {
             return node.shared.fail(error_chain(&error));
         }
         if std::mem::replace(&mut recorded, end) != end {

@@ -59,12 +59,12 @@ pub(crate) fn majority_verdict(answers: &[(MemberId, u64)], count: usize) -> Has
 
 /// The initial check: returns when this member's content was compared, and a resulting alarm is in force.
 pub(crate) async fn initial_check(node: &Node, me: MemberId) {
-    let (before, hashes) = (node.shared.applied(), &node.content_hashes);
+    let (before, hashes) = (node.shared.applied_index(), &node.content_hashes);
     let mut proposed: Option<Instant> = None;
     // On an almost full disk, no hash is finished.
     while node.state.load().level() >= HASH_LEVEL && !node.write_space.is_disk_low() {
         if let Some(index) = hashes.newest_index().filter(|index| *index > before) {
-            compare_content(node, me, index).await;
+            compare_content_hashes(node, me, index).await;
             break;
         }
         if proposed.is_none_or(|at| at.elapsed() > PEER_TIMEOUT) && hashes.is_due(Duration::ZERO, Revision(0))
@@ -87,8 +87,8 @@ pub(crate) async fn compare_fingerprints(node: &Node, me: MemberId, only: Option
 }
 
 /// Compares the content hashes after entry `index`, and raises alarms for the members that differ.
-pub(crate) async fn compare_content(node: &Node, me: MemberId, index: Index) {
-    let Some(own) = node.content_hashes.hash_at(index) else { return };
+pub(crate) async fn compare_content_hashes(node: &Node, me: MemberId, index: Index) {
+    let Some(own) = node.content_hashes.hash_at_index(index) else { return };
     let verdict =
         compare_with_peers(node, (me, own.into()), &format!("/kvorum/hash?index={}", index.0)).await;
     raise_corrupt_alarms(node, index, verdict, None).await;

@@ -81,18 +81,18 @@ impl Defragmenter {
 }
 
 fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
-    let is_over = || node.shared.is_stopping() || node.shared.has_ended();
+    let is_over = || node.shared.is_stopping() || node.shared.has_failed_or_was_removed();
     let store = Arc::clone(&node.state.load().store);
-    let (began, before) = (Instant::now(), store.counted_bytes());
+    let (began, before) = (Instant::now(), store.db_size_bytes());
     tracing::info!({ "current-db-size-bytes" } = before, "defragmenting");
     // As in etcd, history that was compacted earlier must be gone afterwards.
-    let compacted = node.state.load().mvcc.compacted();
-    while node.shared.swept_up_to() < compacted && !is_over() {
+    let compacted = node.state.load().mvcc.compacted_revision();
+    while node.shared.physically_compacted_revision() < compacted && !is_over() {
         // Reason to sleep: the pause between two checks of another thread's progress.
         thread::sleep(POLL_INTERVAL);
     }
-    if node.write_space.is_disk_low() && store.usage().dead() >= DEAD_BYTES_MIN {
-        wal.release_unused();
+    if node.write_space.is_disk_low() && store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN {
+        wal.remove_spare_segments();
         // Reason to sleep: the next check of the disk finds the space. Without it, less is done.
         thread::sleep(2 * quota::POLL_INTERVAL);
     }
@@ -123,7 +123,7 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
         return Err("the disk has no room for a copy of the remaining keys: free some space, or delete and compact more"
             .to_owned());
     }
-    let after = node.write_space.measure_v3(&store);
+    let after = node.write_space.measure_v3_size(&store);
     tracing::info!(
         { "current-db-size-bytes-before" } = before, { "current-db-size-bytes" } = after,
         took = ?began.elapsed(), "finished defragmenting"
@@ -145,7 +145,8 @@ fn compact_family(
     let mut is_complete = true;
     for step in steps.iter().take_while(|_| !is_over()) {
         if has_space()
-            || !had_space && store.live_rows_fit(family, step, node.write_space.maintenance_budget())?
+            || !had_space
+                && store.live_rows_fit_on_disk(family, step, node.write_space.maintenance_budget())?
         {
             store.compact(family, step);
             fail::fail_point!("amid-defragmentation");

@@ -86,14 +86,14 @@ impl InitialWalSize {
 }
 
 /// Where removals of compacted history are recorded.
-pub(crate) struct SweepMetrics {
+pub(crate) struct CompactionMetrics {
     pub(crate) work: MaintenanceMetrics,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
 /// The components that the thread `gc` drives.
 pub(crate) struct GcComponents {
-    pub(crate) sweeps: SweepMetrics,
+    pub(crate) sweeps: CompactionMetrics,
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) defrag_seconds: Histogram,
     pub(crate) space_monitor: SpaceMonitor,
@@ -159,7 +159,7 @@ struct Gc<'a> {
 impl Gc<'_> {
     fn run_once(&mut self) -> Result<Duration, String> {
         let replicated = self.node.state.load_full();
-        let (applied, applied_bytes) = (self.node.shared.applied(), self.node.shared.applied_bytes());
+        let (applied, applied_bytes) = (self.node.shared.applied_index(), self.node.shared.applied_bytes());
         if self.active.0 != applied {
             self.active = (applied, Instant::now());
         }
@@ -171,7 +171,7 @@ impl Gc<'_> {
         let is_due = applied_bytes - self.flushed_bytes > self.limits.replay_bytes_max
             || is_early && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
         // A flush that fails for lack of space would stop the member. Meanwhile, the WAL contains everything.
-        if is_due && self.node.write_space.check_flush(&replicated.store).is_ok() {
+        if is_due && self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok() {
             fail::fail_point!("before-flush");
             let began = Instant::now();
             replicated.store.flush().map_err(|error| error_chain(&error))?;
@@ -179,7 +179,7 @@ impl Gc<'_> {
             fail::fail_point!("after-flush");
             self.flushed_bytes = applied_bytes;
         }
-        self.record_milestone(applied, self.initial_bytes + applied_bytes);
+        self.record_wal_size_sample(applied, self.initial_bytes + applied_bytes);
         // RocksDB also flushes on its own when its memtables are full.
         let flushed = Position::load_flushed(&replicated.store).map_err(|error| error_chain(&error))?;
         if let Some(position) = flushed {
@@ -187,21 +187,21 @@ impl Gc<'_> {
             let end = if is_alone { position.index } else { self.releasable_index(position.index) };
             // A backup must not fill the disk. The archive then gets a gap, and a new snapshot.
             let is_disk_low = self.node.write_space.is_disk_low();
-            let end = if is_disk_low { end } else { end.min(self.node.shared.archived()) };
+            let end = if is_disk_low { end } else { end.min(self.node.shared.archived_index()) };
             if end > self.released {
                 self.released = end;
-                self.node.driver.release(end);
-                self.node.shared.set_released(end);
+                self.node.driver.release_wal_entries(end);
+                self.node.shared.set_released_index(end);
             }
         }
         let is_tried =
             |(index, at): (Index, Instant)| index == applied || at.elapsed() < DEFRAG_RETRY_INTERVAL;
-        if self.node.write_space.may_reclaim()
+        if self.node.write_space.may_reclaim_disk_space()
             && replicated.store.size_bytes() + (applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
             && !self.reclaimed.is_some_and(is_tried)
             // The last free space is only spent on a flush that frees more.
-            && (self.node.write_space.check_flush(&replicated.store).is_ok()
-                || replicated.store.usage().dead() >= DEAD_BYTES_MIN)
+            && (self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok()
+                || replicated.store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN)
         {
             self.reclaimed = Some((applied, Instant::now()));
             self.defragment();
@@ -211,23 +211,23 @@ impl Gc<'_> {
             return Ok(INVENTORY_PAUSE);
         }
         drop(replicated);
-        self.sweep_compacted()
+        self.run_physical_compaction()
     }
 
-    fn record_milestone(&mut self, applied: Index, applied_bytes: u64) {
+    fn record_wal_size_sample(&mut self, applied: Index, applied_bytes: u64) {
         let step = self.limits.log_bytes_kept / WAL_MILESTONES;
         if self.milestones.back().is_none_or(|(_, bytes)| applied_bytes > bytes + step) {
             self.milestones.push_back((applied, applied_bytes));
         }
         // The first milestone is the last one before which no WAL is needed.
-        let kept = self.log_bytes_kept();
+        let kept = self.wal_retention_bytes();
         let is_spent = |next: &(Index, u64)| applied_bytes - next.1 >= kept;
         while self.milestones.get(1).is_some_and(is_spent) {
             self.milestones.pop_front();
         }
     }
 
-    fn log_bytes_kept(&self) -> u64 {
+    fn wal_retention_bytes(&self) -> u64 {
         let divisor = if self.node.write_space.is_disk_low() { WAL_KEPT_DIVISOR_LOW_DISK } else { 1 };
         self.limits.log_bytes_kept / divisor
     }
@@ -237,45 +237,48 @@ impl Gc<'_> {
     fn releasable_index(&self, flushed: Index) -> Index {
         let applied_bytes = self.initial_bytes + self.node.shared.applied_bytes();
         let kept = match self.milestones.front() {
-            Some((index, bytes)) if applied_bytes - bytes >= self.log_bytes_kept() => *index,
+            Some((index, bytes)) if applied_bytes - bytes >= self.wal_retention_bytes() => *index,
             _ => Index(0),
         };
         let offered = self.outgoing_snapshots.oldest_needed_index().unwrap_or(flushed);
         flushed.min(kept).min(offered)
     }
 
-    fn sweep_compacted(&mut self) -> Result<Duration, String> {
+    fn run_physical_compaction(&mut self) -> Result<Duration, String> {
         let replicated = self.node.state.load_full();
-        let compacted = replicated.mvcc.compacted();
+        let compacted = replicated.mvcc.compacted_revision();
         let is_swept = self.swept.as_ref().is_some_and(|(revision, store)| {
             *revision == compacted && std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store))
         });
         if is_swept {
             return Ok(POLL_INTERVAL);
         }
-        if !self.sweep_steps(&replicated.mvcc)? {
+        if !self.run_compaction_steps(&replicated.mvcc)? {
             return Ok(SWEEP_PAUSE);
         }
         if let Some(began) = self.sweeping.take() {
-            self.components.sweeps.work.record_sweep(began.elapsed(), self.components.sweeps.clock.wall_ns());
+            self.components
+                .sweeps
+                .work
+                .record_physical_compaction(began.elapsed(), self.components.sweeps.clock.wall_ns());
         }
         self.swept = Some((compacted, Arc::downgrade(&replicated.store)));
-        self.node.shared.set_swept(compacted);
+        self.node.shared.set_physically_compacted(compacted);
         self.defragment_if_worthwhile(&replicated.store);
         Ok(POLL_INTERVAL)
     }
 
     /// Returns whether the sweep is done.
-    fn sweep_steps(&mut self, mvcc: &Mvcc) -> Result<bool, String> {
-        let applied = self.node.shared.applied();
+    fn run_compaction_steps(&mut self, mvcc: &Mvcc) -> Result<bool, String> {
+        let applied = self.node.shared.applied_index();
         for number in 0..SWEEP_STEPS_MAX {
-            let is_idle = number > SWEEP_STEPS_MAX / 8 && self.node.shared.applied() == applied;
+            let is_idle = number > SWEEP_STEPS_MAX / 8 && self.node.shared.applied_index() == applied;
             let began = Instant::now();
             let keys_max = if is_idle { SWEEP_KEYS_MAX_IDLE } else { SWEEP_KEYS_MAX };
-            let step = mvcc.sweep(keys_max).map_err(|error| error_chain(&error))?;
+            let step = mvcc.physical_compaction_step(keys_max).map_err(|error| error_chain(&error))?;
             if step.changes > 0 {
                 fail::fail_point!("amid-compaction");
-                self.components.sweeps.work.record_sweep_step(began.elapsed(), step.removed);
+                self.components.sweeps.work.record_compaction_step(began.elapsed(), step.removed);
                 self.sweeping.get_or_insert(began);
             }
             if step.done {
@@ -291,10 +294,10 @@ impl Gc<'_> {
     fn defragment_if_worthwhile(&self, store: &Store) {
         let usage = store.usage();
         let is_near_quota = self.node.write_space.quota_bytes().is_some_and(|quota| {
-            u128::from(store.counted_bytes()) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT
+            u128::from(store.db_size_bytes()) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT
         });
         let divisor = if is_near_quota { DEAD_DIVISOR_NEAR_QUOTA } else { DEAD_DIVISOR };
-        if usage.dead() >= DEAD_BYTES_MIN && usage.dead() >= usage.total / divisor {
+        if usage.reclaimable_bytes() >= DEAD_BYTES_MIN && usage.reclaimable_bytes() >= usage.total / divisor {
             self.defragment();
         }
     }

@@ -129,9 +129,9 @@ impl LeaseExpirer<'_> {
         let leader_leases = &self.node.leader_leases;
         let now_ms = leader_leases.now_ms();
         let leads = self.confirmed_term();
-        let behind = self.advance_horizon(leads.is_some(), now_ms);
+        let behind = self.advance_expiry_cutoff(leads.is_some(), now_ms);
         let mut lessor = leader_leases.lessor.lock();
-        lessor.set_wall(now_ms, Timestamp(leader_leases.clock.wall_ns()));
+        lessor.set_wall_clock(now_ms, Timestamp(leader_leases.clock.wall_ns()));
         lessor.tick(now_ms, leads, behind, || self.node.state.load().leases.list());
         let Some(term) = leads else {
             self.in_flight = None;
@@ -158,8 +158,11 @@ impl LeaseExpirer<'_> {
         let replicated = self.node.state.load_full();
         let endings =
             lessor.take_expired(self.horizon_ms, self.rate.limit, |id| replicated.leases.key_count(id));
-        let checkpoints =
-            if endings.is_empty() { lessor.checkpoints(now_ms, CHECKPOINTS_MAX) } else { Vec::new() };
+        let checkpoints = if endings.is_empty() {
+            lessor.take_due_checkpoints(now_ms, CHECKPOINTS_MAX)
+        } else {
+            Vec::new()
+        };
         drop(lessor);
         if endings.is_empty() && checkpoints.is_empty() {
             return false;
@@ -216,14 +219,14 @@ impl LeaseExpirer<'_> {
         }
         let committed = match self.candidate {
             Some((candidate, committed)) if candidate == term => committed,
-            _ => shared.commit(),
+            _ => shared.commit_index(),
         };
         self.candidate = Some((term, committed));
-        (shared.applied() >= committed).then_some(term)
+        (shared.applied_index() >= committed).then_some(term)
     }
 
     /// Moves the horizon up to the last barrier that was passed a round ago. Returns whether one is stalled.
-    fn advance_horizon(&mut self, leads: bool, now_ms: u64) -> bool {
+    fn advance_expiry_cutoff(&mut self, leads: bool, now_ms: u64) -> bool {
         if !leads {
             (self.barrier, self.passed) = (None, None);
             return false;
@@ -242,7 +245,7 @@ impl LeaseExpirer<'_> {
             last_index: node.driver.status().last,
             queries: std::mem::take(&mut node.leader_leases.arrivals.lock()),
         });
-        if node.shared.applied() < barrier.last_index || Arc::strong_count(&barrier.queries) > 1 {
+        if node.shared.applied_index() < barrier.last_index || Arc::strong_count(&barrier.queries) > 1 {
             return now_ms - barrier.at_ms > STALL_MS;
         }
         self.passed = Some((barrier.at_ms, now_ms));

@@ -72,7 +72,7 @@ pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
         let due_in = tasks.expire_v2_nodes().min(tasks.auto_compact());
         tasks.stop_if_removed();
         if is_known {
-            tasks.upgrade_or_hash();
+            tasks.raise_level_or_check_hash();
             tasks.schedule_corrupt_check();
         }
         next = Instant::now() + due_in.min(if is_known { POLL_INTERVAL } else { FAST_POLL_INTERVAL });
@@ -104,7 +104,7 @@ impl PeriodicTasks<'_> {
         let is_published = |known: &MemberRecord| {
             known.name == self.this_member.name
                 && known.client_urls == self.this_member.client_urls
-                && !apply::ConversionMark::is_awaited(&self.node.state.load().store, known.id)
+                && !apply::ConversionMark::is_member_unpublished(&self.node.state.load().store, known.id)
         };
         // A member that was removed, or is not added yet, publishes nothing.
         let known = self.node.state.load().members.get(self.this_member.id);
@@ -113,7 +113,7 @@ impl PeriodicTasks<'_> {
             return known.is_some();
         }
         // A joining member only knows itself from its flags until it has heard from the cluster.
-        if self.node.shared.leader() == MemberId(0) || has_pending(&mut self.publishing) {
+        if self.node.shared.leader() == MemberId(0) || has_pending_proposal(&mut self.publishing) {
             return false;
         }
         let (reply, outcome) = oneshot::channel();
@@ -124,7 +124,7 @@ impl PeriodicTasks<'_> {
     }
 
     /// On the leader, tries to raise the cluster's level, and asks for a hash check when one is due.
-    fn upgrade_or_hash(&mut self) {
+    fn raise_level_or_check_hash(&mut self) {
         let (node, config) = (self.node, self.config);
         if !node.shared.is_confirmed_leader()
             || self.stepped.is_some_and(|at| at.elapsed() < PROPOSE_RETRY_INTERVAL.min(config.hash_every))
@@ -144,7 +144,7 @@ impl PeriodicTasks<'_> {
         if level >= HASH_LEVEL
             && replicated.members.list().len() > 1
             && config.background_jobs.is_empty()
-            && node.content_hashes.is_due(config.hash_every, replicated.mvcc.compacted())
+            && node.content_hashes.is_due(config.hash_every, replicated.mvcc.compacted_revision())
         {
             node.propose_encoded(command::encode_hash_check());
             self.stepped = Some(Instant::now());
@@ -182,11 +182,11 @@ impl PeriodicTasks<'_> {
             self.expiring.clear();
             return Duration::MAX;
         }
-        self.expiring.retain_mut(is_pending);
+        self.expiring.retain_mut(is_proposal_pending);
         let now = Timestamp(self.config.clock.wall_ns());
         let replicated = self.node.state.load();
         // The entries in flight remove the first of the nodes that are counted here.
-        let due = replicated.v2.count_due(now, EXPIRED_NODES_MAX * EXPIRY_ENTRIES_MAX);
+        let due = replicated.v2.count_expired(now, EXPIRED_NODES_MAX * EXPIRY_ENTRIES_MAX);
         let wanted = due.div_ceil(EXPIRED_NODES_MAX);
         let term = shared.term();
         for _ in self.expiring.len()..wanted {
@@ -226,7 +226,8 @@ impl PeriodicTasks<'_> {
             self.compacting = None;
         }
         let revision = self.node.state.load().mvcc.revision();
-        if let Some(target) = self.compactor.check(now, revision, shared.is_confirmed_leader()) {
+        if let Some(target) = self.compactor.revision_to_compact(now, revision, shared.is_confirmed_leader())
+        {
             tracing::info!(revision = target.0, "starting auto compaction");
             let (reply, outcome) = oneshot::channel();
             // Dropped if this member is no longer the leader when it reaches the log: the next leader does the same.
@@ -239,22 +240,22 @@ impl PeriodicTasks<'_> {
             self.compacting = Some((target, (Instant::now(), outcome)));
             return FAST_POLL_INTERVAL;
         }
-        self.compactor.due_in(now)
+        self.compactor.time_until_check(now)
     }
 
     fn stop_if_removed(&mut self) {
         if self.node.shared.is_removed()
             && self.removed_at.get_or_insert_with(Instant::now).elapsed() > REMOVAL_GRACE
         {
-            self.node.shared.end(StopReason::Removed);
+            self.node.shared.stop_with_reason(StopReason::Removed);
         }
     }
 }
 
-fn has_pending(proposed: &mut Option<PendingProposal>) -> bool {
-    proposed.as_mut().is_some_and(is_pending)
+fn has_pending_proposal(proposed: &mut Option<PendingProposal>) -> bool {
+    proposed.as_mut().is_some_and(is_proposal_pending)
 }
 
-fn is_pending((since, outcome): &mut PendingProposal) -> bool {
+fn is_proposal_pending((since, outcome): &mut PendingProposal) -> bool {
     matches!(outcome.try_recv(), Err(TryRecvError::Empty)) && since.elapsed() < PROPOSE_RETRY_INTERVAL
 }

@@ -77,8 +77,8 @@ impl SpaceMonitor {
         }
         self.next = now + POLL_INTERVAL;
         self.disks.check(node, &replicated.store, self.options.member);
-        node.write_space.measure_v2(replicated);
-        let size = node.write_space.measure_v3(&replicated.store);
+        node.write_space.measure_v2_size(replicated);
+        let size = node.write_space.measure_v3_size(&replicated.store);
         let Some(level) = &mut self.level else { return };
         let quota = node.write_space.quota_bytes().unwrap_or_default();
         let alarm = Alarm { member: self.options.member, kind: AlarmKind::NoSpace };
@@ -89,7 +89,7 @@ impl SpaceMonitor {
         let verdict = level.check(if was_refused { size.max(quota) } else { size });
         if let Some(mark) = verdict.reached {
             self.alarm_wanted |= mark == Threshold::Full;
-            log_quota_mark(mark, size, quota, replicated);
+            log_quota_threshold(mark, size, quota, replicated);
         }
         if is_raised || verdict.has_room {
             self.alarm_wanted = false;
@@ -113,12 +113,12 @@ impl SpaceMonitor {
 }
 
 /// Logs that a mark was reached, what uses the space, and what to do.
-fn log_quota_mark(mark: Threshold, size: u64, quota: u64, replicated: &ReplicatedState) {
+fn log_quota_threshold(mark: Threshold, size: u64, quota: u64, replicated: &ReplicatedState) {
     let survey = replicated.mvcc.sample_prefixes(SAMPLE_ROWS).unwrap_or_else(|error| {
         tracing::warn!(error = error_chain(&error), "cannot find out what uses the space");
         PrefixSample::default()
     });
-    let reclaimable = size.saturating_sub(replicated.store.counted_bytes_in_use());
+    let reclaimable = size.saturating_sub(replicated.store.db_size_in_use_bytes());
     let history = survey.history_percent();
     let (most, next) = (
         largest_prefixes(&survey),
@@ -161,7 +161,7 @@ fn largest_prefixes(survey: &PrefixSample) -> String {
     let mut text = String::new();
     let mut prefixes = survey.prefixes.clone();
     if prefixes.first().is_some_and(|(_, shares)| survey.share_percent(shares) < SHARE_PERCENT) {
-        prefixes = survey.by_first_part();
+        prefixes = survey.usage_by_first_segment();
     }
     for (prefix, shares) in prefixes.iter().take(PREFIXES_NAMED) {
         let name =
@@ -176,7 +176,7 @@ fn largest_prefixes(survey: &PrefixSample) -> String {
 fn operator_advice(mark: Threshold, history: u64, reclaimable: bool, replicated: &ReplicatedState) -> String {
     let revision = replicated.mvcc.revision().0;
     let mut steps = Vec::new();
-    if history > HISTORY_PERCENT && replicated.mvcc.compacted().0 < revision {
+    if history > HISTORY_PERCENT && replicated.mvcc.compacted_revision().0 < revision {
         steps.push(format!("`etcdctl compact {revision}`"));
     }
     if reclaimable || !steps.is_empty() {

@@ -1,6 +1,6 @@
 //! Stops a starting member that was not restored from the same data as most of its cluster.
 //!
-//! Members with different [`apply::restore_hash`]es refuse each other's streams, so such a member would wait forever.
+//! Members with different [`apply::restored_data_hash`]es refuse each other's streams, so such a member would wait forever.
 
 use std::time::Duration;
 

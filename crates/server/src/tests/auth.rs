@@ -226,7 +226,7 @@ async fn password_change_ends_tokens_and_watches() {
 async fn unauthorized_writes_do_not_enter_the_log() {
     let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
-    let committed = || member.node.shared.commit();
+    let committed = || member.node.shared.commit_index();
     let before = committed();
     for caller in [&Caller::default(), &alice] {
         let as_caller = Arc::clone(&member).for_caller(caller.clone());
@@ -321,7 +321,7 @@ async fn statistics_are_forwarded_without_a_permission_check() {
     assert_eq!(anonymous.raft_stats().map(|stats| stats.leader), Some(MEMBER));
     assert_eq!(anonymous.reports().await.iter().map(|report| report.id).collect::<Vec<_>>(), [MEMBER]);
     // A single member sends no entries, and a rate is zero a second after the last one.
-    cluster::until("the rate of sent entries is forwarded", || {
+    cluster::wait_until("the rate of sent entries is forwarded", || {
         member.node.shared.v2_stats.count_append_sent(100);
         anonymous.append_rates().0.bytes > 0.0
     })

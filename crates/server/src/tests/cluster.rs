@@ -1,11 +1,11 @@
 //! Tests clusters in one process, with real threads, directories and loopback sockets.
 
+mod client_requests;
 mod corruption;
 mod leases;
 mod membership;
-mod serving;
 mod snapshots;
-mod watching;
+mod watches;
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -134,7 +134,7 @@ impl Cluster {
     }
 
     async fn wait_ready(&self, number: usize) {
-        let ready = tokio::time::timeout(TIMEOUT, self.member(number).ready()).await;
+        let ready = tokio::time::timeout(TIMEOUT, self.member(number).wait_ready()).await;
         assert!(
             ready.is_ok(),
             "member {number} is not ready: {:?}",
@@ -144,7 +144,7 @@ impl Cluster {
 
     async fn leader(&self) -> usize {
         let mut found = None;
-        until("there is a leader", || {
+        wait_until("there is a leader", || {
             found = (0..self.members.len()).find(|number| {
                 self.members[*number]
                     .as_ref()
@@ -204,11 +204,11 @@ impl Cluster {
             let running = self.members.iter().flatten();
             running.map(|running| running.member.node.state.load().fingerprints.newest()).collect()
         };
-        until("the members agree", || newest().windows(2).all(|pair| pair[0] == pair[1])).await;
+        wait_until("the members agree", || newest().windows(2).all(|pair| pair[0] == pair[1])).await;
     }
 }
 
-pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(super) async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");

@@ -8,7 +8,7 @@ pub(super) fn leased_put(name: &'static str, lease: i64) -> Put {
     Put { lease: LeaseId(lease), ..put(name, "v") }
 }
 
-fn missing_status(id: i64) -> LeaseStatus {
+fn unknown_lease_status(id: i64) -> LeaseStatus {
     LeaseStatus { id: LeaseId(id), ttl: -1, granted_ttl: 0, keys: vec![] }
 }
 
@@ -38,8 +38,8 @@ async fn lease_edge_cases_are_answered_as_in_etcd() {
     assert_eq!(grant(9, -5).await, Ok((1, 9, 1)));
     assert_eq!(grant(10, 9_000_000_000).await, Ok((1, 10, 9_000_000_000)));
     assert_eq!(grant(11, 9_000_000_001).await, Err(ApiError::LeaseTtlTooLarge));
-    assert_eq!(status(&member, 999).await, missing_status(999));
-    assert_eq!(status(&member, 0).await, missing_status(0));
+    assert_eq!(status(&member, 999).await, unknown_lease_status(999));
+    assert_eq!(status(&member, 0).await, unknown_lease_status(0));
     assert_eq!(keep_alive(&member, &[999, 7, 0, -7]).await, [0, 10, 0, 10]);
     for id in [999, 0] {
         assert_eq!(member.lease_revoke(LeaseId(id)).await.err(), Some(ApiError::LeaseNotFound));
@@ -88,7 +88,10 @@ async fn expired_lease_deletes_its_keys_at_one_revision() {
     }
     assert!(last.elapsed() >= Duration::from_secs(1), "it ended after {:?}", last.elapsed());
     assert_eq!(member.header().revision, Revision(4));
-    assert_eq!((status(&member, 7).await, keep_alive(&member, &[7]).await), (missing_status(7), vec![0]));
+    assert_eq!(
+        (status(&member, 7).await, keep_alive(&member, &[7]).await),
+        (unknown_lease_status(7), vec![0])
+    );
     // The thread that ended the lease learns the outcome a moment later.
     while !member.metrics().contains("etcd_debugging_server_lease_expired_total 1") {
         assert!(last.elapsed() < Duration::from_secs(20), "it is not counted");

@@ -61,7 +61,7 @@ async fn snapshot_holds_complete_state_at_one_revision() {
     let head = etcdfile::read_header(&file).expect("readable").expect("made here");
     assert_eq!((head.revision, head.member, head.cluster), (revision, member.id(), member.cluster()));
     let store = Arc::new(Store::open(&parent.path().join("restored"), &Options::default()).expect("opens"));
-    etcdfile::import_kvorum(&file, &store).expect("right");
+    etcdfile::import_bucket(&file, &store).expect("right");
     let keyspace = Mvcc::open(Arc::clone(&store)).expect("opens");
     let (at, reply) = keyspace.range(&RangeQuery::new(KeyRange::all())).expect("readable");
     assert_eq!((at, reply.kvs.len()), (revision, before.len()));
@@ -118,7 +118,7 @@ async fn start_recovers_from_stale_or_damaged_key_index_cache() {
 }
 
 #[tokio::test]
-async fn snapshot_over_connection_share_waits() {
+async fn snapshot_beyond_the_per_connection_limit_waits() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let (member, _data_dir) = start_member_in(&parent).await;
     let registry = telemetry::Registry::new();
@@ -159,7 +159,7 @@ async fn defragment_frees_space_while_serving() {
 #[tokio::test]
 async fn auto_compaction_follows_revision_and_time_retention() {
     use std::time::Duration;
-    let compacted = |member: &Member| member.node.state.load().mvcc.compacted();
+    let compacted = |member: &Member| member.node.state.load().mvcc.compacted_revision();
     for retention in [Retention::Revisions(2), Retention::Time(Duration::from_hours(2))] {
         let clock = Arc::new(ManualClock::new(0));
         let config = Config { retention, clock: Arc::clone(&clock) as _, ..config() };
@@ -169,7 +169,7 @@ async fn auto_compaction_follows_revision_and_time_retention() {
         }
         assert_eq!(compacted(&member), Revision(0));
         let expect = if retention == Retention::Revisions(2) { Revision(4) } else { Revision(6) };
-        super::cluster::until("the history is compacted", || {
+        super::cluster::wait_until("the history is compacted", || {
             clock.advance(Duration::from_mins(6));
             compacted(&member) == expect
         })

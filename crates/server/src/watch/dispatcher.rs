@@ -18,7 +18,7 @@ use mvcc::{Change, Changes, Mvcc, ReadError};
 use parking_lot::Mutex;
 use stdx::error_chain;
 use types::{MemberId, WatchId, WatchSpec};
-use watch::{CloseReason, Counts, FetchedHistory, HistoryFetch, Hub, Limits, Outbox, StreamId};
+use watch::{CloseReason, FetchedHistory, HistoryFetch, Hub, HubCounts, Limits, Outbox, StreamId};
 
 use crate::state::status::SharedStatus;
 
@@ -82,7 +82,7 @@ pub(crate) struct WatchQueue {
 /// The hub's counters. Pending events are counted from time to time.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct HubStats {
-    pub(crate) counts: Counts,
+    pub(crate) counts: HubCounts,
     pub(crate) pending: usize,
     /// The memory of pending events and of watches.
     pub(crate) bytes: usize,
@@ -231,9 +231,9 @@ impl WatchQueue {
         let mut deadline = None;
         while self.messages.wait(deadline) {
             let mut hub_state = self.hub_state.lock();
-            self.messages.take_now(&mut hub_state.messages);
+            self.messages.try_take(&mut hub_state.messages);
             self.process_batch(&mut hub_state);
-            deadline = hub_state.next_check(self.election);
+            deadline = hub_state.next_deadline(self.election);
         }
         self.hub_state.lock().hub.end_streams(CloseReason::Stopped, true);
     }
@@ -251,7 +251,7 @@ impl WatchQueue {
             hub_state.hub.end_streams(CloseReason::Stopped, true);
             return self.stop();
         }
-        let now = hub_state.after_batch(self);
+        let now = hub_state.tick_and_flush(self);
         self.was_fast.store(now.duration_since(began) <= INLINE_TIME_MAX, Ordering::Relaxed);
     }
 }
@@ -298,17 +298,17 @@ impl HubState {
             HubMessage::Lost => {
                 // Before the revision is read: what is lost after that is reported again.
                 watch_queue.lost.store(false, Ordering::SeqCst);
-                self.hub.changes_lost();
+                self.hub.on_changes_dropped();
             }
             HubMessage::Replaced(mvcc) => self.hub.replace_mvcc(mvcc),
             HubMessage::Wake => self.hub.wake_readers(),
-            HubMessage::Fetched(fetched) => self.hub.fetched(fetched)?,
+            HubMessage::Fetched(fetched) => self.hub.on_history_fetched(fetched)?,
         }
         Ok(())
     }
 
     /// The work after each batch, some of it only from time to time.
-    fn after_batch(&mut self, watch_queue: &WatchQueue) -> Instant {
+    fn tick_and_flush(&mut self, watch_queue: &WatchQueue) -> Instant {
         let now = Instant::now();
         self.hub.tick(now);
         self.hub.flush_progress();
@@ -321,7 +321,7 @@ impl HubState {
         let mut numbers = watch_queue.stats.lock();
         numbers.counts = counts;
         if is_time || counts.streams == 0 {
-            let (events, bytes) = self.hub.events_pending();
+            let (events, bytes) = self.hub.pending_event_totals();
             (numbers.pending, numbers.bytes) = (events, bytes + self.hub.watches_bytes());
         }
         drop(numbers);
@@ -332,7 +332,7 @@ impl HubState {
             return now;
         }
         self.last_check = now;
-        if watch_queue.shared.has_ended() {
+        if watch_queue.shared.has_failed_or_was_removed() {
             self.hub.end_streams(CloseReason::Stopped, true);
         } else if watch_queue.shared.is_corrupt() {
             self.hub.end_streams(CloseReason::Corrupt, true);
@@ -342,7 +342,7 @@ impl HubState {
         now
     }
 
-    fn next_check(&self, election: Duration) -> Option<Instant> {
+    fn next_deadline(&self, election: Duration) -> Option<Instant> {
         let streams = self.hub.counts().streams;
         let deadline = (streams > 0).then(|| Instant::now() + election / 4);
         deadline.into_iter().chain(self.hub.next_tick()).min()

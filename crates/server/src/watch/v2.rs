@@ -15,14 +15,14 @@ use std::task::{Context, Poll, Waker};
 
 use api::{V2Events, V2SharedEvent};
 use async_trait::async_trait;
-use bridge::PastEvents;
+use bridge::EventHistoryChunk;
 use mvcc::ReadError;
 use parking_lot::Mutex;
 use stdx::{LocalWaker, WakeBatch, error_chain};
 use types::v2::{Event, V2Error, Watch};
 use v2store::{ancestor_paths, matches_watch, removes_directory};
 
-use crate::state::replicated::{CurrentState, ReplicatedState};
+use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::watch::v2_bridge::V2Bridge;
 
 /// Events that are queued for one watch. After that, it continues from the history; etcd cancels it instead.
@@ -95,7 +95,7 @@ impl V2Watches {
     pub(crate) fn start(
         self: &Arc<Self>,
         watch: Watch,
-        current_state: &Arc<CurrentState>,
+        current_state: &Arc<ReplicatedStateCell>,
     ) -> Result<Result<StartedWatch, V2Error>, ReadError> {
         // Counted before the keyspace is read, so that the thread that applies the next event sees this watch.
         let guard = CountGuard::new(self);
@@ -168,7 +168,7 @@ impl V2Watches {
     }
 
     /// Ends all watches, because this member must not serve clients.
-    pub(crate) fn end_all(&self) {
+    pub(crate) fn cancel_all(&self) {
         for watcher in self.registry.lock().by_path.values().flat_map(BTreeMap::values) {
             let mut state = watcher.state.lock();
             state.queue.clear();
@@ -225,7 +225,7 @@ impl V2Watches {
         watch: &Watch,
         state: &WatchState,
         replicated: &ReplicatedState,
-    ) -> Result<Result<(PastEvents, u32), V2Error>, ReadError> {
+    ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
         let free_slots = state.free_slots(watch);
         if let Some(shared) = self.bridge.event_builder(replicated) {
             return shared.seek_from(state.next, state.first, state.delivered, free_slots, &|event| {
@@ -234,9 +234,9 @@ impl V2Watches {
         }
         // In v2's own keyspace, each event has its own index.
         let since = if state.delivered > 0 { state.next + 1 } else { state.next };
-        Ok(replicated.v2.seek(watch, since, free_slots).map(|missed| {
-            let v2store::PastEvents { events, next, index } = missed;
-            (PastEvents { events, next, told: 0, index }, 0)
+        Ok(replicated.v2.events_since(watch, since, free_slots).map(|missed| {
+            let v2store::EventHistoryChunk { events, next, index } = missed;
+            (EventHistoryChunk { events, next, told: 0, index }, 0)
         }))
     }
 
@@ -329,7 +329,7 @@ impl WatchState {
     }
 
     /// Queues a part of the history, as far as there is space.
-    fn enqueue_history(&mut self, (missed, first): (PastEvents, u32), stream: bool) {
+    fn enqueue_history(&mut self, (missed, first): (EventHistoryChunk, u32), stream: bool) {
         self.behind = false;
         for event in missed.events {
             self.enqueue(&shared_event(event), stream, EVENTS_READ_MAX);
@@ -360,7 +360,7 @@ impl Drop for CountGuard {
 /// The client's side of a watch.
 struct V2WatchStream {
     guard: CountGuard,
-    current_state: Arc<CurrentState>,
+    current_state: Arc<ReplicatedStateCell>,
     watcher: Arc<V2Watch>,
 }
 

@@ -33,7 +33,7 @@ impl V2Bridge {
     }
 
     /// Logs that the bridge is enabled. Warns if v2's own keyspace, which the bridge hides, contains data.
-    pub(crate) fn log_enabled(&self, replicated: &ReplicatedState) {
+    pub(crate) fn log_startup_notice(&self, replicated: &ReplicatedState) {
         let Some(layout) = &self.layout else { return };
         let prefix = layout.prefix().escape_ascii().to_string();
         let root = Get { path: types::v2::Path::clean("/"), recursive: false, sorted: false };

@@ -16,24 +16,24 @@ use crate::state::replicated::ReplicatedState;
 /// A keyspace and the watches on it.
 struct V2Fixture {
     machine: StateMachine,
-    state: Arc<CurrentState>,
+    state: Arc<ReplicatedStateCell>,
     watches: Arc<V2Watches>,
 }
 
-fn machine() -> StateMachine {
+fn state_machine() -> StateMachine {
     let store = Store::open(std::path::Path::new("/waits"), &Options::in_memory()).expect("open");
     StateMachine::open(Arc::new(store)).expect("open")
 }
 
-fn watches(prefix: Option<&str>) -> Arc<V2Watches> {
+fn new_v2_watches(prefix: Option<&str>) -> Arc<V2Watches> {
     Arc::new(V2Watches::new(Arc::new(V2Bridge::new(prefix, Arc::new(stdx::SystemClock)))))
 }
 
 impl V2Fixture {
     fn new() -> Self {
-        let machine = machine();
-        let state = Arc::new(CurrentState::new(ReplicatedState::new(&machine)));
-        Self { machine, state, watches: watches(None) }
+        let machine = state_machine();
+        let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
+        Self { machine, state, watches: new_v2_watches(None) }
     }
 
     /// Applies a write without delivering its events.
@@ -140,7 +140,7 @@ fn history_is_delivered_first_without_duplicates() {
 }
 
 #[test]
-fn queue_is_limited_in_bytes_and_end_all_ends_watch() {
+fn queue_is_limited_in_bytes_and_cancel_all_ends_watch() {
     let mut fixture = V2Fixture::new();
     let (_, mut slow) = fixture.watch("/", true, None);
     for _ in 0..9 {
@@ -152,7 +152,7 @@ fn queue_is_limited_in_bytes_and_end_all_ends_watch() {
     assert!(longest_queue(&fixture) <= 4);
     assert_eq!(drain_events(&mut *slow), ((4..13).collect(), false));
     fixture.set("/a");
-    fixture.watches.end_all();
+    fixture.watches.cancel_all();
     assert_eq!(drain_events(&mut *slow), (vec![], true));
 }
 
@@ -203,7 +203,7 @@ fn watch_misses_no_event_across_snapshot_install() {
     let (_, mut once) = fixture.watch("/a", false, None);
     let (_, mut stream) = fixture.watch("/", true, None);
     let (_, mut future) = fixture.watch("/", true, Some(7));
-    let mut other = machine();
+    let mut other = state_machine();
     for path in ["/a", "/b", "/a", "/a", "/c"] {
         V2Fixture::apply(&mut other, set(path, false));
     }
@@ -220,15 +220,15 @@ fn watch_misses_no_event_across_snapshot_install() {
 /// A v3 keyspace that v2 shows, and the watches on it.
 struct BridgeFixture {
     machine: StateMachine,
-    state: Arc<CurrentState>,
+    state: Arc<ReplicatedStateCell>,
     watches: Arc<V2Watches>,
 }
 
 impl BridgeFixture {
     fn new() -> Self {
-        let machine = machine();
-        let state = Arc::new(CurrentState::new(ReplicatedState::new(&machine)));
-        Self { machine, state, watches: watches(Some("/p/")) }
+        let machine = state_machine();
+        let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
+        Self { machine, state, watches: new_v2_watches(Some("/p/")) }
     }
 
     fn apply(&mut self, command: &Command) -> mvcc::Changes {

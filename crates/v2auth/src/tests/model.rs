@@ -58,7 +58,7 @@ impl Model {
                 if is_root {
                     self.root_trails = !new.contains("root") && new.iter().any(|role| role.as_str() > "root");
                 }
-                self.users.insert(name.clone(), with_root(name, new));
+                self.users.insert(name.clone(), add_role_if_root_user(name, new));
                 Some(())
             }
             Change::DeleteUser(name) => {
@@ -95,7 +95,7 @@ impl Model {
 
     fn make_user(&mut self, name: &str, roles: &[String]) -> Option<()> {
         (!self.users.contains_key(name)).then_some(())?;
-        self.users.insert(name.to_owned(), with_root(name, roles.iter().cloned().collect()));
+        self.users.insert(name.to_owned(), add_role_if_root_user(name, roles.iter().cloned().collect()));
         Some(())
     }
 
@@ -127,7 +127,7 @@ fn matches(pattern: &[u8], path: &[u8]) -> bool {
     }
 }
 
-fn with_root(name: &str, mut roles: BTreeSet<String>) -> BTreeSet<String> {
+fn add_role_if_root_user(name: &str, mut roles: BTreeSet<String>) -> BTreeSet<String> {
     if name == "root" {
         roles.insert("root".to_owned());
     }
@@ -198,7 +198,7 @@ proptest! {
                     // Setting a password again always results in a different hash.
                     let change = match change {
                         Change::PutUser { name, listed, .. } => {
-                            let hash = auth.hash(&name).map_or_else(|| "h".to_owned(), |hash| format!("{hash}'"));
+                            let hash = auth.password_hash(&name).map_or_else(|| "h".to_owned(), |hash| format!("{hash}'"));
                             Change::PutUser { name, hash: Some(hash), listed }
                         }
                         change => change,
@@ -211,7 +211,7 @@ proptest! {
                 Step::Check { user, access } => {
                     let may = match user {
                         None => auth.permits_guest(&access),
-                        Some(name) => auth.permits_known(name, &access),
+                        Some(name) => auth.permits_authenticated(name, &access),
                     };
                     prop_assert_eq!(may, model.permits(user, &access), "{:?} {:?}", user, access);
                 }

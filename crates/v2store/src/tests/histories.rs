@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use types::v2::{Condition, Expiry, Get, Path, Timestamp, Write};
 
 use super::model::Model;
-use super::{Fixture, after_ms};
+use super::{Fixture, timestamp_at_ms};
 
 /// One of this many histories closes and reopens its database at a random point.
 const RESTARTS_EVERY: u64 = 100;
@@ -51,7 +51,7 @@ fn run_history(seed: u64, fixture: &mut Fixture) -> [usize; 2] {
     let restart_at = rng.random_range(0..length);
     for step in 0..length {
         now_ms += rng.random_range(0..900);
-        let now = after_ms(now_ms);
+        let now = timestamp_at_ms(now_ms);
         let size = pick(rng, &[1, 1, 2, 5]);
         let writes: Vec<Write> = (0..size).map(|_| random_write(rng, now, model.index)).collect();
         let outcomes = fixture.apply_all(&writes, now);
@@ -73,9 +73,9 @@ fn run_history(seed: u64, fixture: &mut Fixture) -> [usize; 2] {
         assert_eq!(fixture.v2.get(&get, now), model.get(&get, now), "step {step}: {get:?}");
         assert_eq!((fixture.v2.index(), fixture.v2.next_expiry()), (model.index, model.next_expiry()));
     }
-    assert_matches_model(fixture, &model, after_ms(now_ms));
+    assert_matches_model(fixture, &model, timestamp_at_ms(now_ms));
     fixture.reload();
-    assert_matches_model(fixture, &model, after_ms(now_ms));
+    assert_matches_model(fixture, &model, timestamp_at_ms(now_ms));
     assert_eq!(fixture.history(), (1, past));
     counts
 }
@@ -109,7 +109,7 @@ fn random_expiry(rng: &mut StdRng, now: Timestamp) -> Expiry {
         0..5 => Expiry::Never,
         // The year 1970: means "never" for a new node, but "expired" for an existing one.
         5 if rng.random_ratio(1, 8) => Expiry::At(Timestamp(1)),
-        _ => Expiry::after(now, rng.random_range(0..6)),
+        _ => Expiry::from_ttl(now, rng.random_range(0..6)),
     }
 }
 

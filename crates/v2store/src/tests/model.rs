@@ -49,7 +49,7 @@ impl Model {
     pub(super) fn apply(&mut self, write: &Write, now: Timestamp) -> Outcome {
         match write {
             Write::Set { path, value, dir, expiry, refresh } => {
-                let path = self.not_root(path.as_str())?;
+                let path = self.reject_root_path(path.as_str())?;
                 let before = match self.find(path) {
                     Err(refusal) if refusal.code != 100 || *refresh => return Err(refusal),
                     found => found.ok().cloned(),
@@ -67,7 +67,7 @@ impl Model {
             Write::Create { path, value, dir, expiry, in_order } => {
                 let in_order = in_order
                     .then(|| format!("{}/{:020}", path.as_str().trim_end_matches('/'), self.index + 1));
-                let path = self.not_root(in_order.as_deref().unwrap_or(path.as_str()))?;
+                let path = self.reject_root_path(in_order.as_deref().unwrap_or(path.as_str()))?;
                 match self.find(path) {
                     Ok(_) => self.error(105, path),
                     Err(refusal) if refusal.code == 100 => {
@@ -78,14 +78,14 @@ impl Model {
                 }
             }
             Write::Update { path, value, expiry, refresh } => {
-                let path = self.not_root(path.as_str())?;
+                let path = self.reject_root_path(path.as_str())?;
                 if self.find(path)?.value.is_none() && !value.is_empty() {
                     return self.error(102, path);
                 }
                 Ok(vec![self.change(Action::Update, path, value, *expiry, *refresh, now)])
             }
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
-                let path = self.not_root(path.as_str())?;
+                let path = self.reject_root_path(path.as_str())?;
                 self.compare(path, condition)?;
                 Ok(vec![self.change(Action::CompareAndSwap, path, value, *expiry, *refresh, now)])
             }
@@ -95,11 +95,11 @@ impl Model {
                 Ok(vec![self.remove(Action::CompareAndDelete, path, now)])
             }
             Write::Delete { path, dir, recursive } => {
-                let path = self.not_root(path.as_str())?;
+                let path = self.reject_root_path(path.as_str())?;
                 if self.find(path)?.value.is_none() && !dir && !recursive {
                     return self.error(102, path);
                 }
-                if !recursive && self.entries.keys().any(|other| is_below(other, path)) {
+                if !recursive && self.entries.keys().any(|other| is_descendant(other, path)) {
                     return self.error(108, path);
                 }
                 Ok(vec![self.remove(Action::Delete, path, now)])
@@ -122,7 +122,7 @@ impl Model {
         Err(V2Error { code, cause: cause.to_owned(), index: self.index })
     }
 
-    fn not_root<'a>(&self, path: &'a str) -> Result<&'a str, V2Error> {
+    fn reject_root_path<'a>(&self, path: &'a str) -> Result<&'a str, V2Error> {
         if path == "/" { self.error(107, "/") } else { Ok(path) }
     }
 
@@ -211,7 +211,7 @@ impl Model {
     fn remove(&mut self, action: Action, path: &str, now: Timestamp) -> Event {
         self.index += 1;
         let entry = self.entries.remove(path).expect("the caller checked that it exists");
-        self.entries.retain(|other, _| !is_below(other, path));
+        self.entries.retain(|other, _| !is_descendant(other, path));
         let before = response_node(path, &entry, now);
         let node =
             Node { value: None, expiration: None, ttl: 0, modified_index: self.index, ..before.clone() };
@@ -239,7 +239,7 @@ impl Model {
     }
 }
 
-fn is_below(path: &str, directory: &str) -> bool {
+fn is_descendant(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
 }
 

@@ -3,7 +3,7 @@
 use store::{Direction, Family, Span};
 use types::v2::{Expiry, Get, PATH_DEPTH_MAX, Path, Write, code};
 
-use super::{Fixture, after_ms, set};
+use super::{Fixture, set, timestamp_at_ms};
 use crate::node::{Content, Node};
 use crate::row::{Damage, decode, decode_index, decode_key};
 use crate::{OpenError, V2Store};
@@ -23,8 +23,8 @@ fn rows(fixture: &Fixture, family: Family) -> Vec<String> {
 #[test]
 fn stored_rows_match_golden_file() {
     let fixture = Fixture::new();
-    fixture.apply(&set("/dir/file", "value", Expiry::Never), after_ms(0)).expect("set");
-    fixture.apply(&set("/dir-1", "", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
+    fixture.apply(&set("/dir/file", "value", Expiry::Never), timestamp_at_ms(0)).expect("set");
+    fixture.apply(&set("/dir-1", "", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0)).expect("set");
     let golden = include_str!("../../tests/golden/rows.txt");
     let expect: Vec<&str> = golden.lines().filter(|line| !line.starts_with('#')).collect();
     assert_eq!([rows(&fixture, Family::V2), rows(&fixture, Family::Meta)].concat(), expect);
@@ -36,13 +36,13 @@ fn subtree_delete_keeps_neighbouring_keys() {
     let kept = ["/a!/x", "/a.", "/a0/x", "/aa/x", "/a\u{0}/x", "/b"];
     let gone = ["/a/x", "/a/\u{0}", "/a/0/y", "/a/~/z", "/a/\u{10ffff}"];
     for path in kept.iter().chain(&gone) {
-        fixture.apply(&set(path, "v", Expiry::At(after_ms(9000))), after_ms(0)).expect("set");
+        fixture.apply(&set(path, "v", Expiry::At(timestamp_at_ms(9000))), timestamp_at_ms(0)).expect("set");
     }
     let delete = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
-    fixture.apply(&delete, after_ms(0)).expect("delete");
+    fixture.apply(&delete, timestamp_at_ms(0)).expect("delete");
     fixture.restart();
     let get = |path: &str| {
-        fixture.v2.get(&Get { path: Path::clean(path), recursive: false, sorted: true }, after_ms(0))
+        fixture.v2.get(&Get { path: Path::clean(path), recursive: false, sorted: true }, timestamp_at_ms(0))
     };
     for path in gone {
         assert_eq!(get(path).map_err(|refusal| refusal.cause), Err("/a".to_owned()), "{path:?}");
@@ -51,7 +51,7 @@ fn subtree_delete_keeps_neighbouring_keys() {
         assert!(get(path).is_ok(), "{path:?}");
     }
     let events = fixture
-        .apply(&Write::Expire { now: after_ms(9000), nodes_max: u64::MAX }, after_ms(9000))
+        .apply(&Write::Expire { now: timestamp_at_ms(9000), nodes_max: u64::MAX }, timestamp_at_ms(9000))
         .expect("never refused");
     assert_eq!(events.len(), kept.len(), "deleted nodes do not expire");
     assert_eq!(fixture.v2.next_expiry(), None);
@@ -61,17 +61,17 @@ fn subtree_delete_keeps_neighbouring_keys() {
 fn nodes_expire_in_order_of_time_then_path() {
     let fixture = Fixture::new();
     for (path, at_ms) in [("/b", 2), ("/d", 1), ("/a", 2), ("/c", 3), ("/e", 4)] {
-        fixture.apply(&set(path, "v", Expiry::At(after_ms(at_ms))), after_ms(0)).expect("set");
+        fixture.apply(&set(path, "v", Expiry::At(timestamp_at_ms(at_ms))), timestamp_at_ms(0)).expect("set");
     }
-    assert_eq!(fixture.v2.next_expiry(), Some(after_ms(1)));
+    assert_eq!(fixture.v2.next_expiry(), Some(timestamp_at_ms(1)));
     let events = fixture
-        .apply(&Write::Expire { now: after_ms(3), nodes_max: u64::MAX }, after_ms(99))
+        .apply(&Write::Expire { now: timestamp_at_ms(3), nodes_max: u64::MAX }, timestamp_at_ms(99))
         .expect("never refused");
     let gone: Vec<_> = events.iter().map(|event| (event.node.key.as_str(), event.index)).collect();
     assert_eq!(gone, [("/d", 9), ("/a", 10), ("/b", 11), ("/c", 12)]);
-    assert_eq!(fixture.v2.next_expiry(), Some(after_ms(4)));
+    assert_eq!(fixture.v2.next_expiry(), Some(timestamp_at_ms(4)));
     assert_eq!(
-        fixture.apply(&Write::Expire { now: after_ms(3), nodes_max: u64::MAX }, after_ms(3)),
+        fixture.apply(&Write::Expire { now: timestamp_at_ms(3), nodes_max: u64::MAX }, timestamp_at_ms(3)),
         Ok(Vec::new())
     );
     assert_eq!(fixture.v2.index(), 12, "an expiry that removes nothing does not use an index");
@@ -80,10 +80,10 @@ fn nodes_expire_in_order_of_time_then_path() {
 #[test]
 fn overdue_node_stays_readable_with_negative_ttl() {
     let fixture = Fixture::new();
-    fixture.apply(&set("/a", "v", Expiry::At(after_ms(1000))), after_ms(0)).expect("set");
+    fixture.apply(&set("/a", "v", Expiry::At(timestamp_at_ms(1000))), timestamp_at_ms(0)).expect("set");
     let left = |ms: i64| {
         let get = Get { path: Path::clean("/a"), recursive: false, sorted: false };
-        fixture.v2.get(&get, after_ms(ms)).expect("the node exists").node.ttl
+        fixture.v2.get(&get, timestamp_at_ms(ms)).expect("the node exists").node.ttl
     };
     assert_eq!([0, 1, 999, 1000, 1999, 2000, 3500].map(left), [1, 1, 1, 0, 0, -1, -2]);
 }
@@ -92,7 +92,9 @@ fn overdue_node_stays_readable_with_negative_ttl() {
 fn path_deeper_than_the_limit_is_refused() {
     let mut fixture = Fixture::new();
     let deepest = "/a".repeat(PATH_DEPTH_MAX);
-    fixture.apply(&set(&deepest, "v", Expiry::At(after_ms(1))), after_ms(0)).expect("at the limit");
+    fixture
+        .apply(&set(&deepest, "v", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0))
+        .expect("at the limit");
     let below = Path::clean(&format!("/b{deepest}"));
     let writes = [
         Write::Create {
@@ -112,12 +114,12 @@ fn path_deeper_than_the_limit_is_refused() {
         set(below.as_str(), "v", Expiry::Never),
     ];
     for write in writes {
-        let refusal = fixture.apply(&write, after_ms(0)).expect_err("beyond the limit");
+        let refusal = fixture.apply(&write, timestamp_at_ms(0)).expect_err("beyond the limit");
         assert_eq!((refusal.code, refusal.index), (code::INVALID_FIELD, 4));
     }
     fixture.restart();
     let root = Get { path: Path::clean("/"), recursive: true, sorted: true };
-    let mut node = fixture.v2.get(&root, after_ms(0)).expect("the root").node;
+    let mut node = fixture.v2.get(&root, timestamp_at_ms(0)).expect("the root").node;
     let mut depth = 0;
     while let Some(child) = node.nodes.pop() {
         node = child;
@@ -125,7 +127,7 @@ fn path_deeper_than_the_limit_is_refused() {
     }
     assert_eq!((depth, node.key), (PATH_DEPTH_MAX, deepest));
     let top = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
-    fixture.apply(&top, after_ms(0)).expect("delete");
+    fixture.apply(&top, timestamp_at_ms(0)).expect("delete");
     let nodes = rows(&fixture, Family::V2).into_iter().filter(|row| row.starts_with('/'));
     assert_eq!(nodes.count(), 0);
 }
@@ -133,9 +135,9 @@ fn path_deeper_than_the_limit_is_refused() {
 #[test]
 fn row_checksum_detects_any_flipped_bit() {
     let fixture = Fixture::new();
-    fixture.apply(&set("/a", "value", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
+    fixture.apply(&set("/a", "value", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0)).expect("set");
     let good = fixture.store().get(Family::V2, b"/a/").expect("read").expect("there").to_vec();
-    let node = Node::new(4, Expiry::At(after_ms(1)), Content::file(&"value".into()));
+    let node = Node::new(4, Expiry::At(timestamp_at_ms(1)), Content::file(&"value".into()));
     assert_eq!(decode(b"/a/", &good), Ok(node));
     for bit in 0..good.len() * 8 {
         let mut bad = good.clone();

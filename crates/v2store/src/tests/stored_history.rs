@@ -4,7 +4,7 @@
 use store::{Direction, Family, Span};
 use types::v2::{Expiry, Path, Write};
 
-use super::{Fixture, after_ms, set};
+use super::{Fixture, set, timestamp_at_ms};
 use crate::history::HISTORY_EVENTS_MAX;
 use crate::row::Damage;
 use crate::{OpenError, V2Store, record, row};
@@ -37,7 +37,7 @@ fn event_row_is_deleted_with_its_last_event() {
     };
     for batch in 0..400 {
         let writes: Vec<Write> = (0..=batch % 13).map(put).collect();
-        fixture.apply_all(&writes, after_ms(0));
+        fixture.apply_all(&writes, timestamp_at_ms(0));
         if batch % 50 == 0 {
             check_reload(&mut fixture);
         }
@@ -47,7 +47,7 @@ fn event_row_is_deleted_with_its_last_event() {
     assert_eq!((oldest + HISTORY_EVENTS_MAX - 1, events.len()), (fixture.v2.index(), 1000));
     // A batch has seven writes on average.
     assert!((140..150).contains(&count_event_rows(&fixture)), "{} rows", count_event_rows(&fixture));
-    (0..1000).for_each(|number| drop(fixture.apply(&put(number), after_ms(0))));
+    (0..1000).for_each(|number| drop(fixture.apply(&put(number), timestamp_at_ms(0))));
     assert_eq!(count_event_rows(&fixture), 1000, "a single write has its own row");
     check_reload(&mut fixture);
 }
@@ -58,14 +58,14 @@ fn mass_expiry_leaves_one_event_row() {
     for batch in 0..30 {
         let path = |number| format!("/d{batch}/{number}");
         let writes: Vec<Write> =
-            (0..100).map(|number| set(&path(number), "v", Expiry::At(after_ms(number)))).collect();
-        fixture.apply_all(&writes, after_ms(0));
+            (0..100).map(|number| set(&path(number), "v", Expiry::At(timestamp_at_ms(number)))).collect();
+        fixture.apply_all(&writes, timestamp_at_ms(0));
     }
-    let expire = Write::Expire { now: after_ms(60), nodes_max: u64::MAX };
-    assert_eq!(fixture.apply(&expire, after_ms(60)).expect("never refused").len(), 61 * 30);
+    let expire = Write::Expire { now: timestamp_at_ms(60), nodes_max: u64::MAX };
+    assert_eq!(fixture.apply(&expire, timestamp_at_ms(60)).expect("never refused").len(), 61 * 30);
     assert_eq!(count_event_rows(&fixture), 1);
     check_reload(&mut fixture);
-    fixture.apply(&set("/a", "v", Expiry::Never), after_ms(60)).expect("set");
+    fixture.apply(&set("/a", "v", Expiry::Never), timestamp_at_ms(60)).expect("set");
     check_reload(&mut fixture);
 }
 
@@ -74,9 +74,9 @@ fn history_keeps_values_of_files_deleted_with_their_directory() {
     let mut fixture = Fixture::new();
     let below = |value| set("/a/b/c", value, Expiry::Never);
     let delete = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
-    fixture.apply_all(&[below("first")], after_ms(0));
-    fixture.apply_all(&[below("second"), delete.clone(), below("third"), delete], after_ms(0));
-    fixture.apply_all(&[below("fourth")], after_ms(0));
+    fixture.apply_all(&[below("first")], timestamp_at_ms(0));
+    fixture.apply_all(&[below("second"), delete.clone(), below("third"), delete], timestamp_at_ms(0));
+    fixture.apply_all(&[below("fourth")], timestamp_at_ms(0));
     fixture.restart();
     let (_, events) = fixture.history();
     let values: Vec<_> = events.iter().filter_map(|event| event.node.value.as_deref()).collect();
@@ -87,8 +87,8 @@ fn history_keeps_values_of_files_deleted_with_their_directory() {
 #[test]
 fn legacy_event_rows_are_read_and_evicted() {
     let mut fixture = Fixture::new();
-    fixture.apply(&set("/dir/file", "value", Expiry::Never), after_ms(0)).expect("set");
-    fixture.apply(&set("/dir-1", "", Expiry::At(after_ms(1))), after_ms(0)).expect("set");
+    fixture.apply(&set("/dir/file", "value", Expiry::Never), timestamp_at_ms(0)).expect("set");
+    fixture.apply(&set("/dir-1", "", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0)).expect("set");
     let (_, events) = fixture.history();
     let mut batch = fixture.store().batch();
     batch.delete_range(Family::V2, &record::key(0), &record::END);
@@ -103,11 +103,11 @@ fn legacy_event_rows_are_read_and_evicted() {
     fixture.store().write(batch).expect("write");
     fixture.reload();
     assert_eq!(fixture.history(), (1, events));
-    fixture.apply(&set("/dir/file", "after", Expiry::Never), after_ms(0)).expect("set");
+    fixture.apply(&set("/dir/file", "after", Expiry::Never), timestamp_at_ms(0)).expect("set");
     assert_eq!(count_event_rows(&fixture), 3);
     check_reload(&mut fixture);
     for _ in 0..999 {
-        fixture.apply(&set("/b", "v", Expiry::Never), after_ms(0)).expect("set");
+        fixture.apply(&set("/b", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
     }
     assert_eq!(count_event_rows(&fixture), 1000);
     check_reload(&mut fixture);
@@ -116,8 +116,8 @@ fn legacy_event_rows_are_read_and_evicted() {
 /// Replaces or removes one row after two events, and checks the error on opening.
 fn check_refused(key: &[u8], row: Option<Vec<u8>>, expect: Damage) {
     let fixture = Fixture::new();
-    fixture.apply(&set("/a", "v", Expiry::Never), after_ms(0)).expect("set");
-    fixture.apply(&set("/b", "v", Expiry::Never), after_ms(0)).expect("set");
+    fixture.apply(&set("/a", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
+    fixture.apply(&set("/b", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
     let mut batch = fixture.store().batch();
     let mut rows = row::RowWriter::new(&mut batch);
     match row {
@@ -135,7 +135,7 @@ fn check_refused(key: &[u8], row: Option<Vec<u8>>, expect: Damage) {
 fn open_rejects_inconsistent_history() {
     let (_, events) = {
         let fixture = Fixture::new();
-        fixture.apply(&set("/c", "v", Expiry::Never), after_ms(0)).expect("set");
+        fixture.apply(&set("/c", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
         fixture.history()
     };
     let row = || record::encode(events.iter(), &[]);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::model::{IDENTITY, ModelRunner, Op, config};
-use wal::sim::{Loss, SimDisk};
+use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{AppendError, Batch, Disk, Durability, Identity, OpenError, Wal};
 
 fn disk_with_batches(sizes: &[&[usize]]) -> (SimDisk, ModelRunner) {
@@ -20,7 +20,7 @@ fn disk_with_batches(sizes: &[&[usize]]) -> (SimDisk, ModelRunner) {
     (disk, run)
 }
 
-fn open(disk: &SimDisk) -> Result<(Wal, wal::Recovered), OpenError> {
+fn open(disk: &SimDisk) -> Result<(Wal, wal::RecoveredState), OpenError> {
     Wal::open(Arc::new(disk.clone()), &config(false))
 }
 
@@ -34,7 +34,7 @@ fn damage_before_last_batch_is_refused_with_its_offset() {
         [("00000001.seg", segment_end(&disk, "00000001.seg")), ("00000002.seg", protected_end)]
     {
         for offset in 0..protected {
-            let changed = disk.power_loss(Loss::Nothing);
+            let changed = disk.power_loss(PowerLossPolicy::Nothing);
             changed.damage(name, offset, 0x10);
             match open(&changed).err() {
                 Some(OpenError::Damaged { file, offset: at, .. }) => {
@@ -62,7 +62,7 @@ fn damage_in_last_batch_is_truncated_or_refused() {
     let state = run.state();
     let end = segment_end(&disk, "00000001.seg");
     for offset in end - 200..end {
-        let changed = disk.power_loss(Loss::Nothing);
+        let changed = disk.power_loss(PowerLossPolicy::Nothing);
         changed.damage("00000001.seg", offset, 0x01);
         match open(&changed) {
             Err(OpenError::Damaged { .. }) => {}
@@ -81,7 +81,7 @@ fn damage_in_last_batch_is_truncated_or_refused() {
 fn missing_or_destroyed_segment_is_refused() {
     let (disk, _) = disk_with_batches(&[&[3000], &[3000], &[3000], &[30], &[30]]);
     for (name, from) in [("00000002.seg", "missing"), ("00000003.seg", "00000003.seg")] {
-        let changed = disk.power_loss(Loss::Nothing);
+        let changed = disk.power_loss(PowerLossPolicy::Nothing);
         if from == "missing" {
             changed.remove(name).expect("it is there");
         } else {
@@ -95,10 +95,10 @@ fn missing_or_destroyed_segment_is_refused() {
 #[test]
 fn segments_without_identity_and_a_damaged_identity_are_refused() {
     let (disk, _) = disk_with_batches(&[&[30]]);
-    let changed = disk.power_loss(Loss::Nothing);
+    let changed = disk.power_loss(PowerLossPolicy::Nothing);
     changed.damage("meta", 20, 1);
     assert!(matches!(open(&changed).err(), Some(OpenError::Damaged { file, .. }) if file == "meta"));
-    let changed = disk.power_loss(Loss::Nothing);
+    let changed = disk.power_loss(PowerLossPolicy::Nothing);
     changed.remove("meta").expect("it is there");
     assert!(matches!(open(&changed).err(), Some(OpenError::NoIdentity)));
 }
@@ -129,12 +129,12 @@ fn wal_rejects_all_calls_after_failed_sync_or_write() {
         batch.clear();
         batch.entry(2, 1, 0, b"", b"second");
         assert!(matches!(wal.append(&mut batch, Durability::Synced), Err(AppendError::Disk(_))));
-        let changes = disk.changes();
+        let changes = disk.change_count();
         assert!(matches!(wal.append(&mut batch, Durability::Synced), Err(AppendError::Failed)));
         assert!(matches!(wal.sync(), Err(AppendError::Failed)));
         assert!(matches!(wal.release(1), Err(AppendError::Failed)));
-        assert!(matches!(wal.reset_to(9, 9, None), Err(AppendError::Failed)));
-        assert_eq!(disk.changes(), changes, "a failed log does not use the disk");
+        assert!(matches!(wal.reset_to_snapshot(9, 9, None), Err(AppendError::Failed)));
+        assert_eq!(disk.change_count(), changes, "a failed log does not use the disk");
         assert_eq!(wal.last_index(), 1);
     }
 }
@@ -151,7 +151,7 @@ fn recovery_rewrites_pages_of_failed_sync() {
     // The process ends. The next one reads the pages, which the kernel considers clean.
     let next = disk.restart();
     let (_, found) = open(&next).expect("nothing is damaged");
-    let after = open(&next.power_loss(Loss::All)).expect("nothing is damaged").1;
+    let after = open(&next.power_loss(PowerLossPolicy::All)).expect("nothing is damaged").1;
     assert_eq!(found.last_index, after.last_index, "entries reported at start must be durable");
 }
 
@@ -159,13 +159,13 @@ fn recovery_rewrites_pages_of_failed_sync() {
 fn records_of_torn_tail_never_reappear() {
     // Two entries in one batch. The sector with the first one is lost, but the second one survives. If the first entry
     // is then appended again, byte for byte, the old second one would fit into the chain.
-    for loss in (0..1 << 6).map(Loss::Keep) {
+    for loss in (0..1 << 6).map(PowerLossPolicy::Keep) {
         let disk = SimDisk::default();
         let (mut wal, _) = open(&disk).expect("a new log opens");
         let mut batch = Batch::new();
         batch.entry(1, 1, 0, b"", &[1; 600]);
         batch.entry(2, 1, 0, b"", &[2; 600]);
-        disk.cut_power_at(disk.changes() + 1);
+        disk.cut_power_at(disk.change_count() + 1);
         wal.append(&mut batch, Durability::Synced).expect_err("power is off");
         let disk = disk.power_loss(loss);
         let (mut wal, found) = open(&disk).expect("nothing is damaged");
@@ -175,12 +175,16 @@ fn records_of_torn_tail_never_reappear() {
         batch.clear();
         batch.entry(1, 1, 0, b"", &[1; 600]);
         wal.append(&mut batch, Durability::Synced).expect("the disk works");
-        assert_eq!(open(&disk.power_loss(Loss::Nothing)).expect("whole").1.last_index, 1, "{loss:?}");
+        assert_eq!(
+            open(&disk.power_loss(PowerLossPolicy::Nothing)).expect("whole").1.last_index,
+            1,
+            "{loss:?}"
+        );
     }
 }
 
 #[test]
-fn entry_data_is_never_taken_for_a_record() {
+fn entry_payload_is_never_parsed_as_a_record() {
     // The bytes of a whole segment as the value of a torn entry must not pass as records.
     let (disk, _) = disk_with_batches(&[&[30], &[60], &[90]]);
     let copied = disk.read("00000001.seg")[..600].to_vec();
@@ -189,9 +193,9 @@ fn entry_data_is_never_taken_for_a_record() {
     let (mut wal, _) = Wal::open(Arc::new(fresh.clone()), &other).expect("a new log opens");
     let mut batch = Batch::new();
     batch.entry(1, 1, 0, b"", &copied);
-    fresh.cut_power_at(fresh.changes() + 1);
+    fresh.cut_power_at(fresh.change_count() + 1);
     wal.append(&mut batch, Durability::Synced).expect_err("power is off");
-    for loss in (0..8).map(Loss::Keep) {
+    for loss in (0..8).map(PowerLossPolicy::Keep) {
         Wal::open(Arc::new(fresh.power_loss(loss)), &other)
             .unwrap_or_else(|error| panic!("{loss:?}: {error}"));
     }
@@ -226,11 +230,11 @@ fn cve_2020_15112_misuse_and_gaps_are_refused_and_change_nothing() {
 fn index_above_maximum_is_refused() {
     let (disk, _) = disk_with_batches(&[&[30]]);
     let (mut wal, _) = open(&disk).expect("whole");
-    wal.reset_to(u64::MAX / 2, 7, None).expect("the disk works");
+    wal.reset_to_snapshot(u64::MAX / 2, 7, None).expect("the disk works");
     drop(wal);
     let (mut wal, found) = open(&disk).expect("the largest valid index");
     assert_eq!(found.last_index, u64::MAX / 2);
-    wal.reset_to(u64::MAX / 2 + 1, 7, None).expect("the disk works");
+    wal.reset_to_snapshot(u64::MAX / 2 + 1, 7, None).expect("the disk works");
     drop(wal);
     let refused = open(&disk).err().map(|error| error.to_string()).unwrap_or_default();
     assert!(refused.contains("an index above the valid maximum in 00000001.seg at byte"), "{refused}");

@@ -16,7 +16,7 @@ fn run_history(disk: &Arc<dyn Disk>, seed: u64, background: bool, ops: usize) {
         let op = random_op(&mut random);
         run.apply(&op, disk, &config).unwrap_or_else(|error| panic!("seed {seed} op {at} {op:?}: {error}"));
         let (state, wal) = (run.state(), run.wal.as_ref().expect("open"));
-        assert_eq!(wal.last_index(), state.last(), "seed {seed} op {at} {op:?}");
+        assert_eq!(wal.last_index(), state.last_index(), "seed {seed} op {at} {op:?}");
         assert_eq!(wal.hard_state(), state.hard, "seed {seed} op {at} {op:?}");
         assert!(wal.first_index() <= state.released.max(state.base.0) + 1, "seed {seed} op {at} {op:?}");
         state

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::model::{ModelRunner, Op, config, random_op, seeded_rng};
 use rand::RngExt;
-use wal::sim::{Loss, SimDisk};
+use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{Disk, Durability, File};
 
 fn append(sizes: &[usize], back: u64, hard: bool) -> Op {
@@ -19,7 +19,7 @@ fn append_unsynced(sizes: &[usize]) -> Op {
     Op::Append { back: 0, term_up: 0, sizes: sizes.to_vec(), hard: true, durability: Durability::Later }
 }
 
-fn histories() -> Vec<(&'static str, Vec<Op>)> {
+fn scripted_histories() -> Vec<(&'static str, Vec<Op>)> {
     vec![
         ("appends", vec![append(&[10], 0, true), append(&[500, 700], 0, false), append(&[5, 5, 5], 0, true)]),
         (
@@ -92,7 +92,7 @@ fn histories() -> Vec<(&'static str, Vec<Op>)> {
 /// Wraps the test disk, so that a test can put a faulty layer in front of it.
 type DiskWrapper = fn(SimDisk) -> Arc<dyn Disk>;
 
-fn honest_disk(disk: SimDisk) -> Arc<dyn Disk> {
+fn syncing_disk(disk: SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk)
 }
 
@@ -126,7 +126,10 @@ fn check_recovery(run: &ModelRunner, disk: SimDisk, wrap: DiskWrapper) -> Result
         ..ModelRunner::default()
     };
     let mut disk = disk;
-    for (op, loss) in [(append(&[40, 3], 0, true), Loss::All), (append(&[700], 1, false), Loss::Nothing)] {
+    for (op, loss) in [
+        (append(&[40, 3], 0, true), PowerLossPolicy::All),
+        (append(&[700], 1, false), PowerLossPolicy::Nothing),
+    ] {
         let shared = wrap(disk.clone());
         next.open(Arc::clone(&shared), &config)?;
         next.apply(&op, &shared, &config).map_err(|error| error.to_string())?;
@@ -136,19 +139,22 @@ fn check_recovery(run: &ModelRunner, disk: SimDisk, wrap: DiskWrapper) -> Result
 }
 
 /// Tries every point and every subset. Returns the number of losses survived, or the first failure.
-fn check_all_losses(name: &str, ops: &[Op], wrap: DiskWrapper) -> Result<u64, String> {
+fn check_every_power_loss(name: &str, ops: &[Op], wrap: DiskWrapper) -> Result<u64, String> {
     let whole = SimDisk::default();
     let (_, died) = run_until_power_loss(&whole, wrap, ops, None);
     assert!(!died, "{name}: the history itself must work");
     let mut losses = 0;
-    for cut in 0..=whole.changes() {
+    for cut in 0..=whole.change_count() {
         let disk = SimDisk::default();
         let (run, _) = run_until_power_loss(&disk, wrap, ops, Some(cut));
-        let pending = disk.pending();
-        let subsets: Vec<Loss> = if pending <= 11 {
-            (0..1 << pending).map(Loss::Keep).collect()
+        let pending = disk.unsynced_change_count();
+        let subsets: Vec<PowerLossPolicy> = if pending <= 11 {
+            (0..1 << pending).map(PowerLossPolicy::Keep).collect()
         } else {
-            (0..2000).map(Loss::Seed).chain([Loss::All, Loss::Nothing]).collect()
+            (0..2000)
+                .map(PowerLossPolicy::Seed)
+                .chain([PowerLossPolicy::All, PowerLossPolicy::Nothing])
+                .collect()
         };
         for loss in subsets {
             losses += 1;
@@ -163,8 +169,8 @@ fn check_all_losses(name: &str, ops: &[Op], wrap: DiskWrapper) -> Result<u64, St
 
 #[test]
 fn acknowledged_writes_survive_every_power_loss() {
-    for (name, ops) in histories() {
-        let losses = check_all_losses(name, &ops, honest_disk).unwrap_or_else(|why| panic!("{why}"));
+    for (name, ops) in scripted_histories() {
+        let losses = check_every_power_loss(name, &ops, syncing_disk).unwrap_or_else(|why| panic!("{why}"));
         eprintln!("{name}: {losses} losses survived");
     }
 }
@@ -195,7 +201,7 @@ fn run_seed(seed: u64) -> Result<(), String> {
     let mut run = ModelRunner::default();
     for _ in 0..6 {
         disk.cut_power_at(random.random_range(0..120));
-        let shared = honest_disk(disk.clone());
+        let shared = syncing_disk(disk.clone());
         match run.open(Arc::clone(&shared), &config) {
             Ok(()) => while run.apply(&random_op(&mut random), &shared, &config).is_ok() {},
             Err(why) if why.contains("simulated") => {}
@@ -203,9 +209,9 @@ fn run_seed(seed: u64) -> Result<(), String> {
         }
         run.wal = None;
         let killed = random.random_bool(0.2);
-        disk = if killed { disk.restart() } else { disk.power_loss(Loss::Seed(random.random())) };
+        disk = if killed { disk.restart() } else { disk.power_loss(PowerLossPolicy::Seed(random.random())) };
     }
-    run.open(honest_disk(disk), &config)
+    run.open(syncing_disk(disk), &config)
 }
 
 /// A disk that reports successful syncs without doing them. The checks above must detect this.
@@ -252,6 +258,6 @@ impl File for NoSyncFile {
 #[test]
 fn checks_detect_disk_that_skips_syncs() {
     let lying: DiskWrapper = |disk| Arc::new(NoSyncDisk(disk));
-    let found = check_all_losses("a lie", &[append(&[10], 0, true), append(&[500], 0, true)], lying);
+    let found = check_every_power_loss("a lie", &[append(&[10], 0, true), append(&[500], 0, true)], lying);
     assert!(found.is_err(), "the checks did not detect it");
 }

@@ -29,7 +29,7 @@ impl Bench {
 
     /// Publishes one put per key.
     fn put(&self, keys: impl Iterator<Item = String>) -> Changes {
-        let mut writer = self.mvcc.begin();
+        let mut writer = self.mvcc.begin_write();
         for key in keys {
             let put = Put {
                 key: Key::new(key.into()).expect("not empty"),
@@ -46,7 +46,7 @@ impl Bench {
 
     /// Deletes the keys of a range at one revision.
     fn delete(&self, range: KeyRange) -> Changes {
-        let mut writer = self.mvcc.begin();
+        let mut writer = self.mvcc.begin_write();
         writer.delete_range(&DeleteRange { range, prev_kv: false }).expect("deleted");
         self.publish(writer)
     }
@@ -61,7 +61,7 @@ impl Bench {
     /// Serves the lagging watches until there are none.
     fn catch_up(&mut self) {
         while let Some(fetch) = self.hub.next_fetch() {
-            self.hub.fetched(fetch.run()).expect("readable");
+            self.hub.on_history_fetched(fetch.run()).expect("readable");
         }
     }
 
@@ -247,7 +247,7 @@ fn measure_catch_up() {
     let (mut events, mut chunks) = (0, 0);
     let began = processor_time();
     while let Some(fetch) = bench.hub.next_fetch() {
-        bench.hub.fetched(fetch.run()).expect("undamaged");
+        bench.hub.on_history_fetched(fetch.run()).expect("undamaged");
         events += read(&mut bench, &outboxes, &mut replies);
         chunks += 1;
     }

@@ -18,7 +18,7 @@ use crate::history::{Request, Response};
 use crate::invariants::CheckResult;
 use crate::member::MemberState;
 use crate::plan::TICK;
-use crate::planted::PlantedBug;
+use crate::planted_bugs::PlantedBug;
 use crate::random::{pick, weighted_index};
 use crate::world::{Event, World};
 
@@ -82,7 +82,9 @@ impl World {
     ) -> Result<u64, crate::invariants::Violation> {
         let process = self.members[node].process.as_ref().map_or(0, |process| process.number);
         let operation = self.history.begin(node, process, request.clone());
-        self.trace.log(self.now, || format!("{node}    operation {operation} asked: {}", describe(&request)));
+        self.trace.log(self.now, || {
+            format!("{node}    operation {operation} asked: {}", describe_request(&request))
+        });
         let planted = self.planted;
         let Some(process) = &mut self.members[node].process else { return Ok(operation) };
         match request {
@@ -273,7 +275,7 @@ fn compare_and_swap(key: &str, seen: u64, number: u64) -> Command {
     Command::Txn(Txn { compare, success: vec![put_op(key, number)], failure })
 }
 
-fn describe(request: &Request) -> String {
+fn describe_request(request: &Request) -> String {
     match request {
         Request::Write { data } => match command::decode_commands(data.clone()) {
             Ok(commands) => format!("{commands:?}"),

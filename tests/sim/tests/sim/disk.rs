@@ -44,7 +44,7 @@ impl WalDisk {
         Self { inner, faults }
     }
 
-    fn wrap(&self, inner: Arc<dyn File>) -> Arc<dyn File> {
+    fn wrap_file(&self, inner: Arc<dyn File>) -> Arc<dyn File> {
         Arc::new(WalFile { inner, faults: Arc::clone(&self.faults) })
     }
 }
@@ -58,11 +58,11 @@ impl DiskFaults {
 impl Disk for WalDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
         self.faults.check_space()?;
-        self.inner.create(name).map(|file| self.wrap(file))
+        self.inner.create(name).map(|file| self.wrap_file(file))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
-        self.inner.open(name).map(|file| self.wrap(file))
+        self.inner.open(name).map(|file| self.wrap_file(file))
     }
 
     fn rename(&self, source: &str, target: &str) -> io::Result<()> {

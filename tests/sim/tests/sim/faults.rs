@@ -6,7 +6,7 @@ use command::Command;
 use consensus::{MemberChange, Proposal, ProposalKind};
 use rand::RngExt as _;
 use types::{AlarmKind, MemberId, MemberRecord};
-use wal::sim::Loss;
+use wal::sim::PowerLossPolicy;
 
 use crate::history::Request;
 use crate::invariants::CheckResult;
@@ -36,7 +36,7 @@ impl World {
             Fault::Heal => self.network.heal(),
             Fault::PowerLoss => self.lose_power(node),
             Fault::PowerLossSoon => {
-                let changes = self.members[node].wal_disk.changes() + self.rng.random_range(0..12);
+                let changes = self.members[node].wal_disk.change_count() + self.rng.random_range(0..12);
                 self.members[node].wal_disk.cut_power_at(changes);
             }
             Fault::Kill => self.kill(node),
@@ -118,9 +118,9 @@ impl World {
             return;
         }
         let loss = match self.rng.random_range(0..4) {
-            0 => Loss::All,
-            1 => Loss::Nothing,
-            _ => Loss::Seed(self.rng.random()),
+            0 => PowerLossPolicy::All,
+            1 => PowerLossPolicy::Nothing,
+            _ => PowerLossPolicy::Seed(self.rng.random()),
         };
         self.crash(node, Some(loss));
     }
@@ -175,7 +175,7 @@ impl World {
         let (command, kind) = if self.rng.random_bool(0.25) {
             (self.random_member_update(), ProposalKind::Normal)
         } else {
-            let Some((command, change)) = self.random_change() else { return Ok(()) };
+            let Some((command, change)) = self.random_member_change() else { return Ok(()) };
             (command, ProposalKind::Change(change))
         };
         self.trace.log(self.now, || format!("{node}    is asked for {command:?}"));
@@ -201,8 +201,8 @@ impl World {
         }
     }
 
-    fn random_change(&mut self) -> Option<(Command, MemberChange)> {
-        let set = self.checks.membership.newest();
+    fn random_member_change(&mut self) -> Option<(Command, MemberChange)> {
+        let set = self.checks.membership.latest_members();
         let voters: Vec<MemberId> = set.voters.iter().copied().collect();
         let all: Vec<MemberId> = set.voters.iter().chain(&set.learners).copied().collect();
         let drawn = self.rng.random_range(0..10);
@@ -238,7 +238,8 @@ impl World {
         if self.members[node].state != MemberState::Unused {
             return;
         }
-        let peers = self.checks.membership.newest().voters.into_iter().filter(|voter| *voter != id).collect();
+        let peers =
+            self.checks.membership.latest_members().voters.into_iter().filter(|voter| *voter != id).collect();
         self.members[node].state = MemberState::Active { peers };
         let delay = self.rng.random_range(1..=30 * TICK);
         self.schedule(delay, Event::Start(node));

@@ -7,7 +7,7 @@ use crate::clients::put;
 use crate::disk::read_rows;
 use crate::history::{Request, Response};
 use crate::invariants::linearizable::{self, WriteOrder};
-use crate::invariants::{CheckResult, Violation, attachments, events, reads, require, state, watches};
+use crate::invariants::{CheckResult, Violation, events, lease_keys, reads, require, state, watches};
 use crate::member::MemberState;
 use crate::plan::{ELECTION_TICKS, NetworkQuality, TICK};
 use crate::world::{Event, World};
@@ -48,7 +48,7 @@ impl World {
             }
         }
         self.wait_until("a leader that all members follow", HEAL_TICKS_MAX, Self::is_recovered)?;
-        self.check_serving()?;
+        self.check_members_serve()?;
         self.clients_stopped = true;
         self.wait_until("all members to be idle and equal", IDLE_TICKS_MAX, Self::is_idle)?;
         self.check_history()
@@ -70,7 +70,7 @@ impl World {
 
     /// The members of the cluster at this time.
     fn current_members(&self) -> Vec<usize> {
-        let set = self.checks.membership.newest();
+        let set = self.checks.membership.latest_members();
         let ids = set.voters.iter().chain(&set.learners);
         ids.map(|id| crate::member::node_index(*id)).collect()
     }
@@ -100,7 +100,7 @@ impl World {
     }
 
     /// Every member must accept a write and a linearizable read.
-    fn check_serving(&mut self) -> CheckResult {
+    fn check_members_serve(&mut self) -> CheckResult {
         let mut waiting = self.current_members();
         for _ in 0..SERVE_TRIES_MAX {
             let mut asked = Vec::new();
@@ -129,19 +129,19 @@ impl World {
 
     /// Checks the whole recorded history and the state of all members.
     fn check_history(&mut self) -> CheckResult {
-        self.stats.terms = self.checks.leaders.terms();
-        self.stats.changes = self.checks.membership.changes();
+        self.stats.terms = self.checks.leaders.term_count();
+        self.stats.changes = self.checks.membership.change_count();
         let order = WriteOrder::new(&self.history, &self.checks.committed)?;
         linearizable::check(&self.history, &order)?;
         reads::check(&self.history, &order)?;
         self.drain_watches(&self.current_members())?;
-        for (range, prev_kv, received) in self.watchers.received() {
+        for (range, prev_kv, received) in self.watchers.received_messages() {
             watches::check(range, prev_kv, received, &order)?;
         }
         for node in self.current_members() {
             let Some(process) = &self.members[node].process else { continue };
             events::check(node, &process.machine, &order)?;
-            attachments::check(node, &process.machine, &order)?;
+            lease_keys::check(node, &process.machine, &order)?;
             let index = process.machine.position().index.0;
             let rows = read_rows(process.db.store())
                 .map_err(|error| Violation::new("store", error_chain(&error)))?;

@@ -73,7 +73,7 @@ impl History {
 
     /// Records the start of an operation.
     pub(crate) fn begin(&mut self, node: usize, process: u64, request: Request) -> u64 {
-        let (number, began) = (self.next_id(), self.next_moment());
+        let (number, began) = (self.next_id(), self.next_logical_time());
         self.operations.push(Operation { node, process, request, began, ended: None, response: None });
         self.timed_out.push(false);
         number
@@ -81,7 +81,7 @@ impl History {
 
     /// Records a response; returns whether the client still waits for it.
     pub(crate) fn end(&mut self, number: u64, answer: Response) -> bool {
-        let moment = self.next_moment();
+        let moment = self.next_logical_time();
         let at = number as usize;
         let operation = &mut self.operations[at];
         let waits = !self.timed_out[at] && operation.response.is_none();
@@ -109,14 +109,14 @@ impl History {
     }
 
     /// The command of a write.
-    pub(crate) fn data(&self, number: u64) -> Option<&Bytes> {
+    pub(crate) fn encoded_command(&self, number: u64) -> Option<&Bytes> {
         match &self.operations.get(number as usize)?.request {
             Request::Write { data } => Some(data),
             Request::LinearRead(_) | Request::SerialRead(_) => None,
         }
     }
 
-    fn next_moment(&mut self) -> u64 {
+    fn next_logical_time(&mut self) -> u64 {
         self.moments += 1;
         self.moments
     }

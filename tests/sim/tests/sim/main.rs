@@ -4,7 +4,7 @@
 //! `make test` runs 200 seeds, `make sim SEEDS=10000` more. `SIM_SEED=7` runs a single one, with `SIM_TRACE=1` and
 //! its whole trace. `SIM_PLANTED=SkipEntry` plants a fault.
 
-mod applying;
+mod apply_entries;
 mod clients;
 mod clock;
 mod disk;
@@ -12,21 +12,21 @@ mod faults;
 mod heal;
 mod history;
 mod invariants;
-mod leasing;
+mod leases;
 mod member;
 mod network;
 mod plan;
-mod planted;
+mod planted_bugs;
 mod power_loss;
 mod random;
 mod ready;
 mod runner;
-mod storing;
+mod storage;
 mod trace;
-mod watching;
+mod watchers;
 mod world;
 
-use planted::PlantedBug;
+use planted_bugs::PlantedBug;
 
 /// Number of seeds by default.
 const SEEDS: u64 = 200;
@@ -65,7 +65,7 @@ fn no_seed_breaks_an_invariant() {
     }
     let began = std::time::Instant::now();
     let count = env_number("SEEDS").unwrap_or(SEEDS);
-    let summary = runner::run_many(1, count, planted_fault(), 3);
+    let summary = runner::run_seeds(1, count, planted_fault(), 3);
     let taken = began.elapsed().as_secs_f64();
     eprintln!(
         "sim: {} of {count} seeds without a violation in {taken:.1} s: {:?}",
@@ -90,7 +90,7 @@ fn planted_faults_are_found() {
     let mut missed = Vec::new();
     for planted in PlantedBug::ALL {
         let began = std::time::Instant::now();
-        let summary = runner::run_many(1, env_number("SEEDS").unwrap_or(SEEDS_PER_FAULT), Some(planted), 1);
+        let summary = runner::run_seeds(1, env_number("SEEDS").unwrap_or(SEEDS_PER_FAULT), Some(planted), 1);
         let taken = began.elapsed().as_secs_f64();
         match summary.failures.first() {
             Some((seed, violation)) => {

@@ -10,23 +10,23 @@ use std::sync::Arc;
 use apply::{Position, StateMachine};
 use bytes::Bytes;
 use consensus::{
-    Append, BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, EntryFetch, FetchedEntries, ReadyReads, Replica,
-    ReplicaConfig, SnapshotMeta, SnapshotSource,
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, EntryFetch, FetchedEntries, ReadyReads, Replica,
+    ReplicaConfig, SnapshotMeta, SnapshotSource, WalAppend,
 };
 use parking_lot::Mutex;
 use stdx::error_chain;
 use store::Family;
 use types::{Index, LeaseId, MemberId, MemberRecord, Term};
-use wal::sim::{Loss, SimDisk};
+use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{HardState, Identity, Wal};
 
 use crate::clock::Clock;
 use crate::disk::{DiskFaults, PooledStore, Row, Rows, WalDisk, read_rows};
 use crate::invariants::Violation;
-use crate::leasing::LessorState;
+use crate::leases::LessorState;
 use crate::network::Micros;
-use crate::planted::PlantedBug;
-use crate::watching::SimHub;
+use crate::planted_bugs::PlantedBug;
+use crate::watchers::SimHub;
 
 /// A shorter row in the member list means that the member was removed.
 const TOMBSTONE_BYTES_MAX: usize = 9;
@@ -101,7 +101,7 @@ pub(crate) struct Process {
     /// The raft replica.
     pub(crate) replica: Replica<u64, u64>,
     /// Appends that wait for the disk.
-    pub(crate) writing: VecDeque<Append>,
+    pub(crate) writing: VecDeque<WalAppend>,
     /// How many appends of `writing` are currently being written.
     pub(crate) writes_in_flight: usize,
     /// Committed entries that wait to be applied.
@@ -111,7 +111,7 @@ pub(crate) struct Process {
     /// Reads whose index is not applied yet.
     pub(crate) pending_reads: Vec<ReadyReads<u64>>,
     /// The source of the replica's snapshots.
-    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) snapshots: Arc<SimSnapshotSource>,
     /// Fetched snapshots, by the name under which they were offered.
     pub(crate) fetched: BTreeMap<Bytes, Rows>,
     /// Reads from the WAL for other members, pending or done.
@@ -141,26 +141,26 @@ pub(crate) enum StartError {
 
 /// The snapshots that a leader can offer.
 #[derive(Default)]
-pub(crate) struct Snapshots {
-    state: Mutex<OfferState>,
+pub(crate) struct SimSnapshotSource {
+    state: Mutex<SnapshotOffer>,
 }
 
 #[derive(Default)]
-struct OfferState {
+struct SnapshotOffer {
     newest: Option<SnapshotMeta>,
     wanted: bool,
 }
 
-impl SnapshotSource for Snapshots {
+impl SnapshotSource for SimSnapshotSource {
     fn latest(&self, at_least: Index, to: MemberId) -> Option<SnapshotMeta> {
         let mut state = self.state.lock();
-        let fits = state.newest.clone().filter(|mark| mark.index >= at_least && mark.has(to));
+        let fits = state.newest.clone().filter(|mark| mark.index >= at_least && mark.has_member(to));
         state.wanted |= fits.is_none();
         fits
     }
 }
 
-impl Snapshots {
+impl SimSnapshotSource {
     /// Whether a snapshot was requested when none was available.
     pub(crate) fn is_requested(&self) -> bool {
         self.state.lock().wanted
@@ -168,11 +168,11 @@ impl Snapshots {
 
     /// Offers this snapshot from now on.
     pub(crate) fn offer(&self, mark: SnapshotMeta) {
-        *self.state.lock() = OfferState { newest: Some(mark), wanted: false };
+        *self.state.lock() = SnapshotOffer { newest: Some(mark), wanted: false };
     }
 
     /// Withdraws the current offer.
-    pub(crate) fn withdraw(&self) {
+    pub(crate) fn withdraw_offer(&self) {
         self.state.lock().newest = None;
     }
 
@@ -248,7 +248,7 @@ impl Member {
     }
 
     /// Stops its process. In-memory data is lost. `loss` determines the data that the disk loses, if any.
-    pub(crate) fn stop(&mut self, loss: Option<Loss>) {
+    pub(crate) fn stop(&mut self, loss: Option<PowerLossPolicy>) {
         self.process = None;
         self.wal_disk = match loss {
             Some(loss) => self.wal_disk.power_loss(loss),
@@ -261,7 +261,7 @@ impl Member {
         self.starts += 1;
         let refused = |error: &dyn std::error::Error| StartError::Refused(error_chain(error));
         if planted == Some(PlantedBug::RemovedReturns) {
-            self.flushed.rows = without_tombstones(&self.flushed.rows);
+            self.flushed.rows = drop_removed_member_rows(&self.flushed.rows);
         }
         let db = PooledStore::with_rows(&self.flushed.rows).map_err(|error| refused(&error))?;
         let machine = StateMachine::open(Arc::clone(db.store())).map_err(|error| refused(&error))?;
@@ -270,7 +270,7 @@ impl Member {
         }
         let (wal, hard_state) = self.open_wal(planted)?;
         let (voters, learners) = self.voters_and_learners(&machine);
-        let snapshots = Arc::new(Snapshots::default());
+        let snapshots = Arc::new(SimSnapshotSource::default());
         let config = ReplicaConfig {
             member: self.id,
             voters,
@@ -338,7 +338,7 @@ impl Member {
                 vote: if hard_state.term < term { 0 } else { hard_state.vote },
                 commit: hard_state.commit.max(index),
             };
-            wal.reset_to(index, term, Some(hard_state)).map_err(|_| StartError::Disk)?;
+            wal.reset_to_snapshot(index, term, Some(hard_state)).map_err(|_| StartError::Disk)?;
         }
         if planted == Some(PlantedBug::LoseHardState) {
             hard_state =
@@ -346,7 +346,7 @@ impl Member {
             hard_state.vote = 0;
         }
         if planted == Some(PlantedBug::TruncateLog) {
-            truncate(&mut wal, hard_state).map_err(|_| StartError::Disk)?;
+            truncate_wal(&mut wal, hard_state).map_err(|_| StartError::Disk)?;
         }
         Ok((wal, hard_state))
     }
@@ -366,13 +366,17 @@ impl Member {
 }
 
 /// Planted fault: removes the last entries from a WAL.
-fn truncate(wal: &mut Wal, hard_state: HardState) -> Result<(), wal::AppendError> {
+fn truncate_wal(wal: &mut Wal, hard_state: HardState) -> Result<(), wal::AppendError> {
     let (first, last) = (wal.first_index(), wal.last_index());
     let keep = last.saturating_sub(3).max(first - 1);
     let reader = wal.reader();
     let entries = reader.entries(first, keep + 1, u64::MAX).unwrap_or_default();
     let term = reader.term(first - 1).unwrap_or_default();
-    wal.reset_to(first - 1, term, Some(HardState { commit: hard_state.commit.min(keep), ..hard_state }))?;
+    wal.reset_to_snapshot(
+        first - 1,
+        term,
+        Some(HardState { commit: hard_state.commit.min(keep), ..hard_state }),
+    )?;
     let mut batch = wal::Batch::new();
     for entry in &entries {
         batch.entry(entry.index, entry.term, entry.kind, &entry.context, &entry.data);
@@ -386,12 +390,12 @@ fn detach_one_key(machine: &StateMachine) {
     let leases = machine.leases();
     let found = leases.ids().into_iter().find_map(|id| Some((id, leases.keys(id).pop()?)));
     if let Some((id, key)) = found {
-        leases.apply_move(&key, id, LeaseId::NONE);
+        leases.apply_key_move(&key, id, LeaseId::NONE);
     }
 }
 
 /// Planted fault: removed members are forgotten. Their rows are too short for a record.
-fn without_tombstones(rows: &Rows) -> Rows {
+fn drop_removed_member_rows(rows: &Rows) -> Rows {
     let is_tombstone = |row: &&Row| row.0 == Family::Members && row.2.len() < TOMBSTONE_BYTES_MAX;
     Rc::new(rows.iter().filter(|row| !is_tombstone(row)).cloned().collect())
 }

@@ -59,19 +59,19 @@ impl Network {
     }
 
     /// Returns the delays after which a message arrives: none if it is lost, two if it is duplicated.
-    pub(crate) fn delays(&mut self, packet: &Packet) -> Vec<Micros> {
+    pub(crate) fn delivery_delays(&mut self, packet: &Packet) -> Vec<Micros> {
         if !self.is_connected(packet.from, packet.to) || self.rng.random_ratio(self.quality.lost, 1000) {
             return Vec::new();
         }
-        let mut delays = vec![self.delay()];
+        let mut delays = vec![self.random_delay()];
         if packet.raft && self.rng.random_ratio(self.quality.duplicated, 1000) {
-            delays.push(self.delay());
+            delays.push(self.random_delay());
         }
         delays
     }
 
     /// Returns a random delay.
-    pub(crate) fn delay(&mut self) -> Micros {
+    pub(crate) fn random_delay(&mut self) -> Micros {
         let quality = self.quality;
         if self.rng.random_ratio(quality.late, 1000) {
             return self.rng.random_range(quality.delay_max..=quality.late_max);

@@ -1,15 +1,15 @@
 //! Processes the output of a member's replica.
 
-use consensus::{Append, CommittedEntry, ProposeError, Role, SnapshotOffer};
+use consensus::{CommittedEntry, ProposeError, Role, SnapshotOffer, WalAppend};
 use rand::RngExt as _;
 
 use crate::history::Response;
 use crate::invariants::{CheckResult, Violation};
-use crate::leasing::LEASE_TICKETS;
+use crate::leases::LEASE_TICKETS;
 use crate::member::LogRead;
 use crate::network::Micros;
 use crate::plan::TICK;
-use crate::planted::PlantedBug;
+use crate::planted_bugs::PlantedBug;
 use crate::world::{Event, World};
 
 impl World {
@@ -17,8 +17,8 @@ impl World {
     pub(crate) fn handle_ready(&mut self, node: usize) -> CheckResult {
         loop {
             let Some(process) = &mut self.members[node].process else { return Ok(()) };
-            process.replica.applied(process.machine.position().index);
-            let Some(output) = process.replica.output() else { break };
+            process.replica.report_applied(process.machine.position().index);
+            let Some(output) = process.replica.next_output() else { break };
             if let Some(broken) = process.replica.fatal_error() {
                 return Err(Violation::new("start", format!("member {node} gives up: {broken}")));
             }
@@ -30,9 +30,9 @@ impl World {
             if let Some(append) = output.append {
                 self.queue_append(node, append);
             }
-            self.commit(node, output.committed)?;
+            self.commit_entries(node, output.committed)?;
             for (operation, why) in output.refused {
-                self.refuse(node, operation, why);
+                self.refuse_operation(node, operation, why);
             }
             for offer in output.offers {
                 self.fetch_snapshot(node, offer);
@@ -40,7 +40,7 @@ impl World {
             self.start_log_reads(node);
         }
         self.check_member(node)?;
-        self.release_reads(node)
+        self.answer_ready_reads(node)
     }
 
     /// Checks a member after each step.
@@ -56,14 +56,14 @@ impl World {
         Ok(())
     }
 
-    fn queue_append(&mut self, node: usize, append: Append) {
+    fn queue_append(&mut self, node: usize, append: WalAppend) {
         let planted = self.planted;
         let Some(process) = &mut self.members[node].process else { return };
         let only_vote = append.entries.is_empty() && append.snapshot.is_none();
         let early = (planted == Some(PlantedBug::AcknowledgeBeforeSync) && append.snapshot.is_none())
             || (planted == Some(PlantedBug::VoteBeforeDurable) && only_vote);
         if early {
-            process.replica.persisted(append.number);
+            process.replica.report_persisted(append.number);
         }
         process.writing.push_back(append);
         self.begin_write(node);
@@ -82,7 +82,7 @@ impl World {
         self.schedule(delay, Event::Written { node, process: number });
     }
 
-    fn commit(&mut self, node: usize, entries: Vec<CommittedEntry<u64>>) -> CheckResult {
+    fn commit_entries(&mut self, node: usize, entries: Vec<CommittedEntry<u64>>) -> CheckResult {
         if entries.is_empty() {
             return Ok(());
         }
@@ -105,7 +105,7 @@ impl World {
         Ok(())
     }
 
-    fn refuse(&mut self, node: usize, operation: u64, why: ProposeError) {
+    fn refuse_operation(&mut self, node: usize, operation: u64, why: ProposeError) {
         self.trace.log(self.now, || format!("{node}    operation {operation} refused: {why:?}"));
         if operation >= LEASE_TICKETS {
             self.on_expiry_result(node, operation, false);
@@ -132,7 +132,7 @@ impl World {
         let time = member.disk_time;
         let Some(process) = &mut member.process else { return };
         let number = process.number;
-        for fetch in process.replica.fetches() {
+        for fetch in process.replica.take_entry_fetches() {
             let reading =
                 if self.rng.random_bool(0.5) { LogRead::Pending(fetch) } else { LogRead::Done(fetch.run()) };
             if let Some(process) = &mut self.members[node].process {
@@ -147,8 +147,8 @@ impl World {
     pub(crate) fn finish_log_read(&mut self, node: usize) -> CheckResult {
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
         match process.log_reads.pop_front() {
-            Some(LogRead::Pending(fetch)) => process.replica.fetched(fetch.run()),
-            Some(LogRead::Done(fetched)) => process.replica.fetched(fetched),
+            Some(LogRead::Pending(fetch)) => process.replica.on_entries_fetched(fetch.run()),
+            Some(LogRead::Done(fetched)) => process.replica.on_entries_fetched(fetched),
             None => {}
         }
         self.handle_ready(node)

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::disk::close_pool;
 use crate::invariants::Violation;
-use crate::planted::PlantedBug;
+use crate::planted_bugs::PlantedBug;
 use crate::world::{RunStats, World};
 
 /// Runs one seed.
@@ -59,7 +59,7 @@ pub(crate) struct Summary {
 }
 
 /// Runs `count` seeds from `first` on in several threads. Stops soon after `bad_max` violations.
-pub(crate) fn run_many(first: u64, count: u64, planted: Option<PlantedBug>, bad_max: usize) -> Summary {
+pub(crate) fn run_seeds(first: u64, count: u64, planted: Option<PlantedBug>, bad_max: usize) -> Summary {
     let next = AtomicU64::new(first);
     let enough = AtomicBool::new(false);
     let summary = Mutex::new(Summary { passed: 0, failures: Vec::new(), counts: RunStats::default() });

@@ -10,20 +10,20 @@ use bytes::Bytes;
 use consensus::{BOOTSTRAP_INDEX, Envelope, SnapshotOffer};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use wal::sim::Loss;
+use wal::sim::PowerLossPolicy;
 
 use crate::clients::Client;
 use crate::disk::Rows;
 use crate::history::History;
-use crate::invariants::{CheckResult, Checks, Violation, durability};
-use crate::leasing::LeaseClients;
+use crate::invariants::{CheckResult, InvariantCheckers, Violation, durability};
+use crate::leases::LeaseClients;
 use crate::member::{FlushedState, Member, MemberState, StartError, member_id, node_index};
 use crate::network::{Micros, Network, Packet};
 use crate::plan::{RunPlan, TICK};
-use crate::planted::{PlantedBug, with_sequence};
+use crate::planted_bugs::{PlantedBug, replace_read_sequence};
 use crate::random::pick;
 use crate::trace::Trace;
-use crate::watching::Watchers;
+use crate::watchers::Watchers;
 use types::MemberId;
 
 /// A scheduled event.
@@ -144,7 +144,7 @@ pub(crate) struct World {
     pub(crate) network: Network,
     pub(crate) clients: Vec<Client>,
     pub(crate) history: History,
-    pub(crate) checks: Checks,
+    pub(crate) checks: InvariantCheckers,
     pub(crate) trace: Trace,
     pub(crate) stats: RunStats,
     /// Disables the checks inside members, so that planted faults must be found by their visible effects.
@@ -178,7 +178,7 @@ impl World {
                 }
             })
             .collect();
-        let mut checks = Checks::default();
+        let mut checks = InvariantCheckers::default();
         checks.membership.bootstrap(BOOTSTRAP_INDEX, (0..plan.initial_nodes).map(member_id));
         let mut world = Self {
             seed,
@@ -355,7 +355,7 @@ impl World {
         let mut envelope = decode(packet.bytes.clone())?;
         if planted == Some(PlantedBug::ReuseReadContext)
             && envelope.describe().starts_with("ReadIndexResp ")
-            && let Some((answer, _)) = with_sequence(&packet.bytes, to_id, process.newest_read)
+            && let Some((answer, _)) = replace_read_sequence(&packet.bytes, to_id, process.newest_read)
         {
             envelope = decode(answer)?;
         }
@@ -370,7 +370,7 @@ impl World {
     /// with etcd.)
     fn retire_if_removed(&mut self, node: usize) {
         let id = member_id(node);
-        let voters = self.checks.membership.newest().voters;
+        let voters = self.checks.membership.latest_members().voters;
         let knows = |voter: &MemberId| {
             let member = &self.members[node_index(*voter)];
             // Only the flushed state counts, because members must still know it after a restart.
@@ -393,7 +393,7 @@ impl World {
     pub(crate) fn send(&mut self, from: usize, envelope: &Envelope) -> CheckResult {
         let claim = durability::parse_claim(envelope);
         if let Some(claim) = claim {
-            self.checks.leaders.record_sent(from, claim.term());
+            self.checks.leaders.record_sent_term(from, claim.term());
             if let Some(process) = self.members[from].process.as_ref().filter(|_| !self.skip_internal_checks)
             {
                 claim.check(from, &process.wal)?;
@@ -403,7 +403,7 @@ impl World {
         let mut bytes = envelope.encode();
         if self.planted == Some(PlantedBug::ReuseReadContext)
             && envelope.describe().starts_with("ReadIndex ")
-            && let Some((question, sequence)) = with_sequence(&bytes, envelope.from, 0)
+            && let Some((question, sequence)) = replace_read_sequence(&bytes, envelope.from, 0)
             && let Some(process) = &mut self.members[from].process
         {
             bytes = question;
@@ -415,7 +415,7 @@ impl World {
         if to >= self.members.len() {
             return Err(Violation::new("messages", format!("{from} sends to nobody: {envelope:?}")));
         }
-        let delays = self.network.delays(&packet);
+        let delays = self.network.delivery_delays(&packet);
         self.trace.log(self.now, || {
             let fate = if delays.is_empty() { "  (lost)" } else { "" };
             format!("{from} -> {to}  {}{fate}", envelope.describe())
@@ -424,7 +424,7 @@ impl World {
             && self.rng.random_bool(0.3)
             && let Some(process) = &mut self.members[from].process
         {
-            process.replica.unreachable(envelope.to);
+            process.replica.report_unreachable(envelope.to);
         }
         for delay in delays {
             self.schedule(delay, Event::Arrive(packet.clone()));
@@ -444,7 +444,7 @@ impl World {
             Ok(()) => {}
             Err(StartError::Disk) => {
                 self.trace.log(self.now, || format!("{node} does not start: its disk fails"));
-                let loss = Loss::Seed(self.rng.random());
+                let loss = PowerLossPolicy::Seed(self.rng.random());
                 self.crash(node, Some(loss));
                 return Ok(());
             }
@@ -460,7 +460,7 @@ impl World {
             format!("{node} starts process {number}: log {first}..={last}, term {term}, applied {applied}")
         });
         if !self.skip_internal_checks {
-            self.checks.leaders.check_start(node, term)?;
+            self.checks.leaders.check_start_term(node, term)?;
         }
         let (tick, maintenance) =
             (self.rng.random_range(0..TICK), self.rng.random_range(0..self.plan.flush_gap));
@@ -470,7 +470,7 @@ impl World {
     }
 
     /// A member's process stops, and will be restarted.
-    pub(crate) fn crash(&mut self, node: usize, loss: Option<Loss>) {
+    pub(crate) fn crash(&mut self, node: usize, loss: Option<PowerLossPolicy>) {
         let member = &mut self.members[node];
         self.trace.log(self.now, || format!("{node} ends: {loss:?}"));
         self.stats.crashes += 1;

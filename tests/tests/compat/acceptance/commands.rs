@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use ::tests::answer::{ComparableResponse, differences};
+use ::tests::comparable_response::{ComparableResponse, differences};
 use ::tests::{Node, Program};
 use anyhow::{Context, ensure};
 
@@ -63,7 +63,7 @@ const ETCDCTL_COMMANDS: [(&str, &str); 28] = [
 ];
 
 /// etcd and Kvorum, both newly started.
-fn start_both() -> anyhow::Result<[Node; 2]> {
+fn start_etcd_and_kvorum() -> anyhow::Result<[Node; 2]> {
     Ok([Node::start(&Program::etcd()?, &[])?, Node::start(&Program::kvorum()?, &[])?])
 }
 
@@ -86,10 +86,14 @@ fn curl(node: &Node, words: &str) -> anyhow::Result<(String, String, Option<i32>
 }
 
 fn etcdctl(node: &Node, words: &str, input: &str) -> anyhow::Result<(String, String, Option<i32>)> {
-    etcdctl_at(&node.address().to_string(), words, input)
+    etcdctl_at_endpoint(&node.address().to_string(), words, input)
 }
 
-fn etcdctl_at(endpoint: &str, words: &str, input: &str) -> anyhow::Result<(String, String, Option<i32>)> {
+fn etcdctl_at_endpoint(
+    endpoint: &str,
+    words: &str,
+    input: &str,
+) -> anyhow::Result<(String, String, Option<i32>)> {
     let mut command = Command::new("etcdctl");
     command.env_clear().env("ETCDCTL_API", "3").env("PATH", "/usr/bin:/bin");
     command.arg(format!("--endpoints={endpoint}")).args(words.split(' '));
@@ -150,7 +154,7 @@ fn mask_ids(text: &str) -> String {
 }
 
 /// Fails unless both printed the same output.
-fn ensure_same(
+fn ensure_same_output(
     nodes: &[Node; 2],
     command: &str,
     outputs: [(String, String, Option<i32>); 2],
@@ -173,21 +177,21 @@ fn assert_all_ok(results: Vec<anyhow::Result<()>>) {
 
 #[test]
 fn curl_output_matches_etcd() {
-    let nodes = start_both().expect("both start");
+    let nodes = start_etcd_and_kvorum().expect("both start");
     let mut results = Vec::new();
     for words in CURL_COMMANDS {
         let outputs = [curl(&nodes[0], words), curl(&nodes[1], words)];
         let [Ok(etcd), Ok(mut ours)] = outputs else { panic!("curl {words}: {outputs:?}") };
         // etcd adds a `reason` since 3.4.29: see tests/compat/DIFFERENCES.md.
         ours.0 = ours.0.replace(",\"reason\":\"\"", "");
-        results.push(ensure_same(&nodes, &format!("curl {words}"), [etcd, ours]));
+        results.push(ensure_same_output(&nodes, &format!("curl {words}"), [etcd, ours]));
     }
     assert_all_ok(results);
 }
 
 #[test]
 fn version_endpoint_has_etcds_format() {
-    for node in start_both().expect("both start") {
+    for node in start_etcd_and_kvorum().expect("both start") {
         let (version, _, _) = curl(&node, "-L URL/version").expect("curl runs");
         assert!(version.starts_with("{\"etcdserver\":\"3."), "{version}");
         assert!(version.contains(",\"etcdcluster\":\"3."), "{version}");
@@ -196,21 +200,24 @@ fn version_endpoint_has_etcds_format() {
 
 #[test]
 fn etcdctl_output_matches_etcd() {
-    let nodes = start_both().expect("both start");
+    let nodes = start_etcd_and_kvorum().expect("both start");
     let mut results = Vec::new();
     for (words, input) in ETCDCTL_COMMANDS {
         let outputs = [etcdctl(&nodes[0], words, input), etcdctl(&nodes[1], words, input)];
         let [Ok(etcd), Ok(ours)] = outputs else { panic!("etcdctl {words}: {outputs:?}") };
-        results.push(ensure_same(&nodes, &format!("etcdctl {words}"), [etcd, ours]));
+        results.push(ensure_same_output(&nodes, &format!("etcdctl {words}"), [etcd, ours]));
     }
     for words in ["endpoint status -w table", "member list -w table", "endpoint status", "endpoint hashkv"] {
         // Given as a URL: with a single endpoint, etcdctl sends the whole endpoint as `:authority`.
-        let outputs = [etcdctl_at(&nodes[0].url(), words, ""), etcdctl_at(&nodes[1].url(), words, "")];
+        let outputs = [
+            etcdctl_at_endpoint(&nodes[0].url(), words, ""),
+            etcdctl_at_endpoint(&nodes[1].url(), words, ""),
+        ];
         let [Ok(etcd), Ok(ours)] = outputs else { panic!("etcdctl {words}: {outputs:?}") };
         let result = match words {
             // One line of numbers: the number of fields and all other fields must be equal.
             "endpoint status" | "endpoint hashkv" => fields_agree(words, &etcd.0, &ours.0),
-            _ => ensure_same(&nodes, &format!("etcdctl {words}"), [etcd, ours]),
+            _ => ensure_same_output(&nodes, &format!("etcdctl {words}"), [etcd, ours]),
         };
         results.push(result);
     }

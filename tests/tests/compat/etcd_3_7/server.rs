@@ -218,5 +218,5 @@ fn member_is_added_while_one_of_four_is_down() -> anyhow::Result<()> {
     let urls = format!("--peer-urls=http://127.0.0.1:{}", ::tests::free_port()?);
     operator::etcdctl_with_retry(&cluster, &[leader], &["member", "add", "new", "--learner", &urls])?;
     ensure!(cluster.member(leader).client()?.members()?.len() == 5, "the learner is not listed");
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -66,7 +66,7 @@ fn etcdctl_output_on_a_terminal_has_no_colors() -> anyhow::Result<()> {
 }
 
 #[test]
-fn error_is_the_last_line() -> anyhow::Result<()> {
+fn etcdctl_error_is_the_last_stderr_line() -> anyhow::Result<()> {
     let (_, stderr) = CliFixture::start()?.run("etcdctl get a --rev=99")?;
     ensure!(
         stderr.ends_with("\nError: etcdserver: mvcc: required revision is a future revision\n"),
@@ -76,7 +76,7 @@ fn error_is_the_last_line() -> anyhow::Result<()> {
 }
 
 #[test]
-fn snapshots_have_log_lines_and_a_storage_version() -> anyhow::Result<()> {
+fn snapshot_commands_print_log_lines_and_storage_version() -> anyhow::Result<()> {
     let tools = CliFixture::start()?;
     let (stdout, stderr) = tools.run("etcdctl snapshot save file")?;
     ensure!(stdout == "Snapshot saved at file\nServer version 3.6.0\n", "{stdout}");
@@ -108,7 +108,7 @@ fn output_has_the_additions_of_the_newest_etcdctl() -> anyhow::Result<()> {
     let tools = CliFixture::start()?;
     let client = Client::new(tools.node.address())?;
     let (member, lease) = (client.id()?, client.grant(600)?);
-    client.put_leased("a", lease)?;
+    client.put_with_lease("a", lease)?;
     let add = format!("member add new --learner --peer-urls=http://127.0.0.1:{}", ::tests::free_port()?);
     for (line, part) in [
         ("defrag", "]. took "),

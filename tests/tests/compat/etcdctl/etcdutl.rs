@@ -82,7 +82,7 @@ fn lossy_text(bytes: &[u8]) -> String {
 #[test]
 fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
     // Kvorum's snapshots have a storage version, which only newer versions of etcdutl show.
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::release(Release::V3_5)?, 1))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&Program::etcd_release(Release::V3_5)?, 1))?;
     let endpoints = format!("--endpoints={}", cluster.member(0).setup.client_url());
     for value in ["1", "2"] {
         kvorumctl(&[&endpoints, "put", "foo", value])?;
@@ -91,7 +91,7 @@ fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
     let at = |name: &str| dir.path().join(name);
     let snapshot = at("snapshot.db");
     kvorumctl(&[&endpoints, "snapshot", "save", &snapshot.display().to_string()])?;
-    cluster.done()?;
+    cluster.mark_passed()?;
     symlink(kvorumctl_path()?, at("etcdutl"))?;
     let etcd = Etcdutl::new(Release::V3_5.program("etcdutl")?, at("etcd"), &snapshot)?;
     let ours = Etcdutl::new(at("etcdutl"), at("ours"), &snapshot)?;

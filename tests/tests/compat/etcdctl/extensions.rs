@@ -39,7 +39,7 @@ fn kvorumctl_fails_over_to_other_endpoints() -> anyhow::Result<()> {
     let tool = kvorumctl()?;
     let url = |number: usize| cluster.member(number).setup.client_url();
     let all = cluster.wait_leader_among(&[0, 1, 2])?;
-    let others = cluster.others(all);
+    let others = cluster.other_members(all);
     let (leader, next, last) = (url(all), url(others[0]), url(others[1]));
     let endpoints = format!("--endpoints={DEAD_URL},{leader},{next},{last}");
     let endpoints = endpoints.as_str();
@@ -87,7 +87,7 @@ fn kvorumctl_fails_over_to_other_endpoints() -> anyhow::Result<()> {
         ensure!(output.contains(part), "{part} is not in: {output}");
     }
     drop((watch, kept));
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -143,5 +143,5 @@ fn kvorumctl_has_extra_formats_variables_and_program_names() -> anyhow::Result<(
     let names: Vec<_> =
         std::fs::read_dir(dir.path())?.map(|entry| Ok(entry?.file_name())).collect::<anyhow::Result<_>>()?;
     ensure!(names.len() == 2, "a partial file was left: {names:?}");
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 use std::env;
 
 use ::tests::Release;
-use ::tests::allowed::{self, AllowedDifference, Difference};
-use ::tests::answer::{ComparableResponse, differences};
+use ::tests::allowed_differences::{self, AllowedDifference, Difference};
+use ::tests::comparable_response::{ComparableResponse, differences};
 use anyhow::ensure;
 
-use crate::etcdctl::runner::{Combination, RunResults};
+use crate::etcdctl::runner::{ClientServerPair, RunResults};
 use crate::etcdctl::session::CommandResult;
 
 /// Minimum number of commands; fewer mean that something was skipped.
@@ -55,26 +55,26 @@ fn performance_checks_run_to_completion() -> anyhow::Result<()> {
 
 /// Compares etcd with Kvorum, and etcdctl with kvorumctl. If the run `is_full_run`, each allowed difference must occur.
 fn compare(results: &RunResults, is_full_run: bool) -> anyhow::Result<()> {
-    type PickCombinations = fn(Release) -> [Combination; 2];
-    type PickParts = fn(&CommandResult) -> ComparableResponse;
-    let comparisons: [(&str, PickCombinations, PickParts); 2] = [
+    type ClientServerPairsFn = fn(Release) -> [ClientServerPair; 2];
+    type ComparedOutputFn = fn(&CommandResult) -> ComparableResponse;
+    let comparisons: [(&str, ClientServerPairsFn, ComparedOutputFn); 2] = [
         (
             "## Differences that etcdctl shows",
-            |release| [Combination::Etcd(release), Combination::Kvorum(release)],
+            |release| [ClientServerPair::Etcd(release), ClientServerPair::Kvorum(release)],
             |done| done.answer.clone(),
         ),
         (
             "## Differences between etcdctl and kvorumctl",
-            |release| [Combination::Kvorum(release), Combination::Kvorumctl],
-            stable_parts,
+            |release| [ClientServerPair::Kvorum(release), ClientServerPair::Kvorumctl],
+            stable_output,
         ),
     ];
     let mut report = Vec::new();
     for (heading, sides, parts) in comparisons {
-        let allowed = allowed::load(heading)?;
+        let allowed = allowed_differences::load(heading)?;
         let mut comparison = Comparison::default();
         for script in &results.scripts {
-            for release in runner::releases(script) {
+            for release in runner::etcdctl_releases(script) {
                 let name = format!("etcdctl {} {}", release.version(), script.name);
                 let sides = sides(release).map(|combination| results.results(script, combination));
                 let [Ok(theirs), Ok(ours)] = sides else {
@@ -103,7 +103,7 @@ fn compare(results: &RunResults, is_full_run: bool) -> anyhow::Result<()> {
             }
         }
         report.append(&mut comparison.mismatches);
-        let unused = allowed::unused(&allowed, &comparison.allowed_hits);
+        let unused = allowed_differences::unused_row_ids(&allowed, &comparison.allowed_hits);
         if is_full_run && !unused.is_empty() {
             report.push(format!("listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}"));
         }
@@ -122,7 +122,7 @@ fn record_run_errors(comparison: &mut Comparison, name: &str, sides: [Result<&[C
 
 /// The parts that scripts use: stdout, the exit status, and the message after `Error: `. The rest of stderr may
 /// differ.
-fn stable_parts(done: &CommandResult) -> ComparableResponse {
+fn stable_output(done: &CommandResult) -> ComparableResponse {
     let mut output = ComparableResponse::default();
     for (part, value) in done.answer.parts() {
         if part == "stderr" {
@@ -148,7 +148,7 @@ fn compare_command(
     let request = format!("{name}: {}", done.command);
     let mut refused = Vec::new();
     for (part, etcd, ours) in differences(theirs, ours) {
-        match allowed::find(allowed, Difference { request: &request, part, etcd, ours }) {
+        match allowed_differences::find(allowed, Difference { request: &request, part, etcd, ours }) {
             Some(row) => *comparison.allowed_hits.entry(row).or_default() += 1,
             None => refused.push(format!("\n  {part}\n    etcd   {etcd:?}\n    Kvorum {ours:?}")),
         }

@@ -59,7 +59,7 @@ pub(crate) fn mask_output(command: &str, ports: &Ports, output: &str) -> String 
     }
     for (begin, between, end) in [("attached keys([", " ", "]"), ("\"keys\":[", ",", "]")] {
         if command.contains("timetolive") {
-            text = sort_between(&text, begin, between, end);
+            text = sort_delimited_list(&text, begin, between, end);
         }
     }
     let mut lines: Vec<String> = text.lines().map(|text| mask_line(text, numbers)).collect();
@@ -234,7 +234,7 @@ fn mask_number(text: &str, field: &str) -> String {
 }
 
 /// Sorts a list that has the order of a map.
-fn sort_between(text: &str, begin: &str, between: &str, end: &str) -> String {
+fn sort_delimited_list(text: &str, begin: &str, between: &str, end: &str) -> String {
     let Some((before, rest)) = text.split_once(begin) else { return text.to_owned() };
     let Some((list, after)) = rest.split_once(end) else { return text.to_owned() };
     let mut list: Vec<&str> = list.split(between).collect();

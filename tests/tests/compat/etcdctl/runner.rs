@@ -13,7 +13,7 @@ use crate::etcdctl::session::{self, CommandResult, ScriptSession};
 
 /// The client and server that run a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Combination {
+pub(crate) enum ClientServerPair {
     /// etcdctl and etcd, both of this version.
     Etcd(Release),
     /// etcdctl of this version and Kvorum.
@@ -25,7 +25,7 @@ pub(crate) enum Combination {
 /// The results of all runs.
 pub(crate) struct RunResults {
     pub(crate) scripts: Vec<Script>,
-    runs: BTreeMap<(String, Combination), Result<Vec<CommandResult>, String>>,
+    runs: BTreeMap<(String, ClientServerPair), Result<Vec<CommandResult>, String>>,
 }
 
 impl RunResults {
@@ -33,7 +33,7 @@ impl RunResults {
     pub(crate) fn results(
         &self,
         script: &Script,
-        combination: Combination,
+        combination: ClientServerPair,
     ) -> Result<&[CommandResult], &str> {
         match self.runs.get(&(script.name.clone(), combination)) {
             Some(Ok(done)) => Ok(done),
@@ -44,19 +44,22 @@ impl RunResults {
 }
 
 /// The versions of etcdctl that run a script. v2 is only tested with one.
-pub(crate) fn releases(script: &Script) -> Vec<Release> {
+pub(crate) fn etcdctl_releases(script: &Script) -> Vec<Release> {
     Release::ALL.into_iter().filter(|release| !script.is_v2() || *release == Release::V3_4).collect()
 }
 
 /// Runs the wanted scripts, `workers` at a time.
 pub(crate) fn run_all(is_wanted: impl Fn(&str) -> bool, workers: usize) -> anyhow::Result<RunResults> {
-    let mut scripts = script::load_all(&::tests::root().join("tests/etcdctl"))?;
+    let mut scripts = script::load_all(&::tests::repository_root().join("tests/etcdctl"))?;
     scripts.retain(|script| is_wanted(&script.name));
     let mut waiting = VecDeque::new();
     for script in &scripts {
-        waiting.push_back((script, Combination::Kvorumctl));
-        for release in releases(script) {
-            waiting.extend([(script, Combination::Etcd(release)), (script, Combination::Kvorum(release))]);
+        waiting.push_back((script, ClientServerPair::Kvorumctl));
+        for release in etcdctl_releases(script) {
+            waiting.extend([
+                (script, ClientServerPair::Etcd(release)),
+                (script, ClientServerPair::Kvorum(release)),
+            ]);
         }
     }
     let (waiting, runs) = (Mutex::new(waiting), Mutex::new(BTreeMap::new()));
@@ -78,17 +81,17 @@ pub(crate) fn run_all(is_wanted: impl Fn(&str) -> bool, workers: usize) -> anyho
     Ok(RunResults { scripts, runs })
 }
 
-fn run_script(script: &Script, combination: Combination) -> anyhow::Result<Vec<CommandResult>> {
+fn run_script(script: &Script, combination: ClientServerPair) -> anyhow::Result<Vec<CommandResult>> {
     let ours = || match env::var("CLUSTER_OF").as_deref() {
-        Ok("etcd") => Program::release(Release::V3_5),
+        Ok("etcd") => Program::etcd_release(Release::V3_5),
         _ => Program::kvorum(),
     };
     let (server, tool, release, name) = match combination {
-        Combination::Etcd(release) => {
-            (Program::release(release)?, release.program("etcdctl")?, release, "etcd")
+        ClientServerPair::Etcd(release) => {
+            (Program::etcd_release(release)?, release.program("etcdctl")?, release, "etcd")
         }
-        Combination::Kvorum(release) => (ours()?, release.program("etcdctl")?, release, "kvorum"),
-        Combination::Kvorumctl => (ours()?, etcdctl::kvorumctl_path()?, Release::V3_5, "kvorumctl"),
+        ClientServerPair::Kvorum(release) => (ours()?, release.program("etcdctl")?, release, "kvorum"),
+        ClientServerPair::Kvorumctl => (ours()?, etcdctl::kvorumctl_path()?, Release::V3_5, "kvorumctl"),
     };
     let done = ScriptSession::start(script, &server, tool, release.version())?.run_script(script)?;
     save_transcript(&format!("{}-{}.{name}.txt", script.name, release.version()), &done)?;

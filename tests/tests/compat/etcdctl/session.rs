@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::tests::answer::ComparableResponse;
 use ::tests::cluster::ClusterConfig;
+use ::tests::comparable_response::ComparableResponse;
 use ::tests::{Cluster, Program, grpc, text, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
@@ -84,8 +84,8 @@ impl ScriptSession {
             done.extend(result);
         }
         ensure!(self.streams.is_empty(), "{}: a stream is still running at the end", script.name);
-        self.mirror.map(Cluster::done).transpose()?;
-        self.cluster.done()?;
+        self.mirror.map(Cluster::mark_passed).transpose()?;
+        self.cluster.mark_passed()?;
         Ok(done)
     }
 
@@ -93,7 +93,7 @@ impl ScriptSession {
         match &step.action {
             Action::Run { mode, command, input } => {
                 let output = self.run(*mode, command, input)?;
-                return self.result_of(step.line, command, *mode, &output).map(Some);
+                return self.command_result(step.line, command, *mode, &output).map(Some);
             }
             Action::Spawn { stream, command } => {
                 let words = self.arguments(command)?;
@@ -113,12 +113,12 @@ impl ScriptSession {
                 let (command, process) = self.streams.remove(stream).context("no such stream")?;
                 process.interrupt()?;
                 let output = process.finish(TIMEOUT)?;
-                return self.result_of(step.line, &command, RunMode::Once, &output).map(Some);
+                return self.command_result(step.line, &command, RunMode::Once, &output).map(Some);
             }
             Action::Close { stream } => {
                 let (command, process) = self.streams.remove(stream).context("no such stream")?;
                 let output = process.close(TIMEOUT)?;
-                return self.result_of(step.line, &command, RunMode::Once, &output).map(Some);
+                return self.command_result(step.line, &command, RunMode::Once, &output).map(Some);
             }
         }
         Ok(None)
@@ -147,7 +147,7 @@ impl ScriptSession {
         Ok(output)
     }
 
-    fn result_of(
+    fn command_result(
         &self,
         line: usize,
         command: &str,
@@ -207,7 +207,7 @@ impl ScriptSession {
             self.set_leader_placeholders()?;
         }
         let text = text::substitute(text, &self.placeholders);
-        text::expand(&text)
+        text::expand_repeats(&text)
     }
 
     fn placeholder(&self, name: &str) -> &str {
@@ -237,7 +237,7 @@ impl ScriptSession {
     fn set_leader_placeholders(&mut self) -> anyhow::Result<()> {
         let all: Vec<usize> = (0..self.cluster.len()).collect();
         let leader = self.cluster.wait_leader_among(&all)?;
-        let follower = self.cluster.others(leader).first().copied().context("more than one member")?;
+        let follower = self.cluster.other_members(leader).first().copied().context("more than one member")?;
         let id = self.cluster.member(follower).client()?.id()?;
         self.placeholders.insert("leader", self.cluster.member(leader).setup.client_url());
         self.placeholders.insert("follower", self.cluster.member(follower).setup.client_url());

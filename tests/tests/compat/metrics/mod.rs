@@ -94,7 +94,7 @@ const GO_PREFIXES: [&str; 3] = ["go_", "promhttp_", "process_network_"];
 
 /// Reads the list of all metrics that etcd has ever had.
 fn load_etcd_families() -> anyhow::Result<Families> {
-    let text = fs::read_to_string(::tests::root().join("tests/compat/metrics.names"))?;
+    let text = fs::read_to_string(::tests::repository_root().join("tests/compat/metrics.names"))?;
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| parse_family(line).with_context(|| line.to_owned())).collect()
 }
@@ -122,7 +122,7 @@ fn parse_buckets(text: &str) -> anyhow::Result<Vec<f64>> {
 
 /// Describes the first difference between two families that should be equal. If one has no samples, only the types
 /// are compared.
-fn difference(ours: &Family, theirs: &Family) -> Option<String> {
+fn first_difference(ours: &Family, theirs: &Family) -> Option<String> {
     let near = |(one, other): (&f64, &f64)| (one - other).abs() <= other * 1e-9;
     if ours.kind != theirs.kind {
         return Some(format!("is a {}, and a {} in etcd", ours.kind, theirs.kind));
@@ -145,7 +145,7 @@ fn compare(ours: &Families, theirs: &Families, absent: &BTreeSet<&str>, wrong: &
         }
         match ours.get(name) {
             Some(found) => {
-                wrong.extend(difference(found, family).map(|how| format!("{name} {how}")));
+                wrong.extend(first_difference(found, family).map(|how| format!("{name} {how}")));
                 if absent.contains(name.as_str()) {
                     wrong.push(format!("{name} exists, but is listed as absent"));
                 }
@@ -165,7 +165,7 @@ fn etcd_metrics_are_exported_or_listed_as_absent() -> anyhow::Result<()> {
     compare(&ours, &known, &absent, &mut wrong);
     let mut queried: BTreeSet<String> = QUERIED.iter().map(ToString::to_string).collect();
     for file in ["prometheus/alerts.yaml", "grafana/dashboards/kvorum.json"] {
-        let text = fs::read_to_string(::tests::root().join("docker").join(file))?;
+        let text = fs::read_to_string(::tests::repository_root().join("docker").join(file))?;
         let names = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let names = names.filter(|name| {
             // Metrics about certificates only exist with TLS.
@@ -178,7 +178,7 @@ fn etcd_metrics_are_exported_or_listed_as_absent() -> anyhow::Result<()> {
     let missing = queried.iter().filter(|name| !ours.contains_key(*name));
     wrong.extend(missing.map(|name| format!("{name} is used by dashboards or alerts, but is missing")));
     for release in Release::ALL {
-        let theirs = workload::run_and_scrape(&Program::release(release)?)?;
+        let theirs = workload::run_and_scrape(&Program::etcd_release(release)?)?;
         let before = wrong.len();
         compare(&ours, &theirs, &absent, &mut wrong);
         // The list contains only etcd's own families, not those of gRPC and the process.
@@ -200,7 +200,7 @@ fn comparison_detects_other_type_labels_and_buckets() -> anyhow::Result<()> {
     let seen = |change: fn(&mut Family)| {
         let mut other = family.clone();
         change(&mut other);
-        difference(&other, &family).is_some()
+        first_difference(&other, &family).is_some()
     };
     ensure!(!seen(|_| ()) && !seen(|family| family.bounds = vec![0.1, 0.2, 0.4]), "equal families differ");
     ensure!(seen(|family| family.kind = "gauge".to_owned()), "another kind");

@@ -31,7 +31,7 @@ const REQUESTS: [(&str, &str); 12] = [
 
 /// The merged metrics of all members at the end.
 pub(crate) fn run_and_scrape(program: &Program) -> anyhow::Result<Families> {
-    let settings = ClusterConfig::new(program, 3).flags(&["--enable-v2=true", "--metrics=extensive"]);
+    let settings = ClusterConfig::new(program, 3).with_flags(&["--enable-v2=true", "--metrics=extensive"]);
     let mut cluster = Cluster::start(&settings)?;
     for number in 0..3 {
         let address = cluster.member(number).address();
@@ -52,7 +52,7 @@ pub(crate) fn run_and_scrape(program: &Program) -> anyhow::Result<Families> {
     }
     let leader = cluster.wait_leader()?;
     operator::expose_alarm_metric(cluster.member(leader).address())?;
-    let follower = *cluster.others(leader).first().context("three members")?;
+    let follower = *cluster.other_members(leader).first().context("three members")?;
     cluster.member_mut(follower).kill()?;
     // The other members notice the failure when they continue.
     ensure!(
@@ -62,10 +62,10 @@ pub(crate) fn run_and_scrape(program: &Program) -> anyhow::Result<Families> {
     cluster.restart(follower)?;
     let newcomer = operator::add_member(&mut cluster, &[leader])?;
     let members = [0, 1, 2, newcomer];
-    cluster.wait_equal(&members)?;
+    cluster.wait_equal_hashes(&members)?;
     let response = members.iter().map(|number| exposition::scrape(cluster.member(*number).address()));
     let response = exposition::merge(response.collect::<anyhow::Result<_>>()?);
-    cluster.done()?;
+    cluster.mark_passed()?;
     Ok(response)
 }
 

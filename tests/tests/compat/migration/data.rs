@@ -28,7 +28,7 @@ fn key_count() -> usize {
 }
 
 /// Runs kvorumctl with the only member.
-pub(crate) fn ctl(cluster: &Cluster, words: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn run_kvorumctl(cluster: &Cluster, words: &[&str]) -> anyhow::Result<String> {
     let endpoint = format!("--endpoints={}", cluster.member(0).setup.client_url());
     etcdctl::kvorumctl(&[&[&endpoint, "--command-timeout=60s"], words].concat())
 }
@@ -78,7 +78,7 @@ pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Dataset> {
     client.put("large", &"x".repeat(1 << 20))?;
     client.put("\0odd\u{7f}", "")?;
     let oldest = *revisions.get(revisions.len() / 4).context("revisions")?;
-    ctl(cluster, &["compaction", &oldest.to_string()])?;
+    run_kvorumctl(cluster, &["compaction", &oldest.to_string()])?;
     revisions.push(client.delete("often")?);
     for words in [
         &["user", "add", "root:secret"][..],
@@ -93,7 +93,7 @@ pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Dataset> {
         &["user", "grant-role", "root", "root"],
         &["auth", "enable"],
     ] {
-        ctl(cluster, words)?;
+        run_kvorumctl(cluster, words)?;
     }
     // etcd returns no hash for the compacted revision itself.
     revisions.retain(|revision| *revision > oldest);
@@ -105,7 +105,7 @@ pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Dataset> {
 pub(crate) fn dump_state(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result<String> {
     let mut state = String::new();
     let show = |state: &mut String, words: &[&str]| -> anyhow::Result<()> {
-        let shown = ctl(cluster, &[&[ROOT], words].concat())?;
+        let shown = run_kvorumctl(cluster, &[&[ROOT], words].concat())?;
         let mut lines: Vec<&str> = shown.lines().collect();
         if matches!(words, ["lease", ..]) {
             // Leases are listed by expiry, which changes when the server starts.
@@ -129,7 +129,7 @@ pub(crate) fn dump_state(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result
         show(&mut state, words)?;
     }
     let oldest = dataset.revisions.iter().min().context("revisions")?;
-    let compacted = ctl(cluster, &[ROOT, "get", "often", "--rev", "2"]);
+    let compacted = run_kvorumctl(cluster, &[ROOT, "get", "often", "--rev", "2"]);
     ensure!(
         compacted.is_err_and(|error| error.to_string().contains("compacted")),
         "revision 2 is not compacted, although {oldest} was"
@@ -139,13 +139,13 @@ pub(crate) fn dump_state(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result
 
 /// Granted TTL and keys of the leases.
 pub(crate) fn leases(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
-    let list = ctl(cluster, &[ROOT, "lease", "list"])?;
+    let list = run_kvorumctl(cluster, &[ROOT, "lease", "list"])?;
     let mut shown = Vec::new();
     // They are listed by expiry.
     let mut ids: Vec<&str> = list.lines().skip(1).collect();
     ids.sort_unstable();
     for id in ids.into_iter().step_by(6) {
-        let lease = ctl(cluster, &[ROOT, "lease", "timetolive", id.trim(), "--keys"])?;
+        let lease = run_kvorumctl(cluster, &[ROOT, "lease", "timetolive", id.trim(), "--keys"])?;
         // `lease ID granted with TTL(50001s), remaining(49990s), attached keys([...])`
         let granted = lease.split(", remaining").next().unwrap_or_default();
         let keys = lease.split("attached keys").nth(1).context("keys")?;
@@ -161,15 +161,15 @@ pub(crate) fn leases(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 
 /// Checks the permissions of users.
 pub(crate) fn check_auth(cluster: &Cluster) -> anyhow::Result<()> {
-    ensure!(ctl(cluster, &["--user=ana:word", "get", "key/000001"])?.starts_with("key/000001\n"));
-    ctl(cluster, &["--user=ana:word", "put", "from1", "x"])?;
+    ensure!(run_kvorumctl(cluster, &["--user=ana:word", "get", "key/000001"])?.starts_with("key/000001\n"));
+    run_kvorumctl(cluster, &["--user=ana:word", "put", "from1", "x"])?;
     for words in [
         &["get", "key/000001"][..],
         &["--user=ana:wrong", "get", "key/000001"],
         &["--user=ana:word", "put", "key/000001", "x"],
         &["--user=guest:", "get", "key/000001"],
     ] {
-        ensure!(ctl(cluster, words).is_err(), "{words:?} is allowed");
+        ensure!(run_kvorumctl(cluster, words).is_err(), "{words:?} is allowed");
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ pub(crate) fn check_auth(cluster: &Cluster) -> anyhow::Result<()> {
 pub(crate) fn hashes(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result<Vec<(u32, i64)>> {
     let hash = |revision: &i64| -> anyhow::Result<(u32, i64)> {
         let revision = format!("--rev={revision}");
-        let output = ctl(cluster, &[ROOT, "endpoint", "hashkv", &revision, "-w", "json"])?;
+        let output = run_kvorumctl(cluster, &[ROOT, "endpoint", "hashkv", &revision, "-w", "json"])?;
         let output: serde_json::Value = serde_json::from_str(&output)?;
         let answer = &output[0]["HashKV"];
         let hash = answer["hash"].as_u64().and_then(|hash| u32::try_from(hash).ok()).context("a hash")?;

@@ -10,7 +10,7 @@ use ::tests::{Cluster, Release, http1};
 use anyhow::{Context, ensure};
 
 use crate::migration::data::{Dataset, check_auth, dump_state, fill, first_difference, hashes, leases};
-use crate::migration::system::ServerKind;
+use crate::migration::server_kind::ServerKind;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -93,7 +93,7 @@ fn restore_from_dir(dir: &Path, flags: &[&str]) -> anyhow::Result<String> {
 }
 
 /// Checks that `dir` is rejected for this reason, and that no files are left behind.
-fn ensure_refused(dir: &Path, reason: &str) -> anyhow::Result<()> {
+fn ensure_dir_refused(dir: &Path, reason: &str) -> anyhow::Result<()> {
     let target = dir.with_extension("refused");
     let refused = restore_from_dir(dir, &[&format!("--data-dir={}", target.display())]).expect_err(reason);
     ensure!(refused.to_string().contains(reason), "{refused}");
@@ -113,7 +113,7 @@ fn ensure_wal_damage_detected(dir: &Path) -> anyhow::Result<()> {
     let middle = intact.windows(7).position(|window| window == b"/tree/5").context("an entry")?;
     *bad.get_mut(middle).context("a byte")? ^= 1;
     fs::write(&segment, bad)?;
-    ensure_refused(dir, "a checksum does not match")?;
+    ensure_dir_refused(dir, "a checksum does not match")?;
     fs::write(&segment, intact)?;
     Ok(())
 }
@@ -126,11 +126,14 @@ fn check_conversion(release: Release) -> anyhow::Result<()> {
     fill_v2_users(address)?;
     // The last writes are only in the WAL.
     fill_v2(address)?;
-    crate::migration::data::ctl(&etcd, &[crate::migration::data::ROOT, "put", "key/last", "in the log"])?;
+    crate::migration::data::run_kvorumctl(
+        &etcd,
+        &[crate::migration::data::ROOT, "put", "key/last", "in the log"],
+    )?;
     let (expected, leased) = (dump_state(&etcd, &dataset)?, leases(&etcd)?);
     let (expected_v2, hashed) = (dump_v2(address)?, hashes(&etcd, &dataset)?);
     let dir = etcd.member(0).data_dir();
-    ensure_refused(&dir, "is in use: stop etcd first")?;
+    ensure_dir_refused(&dir, "is in use: stop etcd first")?;
     // Like a power failure: data that is not in the database is in the WAL.
     etcd.member_mut(0).kill()?;
     ensure_wal_damage_detected(&dir)?;
@@ -141,18 +144,18 @@ fn check_conversion(release: Release) -> anyhow::Result<()> {
     ensure!(found == expected, "{:?}", first_difference(&found, &expected));
     ensure!(leases(&kvorum)? == leased, "leases");
     // After restoring our snapshot, etcd calculates the same hashes of the history.
-    let saved = ServerKind::Etcd(release).save(&kvorum, "kvorum.db")?;
+    let saved = ServerKind::Etcd(release).save_snapshot(&kvorum, "kvorum.db")?;
     let back = ServerKind::Etcd(release).restore_and_start(&saved, &[])?;
     ensure!(hashes(&back, &dataset)? == hashed, "hashes");
-    back.done()?;
+    back.mark_passed()?;
     let found_v2 = dump_v2(kvorum.member(0).address())?;
     ensure!(found_v2 == expected_v2, "{:?}", first_difference(&found_v2, &expected_v2));
     check_auth(&kvorum)?;
     // The converted cluster accepts writes.
     let mut v2 = V2Client::new(&[kvorum.member(0).address()], TIMEOUT);
     v2.request_with_retry("PUT", "/tree/1/1", &[("value", "here")])?;
-    kvorum.done()?;
-    etcd.done()
+    kvorum.mark_passed()?;
+    etcd.mark_passed()
 }
 
 #[test]

@@ -3,5 +3,5 @@
 
 mod data;
 mod data_dirs;
+mod server_kind;
 mod snapshots;
-mod system;

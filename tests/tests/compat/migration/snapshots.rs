@@ -9,14 +9,14 @@ use ::tests::{Cluster, Release};
 use anyhow::ensure;
 
 use crate::migration::data::{Dataset, check_auth, dump_state, fill, first_difference, hashes, leases};
-use crate::migration::system::ServerKind;
+use crate::migration::server_kind::ServerKind;
 
 /// Prints how long something took, which is the interesting result of a large run.
 fn print_elapsed(what: &str, since: Instant) {
     eprintln!("{what}: {:.1} s", since.elapsed().as_secs_f64());
 }
 
-fn ensure_same(found: &Cluster, dataset: &Dataset, expected: (&str, &[String])) -> anyhow::Result<()> {
+fn ensure_same_data(found: &Cluster, dataset: &Dataset, expected: (&str, &[String])) -> anyhow::Result<()> {
     let shown = dump_state(found, dataset)?;
     ensure!(shown == expected.0, "{:?}", first_difference(&shown, expected.0));
     ensure!(leases(found)? == expected.1, "leases: {:?} and {:?}", leases(found)?, expected.1);
@@ -64,18 +64,18 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
     lap("etcd was filled");
     let (expected, leased) = (dump_state(&etcd, &dataset)?, leases(&etcd)?);
     let hashed = hashes(&etcd, &dataset)?;
-    let saved = system.save(&etcd, "etcd.db")?;
+    let saved = system.save_snapshot(&etcd, "etcd.db")?;
     lap("etcd was read and saved");
     ensure_same_status(system, &saved)?;
     ensure_same_hashes(&saved, &dataset, &hashed)?;
     lap("both tools read the file");
     let kvorum = ServerKind::Kvorum.restore_and_start(&saved, &[])?;
     lap("the file was restored here and started");
-    ensure_same(&kvorum, &dataset, (&expected, &leased))?;
+    ensure_same_data(&kvorum, &dataset, (&expected, &leased))?;
     lap("Kvorum shows the same data");
 
     // Back to etcd, with etcd's own tool.
-    let returned = system.save(&kvorum, "kvorum.db")?;
+    let returned = system.save_snapshot(&kvorum, "kvorum.db")?;
     lap("etcdctl saved Kvorum's data");
     let status = |system: ServerKind| system.run_cli(&["snapshot", "status", &returned.to_string_lossy()]);
     let (own, real) = (status(ServerKind::Kvorum)?, status(system)?);
@@ -84,9 +84,9 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
     etcd.member_mut(0).terminate()?;
     let back = system.restore_and_start(&returned, &[])?;
     // The file was in its directory.
-    kvorum.done()?;
+    kvorum.mark_passed()?;
     lap("etcd restored that and started");
-    ensure_same(&back, &dataset, (&expected, &leased))?;
+    ensure_same_data(&back, &dataset, (&expected, &leased))?;
     // The history is identical, as etcd's hash shows.
     ensure!(hashes(&back, &dataset)? == hashed, "hashes: {:?} and {hashed:?}", hashes(&back, &dataset)?);
     check_auth(&back)?;
@@ -94,11 +94,11 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
 
     // After etcd has written to the database, our own data in it is outdated and must be ignored.
     let (changed, leased) = (dump_state(&back, &dataset)?, leases(&back)?);
-    let saved = system.save(&back, "again.db")?;
+    let saved = system.save_snapshot(&back, "again.db")?;
     let again = ServerKind::Kvorum.restore_and_start(&saved, &[])?;
-    back.done()?;
-    ensure_same(&again, &dataset, (&changed, &leased))?;
-    again.done()?;
+    back.mark_passed()?;
+    ensure_same_data(&again, &dataset, (&changed, &leased))?;
+    again.mark_passed()?;
 
     // The database file of a stopped member has no checksum.
     let plain = etcd.member(0).data_dir().join("member/snap/db");
@@ -106,9 +106,9 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
         ServerKind::Kvorum.restore_and_start(&plain, &[]).map(|_| ()).expect_err("without a checksum");
     ensure!(refused.to_string().contains("snapshot missing hash but --skip-hash-check=false"), "{refused}");
     let plain = ServerKind::Kvorum.restore_and_start(&plain, &["--skip-hash-check"])?;
-    ensure_same(&plain, &dataset, (&expected, &leased))?;
-    plain.done()?;
-    etcd.done()
+    ensure_same_data(&plain, &dataset, (&expected, &leased))?;
+    plain.mark_passed()?;
+    etcd.mark_passed()
 }
 
 #[test]
@@ -147,5 +147,5 @@ fn restore_refuses_damaged_etcd_snapshot() -> anyhow::Result<()> {
         let refused = ServerKind::Kvorum.restore_and_start(&file, flags).map(|_| ()).expect_err("damaged");
         ensure!(refused.to_string().contains(what), "{refused}");
     }
-    etcd.done()
+    etcd.mark_passed()
 }

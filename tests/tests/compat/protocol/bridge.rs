@@ -7,8 +7,8 @@
 use std::env;
 use std::fmt::Write as _;
 
-use ::tests::answer::ComparableResponse;
-use ::tests::{Program, Release, allowed};
+use ::tests::comparable_response::ComparableResponse;
+use ::tests::{Program, Release, allowed_differences};
 use serde_json::Value;
 
 use crate::protocol::scenario::{self, RequestKind, Step};
@@ -26,10 +26,10 @@ fn bridge_matches_etcd_v2_except_listed_differences() {
 
 fn compare() -> anyhow::Result<()> {
     let only = env::var("COMPAT_ONLY").ok();
-    let mut scenarios = scenario::load_all(&tests::root().join("tests/compat"))?;
-    scenarios.retain(|scenario| is_about_keys(&scenario.name));
+    let mut scenarios = scenario::load_all(&tests::repository_root().join("tests/compat"))?;
+    scenarios.retain(|scenario| is_keyspace_scenario(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
-    let allowed = allowed::load("## Allowed differences")?;
+    let allowed = allowed_differences::load("## Allowed differences")?;
     let baseline = Baseline { release: Release::V3_4, bridged: true };
     let comparison = run_all(&scenarios, &allowed, &Program::etcd()?, &Program::kvorum()?, baseline);
     let mut report = comparison.mismatches.join("\n");
@@ -42,7 +42,7 @@ fn compare() -> anyhow::Result<()> {
 }
 
 /// Whether the scenario is about keys. The bridge does not affect members, users, and the history of the v2 keyspace.
-fn is_about_keys(name: &str) -> bool {
+fn is_keyspace_scenario(name: &str) -> bool {
     let is_other = ["v2-members", "v2-auth", "v2-history"].iter().any(|begin| name.starts_with(begin));
     name.starts_with("v2-") && !is_other
 }

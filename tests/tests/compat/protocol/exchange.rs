@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use ::tests::answer::{ABSENT, ComparableResponse};
-use ::tests::node::Flavor;
+use ::tests::comparable_response::{ABSENT, ComparableResponse};
+use ::tests::node::ServerKind;
 use ::tests::{Client, Node, Program, grpc, http1, text, until};
 use anyhow::Context;
 use bytes::Bytes;
@@ -70,7 +70,7 @@ impl TestServer {
 
     /// Starts a new server whose v2 API is a view of v3 keys. Its first writes raise the revision to the initial
     /// index of a v2 keyspace.
-    pub(crate) fn start_bridged(program: &Program) -> anyhow::Result<Self> {
+    pub(crate) fn start_with_bridge(program: &Program) -> anyhow::Result<Self> {
         let node = Node::start(program, &["--v2-bridge-prefix=/reg/"])?;
         let client = Client::new(node.address())?;
         while client.put("elsewhere", "x")? < 3 {}
@@ -126,15 +126,15 @@ fn send_step(
         wait_applied(node);
     }
     let mut answer = if let RequestKind::Stream { name, act } = &step.send {
-        streams.perform(node.address(), name, act, &step)?
+        streams.run_action(node.address(), name, act, &step)?
     } else {
         for _ in 1..step.times {
-            send_until(node, &step)?;
+            send_until_expected_status(node, &step)?;
         }
-        send_until(node, &step)?
+        send_until_expected_status(node, &step)?
     };
-    if node.flavor() == Flavor::Etcd && answer.part("body").starts_with("{\"") {
-        answer.rewrite("body", without_spaces);
+    if node.flavor() == ServerKind::Etcd && answer.part("body").starts_with("{\"") {
+        answer.rewrite("body", strip_json_spaces);
     }
     names.capture(step.body.as_deref(), answer.part("body"));
     answer.normalise((node.address().port(), node.peer_port));
@@ -145,7 +145,7 @@ fn send_step(
 }
 
 /// Removes the spaces that Go's protobuf library adds after commas in JSON, in some builds and not in others.
-fn without_spaces(json: &str) -> String {
+fn strip_json_spaces(json: &str) -> String {
     let (mut in_string, mut previous) = (false, ' ');
     let keep = |char: &char| {
         let is_escaped = in_string && previous == '\\';
@@ -157,13 +157,13 @@ fn without_spaces(json: &str) -> String {
     json.chars().filter(keep).collect()
 }
 
-fn send_until(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
+fn send_until_expected_status(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
     if !step.until {
         return send_once(node, step);
     }
     let mut last = None;
     let found = until(TIMEOUT, || match send_once(node, step) {
-        Ok(answer) if status_of(&answer, step) == step.status => Some(answer),
+        Ok(answer) if response_status(&answer, step) == step.status => Some(answer),
         other => {
             last = Some(other);
             None
@@ -177,7 +177,7 @@ fn send_until(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
 }
 
 /// The status that is compared with the one in the data file.
-pub(crate) fn status_of<'a>(answer: &'a ComparableResponse, step: &Step) -> &'a str {
+pub(crate) fn response_status<'a>(answer: &'a ComparableResponse, step: &Step) -> &'a str {
     match step.send {
         RequestKind::Grpc { .. } | RequestKind::GrpcBytes { .. } => answer.part("trailer grpc-status"),
         RequestKind::Stream { .. } if answer.part("trailer grpc-status") != ABSENT => {
@@ -188,11 +188,11 @@ pub(crate) fn status_of<'a>(answer: &'a ComparableResponse, step: &Step) -> &'a 
 }
 
 fn send_once(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
-    let body = step.body.as_deref().map(text::expand).transpose()?;
+    let body = step.body.as_deref().map(text::expand_repeats).transpose()?;
     Ok(match &step.send {
         RequestKind::Http { method, target } => {
             let body = body.as_deref().map(text::encode_bytes).transpose()?;
-            let target = text::expand(target)?;
+            let target = text::expand_repeats(target)?;
             let bytes = http1::request(method, &target, &step.headers, body.as_deref().map(str::as_bytes));
             http_answer(node, &bytes)
         }
@@ -206,11 +206,11 @@ fn send_once(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
             let message = text::unescape(&body.unwrap_or_default())?;
             let output = grpc::method_by_path(path).map(|method| method.output());
             match grpc::call(node.address(), path, &step.headers, &message, TIMEOUT) {
-                Ok(reply) => grpc_parts(&reply, |message| match &output {
+                Ok(reply) => comparable_grpc_response(&reply, |message| match &output {
                     Some(output) => grpc::decode(output.clone(), message),
                     None => Ok(message.escape_ascii().to_string()),
                 })?,
-                Err(error) => no_answer(&error),
+                Err(error) => response_for_error(&error),
             }
         }
     })
@@ -219,7 +219,7 @@ fn send_once(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
 fn http_answer(node: &Node, bytes: &[u8]) -> ComparableResponse {
     let reply = match http1::exchange(node.address(), bytes, TIMEOUT) {
         Ok(reply) => reply,
-        Err(error) => return no_answer(&error.into()),
+        Err(error) => return response_for_error(&error.into()),
     };
     let mut answer = ComparableResponse::default();
     answer.add("status", &reply.status.to_string());
@@ -229,7 +229,7 @@ fn http_answer(node: &Node, bytes: &[u8]) -> ComparableResponse {
     for (name, value) in &reply.trailers {
         answer.add(&format!("trailer {}", name.to_ascii_lowercase()), value);
     }
-    answer.add("body", &printable(&reply.body));
+    answer.add("body", &printable_body(&reply.body));
     answer.add("body length", &reply.body.len().to_string());
     answer
 }
@@ -238,14 +238,14 @@ fn grpc_answer(node: &Node, step: &Step, name: &str, json: &str) -> anyhow::Resu
     let method = grpc::method(name).with_context(|| format!("there is no method {name}"))?;
     let message = grpc::encode(method.input(), &text::encode_bytes(json)?)?;
     match grpc::call(node.address(), &grpc::method_path(&method), &step.headers, &message, TIMEOUT) {
-        Ok(reply) => grpc_parts(&reply, |message| grpc::decode(method.output(), message)),
-        Err(error) => Ok(no_answer(&error)),
+        Ok(reply) => comparable_grpc_response(&reply, |message| grpc::decode(method.output(), message)),
+        Err(error) => Ok(response_for_error(&error)),
     }
 }
 
 /// A gRPC response without a message may have its trailers in the headers. Both forms mean the same and are shown as
 /// trailers.
-fn grpc_parts(
+fn comparable_grpc_response(
     reply: &grpc::Reply,
     decode: impl Fn(&[u8]) -> anyhow::Result<String>,
 ) -> anyhow::Result<ComparableResponse> {
@@ -263,12 +263,12 @@ fn grpc_parts(
         None => Ok("(compressed)".to_owned()),
     };
     let messages: Vec<String> = reply.messages.iter().map(show).collect::<Result<_, _>>()?;
-    answer.add("body", &printable(messages.join("\n").as_bytes()));
+    answer.add("body", &printable_body(messages.join("\n").as_bytes()));
     Ok(answer)
 }
 
 /// A server may close a connection on purpose. Sending nothing is an error, and no scenario expects it.
-fn no_answer(error: &anyhow::Error) -> ComparableResponse {
+fn response_for_error(error: &anyhow::Error) -> ComparableResponse {
     let waited = error.chain().any(|cause| {
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
         matches!(kind, Some(io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut))
@@ -279,6 +279,6 @@ fn no_answer(error: &anyhow::Error) -> ComparableResponse {
     answer
 }
 
-fn printable(body: &[u8]) -> String {
+fn printable_body(body: &[u8]) -> String {
     String::from_utf8(body.to_vec()).unwrap_or_else(|_| body.escape_ascii().to_string())
 }

@@ -17,8 +17,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{env, fs, thread};
 
-use ::tests::allowed::{self, AllowedDifference, Difference};
-use ::tests::answer::{ComparableResponse, differences};
+use ::tests::allowed_differences::{self, AllowedDifference, Difference};
+use ::tests::comparable_response::{ComparableResponse, differences};
 use ::tests::{Program, Release};
 use anyhow::Context;
 
@@ -68,7 +68,7 @@ fn answers_match_etcd_3_5_except_listed_differences() {
 }
 
 impl Comparison {
-    fn requests_of(&mut self, scenario: &str) -> &mut usize {
+    fn request_counter(&mut self, scenario: &str) -> &mut usize {
         if scenario.starts_with("v2-") {
             &mut self.v2_requests
         } else if V3_PREFIXES.iter().any(|begin| scenario.starts_with(begin)) {
@@ -91,25 +91,26 @@ impl Comparison {
 }
 
 fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
-    let etcd = Program::release(release)?;
+    let etcd = Program::etcd_release(release)?;
     let itself = env::var("CLUSTER_OF").as_deref() == Ok("etcd");
     let ours = if itself { etcd.clone() } else { Program::kvorum()? };
     let only = env::var("COMPAT_ONLY").ok();
-    let mut scenarios = scenario::load_all(&tests::root().join("tests/compat"))?;
+    let mut scenarios = scenario::load_all(&tests::repository_root().join("tests/compat"))?;
     // Scenarios that are neither about v2 nor v3 test the HTTP behaviour of 3.4.
     scenarios.retain(|scenario| release == Release::V3_4 || runs_on_3_5(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
     // Differences from 3.4 are also allowed for 3.5.
-    let mut allowed = allowed::load(heading)?;
+    let mut allowed = allowed_differences::load(heading)?;
     let own = allowed.len();
     if release != Release::V3_4 {
-        allowed.extend(allowed::load("## Allowed differences")?);
+        allowed.extend(allowed_differences::load("## Allowed differences")?);
     }
     let baseline = Baseline { release, bridged: false };
     let comparison = run_all(&scenarios, &allowed, &etcd, &ours, baseline);
 
     let mut report = comparison.mismatches.join("\n");
-    let unused = allowed::unused(allowed.get(..own).unwrap_or_default(), &comparison.allowed_hits);
+    let unused =
+        allowed_differences::unused_row_ids(allowed.get(..own).unwrap_or_default(), &comparison.allowed_hits);
     if !unused.is_empty() && only.is_none() && !itself {
         writeln!(report, "listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}")?;
     }
@@ -179,7 +180,7 @@ fn run(
     baseline: Baseline,
 ) -> anyhow::Result<Comparison> {
     let Baseline { release, bridged } = baseline;
-    let kvorum = if bridged { TestServer::start_bridged(kvorum) } else { TestServer::start(kvorum) };
+    let kvorum = if bridged { TestServer::start_with_bridge(kvorum) } else { TestServer::start(kvorum) };
     let (mut etcd, mut kvorum) = (TestServer::start(etcd)?, kvorum?);
     let mut comparison = Comparison::default();
     let mut transcripts = [String::new(), String::new()];
@@ -191,10 +192,10 @@ fn run(
             bridge::strip_differences(&mut theirs, step);
             bridge::strip_differences(&mut ours, step);
         }
-        let requests = comparison.requests_of(&scenario.name);
+        let requests = comparison.request_counter(&scenario.name);
         *requests = requests.saturating_add(1);
-        let status = exchange::status_of(&theirs, step);
-        let expected = step.expected(release);
+        let status = exchange::response_status(&theirs, step);
+        let expected = step.expected_status(release);
         if status != expected {
             comparison
                 .mismatches
@@ -222,7 +223,7 @@ fn compare_step(
     let request = format!("{}: {}", scenario.name, step.title);
     let mut refused = String::new();
     for (part, etcd, ours) in differences(theirs, ours) {
-        match allowed::find(allowed, Difference { request: &request, part, etcd, ours }) {
+        match allowed_differences::find(allowed, Difference { request: &request, part, etcd, ours }) {
             Some(row) => {
                 let times = comparison.allowed_hits.entry(row).or_default();
                 *times = times.saturating_add(1);
@@ -252,7 +253,7 @@ fn write_answer(transcript: &mut String, step: &Step, answer: &ComparableRespons
         "{}: {}\n  status of the file: {}",
         step.line,
         step.title,
-        exchange::status_of(answer, step)
+        exchange::response_status(answer, step)
     )?;
     for (part, value) in answer.parts() {
         writeln!(transcript, "  {part}: {}", abbreviate(value))?;

@@ -49,7 +49,7 @@ pub(crate) enum RequestKind {
 
 impl Step {
     /// The status that this version of etcd returns.
-    pub(crate) fn expected(&self, release: Release) -> &str {
+    pub(crate) fn expected_status(&self, release: Release) -> &str {
         let (older, newer) = self.status.split_once('/').unwrap_or((&self.status, &self.status));
         match release {
             Release::V3_4 => older,
@@ -151,17 +151,17 @@ fn parse_first_line(line: usize, text: &str) -> anyhow::Result<Step> {
         Some(("grpc", method)) => RequestKind::Grpc { method: method.to_owned() },
         Some(("open", rest)) => {
             let (name, target) = rest.split_once(' ').context("a stream has a name and a target")?;
-            stream(name, StreamAction::Open { target: target.to_owned() })
+            stream_request(name, StreamAction::Open { target: target.to_owned() })
         }
-        Some(("send", name)) => stream(name, StreamAction::Send),
+        Some(("send", name)) => stream_request(name, StreamAction::Send),
         Some(("receive", rest)) => {
             let (name, messages) = rest.split_once(' ').context("a stream and a number of messages")?;
-            stream(name, StreamAction::Receive { messages: messages.parse().context("a number")? })
+            stream_request(name, StreamAction::Receive { messages: messages.parse().context("a number")? })
         }
-        Some(("end", name)) => stream(name, StreamAction::End),
-        Some(("head", name)) => stream(name, StreamAction::Head),
-        Some(("silent", name)) => stream(name, StreamAction::Silent),
-        Some(("cancel", name)) => stream(name, StreamAction::Cancel),
+        Some(("end", name)) => stream_request(name, StreamAction::End),
+        Some(("head", name)) => stream_request(name, StreamAction::Head),
+        Some(("silent", name)) => stream_request(name, StreamAction::Silent),
+        Some(("cancel", name)) => stream_request(name, StreamAction::Cancel),
         Some(("grpc-bytes", path)) => RequestKind::GrpcBytes { path: path.to_owned() },
         Some((method, target)) if method.chars().all(|char| char.is_ascii_uppercase()) => {
             RequestKind::Http { method: method.to_owned(), target: target.to_owned() }
@@ -172,7 +172,7 @@ fn parse_first_line(line: usize, text: &str) -> anyhow::Result<Step> {
     Ok(Step { line, title: title.to_owned(), send, until, times, status, headers: Vec::new(), body: None })
 }
 
-fn stream(name: &str, act: StreamAction) -> RequestKind {
+fn stream_request(name: &str, act: StreamAction) -> RequestKind {
     RequestKind::Stream { name: name.to_owned(), act }
 }
 

@@ -8,7 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::answer::ComparableResponse;
+use ::tests::comparable_response::ComparableResponse;
 use ::tests::{client, grpc, http1, text};
 use anyhow::{Context, bail, ensure};
 use prost_reflect::MethodDescriptor;
@@ -33,14 +33,14 @@ enum Stream {
 
 impl Streams {
     /// Performs the action of a step.
-    pub(crate) fn perform(
+    pub(crate) fn run_action(
         &mut self,
         address: SocketAddr,
         name: &str,
         act: &StreamAction,
         step: &Step,
     ) -> anyhow::Result<ComparableResponse> {
-        let messages = text::expand(step.body.as_deref().unwrap_or_default())?;
+        let messages = text::expand_repeats(step.body.as_deref().unwrap_or_default())?;
         let messages = text::encode_bytes(&messages)?;
         let mut answer = ComparableResponse::default();
         match act {
@@ -97,7 +97,7 @@ impl Streams {
             }
             StreamAction::Silent => {
                 let Stream::Http { lines } = self.get(name)? else { bail!("only for HTTP streams") };
-                let line = lines.receive_within(SILENCE_WAIT)?;
+                let line = lines.receive_with_timeout(SILENCE_WAIT)?;
                 answer.add("status", if line.is_some() { "told" } else { "silent" });
                 if let Some(line) = line {
                     answer.add("body", &line);

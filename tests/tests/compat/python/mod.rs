@@ -35,7 +35,7 @@ fn run(script: &str) -> anyhow::Result<()> {
     let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address().to_string());
     let mut child = Command::new(python)
-        .arg(tests::root().join("tests/tests/compat/python").join(script))
+        .arg(tests::repository_root().join("tests/tests/compat/python").join(script))
         .args(addresses)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -55,5 +55,5 @@ fn run(script: &str) -> anyhow::Result<()> {
         printed(&output.stdout),
         printed(&output.stderr)
     );
-    cluster.done()
+    cluster.mark_passed()
 }

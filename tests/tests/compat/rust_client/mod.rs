@@ -16,7 +16,7 @@ fn etcd_client_documentation_examples_work() {
     let cluster = Cluster::start(&ClusterConfig::new(&program().expect("a program"), 3)).expect("it starts");
     let members: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     client::runtime().block_on(check_all(&members)).unwrap_or_else(|error| panic!("{error:#}"));
-    cluster.done().expect("the end");
+    cluster.mark_passed().expect("the end");
 }
 
 async fn check_all(members: &[String]) -> anyhow::Result<()> {

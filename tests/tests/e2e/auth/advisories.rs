@@ -7,7 +7,7 @@ use ::tests::{Node, Program, http1};
 use anyhow::{Context, ensure};
 use serde_json::json;
 
-use crate::auth::caller::{TIMEOUT, User, bytes, enable_auth, header};
+use crate::auth::caller::{TIMEOUT, User, enable_auth, header, json_bytes};
 
 const SECRET: &str = "a-Password-that-is-looked-for";
 
@@ -33,7 +33,7 @@ fn cve_2018_1098_cross_origin_write_is_refused() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &[&format!("--cors={known}")])?;
     let own = node.url();
     let host = node.address().to_string();
-    let put = json!({"key": bytes("k"), "value": bytes("v")}).to_string();
+    let put = json!({"key": json_bytes("k"), "value": json_bytes("v")}).to_string();
     let writes = [
         ("POST", "/v2/keys/queue", "application/x-www-form-urlencoded", "value=1"),
         ("PUT", "/v2/keys/k", "application/x-www-form-urlencoded", "value=1"),
@@ -85,7 +85,7 @@ fn cve_2018_1099_host_outside_whitelist_is_refused() -> anyhow::Result<()> {
     let flag = "--host-whitelist=good.example,127.0.0.1";
     let (ours, theirs) =
         (Node::start(&Program::kvorum()?, &[flag])?, Node::start(&Program::etcd()?, &[flag])?);
-    let range = json!({"key": bytes("k")}).to_string();
+    let range = json!({"key": json_bytes("k")}).to_string();
     for host in [
         "evil.example",
         "evil.example:2379",
@@ -130,10 +130,10 @@ fn cve_2018_1099_host_outside_whitelist_is_refused() -> anyhow::Result<()> {
 fn cve_2020_15115_short_password_logs_a_warning() -> anyhow::Result<()> {
     let mut node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
     let anonymous = User::anonymous(node.address());
-    anonymous.json("Auth/UserAdd", &json!({"name": "short", "password": "q7Z"}))?.ok()?;
-    anonymous.json("Auth/UserAdd", &json!({"name": "long", "password": "q7Z-q7Z-q7Z"}))?.ok()?;
+    anonymous.call_json("Auth/UserAdd", &json!({"name": "short", "password": "q7Z"}))?.ok()?;
+    anonymous.call_json("Auth/UserAdd", &json!({"name": "long", "password": "q7Z-q7Z-q7Z"}))?.ok()?;
     let long = "x".repeat(73);
-    let result = anonymous.json("Auth/UserAdd", &json!({"name": "longer", "password": long}))?;
+    let result = anonymous.call_json("Auth/UserAdd", &json!({"name": "longer", "password": long}))?;
     ensure!(result.text == "bcrypt: password length exceeds 72 bytes", "{result:?}");
     // Log lines are written by another thread, at the latest before the exit.
     node.terminate()?;
@@ -151,11 +151,11 @@ fn ghsa_vjg6_93fv_qv64_passwordless_user_gets_distinct_error() -> anyhow::Result
     let mut node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
     enable_auth(node.address(), SECRET, "alice-password")?;
     let root = User::log_in(node.address(), "root", SECRET)?;
-    root.json("Auth/UserAdd", &json!({"name": "ben", "options": {"no_password": true}}))?.ok()?;
+    root.call_json("Auth/UserAdd", &json!({"name": "ben", "options": {"no_password": true}}))?.ok()?;
     let anonymous = User::anonymous(node.address());
-    let result = anonymous.json("Auth/Authenticate", &json!({"name": "ben", "password": "x"}))?;
+    let result = anonymous.call_json("Auth/Authenticate", &json!({"name": "ben", "password": "x"}))?;
     ensure!(result.text.contains("no password"), "{result:?}");
-    let result = anonymous.json("Auth/Authenticate", &json!({"name": "alice", "password": "x"}))?;
+    let result = anonymous.call_json("Auth/Authenticate", &json!({"name": "alice", "password": "x"}))?;
     ensure!(result.code == 3, "{result:?}");
     node.terminate()?;
     let log = node.log();
@@ -172,7 +172,7 @@ fn ghsa_528j_9r78_wffx_data_dir_contains_no_password() -> anyhow::Result<()> {
     let root = User::log_in(node.address(), "root", SECRET)?;
     root.put("a-key-that-is-looked-for")?.ok()?;
     let second = format!("{SECRET}-too");
-    root.json("Auth/UserChangePassword", &json!({"name": "alice", "password": second}))?.ok()?;
+    root.call_json("Auth/UserChangePassword", &json!({"name": "alice", "password": second}))?.ok()?;
     User::log_in(node.address(), "alice", &second)?;
     node.terminate()?;
     let mut files = 0;
@@ -209,7 +209,7 @@ fn cve_2021_28235_debug_output_contains_no_password() -> anyhow::Result<()> {
     enable_auth(node.address(), SECRET, SECRET)?;
     User::log_in(node.address(), "root", SECRET)?;
     User::anonymous(node.address())
-        .grpc("Auth/Authenticate", &json!({"name": "alice", "password": SECRET}))?
+        .call_grpc("Auth/Authenticate", &json!({"name": "alice", "password": SECRET}))?
         .ok()?;
     for path in [
         "/debug/requests?fam=grpc.Recv.etcdserverpb.Auth&b=0&exp=1",

@@ -117,7 +117,7 @@ pub(crate) fn parse_grpc(method: &str, reply: &grpc::Reply) -> anyhow::Result<Ca
 }
 
 /// Encodes bytes as in protobuf's JSON format.
-pub(crate) fn bytes(text: &str) -> Value {
+pub(crate) fn json_bytes(text: &str) -> Value {
     STANDARD.encode(text).into()
 }
 
@@ -147,21 +147,21 @@ impl User {
     }
 
     /// Calls a method over JSON.
-    pub(crate) fn json(&self, method: &str, body: &Value) -> anyhow::Result<CallResult> {
+    pub(crate) fn call_json(&self, method: &str, body: &Value) -> anyhow::Result<CallResult> {
         call_json(self.address, method, &self.auth_headers("Authorization"), body)
     }
 
     /// Calls a method over gRPC.
-    pub(crate) fn grpc(&self, method: &str, body: &Value) -> anyhow::Result<CallResult> {
+    pub(crate) fn call_grpc(&self, method: &str, body: &Value) -> anyhow::Result<CallResult> {
         call_grpc(self.address, method, &self.auth_headers("token"), body)
     }
 
     pub(crate) fn put(&self, key: &str) -> anyhow::Result<CallResult> {
-        self.grpc("KV/Put", &json!({"key": bytes(key), "value": bytes("v")}))
+        self.call_grpc("KV/Put", &json!({"key": json_bytes(key), "value": json_bytes("v")}))
     }
 
     pub(crate) fn get(&self, key: &str) -> anyhow::Result<CallResult> {
-        self.json("KV/Range", &json!({"key": bytes(key)}))
+        self.call_json("KV/Range", &json!({"key": json_bytes(key)}))
     }
 
     pub(crate) fn auth_headers(&self, name: &str) -> Vec<(String, String)> {
@@ -173,7 +173,7 @@ impl User {
 /// enables authentication.
 pub(crate) fn enable_auth(address: SocketAddr, root: &str, alice: &str) -> anyhow::Result<()> {
     let anonymous = User::anonymous(address);
-    let permission = json!({"permType": "READWRITE", "key": bytes("a"), "range_end": bytes("b")});
+    let permission = json!({"permType": "READWRITE", "key": json_bytes("a"), "range_end": json_bytes("b")});
     for (method, body) in [
         ("Auth/UserAdd", json!({"name": "root", "password": root})),
         ("Auth/UserGrantRole", json!({"user": "root", "role": "root"})),
@@ -183,7 +183,7 @@ pub(crate) fn enable_auth(address: SocketAddr, root: &str, alice: &str) -> anyho
         ("Auth/UserGrantRole", json!({"user": "alice", "role": "own"})),
         ("Auth/AuthEnable", json!({})),
     ] {
-        anonymous.json(method, &body)?.ok().with_context(|| method.to_owned())?;
+        anonymous.call_json(method, &body)?.ok().with_context(|| method.to_owned())?;
     }
     Ok(())
 }

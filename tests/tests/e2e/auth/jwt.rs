@@ -17,7 +17,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::auth::caller::{User, bytes, enable_auth};
+use crate::auth::caller::{User, enable_auth, json_bytes};
 
 /// Each signing method, with the openssl arguments that create its key.
 const METHODS: [(&str, &[&str]); 13] = [
@@ -78,7 +78,7 @@ fn set_up_alice(node: &Node) -> anyhow::Result<User> {
     User::log_in(node.address(), "alice", "alice-password")
 }
 
-fn check_method(method: &str) -> anyhow::Result<()> {
+fn check_signing_method(method: &str) -> anyhow::Result<()> {
     let dir = temp_dir()?;
     let flag = generate_keys(dir.path(), "own", method)?;
     let ours = Node::start(&Program::kvorum()?, &[&flag, "--bcrypt-cost=4"])?;
@@ -87,12 +87,12 @@ fn check_method(method: &str) -> anyhow::Result<()> {
     let token = alice.token.as_deref().context("a token")?;
     let head = token.split('.').next().map(|head| URL_SAFE_NO_PAD.decode(head)).context("a head")??;
     ensure!(serde_json::from_slice::<Value>(&head)?["alg"] == method, "{method}: {token}");
-    let forged = User { token: Some(with_user(token, "root")?), ..alice.clone() };
+    let forged = User { token: Some(replace_token_user(token, "root")?), ..alice.clone() };
     ensure!(forged.put("b")?.code == 16, "{method}: an altered name is accepted");
     if method == NOT_IN_ETCD_3_5 {
         return Ok(());
     }
-    let etcd = Node::start(&Program::release(Release::V3_5)?, &[&flag, "--bcrypt-cost=4"])?;
+    let etcd = Node::start(&Program::etcd_release(Release::V3_5)?, &[&flag, "--bcrypt-cost=4"])?;
     let their_alice = set_up_alice(&etcd)?;
     for (user, at) in [(&alice, &etcd), (&their_alice, &ours)] {
         let user = user.on_member(at.address());
@@ -103,7 +103,7 @@ fn check_method(method: &str) -> anyhow::Result<()> {
 }
 
 /// Replaces the user name in the token's claims, and keeps the signature.
-fn with_user(token: &str, user: &str) -> anyhow::Result<String> {
+fn replace_token_user(token: &str, user: &str) -> anyhow::Result<String> {
     let parts: Vec<&str> = token.split('.').collect();
     let [head, claims, signature] = parts.as_slice() else { anyhow::bail!("three parts: {token}") };
     let mut claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
@@ -117,7 +117,7 @@ fn tokens_of_every_method_interoperate_with_etcd() {
     let work = || -> Vec<String> {
         let mut failed = Vec::new();
         while let Some((method, _)) = METHODS.get(next.fetch_add(1, Ordering::Relaxed)) {
-            failed.extend(check_method(method).err().map(|error| format!("{method}: {error:#}")));
+            failed.extend(check_signing_method(method).err().map(|error| format!("{method}: {error:#}")));
         }
         failed
     };
@@ -168,7 +168,10 @@ fn forge_tokens(dir: &Path, revision: u64) -> anyhow::Result<BTreeMap<&'static s
         ),
         ("without its signature", good.trim_end_matches(signature).to_owned()),
         ("two parts", good.rsplit_once('.').context("a dot")?.0.to_owned()),
-        ("another user", with_user(&sign(Algorithm::ES256, &claims("alice", now + 600), &own)?, "root")?),
+        (
+            "another user",
+            replace_token_user(&sign(Algorithm::ES256, &claims("alice", now + 600), &own)?, "root")?,
+        ),
         ("nothing", ".".to_owned()),
     ]))
 }
@@ -184,14 +187,15 @@ fn all_members_accept_valid_token_and_refuse_forged_ones() -> anyhow::Result<()>
     let dir = temp_dir()?;
     let flag = generate_keys(dir.path(), "own", "ES256")?;
     generate_keys(dir.path(), "other", "ES256")?;
-    let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&[&flag, "--bcrypt-cost=4"]))?;
-    let etcd = Node::start(&Program::release(Release::V3_5)?, &[&flag, "--bcrypt-cost=4"])?;
+    let cluster =
+        Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&[&flag, "--bcrypt-cost=4"]))?;
+    let etcd = Node::start(&Program::etcd_release(Release::V3_5)?, &[&flag, "--bcrypt-cost=4"])?;
     set_up_alice(&etcd)?;
     let first = cluster.member(0).address();
     enable_auth(first, "root-password", "alice-password")?;
     let alice = User::log_in(first, "alice", "alice-password")?;
     let root = User::log_in(first, "root", "root-password")?;
-    let revision = root.json("Auth/AuthStatus", &json!({}))?.ok()?["authRevision"].clone();
+    let revision = root.call_json("Auth/AuthStatus", &json!({}))?.ok()?["authRevision"].clone();
     let revision: u64 = revision.as_str().context("a revision")?.parse()?;
     let addresses: Vec<_> = (0..3).map(|number| cluster.member(number).address()).collect();
     for address in &addresses {
@@ -215,11 +219,11 @@ fn all_members_accept_valid_token_and_refuse_forged_ones() -> anyhow::Result<()>
         }
     }
     // A token contains the auth revision, so it is no longer valid after a change.
-    root.json("Auth/RoleAdd", &json!({"name": "new"}))?.ok()?;
+    root.call_json("Auth/RoleAdd", &json!({"name": "new"}))?.ok()?;
     for address in &addresses {
-        let result = alice.on_member(*address).json("KV/Put", &json!({"key": bytes("a")}))?;
+        let result = alice.on_member(*address).call_json("KV/Put", &json!({"key": json_bytes("a")}))?;
         ensure!(result.text == "etcdserver: revision of auth store is old", "{result:?}");
         User::log_in(*address, "alice", "alice-password")?.put("a")?.ok()?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }

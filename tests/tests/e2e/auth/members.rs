@@ -7,7 +7,7 @@ use ::tests::{Cluster, client, grpc, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::json;
 
-use crate::auth::caller::{TIMEOUT, User, bytes, enable_auth};
+use crate::auth::caller::{TIMEOUT, User, enable_auth, json_bytes};
 
 const ROOT: &str = "root-Password-3141";
 const ALICE: &str = "alice-Password-2718";
@@ -45,7 +45,7 @@ fn check_permissions(cluster: &Cluster, alice: &User, root: &User, when: &str) -
 
 #[test]
 fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--bcrypt-cost=4"]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--bcrypt-cost=4"]))?;
     let first = cluster.member(0).address();
     enable_auth(first, ROOT, ALICE)?;
     let root = User::log_in(first, "root", ROOT)?;
@@ -56,7 +56,7 @@ fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<
     // A token is valid in the whole cluster, except at members that joined after it was issued.
     let leader = find_leader(&cluster, &root)?;
     cluster.member_mut(leader).kill()?;
-    let left = cluster.others(leader);
+    let left = cluster.other_members(leader);
     let elsewhere = cluster.member(left[0]).address();
     let found = until(TIMEOUT, || alice.on_member(elsewhere).put("a").ok().filter(|result| result.code == 0));
     found.context("her token is not valid after the leader's failure")?;
@@ -77,14 +77,16 @@ fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<
     let secrets = [ROOT, ALICE, CHANGED, WRONG].map(str::to_owned).to_vec();
     let tokens = [&alice, &again, &root].map(|user| user.token.clone().expect("signed in"));
     check_no_secret_leaks(&cluster, &secrets.into_iter().chain(tokens).collect::<Vec<_>>())?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// The number of the leader. Only authenticated users can query it.
 fn find_leader(cluster: &Cluster, root: &User) -> anyhow::Result<usize> {
     let leads = |number: &usize| -> anyhow::Result<bool> {
-        let status =
-            root.on_member(cluster.member(*number).address()).json("Maintenance/Status", &json!({}))?.ok()?;
+        let status = root
+            .on_member(cluster.member(*number).address())
+            .call_json("Maintenance/Status", &json!({}))?
+            .ok()?;
         Ok(status["leader"] == status["header"]["member_id"])
     };
     until(TIMEOUT, || (0..cluster.len()).find(|number| leads(number).unwrap_or(false))).context("no leader")
@@ -95,7 +97,7 @@ fn check_revoke_cancels_watches(cluster: &Cluster, alice: &User, root: &User) ->
     let mut streams = Vec::new();
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
-        let create = json!({"create_request": {"key": bytes("a"), "range_end": bytes("b")}});
+        let create = json!({"create_request": {"key": json_bytes("a"), "range_end": json_bytes("b")}});
         let create = grpc::encode(method.input(), &create.to_string())?;
         let mut stream = client::runtime().block_on(async {
             let stream =
@@ -114,8 +116,8 @@ fn check_revoke_cancels_watches(cluster: &Cluster, alice: &User, root: &User) ->
             "the watch does not report a key that she may read"
         );
     }
-    let own = json!({"role": "own", "key": bytes("a"), "range_end": bytes("b")});
-    root.json("Auth/RoleRevokePermission", &own)?.ok()?;
+    let own = json!({"role": "own", "key": json_bytes("a"), "range_end": json_bytes("b")});
+    root.call_json("Auth/RoleRevokePermission", &own)?.ok()?;
     root.put("a-watched")?.ok()?;
     for stream in &mut streams {
         let result = next_message(stream)?;
@@ -124,8 +126,8 @@ fn check_revoke_cancels_watches(cluster: &Cluster, alice: &User, root: &User) ->
             "the watch continues: {result}"
         );
     }
-    let permission = json!({"permType": "READWRITE", "key": bytes("a"), "range_end": bytes("b")});
-    root.json("Auth/RoleGrantPermission", &json!({"name": "own", "perm": permission}))?.ok()?;
+    let permission = json!({"permType": "READWRITE", "key": json_bytes("a"), "range_end": json_bytes("b")});
+    root.call_json("Auth/RoleGrantPermission", &json!({"name": "own", "perm": permission}))?.ok()?;
     Ok(())
 }
 
@@ -142,9 +144,10 @@ fn check_new_member(cluster: &mut Cluster, root: &User) -> anyhow::Result<()> {
     let url = cluster.member(number).setup.peer_url();
     let add = json!({"peerURLs": [url]});
     // After a start, this is rejected until the other members have been connected for some time.
-    until(TIMEOUT, || root.grpc("Cluster/MemberAdd", &add).ok()?.ok().ok()).context("it cannot be added")?;
+    until(TIMEOUT, || root.call_grpc("Cluster/MemberAdd", &add).ok()?.ok().ok())
+        .context("it cannot be added")?;
     cluster.restart(number)?;
-    cluster.member(number).wait_logged(&["fetched a snapshot"])?;
+    cluster.member(number).wait_log_text(&["fetched a snapshot"])?;
     let address = cluster.member(number).address();
     // Simple tokens are not part of snapshots, so alice has to log in again for this member.
     let fresh = User::log_in(address, "alice", ALICE)?;
@@ -154,7 +157,7 @@ fn check_new_member(cluster: &mut Cluster, root: &User) -> anyhow::Result<()> {
 }
 
 fn check_password_change(cluster: &Cluster, alice: &User, root: &User) -> anyhow::Result<()> {
-    root.json("Auth/UserChangePassword", &json!({"name": "alice", "password": CHANGED}))?.ok()?;
+    root.call_json("Auth/UserChangePassword", &json!({"name": "alice", "password": CHANGED}))?.ok()?;
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
         let gone =
@@ -162,7 +165,7 @@ fn check_password_change(cluster: &Cluster, alice: &User, root: &User) -> anyhow
         gone.with_context(|| format!("her old token is still valid at member {number}"))?;
         for wrong in [ALICE, WRONG] {
             let result = User::anonymous(address)
-                .grpc("Auth/Authenticate", &json!({"name": "alice", "password": wrong}))?;
+                .call_grpc("Auth/Authenticate", &json!({"name": "alice", "password": wrong}))?;
             ensure!(
                 result.text == "etcdserver: authentication failed, invalid user ID or password",
                 "{result:?}"

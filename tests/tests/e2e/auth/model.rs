@@ -16,7 +16,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use crate::auth::caller::{CallResult, TIMEOUT, User, bytes, header, json_path, parse_grpc, parse_json};
+use crate::auth::caller::{CallResult, TIMEOUT, User, header, json_bytes, json_path, parse_grpc, parse_json};
 use crate::auth::generator::{random_name, random_range};
 use crate::auth::model_v2;
 use crate::auth::permissions::{Grant, KeySpan, ModelUser};
@@ -40,7 +40,7 @@ enum Identity {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum AuthOutcome {
     Served,
     Denied,
     NoName,
@@ -49,7 +49,7 @@ pub(crate) enum Verdict {
 
 /// The permissions that a call needs, in addition to being authenticated.
 #[derive(Clone, Debug)]
-enum Requirement {
+enum RequiredPermission {
     Nothing,
     Root,
     /// Access to all of these ranges; `true` means write.
@@ -64,36 +64,36 @@ enum Requirement {
 struct RandomCall {
     method: &'static str,
     body: Value,
-    need: Requirement,
+    need: RequiredPermission,
     /// Whether it may create a revision.
     may_write: bool,
 }
 
-fn expected_verdict(who: &Identity, need: &Requirement) -> Verdict {
+fn expected_outcome(who: &Identity, need: &RequiredPermission) -> AuthOutcome {
     let known = match who {
-        Identity::Root => return Verdict::Served,
-        Identity::Anonymous => return Verdict::NoName,
-        Identity::BadToken => return Verdict::BadToken,
+        Identity::Root => return AuthOutcome::Served,
+        Identity::Anonymous => return AuthOutcome::NoName,
+        Identity::BadToken => return AuthOutcome::BadToken,
         Identity::User(known) => known,
     };
     let may = match need {
-        Requirement::Nothing => true,
-        Requirement::Root => false,
-        Requirement::Keys(keys) => keys.iter().all(|(write, span)| known.permits_span(*write, span)),
-        Requirement::User(name) => known.name == *name,
-        Requirement::Role(role) => known.roles.contains(role),
+        RequiredPermission::Nothing => true,
+        RequiredPermission::Root => false,
+        RequiredPermission::Keys(keys) => keys.iter().all(|(write, span)| known.permits_span(*write, span)),
+        RequiredPermission::User(name) => known.name == *name,
+        RequiredPermission::Role(role) => known.roles.contains(role),
     };
-    if may { Verdict::Served } else { Verdict::Denied }
+    if may { AuthOutcome::Served } else { AuthOutcome::Denied }
 }
 
 /// The verdict of a response. Errors that are not about permissions count as served.
-pub(crate) fn verdict_of(result: &CallResult) -> Verdict {
+pub(crate) fn actual_outcome(result: &CallResult) -> AuthOutcome {
     // Locks and elections return these texts with a different code, as in etcd.
     match result.text.as_str() {
-        "etcdserver: invalid auth token" => Verdict::BadToken,
-        "etcdserver: user name is empty" => Verdict::NoName,
-        "etcdserver: permission denied" => Verdict::Denied,
-        _ => Verdict::Served,
+        "etcdserver: invalid auth token" => AuthOutcome::BadToken,
+        "etcdserver: user name is empty" => AuthOutcome::NoName,
+        "etcdserver: permission denied" => AuthOutcome::Denied,
+        _ => AuthOutcome::Served,
     }
 }
 
@@ -112,12 +112,12 @@ impl TestMember {
     fn open(cluster: &Cluster) -> anyhow::Result<Self> {
         let address = cluster.member(0).address();
         let anonymous = User::anonymous(address);
-        anonymous.json("Auth/UserAdd", &json!({"name": "root", "password": "root"}))?.ok()?;
-        anonymous.json("Auth/UserGrantRole", &json!({"user": "root", "role": "root"}))?.ok()?;
+        anonymous.call_json("Auth/UserAdd", &json!({"name": "root", "password": "root"}))?.ok()?;
+        anonymous.call_json("Auth/UserGrantRole", &json!({"user": "root", "role": "root"}))?.ok()?;
         for name in USERS {
-            anonymous.json("Auth/UserAdd", &json!({"name": name, "password": name}))?.ok()?;
+            anonymous.call_json("Auth/UserAdd", &json!({"name": name, "password": name}))?.ok()?;
         }
-        anonymous.json("Auth/AuthEnable", &json!({}))?.ok()?;
+        anonymous.call_json("Auth/AuthEnable", &json!({}))?.ok()?;
         let grpc = client::runtime().block_on(grpc::Connection::open(address))?;
         Ok(Self {
             root: User::log_in(address, "root", "root")?,
@@ -129,12 +129,12 @@ impl TestMember {
         })
     }
 
-    fn as_root(&mut self, method: &'static str, body: &Value) -> anyhow::Result<Value> {
+    fn call_as_root(&mut self, method: &'static str, body: &Value) -> anyhow::Result<Value> {
         let root = self.root.clone();
-        self.over_json(&root, method, body)?.ok().with_context(|| format!("{method} {body}"))
+        self.call_json(&root, method, body)?.ok().with_context(|| format!("{method} {body}"))
     }
 
-    fn over_json(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
+    fn call_json(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
         let body = body.to_string();
         let request = http1::request(
             "POST",
@@ -145,7 +145,7 @@ impl TestMember {
         parse_json(&self.json.request(&request)?)
     }
 
-    fn over_grpc(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
+    fn call_grpc(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
         let known = grpc::method(method).with_context(|| format!("there is no method {method}"))?;
         let message = grpc::encode(known.input(), &body.to_string())?;
         let (path, credentials) = (grpc::method_path(&known), user.auth_headers("token"));
@@ -157,14 +157,14 @@ impl TestMember {
 
     /// Gives all users new roles, and creates leases with keys.
     fn assign_roles(&mut self, rng: &mut StdRng, round: usize) -> anyhow::Result<()> {
-        let old = self.as_root("Auth/RoleList", &json!({}))?;
+        let old = self.call_as_root("Auth/RoleList", &json!({}))?;
         for role in old["roles"].as_array().into_iter().flatten() {
-            self.as_root("Auth/RoleDelete", &json!({"role": role}))?;
+            self.call_as_root("Auth/RoleDelete", &json!({"role": role}))?;
         }
         let mut roles: Vec<(String, Vec<Grant>)> = Vec::new();
         for number in 0..4 {
             let role = format!("r{round}-{number}");
-            self.as_root("Auth/RoleAdd", &json!({"name": role}))?;
+            self.call_as_root("Auth/RoleAdd", &json!({"name": role}))?;
             let mut grants = Vec::new();
             for _ in 0..rng.random_range(0..4) {
                 let span = random_range(rng);
@@ -172,8 +172,8 @@ impl TestMember {
                     continue;
                 }
                 let kind = *["READ", "WRITE", "READWRITE"].choose(rng).expect("not empty");
-                let perm = json!({"permType": kind, "key": bytes(&span.key), "range_end": bytes(&span.end)});
-                self.as_root("Auth/RoleGrantPermission", &json!({"name": role, "perm": perm}))?;
+                let perm = json!({"permType": kind, "key": json_bytes(&span.key), "range_end": json_bytes(&span.end)});
+                self.call_as_root("Auth/RoleGrantPermission", &json!({"name": role, "perm": perm}))?;
                 grants.retain(|old: &Grant| old.span.key != span.key || old.span.end != span.end);
                 grants.push(Grant { reads: kind != "WRITE", writes: kind != "READ", span });
             }
@@ -184,7 +184,7 @@ impl TestMember {
             let mut known = ModelUser { name: name.to_owned(), ..ModelUser::default() };
             for (role, grants) in &roles {
                 if rng.random_ratio(1, 2) {
-                    self.as_root("Auth/UserGrantRole", &json!({"user": name, "role": role}))?;
+                    self.call_as_root("Auth/UserGrantRole", &json!({"user": name, "role": role}))?;
                     known.roles.push(role.clone());
                     known.grants.extend(grants.iter().cloned());
                 }
@@ -198,18 +198,19 @@ impl TestMember {
         for lease in std::mem::take(&mut self.leases) {
             // The lease may already be revoked.
             let root = self.root.clone();
-            self.over_json(&root, "Lease/LeaseRevoke", &json!({"ID": lease}))?;
+            self.call_json(&root, "Lease/LeaseRevoke", &json!({"ID": lease}))?;
         }
         for _ in 0..3 {
-            let result = self.as_root("Lease/LeaseGrant", &json!({"TTL": 100_000}))?;
+            let result = self.call_as_root("Lease/LeaseGrant", &json!({"TTL": 100_000}))?;
             let lease: i64 = result["ID"].as_str().context("an id")?.parse()?;
             for _ in 0..rng.random_range(0..3) {
-                let put = json!({"key": bytes(&random_name(rng)), "value": bytes("v"), "lease": lease});
-                self.as_root("KV/Put", &put)?;
+                let put =
+                    json!({"key": json_bytes(&random_name(rng)), "value": json_bytes("v"), "lease": lease});
+                self.call_as_root("KV/Put", &put)?;
             }
             self.leases.push(lease);
         }
-        let result = self.as_root("KV/Range", &json!({"key": bytes("a")}))?;
+        let result = self.call_as_root("KV/Range", &json!({"key": json_bytes("a")}))?;
         self.revision = revision(&result).context("a revision")?;
         Ok(())
     }
@@ -218,7 +219,7 @@ impl TestMember {
     fn lease_keys(&mut self, leases: &[i64], write: bool) -> anyhow::Result<Vec<(bool, KeySpan)>> {
         let mut needs = Vec::new();
         for lease in leases {
-            let result = self.as_root("Lease/LeaseTimeToLive", &json!({"ID": lease, "keys": true}))?;
+            let result = self.call_as_root("Lease/LeaseTimeToLive", &json!({"ID": lease, "keys": true}))?;
             for key in result["keys"].as_array().into_iter().flatten() {
                 let key = decode_base64(key).context("a key")?;
                 needs.push((write, KeySpan { key, end: String::new() }));
@@ -232,7 +233,7 @@ impl TestMember {
         let prev_kv = rng.random_ratio(1, 3);
         let lease =
             if rng.random_ratio(1, 4) { self.leases[rng.random_range(0..self.leases.len())] } else { 0 };
-        let put = json!({"key": bytes(&span.key), "value": bytes("v"), "prev_kv": prev_kv, "lease": lease});
+        let put = json!({"key": json_bytes(&span.key), "value": json_bytes("v"), "prev_kv": prev_kv, "lease": lease});
         if prev_kv {
             needs.push((false, span.clone()));
         }
@@ -291,73 +292,83 @@ impl TestMember {
                 let span = random_range(rng);
                 let mut wire = span.to_json();
                 wire["serializable"] = rng.random_ratio(1, 2).into();
-                call("KV/Range", wire, Requirement::Keys(vec![(false, span)]))
+                call("KV/Range", wire, RequiredPermission::Keys(vec![(false, span)]))
             }
             4..=6 => {
                 let mut needs = Vec::new();
-                change("KV/Put", self.random_put(rng, &mut needs)?, Requirement::Keys(needs))
+                change("KV/Put", self.random_put(rng, &mut needs)?, RequiredPermission::Keys(needs))
             }
             7..=8 => {
                 let (wire, needs) = random_delete(rng);
-                change("KV/DeleteRange", wire, Requirement::Keys(needs))
+                change("KV/DeleteRange", wire, RequiredPermission::Keys(needs))
             }
             9..=13 => {
                 let mut needs = Vec::new();
-                change("KV/Txn", self.random_txn(rng, 2, &mut needs)?, Requirement::Keys(needs))
+                change("KV/Txn", self.random_txn(rng, 2, &mut needs)?, RequiredPermission::Keys(needs))
             }
-            14 => call("Lease/LeaseTimeToLive", json!({"ID": lease}), Requirement::Nothing),
+            14 => call("Lease/LeaseTimeToLive", json!({"ID": lease}), RequiredPermission::Nothing),
             15 => {
-                let need = Requirement::Keys(self.lease_keys(&[lease], false)?);
+                let need = RequiredPermission::Keys(self.lease_keys(&[lease], false)?);
                 call("Lease/LeaseTimeToLive", json!({"ID": lease, "keys": true}), need)
             }
             16 => call(
                 "Lease/LeaseKeepAlive",
                 json!({"ID": lease}),
-                Requirement::Keys(self.lease_keys(&[lease], true)?),
+                RequiredPermission::Keys(self.lease_keys(&[lease], true)?),
             ),
             17 if rng.random_ratio(1, 3) => change(
                 "Lease/LeaseRevoke",
                 json!({"ID": lease}),
-                Requirement::Keys(self.lease_keys(&[lease], true)?),
+                RequiredPermission::Keys(self.lease_keys(&[lease], true)?),
             ),
-            17 => call("Lease/LeaseLeases", json!({}), Requirement::Keys(self.lease_keys(&all, false)?)),
+            17 => {
+                call("Lease/LeaseLeases", json!({}), RequiredPermission::Keys(self.lease_keys(&all, false)?))
+            }
             18 => {
                 let name = random_name(rng);
                 let span = KeySpan { key: format!("{name}/"), end: format!("{name}0") };
-                call("Election/Leader", json!({"name": bytes(&name)}), Requirement::Keys(vec![(false, span)]))
+                call(
+                    "Election/Leader",
+                    json!({"name": json_bytes(&name)}),
+                    RequiredPermission::Keys(vec![(false, span)]),
+                )
             }
             19 => {
                 let span = KeySpan { key: random_name(rng), end: String::new() };
-                change("Lock/Unlock", json!({"key": bytes(&span.key)}), Requirement::Keys(vec![(true, span)]))
+                change(
+                    "Lock/Unlock",
+                    json!({"key": json_bytes(&span.key)}),
+                    RequiredPermission::Keys(vec![(true, span)]),
+                )
             }
             20 => {
                 let span = random_range(rng);
-                call("KV/RangeStream", span.to_json(), Requirement::Keys(vec![(false, span)]))
+                call("KV/RangeStream", span.to_json(), RequiredPermission::Keys(vec![(false, span)]))
             }
             21 => {
                 let name = (*USERS.choose(rng).expect("not empty")).to_owned();
                 match rng.random_range(0..6) {
-                    0 => call("Auth/UserGet", json!({"name": name}), Requirement::User(name)),
+                    0 => call("Auth/UserGet", json!({"name": name}), RequiredPermission::User(name)),
                     1 => {
                         let role = self.users.iter().flat_map(|(known, _)| &known.roles).next().cloned();
                         let role = role.unwrap_or_default();
-                        call("Auth/RoleGet", json!({"role": role}), Requirement::Role(role))
+                        call("Auth/RoleGet", json!({"role": role}), RequiredPermission::Role(role))
                     }
-                    2 => call("Cluster/MemberList", json!({}), Requirement::Nothing),
-                    3 => call("Maintenance/Status", json!({}), Requirement::Nothing),
-                    4 => call("Maintenance/Alarm", json!({}), Requirement::Nothing),
-                    _ => call("KV/Txn", json!({}), Requirement::Nothing),
+                    2 => call("Cluster/MemberList", json!({}), RequiredPermission::Nothing),
+                    3 => call("Maintenance/Status", json!({}), RequiredPermission::Nothing),
+                    4 => call("Maintenance/Alarm", json!({}), RequiredPermission::Nothing),
+                    _ => call("KV/Txn", json!({}), RequiredPermission::Nothing),
                 }
             }
             _ => {
                 let (method, body) = random_root_call(rng, matches!(who, Identity::Root));
-                call(method, body, Requirement::Root)
+                call(method, body, RequiredPermission::Root)
             }
         })
     }
 
     /// Makes a random call, and checks the verdict and the results.
-    fn check(&mut self, rng: &mut StdRng) -> anyhow::Result<Verdict> {
+    fn check_random_call(&mut self, rng: &mut StdRng) -> anyhow::Result<AuthOutcome> {
         let address = self.root.address;
         let (who, user) = match rng.random_range(0..12) {
             0 => (Identity::Root, self.root.clone()),
@@ -369,20 +380,20 @@ impl TestMember {
             }
         };
         let call = self.random_call(rng, &who)?;
-        let expected = expected_verdict(&who, &call.need);
+        let expected = expected_outcome(&who, &call.need);
         // Streaming responses have another format in JSON, so these methods are called over gRPC.
         let streams =
             ["Lease/LeaseKeepAlive", "KV/RangeStream", "Maintenance/Snapshot"].contains(&call.method);
         let result = if streams || rng.random_ratio(1, 2) {
-            self.over_grpc(&user, call.method, &call.body)
+            self.call_grpc(&user, call.method, &call.body)
         } else {
-            self.over_json(&user, call.method, &call.body)
+            self.call_json(&user, call.method, &call.body)
         };
         let describe = || format!("{:?} wants {} {}", who.name(), call.method, call.body);
         let result = result.with_context(describe)?;
         // An invalid request is rejected before permissions are checked, and has no effect.
         let is_none = result.text.contains("duplicate key given in txn request");
-        let got = if is_none { expected } else { verdict_of(&result) };
+        let got = if is_none { expected } else { actual_outcome(&result) };
         ensure!(got == expected, "{}: {result:?}, expected is {expected:?}", describe());
         if let Identity::User(known) = &who
             && call.method.starts_with("KV/")
@@ -412,11 +423,13 @@ impl TestMember {
     }
 
     /// Starts a watch as a random user. Its first response contains the verdict.
-    fn check_watch(&mut self, rng: &mut StdRng) -> anyhow::Result<Verdict> {
+    fn check_watch(&mut self, rng: &mut StdRng) -> anyhow::Result<AuthOutcome> {
         let (known, user) = self.users.choose(rng).expect("not empty").clone();
         let span = random_range(rng);
-        let expected =
-            expected_verdict(&Identity::User(known.clone()), &Requirement::Keys(vec![(false, span.clone())]));
+        let expected = expected_outcome(
+            &Identity::User(known.clone()),
+            &RequiredPermission::Keys(vec![(false, span.clone())]),
+        );
         let create = json!({"create_request": span.to_json()});
         let body = if rng.random_ratio(1, 2) {
             let method = grpc::method("Watch/Watch").context("a method")?;
@@ -439,7 +452,7 @@ impl TestMember {
             let mut lines = http1::LineStream::open(user.address, &request, TIMEOUT)?;
             lines.receive()?.context("an answer")?
         };
-        let got = if body.contains("permission denied") { Verdict::Denied } else { Verdict::Served };
+        let got = if body.contains("permission denied") { AuthOutcome::Denied } else { AuthOutcome::Served };
         ensure!(got == expected, "{} watches {span:?}: {body}, expected is {expected:?}", known.name);
         Ok(expected)
     }
@@ -475,7 +488,7 @@ fn random_root_call(rng: &mut StdRng, is_root: bool) -> (&'static str, Value) {
         ("Maintenance/HashKV", json!({})),
         ("Maintenance/Hash", json!({})),
     ];
-    let perm = json!({"permType": "READWRITE", "key": bytes("\0"), "range_end": bytes("\0")});
+    let perm = json!({"permType": "READWRITE", "key": json_bytes("\0"), "range_end": json_bytes("\0")});
     let harmful = [
         ("KV/Compact", json!({"revision": 1})),
         ("Cluster/MemberAdd", json!({"peerURLs": ["http://127.0.0.1:1"]})),
@@ -497,7 +510,7 @@ fn random_root_call(rng: &mut StdRng, is_root: bool) -> (&'static str, Value) {
         ("Auth/RoleAdd", json!({"name": "eve"})),
         ("Auth/RoleDelete", json!({"role": "eve"})),
         ("Auth/RoleGrantPermission", json!({"name": "eve", "perm": perm})),
-        ("Auth/RoleRevokePermission", json!({"role": "eve", "key": bytes("a")})),
+        ("Auth/RoleRevokePermission", json!({"role": "eve", "key": json_bytes("a")})),
     ];
     let mut all = harmless.to_vec();
     if !is_root {
@@ -534,7 +547,7 @@ fn random_calls_are_authorized_as_the_model_predicts() -> anyhow::Result<()> {
     eprintln!("AUTH_SEED={seed} AUTH_COMBINATIONS={combinations}");
     let rng = &mut StdRng::seed_from_u64(seed as u64);
     let cluster = Cluster::start(
-        &ClusterConfig::new(&program()?, 1).flags(&["--bcrypt-cost=4", "--auth-token-ttl=36000"]),
+        &ClusterConfig::new(&program()?, 1).with_flags(&["--bcrypt-cost=4", "--auth-token-ttl=36000"]),
     )?;
     let mut v2 = model_v2::TestMember::open(cluster.member(0).address())?;
     let mut member = TestMember::open(&cluster)?;
@@ -547,14 +560,14 @@ fn random_calls_are_authorized_as_the_model_predicts() -> anyhow::Result<()> {
         let verdict = match rng.random_range(0..20) {
             0 => member.check_watch(rng),
             1..=4 => v2.check(rng),
-            _ => member.check(rng),
+            _ => member.check_random_call(rng),
         };
         let verdict = verdict.with_context(|| format!("combination {tried} of seed {seed}"))?;
         counts[verdict as usize] += 1;
     }
     eprintln!("served, denied, without a name, with a bad token: {counts:?}");
     ensure!(counts.iter().all(|count| *count > combinations / 50), "too few of a kind: {counts:?}");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// The `Authorization` header for v2.

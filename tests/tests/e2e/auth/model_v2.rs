@@ -11,17 +11,17 @@ use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
 use crate::auth::caller::TIMEOUT;
-use crate::auth::model::{Verdict, basic_auth};
+use crate::auth::model::{AuthOutcome, basic_auth};
 
 const USERS: [&str; 2] = ["ann", "bea"];
 
 /// The patterns of a role: either one key, or a prefix followed by `*`.
-type Patterns = Vec<String>;
+type KeyPatterns = Vec<String>;
 
 #[derive(Clone, Debug, Default)]
 struct Role {
-    read: Patterns,
-    write: Patterns,
+    read: KeyPatterns,
+    write: KeyPatterns,
 }
 
 /// A member with v2 users.
@@ -36,7 +36,7 @@ fn random_path(rng: &mut StdRng) -> String {
     (0..=rng.random_range(0..2)).map(|_| *["/a", "/b", "/ab"].choose(rng).expect("not empty")).collect()
 }
 
-fn random_patterns(rng: &mut StdRng) -> Patterns {
+fn random_patterns(rng: &mut StdRng) -> KeyPatterns {
     let some: BTreeSet<String> = (0..rng.random_range(0..3))
         .map(|_| random_path(rng) + *["", "*", "/*"].choose(rng).expect("not empty"))
         .collect();
@@ -61,16 +61,19 @@ impl TestMember {
     pub(crate) fn open(address: SocketAddr) -> anyhow::Result<Self> {
         let connection = http1::Connection::new(address, TIMEOUT);
         let mut member = Self { connection, guest: Role::default(), users: Vec::new() };
-        member.as_root("users/root", &json!({"user": "root", "password": "root"}).to_string())?;
+        member.put_as_root("users/root", &json!({"user": "root", "password": "root"}).to_string())?;
         for name in USERS {
-            member.as_root(&format!("users/{name}"), &json!({"user": name, "password": name}).to_string())?;
+            member.put_as_root(
+                &format!("users/{name}"),
+                &json!({"user": name, "password": name}).to_string(),
+            )?;
         }
-        member.as_root("roles/guest", &json!({"role": "guest"}).to_string())?;
-        member.as_root("enable", "")?;
+        member.put_as_root("roles/guest", &json!({"role": "guest"}).to_string())?;
+        member.put_as_root("enable", "")?;
         Ok(member)
     }
 
-    fn as_root(&mut self, path: &str, body: &str) -> anyhow::Result<()> {
+    fn put_as_root(&mut self, path: &str, body: &str) -> anyhow::Result<()> {
         let request = http1::request(
             "PUT",
             &format!("/v2/auth/{path}"),
@@ -95,12 +98,12 @@ impl TestMember {
             let role = Role::random(rng);
             let own = format!("{name}{round}");
             let made = json!({"role": own, "permissions": {"kv": {"read": role.read, "write": role.write}}});
-            self.as_root(&format!("roles/{own}"), &made.to_string())?;
+            self.put_as_root(&format!("roles/{own}"), &made.to_string())?;
             let mut user = json!({"user": name, "grant": [own]});
             if round > 0 {
                 user["revoke"] = json!([format!("{name}{}", round - 1)]);
             }
-            self.as_root(&format!("users/{name}"), &user.to_string())?;
+            self.put_as_root(&format!("users/{name}"), &user.to_string())?;
             self.users.push((name, role));
         }
         Ok(())
@@ -109,18 +112,18 @@ impl TestMember {
     fn change_role(&mut self, role: &str, what: &str, permissions: &serde_json::Value) -> anyhow::Result<()> {
         let body = json!({"role": role, what: permissions});
         let is_empty = ["read", "write"].iter().all(|kind| permissions["kv"][kind] == json!([]));
-        if is_empty { Ok(()) } else { self.as_root(&format!("roles/{role}"), &body.to_string()) }
+        if is_empty { Ok(()) } else { self.put_as_root(&format!("roles/{role}"), &body.to_string()) }
     }
 
     /// Makes a random request, and checks whether it was denied.
-    pub(crate) fn check(&mut self, rng: &mut StdRng) -> anyhow::Result<Verdict> {
+    pub(crate) fn check(&mut self, rng: &mut StdRng) -> anyhow::Result<AuthOutcome> {
         let (who, role, credentials, verdict) = match rng.random_range(0..8) {
-            0 => ("root", None, basic_auth("root", "root"), Verdict::Served),
-            1 => ("a stranger", None, basic_auth("ann", "wrong"), Verdict::BadToken),
-            2 | 3 => ("a guest", Some(self.guest.clone()), Vec::new(), Verdict::NoName),
+            0 => ("root", None, basic_auth("root", "root"), AuthOutcome::Served),
+            1 => ("a stranger", None, basic_auth("ann", "wrong"), AuthOutcome::BadToken),
+            2 | 3 => ("a guest", Some(self.guest.clone()), Vec::new(), AuthOutcome::NoName),
             _ => {
                 let (name, role) = self.users.choose(rng).expect("not empty").clone();
-                (name, Some(role), basic_auth(name, name), Verdict::Denied)
+                (name, Some(role), basic_auth(name, name), AuthOutcome::Denied)
             }
         };
         let (write, recursive) = (rng.random_ratio(1, 2), rng.random_ratio(1, 3));
@@ -141,6 +144,6 @@ impl TestMember {
             reply.status,
             reply.body_text()
         );
-        Ok(if may { Verdict::Served } else { verdict })
+        Ok(if may { AuthOutcome::Served } else { verdict })
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::auth::caller::bytes;
+use crate::auth::caller::json_bytes;
 
 /// A range as in requests.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ impl KeySpan {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        json!({"key": bytes(&self.key), "range_end": bytes(&self.end)})
+        json!({"key": json_bytes(&self.key), "range_end": json_bytes(&self.end)})
     }
 }
 

@@ -44,7 +44,7 @@ fn refused_watches_are_answered_in_request_order() -> anyhow::Result<()> {
 }
 
 #[test]
-fn canceled_watch_from_the_future_holds_back_no_progress() -> anyhow::Result<()> {
+fn canceled_future_revision_watch_does_not_block_progress() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &[])?;
     let mut requests = vec![create_request("key"); 1100];
     requests.extend([

@@ -84,13 +84,13 @@ fn check_discovery(url: &str) -> anyhow::Result<()> {
     cluster.member(1).wipe()?;
     cluster.spawn(1)?;
     expect_exit(&mut cluster, 1, "failed to join discovery cluster (discovery: found duplicate id); ")?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 fn expect_exit(cluster: &mut Cluster, number: usize, words: &str) -> anyhow::Result<()> {
     let status = cluster.member_mut(number).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
-    cluster.member(number).wait_logged(&[words])
+    cluster.member(number).wait_log_text(&[words])
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn v3_discovery_works_with_kvorum_and_etcd_as_service() -> anyhow::Result<()> {
             cluster.spawn(3)?;
             expect_exit(&mut cluster, 3, words)?;
         }
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
@@ -124,7 +124,7 @@ fn discovery_proxy_is_used_without_resolving_the_service() -> anyhow::Result<()>
         "--discovery-proxy",
         &keys.url(),
     ])?
-    .done()
+    .mark_passed()
 }
 
 /// A node with the v2 key that announces three members.

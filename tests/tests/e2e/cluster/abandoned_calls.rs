@@ -30,7 +30,8 @@ fn unlock(address: SocketAddr, held: &Value) -> anyhow::Result<Value> {
 fn client_that_gave_up_gets_no_lock_even_if_its_member_notices_late() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let leader = cluster.wait_leader()?;
-    let (address, follower) = (cluster.member(leader).address(), cluster.member(cluster.others(leader)[0]));
+    let (address, follower) =
+        (cluster.member(leader).address(), cluster.member(cluster.other_members(leader)[0]));
     for (path, is_paused) in [("lock/lock", false), ("election/campaign", false), ("lock/lock", true)] {
         let held = json::call(address, "lock/lock", &lock_request(&cluster)?)?;
         let waiting = json::send(follower.address(), path, &lock_request(&cluster)?)?;
@@ -43,11 +44,11 @@ fn client_that_gave_up_gets_no_lock_even_if_its_member_notices_late() -> anyhow:
         follower.resume()?;
         wait_for_queue(&cluster, 0).context(path)?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
-fn waiter_keeps_its_place_when_its_member_stops() -> anyhow::Result<()> {
+fn lock_waiter_keeps_queue_position_when_its_member_stops() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let address = cluster.member(0).address();
     let held = json::call(address, "lock/lock", &lock_request(&cluster)?)?;
@@ -63,16 +64,16 @@ fn waiter_keeps_its_place_when_its_member_stops() -> anyhow::Result<()> {
     unlock(address, &held)?;
     ensure!(json::call(cluster.member(2).address(), "lock/lock", &first)?["key"].is_string());
     wait_for_queue(&cluster, 2)?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
-fn write_that_never_left_its_member_is_withdrawn_with_its_client() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked())?;
+fn unforwarded_write_is_dropped_when_its_client_disconnects() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_links())?;
     let leader = cluster.wait_leader()?;
-    let away = cluster.others(leader)[0];
+    let away = cluster.other_members(leader)[0];
     let (address, client) = (cluster.member(away).address(), cluster.member(away).client()?);
-    cluster.links().partition(&[away], &cluster.others(away), Link::Cut);
+    cluster.links().partition(&[away], &cluster.other_members(away), Link::Cut);
     until(TIMEOUT, || (client.status().ok()?.leader == 0).then_some(())).context("it still has a leader")?;
     let v3 = json::send(address, "kv/put", &json!({"key": base64("abandoned")}))?;
     let v2 = LineStream::open(
@@ -100,7 +101,7 @@ fn write_that_never_left_its_member_is_withdrawn_with_its_client() -> anyhow::Re
         TIMEOUT,
     )?;
     assert_eq!(v2.status, 404);
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -121,5 +122,5 @@ fn v2_waits_end_as_broken_transfers_when_their_member_stops() -> anyhow::Result<
         let end = wait.receive();
         ensure!(end.is_err(), "a wait ended as if it were complete: {end:?}");
     }
-    cluster.done()
+    cluster.mark_passed()
 }

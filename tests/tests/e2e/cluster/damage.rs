@@ -16,33 +16,33 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 fn start_with_data() -> anyhow::Result<(Cluster, WriteReport)> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
-    writer.wait_more(200)?;
+    writer.wait_more_writes(200)?;
     let report = writer.finish()?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.member_mut(2).kill()?;
     Ok((cluster, report))
 }
 
 /// Rebuilds a member: removes it, deletes its data, and adds it again as a new one.
-fn rebuild(mut cluster: Cluster, id: u64, report: &WriteReport) -> anyhow::Result<()> {
-    operator::remove(&cluster, &[0, 1], id)?;
+fn rebuild_member(mut cluster: Cluster, id: u64, report: &WriteReport) -> anyhow::Result<()> {
+    operator::remove_member(&cluster, &[0, 1], id)?;
     let new = operator::add_member(&mut cluster, &[0, 1])?;
     report.check(&cluster.member(new).client()?)?;
-    cluster.wait_equal(&[0, 1, new])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, new])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn bit_flip_in_wal_stops_the_member() -> anyhow::Result<()> {
     let (mut cluster, report) = start_with_data()?;
-    let id = id_of(&cluster, 2)?;
+    let id = stopped_member_id(&cluster, 2)?;
     let file = largest_file(&cluster.member(2).data_dir().join("member/wal"))?;
     flip_bit(&file)?;
     cluster.spawn(2)?;
     let status = cluster.member_mut(2).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
-    cluster.member(2).wait_logged(&["crc mismatch", "damaged", "checksum", "corrupt"])?;
-    rebuild(cluster, id, &report)
+    cluster.member(2).wait_log_text(&["crc mismatch", "damaged", "checksum", "corrupt"])?;
+    rebuild_member(cluster, id, &report)
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn bit_flip_in_database_stops_the_member() -> anyhow::Result<()> {
         "etcd 3.4 has no checksums in its database: a flipped bit is not detected"
     );
     let (mut cluster, report) = start_with_data()?;
-    let id = id_of(&cluster, 2)?;
+    let id = stopped_member_id(&cluster, 2)?;
     cluster.restart(2)?;
     cluster.member_mut(2).terminate()?;
     let file = largest_sst(&cluster.member(2).data_dir().join("member"))?;
@@ -60,12 +60,12 @@ fn bit_flip_in_database_stops_the_member() -> anyhow::Result<()> {
     cluster.spawn(2)?;
     let status = cluster.member_mut(2).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
-    cluster.member(2).wait_logged(&["damaged", "checksum", "corrupt", "Corruption"])?;
-    rebuild(cluster, id, &report)
+    cluster.member(2).wait_log_text(&["damaged", "checksum", "corrupt", "Corruption"])?;
+    rebuild_member(cluster, id, &report)
 }
 
 /// The id of a stopped member, according to another member.
-fn id_of(cluster: &Cluster, number: usize) -> anyhow::Result<u64> {
+fn stopped_member_id(cluster: &Cluster, number: usize) -> anyhow::Result<u64> {
     let name = &cluster.member(number).setup.name;
     let members = cluster.member(0).client()?.members()?;
     Ok(members.iter().find(|member| member.name == *name).context("it is in the list")?.id)

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
     let store = Arc::new(store::Store::open(database, &store::Options::default())?);
     let machine = apply::StateMachine::open(Arc::clone(&store))?;
-    let mut writer = machine.mvcc().begin();
+    let mut writer = machine.mvcc().begin_write();
     let key = Key::new(Bytes::from_static(b"ghost")).context("a key")?;
     let value = Bytes::from_static(b"?");
     writer.put(&Put {
@@ -40,11 +40,11 @@ fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
 #[test]
 fn diverged_member_raises_corrupt_alarm_and_is_rebuilt() -> anyhow::Result<()> {
     let program = ::tests::Program::kvorum()?;
-    let settings = ClusterConfig::new(&program, 3).flags(&["--experimental-corrupt-check-time=1s"]);
+    let settings = ClusterConfig::new(&program, 3).with_flags(&["--experimental-corrupt-check-time=1s"]);
     let mut cluster = Cluster::start(&settings)?;
     let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
-    writer.wait_more(100)?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    writer.wait_more_writes(100)?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.member_mut(2).terminate()?;
     insert_key_offline(&cluster.member(2).data_dir().join("member/db"))?;
     cluster.spawn(2)?;
@@ -56,22 +56,22 @@ fn diverged_member_raises_corrupt_alarm_and_is_rebuilt() -> anyhow::Result<()> {
     let id = operator::member_id(&cluster, &[0], &cluster.member(2).setup.name)?;
     ensure!(alarms.contains(&id.to_string()), "{id} is wrong, and not: {alarms}");
     ensure!(alarms.lines().count() == 1, "another member has an alarm too: {alarms}");
-    cluster.member(2).wait_logged(&["data differs from the others"])?;
+    cluster.member(2).wait_log_text(&["data differs from the others"])?;
     let refused = cluster.member(2).client()?.put("x", "1").err().context("it takes writes")?;
     ensure!(format!("{refused:#}").contains("corrupt"), "{refused:#}");
     ensure!(cluster.member(2).client()?.get_local("ghost").is_err(), "it returns a value never written");
-    writer.wait_more(50)?;
+    writer.wait_more_writes(50)?;
 
     cluster.member_mut(2).terminate()?;
-    operator::replace(&mut cluster, 2)?;
+    operator::replace_member(&mut cluster, 2)?;
     cluster.member_mut(2).wait_ready()?;
     cluster.etcdctl(&[0], &["alarm", "disarm"])?;
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.trim().is_empty(), "the alarm is still active");
-    writer.wait_more(50)?;
+    writer.wait_more_writes(50)?;
     let report = writer.finish()?;
     report.check_no_failures()?;
     report.check(&cluster.member(2).client()?)?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     ensure!(cluster.member(2).client()?.get("ghost")?.is_none(), "the wrong key still exists");
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 fn start() -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 3).with_hostnames())?;
     let lag = LagInjector::build(cluster.dir())?;
-    (0..3).for_each(|number| lag.load(&mut cluster.member_mut(number).setup));
+    (0..3).for_each(|number| lag.preload(&mut cluster.member_mut(number).setup));
     cluster.start_all()?;
     Ok(cluster)
 }
@@ -18,27 +18,28 @@ fn start() -> anyhow::Result<Cluster> {
 fn member_rejoins_despite_slow_dns_needs_cc() -> anyhow::Result<()> {
     let mut cluster = start()?;
     cluster.member_mut(2).kill()?;
-    (0..3)
-        .try_for_each(|number| cluster.member(number).inject(LagKind::LookupLag, Duration::from_secs(3)))?;
+    (0..3).try_for_each(|number| {
+        cluster.member(number).inject_lag(LagKind::LookupLag, Duration::from_secs(3))
+    })?;
     cluster.restart(2)?;
     cluster.member(2).client()?.put("key", "value")?;
     ensure!(cluster.member(2).delay_count(LagKind::LookupLag) > 0, "no lookup was delayed");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn blocked_log_prevents_neither_an_election_nor_a_stop_needs_cc() -> anyhow::Result<()> {
     let mut cluster = start()?;
     let leader = cluster.wait_leader()?;
-    let others = cluster.others(leader);
-    others
-        .iter()
-        .try_for_each(|number| cluster.member(*number).inject(LagKind::LogLag, Duration::from_hours(1)))?;
+    let others = cluster.other_members(leader);
+    others.iter().try_for_each(|number| {
+        cluster.member(*number).inject_lag(LagKind::LogLag, Duration::from_hours(1))
+    })?;
     cluster.member_mut(leader).kill()?;
     let client = cluster.member(others[0]).client()?;
     until(Duration::from_secs(30), || client.put("key", "value").ok()).context("no write")?;
     ensure!(json::metric(cluster.member(others[0]).address(), "kvorum_log_lines_dropped_total", "")? < 1.0);
     cluster.member_mut(others[0]).terminate()?;
     ensure!(!cluster.member(others[0]).log().contains("received signal"), "the log was not blocked");
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -18,15 +18,15 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 fn losing_a_minority_of_followers_fails_no_write() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 5))?;
     let leader = cluster.wait_leader()?;
-    let followers = cluster.others(leader);
+    let followers = cluster.other_members(leader);
     let (dead, alive) = followers.split_at(2);
     let at_leader = Writer::start(cluster.member(leader).address(), "leader-", TIMEOUT)?;
     let at_follower = Writer::start(cluster.member(alive[0]).address(), "follower-", TIMEOUT)?;
     for number in dead {
         cluster.member_mut(*number).kill()?;
-        at_follower.wait_more(20)?;
+        at_follower.wait_more_writes(20)?;
     }
-    at_leader.wait_more(20)?;
+    at_leader.wait_more_writes(20)?;
     ensure!(cluster.leader() == Some(leader), "the leader changed");
     cluster.start_all()?;
     let reports = [at_leader.finish()?, at_follower.finish()?];
@@ -34,36 +34,36 @@ fn losing_a_minority_of_followers_fails_no_write() -> anyhow::Result<()> {
         report.check_no_failures()?;
         report.check(&cluster.member(dead[0]).client()?)?;
     }
-    cluster.wait_equal(&[0, 1, 2, 3, 4])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2, 3, 4])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn killed_leader_is_replaced_without_data_loss() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let old = cluster.wait_leader()?;
-    let others = cluster.others(old);
+    let others = cluster.other_members(old);
     let writer = Writer::start(cluster.member(others[0]).address(), "k", TIMEOUT)?;
-    writer.wait_more(20)?;
+    writer.wait_more_writes(20)?;
     cluster.member_mut(old).kill()?;
     let new = cluster.wait_leader_among(&others)?;
-    writer.wait_more(20)?;
+    writer.wait_more_writes(20)?;
     cluster.restart(old)?;
     ensure!(cluster.wait_leader()? == new, "the old leader became leader again just because it restarted");
-    writer.wait_more(20)?;
+    writer.wait_more_writes(20)?;
     let report = writer.finish()?;
     report.check(&cluster.member(old).client()?)?;
-    cluster.wait_equal(&[0, 1, 2])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn quorum_loss_stops_writes_until_members_return() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let leader = cluster.wait_leader()?;
-    let others = cluster.others(leader);
+    let others = cluster.other_members(leader);
     let writer = Writer::start(cluster.member(leader).address(), "k", SHORT_TIMEOUT)?;
-    writer.wait_more(20)?;
+    writer.wait_more_writes(20)?;
     let report = writer.finish()?;
     for number in &others {
         cluster.member_mut(*number).kill()?;
@@ -77,15 +77,15 @@ fn quorum_loss_stops_writes_until_members_return() -> anyhow::Result<()> {
     ensure!(cluster.member(leader).client()?.put("together", "x")? > 0, "a revision");
     cluster.restart(others[1])?;
     report.check(&cluster.member(others[1]).client()?)?;
-    cluster.wait_equal(&[0, 1, 2])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn force_new_cluster_recovers_from_permanent_quorum_loss() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let writer = Writer::start(cluster.member(0).address(), "k", SHORT_TIMEOUT)?;
-    writer.wait_more(20)?;
+    writer.wait_more_writes(20)?;
     let report = writer.finish()?;
     for number in [1, 2] {
         cluster.member_mut(number).kill()?;
@@ -104,20 +104,20 @@ fn force_new_cluster_recovers_from_permanent_quorum_loss() -> anyhow::Result<()>
     let fourth = operator::add_member(&mut cluster, &[0])?;
     let fifth = operator::add_member(&mut cluster, &[0, fourth])?;
     report.check(&cluster.member(fifth).client()?)?;
-    cluster.wait_equal(&[0, fourth, fifth])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, fourth, fifth])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn only_the_majority_serves_during_a_partition() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_links())?;
     let old = cluster.wait_leader()?;
-    let others = cluster.others(old);
+    let others = cluster.other_members(old);
     let writer = Writer::start(cluster.member(others[0]).address(), "k", TIMEOUT)?;
-    writer.wait_more(20)?;
+    writer.wait_more_writes(20)?;
     cluster.links().partition(&[old], &others, Link::Silent);
     let new = cluster.wait_leader_among(&others)?;
-    writer.wait_more(20)?;
+    writer.wait_more_writes(20)?;
     cluster.member(new).client()?.put("side", "majority")?;
     let parted = Client::with_timeout(cluster.member(old).address(), SHORT_TIMEOUT)?;
     ensure!(parted.get("side").is_err(), "a linearizable read was answered behind a partition");
@@ -129,42 +129,42 @@ fn only_the_majority_serves_during_a_partition() -> anyhow::Result<()> {
     ensure!(healed.as_deref() == Some("majority"), "after the partition it reads {healed:?}");
     let report = writer.finish()?;
     report.check(&cluster.member(old).client()?)?;
-    cluster.wait_equal(&[0, 1, 2])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn partitioned_follower_causes_no_election() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_links())?;
     let leader = cluster.wait_leader()?;
-    let others = cluster.others(leader);
+    let others = cluster.other_members(leader);
     let (parted, kept) = (others[0], others[1]);
     let writer = Writer::start(cluster.member(kept).address(), "k", TIMEOUT)?;
     cluster.links().partition(&[parted], &[leader, kept], Link::Cut);
     let term = cluster.member(leader).client()?.status()?.raft_term;
     let lost = until(TIMEOUT, || (!cluster.member(parted).is_healthy()).then_some(()));
     ensure!(lost.is_some(), "it reports that it is healthy behind a partition");
-    writer.wait_more(100)?;
+    writer.wait_more_writes(100)?;
     cluster.links().heal();
     cluster.member_mut(parted).wait_ready()?;
-    writer.wait_more(100)?;
+    writer.wait_more_writes(100)?;
     let report = writer.finish()?;
     report.check(&cluster.member(parted).client()?)?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     // In etcd 3.4, pre-vote is disabled by default, so the term may grow and the leader may change.
     if !::tests::cluster::is_etcd(&program()?) {
         report.check_no_failures()?;
         let now = cluster.member(leader).client()?.status()?.raft_term;
         ensure!(now == term, "the reconnected follower started a new term: {term} before, {now} now");
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn leader_that_receives_no_messages_is_replaced() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_links())?;
     let deaf = cluster.wait_leader()?;
-    let others = cluster.others(deaf);
+    let others = cluster.other_members(deaf);
     for other in &others {
         cluster.links().set(*other, deaf, Link::Silent);
     }
@@ -178,8 +178,8 @@ fn leader_that_receives_no_messages_is_replaced() -> anyhow::Result<()> {
     cluster.links().heal();
     cluster.wait_leader()?;
     cluster.wait_ready()?;
-    cluster.wait_equal(&[0, 1, 2])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
+    cluster.mark_passed()
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn bootstrap_completes_after_a_wrong_name_is_fixed() -> anyhow::Result<()> {
     cluster.spawn(1)?;
     let status = cluster.member_mut(1).wait_exit()?;
     ensure!(!status.success(), "with a wrong name it exited with {status}");
-    cluster.member(1).wait_logged(&["couldn't find local name \"stranger\" in the initial cluster"])?;
+    cluster.member(1).wait_log_text(&["couldn't find local name \"stranger\" in the initial cluster"])?;
     cluster.member(1).wipe()?;
     cluster.member_mut(1).setup.name = right;
     cluster.spawn(1)?;
@@ -204,6 +204,6 @@ fn bootstrap_completes_after_a_wrong_name_is_fixed() -> anyhow::Result<()> {
     ensure!(cluster.member(0).client()?.put("k", "2")? > 0, "two of three members reject a write");
     cluster.restart(2)?;
     ensure!(cluster.member(2).client()?.get("k")?.as_deref() == Some("2"), "the third member differs");
-    cluster.wait_equal(&[0, 1, 2])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
+    cluster.mark_passed()
 }

@@ -82,7 +82,7 @@ impl Segment {
     }
 
     /// The index and term of an entry.
-    fn position(&self, at: usize) -> (u64, u64) {
+    fn entry_index_and_term(&self, at: usize) -> (u64, u64) {
         let payload = &self.records[at].payload;
         (u64_at(payload, 0), u64_at(payload, 8))
     }
@@ -93,7 +93,7 @@ impl Segment {
     }
 
     fn push_entry(&mut self, ahead: u64, term: u64, kind: u8, data: &[u8]) {
-        let (last, _) = self.position(self.last_entry());
+        let (last, _) = self.entry_index_and_term(self.last_entry());
         let entry = [
             &last.wrapping_add(ahead).to_le_bytes()[..],
             &term.to_le_bytes(),
@@ -117,12 +117,12 @@ fn encode_position(index: u64, term: u64) -> Vec<u8> {
 }
 
 /// A description, the change to the segment, and the expected error.
-type Forgery = (&'static str, fn(&mut Segment), &'static str);
+type ForgedWalCase = (&'static str, fn(&mut Segment), &'static str);
 
-const FORGERIES: [Forgery; 12] = [
+const FORGERIES: [ForgedWalCase; 12] = [
     (
         "a gap of one",
-        |log| log.push_entry(2, log.position(log.last_entry()).1, 0, b""),
+        |log| log.push_entry(2, log.entry_index_and_term(log.last_entry()).1, 0, b""),
         "an entry out of order",
     ),
     ("a gap to the end of all", |log| log.push_entry(u64::MAX / 2, 9, 0, b""), "an entry out of order"),
@@ -131,7 +131,7 @@ const FORGERIES: [Forgery; 12] = [
         "a gap before the last",
         |log| {
             let at = log.last_entry();
-            let ahead = log.position(at).0 + 1;
+            let ahead = log.entry_index_and_term(at).0 + 1;
             log.records[at].payload[..8].copy_from_slice(&ahead.to_le_bytes());
         },
         "an entry out of order",
@@ -196,7 +196,7 @@ fn cve_2020_15112_forged_wal_is_refused_with_its_reason() -> anyhow::Result<()> 
     }
     // Valid records with an entry that contains no command. This is detected when the entry is applied.
     let mut segment = Segment::read(&log)?;
-    segment.push_entry(1, segment.position(segment.last_entry()).1, 0, b"\x03\xff\xff\xff");
+    segment.push_entry(1, segment.entry_index_and_term(segment.last_entry()).1, 0, b"\x03\xff\xff\xff");
     let mut forged = segment.encode();
     forged.resize(before.len(), 0);
     fs::write(&file, &forged)?;
@@ -209,7 +209,7 @@ fn cve_2020_15112_forged_wal_is_refused_with_its_reason() -> anyhow::Result<()> 
     fs::write(&file, &before)?;
     cluster.restart(0)?;
     ensure!(cluster.member(0).client()?.get("k19")?.as_deref() == Some("value"), "a written key is missing");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Starts the member, which must exit with these error messages.

@@ -52,7 +52,7 @@ fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
     });
     let refused = refused.context("all writes are accepted")?;
     ensure!(refused.contains("database space exceeded"), "{refused}");
-    cluster.member(0).wait_logged(&["the disk is almost full"])?;
+    cluster.member(0).wait_log_text(&["the disk is almost full"])?;
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "an alarm was raised");
     let check = || -> anyhow::Result<()> {
         let kept = client.list("k")?.kvs.len();
@@ -61,7 +61,7 @@ fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
     };
     check()?;
     cluster.etcdctl(&[0], &["compact", "50"])?;
-    cluster.member(0).wait_logged(&["cannot write an automatic snapshot"])?;
+    cluster.member(0).wait_log_text(&["cannot write an automatic snapshot"])?;
     check()?;
     disk.free_space()?;
     let again = until(2 * TIMEOUT, || put(acknowledged).ok());
@@ -83,7 +83,7 @@ fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
     ensure!(kept as u32 == acknowledged, "{kept} of {acknowledged} keys exist after a crash");
     cluster.member_mut(0).kill()?;
     drop(disk);
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Three members, the third with its data on a small disk.
@@ -121,24 +121,24 @@ fn full_follower_blocks_no_writes_and_catches_up_needs_root() -> anyhow::Result<
         make_leader(&mut cluster, 0)?;
     }
     let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
-    writer.wait_more(50)?;
+    writer.wait_more_writes(50)?;
     disk.fill()?;
-    cluster.member(2).wait_logged(&["the disk is full"])?;
+    cluster.member(2).wait_log_text(&["the disk is full"])?;
     let written = write_large_values(&cluster)?;
-    writer.wait_more(50)?;
+    writer.wait_more_writes(50)?;
     ensure!(cluster.member_mut(2).is_running(), "it ended:\n{}", cluster.member(2).log_tail());
     let known = cluster.etcdctl(&[2], &["get", "k", "--prefix", "--keys-only", "--consistency=s"])?;
     ensure!(!known.is_empty(), "it serves no reads");
     disk.free_space()?;
-    writer.wait_more(50)?;
+    writer.wait_more_writes(50)?;
     let report = writer.finish()?;
     report.check_no_failures()?;
     report.check(&cluster.member(2).client()?)?;
     ensure!(last_large_value(&cluster, 2)? == written, "{written} was acknowledged");
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.member_mut(2).kill()?;
     drop(disk);
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// The leader transfers leadership and rejects writes of its own clients. If it is restarted before space is freed,
@@ -156,7 +156,7 @@ fn full_leader_transfers_leadership_and_recovers_needs_root() -> anyhow::Result<
     ensure!(refused.is_some(), "it accepts all writes:\n{}", cluster.member(2).log_tail());
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "an alarm was raised");
     let written = write_large_values(&cluster)?;
-    writer.wait_more(50)?;
+    writer.wait_more_writes(50)?;
     cluster.member_mut(2).kill()?;
     disk.fill()?;
     cluster.spawn(2)?;
@@ -165,12 +165,12 @@ fn full_leader_transfers_leadership_and_recovers_needs_root() -> anyhow::Result<
     cluster.member_mut(2).wait_exit()?;
     disk.free_space()?;
     cluster.restart(2)?;
-    writer.wait_more(50)?;
+    writer.wait_more_writes(50)?;
     let report = writer.finish()?;
     report.check(&cluster.member(2).client()?)?;
     ensure!(last_large_value(&cluster, 2)? == written, "{written} was acknowledged");
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.member_mut(2).kill()?;
     drop(disk);
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 
 #[test]
 fn keep_alives_that_wait_for_paused_followers_keep_their_leases() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).timing(100, 4000))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_timing(100, 4000))?;
     let leader = cluster.wait_leader()?;
     let (client, granted) = (cluster.member(leader).client()?, Instant::now());
     let leases = [client.grant(6)?, client.grant(6)?];
@@ -19,38 +19,38 @@ fn keep_alives_that_wait_for_paused_followers_keep_their_leases() -> anyhow::Res
     // Reason to sleep: the pause has to span the end of the leases.
     let sleep_until = |ms| thread::sleep(Duration::from_millis(ms).saturating_sub(granted.elapsed()));
     sleep_until(3600);
-    cluster.others(leader).iter().try_for_each(|follower| cluster.member(*follower).pause())?;
+    cluster.other_members(leader).iter().try_for_each(|follower| cluster.member(*follower).pause())?;
     // The second one is queued behind the first.
     stream.send(leases[0])?;
     sleep_until(3900);
     stream.send(leases[1])?;
     sleep_until(6800);
-    cluster.others(leader).iter().try_for_each(|follower| cluster.member(*follower).resume())?;
+    cluster.other_members(leader).iter().try_for_each(|follower| cluster.member(*follower).resume())?;
     assert_eq!([stream.receive()?, stream.receive()?], leases.map(|lease| (lease, 6)));
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn lease_expires_despite_repeated_disk_stalls_needs_cc() -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 1))?;
-    LagInjector::build(cluster.dir())?.load(&mut cluster.member_mut(0).setup);
+    LagInjector::build(cluster.dir())?.preload(&mut cluster.member_mut(0).setup);
     cluster.start_all()?;
     let client = cluster.member(0).client()?;
-    client.put_leased("owner", client.grant(3)?)?;
-    cluster.member(0).inject(LagKind::SyncLag, Duration::from_millis(1400))?;
+    client.put_with_lease("owner", client.grant(3)?)?;
+    cluster.member(0).inject_lag(LagKind::SyncLag, Duration::from_millis(1400))?;
     let is_gone =
         || client.put("load", "").and_then(|_| client.get_local("owner")).ok()?.is_none().then_some(());
     until(Duration::from_mins(1), is_gone).context("the lease lives on")?;
     let stalls = cluster.member(0).delay_count(LagKind::SyncLag);
     ensure!(stalls >= 2, "the disk stalled {stalls} times");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn follower_reuses_connections_to_forward_lease_calls() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let leader = cluster.wait_leader()?;
-    let follower = cluster.member(cluster.others(leader)[0]);
+    let follower = cluster.member(cluster.other_members(leader)[0]);
     let lease = follower.client()?.grant(600)?;
     let port = format!(":{:04X} ", cluster.member(leader).setup.peer_port);
     // This includes connections that were closed within the last minute.
@@ -66,5 +66,5 @@ fn follower_reuses_connections_to_forward_lease_calls() -> anyhow::Result<()> {
     }
     let opened = sockets()?.saturating_sub(before);
     ensure!(opened < 40, "{opened} more sockets");
-    cluster.done()
+    cluster.mark_passed()
 }

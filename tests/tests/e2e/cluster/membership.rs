@@ -20,35 +20,35 @@ fn cluster_grows_to_five_members_and_shrinks_to_one() -> anyhow::Result<()> {
     for _ in 0..4 {
         let added = operator::add_member(&mut cluster, &alive)?;
         alive.push(added);
-        writer.wait_more(10)?;
+        writer.wait_more_writes(10)?;
     }
     let list = cluster.etcdctl(&alive, &["member", "list"])?;
     ensure!(list.lines().filter(|line| line.contains(", started, ")).count() == 5, "five started:\n{list}");
-    cluster.wait_equal(&alive)?;
+    cluster.wait_equal_hashes(&alive)?;
     while alive.len() > 1 {
         // Removes the leader, unless the writer uses that member.
         let leader = cluster.wait_leader_among(&alive)?;
         let victim = if leader == 0 { *alive.last().context("more than one")? } else { leader };
         let id = cluster.member(victim).client()?.id()?;
         alive.retain(|number| *number != victim);
-        operator::remove(&cluster, &alive, id)?;
-        wait_removed(&mut cluster, victim)?;
-        writer.wait_more(10)?;
+        operator::remove_member(&cluster, &alive, id)?;
+        wait_removed_member_stops(&mut cluster, victim)?;
+        writer.wait_more_writes(10)?;
     }
     let report = writer.finish()?;
     report.check(&cluster.member(0).client()?)?;
     ensure!(cluster.member(0).client()?.members()?.len() == 1, "more than one member is left");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Checks that a removed member stops serving and logs the reason. Most also exit.
-fn wait_removed(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
+fn wait_removed_member_stops(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
     let silent = until(TIMEOUT, || {
         let running = cluster.member_mut(number).is_running();
         (!running || !cluster.member(number).is_healthy()).then_some(())
     });
     ensure!(silent.is_some(), "it was removed and still serves:\n{}", cluster.member(number).log_tail());
-    cluster.member(number).wait_logged(&["removed"])?;
+    cluster.member(number).wait_log_text(&["removed"])?;
     if cluster.member(number).pid().is_some() {
         cluster.member_mut(number).kill()?;
     }
@@ -62,15 +62,15 @@ fn dead_member_is_replaced() -> anyhow::Result<()> {
     let id = cluster.member(2).client()?.id()?;
     cluster.member_mut(2).kill()?;
     cluster.member(2).wipe()?;
-    writer.wait_more(10)?;
-    let output = operator::remove(&cluster, &[0, 1], id)?;
+    writer.wait_more_writes(10)?;
+    let output = operator::remove_member(&cluster, &[0, 1], id)?;
     ensure!(output.contains("removed from cluster"), "{output}");
     let new = operator::add_member(&mut cluster, &[0, 1])?;
-    writer.wait_more(10)?;
+    writer.wait_more_writes(10)?;
     let report = writer.finish()?;
     report.check(&cluster.member(new).client()?)?;
-    cluster.wait_equal(&[0, 1, new])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, new])?;
+    cluster.mark_passed()
 }
 
 #[test]
@@ -90,8 +90,8 @@ fn learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
     ensure!(output.contains("promoted in cluster"), "{output}");
     cluster.member_mut(learner).wait_ready()?;
     ensure!(cluster.member(learner).client()?.get("k")?.as_deref() == Some("1"), "it reads");
-    cluster.wait_equal(&[0, 1, 2, learner])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2, learner])?;
+    cluster.mark_passed()
 }
 
 #[test]
@@ -110,11 +110,11 @@ fn member_moves_to_another_peer_url() -> anyhow::Result<()> {
     cluster.restart(1)?;
     cluster.member(0).client()?.put("k", "1")?;
     ensure!(cluster.member(1).client()?.get("k")?.as_deref() == Some("1"), "it does not follow at its URL");
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     let known = cluster.member(2).client()?.members()?;
     let known = known.iter().find(|member| member.id == id).context("it is in the list")?;
     ensure!(known.peer_ur_ls == [format!("http://127.0.0.1:{port}")], "{known:?}");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn restarted_member_finds_leader_at_its_new_peer_url() -> anyhow::Result<()> {
     cluster.member(1).client()?.put("k", "1")?;
     cluster.restart(2)?;
     ensure!(cluster.member(2).client()?.get("k")?.as_deref() == Some("1"), "it does not reach the leader");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let all = [0, 1, 2];
     cluster.member(0).client()?.put("k", "1")?;
-    cluster.wait_equal(&all)?;
+    cluster.wait_equal_hashes(&all)?;
     let table = cluster.etcdctl(&all, &["endpoint", "status", "-w", "table"])?;
     ensure!(table.contains("| IS LEADER |") && table.contains("| ERRORS |"), "{table}");
     let cells = |row: &str| row.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
@@ -158,8 +158,8 @@ fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
     ensure!(health.matches("is healthy").count() == 3 || health.is_empty(), "{health}");
 
     let old = cluster.wait_leader()?;
-    let target = cluster.others(old)[0];
-    let writer = Writer::start(cluster.member(cluster.others(old)[1]).address(), "w", TIMEOUT)?;
+    let target = cluster.other_members(old)[0];
+    let writer = Writer::start(cluster.member(cluster.other_members(old)[1]).address(), "w", TIMEOUT)?;
     let id = format!("{:x}", cluster.member(target).client()?.id()?);
     let elsewhere = cluster.etcdctl(&[target], &["move-leader", &id]);
     ensure!(elsewhere.is_err(), "another member accepted move-leader");
@@ -167,7 +167,7 @@ fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
     ensure!(output.contains("Leadership transferred from"), "{output}");
     let moved = until(TIMEOUT, || (cluster.leader() == Some(target)).then_some(()));
     ensure!(moved.is_some(), "the leader is {:?} and not {target}", cluster.leader());
-    writer.wait_more(20)?;
+    writer.wait_more_writes(20)?;
     writer.finish()?.check_no_failures()?;
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -9,7 +9,7 @@ fn expect_exit(cluster: &mut Cluster, number: usize, words: &[&str]) -> anyhow::
     let status = cluster.member_mut(number).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
     ensure!(!cluster.member(number).log().contains("panicked"), "{}", cluster.member(number).log_tail());
-    cluster.member(number).wait_logged(words)
+    cluster.member(number).wait_log_text(words)
 }
 
 #[test]
@@ -18,7 +18,7 @@ fn peer_url_missing_from_initial_cluster_is_refused() -> anyhow::Result<()> {
     cluster.member_mut(0).setup.advertised_port = cluster.member(1).setup.peer_port;
     cluster.spawn(0)?;
     expect_exit(&mut cluster, 0, &["but missing from --initial-advertise-peer-urls"])?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn duplicate_peer_url_is_refused() -> anyhow::Result<()> {
     cluster.member_mut(0).setup.initial_cluster = format!("m1={url},m2={url}");
     cluster.spawn(0)?;
     expect_exit(&mut cluster, 0, &["has duplicate url", "duplicate"])?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn join_without_member_add_is_refused() -> anyhow::Result<()> {
     cluster.spawn(outsider)?;
     expect_exit(&mut cluster, outsider, &["member count is unequal"])?;
     ensure!(cluster.member(0).is_healthy(), "the cluster is not healthy");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -46,13 +46,13 @@ fn removed_member_cannot_rejoin() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let id = cluster.member(2).client()?.id()?;
     cluster.member_mut(2).kill()?;
-    operator::remove(&cluster, &[0, 1], id)?;
+    operator::remove_member(&cluster, &[0, 1], id)?;
     cluster.spawn(2)?;
-    cluster.member(2).wait_logged(&["removed"])?;
+    cluster.member(2).wait_log_text(&["removed"])?;
     ensure!(!cluster.member(2).is_healthy(), "a removed member serves");
     cluster.member(0).client()?.put("k", "1")?;
     ensure!(cluster.member(0).client()?.members()?.len() == 2, "the removed member is in the list again");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -67,17 +67,17 @@ fn data_dir_of_another_cluster_is_refused() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     cluster.member_mut(2).terminate()?;
     cluster.member(2).wipe()?;
-    copy(&foreign.member(0).data_dir(), &cluster.member(2).data_dir())?;
+    copy_dir(&foreign.member(0).data_dir(), &cluster.member(2).data_dir())?;
     cluster.spawn(2)?;
     if is_etcd(&program()?) {
         // etcd accepts the directory and serves its content, separate from the cluster.
-        cluster.member(0).wait_logged(&["cluster ID mismatch"])?;
+        cluster.member(0).wait_log_text(&["cluster ID mismatch"])?;
     } else {
         expect_exit(&mut cluster, 2, &["the data directory belongs to another cluster"])?;
     }
     ensure!(cluster.member(0).client()?.get("k")?.is_none(), "the cluster has data of the other cluster");
-    foreign.done()?;
-    cluster.done()
+    foreign.mark_passed()?;
+    cluster.mark_passed()
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn peer_of_another_cluster_is_rejected_and_logged() -> anyhow::Result<()> {
     }
     cluster.member_mut(0).wait_ready()?;
     // If it starts late, it finds a cluster that does not have it.
-    cluster.member(2).wait_logged(&["cluster ID mismatch", ALREADY_RUNNING])?;
+    cluster.member(2).wait_log_text(&["cluster ID mismatch", ALREADY_RUNNING])?;
     let response =
         |cluster: &Cluster, number: usize| cluster.member(number).log().contains("cluster ID mismatch");
     let both = ::tests::until(std::time::Duration::from_secs(10), || {
@@ -100,10 +100,10 @@ fn peer_of_another_cluster_is_rejected_and_logged() -> anyhow::Result<()> {
     ensure!(both.is_some(), "no member logs the connection of a foreign member:\n{}", cluster.logs());
     ensure!(!cluster.member(2).is_healthy(), "the foreign member is healthy");
     cluster.member(0).client()?.put("k", "1")?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
-fn copy(from: &std::path::Path, to: &std::path::Path) -> anyhow::Result<()> {
+fn copy_dir(from: &std::path::Path, to: &std::path::Path) -> anyhow::Result<()> {
     let status = std::process::Command::new("cp").arg("-a").arg(from).arg(to).status()?;
     ensure!(status.success(), "cp exited with {status}");
     Ok(())

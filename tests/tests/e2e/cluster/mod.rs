@@ -4,6 +4,7 @@
 //! shows that they require nothing that etcd does not do.
 
 mod abandoned_calls;
+mod availability;
 mod damage;
 mod divergence;
 mod environment;
@@ -13,9 +14,8 @@ mod full_disk;
 mod leases;
 mod membership;
 mod misconfiguration;
-mod paused;
+mod paused_leader;
 mod restart;
-mod serving;
 mod slow_disk;
 mod snapshot_install;
 mod snapshot_transfer;

@@ -33,35 +33,35 @@ fn sync_count(cluster: &Cluster) -> anyhow::Result<u64> {
 
 /// Writes through member 0 while `leader` leads. Writes must not wait for the slow disk, and its member must not be
 /// considered dead.
-fn write_past_the_slow_disk(leader: usize) -> anyhow::Result<()> {
+fn check_writes_skip_slow_disk(leader: usize) -> anyhow::Result<()> {
     let mut cluster = with_slow_disk()?;
     make_leader(&mut cluster, leader)?;
     let term = cluster.member(0).client()?.status()?.raft_term;
     let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
     let before = sync_count(&cluster)?;
-    writer.wait_more(WRITES)?;
+    writer.wait_more_writes(WRITES)?;
     let synced = sync_count(&cluster)? - before;
     let report = writer.finish()?;
     // The writes are sequential, so each one that waits for the slow disk needs a sync of its own.
     ensure!(synced < WRITES / 2, "{WRITES} writes waited for {synced} syncs of the slow disk");
     report.check_no_failures()?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     report.check(&cluster.member(2).client()?)?;
     ensure!(cluster.wait_leader()? == leader, "the slow disk led to another leader");
     ensure!(cluster.member(0).client()?.status()?.raft_term == term, "the slow disk caused elections");
     // It lags behind, and loses nothing when it is killed now.
     cluster.member_mut(2).kill()?;
     cluster.restart(2)?;
-    cluster.wait_equal(&[0, 1, 2])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn slow_follower_disk_delays_no_write_needs_cc() -> anyhow::Result<()> {
-    write_past_the_slow_disk(0)
+    check_writes_skip_slow_disk(0)
 }
 
 #[test]
 fn slow_leader_disk_delays_no_write_needs_cc() -> anyhow::Result<()> {
-    write_past_the_slow_disk(2)
+    check_writes_skip_slow_disk(2)
 }

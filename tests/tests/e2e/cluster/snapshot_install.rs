@@ -29,35 +29,36 @@ const TTL: i64 = 600;
 #[test]
 fn heartbeats_are_answered_while_a_snapshot_is_installed_needs_cc() -> anyhow::Result<()> {
     let program = ::tests::Program::kvorum()?;
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program, 3).linked())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program, 3).with_links())?;
     let lag = LagInjector::build(cluster.dir())?;
     let leader = cluster.wait_leader()?;
     let lease = write(&cluster, leader)?;
     let newcomer = operator::register_member(&mut cluster, &[leader], &[])?;
-    cluster.links().set_both(leader, newcomer, SLOW_LINK);
+    cluster.links().set_both_directions(leader, newcomer, SLOW_LINK);
     lag.delay_syncs(&mut cluster.member_mut(newcomer).setup, SYNC_DELAY);
     cluster.spawn(newcomer)?;
     wait_logged(&cluster, newcomer, "fetching a snapshot")?;
     // Three of the four members are a majority, including the new one. If it is silent for an election timeout, the
     // leader has to step down.
-    let idle = *cluster.others(leader).iter().find(|other| **other != newcomer).context("four members")?;
+    let idle =
+        *cluster.other_members(leader).iter().find(|other| **other != newcomer).context("four members")?;
     let term = cluster.member(leader).client()?.status()?.raft_term;
     cluster.member(idle).pause()?;
-    cluster.links().set_both(leader, newcomer, Link::Open);
+    cluster.links().set_both_directions(leader, newcomer, Link::Open);
     wait_logged(&cluster, newcomer, "fetched a snapshot")?;
     wait_logged(&cluster, newcomer, "it will replace this member's state")?;
     cluster.member_mut(newcomer).wait_ready()?;
     let now = cluster.member(leader).client()?.status()?;
     ensure!(now.raft_term == term, "terms went from {term} to {} during an install", now.raft_term);
-    let logged = |text| cluster.member(newcomer).logged_at(text);
+    let logged = |text| cluster.member(newcomer).log_line_time(text);
     let took = logged("it will replace this member's state")? - logged("fetched a snapshot")?;
     let election = Duration::from_millis(cluster.settings().election_ms);
     // A busy machine only makes this longer.
     ensure!(took > election, "the installation took only {took:?}, so this run proves nothing");
     cluster.member(idle).resume()?;
-    cluster.wait_equal(&[0, 1, 2, newcomer])?;
+    cluster.wait_equal_hashes(&[0, 1, 2, newcomer])?;
     check_leases_and_history(&mut cluster, newcomer, lease)?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Writes large values, one of them twice, and a lease with a key.
@@ -67,7 +68,7 @@ fn write(cluster: &Cluster, leader: usize) -> anyhow::Result<i64> {
         client.put(&format!("k{}", number % (VALUES - 1)), &"x".repeat(VALUE_BYTES))?;
     }
     let lease = client.grant(TTL)?;
-    client.put_leased("leased", lease)?;
+    client.put_with_lease("leased", lease)?;
     Ok(lease)
 }
 

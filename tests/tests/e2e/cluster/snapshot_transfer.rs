@@ -28,7 +28,7 @@ struct SlowJoin {
 
 fn prepare_join() -> anyhow::Result<SlowJoin> {
     let program = ::tests::Program::kvorum()?;
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program, 3).linked())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program, 3).with_links())?;
     let leader = cluster.wait_leader()?;
     let client = cluster.member(leader).client()?;
     for number in 0..VALUES {
@@ -36,13 +36,13 @@ fn prepare_join() -> anyhow::Result<SlowJoin> {
         client.put(&format!("k{number}"), &value)?;
     }
     let newcomer = operator::register_member(&mut cluster, &[leader], &[])?;
-    cluster.links().set_both(leader, newcomer, SLOW_LINK);
+    cluster.links().set_both_directions(leader, newcomer, SLOW_LINK);
     Ok(SlowJoin { cluster, leader, newcomer })
 }
 
 impl SlowJoin {
     /// Waits until a part of the snapshot is received, but not all of it.
-    fn wait_partial(&self) -> anyhow::Result<()> {
+    fn wait_partial_snapshot(&self) -> anyhow::Result<()> {
         let dir = self.cluster.member(self.newcomer).data_dir().join("member/snap");
         let partial = until(TIMEOUT, || (received_bytes(&dir) >= PARTIAL_BYTES).then_some(()));
         partial.with_context(|| format!("no snapshot arrives\n{}", self.cluster.logs()))?;
@@ -63,8 +63,8 @@ impl SlowJoin {
         let there: serde_json::Value = serde_json::from_str(resumed).context("a line of JSON")?;
         let there = there["there"].as_u64().context("how much was there")?;
         ensure!(there >= PARTIAL_BYTES - (1 << 20), "it discarded received data: {resumed}");
-        self.cluster.wait_equal(&[0, 1, 2, self.newcomer])?;
-        self.cluster.done()
+        self.cluster.wait_equal_hashes(&[0, 1, 2, self.newcomer])?;
+        self.cluster.mark_passed()
     }
 }
 
@@ -80,10 +80,10 @@ fn received_bytes(snap: &Path) -> u64 {
 fn transfer_resumes_after_a_broken_connection() -> anyhow::Result<()> {
     let mut join = prepare_join()?;
     join.cluster.spawn(join.newcomer)?;
-    join.wait_partial()?;
-    join.cluster.links().set_both(join.leader, join.newcomer, Link::Cut);
-    join.cluster.member(join.newcomer).wait_logged(&["the transfer of the snapshot was interrupted"])?;
-    join.cluster.links().set_both(join.leader, join.newcomer, Link::Open);
+    join.wait_partial_snapshot()?;
+    join.cluster.links().set_both_directions(join.leader, join.newcomer, Link::Cut);
+    join.cluster.member(join.newcomer).wait_log_text(&["the transfer of the snapshot was interrupted"])?;
+    join.cluster.links().set_both_directions(join.leader, join.newcomer, Link::Open);
     join.finish()
 }
 
@@ -91,9 +91,9 @@ fn transfer_resumes_after_a_broken_connection() -> anyhow::Result<()> {
 fn transfer_resumes_after_the_receiver_is_killed() -> anyhow::Result<()> {
     let mut join = prepare_join()?;
     join.cluster.spawn(join.newcomer)?;
-    join.wait_partial()?;
+    join.wait_partial_snapshot()?;
     join.cluster.member_mut(join.newcomer).kill()?;
-    join.cluster.links().set_both(join.leader, join.newcomer, Link::Open);
+    join.cluster.links().set_both_directions(join.leader, join.newcomer, Link::Open);
     join.cluster.spawn(join.newcomer)?;
     join.finish()
 }

@@ -55,7 +55,7 @@ impl Sandbox {
 
     /// Replaces ports, directories and addresses. `own` is the member's own address, used for `127.0.0.1` and
     /// `localhost`.
-    fn rewrite(&self, text: &str, own: &str) -> String {
+    fn rewrite_addresses_and_paths(&self, text: &str, own: &str) -> String {
         let mut text = text.to_owned();
         for (known, port) in &self.ports {
             text = text.replace(&format!(":{known}"), &format!(":{port}"));
@@ -77,14 +77,14 @@ impl Sandbox {
 
     /// The replacement for a path in the file.
     fn path(&self, path: &str) -> PathBuf {
-        self.rewrite(path, "").into()
+        self.rewrite_addresses_and_paths(path, "").into()
     }
 }
 
 impl Deployment {
     /// Reads a file by its name.
     pub(crate) fn read(name: &str) -> anyhow::Result<Self> {
-        let path = tests::root().join("tests/shapes").join(format!("{name}.txt"));
+        let path = tests::repository_root().join("tests/shapes").join(format!("{name}.txt"));
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let mut deployment = Self::default();
         for section in text.split("\n=== ").skip(1) {
@@ -107,8 +107,9 @@ impl Deployment {
     }
 
     /// Our own systemd unit and configuration file, on a machine that also has Red Hat's etcd configuration.
-    pub(crate) fn shipped_unit() -> anyhow::Result<Self> {
-        let read = |name: &str| fs::read_to_string(tests::root().join("docker/systemd").join(name));
+    pub(crate) fn shipped_systemd_unit() -> anyhow::Result<Self> {
+        let read =
+            |name: &str| fs::read_to_string(tests::repository_root().join("docker/systemd").join(name));
         let mut deployment = Self { files: Self::read("redhat")?.files, ..Self::default() };
         deployment.files.push(("/etc/kvorum/kvorum.conf".to_owned(), read("kvorum.conf")?));
         deployment.parse_unit(&read("kvorum.service")?)?;
@@ -118,8 +119,9 @@ impl Deployment {
     /// Our own static pod, with the certificates that kubeadm creates.
     pub(crate) fn shipped_pod() -> anyhow::Result<Self> {
         let mut deployment = Self { certificates: Self::read("kubeadm")?.certificates, ..Self::default() };
-        deployment
-            .parse_manifest(&fs::read_to_string(tests::root().join("docker/kubernetes/static-pod.yaml"))?)?;
+        deployment.parse_manifest(&fs::read_to_string(
+            tests::repository_root().join("docker/kubernetes/static-pod.yaml"),
+        )?)?;
         Ok(deployment)
     }
 
@@ -169,7 +171,7 @@ impl Deployment {
         for (path, text) in &self.files {
             let path = sandbox.path(path);
             fs::create_dir_all(path.parent().context("a directory")?)?;
-            fs::write(path, sandbox.rewrite(text, ADDRESSES[0].1))?;
+            fs::write(path, sandbox.rewrite_addresses_and_paths(text, ADDRESSES[0].1))?;
         }
         let hosts = "127.0.0.1,127.0.0.2,127.0.0.3,127.0.0.4,localhost";
         let made = Command::new(etcdctl::kvorumctl_path()?)
@@ -205,11 +207,15 @@ impl Deployment {
         let dir = sandbox.dir.join(format!("member{number}"));
         fs::create_dir_all(&dir)?;
         let mut command = Command::new("/bin/sh");
-        command.arg("-c").arg(format!("exec {}", sandbox.rewrite(line, own)));
+        command.arg("-c").arg(format!("exec {}", sandbox.rewrite_addresses_and_paths(line, own)));
         command.env_clear().current_dir(dir).stdin(Stdio::null());
         let old = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{}:{old}", sandbox.dir.join("bin").display()));
-        command.envs(self.variables.iter().map(|(name, value)| (name, sandbox.rewrite(value, own))));
+        command.envs(
+            self.variables
+                .iter()
+                .map(|(name, value)| (name, sandbox.rewrite_addresses_and_paths(value, own))),
+        );
         Ok(command)
     }
 

@@ -33,7 +33,7 @@ fn try_flag(program: &Program, word: &str) -> anyhow::Result<Result<(), String>>
 fn every_etcd_flag_is_accepted() -> anyhow::Result<()> {
     let own = Program::kvorum()?;
     let ours = flags_in_help(&own)?;
-    let list = fs::read_to_string(::tests::root().join("tests/compat/flags.names"))?;
+    let list = fs::read_to_string(::tests::repository_root().join("tests/compat/flags.names"))?;
     let lines = list.lines().filter(|line| !line.starts_with('#'));
     let known: BTreeMap<&str, &str> = lines.filter_map(|line| line.split_once(';')).collect();
     let mut wrong = Vec::new();
@@ -49,7 +49,7 @@ fn every_etcd_flag_is_accepted() -> anyhow::Result<()> {
         wrong.extend(try_flag(&own, &word)?.err().map(|why| format!("{word}: {why}")));
     }
     for release in Release::ALL {
-        let theirs = flags_in_help(&Program::release(release)?)?;
+        let theirs = flags_in_help(&Program::etcd_release(release)?)?;
         ensure!(theirs.len() > 60, "the help of etcd {} was not understood: {theirs:?}", release.version());
         let unknown = theirs.keys().filter(|name| !known.contains_key(name.as_str()));
         wrong.extend(unknown.map(|name| format!("etcd {} has --{name}", release.version())));

@@ -33,7 +33,7 @@ impl Member {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    fn has_ended(&mut self) -> bool {
+    fn has_exited(&mut self) -> bool {
         !matches!(self.child.0.try_wait(), Ok(None))
     }
 }
@@ -70,7 +70,7 @@ fn etcdctl(
 }
 
 /// Starts the members of a file, writes through each member, and reads the value from each. Returns the logs.
-fn check(name: &str) -> anyhow::Result<Vec<String>> {
+fn check_deployment(name: &str) -> anyhow::Result<Vec<String>> {
     run(name, &Deployment::read(name)?)
 }
 
@@ -86,7 +86,7 @@ fn run(name: &str, deployment: &Deployment) -> anyhow::Result<Vec<String>> {
         let logs = |members: &[Member]| members.iter().map(Member::log).collect::<Vec<_>>();
         let mut ended = false;
         let serving = until(TIMEOUT, || {
-            ended = members.iter_mut().any(Member::has_ended);
+            ended = members.iter_mut().any(Member::has_exited);
             let all = 0..deployment.commands.len();
             let healthy = |number| {
                 let response = etcdctl(deployment, &sandbox, number, &["endpoint", "health"]);
@@ -121,30 +121,30 @@ fn run(name: &str, deployment: &Deployment) -> anyhow::Result<Vec<String>> {
 
 #[test]
 fn static_cluster_command_lines_start_members() -> anyhow::Result<()> {
-    check("static-three").map(drop)
+    check_deployment("static-three").map(drop)
 }
 
 #[test]
 fn static_cluster_command_lines_with_tls_start_members() -> anyhow::Result<()> {
-    check("static-three-tls").map(drop)
+    check_deployment("static-three-tls").map(drop)
 }
 
 #[test]
 fn single_member_command_lines_start_and_log_as_configured() -> anyhow::Result<()> {
-    check("v2-and-quota")?;
-    let log = check("go-dashes")?.concat();
+    check_deployment("v2-and-quota")?;
+    let log = check_deployment("go-dashes")?.concat();
     for words in ["flag is no longer supported - ignoring", "\"flag-name\":\"log-package-levels\""] {
         ensure!(log.contains(words), "{words} is not in the log:\n{log}");
     }
     // With this setting, the log goes to a file.
-    ensure!(check("tuned-3-6")?.concat().is_empty(), "the log is on stderr");
+    ensure!(check_deployment("tuned-3-6")?.concat().is_empty(), "the log is on stderr");
     Ok(())
 }
 
 #[test]
 fn systemd_units_of_etcd_start_members() -> anyhow::Result<()> {
     for name in ["redhat", "debian", "kubespray", "the-hard-way"] {
-        check(name)?;
+        check_deployment(name)?;
     }
     Ok(())
 }
@@ -152,7 +152,7 @@ fn systemd_units_of_etcd_start_members() -> anyhow::Result<()> {
 #[test]
 fn manifests_and_containers_of_etcd_start_members() -> anyhow::Result<()> {
     for name in ["kubeadm", "kubeadm-new", "stateful-set", "container"] {
-        check(name)?;
+        check_deployment(name)?;
     }
     Ok(())
 }
@@ -160,14 +160,14 @@ fn manifests_and_containers_of_etcd_start_members() -> anyhow::Result<()> {
 #[test]
 fn yaml_config_files_start_members() -> anyhow::Result<()> {
     for name in ["sample-yaml", "k3s-yaml"] {
-        check(name)?;
+        check_deployment(name)?;
     }
     Ok(())
 }
 
 #[test]
 fn conflicting_variable_and_flag_only_log_a_warning() -> anyhow::Result<()> {
-    let log = check("rke")?.concat();
+    let log = check_deployment("rke")?.concat();
     let output = log.lines().filter(|line| line.contains("a setting has two values")).count();
     ensure!(output == 2, "{output} lines:\n{log}");
     Ok(())
@@ -175,14 +175,14 @@ fn conflicting_variable_and_flag_only_log_a_warning() -> anyhow::Result<()> {
 
 #[test]
 fn shipped_unit_and_static_pod_start_members() -> anyhow::Result<()> {
-    run("kvorum.service", &Deployment::shipped_unit()?)?;
+    run("kvorum.service", &Deployment::shipped_systemd_unit()?)?;
     run("static-pod.yaml", &Deployment::shipped_pod()?).map(drop)
 }
 
 #[test]
 fn shipped_unit_passes_systemd_analyze() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let unit = fs::read_to_string(tests::root().join("docker/systemd/kvorum.service"))?;
+    let unit = fs::read_to_string(tests::repository_root().join("docker/systemd/kvorum.service"))?;
     let program = Program::kvorum()?.path.display().to_string();
     let path = dir.path().join("kvorum.service");
     fs::write(&path, unit.replace("/usr/bin/kvorum", &program))?;

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Node, Program, etcdctl, http1, root};
+use ::tests::{Cluster, Node, Program, etcdctl, http1, repository_root};
 use anyhow::ensure;
 use serde_json::{Value, json};
 
@@ -11,17 +11,17 @@ use crate::kvorumctl::TIMEOUT;
 
 fn start_cluster(flags: &[&str]) -> anyhow::Result<Cluster> {
     // Chromium's start must not cause an election.
-    Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).timing(100, 3000).flags(flags))
+    Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_timing(100, 3000).with_flags(flags))
 }
 
 fn run_in_browser(cluster: Cluster, leader: usize, script: &str) -> anyhow::Result<()> {
     let member = |at: usize| json!({ "url": cluster.member(at).setup.client_url(), "pid": cluster.member(at).pid(), "leads": at == leader });
     let output = Command::new("node")
-        .arg(root().join("gateway/console/tests").join(script))
+        .arg(repository_root().join("gateway/console/tests").join(script))
         .env("MEMBERS", (0..3).map(member).collect::<Value>().to_string())
         .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    cluster.done()
+    cluster.mark_passed()
 }
 
 fn run(script: &str, flags: &[&str]) -> anyhow::Result<()> {
@@ -31,7 +31,7 @@ fn run(script: &str, flags: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn edits_keep_concurrent_changes_and_odd_bytes() -> anyhow::Result<()> {
+fn editor_keeps_concurrent_changes_and_binary_data() -> anyhow::Result<()> {
     run("edit.js", &[])
 }
 
@@ -41,7 +41,7 @@ fn pages_show_v2_locks_snapshot_and_leader_at_length() -> anyhow::Result<()> {
 }
 
 #[test]
-fn live_events_and_states_follow_failures_at_length() -> anyhow::Result<()> {
+fn live_view_updates_through_failover_at_length() -> anyhow::Result<()> {
     run("failover.js", &[])
 }
 
@@ -51,7 +51,7 @@ fn load_page_shows_queues_and_heaviest_clients_at_length() -> anyhow::Result<()>
 }
 
 #[test]
-fn nospace_is_resolved_at_length() -> anyhow::Result<()> {
+fn console_clears_nospace_alarm_at_length() -> anyhow::Result<()> {
     run("nospace.js", &["--quota-backend-bytes=4MiB"])
 }
 

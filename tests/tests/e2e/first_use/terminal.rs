@@ -11,7 +11,7 @@ const INTERRUPTED: i32 = 130;
 
 /// Runs a command until it prints `marker`, types `keys`, and requires it to exit with `code`. Returns the lines up to
 /// the marker.
-fn on_terminal(command: &str, marker: &str, keys: &str, code: i32) -> anyhow::Result<String> {
+fn run_on_terminal(command: &str, marker: &str, keys: &str, code: i32) -> anyhow::Result<String> {
     let dir = tempfile::tempdir()?;
     let mut script = Command::new("script")
         .args(["--quiet", "--return", "--command", &format!("exec {command}"), "/dev/null"])
@@ -40,10 +40,10 @@ fn member_prints_a_summary_unless_etcds_log_is_asked_for() -> anyhow::Result<()>
         "--listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls=http://127.0.0.1:{peer}"
     );
     let program = Program::kvorum()?.path.display().to_string();
-    let summary = on_terminal(&format!("{program} {flags}"), "Ctrl-C", "\x03", INTERRUPTED)?;
+    let summary = run_on_terminal(&format!("{program} {flags}"), "Ctrl-C", "\x03", INTERRUPTED)?;
     ensure!(summary.contains(&format!("Console   {client}/ui/")) && !summary.contains('{'), "{summary}");
     for first in ["etcd", "--log-level=info"] {
-        let log = on_terminal(
+        let log = run_on_terminal(
             &format!("{program} {first} {flags}"),
             "ready to serve client requests",
             "\x03",
@@ -57,7 +57,7 @@ fn member_prints_a_summary_unless_etcds_log_is_asked_for() -> anyhow::Result<()>
 #[test]
 fn top_exits_cleanly_on_q() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &[])?;
-    on_terminal(
+    run_on_terminal(
         &format!("{} --endpoints={} top", etcdctl::kvorumctl_path()?.display(), node.url()),
         "leader",
         "q",

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::ensure;
 
-use crate::kvorumctl::{DEAD_URL, TestMember, run_with, stderr, stdout};
+use crate::kvorumctl::{DEAD_URL, TestMember, run_with_env, stderr, stdout};
 
 #[test]
 fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
@@ -15,7 +15,7 @@ fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
     let with = |words: &[&str], more: &[(&str, &str)]| {
         let variables: Vec<(&str, &str)> =
             [("HOME", home.as_str())].into_iter().chain(more.iter().copied()).collect();
-        run_with(words, &variables)
+        run_with_env(words, &variables)
     };
     let at = |words: &[&str]| with(words, &[]);
     let (here, dead) = (format!("--endpoints={}", member.url()), format!("--endpoints={DEAD_URL}"));

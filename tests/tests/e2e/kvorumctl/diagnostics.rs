@@ -4,17 +4,18 @@ use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, etcdctl, until};
 use anyhow::{Context, ensure};
 
-use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with, stderr, stdout};
+use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with_env, stderr, stdout};
 
 /// Both outputs, on one line.
-fn output_of(endpoint: &str, words: &[&str]) -> String {
-    let output = run_with(words, &[("ETCDCTL_ENDPOINTS", endpoint)]).expect("it runs");
+fn combined_output(endpoint: &str, words: &[&str]) -> String {
+    let output = run_with_env(words, &[("ETCDCTL_ENDPOINTS", endpoint)]).expect("it runs");
     (stdout(&output) + &stderr(&output)).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 fn wait_output(endpoint: &str, words: &[&str], wanted: &str) -> anyhow::Result<String> {
-    let found = until(TIMEOUT, || Some(output_of(endpoint, words)).filter(|text| text.contains(wanted)));
-    found.with_context(|| format!("{words:?} lacks {wanted:?}: {}", output_of(endpoint, words)))
+    let found =
+        until(TIMEOUT, || Some(combined_output(endpoint, words)).filter(|text| text.contains(wanted)));
+    found.with_context(|| format!("{words:?} lacks {wanted:?}: {}", combined_output(endpoint, words)))
 }
 
 #[test]
@@ -38,11 +39,11 @@ fn doctor_distinguishes_unreachable_down_and_no_quorum() -> anyhow::Result<()> {
     cluster.member_mut(1).kill()?;
     wait_output(&url, &["status"], "no leader")?;
     wait_output(&url, &["--command-timeout=2s", "doctor"], "they are no majority")?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
-fn refused_connections_missing_logins_and_wrong_ports_are_named() -> anyhow::Result<()> {
+fn errors_explain_refused_connection_missing_login_and_wrong_port() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     let (url, peer) = (member.url(), member.member().setup.peer_url());
     for (endpoint, words, wanted) in [
@@ -75,17 +76,20 @@ fn ls_put_ttl_and_member_names_as_arguments_work() -> anyhow::Result<()> {
     {
         client.put(&key, "two\nlines")?;
     }
-    ensure!(output_of(&url, &["ls"]) == "a/ b" && output_of(&url, &["ls", "a/"]) == "a/many/ a/many0 a/one");
-    ensure!(output_of(&url, &["get", "b", "-w", "table"]).contains(r#"| b | "two\nlines" | 1 |"#));
-    ensure!(output_of(&url, &["lease", "grant", "1m30s"]).contains("TTL(90s)"));
-    ensure!(output_of(&url, &["put", "brief", "x", "--ttl=2s"]) == "OK");
+    ensure!(
+        combined_output(&url, &["ls"]) == "a/ b"
+            && combined_output(&url, &["ls", "a/"]) == "a/many/ a/many0 a/one"
+    );
+    ensure!(combined_output(&url, &["get", "b", "-w", "table"]).contains(r#"| b | "two\nlines" | 1 |"#));
+    ensure!(combined_output(&url, &["lease", "grant", "1m30s"]).contains("TTL(90s)"));
+    ensure!(combined_output(&url, &["put", "brief", "x", "--ttl=2s"]) == "OK");
     until(TIMEOUT, || client.get("brief").ok().filter(Option::is_none)).context("it does not expire")?;
 
-    let other = cluster.member(cluster.others(leader)[0]);
+    let other = cluster.member(cluster.other_members(leader)[0]);
     let (id, all) =
         (other.client()?.id()?, (0..3).map(|at| cluster.member(at).setup.client_url()).collect::<Vec<_>>());
     wait_output(&all.join(","), &["move-leader", &other.setup.name], &format!("to {id:x}"))?;
     let (former, removed) = (&cluster.member(leader).setup.name, format!("{:x} removed", client.id()?));
     wait_output(&other.setup.client_url(), &["member", "remove", former], &removed)?;
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -34,7 +34,7 @@ impl WatchProcess {
     }
 
     /// Waits until it shows this key.
-    fn wait_for(&self, key: &str) -> anyhow::Result<()> {
+    fn wait_for_key(&self, key: &str) -> anyhow::Result<()> {
         while self.lines.recv_timeout(TIMEOUT).with_context(|| format!("it does not show {key}"))? != key {}
         Ok(())
     }
@@ -52,37 +52,37 @@ fn watch_with_password_resumes_after_restart() -> anyhow::Result<()> {
     fs::write(&secret, "0123456789abcdef0123456789abcdef")?;
     // Its expiry is rounded down to a second, so a shorter token could expire before its first use.
     let token = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl=4s", secret.display());
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&[&token]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&[&token]))?;
     let endpoints = endpoints(&cluster, &[0]);
     create_users(|words| kvorumctl(&[&[endpoints.as_str()], words].concat()).map(drop))?;
     let root = [endpoints.as_str(), "--user=root:secret"];
     let put = |key| kvorumctl(&[&root, &["--command-timeout=20s", "put", key, "1"][..]].concat());
     put("seen/a")?;
     let watch = WatchProcess::start(&root)?;
-    watch.wait_for("seen/a")?;
+    watch.wait_for_key("seen/a")?;
     cluster.member_mut(0).kill()?;
     // Reason to sleep: the token must expire.
     thread::sleep(Duration::from_secs(5));
     cluster.restart(0)?;
     put("seen/b")?;
-    watch.wait_for("seen/b")?;
-    cluster.done()
+    watch.wait_for_key("seen/b")?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn watch_leaves_a_member_without_leader() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
     cluster.wait_leader()?;
     cluster.member(0).client()?.put("seen/a", "1")?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     let watch = WatchProcess::start(&[&endpoints(&cluster, &[0, 1, 2])])?;
-    watch.wait_for("seen/a")?;
+    watch.wait_for_key("seen/a")?;
     cluster.links().partition(&[0], &[1, 2], Link::Cut);
     cluster.wait_leader_among(&[1, 2])?;
     cluster.member(1).client()?.put("seen/b", "1")?;
-    watch.wait_for("seen/b")?;
+    watch.wait_for_key("seen/b")?;
     cluster.links().heal();
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -101,5 +101,5 @@ fn learner_endpoint_is_skipped() -> anyhow::Result<()> {
     let refused = kvorumctl(&[&endpoints(&cluster, &[learner]), "get", "k"]);
     let refused = refused.err().context("a learner answered")?.to_string();
     ensure!(refused.contains("rpc not supported for learner"), "{refused}");
-    cluster.done()
+    cluster.mark_passed()
 }

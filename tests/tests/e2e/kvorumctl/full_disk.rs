@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::kvorumctl::interruptions::spawn_ctl;
-use crate::kvorumctl::{TIMEOUT, TestMember, run_with, stderr};
+use crate::kvorumctl::{TIMEOUT, TestMember, run_with_env, stderr};
 use crate::support::file_names;
 
 /// Enough for the first WAL segments of a member, and little more.
@@ -30,7 +30,7 @@ fn commands_report_full_disk_and_leave_no_files_needs_root() -> anyhow::Result<(
     let target = cluster.member(0).client()?;
     let member = TestMember::start()?;
     let dir = tempfile::tempdir()?;
-    prepare(&member, dir.path())?;
+    create_keys_and_files(&member, dir.path())?;
     disk.fill()?;
     check_file_commands(&member, dir.path(), disk.dir())?;
     let url = cluster.member(0).setup.client_url();
@@ -39,11 +39,11 @@ fn commands_report_full_disk_and_leave_no_files_needs_root() -> anyhow::Result<(
     cluster.member_mut(0).kill()?;
     drop(disk);
     member.finish()?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Creates v2 and v3 keys, a snapshot, an export, and the data directory of a stopped member.
-fn prepare(member: &TestMember, dir: &Path) -> anyhow::Result<()> {
+fn create_keys_and_files(member: &TestMember, dir: &Path) -> anyhow::Result<()> {
     let client = member.client()?;
     for number in 0..KEYS {
         client.put(&format!("full/{number}"), &"x".repeat(VALUE_BYTES))?;
@@ -58,7 +58,7 @@ fn prepare(member: &TestMember, dir: &Path) -> anyhow::Result<()> {
         let done = member.run(words)?;
         ensure!(done.status.success(), "{words:?}: {done:?}");
     }
-    let set = run_with(&["--endpoints", &member.url(), "set", "/full/a", "1"], &[("ETCDCTL_API", "2")])?;
+    let set = run_with_env(&["--endpoints", &member.url(), "set", "/full/a", "1"], &[("ETCDCTL_API", "2")])?;
     ensure!(set.status.success(), "{set:?}");
     Ok(())
 }
@@ -105,7 +105,7 @@ fn check_write_commands(member: &TestMember, dir: &Path, target: &Client, url: &
         (&[from.as_str(), "migrate", "--prefix=v2/", there.as_str()], "migrate stopped: 0 keys were written"),
         (&[from.as_str(), "make-mirror", "--prefix=full/", url], "nothing was written or deleted"),
     ] {
-        let output = run_with(&[&["--command-timeout=60s"], words].concat(), &[])?;
+        let output = run_with_env(&[&["--command-timeout=60s"], words].concat(), &[])?;
         let text = stderr(&output);
         ensure!(output.status.code() == Some(1) && text.contains(sentence), "{words:?}: {output:?}");
         ensure!(text.starts_with("Error: etcdserver: mvcc: database space exceeded\n"), "{words:?}: {text}");

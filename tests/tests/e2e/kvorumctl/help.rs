@@ -8,35 +8,35 @@ use std::process::Command;
 use ::tests::etcdctl::kvorumctl_path as kvorumctl;
 use anyhow::{Context, ensure};
 
-use crate::kvorumctl::{run_with, stderr, stdout};
+use crate::kvorumctl::{run_with_env, stderr, stdout};
 
 #[test]
 fn help_fits_a_terminal_and_lists_every_command() -> anyhow::Result<()> {
-    let help = stdout(&run_with(&["--help"], &[])?);
+    let help = stdout(&run_with_env(&["--help"], &[])?);
     ensure!(help.contains("Cluster:") && help.contains("Examples:") && !help.contains("More:"), "{help}");
     ensure!(help.lines().all(|line| line.chars().count() <= 80) && !help.contains('\u{1b}'), "{help}");
     let dir = tempfile::tempdir()?;
     let pages = dir.path().join("man1");
-    let made = run_with(&["man", "--dir", &pages.display().to_string()], &[])?;
+    let made = run_with_env(&["man", "--dir", &pages.display().to_string()], &[])?;
     ensure!(made.status.success(), "{made:?}");
     let verbs =
         help.lines().filter_map(|line| line.strip_prefix("  ")).filter(|line| !line.starts_with("kvorumctl"));
     let verbs: Vec<&str> = verbs.filter_map(|line| line.split(' ').next()).collect();
     ensure!(verbs.len() >= 33, "{verbs:?}");
-    let script = stdout(&run_with(&["completion", "bash"], &[])?);
+    let script = stdout(&run_with_env(&["completion", "bash"], &[])?);
     for verb in &verbs {
         let page = std::fs::read_to_string(pages.join(format!("kvorumctl-{verb}.1")))
             .with_context(|| (*verb).to_owned())?;
         ensure!(page.contains(".SH SYNOPSIS") || page.contains(".SH NAME"), "{verb}");
         ensure!(script.contains(verb), "{verb} is not completed");
-        let one = stdout(&run_with(&[verb, "--help"], &[("COLUMNS", "80")])?);
+        let one = stdout(&run_with_env(&[verb, "--help"], &[("COLUMNS", "80")])?);
         ensure!(one.contains("Usage: kvorumctl") && !one.contains('\u{1b}'), "{verb}: {one}");
     }
     ensure!(
         pages.join("kvorumctl-snapshot-save.1").is_file() && pages.join("kvorumctl.1").is_file(),
         "subcommands are not completed"
     );
-    let options = stdout(&run_with(&["options"], &[])?);
+    let options = stdout(&run_with_env(&["options"], &[])?);
     ensure!(options.contains("--endpoints") && options.contains("--auth-jwt-token"), "{options}");
     Ok(())
 }
@@ -74,7 +74,7 @@ fn help_lists_every_flag_of_etcds_tools() -> anyhow::Result<()> {
 
 #[test]
 fn unknown_command_gets_a_hint() -> anyhow::Result<()> {
-    let wrong = run_with(&["snapshto"], &[])?;
+    let wrong = run_with_env(&["snapshto"], &[])?;
     ensure!(wrong.status.code() == Some(1) && stderr(&wrong).contains("hint: "), "{wrong:?}");
     ensure!(!stderr(&wrong).contains('\u{1b}'), "colours without a terminal");
     for (word, hint) in [
@@ -83,10 +83,10 @@ fn unknown_command_gets_a_hint() -> anyhow::Result<()> {
         ("passwd", "hint: did you mean user passwd?\n"),
         ("add", "hint: did you mean member add or user add or role add or context add?\n"),
     ] {
-        let wrong = stderr(&run_with(&[word], &[])?);
+        let wrong = stderr(&run_with_env(&[word], &[])?);
         ensure!(wrong.starts_with("Error: unknown command ") && wrong.ends_with(hint), "{wrong}");
     }
-    let twice = run_with(&["--hex", "--command-timeout=1s", "--command-timeout=2s", "version"], &[])?;
+    let twice = run_with_env(&["--hex", "--command-timeout=1s", "--command-timeout=2s", "version"], &[])?;
     ensure!(twice.status.success(), "the last value does not count, as it does in etcdctl: {twice:?}");
     Ok(())
 }

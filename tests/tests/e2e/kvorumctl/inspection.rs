@@ -5,7 +5,7 @@ use ::tests::{Cluster, Program, Release, until};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with, stderr, stdout};
+use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with_env, stderr, stdout};
 
 #[test]
 fn keys_are_counted_below_each_prefix() -> anyhow::Result<()> {
@@ -43,7 +43,7 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
     let words = [endpoints.as_str(), "--user=ana:hush", "--command-timeout=20s", "doctor", "-w", "json"];
     // The speed of disks and network depends on the machine.
     let healthy = || -> Option<Value> {
-        let output = run_with(&words, &[]).ok()?;
+        let output = run_with_env(&words, &[]).ok()?;
         let printed: Value = serde_json::from_slice(&output.stdout).ok()?;
         let bad = |one: &Value| one["level"] == "bad" && one["area"] != "disk" && one["area"] != "network";
         let is_healthy = !printed["findings"].as_array()?.iter().any(bad);
@@ -61,9 +61,9 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
     {
         ensure!(areas.contains(&area), "{area} is missing: {printed}");
     }
-    let gone = three.others(leader)[0];
+    let gone = three.other_members(leader)[0];
     three.member_mut(gone).kill()?;
-    let bad = run_with(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], &[])?;
+    let bad = run_with_env(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], &[])?;
     let text = stdout(&bad);
     ensure!(
         bad.status.code() == Some(1) && text.contains("does not answer") && text.contains("hint: "),
@@ -72,34 +72,35 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
     for secret in ["secret-key", "secret-value", "hush"] {
         ensure!(!text.contains(secret) && !printed.to_string().contains(secret), "{secret}");
     }
-    let silent = run_with(&["--endpoints", DEAD_URL, "--command-timeout=1s", "doctor"], &[])?;
+    let silent = run_with_env(&["--endpoints", DEAD_URL, "--command-timeout=1s", "doctor"], &[])?;
     ensure!(silent.status.code() == Some(1) && stdout(&silent).starts_with("bad "), "{silent:?}");
     let width = |columns: &[(&str, &str)]| -> anyhow::Result<usize> {
-        let printed = stdout(&run_with(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], columns)?);
+        let printed =
+            stdout(&run_with_env(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], columns)?);
         printed.lines().map(|line| line.chars().count()).max().context("lines")
     };
     let (usual, wide) = (width(&[])?, width(&[("COLUMNS", "120")])?);
     ensure!(usual <= 80 && wide > 80 && wide <= 120, "{usual} columns, and {wide} of 120");
 
     // It also works with etcd.
-    let etcd = Cluster::start(&ClusterConfig::new(&Program::release(Release::V3_4)?, 1))?;
-    let theirs = run_with(
+    let etcd = Cluster::start(&ClusterConfig::new(&Program::etcd_release(Release::V3_4)?, 1))?;
+    let theirs = run_with_env(
         &["--endpoints", &etcd.member(0).setup.client_url(), "--command-timeout=20s", "doctor"],
         &[],
     )?;
     ensure!(stdout(&theirs).contains("3.4.23") && stdout(&theirs).contains("log syncs"), "{theirs:?}");
-    etcd.done()?;
+    etcd.mark_passed()?;
     check_member_replace(&mut three, gone, &endpoints)?;
-    three.done()
+    three.mark_passed()
 }
 
 /// `member replace` is rejected while the member is running. Afterwards, a member with an empty directory can take its
 /// place.
 fn check_member_replace(three: &mut Cluster, gone: usize, endpoints: &str) -> anyhow::Result<()> {
-    let other = three.others(gone)[0];
+    let other = three.other_members(gone)[0];
     let names = [three.member(gone).setup.name.clone(), three.member(other).setup.name.clone()];
     let replace =
-        |name: &str| run_with(&[endpoints, "--command-timeout=20s", "member", "replace", name], &[]);
+        |name: &str| run_with_env(&[endpoints, "--command-timeout=20s", "member", "replace", name], &[]);
     let alive = replace(&names[1])?;
     ensure!(alive.status.code() == Some(1) && stderr(&alive).contains("still answers"), "{alive:?}");
     let replaced = until(TIMEOUT, || replace(&names[0]).ok().filter(|output| output.status.success()));
@@ -129,7 +130,7 @@ fn top_shows_members_and_rates() -> anyhow::Result<()> {
         output["members"][0]["role"] == "leader" && output["members"][0]["putsPerSecond"].is_number(),
         "{output}"
     );
-    let unreachable = run_with(&["--endpoints", DEAD_URL, "--command-timeout=1s", "top", "--once"], &[])?;
+    let unreachable = run_with_env(&["--endpoints", DEAD_URL, "--command-timeout=1s", "top", "--once"], &[])?;
     ensure!(unreachable.status.code() == Some(1), "{unreachable:?}");
     member.finish()
 }

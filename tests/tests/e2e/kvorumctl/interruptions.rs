@@ -10,7 +10,7 @@ use ::tests::until;
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with, stderr};
+use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with_env, stderr};
 use crate::support::file_names;
 
 /// Starts kvorumctl so that Ctrl-C stops it, as in a terminal.
@@ -44,7 +44,7 @@ fn ctrl_c_reports_progress_and_leaves_no_files() -> anyhow::Result<()> {
     member.client()?.put("stop/b", "2")?;
     let lines = file("in.jsonl");
     ensure!(
-        run_with(&[&export, "export", "--prefix=stop/", &lines], &[])?.status.success(),
+        run_with_env(&[&export, "export", "--prefix=stop/", &lines], &[])?.status.success(),
         "something to import"
     );
 
@@ -143,7 +143,7 @@ fn error_names_the_dead_endpoint() -> anyhow::Result<()> {
             .into_iter()
             .chain(words.iter().copied())
             .collect();
-        let output = run_with(&all, &[])?;
+        let output = run_with_env(&all, &[])?;
         let text = stderr(&output);
         ensure!(
             !output.status.success() && text.contains(sentence) && text.contains(DEAD_URL),
@@ -154,7 +154,7 @@ fn error_names_the_dead_endpoint() -> anyhow::Result<()> {
     // The target of a mirror does not exist.
     member.client()?.put("here", "1")?;
     let words = ["--endpoints", &member.url(), "--command-timeout=1s", "make-mirror", DEAD_URL];
-    let output = run_with(&words, &[])?;
+    let output = run_with_env(&words, &[])?;
     let text = stderr(&output);
     ensure!(
         !output.status.success() && text.contains("nothing was written") && text.contains(DEAD_URL),

@@ -49,17 +49,20 @@ impl TestMember {
 
     /// Runs kvorumctl with this member.
     pub(crate) fn run<W: AsRef<OsStr>>(&self, words: &[W]) -> anyhow::Result<Output> {
-        run_with(words, &[("ETCDCTL_ENDPOINTS", &self.url())])
+        run_with_env(words, &[("ETCDCTL_ENDPOINTS", &self.url())])
     }
 
     /// Ends a successful test.
     pub(crate) fn finish(self) -> anyhow::Result<()> {
-        self.0.done()
+        self.0.mark_passed()
     }
 }
 
 /// Runs kvorumctl with only these environment variables.
-pub(crate) fn run_with<W: AsRef<OsStr>>(words: &[W], variables: &[(&str, &str)]) -> anyhow::Result<Output> {
+pub(crate) fn run_with_env<W: AsRef<OsStr>>(
+    words: &[W],
+    variables: &[(&str, &str)],
+) -> anyhow::Result<Output> {
     let mut command = Command::new(kvorumctl()?);
     command.env_clear().args(words).envs(variables.iter().copied()).stdin(Stdio::null());
     command.output().context("run kvorumctl")

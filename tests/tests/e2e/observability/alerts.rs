@@ -11,13 +11,13 @@ use std::time::Duration;
 use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, Link};
 use ::tests::disk::Disk;
 use ::tests::json::{self, base64};
-use ::tests::{Cluster, Program, free_port, root, until};
+use ::tests::{Cluster, Program, free_port, repository_root, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use serde_json::json;
 
 use super::prometheus::{Prometheus, TIMEOUT};
-use super::usage::fill_uploads;
+use super::usage::fill_upload_queue;
 
 const MEMBER_DOWN: &[&str] = &["etcdMembersDown warning"];
 const NO_MAJORITY: &[&str] = &[
@@ -54,7 +54,7 @@ const NO_SCENARIO: &[&str] = &["etcdDatabaseHighFragmentationRatio warning"];
 type Alerts = BTreeSet<String>;
 
 fn rules() -> anyhow::Result<String> {
-    Ok(fs::read_to_string(root().join("docker/prometheus/alerts.yaml"))?)
+    Ok(fs::read_to_string(repository_root().join("docker/prometheus/alerts.yaml"))?)
 }
 
 fn start_prometheus(cluster: &Cluster) -> anyhow::Result<Prometheus> {
@@ -92,7 +92,7 @@ fn expect_alerts(prometheus: &Prometheus, alerts: &[&str], mut act: impl FnMut()
 }
 
 /// Waits for a whole range of the rules in which the members serve, and no alert is even pending.
-fn expect_silence(prometheus: &Prometheus, cluster: &Cluster) -> anyhow::Result<()> {
+fn expect_no_alerts(prometheus: &Prometheus, cluster: &Cluster) -> anyhow::Result<()> {
     let silent = until(TIMEOUT, || {
         (0..cluster.len()).for_each(|number| put(cluster, number));
         let scraped = prometheus.count_series("sum_over_time(up[10s]) >= 15").ok()?;
@@ -104,11 +104,16 @@ fn expect_silence(prometheus: &Prometheus, cluster: &Cluster) -> anyhow::Result<
 
 fn put(cluster: &Cluster, number: usize) {
     let body = json!({"key": base64("key")});
-    drop(json::call_within(cluster.member(number).address(), "kv/put", &body, Duration::from_millis(500)));
+    drop(json::call_with_timeout(
+        cluster.member(number).address(),
+        "kv/put",
+        &body,
+        Duration::from_millis(500),
+    ));
 }
 
 fn settings(size: usize) -> anyhow::Result<ClusterConfig> {
-    Ok(ClusterConfig::new(&Program::kvorum()?, size).on_disk().flags(&["--metrics=extensive"]))
+    Ok(ClusterConfig::new(&Program::kvorum()?, size).on_disk().with_flags(&["--metrics=extensive"]))
 }
 
 /// Defines a test for each scenario, which fails unless its alerts have fired, and `EXPECTED` with the alerts of all.
@@ -136,7 +141,7 @@ scenarios! {
     alerts_fire_while_the_quota_fills: fill_quota => QUOTA;
     alerts_fire_while_the_disk_fills_needs_root: fill_disk => FULL_DISK;
     alerts_fire_while_requests_wait: overload_member => OVERLOAD;
-    alerts_fire_for_backups_certificates_connections_and_the_log: skip_maintenance => MAINTENANCE_DUE;
+    alerts_fire_for_backups_certificates_connections_and_the_log: trigger_maintenance_alerts => MAINTENANCE_DUE;
 }
 
 #[test]
@@ -154,25 +159,25 @@ fn every_shipped_alert_has_a_scenario() -> anyhow::Result<()> {
 fn stop_members() -> anyhow::Result<Alerts> {
     let mut cluster = Cluster::start(&settings(3)?)?;
     let prometheus = start_prometheus(&cluster)?;
-    expect_silence(&prometheus, &cluster)?;
+    expect_no_alerts(&prometheus, &cluster)?;
     cluster.member_mut(2).kill()?;
     let mut fired = expect_alerts(&prometheus, MEMBER_DOWN, || put(&cluster, 0))?;
     ensure!(!fired.contains(NO_MAJORITY[0]), "{fired:?}");
     cluster.member_mut(1).kill()?;
     let clients = || thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(|| put(&cluster, 0)))));
     fired.extend(expect_alerts(&prometheus, NO_MAJORITY, clients)?);
-    cluster.done().map(|()| fired)
+    cluster.mark_passed().map(|()| fired)
 }
 
 fn degrade_cluster() -> anyhow::Result<Alerts> {
-    let mut cluster = Cluster::prepare(&settings(3)?.linked())?;
-    LagInjector::build(cluster.dir())?.load(&mut cluster.member_mut(2).setup);
+    let mut cluster = Cluster::prepare(&settings(3)?.with_links())?;
+    LagInjector::build(cluster.dir())?.preload(&mut cluster.member_mut(2).setup);
     cluster.start_all()?;
     let prometheus = start_prometheus(&cluster)?;
-    cluster.member(2).inject(LagKind::SyncLag, Duration::from_millis(1200))?;
+    cluster.member(2).inject_lag(LagKind::SyncLag, Duration::from_millis(1200))?;
     let mut fired = expect_alerts(&prometheus, SLOW_DISK, || put(&cluster, 0))?;
-    cluster.member(2).inject(LagKind::SyncLag, Duration::ZERO)?;
-    cluster.links().set_both(0, 2, Link::Slow(Duration::from_millis(120)));
+    cluster.member(2).inject_lag(LagKind::SyncLag, Duration::ZERO)?;
+    cluster.links().set_both_directions(0, 2, Link::Slow(Duration::from_millis(120)));
     fired.extend(expect_alerts(&prometheus, SLOW_NETWORK, || {})?);
     cluster.links().heal();
     let clients = [cluster.member(0).client()?, cluster.member(1).client()?, cluster.member(2).client()?];
@@ -185,20 +190,20 @@ fn degrade_cluster() -> anyhow::Result<Alerts> {
     cluster.member_mut(2).setup.environment.push(("TESTS_CLOCK_AHEAD_S".to_owned(), "30".to_owned()));
     cluster.restart(2)?;
     fired.extend(expect_alerts(&prometheus, WRONG_CLOCK, || {})?);
-    cluster.member(0).wait_logged(&["prober found high clock drift"])?;
-    cluster.done().map(|()| fired)
+    cluster.member(0).wait_log_text(&["prober found high clock drift"])?;
+    cluster.mark_passed().map(|()| fired)
 }
 
 fn fill_quota() -> anyhow::Result<Alerts> {
-    let cluster = Cluster::start(&settings(3)?.flags(&["--quota-backend-bytes=3000000"]))?;
+    let cluster = Cluster::start(&settings(3)?.with_flags(&["--quota-backend-bytes=3000000"]))?;
     let prometheus = start_prometheus(&cluster)?;
-    expect_silence(&prometheus, &cluster)?;
+    expect_no_alerts(&prometheus, &cluster)?;
     let client = cluster.member(0).client()?;
     let random = |length| rand::rng().sample_iter(rand::distr::Alphanumeric).take(length).map(char::from);
     let fired = expect_alerts(&prometheus, QUOTA, || {
         drop(client.put(&random(8).collect::<String>(), &random(10_000).collect::<String>()));
     })?;
-    cluster.done().map(|()| fired)
+    cluster.mark_passed().map(|()| fired)
 }
 
 fn fill_disk() -> anyhow::Result<Alerts> {
@@ -210,28 +215,28 @@ fn fill_disk() -> anyhow::Result<Alerts> {
     disk.fill()?;
     fired.extend(expect_alerts(&prometheus, FULL_DISK, || {})?);
     drop(disk);
-    cluster.done().map(|()| fired)
+    cluster.mark_passed().map(|()| fired)
 }
 
 fn overload_member() -> anyhow::Result<Alerts> {
     let cluster = Cluster::start(&settings(1)?)?;
     let prometheus = start_prometheus(&cluster)?;
     let address = cluster.member(0).address();
-    let mut uploads = fill_uploads(address)?;
+    let mut uploads = fill_upload_queue(address)?;
     // The member ends uploads that stall for long.
     let fired = expect_alerts(&prometheus, OVERLOAD, || {
         if json::metric(address, "kvorum_queue_length", "uploads").is_ok_and(|waiting| waiting < 1.0) {
-            uploads.extend(fill_uploads(address).into_iter().flatten());
+            uploads.extend(fill_upload_queue(address).into_iter().flatten());
         }
     })?;
     drop(uploads);
-    expect_silence(&prometheus, &cluster)?;
-    cluster.done().map(|()| fired)
+    expect_no_alerts(&prometheus, &cluster)?;
+    cluster.mark_passed().map(|()| fired)
 }
 
-fn skip_maintenance() -> anyhow::Result<Alerts> {
+fn trigger_maintenance_alerts() -> anyhow::Result<Alerts> {
     let (metrics, https) = (free_port()?, free_port()?);
-    let mut cluster = Cluster::prepare(&settings(1)?.flags(&[
+    let mut cluster = Cluster::prepare(&settings(1)?.with_flags(&[
         &format!("--listen-metrics-urls=http://127.0.0.1:{metrics},https://127.0.0.1:{https}"),
         "--cert-file=cert.pem",
         "--key-file=key.pem",
@@ -255,6 +260,6 @@ fn skip_maintenance() -> anyhow::Result<Alerts> {
         // A member logs each defragmentation.
         drop(json::call(cluster.member(0).address(), "maintenance/defragment", &json!({})));
     })?;
-    cluster.member(0).wait_logged(&["reached the limit of connections"])?;
-    cluster.done().map(|()| fired)
+    cluster.member(0).wait_log_text(&["reached the limit of connections"])?;
+    cluster.mark_passed().map(|()| fired)
 }

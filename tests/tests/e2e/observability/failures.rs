@@ -12,11 +12,12 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 fn calls_whose_clients_give_up_are_timed_and_counted_as_failed() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--metrics=extensive"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--metrics=extensive"]))?;
     (1..3).try_for_each(|number| cluster.member_mut(number).kill())?;
     let (address, timeout) = (cluster.member(0).address(), Duration::from_secs(1));
     let counted = until(TIMEOUT, || {
-        json::call_within(address, "kv/range", &json!({"key": base64("a")}), timeout).err()?;
+        json::call_with_timeout(address, "kv/range", &json!({"key": base64("a")}), timeout).err()?;
         ::tests::Client::with_timeout(address, timeout).ok()?.put("a", "").err()?;
         http1::exchange(address, &http1::request("PUT", "/v2/keys/a", &[], Some(b"value=1")), timeout)
             .err()?;
@@ -34,14 +35,14 @@ fn calls_whose_clients_give_up_are_timed_and_counted_as_failed() -> anyhow::Resu
             .then_some(())
     });
     counted.context("not all calls were measured")?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn peer_metrics_follow_a_failure_and_a_removal() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).timing(500, 2500))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_timing(500, 2500))?;
     let leader = cluster.wait_leader()?;
-    let (address, dead) = (cluster.member(leader).address(), cluster.others(leader)[0]);
+    let (address, dead) = (cluster.member(leader).address(), cluster.other_members(leader)[0]);
     let id = cluster.member(dead).client()?.id()?;
     let (to, remote) = (format!(r#"To="{id:x}""#), format!(r#"Remote="{id:x}""#));
     let count = |name: &str, label: &str| metric(address, name, label).map(|sum| sum as u64);
@@ -53,19 +54,19 @@ fn peer_metrics_follow_a_failure_and_a_removal() -> anyhow::Result<()> {
     until(TIMEOUT, || (unsent().ok()? >= before.1 + 12).then_some(())).context("no failed sends")?;
     ensure!(late()? < before.0 + 4, "a dead peer counts as a leader that is late");
     assert_eq!(count("etcd_network_disconnected_peers_total", &remote)?, before.2 + 1);
-    operator::remove(&cluster, &[leader], id)?;
+    operator::remove_member(&cluster, &[leader], id)?;
     assert_eq!(
         (count("etcd_network_known_peers", &remote)?, count("etcd_network_active_peers", "")?),
         (0, 1)
     );
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn v2_statistics_have_rates_while_there_are_writes() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
     let leader = cluster.wait_leader()?;
-    for (number, direction) in [(leader, "send"), (cluster.others(leader)[0], "recv")] {
+    for (number, direction) in [(leader, "send"), (cluster.other_members(leader)[0], "recv")] {
         let member = cluster.member(number);
         let has_rates = until(TIMEOUT, || {
             member.client().ok()?.put("key", "value").ok()?;
@@ -78,5 +79,5 @@ fn v2_statistics_have_rates_while_there_are_writes() -> anyhow::Result<()> {
         });
         has_rates.with_context(|| format!("no rates for {direction}"))?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }

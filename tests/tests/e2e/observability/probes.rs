@@ -15,7 +15,7 @@ fn get(address: SocketAddr, path: &str) -> anyhow::Result<(u16, String)> {
     Ok((reply.status, reply.body_text()))
 }
 
-fn check(address: SocketAddr, path: &str, status: u16, body: &str) -> anyhow::Result<()> {
+fn check_response(address: SocketAddr, path: &str, status: u16, body: &str) -> anyhow::Result<()> {
     let (found, text) = get(address, path)?;
     ensure!(found == status && text == body, "{path}: {found} {text:?}, and not {status} {body:?}");
     Ok(())
@@ -26,10 +26,10 @@ fn quorum_loss_fails_readyz_but_not_livez() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     let address = cluster.member(0).address();
     for path in ["/livez", "/readyz"] {
-        check(address, path, 200, "ok\n")?;
+        check_response(address, path, 200, "ok\n")?;
     }
-    check(address, "/livez?verbose", 200, "[+]serializable_read ok\nok\n")?;
-    check(
+    check_response(address, "/livez?verbose", 200, "[+]serializable_read ok\nok\n")?;
+    check_response(
         address,
         "/readyz?verbose",
         200,
@@ -42,33 +42,33 @@ fn quorum_loss_fails_readyz_but_not_livez() -> anyhow::Result<()> {
         "/readyz/linearizable_read",
         "/readyz/non_learner",
     ] {
-        check(address, path, 200, "ok\n")?;
+        check_response(address, path, 200, "ok\n")?;
         let name = path.rsplit('/').next().unwrap_or_default();
-        check(address, &format!("{path}?verbose"), 200, &format!("[+]{name} ok\nok\n"))?;
+        check_response(address, &format!("{path}?verbose"), 200, &format!("[+]{name} ok\nok\n"))?;
     }
     ensure!(get(address, "/livez/linearizable_read")?.0 == 404, "livez accepts an unknown check");
-    check(address, "/livez?exclude=serializable_read&verbose", 200, "ok\n")?;
+    check_response(address, "/livez?exclude=serializable_read&verbose", 200, "ok\n")?;
     let healthy = r#"{"health":"true","reason":""}"#;
     for path in ["/health", "/health?serializable=true", "/health?serializable=true&exclude=NOSPACE"] {
-        check(address, path, 200, healthy)?;
+        check_response(address, path, 200, healthy)?;
     }
     cluster.etcdctl(&[0], &["put", "a", "b"])?;
     for number in [1, 2] {
         cluster.member_mut(number).kill()?;
     }
     // Operators and tools search for etcd's log messages.
-    cluster.member(0).wait_logged(&[" elected leader "])?;
-    cluster.member(0).wait_logged(&[" lost leader "])?;
+    cluster.member(0).wait_log_text(&[" elected leader "])?;
+    cluster.member(0).wait_log_text(&[" lost leader "])?;
     // The member itself is alive, and a restart would not help.
-    check(address, "/livez", 200, "ok\n")?;
-    check(address, "/health?serializable=true", 200, healthy)?;
+    check_response(address, "/livez", 200, "ok\n")?;
+    check_response(address, "/health?serializable=true", 200, healthy)?;
     let (status, text) = get(address, "/readyz")?;
     // As in etcd, an empty line follows the checks.
     let (before, after) = ("[+]data_corruption ok\n[+]serializable_read ok\n", "\n[+]non_learner ok\n\n");
     let failure = text.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).unwrap_or_default();
     let has_reason = failure.starts_with("[-]linearizable_read failed: etcdserver: ");
     ensure!(status == 503 && has_reason && !failure.contains('\n'), "{status} {text}");
-    cluster.member(0).wait_logged(&["Health check error"])?;
+    cluster.member(0).wait_log_text(&["Health check error"])?;
     let (_, metrics) = get(address, "/metrics")?;
     for line in [
         "etcd_server_healthcheck{type=\"readyz\",name=\"linearizable_read\"} 0\n",
@@ -80,5 +80,5 @@ fn quorum_loss_fails_readyz_but_not_livez() -> anyhow::Result<()> {
     ensure!(get(address, "/readyz?exclude=linearizable_read")?.0 == 200, "an excluded check fails");
     let (status, text) = get(address, "/health")?;
     ensure!(status == 503 && text.starts_with(r#"{"health":"false","reason":""#), "{status} {text}");
-    cluster.done()
+    cluster.mark_passed()
 }

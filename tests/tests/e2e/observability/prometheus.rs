@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, http1, operator, root, until};
+use ::tests::{Cluster, Program, http1, operator, repository_root, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
@@ -92,7 +92,7 @@ impl Prometheus {
 
 /// The queries of our dashboard's panels, for the job of this test.
 fn panel_queries() -> anyhow::Result<Vec<(String, String)>> {
-    let text = fs::read_to_string(root().join("docker/grafana/dashboards/kvorum.json"))?;
+    let text = fs::read_to_string(repository_root().join("docker/grafana/dashboards/kvorum.json"))?;
     let dashboard: Value = serde_json::from_str(&text)?;
     let panels = dashboard["panels"].as_array().context("panels")?;
     let mut queries = Vec::new();
@@ -110,7 +110,7 @@ fn panel_queries() -> anyhow::Result<Vec<(String, String)>> {
 fn queried_metrics() -> anyhow::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for file in ["prometheus/alerts.yaml", "grafana/dashboards/kvorum.json"] {
-        let text = fs::read_to_string(root().join("docker").join(file))?;
+        let text = fs::read_to_string(repository_root().join("docker").join(file))?;
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let is_metric = |word: &&str| {
             ["etcd_", "grpc_server_", "process_", "kvorum_"].iter().any(|p| word.starts_with(p))
@@ -122,7 +122,7 @@ fn queried_metrics() -> anyhow::Result<BTreeSet<String>> {
 
 #[test]
 fn alert_rules_pass_promtool_and_are_documented() -> anyhow::Result<()> {
-    let dir = root().join("docker/prometheus");
+    let dir = repository_root().join("docker/prometheus");
     for words in [
         ["check", "rules", "alerts.yaml"],
         ["test", "rules", "alerts_test.yaml"],
@@ -137,7 +137,7 @@ fn alert_rules_pass_promtool_and_are_documented() -> anyhow::Result<()> {
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "promtool {words:?}: {printed}{stderr}");
     }
-    let read = |path: &str| fs::read_to_string(root().join(path));
+    let read = |path: &str| fs::read_to_string(repository_root().join(path));
     let (rules, cases) =
         (read("docker/prometheus/alerts.yaml")?, read("docker/prometheus/alerts_test.yaml")?);
     let manual = read("docs/operations/monitoring.md")?;
@@ -164,7 +164,7 @@ fn expected_alert(case: &str) -> Option<&str> {
 fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().display());
-    let settings = ClusterConfig::new(&Program::kvorum()?, 3).flags(&["--metrics=extensive", &archive]);
+    let settings = ClusterConfig::new(&Program::kvorum()?, 3).with_flags(&["--metrics=extensive", &archive]);
     let mut cluster = Cluster::start(&settings)?;
     operator::expose_alarm_metric(cluster.member(0).address())?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
@@ -180,7 +180,7 @@ fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
     load()?;
     let server = Prometheus::start(
         &addresses,
-        &fs::read_to_string(root().join("docker/prometheus/alerts.yaml"))?,
+        &fs::read_to_string(repository_root().join("docker/prometheus/alerts.yaml"))?,
         "3s",
     )?;
     // Twice, because a rate needs two samples.
@@ -207,5 +207,5 @@ fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
     let rules = server.get("/api/v1/rules")?.to_string();
     ensure!(rules.contains("etcdInsufficientMembers") && !rules.contains("\"health\":\"err\""), "{rules}");
     drop(server);
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -67,6 +67,6 @@ fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
     cluster.spawn(0)?;
     let status = cluster.member_mut(0).wait_exit()?;
     ensure!(!status.success() && std::fs::read(&socket)? == b"mine", "{status}");
-    cluster.member(0).wait_logged(&["cannot listen on unix://localhost:1234"])?;
-    cluster.done()
+    cluster.member(0).wait_log_text(&["cannot listen on unix://localhost:1234"])?;
+    cluster.mark_passed()
 }

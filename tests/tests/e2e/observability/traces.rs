@@ -66,7 +66,7 @@ impl Collector {
     }
 
     /// Waits for the span with this name.
-    fn wait(&self, name: &str) -> anyhow::Result<Span> {
+    fn wait_for_span(&self, name: &str) -> anyhow::Result<Span> {
         let found = until(TIMEOUT, || self.spans().into_iter().find(|span| span.name == name));
         found.with_context(|| {
             let names: Vec<String> = self.spans().into_iter().map(|span| span.name).collect();
@@ -90,7 +90,7 @@ fn hex(bytes: &[u8]) -> String {
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
-fn lies_within(inner: &Span, outer: &Span) -> bool {
+fn is_nested_span(inner: &Span, outer: &Span) -> bool {
     inner.start_time_unix_nano >= outer.start_time_unix_nano
         && inner.end_time_unix_nano <= outer.end_time_unix_nano
 }
@@ -99,7 +99,7 @@ fn lies_within(inner: &Span, outer: &Span) -> bool {
 fn traced_request_exports_a_span_per_stage() -> anyhow::Result<()> {
     let collector = Collector::default();
     let address = collector.serve()?;
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&[
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&[
         "--experimental-enable-distributed-tracing=true",
         "--experimental-distributed-tracing-service-name=shop",
         "--experimental-distributed-tracing-instance-id=one",
@@ -111,16 +111,16 @@ fn traced_request_exports_a_span_per_stage() -> anyhow::Result<()> {
     // With etcd's default sampling rate, a request without a trace id is not exported.
     put(cluster.member(0).address(), false)?;
     put(cluster.member(0).address(), true)?;
-    let root = collector.wait("POST /v3/kv/put")?;
-    let consensus = collector.wait("consensus")?;
-    let (log, apply) = (collector.wait("log")?, collector.wait("apply")?);
+    let root = collector.wait_for_span("POST /v3/kv/put")?;
+    let consensus = collector.wait_for_span("consensus")?;
+    let (log, apply) = (collector.wait_for_span("log")?, collector.wait_for_span("apply")?);
     ensure!(hex(&root.trace_id) == TRACE_ID && hex(&root.parent_span_id) == PARENT_ID, "{root:?}");
     for span in [&consensus, &log, &apply] {
         ensure!(hex(&span.trace_id) == TRACE_ID, "{span:?}");
-        ensure!(lies_within(span, &root), "{span:?} is not within {root:?}");
+        ensure!(is_nested_span(span, &root), "{span:?} is not within {root:?}");
     }
     ensure!(consensus.parent_span_id == root.span_id && apply.parent_span_id == root.span_id, "{apply:?}");
-    ensure!(log.parent_span_id == consensus.span_id && lies_within(&log, &consensus), "{log:?}");
+    ensure!(log.parent_span_id == consensus.span_id && is_nested_span(&log, &consensus), "{log:?}");
     ensure!(apply.start_time_unix_nano >= consensus.end_time_unix_nano, "{apply:?}");
     let spans = collector.spans();
     ensure!(spans.iter().all(|span| hex(&span.trace_id) == TRACE_ID), "a span of another request: {spans:?}");
@@ -129,7 +129,7 @@ fn traced_request_exports_a_span_per_stage() -> anyhow::Result<()> {
         ensure!(resource.contains(word), "no {word} in {resource}");
     }
     ensure!(!format!("{spans:?}").contains("secret"), "a span contains a key");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn otel_variables_enable_tracing_and_dead_collector_is_harmless() -> anyhow::Res
     cluster.restart(0)?;
     cluster.member(0).client()?.put("a", "b")?;
     // Everything is sampled, unless OTEL_TRACES_SAMPLER says otherwise.
-    collector.wait("etcdserverpb.KV/Put")?;
+    collector.wait_for_span("etcdserverpb.KV/Put")?;
     ensure!(collector.resource().contains("kvorum"), "{}", collector.resource());
-    cluster.done()
+    cluster.mark_passed()
 }

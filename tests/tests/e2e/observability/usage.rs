@@ -14,7 +14,7 @@ const USAGE_PATH: &str = "/v3/admission/usage";
 
 /// Announces more uploads than one client may have at a time, and sends only their beginning. Some wait in the queue
 /// `uploads` until the connections are dropped.
-pub(super) fn fill_uploads(address: SocketAddr) -> anyhow::Result<Vec<TcpStream>> {
+pub(super) fn fill_upload_queue(address: SocketAddr) -> anyhow::Result<Vec<TcpStream>> {
     let length = [("Content-Length".to_owned(), "1500000".to_owned())];
     let request = http1::request("POST", "/v3/kv/put", &length, Some(&vec![b' '; 100_000]));
     let upload = |_| {
@@ -28,7 +28,7 @@ pub(super) fn fill_uploads(address: SocketAddr) -> anyhow::Result<Vec<TcpStream>
     Ok(uploads)
 }
 
-fn top(node: &Node, flags: &[&str]) -> anyhow::Result<String> {
+fn run_top(node: &Node, flags: &[&str]) -> anyhow::Result<String> {
     etcdctl::kvorumctl(
         &[&["--endpoints", &node.url(), "--command-timeout=1m", "top", "--once"], flags].concat(),
     )
@@ -72,11 +72,11 @@ fn top_names_the_heaviest_user_and_prefix_as_printable_text() -> anyhow::Result<
         ensure!(send(&node, "POST", "/v3/kv/put", &[("Authorization", &token)], &put)?.contains("revision"));
     }
 
-    let text = top(&node, &["--user=root:secret"])?;
+    let text = run_top(&node, &["--user=root:secret"])?;
     ensure!(first_row(&text, "client")?.ends_with(r#"  user "zoe\x1b[2J\n\u{202e}""#), "{text}");
     ensure!(first_row(&text, "prefix")?.ends_with(r#"  "/a\xff\x1b/b/""#), "{text}");
     ensure!(text.chars().all(|char| char == '\n' || (' '..='~').contains(&char)), "{text:?}");
-    let all: Value = serde_json::from_str(&top(&node, &["--user=root:secret", "-w", "json"])?)?;
+    let all: Value = serde_json::from_str(&run_top(&node, &["--user=root:secret", "-w", "json"])?)?;
     let (client, prefix) = (&all["clients"][0], &all["prefixes"][0]);
     ensure!(client["name"] == USER && prefix["prefix"] == r#""/a\xff\x1b/b/""#, "{all}");
     // 10 MB within at most a minute.
@@ -92,7 +92,7 @@ fn only_root_sees_the_usage_while_authentication_is_enabled() -> anyhow::Result<
         ["--bcrypt-cost=4", "--cors=https://app.example", &format!("--listen-metrics-urls=http://{monitor}")];
     let node = Node::start(&Program::kvorum()?, &flags)?;
     etcdctl::run(&node.url(), &["put", "secret/plans/1", "value"])?;
-    let text = top(&node, &[])?;
+    let text = run_top(&node, &[])?;
     ensure!(first_row(&text, "client")?.ends_with("  127.0.0.1") && text.contains("secret/plans/"), "{text}");
     let request = http1::request("POST", USAGE_PATH, &[], Some(b"{}"));
     ensure!(http1::exchange(monitor, &request, TIMEOUT)?.status == 404);
@@ -114,14 +114,14 @@ fn only_root_sees_the_usage_while_authentication_is_enabled() -> anyhow::Result<
             ensure!(answer.contains(expected), "{path} {token:?}: {answer}");
         }
     }
-    let text = top(&node, &["--user=ana:word"])?;
+    let text = run_top(&node, &["--user=ana:word"])?;
     ensure!(text.contains("leader") && text.contains("only root may see them"), "{text}");
     ensure!(!text.contains("secret/") && !text.contains("127.0.0.1"), "{text}");
     Ok(())
 }
 
 #[test]
-fn only_a_root_of_v2_sees_its_users_and_prefixes() -> anyhow::Result<()> {
+fn only_v2_root_sees_v2_usage() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--enable-v2"])?;
     for (name, password) in [("root", "secret"), ("bob", "word")] {
         let user = json!({"user": name, "password": password}).to_string();
@@ -133,11 +133,11 @@ fn only_a_root_of_v2_sees_its_users_and_prefixes() -> anyhow::Result<()> {
     ensure!(set.contains("createdIndex"), "{set}");
     etcdctl::run(&node.url(), &["put", "new/plans/1", "value"])?;
 
-    let text = top(&node, &["--user=root:secret"])?;
+    let text = run_top(&node, &["--user=root:secret"])?;
     ensure!(text.contains(r#"v2 user "root""#) && text.contains(r#"v2 "/old/plans/""#), "{text}");
     ensure!(!text.contains("must name a root of v2"), "{text}");
     for flags in [&[][..], &["--user=bob:word"], &["--user=root:wrong"]] {
-        let text = top(&node, flags)?;
+        let text = run_top(&node, flags)?;
         ensure!(text.contains("new/plans/") && text.contains("--user must name a root of v2"), "{text}");
         ensure!(!text.contains("/old/") && !text.contains("v2 user \""), "{flags:?}: {text}");
     }
@@ -147,11 +147,11 @@ fn only_a_root_of_v2_sees_its_users_and_prefixes() -> anyhow::Result<()> {
 #[test]
 fn top_shows_a_queue_while_requests_wait_in_it() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &[])?;
-    ensure!(!top(&node, &[])?.contains("queue"));
-    let _uploads = fill_uploads(node.address())?;
-    let text = top(&node, &[])?;
+    ensure!(!run_top(&node, &[])?.contains("queue"));
+    let _uploads = fill_upload_queue(node.address())?;
+    let text = run_top(&node, &[])?;
     ensure!(first_row(&text, "queue")?.contains("  uploads of "), "{text}");
-    let all: Value = serde_json::from_str(&top(&node, &["-w", "json"])?)?;
+    let all: Value = serde_json::from_str(&run_top(&node, &["-w", "json"])?)?;
     for (field, least) in [("waiting", 1.0), ("oldestSeconds", 1.0), ("usedPercent", 50.0)] {
         ensure!(all["queues"][0][field].as_f64() >= Some(least), "{field}: {all}");
     }
@@ -160,7 +160,7 @@ fn top_shows_a_queue_while_requests_wait_in_it() -> anyhow::Result<()> {
 
 #[test]
 fn top_says_that_etcd_counts_no_clients() -> anyhow::Result<()> {
-    let text = top(&Node::start(&Program::etcd()?, &[])?, &[])?;
+    let text = run_top(&Node::start(&Program::etcd()?, &[])?, &[])?;
     ensure!(
         text.contains("leader") && text.contains("etcd and Kvorum before 0.3.0 do not count them"),
         "{text}"

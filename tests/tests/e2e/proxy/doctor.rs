@@ -34,5 +34,5 @@ fn kvorumctl_distinguishes_proxies_from_members() -> anyhow::Result<()> {
         let status = run(&endpoints, &["status"])?;
         ensure!(urls.iter().all(|url| status.contains(url)), "{endpoints}: {status}");
     }
-    cluster.done()
+    cluster.mark_passed()
 }

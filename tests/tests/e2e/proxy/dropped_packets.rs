@@ -66,10 +66,10 @@ fn check_python_etcd() -> anyhow::Result<()> {
 
     let mut command = Command::new(cache_dir()?.join("python-clients/bin/python"));
     command
-        .arg(::tests::root().join("tests/tests/e2e/proxy/v2_failover.py"))
+        .arg(::tests::repository_root().join("tests/tests/e2e/proxy/v2_failover.py"))
         .args([&port.to_string(), &files]);
     let mut script = ChildProcess::start(&mut command).context("start Python; `make test` installs it")?;
-    script.wait_for("before: 10")?;
+    script.wait_for_output("before: 10")?;
     // The worst case: the proxy stays with the leader.
     let used = super::v2::member_in_use(&cluster, ([127, 0, 0, 1], monitor).into())?;
     make_leader(&mut cluster, used)?;
@@ -82,7 +82,7 @@ fn check_python_etcd() -> anyhow::Result<()> {
     ensure!(status.is_some_and(|status| status.success()), "{output}\n{}", proxy.process.output());
     ensure!(output.contains("after: 30"), "{output}");
     leader.resume()?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn gateway_closes_connections_to_unreachable_member_needs_root() -> anyhow::Resu
     in_network_namespace(|| {
         let (off, other) = (start_node()?, start_node()?);
         let proxy = Proxy::start(ProxyKind::Gateway, &[off.url(), other.url()], &[])?;
-        ensure!(super::http(off.address(), "PUT", "/v2/keys/off?value=1")?.status == 201);
+        ensure!(super::http_request(off.address(), "PUT", "/v2/keys/off?value=1")?.status == 201);
         let at_off = until(TIMEOUT, || {
             let (mut stream, mut status) = (TcpStream::connect(proxy.address).ok()?, [0; 12]);
             stream.write_all(b"GET /v2/keys/off HTTP/1.1\r\nHost: localhost\r\n\r\n").ok()?;

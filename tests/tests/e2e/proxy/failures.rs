@@ -11,7 +11,7 @@ use ::tests::v2::V2Client;
 use ::tests::{Client, Cluster, Node, Program, operator, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http, start_node};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http_request, start_node};
 use crate::support::make_leader;
 
 /// Writes values that count up, each to a key of its own.
@@ -22,7 +22,7 @@ struct ProxyWriter<'a> {
 
 impl ProxyWriter<'_> {
     /// Makes three writes that succeed. One that fails is not repeated, and may have been executed.
-    fn write_three(&mut self) -> anyhow::Result<()> {
+    fn write_three_times(&mut self) -> anyhow::Result<()> {
         for _ in 0..3 {
             let written = until(TIMEOUT, || {
                 self.count += 1;
@@ -36,7 +36,7 @@ impl ProxyWriter<'_> {
 
 fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(
-        &ClusterConfig::new(&Program::kvorum()?, 3).flags(&["--strict-reconfig-check=false"]),
+        &ClusterConfig::new(&Program::kvorum()?, 3).with_flags(&["--strict-reconfig-check=false"]),
     )?;
     let setups = (0..3).map(|number| &cluster.member(number).setup);
     let urls: Vec<String> = setups
@@ -56,31 +56,31 @@ fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
     proxy.put("/first", "")?;
     let watcher = ChildProcess::start(proxy.command().args(watch))?;
     let mut writes = ProxyWriter { proxy: &proxy, count: 0 };
-    writes.write_three()?;
-    watcher.wait_for(&format!("value-{}.", writes.count))?;
+    writes.write_three_times()?;
+    watcher.wait_for_output(&format!("value-{}.", writes.count))?;
 
     let leader = cluster.wait_leader()?;
-    let (dead, others) = (cluster.member(leader).client()?.id()?, cluster.others(leader));
+    let (dead, others) = (cluster.member(leader).client()?.id()?, cluster.other_members(leader));
     cluster.member_mut(leader).kill()?;
-    writes.write_three()?;
+    writes.write_three_times()?;
     let new = if kind == ProxyKind::Gateway {
         // It knows only addresses.
-        operator::replace(&mut cluster, leader)?;
+        operator::replace_member(&mut cluster, leader)?;
         cluster.member_mut(leader).wait_ready()?;
         leader
     } else {
-        operator::remove(&cluster, &others, dead)?;
+        operator::remove_member(&cluster, &others, dead)?;
         let new = operator::add_member(&mut cluster, &others)?;
-        proxy.process.wait_for(&cluster.member(new).setup.client_url())?;
+        proxy.process.wait_for_output(&cluster.member(new).setup.client_url())?;
         new
     };
     // In the end, the watch and the writes can only be at the new member.
     for other in others {
         let id = cluster.member(other).client()?.id()?;
         make_leader(&mut cluster, new)?;
-        operator::remove(&cluster, &[new], id)?;
+        operator::remove_member(&cluster, &[new], id)?;
         cluster.member_mut(other).kill()?;
-        writes.write_three()?;
+        writes.write_three_times()?;
     }
 
     let mut stored: Vec<(u64, String)> = if kind == ProxyKind::V2 {
@@ -104,12 +104,12 @@ fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
     if let Some(next) = revisions.get(output.matches("value-").count()).filter(|_| has_exited(&output)) {
         let again =
             ChildProcess::start(proxy.command().args(["watch", &format!("--rev={next}"), "--prefix", "/k"]))?;
-        again.wait_for(last)?;
+        again.wait_for_output(last)?;
         output += &again.output();
     }
     let seen: Vec<&str> = output.lines().filter(|line| line.starts_with("value-")).collect();
     ensure!(seen == stored, "the watch saw {seen:?} of {stored:?}");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -132,7 +132,10 @@ fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
     let mut node = start_node()?;
     let kinds = [ProxyKind::V2, ProxyKind::Gateway, ProxyKind::Grpc];
     let start_all = |node: &Node| {
-        kinds.map(|kind| Proxy::for_node(kind, node, &[])).into_iter().collect::<anyhow::Result<Vec<_>>>()
+        kinds
+            .map(|kind| Proxy::start_for_node(kind, node, &[]))
+            .into_iter()
+            .collect::<anyhow::Result<Vec<_>>>()
     };
     let mut proxies = start_all(&node)?;
     proxies.iter().try_for_each(|proxy| proxy.put("/k", "before"))?;
@@ -140,7 +143,7 @@ fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
     proxies.extend(start_all(&node)?);
     for (number, proxy) in proxies.iter().enumerate() {
         // The first request may find a connection that is not known to be dead yet.
-        let health = proxy.http("GET", "/health")?;
+        let health = proxy.http_request("GET", "/health")?;
         let expect = if number == 3 { "no member has answered" } else { "no member is reachable" };
         ensure!(
             health.status >= 502 && health.body_text().contains(expect),
@@ -155,14 +158,14 @@ fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
     node.restart()?;
     for proxy in &proxies {
         until(TIMEOUT, || proxy.put("/k", "after").ok()).with_context(|| proxy.process.output())?;
-        ensure!(proxy.http("GET", "/health")?.status == 200);
+        ensure!(proxy.http_request("GET", "/health")?.status == 200);
     }
     Ok(())
 }
 
 /// Forwards connections to `node`. While `is_armed`, it passes the next request that contains `cut-here` to the member,
 /// and disconnects its client before the response.
-fn relay(listener: TcpListener, node: &Node, is_armed: &Arc<AtomicBool>) {
+fn spawn_relay(listener: TcpListener, node: &Node, is_armed: &Arc<AtomicBool>) {
     let (address, is_armed) = (node.address(), Arc::clone(is_armed));
     let forward = move |mut client: TcpStream, is_armed: Arc<AtomicBool>| -> io::Result<()> {
         let mut member = TcpStream::connect(address)?;
@@ -199,7 +202,7 @@ fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--advertise-client-urls", &urls.join(",")])?;
     let is_armed = Arc::new(AtomicBool::new(false));
     for listener in listeners {
-        relay(listener, &node, &is_armed);
+        spawn_relay(listener, &node, &is_armed);
     }
     let arm = || {
         ensure!(!is_armed.swap(true, Ordering::SeqCst), "the last request was not cut");
@@ -216,20 +219,20 @@ fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
     arm()?;
     ensure!(Client::new(proxy.address)?.get("cut-here")?.as_deref() == Some("once"));
 
-    let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
     arm()?;
-    let reply = proxy.http("POST", "/v2/keys/cut-here?value=once")?;
+    let reply = proxy.http_request("POST", "/v2/keys/cut-here?value=once")?;
     ensure!(
         reply.status == 502 && reply.body_text().contains("may have been executed"),
         "{}",
         reply.body_text()
     );
     let executed = until(TIMEOUT, || {
-        http(node.address(), "GET", "/v2/keys/cut-here").ok().filter(|reply| reply.status == 200)
+        http_request(node.address(), "GET", "/v2/keys/cut-here").ok().filter(|reply| reply.status == 200)
     });
     executed.context("it was executed")?;
     arm()?;
-    let listed = proxy.http("GET", "/v2/keys/cut-here?quorum=true")?.body_text();
+    let listed = proxy.http_request("GET", "/v2/keys/cut-here?quorum=true")?.body_text();
     ensure!(listed.matches("once").count() == 1, "{listed}");
     arm()
 }

@@ -15,17 +15,19 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http, start_node, wait_metric};
+use crate::proxy::{
+    ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http_request, start_node, wait_metric,
+};
 
 #[test]
 fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
     let node = start_node()?;
     let proxy =
-        Proxy::for_node(ProxyKind::Grpc, &node, &["--max-send-bytes=1000", "--max-recv-bytes=100000"])?;
+        Proxy::start_for_node(ProxyKind::Grpc, &node, &["--max-send-bytes=1000", "--max-recv-bytes=100000"])?;
     let lease = format!("{:x}", Client::new(proxy.address)?.grant(60)?);
     proxy.etcdctl(&["put", "k", "v", "--lease", &lease])?;
     ChildProcess::start(proxy.command().args(["lease", "keep-alive", &lease]))?
-        .wait_for("keepalived with TTL(60)")?;
+        .wait_for_output("keepalived with TTL(60)")?;
     ensure!(proxy.etcdctl(&["lock", "l", "echo", "locked"])?.contains("locked"));
     ensure!(proxy.etcdctl(&["endpoint", "status"])?.contains(", true, "));
     let dir = tempfile::tempdir()?;
@@ -53,12 +55,12 @@ fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
 fn namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
     let node = start_node()?;
     let (proxy, direct) =
-        (Proxy::for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+        (Proxy::start_for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
     let watcher =
         ChildProcess::start(proxy.command().args(["watch", "--rev=1", "--prev-kv", "--prefix", ""]))?;
     let lease = direct.grant(60)?;
     for outside in ["app", "app0", "z"] {
-        direct.put_leased(outside, lease)?;
+        direct.put_with_lease(outside, lease)?;
     }
     let hex = format!("{lease:x}");
     proxy.put("a", "1")?;
@@ -74,7 +76,7 @@ fn namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
     ensure!(proxy.etcdctl(&["del", "", "--prefix", "--prev-kv"])? == "2\na\n2\nb\n3\n");
     ensure!(direct.list("app")?.count == 2 && direct.get("z")?.is_some());
     ensure!(error_text(proxy.put("", "v"))?.contains("key is not provided"));
-    watcher.wait_for("DELETE\nb\n3\nb\n")?;
+    watcher.wait_for_output("DELETE\nb\n3\nb\n")?;
     ensure!(watcher.output().starts_with("PUT\na\n1\nPUT\na\n1\na\n2\n"), "{}", watcher.output());
 
     let channel = channel(proxy.address, TIMEOUT)?;
@@ -101,7 +103,7 @@ fn empty_key_in_txn_maps_to_the_namespace_prefix() -> anyhow::Result<()> {
     use proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
     let node = start_node()?;
     let (proxy, direct) =
-        (Proxy::for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+        (Proxy::start_for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
     ["app", "app/a", "app0"].iter().try_for_each(|key| direct.put(key, "v").map(drop))?;
     let success = [
         request_op::Request::RequestPut(PutRequest { value: "own".into(), ..Default::default() }),
@@ -124,7 +126,7 @@ fn burst_of_canceled_calls_does_not_end_other_calls() -> anyhow::Result<()> {
     // More than h2's default limits on resets.
     const CALLS: usize = 1500;
     let node = start_node()?;
-    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
     let id = Client::new(node.address())?.grant(60)?;
     let keep_alive = async |mut client: LeaseClient<Channel>| {
         let (requests, receiver) = mpsc::channel(1);
@@ -146,7 +148,7 @@ fn burst_of_canceled_calls_does_not_end_other_calls() -> anyhow::Result<()> {
     connection.block_on(tokio::task::yield_now());
     drop(connection);
     let ended = || -> Option<usize> {
-        let page = http(node.address(), "GET", "/metrics").ok()?.body_text();
+        let page = http_request(node.address(), "GET", "/metrics").ok()?.body_text();
         let lines = page
             .lines()
             .filter(|line| line.starts_with("grpc_server_handled_total") && line.contains("KeepAlive"));
@@ -161,7 +163,7 @@ fn burst_of_canceled_calls_does_not_end_other_calls() -> anyhow::Result<()> {
 #[test]
 fn member_list_returns_the_proxies() -> anyhow::Result<()> {
     let node = start_node()?;
-    let start = |flags: &[&str]| Proxy::for_node(ProxyKind::Grpc, &node, flags);
+    let start = |flags: &[&str]| Proxy::start_for_node(ProxyKind::Grpc, &node, flags);
     let urls = |proxy: &Proxy| -> anyhow::Result<Vec<String>> {
         Ok(Client::new(proxy.address)?
             .members()?
@@ -184,8 +186,11 @@ fn member_list_returns_the_proxies() -> anyhow::Result<()> {
 
 #[test]
 fn flags_without_effect_are_logged_or_refused() -> anyhow::Result<()> {
-    let proxy =
-        Proxy::for_node(ProxyKind::Grpc, &start_node()?, &["--enable-pprof", "--tls-min-version=TLS1.3"])?;
+    let proxy = Proxy::start_for_node(
+        ProxyKind::Grpc,
+        &start_node()?,
+        &["--enable-pprof", "--tls-min-version=TLS1.3"],
+    )?;
     ensure!(proxy.process.output().matches("flag has no effect").count() == 2, "{}", proxy.process.output());
     let output = Program::kvorum()?.run(&["grpc-proxy", "start", "--experimental-leasing-prefix=x"])?;
     ensure!(

@@ -50,7 +50,7 @@ impl ChildProcess {
         fs::read_to_string(self.dir.path().join("output")).unwrap_or_default()
     }
 
-    fn wait_for(&self, text: &str) -> anyhow::Result<()> {
+    fn wait_for_output(&self, text: &str) -> anyhow::Result<()> {
         let found = until(TIMEOUT, || self.output().contains(text).then_some(()));
         found.with_context(|| format!("no {text:?} in:\n{}", self.output()))
     }
@@ -65,10 +65,10 @@ struct Proxy {
 impl Proxy {
     /// `members` are peer URLs for the v2 proxy, and client URLs for the others.
     fn start(kind: ProxyKind, members: &[String], flags: &[&str]) -> anyhow::Result<Self> {
-        Self::start_with(Command::new(Program::kvorum()?.path), kind, members, flags)
+        Self::start_with_command(Command::new(Program::kvorum()?.path), kind, members, flags)
     }
 
-    fn start_with(
+    fn start_with_command(
         mut command: Command,
         kind: ProxyKind,
         members: &[String],
@@ -95,11 +95,11 @@ impl Proxy {
             }
         };
         let process = ChildProcess::start(command.args(flags))?;
-        process.wait_for(ready)?;
+        process.wait_for_output(ready)?;
         Ok(Self { kind, address, process })
     }
 
-    fn for_node(kind: ProxyKind, node: &Node, flags: &[&str]) -> anyhow::Result<Self> {
+    fn start_for_node(kind: ProxyKind, node: &Node, flags: &[&str]) -> anyhow::Result<Self> {
         let url = if kind == ProxyKind::V2 { peer_url(node) } else { node.url() };
         Self::start(kind, &[url], flags)
     }
@@ -133,8 +133,8 @@ impl Proxy {
         etcdctl::run(&self.url(), arguments)
     }
 
-    fn http(&self, method: &str, target: &str) -> anyhow::Result<http1::Reply> {
-        http(self.address, method, target)
+    fn http_request(&self, method: &str, target: &str) -> anyhow::Result<http1::Reply> {
+        http_request(self.address, method, target)
     }
 }
 
@@ -146,7 +146,7 @@ fn peer_url(node: &Node) -> String {
     format!("http://127.0.0.1:{}", node.peer_port)
 }
 
-fn http(address: SocketAddr, method: &str, target: &str) -> anyhow::Result<http1::Reply> {
+fn http_request(address: SocketAddr, method: &str, target: &str) -> anyhow::Result<http1::Reply> {
     Ok(http1::exchange(address, &http1::request(method, target, &[], None), TIMEOUT)?)
 }
 
@@ -154,7 +154,7 @@ fn http(address: SocketAddr, method: &str, target: &str) -> anyhow::Result<http1
 fn wait_metric(address: SocketAddr, path: &str, line: &str) -> anyhow::Result<()> {
     let mut page = String::new();
     let found = until(TIMEOUT, || {
-        page = http(address, "GET", path).ok()?.body_text();
+        page = http_request(address, "GET", path).ok()?.body_text();
         page.lines().any(|found| found == line).then_some(())
     });
     let name = line.split([' ', '{']).next().unwrap_or_default();

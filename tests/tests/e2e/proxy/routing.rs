@@ -31,7 +31,7 @@ use tonic::{Code, Streaming};
 use crate::proxy::{Proxy, ProxyKind, TIMEOUT, start_node};
 
 fn start_cluster_and_proxy() -> anyhow::Result<(Cluster, Proxy)> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
     cluster.wait_leader()?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let proxy = Proxy::start(ProxyKind::Grpc, &urls, &[])?;
@@ -70,7 +70,7 @@ fn serializable_read_goes_to_the_member_of_the_last_write() -> anyhow::Result<()
         }
     }
     ensure!(compared >= 10, "{}", proxy.process.output());
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn frozen_member_gets_no_calls_and_its_range_stream_ends() -> anyhow::Result<()>
     // The end of a message may be missing.
     ensure!(matches!(error.code(), Code::Unavailable | Code::Internal), "{error:?}");
     frozen.resume()?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// A stream of keep-alives that does not ask for a leader.
@@ -149,7 +149,7 @@ fn keep_alives_leave_a_member_that_is_cut_off_frozen_or_killed() -> anyhow::Resu
     let mut stream = KeepAlive::open(channel(proxy.address, TIMEOUT)?)?;
     let mut at = member_index(&cluster, stream.renew(&ids)?)?;
 
-    cluster.links().partition(&[at], &cluster.others(at), Link::Silent);
+    cluster.links().partition(&[at], &cluster.other_members(at), Link::Silent);
     let id = stream.renew(&ids)?;
     cluster.links().heal();
     ensure!(std::mem::replace(&mut at, member_index(&cluster, id)?) != at);
@@ -166,7 +166,7 @@ fn keep_alives_leave_a_member_that_is_cut_off_frozen_or_killed() -> anyhow::Resu
     let KeepAlive { requests, mut responses } = stream;
     drop(requests);
     ensure!(runtime().block_on(responses.message())?.is_none(), "there are more responses than requests");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -193,21 +193,21 @@ fn idle_watch_survives_quorum_loss_after_compaction() -> anyhow::Result<()> {
     let revision = (0..3).try_fold(0, |_, _| direct.put("other", "v"))?;
     cluster.etcdctl(&[at], &["compact", &revision.to_string()])?;
 
-    cluster.others(at).into_iter().try_for_each(|other| cluster.member_mut(other).kill())?;
+    cluster.other_members(at).into_iter().try_for_each(|other| cluster.member_mut(other).kill())?;
     let ended = runtime().block_on(async { timeout(TIMEOUT, strict.message()).await })?;
     ensure!(ended.is_err_and(|error| error.code() == Code::Unavailable));
-    cluster.others(at).into_iter().try_for_each(|other| cluster.spawn(other))?;
+    cluster.other_members(at).into_iter().try_for_each(|other| cluster.spawn(other))?;
     until(TIMEOUT, || direct.put("idle", "news").ok()).context("the quorum is not back")?;
     let response =
         runtime().block_on(async { timeout(TIMEOUT, patient.message()).await })??.context("a response")?;
     ensure!(!response.canceled && !response.events.is_empty(), "{response:?}");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn streams_beyond_max_concurrent_streams_block_no_call() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--max-concurrent-streams=128"])?;
-    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
     let (id, channel) = (Client::new(node.address())?.grant(600)?, channel(proxy.address, TIMEOUT)?);
     let mut streams =
         (0..300).map(|_| KeepAlive::open(channel.clone())).collect::<anyhow::Result<Vec<_>>>()?;
@@ -233,7 +233,7 @@ fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 }
 
 /// Passes HTTP/2 frames between `listener` and `target`. The fault happens once each time that the result is set.
-fn relay(listener: TcpListener, target: SocketAddr, fault: RelayFault) -> Arc<AtomicBool> {
+fn spawn_relay(listener: TcpListener, target: SocketAddr, fault: RelayFault) -> Arc<AtomicBool> {
     let forward = move |mut client: TcpStream, is_armed: Arc<AtomicBool>| -> io::Result<()> {
         let mut server = TcpStream::connect(target)?;
         let to_client = Arc::new(Mutex::new(client.try_clone()?));
@@ -279,7 +279,7 @@ fn listen() -> anyhow::Result<(TcpListener, String)> {
 #[test]
 fn write_rejected_by_goaway_is_retried() -> anyhow::Result<()> {
     let (node, (listener, url)) = (start_node()?, listen()?);
-    let is_armed = relay(listener, node.address(), RelayFault::GoAway);
+    let is_armed = spawn_relay(listener, node.address(), RelayFault::GoAway);
     let proxy = Proxy::start(ProxyKind::Grpc, &[url], &[])?;
     for _ in 0..3 {
         is_armed.store(true, Ordering::SeqCst);
@@ -294,7 +294,7 @@ fn write_rejected_by_goaway_is_retried() -> anyhow::Result<()> {
 #[test]
 fn calls_of_locks_and_elections_are_not_repeated() -> anyhow::Result<()> {
     let (node, (first, first_url), (second, second_url)) = (start_node()?, listen()?, listen()?);
-    let armed = [first, second].map(|listener| relay(listener, node.address(), RelayFault::Disconnect));
+    let armed = [first, second].map(|listener| spawn_relay(listener, node.address(), RelayFault::Disconnect));
     let proxy = Proxy::start(ProxyKind::Grpc, &[first_url, second_url], &[])?;
     let (lease, channel) = (Client::new(node.address())?.grant(600)?, channel(proxy.address, TIMEOUT)?);
     let (mut locks, mut elections) = (LockClient::new(channel.clone()), ElectionClient::new(channel));
@@ -322,8 +322,8 @@ fn calls_of_locks_and_elections_are_not_repeated() -> anyhow::Result<()> {
 fn endpoint_that_loops_back_is_not_used() -> anyhow::Result<()> {
     let (node, (listener, url)) = (start_node()?, listen()?);
     let proxy = Proxy::start(ProxyKind::Grpc, &[url, node.url()], &[])?;
-    relay(listener, proxy.address, RelayFault::Disconnect);
-    proxy.process.wait_for("leads back to this proxy")?;
+    spawn_relay(listener, proxy.address, RelayFault::Disconnect);
+    proxy.process.wait_for_output("leads back to this proxy")?;
     for _ in 0..4 {
         proxy.put("k", "v")?;
         proxy.etcdctl(&["endpoint", "status"])?;

@@ -5,7 +5,7 @@ use anyhow::ensure;
 
 use crate::name_server::NameServer;
 use crate::proxy::tls::TlsMember;
-use crate::proxy::{Proxy, ProxyKind, error_text, http, start_node};
+use crate::proxy::{Proxy, ProxyKind, error_text, http_request, start_node};
 
 /// Serves `service` of the domain `srv.test` at these ports of localhost, each with a lower priority than the last.
 fn start_dns(service: &str, ports: &[u16]) -> anyhow::Result<NameServer> {
@@ -17,7 +17,7 @@ fn start_dns(service: &str, ports: &[u16]) -> anyhow::Result<NameServer> {
 fn start_proxy(dns: &NameServer, kind: ProxyKind, flags: &[&str]) -> anyhow::Result<Proxy> {
     let command = dns.command(&Program::kvorum()?.path);
     let unused = [format!("127.0.0.1:{}", free_port()?)];
-    Proxy::start_with(command, kind, if kind == ProxyKind::V2 { &[] } else { &unused }, flags)
+    Proxy::start_with_command(command, kind, if kind == ProxyKind::V2 { &[] } else { &unused }, flags)
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn srv_records_are_used_by_priority_needs_root() -> anyhow::Result<()> {
     let who = |proxy: &Proxy| proxy.etcdctl(&["get", "who", "--print-value-only"]);
 
     let strict = start(ProxyKind::Gateway, &["--discovery-srv=srv.test"])?;
-    strict.process.wait_for("--insecure-discovery accepts that")?;
+    strict.process.wait_for_output("--insecure-discovery accepts that")?;
     ensure!(error_text(who(&strict))?.contains("no member is reachable"));
     let flags = ["--discovery-srv=srv.test", "--insecure-discovery"];
     let proxies = [start(ProxyKind::Gateway, &flags)?, start(ProxyKind::Grpc, &flags)?];
@@ -50,7 +50,7 @@ fn v2_proxy_finds_peers_in_srv_records_needs_root() -> anyhow::Result<()> {
     let dns = start_dns("_etcd-server", &[node.peer_port])?;
     let proxy = start_proxy(&dns, ProxyKind::V2, &["--discovery-srv=srv.test"])?;
     proxy.put("/k", "through")?;
-    ensure!(http(node.address(), "GET", "/v2/keys/k")?.body_text().contains(r#""value":"through""#));
+    ensure!(http_request(node.address(), "GET", "/v2/keys/k")?.body_text().contains(r#""value":"through""#));
     Ok(())
 }
 
@@ -58,7 +58,7 @@ fn v2_proxy_finds_peers_in_srv_records_needs_root() -> anyhow::Result<()> {
 fn gateway_accepts_only_endpoints_of_its_ca_needs_root() -> anyhow::Result<()> {
     let ((foreign, _foreign), (own, _own)) = (TlsMember::start()?, TlsMember::start()?);
     let dns = start_dns("_etcd-client-ssl", &[foreign.port()?, own.port()?])?;
-    let trusted = format!("--trusted-ca-file={}", own.file("ca.pem"));
+    let trusted = format!("--trusted-ca-file={}", own.file_path("ca.pem"));
     let checking = start_proxy(&dns, ProxyKind::Gateway, &["--discovery-srv=srv.test", &trusted])?;
     ensure!(own.etcdctl(&format!("https://{}", checking.address), &["put", "k", "v"])? == "OK\n");
     // Without the CA, the record with the higher priority wins.

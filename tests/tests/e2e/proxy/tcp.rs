@@ -8,7 +8,7 @@ use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, Program, free_port, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{Proxy, ProxyKind, TIMEOUT, http, start_node, wait_metric};
+use crate::proxy::{Proxy, ProxyKind, TIMEOUT, http_request, start_node, wait_metric};
 
 #[test]
 fn cve_2020_15114_proxy_refuses_to_be_its_own_endpoint() -> anyhow::Result<()> {
@@ -26,11 +26,15 @@ fn cve_2020_15114_proxy_refuses_to_be_its_own_endpoint() -> anyhow::Result<()> {
 #[test]
 fn gateway_serves_metrics_and_health_on_a_separate_port() -> anyhow::Result<()> {
     let (mut node, monitor) = (start_node()?, SocketAddr::from(([127, 0, 0, 1], free_port()?)));
-    let proxy = Proxy::for_node(ProxyKind::Gateway, &node, &[&format!("--metrics-addr=http://{monitor}")])?;
-    ensure!(proxy.http("GET", "/version")?.status == 200 && http(monitor, "GET", "/health")?.status == 200);
+    let proxy =
+        Proxy::start_for_node(ProxyKind::Gateway, &node, &[&format!("--metrics-addr=http://{monitor}")])?;
+    ensure!(
+        proxy.http_request("GET", "/version")?.status == 200
+            && http_request(monitor, "GET", "/health")?.status == 200
+    );
     wait_metric(monitor, "/metrics", r#"kvorum_proxy_tcp_connections_total{result="forwarded"} 1"#)?;
     node.kill()?;
-    ensure!(http(monitor, "GET", "/health")?.status == 503);
+    ensure!(http_request(monitor, "GET", "/health")?.status == 503);
     Ok(())
 }
 
@@ -39,12 +43,12 @@ fn gateways_in_a_loop_use_a_member_or_refuse_at_once() -> anyhow::Result<()> {
     let (mut node, other) = (start_node()?, format!("127.0.0.1:{}", free_port()?));
     let first = Proxy::start(ProxyKind::Gateway, &[other.clone(), node.url()], &[])?;
     let _second = Proxy::start(ProxyKind::Gateway, &[first.url()], &[&format!("--listen-addr={other}")])?;
-    first.process.wait_for("leads back to this proxy")?;
+    first.process.wait_for_output("leads back to this proxy")?;
     for _ in 0..4 {
-        ensure!(first.http("GET", "/version")?.status == 200);
+        ensure!(first.http_request("GET", "/version")?.status == 200);
     }
     node.kill()?;
-    ensure!(first.http("GET", "/version")?.status == 503);
+    ensure!(first.http_request("GET", "/version")?.status == 503);
     Ok(())
 }
 
@@ -68,12 +72,12 @@ fn forwarding_loop_after_start_opens_few_connections() -> anyhow::Result<()> {
         Ok(())
     });
     let proxy = Proxy::start(ProxyKind::Gateway, &[url], &[])?;
-    ensure!(proxy.http("GET", "/version")?.status == 200);
+    ensure!(proxy.http_request("GET", "/version")?.status == 200);
     *target.lock().expect("no panic") = (proxy.address, 0);
-    ensure!(proxy.http("PUT", "/v2/keys/k?value=1")?.status == 503);
+    ensure!(proxy.http_request("PUT", "/v2/keys/k?value=1")?.status == 503);
     let connections = target.lock().expect("no panic").1;
     ensure!(connections < 40, "{connections} connections");
-    proxy.process.wait_for("leads back to this proxy")?;
+    proxy.process.wait_for_output("leads back to this proxy")?;
     target.lock().expect("no panic").0 = node.address();
     until(TIMEOUT, || proxy.put("k", "v").ok()).context("it does not recover")
 }
@@ -115,12 +119,12 @@ fn gateway_stops_using_a_frozen_member() -> anyhow::Result<()> {
         matches!(kind, Some(io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut))
     };
     for _ in 0..3 {
-        ensure!(!proxy.http("GET", "/version").is_err_and(hangs));
+        ensure!(!proxy.http_request("GET", "/version").is_err_and(hangs));
     }
-    proxy.process.wait_for("marked endpoint unavailable")?;
+    proxy.process.wait_for_output("marked endpoint unavailable")?;
     for _ in 0..6 {
-        ensure!(proxy.http("GET", "/version")?.status == 200);
+        ensure!(proxy.http_request("GET", "/version")?.status == 200);
     }
     cluster.member(0).resume()?;
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -52,7 +52,7 @@ impl TlsMember {
         command.args(["--enable-v2", "--client-cert-auth", "--bcrypt-cost=4"]);
         command.args(this.server_flags("", "member")).args(this.server_flags("peer-", "member"));
         let member = ChildProcess::start(&mut command)?;
-        member.wait_for("ready to serve client requests")?;
+        member.wait_for_output("ready to serve client requests")?;
         Ok((this, member))
     }
 
@@ -60,7 +60,7 @@ impl TlsMember {
         Ok(self.url.rsplit(':').next().unwrap_or_default().parse()?)
     }
 
-    pub(super) fn file(&self, name: &str) -> String {
+    pub(super) fn file_path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
@@ -136,7 +136,7 @@ fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()
     for url in [url, format!("https://{}", unconnected.address)] {
         let error = error_text(secured.etcdctl(&url, &["get", "key-a"]))?;
         ensure!(error.contains("user name is empty"), "{error}");
-        fs::write(secured.file("empty-message"), [0; 5])?;
+        fs::write(secured.file_path("empty-message"), [0; 5])?;
         let call = ["-i", "-H", "Content-Type: application/grpc", "--data-binary", "@empty-message"];
         let usage =
             secured.curl(true, &[&call[..], &[&format!("{url}/kvorumpb.Admission/Usage")]].concat())?;
@@ -156,7 +156,7 @@ fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()
 fn proxies_refuse_a_revoked_client_certificate() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     run_script(&secured.dir, REVOCATION)?;
-    let list = vec![format!("--client-crl-file={}", secured.file("revoked.crl"))];
+    let list = vec![format!("--client-crl-file={}", secured.file_path("revoked.crl"))];
     let listener = [secured.server_flags("", "nameless"), list].concat();
     let flags = [secured.client_flags("nameless"), listener.clone()].concat();
     let grpc = Proxy::start(ProxyKind::Grpc, std::slice::from_ref(&secured.url), &as_strs(&flags))?;
@@ -178,7 +178,7 @@ fn grpc_proxy_generates_a_certificate_and_keeps_it() -> anyhow::Result<()> {
     let data_dir = format!("--data-dir={}", dir.path().display());
     let mut trusted = None;
     for value in ["first start", "second start"] {
-        let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &["--auto-tls", &data_dir])?;
+        let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &["--auto-tls", &data_dir])?;
         let copy = dir.path().join("trusted.pem");
         if trusted.is_none() {
             fs::copy(dir.path().join("fixtures/proxy/cert.pem"), &copy)?;
@@ -213,8 +213,8 @@ fn v2_proxy_uses_tls_on_both_sides() -> anyhow::Result<()> {
     error_text(secured.curl(false, &[&key]))?;
     // As on hosts with Flannel: plain HTTP for local clients, and the peer certificate for the members.
     let local = Proxy::start(ProxyKind::V2, peers, &as_strs(&secured.server_flags("peer-", "member")))?;
-    ensure!(local.http("GET", "/v2/keys/k")?.body_text().contains(r#""value":"1""#));
-    local.process.wait_for("give the permissions of this v2 user")
+    ensure!(local.http_request("GET", "/v2/keys/k")?.body_text().contains(r#""value":"1""#));
+    local.process.wait_for_output("give the permissions of this v2 user")
 }
 
 #[test]

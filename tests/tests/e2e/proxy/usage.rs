@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::proxy::{Proxy, ProxyKind, TIMEOUT};
 
 /// The response or the error, as text in which the prefixes can be searched.
-fn usage(proxy: &Proxy, token: Option<&str>) -> anyhow::Result<String> {
+fn fetch_usage(proxy: &Proxy, token: Option<&str>) -> anyhow::Result<String> {
     let headers: Vec<_> = token.iter().map(|token| ("authorization".to_owned(), token.to_string())).collect();
     if proxy.kind == ProxyKind::V2 {
         let request = http1::request("POST", "/v3/admission/usage", &headers, Some(b"{}"));
@@ -21,10 +21,12 @@ fn usage(proxy: &Proxy, token: Option<&str>) -> anyhow::Result<String> {
 #[test]
 fn proxies_pass_the_usage_to_root_only_and_never_through_a_namespace() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
-    let proxies =
-        [Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Proxy::for_node(ProxyKind::V2, &node, &[])?];
-    let confined = Proxy::for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?;
-    let answer = usage(&confined, None)?;
+    let proxies = [
+        Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?,
+        Proxy::start_for_node(ProxyKind::V2, &node, &[])?,
+    ];
+    let confined = Proxy::start_for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?;
+    let answer = fetch_usage(&confined, None)?;
     ensure!(answer.contains("not shown through a namespace"), "{answer}");
 
     etcdctl::create_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
@@ -39,11 +41,11 @@ fn proxies_pass_the_usage_to_root_only_and_never_through_a_namespace() -> anyhow
         for (token, expected) in
             [(None, "user name is empty"), (Some(&*ana), "permission denied"), (Some(&root), "secret/plans/")]
         {
-            let answer = usage(proxy, token)?;
+            let answer = fetch_usage(proxy, token)?;
             ensure!(answer.contains(expected), "{:?} {token:?}: {answer}", proxy.kind);
         }
     }
-    let answer = usage(&confined, Some(&root))?;
+    let answer = fetch_usage(&confined, Some(&root))?;
     ensure!(answer.contains("not shown through a namespace"), "{answer}");
     Ok(())
 }

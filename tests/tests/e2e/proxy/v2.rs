@@ -8,36 +8,36 @@ use ::tests::cluster::{ClusterConfig, Link};
 use ::tests::{Cluster, Node, Program, Release, free_port, http1, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, http, start_node, wait_metric};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, http_request, start_node, wait_metric};
 
 #[test]
 fn readonly_proxy_forwards_only_reads() -> anyhow::Result<()> {
     let node = start_node()?;
     let proxy =
-        Proxy::for_node(ProxyKind::V2, &node, &["--proxy=readonly", "--quota-backend-bytes=1000000"])?;
-    ensure!(http(node.address(), "PUT", "/v2/keys/k?value=1")?.status == 201);
+        Proxy::start_for_node(ProxyKind::V2, &node, &["--proxy=readonly", "--quota-backend-bytes=1000000"])?;
+    ensure!(http_request(node.address(), "PUT", "/v2/keys/k?value=1")?.status == 201);
     for (method, target) in [("PUT", "/v2/keys/k?value=2"), ("DELETE", "/v2/keys/k"), ("POST", "/v3/kv/put")]
     {
-        ensure!(proxy.http(method, target)?.status == 501, "{method}");
+        ensure!(proxy.http_request(method, target)?.status == 501, "{method}");
     }
-    let reply = proxy.http("GET", "/v2/keys/k")?;
+    let reply = proxy.http_request("GET", "/v2/keys/k")?;
     ensure!(
-        reply.body == http(node.address(), "GET", "/v2/keys/k")?.body
+        reply.body == http_request(node.address(), "GET", "/v2/keys/k")?.body
             && reply.body_text().contains(r#""value":"1""#)
     );
     ensure!(
         reply.header("X-Etcd-Index").is_some() && reply.header("Access-Control-Allow-Origin") == Some("*")
     );
-    let endpoints = proxy.http("GET", "/v2/config/local/proxy")?.body_text();
+    let endpoints = proxy.http_request("GET", "/v2/config/local/proxy")?.body_text();
     ensure!(endpoints == format!(r#"{{"endpoints":["{}"]}}"#, node.url()), "{endpoints}");
-    proxy.process.wait_for("quota-backend-bytes")?;
+    proxy.process.wait_for_output("quota-backend-bytes")?;
     wait_metric(proxy.address, "/metrics", r#"etcd_proxy_requests_total{method="GET"} 1"#)
 }
 
 #[test]
 fn raw_quotes_and_number_signs_reach_the_member() -> anyhow::Result<()> {
     let node = start_node()?;
-    let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
     let mut connection = http1::Connection::new(proxy.address, TIMEOUT);
     for (target, status) in
         [(r#"/v2/keys/a#b?value="1""#, 201), (r#"/v2/keys/a#b?prevValue="1"&value=2"#, 200)]
@@ -62,7 +62,7 @@ fn event_stream_continues_while_each_member_dies() -> anyhow::Result<()> {
         cluster.member_mut(number).kill()?;
         let leader = cluster.wait_leader()?;
         for value in [number * 2, number * 2 + 1] {
-            http(cluster.member(leader).address(), "PUT", &format!("/v2/keys/k?value={value}"))?;
+            http_request(cluster.member(leader).address(), "PUT", &format!("/v2/keys/k?value={value}"))?;
         }
         for value in [number * 2, number * 2 + 1] {
             let line = stream.receive()?.context("an event")?;
@@ -70,15 +70,15 @@ fn event_stream_continues_while_each_member_dies() -> anyhow::Result<()> {
         }
         cluster.restart(number)?;
     }
-    http(cluster.member(0).address(), "PUT", "/v2/keys/last?value=end")?;
+    http_request(cluster.member(0).address(), "PUT", "/v2/keys/last?value=end")?;
     ensure!(single.receive()?.is_some_and(|line| line.contains("end")) && single.receive()?.is_none());
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
-fn surplus_discovery_member_becomes_a_proxy_for_good() -> anyhow::Result<()> {
+fn surplus_discovery_member_permanently_becomes_a_proxy() -> anyhow::Result<()> {
     let mut service = start_node()?;
-    http(service.address(), "PUT", "/v2/keys/token/_config/size?value=1")?;
+    http_request(service.address(), "PUT", "/v2/keys/token/_config/size?value=1")?;
     let discovery = format!("--discovery={}/v2/keys/token", service.url());
     let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     let surplus = cluster.add_process("new")?;
@@ -88,22 +88,24 @@ fn surplus_discovery_member_becomes_a_proxy_for_good() -> anyhow::Result<()> {
         setup.flags.extend([discovery.clone(), "--discovery-fallback=proxy".to_owned()]);
         cluster.restart(number)?;
     }
-    cluster.member(surplus).wait_logged(&["falling back to proxy"])?;
-    ensure!(http(cluster.member(surplus).address(), "PUT", "/v2/keys/k?value=1")?.status == 201);
-    ensure!(http(cluster.member(0).address(), "GET", "/v2/keys/k")?.status == 200);
-    ensure!(Proxy::start(ProxyKind::V2, &[], &[&discovery])?.http("GET", "/v2/keys/k")?.status == 200);
+    cluster.member(surplus).wait_log_text(&["falling back to proxy"])?;
+    ensure!(http_request(cluster.member(surplus).address(), "PUT", "/v2/keys/k?value=1")?.status == 201);
+    ensure!(http_request(cluster.member(0).address(), "GET", "/v2/keys/k")?.status == 200);
+    ensure!(
+        Proxy::start(ProxyKind::V2, &[], &[&discovery])?.http_request("GET", "/v2/keys/k")?.status == 200
+    );
 
     service.kill()?;
     cluster.member_mut(surplus).terminate()?;
     cluster.restart(surplus)?;
-    ensure!(http(cluster.member(surplus).address(), "GET", "/v2/config/local/proxy")?.status == 200);
+    ensure!(http_request(cluster.member(surplus).address(), "GET", "/v2/config/local/proxy")?.status == 200);
     // A member stays a member.
     cluster.member_mut(0).terminate()?;
     cluster.member_mut(0).setup.flags.push("--proxy=on".to_owned());
     cluster.restart(0)?;
-    cluster.member(0).wait_logged(&["the data directory is that of a member"])?;
+    cluster.member(0).wait_log_text(&["the data directory is that of a member"])?;
     until(TIMEOUT, || cluster.member(surplus).is_healthy().then_some(())).context("the proxy recovers")?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -111,7 +113,7 @@ fn proxy_without_members_does_not_start() -> anyhow::Result<()> {
     let listen = format!("--listen-client-urls=http://127.0.0.1:{}", free_port()?);
     let mut process =
         ChildProcess::start(Command::new(Program::kvorum()?.path).args(["--proxy=on", &listen]))?;
-    process.wait_for("a proxy needs the peer URLs of members")?;
+    process.wait_for_output("a proxy needs the peer URLs of members")?;
     ensure!(process.child.0.wait()?.code() == Some(1));
     Ok(())
 }
@@ -122,14 +124,14 @@ fn read_timeout_ends_an_unanswered_request() -> anyhow::Result<()> {
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let advertised = format!("--advertise-client-urls=http://{}", silent.local_addr()?);
     let node = Node::start(&Program::kvorum()?, &[&advertised])?;
-    let proxy = Proxy::for_node(ProxyKind::V2, &node, &["--proxy-read-timeout=200"])?;
-    let write = proxy.http("PUT", "/v2/keys/k?value=1")?;
+    let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &["--proxy-read-timeout=200"])?;
+    let write = proxy.http_request("PUT", "/v2/keys/k?value=1")?;
     ensure!(
         write.status == 502 && write.body_text().contains("may have been executed"),
         "{}",
         write.body_text()
     );
-    let read = proxy.http("GET", "/v2/keys/k")?;
+    let read = proxy.http_request("GET", "/v2/keys/k")?;
     ensure!(
         read.status == 502 && read.body_text().contains("no member is reachable"),
         "{}",
@@ -141,8 +143,9 @@ fn read_timeout_ends_an_unanswered_request() -> anyhow::Result<()> {
 /// The number of the member that the proxy at `address` stays with.
 pub(super) fn member_in_use(cluster: &Cluster, address: SocketAddr) -> anyhow::Result<usize> {
     // etcd's answer is empty while one of its rates is infinite.
-    let stats =
-        || Some(http(address, "GET", "/v2/stats/self").ok()?.body_text()).filter(|text| !text.is_empty());
+    let stats = || {
+        Some(http_request(address, "GET", "/v2/stats/self").ok()?.body_text()).filter(|text| !text.is_empty())
+    };
     let text = until(TIMEOUT, stats).context("no statistics")?;
     let is_named =
         |number: &usize| text.contains(&format!(r#""name":"{}""#, cluster.member(*number).setup.name));
@@ -150,7 +153,8 @@ pub(super) fn member_in_use(cluster: &Cluster, address: SocketAddr) -> anyhow::R
 }
 
 fn start_cluster_and_proxy(program: &Program) -> anyhow::Result<(Cluster, Proxy)> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(program, 3).linked().flags(&["--enable-v2"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(program, 3).with_links().with_flags(&["--enable-v2"]))?;
     cluster.wait_leader()?;
     let proxy = Proxy::start(ProxyKind::V2, &[cluster.member(0).setup.peer_url()], &[])?;
     Ok((cluster, proxy))
@@ -165,10 +169,10 @@ fn proxy_stays_with_its_member_despite_client_errors() -> anyhow::Result<()> {
         let (before, used) = (failures(), member_in_use(&cluster, proxy.address)?);
         let key = format!("/v2/keys/k{number}");
         let statuses = [
-            proxy.http("PUT", &format!("{key}?value=1"))?.status,
-            proxy.http("PUT", &format!("{key}?ttl=x"))?.status,
-            proxy.http("POST", "/v3/lease/revoke")?.status,
-            proxy.http("GET", &key)?.status,
+            proxy.http_request("PUT", &format!("{key}?value=1"))?.status,
+            proxy.http_request("PUT", &format!("{key}?ttl=x"))?.status,
+            proxy.http_request("POST", "/v3/lease/revoke")?.status,
+            proxy.http_request("GET", &key)?.status,
         ];
         let after = member_in_use(&cluster, proxy.address)?;
         // On a busy machine, a probe can fail.
@@ -178,13 +182,13 @@ fn proxy_stays_with_its_member_despite_client_errors() -> anyhow::Result<()> {
         }
     }
     ensure!(compared >= 10, "{}", proxy.process.output());
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn status_500_does_not_mark_the_member_unavailable() -> anyhow::Result<()> {
     let node = Node::start(&Program::etcd()?, &["--enable-v2"])?;
-    let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
     // The lease does not exist.
     let request = http1::request("POST", "/v3/lock/lock", &[], Some(br#"{"name":"aw==","lease":"7"}"#));
     let reply = http1::exchange(proxy.address, &request, TIMEOUT)?;
@@ -200,11 +204,11 @@ fn check_failover(program: &Program) -> anyhow::Result<()> {
     stream.read_head()?;
     for (value, reason) in [("cut-off", "health"), ("frozen", "no answer within")] {
         let (used, logged) = (member_in_use(&cluster, proxy.address)?, proxy.process.output().len());
-        let (member, others) = (cluster.member(used), cluster.others(used));
+        let (member, others) = (cluster.member(used), cluster.other_members(used));
         if value == "frozen" {
             member.pause()?;
             // It gets an error instead of hanging, unless a probe was faster.
-            let write = proxy.http("POST", "/v2/keys/once?value=1")?;
+            let write = proxy.http_request("POST", "/v2/keys/once?value=1")?;
             ensure!(write.status == 201 || write.status >= 500, "{}", write.body_text());
         } else {
             cluster.links().partition(&[used], &others, Link::Silent);
@@ -213,18 +217,18 @@ fn check_failover(program: &Program) -> anyhow::Result<()> {
         until(TIMEOUT, || proxy.process.output()[logged..].lines().any(is_about_it).then_some(()))
             .with_context(|| proxy.process.output())?;
         let leader = cluster.member(cluster.wait_leader_among(&others)?).address();
-        ensure!(http(leader, "PUT", &format!("/v2/keys/k?value={value}"))?.status < 300);
+        ensure!(http_request(leader, "PUT", &format!("/v2/keys/k?value={value}"))?.status < 300);
         let event = stream.receive()?.context("an event")?;
         ensure!(event.contains(&format!(r#""node":{{"key":"/k","value":"{value}""#)), "{event}");
-        ensure!(proxy.http("GET", "/v2/keys/k?quorum=true")?.body_text().contains(value));
+        ensure!(proxy.http_request("GET", "/v2/keys/k?quorum=true")?.body_text().contains(value));
         ensure!(member_in_use(&cluster, proxy.address)? != used);
         member.resume()?;
         cluster.links().heal();
         cluster.wait_ready()?;
     }
-    let once = proxy.http("GET", "/v2/keys/once?quorum=true")?.body_text();
+    let once = proxy.http_request("GET", "/v2/keys/once?quorum=true")?.body_text();
     ensure!(once.matches(r#""value""#).count() <= 1, "{once}");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -239,7 +243,7 @@ fn waits_and_requests_leave_an_etcd_that_is_cut_off_or_frozen() -> anyhow::Resul
 
 #[test]
 fn member_with_auth_and_nospace_alarm_counts_as_available() -> anyhow::Result<()> {
-    for program in [Program::kvorum()?, Program::etcd()?, Program::release(Release::V3_5)?] {
+    for program in [Program::kvorum()?, Program::etcd()?, Program::etcd_release(Release::V3_5)?] {
         let mut node = Node::start(&program, &["--enable-v2"])?;
         let send = |method, target, body: &str| {
             let headers = [("Content-Type".to_owned(), "application/json".to_owned())];
@@ -252,13 +256,13 @@ fn member_with_auth_and_nospace_alarm_counts_as_available() -> anyhow::Result<()
         send("PUT", "/v2/auth/roles/guest", r#"{"role":"guest"}"#)?;
         send("PUT", "/v2/auth/enable", "")?;
         send("POST", "/v3/maintenance/alarm", r#"{"action":"ACTIVATE","memberID":"1","alarm":"NOSPACE"}"#)?;
-        ensure!(http(node.address(), "GET", "/health")?.status == 503);
-        let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
+        ensure!(http_request(node.address(), "GET", "/health")?.status == 503);
+        let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
         node.kill()?;
-        proxy.process.wait_for("marked endpoint unavailable")?;
+        proxy.process.wait_for_output("marked endpoint unavailable")?;
         node.spawn()?;
-        proxy.process.wait_for("marked endpoint available")?;
-        ensure!(proxy.http("GET", "/v2/keys/k")?.status == 401);
+        proxy.process.wait_for_output("marked endpoint available")?;
+        ensure!(proxy.http_request("GET", "/v2/keys/k")?.status == 401);
     }
     Ok(())
 }
@@ -278,20 +282,20 @@ fn endpoint_that_loops_back_is_not_used() -> anyhow::Result<()> {
     let flags =
         [format!("--listen-client-urls=http://{own}"), format!("--listen-metrics-urls=http://{monitor}")];
     let proxy =
-        Proxy::for_node(ProxyKind::V2, &node, &[&flags[0], &flags[1], "--proxy-refresh-interval=100"])?;
+        Proxy::start_for_node(ProxyKind::V2, &node, &[&flags[0], &flags[1], "--proxy-refresh-interval=100"])?;
     let refused = until(TIMEOUT, || {
-        let reply = http(own.parse().ok()?, "PUT", "/v2/keys/k?value=1").ok()?;
+        let reply = http_request(own.parse().ok()?, "PUT", "/v2/keys/k?value=1").ok()?;
         (reply.body_text().matches("leads back to this proxy").count() == 3).then_some(reply.status)
     });
     ensure!(refused == Some(502), "{}", proxy.process.output());
-    ensure!(http(monitor.parse()?, "GET", "/health")?.status == 503);
+    ensure!(http_request(monitor.parse()?, "GET", "/health")?.status == 503);
     Ok(())
 }
 
 #[test]
 fn oversized_write_gets_the_same_error_as_from_a_member() -> anyhow::Result<()> {
     let node = start_node()?;
-    let proxy = Proxy::for_node(ProxyKind::V2, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
     let headers = [("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned())];
     let request = http1::request("PUT", "/v2/keys/k", &headers, Some(&vec![b'v'; (10 << 20) + 1]));
     let answer = |address| {
@@ -319,5 +323,5 @@ fn wait_older_than_the_history_fails_on_failover() -> anyhow::Result<()> {
     let error = wait.receive().err().context("an empty response would hide that events may be missing")?;
     ensure!(!matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "it hangs");
     used.resume()?;
-    cluster.done()
+    cluster.mark_passed()
 }

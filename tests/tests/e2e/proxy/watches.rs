@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::proxy::{Proxy, ProxyKind, TIMEOUT, error_text, http, peer_url, start_node, wait_metric};
+use crate::proxy::{Proxy, ProxyKind, TIMEOUT, error_text, http_request, peer_url, start_node, wait_metric};
 
 /// A watch stream on a connection of its own. It does not reconnect, so that it shows what the proxy does.
 struct WatchStream {
@@ -54,7 +54,7 @@ impl WatchStream {
     }
 
     /// Requests progress. Returns the revision of the answer, which has to be the next response.
-    fn progress(&mut self) -> anyhow::Result<i64> {
+    fn request_progress(&mut self) -> anyhow::Result<i64> {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))?;
         let response = self.receive()?;
         ensure!(response.watch_id == -1 && !response.created, "{response:?}");
@@ -62,7 +62,7 @@ impl WatchStream {
     }
 
     /// The revisions of the next events, up to `last`.
-    fn revisions(&mut self, last: i64) -> anyhow::Result<Vec<i64>> {
+    fn receive_revisions(&mut self, last: i64) -> anyhow::Result<Vec<i64>> {
         let mut seen = Vec::new();
         while seen.last().is_none_or(|seen| *seen < last) {
             let response = self.receive()?;
@@ -91,8 +91,8 @@ fn start_watch(proxy: &Proxy, create: WatchCreateRequest) -> anyhow::Result<Watc
 }
 
 /// Kvorum and etcd 3.5.
-fn programs() -> anyhow::Result<[Program; 2]> {
-    Ok([Program::kvorum()?, Program::release(Release::V3_5)?])
+fn server_programs() -> anyhow::Result<[Program; 2]> {
+    Ok([Program::kvorum()?, Program::etcd_release(Release::V3_5)?])
 }
 
 fn compact(node: &Node, revision: i64) -> anyhow::Result<()> {
@@ -121,7 +121,7 @@ fn wait_upstream_watches(proxy: &Proxy, count: usize) -> anyhow::Result<()> {
 fn ten_thousand_watchers_need_one_watch_at_the_member() -> anyhow::Result<()> {
     const WATCHES_PER_STREAM: usize = 1000;
     let node = start_node()?;
-    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let (proxy, client) = (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
     let mut streams = (0..10).map(|_| WatchStream::open(&proxy, &[])).collect::<anyhow::Result<Vec<_>>>()?;
     for stream in &mut streams {
         (0..WATCHES_PER_STREAM)
@@ -170,24 +170,24 @@ fn watch_gets_each_event_once_while_each_member_dies() -> anyhow::Result<()> {
     }
     let writer = Writer::start(proxy.address, "key-", TIMEOUT)?;
     for number in 0..3 {
-        writer.wait_more(10)?;
+        writer.wait_more_writes(10)?;
         cluster.member_mut(number).kill()?;
-        writer.wait_more(10)?;
+        writer.wait_more_writes(10)?;
         cluster.restart(number)?;
     }
     writer.finish()?.check(&cluster.member(0).client()?)?;
     let last = cluster.member(0).client()?.put("key-last", "")?;
     for stream in &mut streams {
-        let seen = stream.revisions(last)?;
+        let seen = stream.receive_revisions(last)?;
         ensure!(seen.iter().copied().eq(2..=last), "{seen:?}");
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn slow_watcher_delays_no_other_and_catches_up() -> anyhow::Result<()> {
     let node = start_node()?;
-    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let (proxy, client) = (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
     let [mut slow, mut fast] = [WatchStream::open(&proxy, &[])?, WatchStream::open(&proxy, &[])?];
     slow.create(prefix_watch(0))?;
     fast.create(prefix_watch(0))?;
@@ -195,25 +195,25 @@ fn slow_watcher_delays_no_other_and_catches_up() -> anyhow::Result<()> {
     let (value, mut last) = ("x".repeat(1 << 20), 0);
     for _ in 0..40 {
         last = client.put("key-large", &value)?;
-        ensure!(fast.revisions(last)? == [last]);
+        ensure!(fast.receive_revisions(last)? == [last]);
     }
-    let seen = slow.revisions(last)?;
+    let seen = slow.receive_revisions(last)?;
     ensure!(seen.iter().copied().eq(2..=last), "{seen:?}");
     // It has fallen out of the log, and has read the rest through a second stream to the member.
     let streams = r#"grpc_server_started_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
-    let page = http(node.address(), "GET", "/metrics")?.body_text();
+    let page = http_request(node.address(), "GET", "/metrics")?.body_text();
     let count: u32 =
         page.lines().find_map(|line| line.strip_prefix(streams)).context("a count")?.trim().parse()?;
     ensure!(count >= 2, "the proxy has kept everything");
     let last = client.put("key-small", "")?;
-    ensure!(slow.revisions(last)? == [last] && fast.revisions(last)? == [last]);
+    ensure!(slow.receive_revisions(last)? == [last] && fast.receive_revisions(last)? == [last]);
     wait_upstream_watches(&proxy, 1)
 }
 
 #[test]
 fn unread_watch_is_closed_upstream_until_it_is_read() -> anyhow::Result<()> {
     let node = start_node()?;
-    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let (proxy, client) = (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
     let mut stream = WatchStream::open(&proxy, &[])?;
     stream.create(prefix_watch(0))?;
     let value = "x".repeat(1 << 20);
@@ -221,14 +221,14 @@ fn unread_watch_is_closed_upstream_until_it_is_read() -> anyhow::Result<()> {
         client.put("key-large", &value)?;
     }
     wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")?;
-    ensure!(stream.revisions(16)?.into_iter().eq(2..=16));
+    ensure!(stream.receive_revisions(16)?.into_iter().eq(2..=16));
     Ok(())
 }
 
 #[test]
 fn shared_watches_start_and_end_independently() -> anyhow::Result<()> {
     let node = start_node()?;
-    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let (proxy, client) = (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
     let open = || WatchStream::open(&proxy, &[]);
     let [mut first, mut now, mut past, mut future, mut compacted] =
         [open()?, open()?, open()?, open()?, open()?];
@@ -248,7 +248,7 @@ fn shared_watches_start_and_end_independently() -> anyhow::Result<()> {
         client.put("key-a", "")?;
     }
     for (stream, from) in [(&mut first, 2), (&mut now, 6), (&mut past, 4), (&mut future, 7)] {
-        ensure!(stream.revisions(7)?.into_iter().eq(from..=7), "from {from}");
+        ensure!(stream.receive_revisions(7)?.into_iter().eq(from..=7), "from {from}");
     }
     wait_upstream_watches(&proxy, 1)?;
 
@@ -260,19 +260,19 @@ fn shared_watches_start_and_end_independently() -> anyhow::Result<()> {
             .cancel_reason
             .contains("range is empty")
     );
-    ensure!(client.put("unwatched", "")? == now.progress()?);
+    ensure!(client.put("unwatched", "")? == now.request_progress()?);
     now.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }))?;
     let end = now.receive()?;
     ensure!(end.canceled && end.watch_id == 0, "{end:?}");
     let (shared, own) = (client.put("key-a", "")?, client.put("other", "")?);
-    ensure!(first.revisions(shared)? == [shared] && now.revisions(own)? == [own]);
+    ensure!(first.receive_revisions(shared)? == [shared] && now.receive_revisions(own)? == [own]);
     Ok(())
 }
 
 #[test]
 fn shared_watch_checks_each_users_permissions() -> anyhow::Result<()> {
     let node = start_node()?;
-    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
     etcdctl::create_users(|arguments| proxy.etcdctl(arguments).map(drop))?;
     let root = |arguments: &[&str]| proxy.etcdctl(&[&["--user=root:secret"], arguments].concat());
     root(&["user", "add", "bob:none"])?;
@@ -289,16 +289,16 @@ fn shared_watch_checks_each_users_permissions() -> anyhow::Result<()> {
         WatchStream::open(&proxy, &[])?.create(prefix_watch(0))?.cancel_reason.contains("user name is empty")
     );
     root(&["put", "key-a", "1"])?;
-    ensure!(ana.revisions(2)? == [2] && ana_again.revisions(2)? == [2]);
+    ensure!(ana.receive_revisions(2)? == [2] && ana_again.receive_revisions(2)? == [2]);
     ensure!(error_text(proxy.etcdctl(&["--user=bob:none", "get", "key-a"]))?.contains("permission denied"));
     ensure!(
         error_text(proxy.etcdctl(&["--user=ana:word", "put", "key-a", "2"]))?.contains("permission denied")
     );
-    ensure!(proxy.http("GET", "/health")?.status == 200);
+    ensure!(proxy.http_request("GET", "/health")?.status == 200);
 
     root(&["user", "revoke-role", "ana", "reader"])?;
     root(&["put", "key-a", "2"])?;
-    ensure!(of_root.revisions(3)? == [2, 3]);
+    ensure!(of_root.receive_revisions(3)? == [2, 3]);
     for stream in [&mut ana, &mut ana_again] {
         let end = stream.receive()?;
         ensure!(end.canceled && end.events.is_empty(), "{end:?}");
@@ -311,7 +311,7 @@ fn shared_watch_checks_each_users_permissions() -> anyhow::Result<()> {
 #[test]
 fn revoked_user_can_neither_join_nor_resume_a_watch_at_etcd() -> anyhow::Result<()> {
     let mut node = Node::start(&Program::etcd()?, &["--bcrypt-cost=4"])?;
-    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
     etcdctl::create_users(|arguments| proxy.etcdctl(arguments).map(drop))?;
     let [mut early, mut late] = log_in(&proxy, "ana", "word")?;
     ensure!(!early.create(prefix_watch(0))?.canceled);
@@ -328,7 +328,7 @@ fn revoked_user_can_neither_join_nor_resume_a_watch_at_etcd() -> anyhow::Result<
 #[test]
 fn outage_fails_only_new_and_leader_requiring_watches() -> anyhow::Result<()> {
     let mut node = start_node()?;
-    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &[])?;
+    let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
     let [mut patient, mut strict] =
         [WatchStream::open(&proxy, &[])?, WatchStream::open(&proxy, &[("hasleader", "true")])?];
     patient.create(prefix_watch(0))?;
@@ -341,14 +341,14 @@ fn outage_fails_only_new_and_leader_requiring_watches() -> anyhow::Result<()> {
     ensure!(error_text(strict.receive())?.contains("etcdserver: no leader"));
     node.restart()?;
     let revision = Client::new(node.address())?.put("key-a", "")?;
-    ensure!(patient.revisions(revision)? == [revision]);
+    ensure!(patient.receive_revisions(revision)? == [revision]);
     Ok(())
 }
 
 #[test]
 fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<()> {
     let mut node = start_node()?;
-    let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+    let (proxy, client) = (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
     let dir = tempfile::tempdir()?;
     let backup = dir.path().join("backup").display().to_string();
     etcdctl::kvorumctl(&["--endpoints", &node.url(), "snapshot", "save", &backup])?;
@@ -357,7 +357,11 @@ fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<
     for key in ["other", "other", "key-a", "other", "other"] {
         client.put(key, "")?;
     }
-    ensure!(old.revisions(4)? == [4] && confirmed.revisions(4)? == [4] && confirmed.progress()? == 6);
+    ensure!(
+        old.receive_revisions(4)? == [4]
+            && confirmed.receive_revisions(4)? == [4]
+            && confirmed.request_progress()? == 6
+    );
 
     node.kill()?;
     std::fs::remove_dir_all(node.data_dir())?;
@@ -370,14 +374,14 @@ fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<
     node.restart()?;
     wait_member_streams(&node, 1)?;
     let (mut new, client) = (start_watch(&proxy, prefix_watch(0))?, Client::new(node.address())?);
-    ensure!(new.progress()? == 1);
-    ensure!(client.put("key-b", "")? == 2 && new.revisions(2)? == [2]);
+    ensure!(new.request_progress()? == 1);
+    ensure!(client.put("key-b", "")? == 2 && new.receive_revisions(2)? == [2]);
     let mut listed = start_watch(&proxy, prefix_watch(2))?;
     for _ in 3..=8 {
         client.put("key-b", "")?;
     }
     for (stream, from) in [(&mut new, 3), (&mut listed, 2), (&mut old, 5), (&mut confirmed, 7)] {
-        let seen = stream.revisions(8)?;
+        let seen = stream.receive_revisions(8)?;
         ensure!(seen.iter().copied().eq(from..=8), "from {from}: {seen:?}");
     }
     Ok(())
@@ -385,19 +389,20 @@ fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<
 
 #[test]
 fn watch_resumes_after_its_last_progress_revision() -> anyhow::Result<()> {
-    for program in programs()? {
+    for program in server_programs()? {
         let mut node = Node::start(&program, &[])?;
-        let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+        let (proxy, client) =
+            (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
         let mut stream = start_watch(&proxy, prefix_watch(0))?;
         for _ in 2..=6 {
             client.put("other", "")?;
         }
-        ensure!(stream.progress()? == 6);
+        ensure!(stream.request_progress()? == 6);
         compact(&node, 6)?;
         node.kill()?;
         node.restart()?;
         let revision = Client::new(node.address())?.put("key-a", "")?;
-        ensure!(stream.revisions(revision)? == [revision]);
+        ensure!(stream.receive_revisions(revision)? == [revision]);
     }
     Ok(())
 }
@@ -405,9 +410,10 @@ fn watch_resumes_after_its_last_progress_revision() -> anyhow::Result<()> {
 #[test]
 fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::Result<()> {
     const COUNT: i64 = 600;
-    for program in programs()? {
+    for program in server_programs()? {
         let mut node = Node::start(&program, &[])?;
-        let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+        let (proxy, client) =
+            (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
         for _ in 2..=4 {
             client.put("past", "")?;
         }
@@ -431,7 +437,7 @@ fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::
         let mut past = start_watch(&proxy, key_watch("past", 3))?;
         past.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))?;
         ensure!(past.receive()?.events.len() == 2 && past.receive()?.watch_id == -1);
-        ensure!(many.progress()? == 4);
+        ensure!(many.request_progress()? == 4);
         for id in [7, COUNT - 1] {
             if id != 7 {
                 node.kill()?;
@@ -440,7 +446,7 @@ fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::
             let revision = Client::new(node.address())?.put(&id.to_string(), "")?;
             let response = many.receive()?;
             ensure!(response.watch_id == id && response.events.len() == 1, "{response:?}");
-            ensure!(past.progress()? == revision);
+            ensure!(past.request_progress()? == revision);
         }
         future.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }))?;
         ensure!(future.receive()?.canceled);
@@ -452,23 +458,26 @@ fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::
 
 #[test]
 fn paused_and_historical_watches_leave_the_shared_stream() -> anyhow::Result<()> {
-    for program in programs()? {
+    for program in server_programs()? {
         let node = Node::start(&program, &[])?;
-        let (proxy, client) = (Proxy::for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
+        let (proxy, client) =
+            (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
         let [mut paused, mut other] =
             [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, key_watch("other", 0))?];
         let (value, mut large) = ("x".repeat(1 << 20), Vec::new());
         for _ in 0..15 {
             large.push(client.put("key-large", &value)?);
             let revision = client.put("other", "")?;
-            ensure!(other.revisions(revision)? == [revision] && other.progress()? == revision);
+            ensure!(
+                other.receive_revisions(revision)? == [revision] && other.request_progress()? == revision
+            );
         }
         wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 1")?;
         let last = large[large.len() - 1];
         let mut history = start_watch(&proxy, key_watch("key-large", 1))?;
-        ensure!(history.revisions(last)? == large);
+        ensure!(history.receive_revisions(last)? == large);
         wait_member_streams(&node, 2)?;
-        ensure!(paused.revisions(last)? == large);
+        ensure!(paused.receive_revisions(last)? == large);
     }
     Ok(())
 }
@@ -476,7 +485,7 @@ fn paused_and_historical_watches_leave_the_shared_stream() -> anyhow::Result<()>
 #[test]
 fn oversized_message_ends_only_its_own_stream() -> anyhow::Result<()> {
     let node = Node::start(&Program::kvorum()?, &["--max-request-bytes=100000"])?;
-    let proxy = Proxy::for_node(ProxyKind::Grpc, &node, &["--max-recv-bytes=10000"])?;
+    let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &["--max-recv-bytes=10000"])?;
     let client = Client::new(node.address())?;
     let [mut large, mut other] =
         [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, key_watch("other", 0))?];
@@ -486,23 +495,23 @@ fn oversized_message_ends_only_its_own_stream() -> anyhow::Result<()> {
     let error = error_text(large.receive())?;
     ensure!(error.contains("received message larger than max"), "{error}");
     let revision = client.put("other", "")?;
-    ensure!(other.revisions(revision)? == [revision]);
+    ensure!(other.receive_revisions(revision)? == [revision]);
     Ok(())
 }
 
 #[test]
 fn watch_leaves_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
+    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let proxy = Proxy::start(ProxyKind::Grpc, &urls, &["--dial-keepalive-time=1h"])?;
     let mut stream = start_watch(&proxy, prefix_watch(0))?;
     for is_frozen in [false, true] {
         let serves = |number: &usize| {
-            let page = http(cluster.member(*number).address(), "GET", "/metrics");
+            let page = http_request(cluster.member(*number).address(), "GET", "/metrics");
             page.is_ok_and(|page| page.body_text().contains("\netcd_debugging_mvcc_watcher_total 1\n"))
         };
         let lost = ::tests::until(TIMEOUT, || (0..3).find(serves)).context("no member has the watch")?;
-        let others = cluster.others(lost);
+        let others = cluster.other_members(lost);
         if is_frozen {
             cluster.member(lost).pause()?;
         } else {
@@ -510,25 +519,25 @@ fn watch_leaves_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
         }
         let leader = cluster.wait_leader_among(&others)?;
         let revision = cluster.member(leader).client()?.put("key-a", "")?;
-        ensure!(stream.revisions(revision)? == [revision]);
+        ensure!(stream.receive_revisions(revision)? == [revision]);
         cluster.links().heal();
         cluster.member(lost).resume()?;
         wait_metric(cluster.member(lost).address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")?;
-        cluster.wait_equal(&[0, 1, 2])?;
+        cluster.wait_equal_hashes(&[0, 1, 2])?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn empty_watch_key_maps_to_the_namespace_prefix() -> anyhow::Result<()> {
     let node = start_node()?;
     let (proxy, client) =
-        (Proxy::for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
+        (Proxy::start_for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
     let mut one = start_watch(&proxy, key_watch("", 0))?;
     let mut all = start_watch(&proxy, WatchCreateRequest { range_end: "\0".into(), ..key_watch("", 0) })?;
     for key in ["app0", "app/\0", "app/a", "app/"] {
         client.put(key, "")?;
     }
-    ensure!(one.revisions(5)? == [5] && all.revisions(5)? == [3, 4, 5]);
+    ensure!(one.receive_revisions(5)? == [5] && all.receive_revisions(5)? == [3, 4, 5]);
     Ok(())
 }

@@ -14,11 +14,13 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const QUOTA_BYTES: i64 = 4 << 20;
 
 fn start_etcd() -> anyhow::Result<Cluster> {
-    let program = Program::release(Release::V3_5)?;
-    Cluster::start(&ClusterConfig::new(&program, 1).flags(&[&format!("--quota-backend-bytes={QUOTA_BYTES}")]))
+    let program = Program::etcd_release(Release::V3_5)?;
+    Cluster::start(
+        &ClusterConfig::new(&program, 1).with_flags(&[&format!("--quota-backend-bytes={QUOTA_BYTES}")]),
+    )
 }
 
-fn swap_to_kvorum(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn switch_to_kvorum(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.member_mut(0).terminate()?;
     cluster.member_mut(0).set_program(&Program::kvorum()?);
     cluster.restart(0)
@@ -36,7 +38,7 @@ fn long_keys_fit_and_can_be_written_up_to_the_quota() -> anyhow::Result<()> {
     cluster.etcdctl(&[0], &["defrag"])?;
     let before = client.status()?.db_size;
 
-    swap_to_kvorum(&mut cluster)?;
+    switch_to_kvorum(&mut cluster)?;
     let client = cluster.member(0).client()?;
     let after = client.status()?.db_size;
     ensure!((keys * KEY_BYTES..=before).contains(&after), "{before} bytes became {after}");
@@ -49,7 +51,7 @@ fn long_keys_fit_and_can_be_written_up_to_the_quota() -> anyhow::Result<()> {
     };
     ensure!(refused.contains("database space exceeded"), "{refused}");
     ensure!(keys * KEY_BYTES > QUOTA_BYTES * 97 / 100, "only {keys} keys fit");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -64,7 +66,7 @@ fn v2_data_above_the_quota_can_grow_by_one_more_quota() -> anyhow::Result<()> {
     for _ in 0..2 * QUOTA_BYTES / VALUE_BYTES {
         ensure!(add(&cluster)?.status == 201);
     }
-    swap_to_kvorum(&mut cluster)?;
+    switch_to_kvorum(&mut cluster)?;
     for _ in 0..QUOTA_BYTES * 9 / 10 / VALUE_BYTES {
         let answer = add(&cluster)?;
         ensure!(answer.status == 201, "{answer:?}");
@@ -72,5 +74,5 @@ fn v2_data_above_the_quota_can_grow_by_one_more_quota() -> anyhow::Result<()> {
     let refused = until(TIMEOUT, || add(&cluster).ok().filter(|answer| answer.status != 201));
     let refused = refused.context("v2 has no limit")?;
     ensure!(refused.body.to_string().contains("database space exceeded"), "{refused:?}");
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -58,14 +58,14 @@ fn snapshot_on_full_disk_has_unflushed_writes_needs_root() -> anyhow::Result<()>
     cluster.restart(0)?;
     ensure!(cluster.member(0).client()?.hash_kv(revision)?.hash == hash, "the snapshot has other data");
     drop(disks);
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn member_that_fell_behind_gives_no_outdated_snapshot_needs_root() -> anyhow::Result<()> {
     let (cluster, disks) = start_on_small_disks(3)?;
     disks[2].fill()?;
-    cluster.member(2).wait_logged(&["the disk is full"])?;
+    cluster.member(2).wait_log_text(&["the disk is full"])?;
     cluster.wait_leader_among(&[0, 1])?;
     // More than the preallocated WAL, and than RocksDB keeps in memory unless its flushes are paused.
     write(&cluster, 60)?;
@@ -74,9 +74,9 @@ fn member_that_fell_behind_gives_no_outdated_snapshot_needs_root() -> anyhow::Re
     let refused = saved.err().context("the snapshot is saved")?.to_string();
     ensure!(refused.contains("this member lacks recent writes"), "{refused}");
     disks[2].free_space()?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     drop(disks);
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Resu
     cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
     let client = cluster.member(0).client()?;
     disks[0].fill()?;
-    cluster.member(0).wait_logged(&["the disk is full"])?;
+    cluster.member(0).wait_log_text(&["the disk is full"])?;
     cluster.etcdctl(&[0], &["del", "--prefix", "k/"])?;
     let revision = client.status()?.header.context("a header")?.revision;
     cluster.etcdctl(&[0], &["compact", &revision.to_string()])?;
@@ -99,16 +99,16 @@ fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Resu
     let revision = write(&cluster, 45)?;
     cluster.member_mut(0).kill()?;
     cluster.restart(0)?;
-    ensure!(cluster.wait_equal(&[0])?.0 == revision, "writes are lost");
+    ensure!(cluster.wait_equal_hashes(&[0])?.0 == revision, "writes are lost");
     drop(disks);
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow::Result<()> {
     let (cluster, disks) = start_on_small_disks(3)?;
     write(&cluster, 100)?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     // Afterwards the databases have nothing left to rewrite, which would take the free space for a while.
     cluster.etcdctl(&[0, 1, 2], &["--command-timeout=1m", "defrag"])?;
     for (number, disk) in disks.iter().enumerate() {
@@ -127,7 +127,7 @@ fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow:
             .with_context(|| format!("{arguments:?} fails"))
     };
     retry(&["del", "--prefix", "k/"])?;
-    let (revision, _) = cluster.wait_equal(&[0, 1, 2])?;
+    let (revision, _) = cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.etcdctl(&[0], &["--command-timeout=1m", "compact", "--physical", &revision.to_string()])?;
     retry(&["--command-timeout=1m", "defrag"])?;
     retry(&["alarm", "disarm"])?;
@@ -136,5 +136,5 @@ fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow:
         until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;
     }
     drop(disks);
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 fn auto_compaction_removes_old_revisions() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&[RETENTION]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&[RETENTION]))?;
     cluster.wait_leader()?;
     let client = cluster.member(0).client()?;
     let old = client.put("a", "1")?.to_string();
@@ -37,21 +37,21 @@ fn auto_compaction_removes_old_revisions() -> anyhow::Result<()> {
     let why = compacted.context("the history was not compacted")?;
     ensure!(why.contains("required revision has been compacted"), "{why}");
     ensure!(client.get("a")? == Some(number.to_string()), "the newest value is wrong");
-    cluster.wait_equal(&[0, 1, 2])?;
-    cluster.done()
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn auto_disarm_clears_nospace_after_compaction() -> anyhow::Result<()> {
     let program = ::tests::Program::kvorum()?;
-    let settings = ClusterConfig::new(&program, 1).flags(&[nospace::QUOTA, "--auto-disarm"]);
+    let settings = ClusterConfig::new(&program, 1).with_flags(&[nospace::QUOTA, "--auto-disarm"]);
     let cluster = Cluster::start(&settings)?;
-    nospace::fill(&cluster, 0)?;
+    nospace::fill_quota(&cluster, 0)?;
     let revision = nospace::revision(&cluster)?;
     cluster.etcdctl(&[0], &["compact", &revision])?;
     let is_back = until(TIMEOUT, || cluster.etcdctl(&[0], &["put", "again", "1"]).ok());
     ensure!(is_back.is_some(), "writes do not work again:\n{}", cluster.member(0).log_tail());
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "the alarm is still active");
-    cluster.member(0).wait_logged(&["disarming this member's NOSPACE alarm"])?;
-    cluster.done()
+    cluster.member(0).wait_log_text(&["disarming this member's NOSPACE alarm"])?;
+    cluster.mark_passed()
 }

@@ -17,7 +17,7 @@ const KEYS: u32 = 40;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 /// A value that is hard to compress.
-fn value(number: u32) -> String {
+fn incompressible_value(number: u32) -> String {
     let mut state = u64::from(number) + 1;
     let mut letter = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -27,11 +27,11 @@ fn value(number: u32) -> String {
 }
 
 /// Puts keys until the quota rejects them.
-pub(crate) fn fill(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
+pub(crate) fn fill_quota(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     let client = cluster.member(at).client()?;
     for number in 0..100_000 {
         let key = format!("/load/{}/key", number % KEYS);
-        if let Err(error) = client.put(&key, &value(number)) {
+        if let Err(error) = client.put(&key, &incompressible_value(number)) {
             let text = format!("{error:#}");
             ensure!(text.contains(NO_SPACE), "rejected with another error: {text}");
             return Ok(());
@@ -41,13 +41,13 @@ pub(crate) fn fill(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
 }
 
 /// Puts keys until the database has this size.
-fn fill_to(cluster: &Cluster, bytes: i64) -> anyhow::Result<()> {
+fn fill_to_size(cluster: &Cluster, bytes: i64) -> anyhow::Result<()> {
     let client = cluster.member(0).client()?;
     for number in 0..100_000 {
         if client.status()?.db_size >= bytes {
             return Ok(());
         }
-        client.put(&format!("/load/{}/key", number % KEYS), &value(number))?;
+        client.put(&format!("/load/{}/key", number % KEYS), &incompressible_value(number))?;
     }
     anyhow::bail!("it does not grow to {bytes} bytes")
 }
@@ -70,14 +70,15 @@ fn ensure_no_space(cluster: &Cluster, at: usize, arguments: &[&str]) -> anyhow::
 
 fn check_recovery(size: usize) -> anyhow::Result<()> {
     let program = program()?;
-    let cluster = Cluster::start(&ClusterConfig::new(&program, size).flags(&[QUOTA, "--enable-v2=true"]))?;
+    let cluster =
+        Cluster::start(&ClusterConfig::new(&program, size).with_flags(&[QUOTA, "--enable-v2=true"]))?;
     let all: Vec<usize> = (0..size).collect();
     if !is_etcd(&program) {
         // Memory tables grow in steps, so such a small database can skip the warning at 95 %.
-        fill_to(&cluster, QUOTA_BYTES * 82 / 100)?;
-        cluster.member(0).wait_logged(&["has reached 80 %"])?;
+        fill_to_size(&cluster, QUOTA_BYTES * 82 / 100)?;
+        cluster.member(0).wait_log_text(&["has reached 80 %"])?;
     }
-    fill(&cluster, 0)?;
+    fill_quota(&cluster, 0)?;
     let status = cluster.member(0).client()?.status()?;
     ensure!(
         (QUOTA_BYTES - OVERSHOOT_BYTES..QUOTA_BYTES + OVERSHOOT_BYTES).contains(&status.db_size),
@@ -121,8 +122,8 @@ fn check_recovery(size: usize) -> anyhow::Result<()> {
     for at in &all {
         cluster.etcdctl(&[*at], &["put", "b", "1"])?;
     }
-    cluster.wait_equal(&all)?;
-    cluster.done()
+    cluster.wait_equal_hashes(&all)?;
+    cluster.mark_passed()
 }
 
 #[test]

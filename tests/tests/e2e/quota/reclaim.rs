@@ -43,14 +43,14 @@ fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
 #[test]
 fn delete_and_compact_free_an_almost_full_disk_needs_root() -> anyhow::Result<()> {
     let (cluster, _disk) = start_on_small_disk(25)?;
-    cluster.member(0).wait_logged(&["the disk is almost full"])?;
+    cluster.member(0).wait_log_text(&["the disk is almost full"])?;
     let client = cluster.member(0).client()?;
     until(TIMEOUT, || client.put("a", "b").err()).context("writes are accepted")?;
     cluster.etcdctl(&[0], &["del", "--prefix", "k/"])?;
     let revision = client.status()?.header.context("a header")?.revision;
     cluster.etcdctl(&[0], &["compact", &revision.to_string()])?;
     until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -63,13 +63,14 @@ fn defrag_without_space_is_refused_and_writes_continue_needs_root() -> anyhow::R
     let refused = refused.context("it is never refused")??.to_string();
     ensure!(refused.contains("cannot defragment: the disk has no room"), "{refused}");
     write()?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn full_v2_keyspace_stops_neither_v3_nor_deletes() -> anyhow::Result<()> {
-    let cluster =
-        Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&["--quota-backend-bytes=4MiB"]))?;
+    let cluster = Cluster::start(
+        &ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&["--quota-backend-bytes=4MiB"]),
+    )?;
     let mut v2 = V2Client::new(&[cluster.member(0).address()], TIMEOUT);
     let value = Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), 100_000);
     for _ in 0..100 {
@@ -91,5 +92,5 @@ fn full_v2_keyspace_stops_neither_v3_nor_deletes() -> anyhow::Result<()> {
         v2.request("PUT", "/again", &[("value", "x")]).ok().filter(|response| response.status == 201)
     })
     .context("v2 stays full")?;
-    cluster.done()
+    cluster.mark_passed()
 }

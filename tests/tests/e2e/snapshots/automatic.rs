@@ -14,13 +14,13 @@ use ::tests::{Cluster, Program, json, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-use crate::snapshots::state::{ctl, hash};
+use crate::snapshots::state::{hash, run_kvorumctl};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn start(dir: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
     let place = format!("--archive-dir={}", dir.path().join("kept").display());
-    Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&[&place]).flags(flags))
+    Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&[&place]).with_flags(flags))
 }
 
 /// The value of one of the member's metrics.
@@ -29,14 +29,14 @@ pub(super) fn metric(cluster: &Cluster, name: &str) -> Option<f64> {
 }
 
 /// Waits until everything that was applied is in the archive.
-pub(super) fn wait_archived(cluster: &Cluster) -> anyhow::Result<()> {
+pub(super) fn wait_entries_archived(cluster: &Cluster) -> anyhow::Result<()> {
     let applied = metric(cluster, "etcd_server_proposals_applied_total").context("applied")?;
     let archived = || metric(cluster, "kvorum_archive_index").filter(|archived| *archived >= applied);
     until(TIMEOUT, archived).map(drop).context("the archive does not catch up")
 }
 
 /// The files with this extension, sorted by name.
-pub(super) fn files_ending(dir: &Path, end: &str) -> anyhow::Result<Vec<PathBuf>> {
+pub(super) fn files_with_extension(dir: &Path, end: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir)? {
         paths.push(entry?.path());
@@ -70,7 +70,7 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
             .or_else(|_| fs::remove_dir_all(&kept).and(Err(io::ErrorKind::Other.into())))
     };
     until(TIMEOUT, || blocked().ok()).context("the directory cannot be replaced")?;
-    cluster.member(0).wait_logged(&["cannot write an automatic snapshot"])?;
+    cluster.member(0).wait_log_text(&["cannot write an automatic snapshot"])?;
     let failed = || metric(&cluster, "kvorum_snapshots_failed_total").filter(|failed| *failed >= 1.0);
     until(TIMEOUT, failed).context("the failure is not counted")?;
     client.put("key", "meanwhile")?;
@@ -83,12 +83,12 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
     saved(before + 1.0)?;
 
     cluster.member_mut(0).terminate()?;
-    let files = files_ending(&kept, ".db")?;
+    let files = files_with_extension(&kept, ".db")?;
     ensure!((2..=3).contains(&files.len()), "expected two, or three before the next cleanup: {files:?}");
     for file in &files {
         kvorumctl(&["snapshot", "status", &file.to_string_lossy()])?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Writes from several threads at once, so that log entries contain several commands.
@@ -130,7 +130,7 @@ pub(crate) fn restore_and_start(words: &[&str]) -> anyhow::Result<Cluster> {
 }
 
 /// Checks that a restore with these arguments fails for this reason, and leaves no files behind.
-pub(super) fn ensure_refused(dir: &TempDir, words: &[&str], reason: &str) -> anyhow::Result<()> {
+pub(super) fn ensure_restore_refused(dir: &TempDir, words: &[&str], reason: &str) -> anyhow::Result<()> {
     let target = dir.path().join("refused").to_string_lossy().into_owned();
     let refused = kvorumctl(&[&["snapshot", "restore"], words, &["--data-dir", &target]].concat());
     let refused = refused.err().with_context(|| format!("{words:?} is not refused"))?.to_string();
@@ -167,7 +167,7 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
             &[("value", "x")],
         )?;
         hashes.push(hash(&cluster, 0)?);
-        wait_archived(&cluster)?;
+        wait_entries_archived(&cluster)?;
         moments.push(time_after_snapshot(&cluster)?);
         // The restarted member must continue the archive where it was killed.
         cluster.member_mut(0).kill()?;
@@ -176,7 +176,8 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
     let (last, _) = *hashes.last().context("two rounds")?;
     let between = (moments.first().context("two rounds")?.clone(), hashes[0]);
     let middle = last - 77;
-    let output = ctl(&cluster, &[0], &["endpoint", "hashkv", "-w", "json", &format!("--rev={middle}")])?;
+    let output =
+        run_kvorumctl(&cluster, &[0], &["endpoint", "hashkv", "-w", "json", &format!("--rev={middle}")])?;
     let output: serde_json::Value = serde_json::from_str(&output)?;
     hashes.push((
         middle,
@@ -188,23 +189,23 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
     for (revision, hash_there) in hashes {
         let copy = restore_and_start(&[&archive, &format!("--to-revision={revision}")])?;
         ensure!(hash(&copy, 0)? == (revision, hash_there), "revision {revision} is another");
-        copy.done()?;
+        copy.mark_passed()?;
     }
     // Restore the state at a time between the two rounds.
     let copy = restore_and_start(&[&archive, &format!("--to-time={}", between.0)])?;
     ensure!(hash(&copy, 0)? == between.1, "{} is another state", between.0);
-    copy.done()?;
+    copy.mark_passed()?;
     let copy = restore_and_start(&[&archive, "--to-time=2100-01-01T00:00:00Z"])?;
     ensure!(hash(&copy, 0)?.0 == last, "not everything was restored");
-    copy.done()?;
-    ensure_refused(
+    copy.mark_passed()?;
+    ensure_restore_refused(
         &dir,
         &[&archive, &format!("--to-revision={}", last + 1)],
         "the archive ends at revision",
     )?;
-    ensure_refused(&dir, &[&archive, "--to-time=2020-01-01T00:00:00Z"], "no snapshot in")?;
+    ensure_restore_refused(&dir, &[&archive, "--to-time=2020-01-01T00:00:00Z"], "no snapshot in")?;
     ensure_damage_reported(&dir, &kept, &archive)?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// The archive contains both what the lost members wrote alone, and what the survivor has written since.
@@ -213,9 +214,9 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", dir.path().join("kept").display());
     let flags = [&archive, "--snapshot-every=1h"];
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).flags(&flags))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_flags(&flags))?;
     cluster.member(0).client()?.put("before", "1")?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.member_mut(0).terminate()?;
     cluster.wait_leader_among(&[1, 2])?;
     for number in 0..20 {
@@ -232,18 +233,18 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     let until_saved = || metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= 1.0);
     until(TIMEOUT, until_saved).context("no snapshot of the new history")?;
     cluster.member(0).client()?.put("after", "2")?;
-    wait_archived(&cluster)?;
+    wait_entries_archived(&cluster)?;
     let copy = restore_and_start(&[&archive])?;
     let client = copy.member(0).client()?;
     ensure!(client.get("before")? == Some("1".to_owned()), "the beginning is missing");
     ensure!(client.get("after")? == Some("2".to_owned()), "what the survivor wrote is missing");
     ensure!(client.list("lost")?.kvs.is_empty(), "what was lost has come back");
-    copy.done()?;
-    cluster.done()
+    copy.mark_passed()?;
+    cluster.mark_passed()
 }
 
 fn ensure_damage_reported(dir: &TempDir, kept: &Path, archive: &str) -> anyhow::Result<()> {
-    let logs = files_ending(kept, ".kvlog")?;
+    let logs = files_with_extension(kept, ".kvlog")?;
     let (_, earlier) = logs.split_last().context("a file for each run")?;
     // Files before the snapshot are not needed. The file of a whole round is larger than those.
     let bytes = |path: &&PathBuf| path.metadata().map_or(0, |file| file.len());
@@ -253,10 +254,10 @@ fn ensure_damage_reported(dir: &TempDir, kept: &Path, archive: &str) -> anyhow::
     // A damaged length would look like a truncated file, so change another byte.
     *bad.last_mut().context("a byte")? ^= 1;
     fs::write(log, bad)?;
-    ensure_refused(dir, &[archive], "the archive has a gap: entries")?;
-    ensure_refused(dir, &[archive], "is damaged at byte")?;
+    ensure_restore_refused(dir, &[archive], "the archive has a gap: entries")?;
+    ensure_restore_refused(dir, &[archive], "is damaged at byte")?;
     fs::remove_file(log)?;
-    ensure_refused(dir, &[archive], "the archive has a gap: entries")?;
+    ensure_restore_refused(dir, &[archive], "the archive has a gap: entries")?;
     fs::write(log, intact)?;
     Ok(())
 }
@@ -270,7 +271,7 @@ fn killed_or_failed_restore_leaves_no_partial_data_dir() -> anyhow::Result<()> {
     }
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("whole.db").to_string_lossy().into_owned();
-    ctl(&cluster, &[0], &["snapshot", "save", &file])?;
+    run_kvorumctl(&cluster, &[0], &["snapshot", "save", &file])?;
     let target = dir.path().join("data");
     let words = ["snapshot", "restore", &file, "--data-dir", &target.to_string_lossy()].map(str::to_owned);
 
@@ -299,5 +300,5 @@ fn killed_or_failed_restore_leaves_no_partial_data_dir() -> anyhow::Result<()> {
         kvorumctl(&words.each_ref().map(String::as_str))?;
     }
     ensure!(target.join("member").exists());
-    cluster.done()
+    cluster.mark_passed()
 }

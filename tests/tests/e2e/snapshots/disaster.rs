@@ -3,22 +3,24 @@
 use std::path::Path;
 
 use ::tests::cluster::ClusterConfig;
-pub(super) use ::tests::operator::restore;
+pub(super) use ::tests::operator::restore_snapshot;
 use ::tests::{Cluster, Program};
 use anyhow::{Context, ensure};
 
-use crate::snapshots::state::{ROOT, check_auth, ctl, dump_state, hash, member_ids, populate, wait_equal};
+use crate::snapshots::state::{
+    ROOT, check_auth, dump_state, hash, member_ids, populate, run_kvorumctl, wait_equal_hashes,
+};
 
 #[test]
 fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
     let leader = cluster.wait_leader()?;
-    let follower = cluster.others(leader)[0];
+    let follower = cluster.other_members(leader)[0];
     populate(&cluster, leader)?;
-    let revision = wait_equal(&cluster, &[0, 1, 2])?;
+    let revision = wait_equal_hashes(&cluster, &[0, 1, 2])?;
     let expected = dump_state(&cluster, leader)?;
     let file = cluster.dir().join("backup.db");
-    ctl(&cluster, &[follower], &[ROOT, "snapshot", "save", &file.to_string_lossy()])?;
+    run_kvorumctl(&cluster, &[follower], &[ROOT, "snapshot", "save", &file.to_string_lossy()])?;
     let status = ::tests::etcdctl::kvorumctl(&["snapshot", "status", &file.to_string_lossy(), "-w", "json"])?;
     let status: serde_json::Value = serde_json::from_str(&status)?;
     ensure!(status["revision"] == revision.0 && status["totalKey"].as_u64() > Some(100), "{status}");
@@ -26,12 +28,12 @@ fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
 
     // Later writes are lost with the members.
     for number in 0..50 {
-        ctl(&cluster, &[leader], &[ROOT, "put", &format!("later-{number}"), "x"])?;
+        run_kvorumctl(&cluster, &[leader], &[ROOT, "put", &format!("later-{number}"), "x"])?;
     }
     for number in 0..3 {
         cluster.member_mut(number).kill()?;
         cluster.member(number).wipe()?;
-        restore(&cluster, number, &file, "after the disaster")?;
+        restore_snapshot(&cluster, number, &file, "after the disaster")?;
         // The unit file may still have the old token: the one in the data directory takes precedence.
         ensure!(cluster.member(number).setup.token == "tests");
     }
@@ -44,26 +46,28 @@ fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
     }
     let new = member_ids(&cluster, 2)?;
     ensure!(new.len() == 3 && new.iter().all(|id| !old.contains(id)), "{old:?} and {new:?}");
-    ensure!(!ctl(&cluster, &[0], &[ROOT, "get", "", "--prefix", "--keys-only"])?.contains("later-"));
+    ensure!(
+        !run_kvorumctl(&cluster, &[0], &[ROOT, "get", "", "--prefix", "--keys-only"])?.contains("later-")
+    );
 
     // The cluster accepts writes, and keeps them after a restart.
-    ctl(&cluster, &[2], &[ROOT, "put", "key-1", "since"])?;
+    run_kvorumctl(&cluster, &[2], &[ROOT, "put", "key-1", "since"])?;
     for number in 0..3 {
         cluster.member_mut(number).kill()?;
     }
     cluster.start_all()?;
-    wait_equal(&cluster, &[0, 1, 2])?;
-    ensure!(ctl(&cluster, &[1], &["--user=ana:word", "get", "key-1"])?.ends_with("since\n"));
+    wait_equal_hashes(&cluster, &[0, 1, 2])?;
+    ensure!(run_kvorumctl(&cluster, &[1], &["--user=ana:word", "get", "key-1"])?.ends_with("since\n"));
     ensure!(hash(&cluster, 1)?.0 == revision.0 + 1, "the revision is wrong");
 
     check_single_member_restore(&file, &expected, revision)?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Restores the same file to a cluster of one, and adds another member.
 fn check_single_member_restore(file: &Path, expected: &str, revision: (i64, u32)) -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    restore(&cluster, 0, file, "tests")?;
+    restore_snapshot(&cluster, 0, file, "tests")?;
     cluster.start_all()?;
     ensure!(hash(&cluster, 0)? == revision);
     let found = dump_state(&cluster, 0)?;
@@ -72,12 +76,12 @@ fn check_single_member_restore(file: &Path, expected: &str, revision: (i64, u32)
     let added = cluster.add_process("existing")?;
     let peers = format!("--peer-urls={}", cluster.member(added).setup.peer_url());
     let name = cluster.member(added).setup.name.clone();
-    ctl(&cluster, &[0], &[ROOT, "member", "add", &name, &peers])?;
+    run_kvorumctl(&cluster, &[0], &[ROOT, "member", "add", &name, &peers])?;
     cluster.restart(added)?;
-    wait_equal(&cluster, &[0, added])?;
+    wait_equal_hashes(&cluster, &[0, added])?;
     let found = dump_state(&cluster, added)?;
     ensure!(found == expected, "added: {:?}", first_difference(&found, expected));
-    cluster.done()
+    cluster.mark_passed()
 }
 
 fn first_difference<'a>(found: &'a str, expected: &'a str) -> Option<(&'a str, &'a str)> {
@@ -92,7 +96,7 @@ fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
         client.put("key", &number.to_string())?;
     }
     let file = cluster.dir().join("backup.db");
-    ctl(&cluster, &[0], &["snapshot", "save", &file.to_string_lossy()])?;
+    run_kvorumctl(&cluster, &[0], &["snapshot", "save", &file.to_string_lossy()])?;
     let last = hash(&cluster, 0)?.0;
     cluster.member_mut(0).kill()?;
     cluster.member(0).wipe()?;
@@ -111,20 +115,20 @@ fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
     cluster.member_mut(0).setup.flags.push(log);
     cluster.restart(0)?;
     ensure!(hash(&cluster, 0)?.0 == last + 1_000_000, "the revision was not raised");
-    ensure!(ctl(&cluster, &[0], &["get", "key"])? == "key\n9\n", "the data is missing");
+    ensure!(run_kvorumctl(&cluster, &[0], &["get", "key"])? == "key\n9\n", "the data is missing");
     for revision in [last, last + 1, last + 999_999] {
         let revision = format!("--rev={revision}");
-        let read = ctl(&cluster, &[0], &["get", "key", &revision]);
+        let read = run_kvorumctl(&cluster, &[0], &["get", "key", &revision]);
         let read = read.err().context("an old revision can still be read")?.to_string();
         ensure!(read.contains("required revision has been compacted"), "{read}");
-        let watch = ctl(&cluster, &[0], &["watch", "key", &revision]);
+        let watch = run_kvorumctl(&cluster, &[0], &["watch", "key", &revision]);
         let watch = watch.err().context("a watch at an old revision does not fail")?.to_string();
         ensure!(watch.contains("required revision has been compacted"), "{watch}");
     }
-    ctl(&cluster, &[0], &["put", "key", "new"])?;
+    run_kvorumctl(&cluster, &[0], &["put", "key", "new"])?;
     ensure!(hash(&cluster, 0)?.0 == last + 1_000_001, "the revision is wrong after a write");
     cluster.member_mut(0).kill()?;
     cluster.restart(0)?;
     ensure!(hash(&cluster, 0)?.0 == last + 1_000_001, "the revision is wrong after a restart");
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const APIS: [&str; 4] = ["2", "3", "2", "3"];
 
 /// Writes, compacts and defragments, so that the files of the database keep being replaced.
-fn churn(node: &Node, is_done: &AtomicBool) -> anyhow::Result<()> {
+fn write_compact_and_defragment(node: &Node, is_done: &AtomicBool) -> anyhow::Result<()> {
     const ROUNDS_MAX: usize = 500;
     let client = Client::new(node.address())?;
     for _ in (0..ROUNDS_MAX).take_while(|_| !is_done.load(Ordering::Relaxed)) {
@@ -51,7 +51,7 @@ fn backup_of_running_member_has_every_earlier_write() -> anyhow::Result<()> {
     let dir = node.data_dir().with_file_name("backups");
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
-        let churning = scope.spawn(|| churn(&node, &is_done));
+        let churning = scope.spawn(|| write_compact_and_defragment(&node, &is_done));
         let backed_up = back_up(&node, &dir);
         is_done.store(true, Ordering::Relaxed);
         churning.join().expect("it does not panic").and(backed_up)

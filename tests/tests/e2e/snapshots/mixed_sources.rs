@@ -13,20 +13,20 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// The arguments that name what a member is restored from.
 type RestoreArgs = Vec<String>;
 
-fn save(cluster: &Cluster, name: &str) -> anyhow::Result<RestoreArgs> {
+fn save_snapshot(cluster: &Cluster, name: &str) -> anyhow::Result<RestoreArgs> {
     let file = cluster.dir().join(name).display().to_string();
     cluster.etcdctl(&[0], &["snapshot", "save", &file])?;
     Ok(vec![file])
 }
 
-fn from_data_dir(path: &Path) -> RestoreArgs {
+fn data_dir_restore_args(path: &Path) -> RestoreArgs {
     vec![format!("--from-data-dir={}", path.display())]
 }
 
 /// A cluster that is not started yet. A member with an empty source is not restored.
-fn restore_each(sources: &[&RestoreArgs]) -> anyhow::Result<Cluster> {
+fn restore_members(sources: &[&RestoreArgs]) -> anyhow::Result<Cluster> {
     let settings =
-        ClusterConfig::new(&Program::kvorum()?, sources.len()).flags(&["--corrupt-check-time=500ms"]);
+        ClusterConfig::new(&Program::kvorum()?, sources.len()).with_flags(&["--corrupt-check-time=500ms"]);
     let cluster = Cluster::prepare(&settings)?;
     for (number, source) in sources.iter().enumerate().filter(|(_, source)| !source.is_empty()) {
         let (setup, data) = (&cluster.member(number).setup, cluster.member(number).data_dir());
@@ -48,7 +48,7 @@ fn fill(cluster: &Cluster) -> anyhow::Result<i64> {
     let client = cluster.member(0).client()?;
     let lease = client.grant(3600)?;
     client.put("key", "value")?;
-    client.put_leased("leased", lease)?;
+    client.put_with_lease("leased", lease)?;
     Ok(lease)
 }
 
@@ -59,7 +59,7 @@ fn advance_log(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Starts two members, and then the last one. All must serve, and go on in the same way.
 fn ensure_all_serve(sources: &[&RestoreArgs; 3], lease: i64) -> anyhow::Result<()> {
-    let mut cluster = restore_each(sources)?;
+    let mut cluster = restore_members(sources)?;
     cluster.spawn(0)?;
     cluster.restart(1)?;
     cluster.member(1).client()?.put("later", "write")?;
@@ -76,23 +76,23 @@ fn ensure_all_serve(sources: &[&RestoreArgs; 3], lease: i64) -> anyhow::Result<(
     cluster.member_mut(2).setup.flags.push("--feature-gates=InitialCorruptCheck=true".to_owned());
     cluster.restart(2)?;
     assert_eq!(cluster.etcdctl(&[0], &["alarm", "list"])?, "");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn equal_data_at_different_indexes_and_terms_forms_a_cluster() -> anyhow::Result<()> {
-    let newest_etcd = Program::release(Release::V3_5)?;
+    let newest_etcd = Program::etcd_release(Release::V3_5)?;
     for program in [Program::kvorum()?, newest_etcd] {
         let mut source = Cluster::start(&ClusterConfig::new(&program, 1))?;
         let lease = fill(&source)?;
-        let early = save(&source, "early.db")?;
+        let early = save_snapshot(&source, "early.db")?;
         source.member_mut(0).terminate()?;
         source.restart(0)?;
         advance_log(&source)?;
-        let late = save(&source, "late.db")?;
+        let late = save_snapshot(&source, "late.db")?;
         ensure_all_serve(&[&early, &early, &late], lease)?;
         ensure_all_serve(&[&late, &early, &early], lease)?;
-        source.done()?;
+        source.mark_passed()?;
     }
     Ok(())
 }
@@ -102,13 +102,13 @@ fn directories_of_members_that_stopped_one_by_one_form_a_cluster() -> anyhow::Re
     for program in [Program::kvorum()?, Program::etcd()?] {
         let mut source = Cluster::start(&ClusterConfig::new(&program, 3))?;
         let lease = fill(&source)?;
-        source.wait_equal(&[0, 1, 2])?;
+        source.wait_equal_hashes(&[0, 1, 2])?;
         source.member_mut(2).terminate()?;
         source.wait_leader_among(&[0, 1])?;
         advance_log(&source)?;
         source.member_mut(1).kill()?;
         source.member_mut(0).kill()?;
-        let dirs = [2, 1, 0].map(|number| from_data_dir(&source.member(number).data_dir()));
+        let dirs = [2, 1, 0].map(|number| data_dir_restore_args(&source.member(number).data_dir()));
         ensure_all_serve(&dirs.each_ref(), lease)?;
     }
     Ok(())
@@ -118,15 +118,15 @@ fn directories_of_members_that_stopped_one_by_one_form_a_cluster() -> anyhow::Re
 fn empty_member_gets_the_data_of_restored_members() -> anyhow::Result<()> {
     let source = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     let lease = fill(&source)?;
-    let saved = save(&source, "saved.db")?;
+    let saved = save_snapshot(&source, "saved.db")?;
     ensure_all_serve(&[&saved, &saved, &RestoreArgs::new()], lease)?;
-    source.done()
+    source.mark_passed()
 }
 
-fn ensure_stops(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
+fn ensure_member_exits(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
     let member = cluster.member_mut(number);
     ensure!(member.wait_exit()?.code() == Some(1), "{}", member.log_tail());
-    member.wait_logged(&["this member was not restored from the same data as"])?;
+    member.wait_log_text(&["this member was not restored from the same data as"])?;
     ensure!(!member.log().contains("elected leader"), "it has taken part:\n{}", member.log_tail());
     Ok(())
 }
@@ -135,12 +135,12 @@ fn ensure_stops(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
 fn member_restored_from_different_data_exits_with_reason() -> anyhow::Result<()> {
     let source = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     fill(&source)?;
-    let early = save(&source, "early.db")?;
+    let early = save_snapshot(&source, "early.db")?;
     // The same keys and revision.
     source.etcdctl(&[0], &["role", "add", "reader"])?;
-    let with_role = save(&source, "with-role.db")?;
+    let with_role = save_snapshot(&source, "with-role.db")?;
     source.member(0).client()?.put("key", "changed")?;
-    let late = save(&source, "late.db")?;
+    let late = save_snapshot(&source, "late.db")?;
     let raised = [&early[0], "--bump-revision=100", "--mark-compacted"].map(str::to_owned).to_vec();
 
     for (most, odd, value) in [
@@ -149,24 +149,24 @@ fn member_restored_from_different_data_exits_with_reason() -> anyhow::Result<()>
         (&early, &with_role, "value"),
         (&early, &raised, "value"),
     ] {
-        let mut cluster = restore_each(&[odd, most, most])?;
+        let mut cluster = restore_members(&[odd, most, most])?;
         // These two would be a majority.
         cluster.spawn(0)?;
         cluster.spawn(1)?;
-        cluster.member(1).wait_logged(&["but not restored from the same data"])?;
+        cluster.member(1).wait_log_text(&["but not restored from the same data"])?;
         cluster.restart(2)?;
-        ensure_stops(&mut cluster, 0)?;
+        ensure_member_exits(&mut cluster, 0)?;
         assert_eq!(cluster.member(2).client()?.get("key")?.as_deref(), Some(value));
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
 
     // Without a majority for either, nobody serves.
-    let mut cluster = restore_each(&[&early, &late])?;
+    let mut cluster = restore_members(&[&early, &late])?;
     cluster.spawn(0)?;
     cluster.spawn(1)?;
     let has_stopped = |number: &usize| cluster.member(*number).log().contains("this member was not restored");
     let stopped = until(TIMEOUT, || (0..2).find(has_stopped)).context("both wait without an error")?;
-    ensure_stops(&mut cluster, stopped)?;
+    ensure_member_exits(&mut cluster, stopped)?;
     ensure!(!cluster.member(1 - stopped).is_healthy(), "the other one serves");
-    source.done()
+    source.mark_passed()
 }

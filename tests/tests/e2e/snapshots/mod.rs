@@ -3,7 +3,7 @@
 
 mod automatic;
 mod disaster;
-mod histories;
+mod history_ids;
 mod live_backup;
 mod mixed_sources;
 mod restore_errors;

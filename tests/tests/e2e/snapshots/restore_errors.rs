@@ -9,21 +9,21 @@ use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, Program};
 use anyhow::{Context, ensure};
 
-use crate::snapshots::state::ctl;
+use crate::snapshots::state::run_kvorumctl;
 use crate::support::file_names;
 
 /// The error message of a command.
-fn error_of(words: &[&str]) -> anyhow::Result<String> {
+fn command_error(words: &[&str]) -> anyhow::Result<String> {
     Ok(kvorumctl(words).err().with_context(|| format!("{words:?} is not refused"))?.to_string())
 }
 
 #[test]
 fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
     let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    ctl(&cluster, &[0], &["put", "foo", "bar"])?;
+    run_kvorumctl(&cluster, &[0], &["put", "foo", "bar"])?;
     let dir = tempfile::tempdir()?;
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
-    ctl(&cluster, &[0], &["snapshot", "save", &at("whole")])?;
+    run_kvorumctl(&cluster, &[0], &["snapshot", "save", &at("whole")])?;
     let intact = fs::read(at("whole"))?;
     let write = |name: &str, bytes: &[u8]| fs::write(at(name), bytes);
     let flipped = |place: usize| {
@@ -59,13 +59,13 @@ fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
         for verb in ["status", "restore"] {
             let data = format!("--data-dir={}", at("data"));
             let words = ["snapshot", verb, &at(name), &data];
-            let refused = error_of(&words[..if verb == "status" { 3 } else { 4 }])?;
+            let refused = command_error(&words[..if verb == "status" { 3 } else { 4 }])?;
             ensure!(refused.contains(what) && refused.contains(&at(name)), "{verb} {name}: {refused}");
             ensure!(refused.contains("exit status: 1"), "{verb} {name}: {refused}");
         }
         ensure!(file_names(dir.path())? == before, "{name} leaves files behind");
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -73,9 +73,9 @@ fn restore_refuses_non_empty_dirs_and_invalid_flags() -> anyhow::Result<()> {
     let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     let dir = tempfile::tempdir()?;
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
-    ctl(&cluster, &[0], &["snapshot", "save", &at("file")])?;
+    run_kvorumctl(&cluster, &[0], &["snapshot", "save", &at("file")])?;
     let file = at("file");
-    let restore = |more: &[&str]| error_of(&[&["snapshot", "restore", &file], more].concat());
+    let restore = |more: &[&str]| command_error(&[&["snapshot", "restore", &file], more].concat());
     let data = format!("--data-dir={}", at("data"));
 
     fs::create_dir(at("data"))?;
@@ -114,5 +114,5 @@ fn restore_refuses_non_empty_dirs_and_invalid_flags() -> anyhow::Result<()> {
     kvorumctl(&["snapshot", "restore", &file, &data, "--skip-hash-check"])?;
     ensure!(file_names(Path::new(&at("data")))? == ["member"]);
     ensure!(restore(&[&data])?.contains("not empty"));
-    cluster.done()
+    cluster.mark_passed()
 }

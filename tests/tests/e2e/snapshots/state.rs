@@ -19,7 +19,7 @@ pub(crate) const ROOT: &str = "--user=root:secret";
 const REVISIONS: [i64; 4] = [2, 10, 60, 110];
 
 /// Runs kvorumctl with the endpoints of these members; returns its output.
-pub(crate) fn ctl(cluster: &Cluster, members: &[usize], words: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn run_kvorumctl(cluster: &Cluster, members: &[usize], words: &[&str]) -> anyhow::Result<String> {
     let urls: Vec<String> = members.iter().map(|number| cluster.member(*number).setup.client_url()).collect();
     etcdctl::kvorumctl(&[&["--endpoints", &urls.join(","), "--command-timeout=20s"], words].concat())
 }
@@ -32,10 +32,10 @@ pub(crate) fn populate(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     }
     for number in 0..10 {
         let lease = client.grant(3600 + number)?;
-        client.put_leased(&format!("leased-{number}"), lease)?;
+        client.put_with_lease(&format!("leased-{number}"), lease)?;
     }
     client.delete("key-7")?;
-    ctl(cluster, &[at], &["compaction", "50"])?;
+    run_kvorumctl(cluster, &[at], &["compaction", "50"])?;
     let mut v2 = V2Client::new(&[cluster.member(at).address()], TIMEOUT);
     for number in 0..50 {
         v2.request_with_retry(
@@ -56,14 +56,14 @@ pub(crate) fn populate(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
             http1::exchange(address, &http1::request("PUT", &path, &[], Some(body.as_bytes())), TIMEOUT)?;
         ensure!(reply.status < 300, "{path}: {}", reply.body_text());
     }
-    etcdctl::create_users(|words| ctl(cluster, &[at], words).map(drop))
+    etcdctl::create_users(|words| run_kvorumctl(cluster, &[at], words).map(drop))
 }
 
 /// Everything that a member shows: v3 keys at several revisions, leases, users, roles, v2 keys with their history.
 pub(crate) fn dump_state(cluster: &Cluster, at: usize) -> anyhow::Result<String> {
     let mut state = String::new();
     let mut show = |words: &[&str]| -> anyhow::Result<()> {
-        let shown = ctl(cluster, &[at], &[&[ROOT], words].concat())?;
+        let shown = run_kvorumctl(cluster, &[at], &[&[ROOT], words].concat())?;
         let mut lines: Vec<&str> = shown.lines().filter(|line| !line.contains("member_id")).collect();
         if words[0] == "lease" {
             // Leases are listed by expiry, which changes when the member starts.
@@ -105,7 +105,7 @@ pub(crate) fn dump_state(cluster: &Cluster, at: usize) -> anyhow::Result<String>
 
 /// The latest revision and its v3 hash.
 pub(crate) fn hash(cluster: &Cluster, at: usize) -> anyhow::Result<(i64, u32)> {
-    let output = ctl(cluster, &[at], &[ROOT, "endpoint", "hashkv", "-w", "json"])?;
+    let output = run_kvorumctl(cluster, &[at], &[ROOT, "endpoint", "hashkv", "-w", "json"])?;
     let output: Value = serde_json::from_str(&output)?;
     let answer = &output[0]["HashKV"];
     let revision = answer["header"]["revision"].as_i64().context("a revision")?;
@@ -113,7 +113,7 @@ pub(crate) fn hash(cluster: &Cluster, at: usize) -> anyhow::Result<(i64, u32)> {
 }
 
 /// Waits until these members have the same hash at the same revision, and returns both.
-pub(crate) fn wait_equal(cluster: &Cluster, members: &[usize]) -> anyhow::Result<(i64, u32)> {
+pub(crate) fn wait_equal_hashes(cluster: &Cluster, members: &[usize]) -> anyhow::Result<(i64, u32)> {
     let equal = until(TIMEOUT, || {
         let hashes: Vec<(i64, u32)> = members.iter().filter_map(|at| hash(cluster, *at).ok()).collect();
         let first = hashes.first().copied()?;
@@ -124,21 +124,22 @@ pub(crate) fn wait_equal(cluster: &Cluster, members: &[usize]) -> anyhow::Result
 
 /// The ids of the members, according to one of them.
 pub(crate) fn member_ids(cluster: &Cluster, at: usize) -> anyhow::Result<Vec<u64>> {
-    let output: Value = serde_json::from_str(&ctl(cluster, &[at], &[ROOT, "member", "list", "-w", "json"])?)?;
+    let output: Value =
+        serde_json::from_str(&run_kvorumctl(cluster, &[at], &[ROOT, "member", "list", "-w", "json"])?)?;
     let members = output["members"].as_array().context("a list")?;
     Ok(members.iter().filter_map(|member| member["ID"].as_u64()).collect())
 }
 
 /// Checks the permissions: ana may read her keys, and all other requests fail.
 pub(crate) fn check_auth(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
-    ensure!(ctl(cluster, &[at], &["--user=ana:word", "get", "key-1"])?.starts_with("key-1\n"));
+    ensure!(run_kvorumctl(cluster, &[at], &["--user=ana:word", "get", "key-1"])?.starts_with("key-1\n"));
     for words in [
         &["get", "key-1"][..],
         &["--user=ana:wrong", "get", "key-1"],
         &["--user=ana:word", "put", "key-1", "x"],
         &["--user=ana:word", "get", "leased-1"],
     ] {
-        ensure!(ctl(cluster, &[at], words).is_err(), "{words:?} is allowed");
+        ensure!(run_kvorumctl(cluster, &[at], words).is_err(), "{words:?} is allowed");
     }
     Ok(())
 }

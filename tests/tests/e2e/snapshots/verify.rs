@@ -14,7 +14,7 @@ use serde_json::Value;
 use snap::{SnapshotHeader, SnapshotId};
 use types::{ClusterId, Index, MemberId, Revision, Term};
 
-use crate::snapshots::state::{ROOT, ctl, dump_state, hash, populate};
+use crate::snapshots::state::{ROOT, dump_state, hash, populate, run_kvorumctl};
 
 /// The exit status and report of `kvorum verify` for a directory.
 fn verify(dir: &Path) -> anyhow::Result<(i32, Value)> {
@@ -51,11 +51,11 @@ fn stopped_member() -> anyhow::Result<(Cluster, String, (i64, u32))> {
     let first = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
     populate(&first, 0)?;
     let file = first.dir().join("whole.db").display().to_string();
-    ctl(&first, &[0], &[ROOT, "snapshot", "save", &file])?;
+    run_kvorumctl(&first, &[0], &[ROOT, "snapshot", "save", &file])?;
     let mut cluster = crate::snapshots::automatic::restore_and_start(&[&file])?;
-    first.done()?;
+    first.mark_passed()?;
     for number in 0..20 {
-        ctl(&cluster, &[0], &[ROOT, "put", &format!("later-{number}"), "x"])?;
+        run_kvorumctl(&cluster, &[0], &[ROOT, "put", &format!("later-{number}"), "x"])?;
     }
     let (shown, hashed) = (dump_state(&cluster, 0)?, hash(&cluster, 0)?);
     let (status, output) = verify(&cluster.member(0).data_dir())?;
@@ -93,7 +93,7 @@ impl DataDirCopy {
 }
 
 /// Checks that the report names this part and file as damaged.
-fn ensure_reported(copy: &DataDirCopy, part: &str, file: &str) -> anyhow::Result<Value> {
+fn ensure_damage_reported(copy: &DataDirCopy, part: &str, file: &str) -> anyhow::Result<Value> {
     let (status, output) = verify(&copy.path())?;
     ensure!(status == 1 && output["whole"] == false, "{file}: {status} {output}");
     let damages = output["damages"].as_array().context("a list")?;
@@ -135,7 +135,7 @@ fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
     for (part, name, at, response) in cases {
         let copy = DataDirCopy::new(&intact)?;
         copy.flip_bit(&name, at)?;
-        ensure_reported(&copy, part, &response)?;
+        ensure_damage_reported(&copy, part, &response)?;
     }
     // Missing files.
     for (part, name, response) in [
@@ -145,20 +145,20 @@ fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
     ] {
         let copy = DataDirCopy::new(&intact)?;
         fs::remove_file(copy.path().join(&name))?;
-        ensure_reported(&copy, part, response)?;
+        ensure_damage_reported(&copy, part, response)?;
     }
     // A WAL that does not match the database.
     let copy = DataDirCopy::new(&intact)?;
     fs::remove_dir_all(copy.path().join("member/wal"))?;
     fs::create_dir(copy.path().join("member/wal"))?;
-    ensure_reported(&copy, "log", "member/wal")?;
+    ensure_damage_reported(&copy, "log", "member/wal")?;
 
     let (status, output) = verify(&dir.join("nowhere"))?;
     ensure!(
         status == 2 && output.as_str().is_some_and(|output| output.contains("there is no member data")),
         "{output}"
     );
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
     let copy = crate::snapshots::automatic::restore_and_start(&[&from(&dir)])?;
     ensure!(hash(&copy, 0)? == hashed, "the hash differs");
     ensure!(dump_state(&copy, 0)? == shown, "other data differs");
-    copy.done()?;
+    copy.mark_passed()?;
     let kept = cluster.dir().join("backup");
     let words = ["backup".to_owned(), format!("--data-dir={}", dir.display())];
     let words = [&words[0], &words[1], &format!("--backup-dir={}", kept.display())];
@@ -190,7 +190,7 @@ fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
     let log = intact.get("member/wal/00000001.seg").context("a segment")?;
     let at = log.windows(7).position(|text| text == b"later-9").context("the record of that put")?;
     copy.flip_bit("member/wal/00000001.seg", at)?;
-    let output = ensure_reported(&copy, "log", "member/wal/00000001.seg")?;
+    let output = ensure_damage_reported(&copy, "log", "member/wal/00000001.seg")?;
     let way = output["waysOut"].as_array().into_iter().flatten().find_map(|way| {
         way["command"].as_str().filter(|command| command.contains("--salvage")).map(str::to_owned)
     });
@@ -206,7 +206,7 @@ fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
     let (status, output) = verify(Path::new(&target))?;
     ensure!(status == 0, "{output}");
     ensure!(output["database"]["revision"] == hashed.0 - 11, "data before the damage is missing: {output}");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -224,8 +224,8 @@ fn restore_from_data_dir_keeps_the_last_acknowledged_write() -> anyhow::Result<(
     let from = format!("--from-data-dir={}", cluster.member(leader).data_dir().display());
     let restored = crate::snapshots::automatic::restore_and_start(&[&from])?;
     ensure!(restored.member(0).client()?.get("key-9")?.as_deref() == Some("x"), "the last write is lost");
-    restored.done()?;
-    cluster.done()
+    restored.mark_passed()?;
+    cluster.mark_passed()
 }
 
 /// Every release restores an archive of database files, although none saves one.
@@ -237,7 +237,7 @@ fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
     let (shown, hashed) = (dump_state(&cluster, 0)?, hash(&cluster, 0)?);
     let at = |name: &str| cluster.dir().join(name);
     let new = at("new.db").display().to_string();
-    ctl(&cluster, &[0], &[ROOT, "snapshot", "save", &new])?;
+    run_kvorumctl(&cluster, &[0], &[ROOT, "snapshot", "save", &new])?;
     // Pack the database like the old version.
     let dir = at("unpacked").display().to_string();
     kvorumctl(&["snapshot", "restore", &new, "--data-dir", &dir])?;
@@ -274,6 +274,6 @@ fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
     let copy = crate::snapshots::automatic::restore_and_start(&[&old])?;
     ensure!(hash(&copy, 0)? == hashed, "the hash differs");
     ensure!(dump_state(&copy, 0)? == shown, "other data differs");
-    copy.done()?;
-    cluster.done()
+    copy.mark_passed()?;
+    cluster.mark_passed()
 }

@@ -13,7 +13,7 @@ use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, Release, http1, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, checksums, copy, start_error};
+use super::{TIMEOUT, checksums, copy_dir, try_start_member};
 
 /// The newest etcd that the tests have.
 pub(super) const NEWEST: Release = Release::V3_5;
@@ -23,7 +23,8 @@ const MARKER: &str = "a value to be changed: ---";
 
 /// A running etcd cluster with a v3 key in two versions, and a v2 key.
 pub(super) fn start_etcd(release: Release, size: usize, flags: &[&str]) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::release(release)?, size).flags(flags))?;
+    let cluster =
+        Cluster::start(&ClusterConfig::new(&Program::etcd_release(release)?, size).with_flags(flags))?;
     for value in ["old", "new"] {
         cluster.member(0).client()?.put("key", value)?;
     }
@@ -36,7 +37,7 @@ pub(super) fn start_etcd(release: Release, size: usize, flags: &[&str]) -> anyho
 }
 
 /// Kills these members. Their next start is Kvorum's.
-pub(super) fn swap(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
+pub(super) fn switch_to_kvorum(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     for number in members {
         cluster.member_mut(*number).kill()?;
         cluster.member_mut(*number).set_program(&Program::kvorum()?);
@@ -45,7 +46,7 @@ pub(super) fn swap(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<(
 }
 
 /// Waits until the databases of three etcd members have everything. Returns the members by ascending id.
-pub(super) fn wait_persisted(cluster: &Cluster) -> anyhow::Result<[usize; 3]> {
+pub(super) fn wait_etcd_persisted(cluster: &Cluster) -> anyhow::Result<[usize; 3]> {
     cluster.member(0).client()?.put("marked", MARKER)?;
     let mut members = Vec::new();
     for number in 0..3 {
@@ -63,7 +64,7 @@ fn find_marker(database: &[u8]) -> Option<usize> {
 }
 
 /// Changes the end of a value in the database of a stopped member to three other letters. bbolt does not notice that.
-pub(super) fn diverge(member: &Member, letters: &str) -> anyhow::Result<()> {
+pub(super) fn alter_stored_value(member: &Member, letters: &str) -> anyhow::Result<()> {
     let path = member.data_dir().join("member/snap/db");
     let mut database = fs::read(&path)?;
     while let Some(at) = find_marker(&database) {
@@ -77,8 +78,8 @@ fn get(address: SocketAddr, path: &str) -> std::io::Result<http1::Reply> {
 }
 
 /// Waits until `member` has logged `words`, and its data directory is as it was.
-fn ensure_waiting(member: &Member, words: &str, files: &BTreeMap<PathBuf, u32>) -> anyhow::Result<()> {
-    member.wait_logged(&[words])?;
+fn ensure_member_waits(member: &Member, words: &str, files: &BTreeMap<PathBuf, u32>) -> anyhow::Result<()> {
+    member.wait_log_text(&[words])?;
     until(TIMEOUT, || (checksums(&member.data_dir()).ok()? == *files).then_some(()))
         .context("files have changed")?;
     let line = member.log().lines().find(|line| line.contains(words)).map(str::to_owned).unwrap_or_default();
@@ -86,7 +87,7 @@ fn ensure_waiting(member: &Member, words: &str, files: &BTreeMap<PathBuf, u32>) 
     Ok(())
 }
 
-pub(super) fn ensure_intact(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+pub(super) fn ensure_data_intact(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     ensure!(cluster.etcdctl(&[number], &["get", "key"])? == "key\nnew\n", "the key");
     ensure!(cluster.etcdctl(&[number], &["get", "key", "--rev=2"])? == "key\nold\n", "its history");
     let node = V2Client::new(&[cluster.member(number).address()], TIMEOUT).request_with_retry(
@@ -104,7 +105,7 @@ fn kill_at_any_step_loses_nothing_and_etcd_fails_afterwards() -> anyhow::Result<
         [(NEWEST, &[][..]), (NEWEST, &["--wal-dir=wal"]), (Release::V3_4, &["--wal-dir=wal"])]
     {
         let mut cluster = start_etcd(release, 1, flags)?;
-        swap(&mut cluster, &[0])?;
+        switch_to_kvorum(&mut cluster, &[0])?;
         let (data, wal) = (cluster.member(0).data_dir(), cluster.member(0).dir().join("wal"));
         fs::create_dir_all(&wal)?;
         let (files, log) = (checksums(&data.join("member"))?, checksums(&wal)?);
@@ -122,14 +123,14 @@ fn kill_at_any_step_loses_nothing_and_etcd_fails_afterwards() -> anyhow::Result<
         let now = checksums(&wal)?;
         ensure!(log.iter().all(|(name, sum)| now.get(name) == Some(sum)), "etcd's log has changed");
 
-        member.set_program(&Program::release(release)?);
+        member.set_program(&Program::etcd_release(release)?);
         member.spawn()?;
         ensure!(!member.wait_exit()?.success(), "etcd accepts the converted directory");
         member.set_program(&Program::kvorum()?);
         member.start()?;
         ensure!(member.client()?.get("later")?.as_deref() == Some("write"));
-        ensure_intact(&cluster, 0)?;
-        cluster.done()?;
+        ensure_data_intact(&cluster, 0)?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
@@ -142,36 +143,36 @@ fn conversion_is_refused_while_etcd_runs_here_or_on_a_peer() -> anyhow::Result<(
     let printed = String::from_utf8_lossy(&output.stderr);
     ensure!(printed.contains("another process still runs on it: stop etcd on all machines"), "{printed}");
 
-    swap(&mut cluster, &[0])?;
+    switch_to_kvorum(&mut cluster, &[0])?;
     let files = checksums(&data)?;
-    let printed = start_error(&mut cluster, &[])?.unwrap_or_default();
+    let printed = try_start_member(&mut cluster, &[])?.unwrap_or_default();
     ensure!(printed.contains("still runs etcd, and a cluster cannot have both"), "{printed}");
     ensure!(printed.contains("If this is a rolling update, stop it now"), "{printed}");
     ensure!(checksums(&data)? == files, "files have changed");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Kills all three members. The last one is killed first, and lacks a write that the others have in their databases.
-fn swap_with_one_behind(cluster: &mut Cluster) -> anyhow::Result<()> {
-    swap(cluster, &[2])?;
+fn switch_with_lagging_member(cluster: &mut Cluster) -> anyhow::Result<()> {
+    switch_to_kvorum(cluster, &[2])?;
     cluster.wait_leader()?;
     cluster.member(0).client()?.put("missed", MARKER)?;
     for number in [0, 1] {
         let path = cluster.member(number).data_dir().join("member/snap/db");
         until(TIMEOUT, || find_marker(&fs::read(&path).ok()?)).context("no commit")?;
     }
-    swap(cluster, &[0, 1])
+    switch_to_kvorum(cluster, &[0, 1])
 }
 
 #[test]
 fn members_without_a_common_entry_wait_and_answer_probes() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
-    swap_with_one_behind(&mut cluster)?;
+    switch_with_lagging_member(&mut cluster)?;
     let files = checksums(&cluster.member(1).data_dir())?;
     let monitor = SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
     cluster.member_mut(1).setup.flags.push(format!("--listen-metrics-urls=http://{monitor}"));
     cluster.spawn(1)?;
-    ensure_waiting(
+    ensure_member_waits(
         cluster.member(1),
         "waiting for a majority of the members to start on etcd's data",
         &files,
@@ -189,75 +190,79 @@ fn members_without_a_common_entry_wait_and_answer_probes() -> anyhow::Result<()>
         }
     }
     cluster.spawn(2)?;
-    ensure_waiting(cluster.member(1), "cannot compare etcd's data, because one is too far behind", &files)?;
+    ensure_member_waits(
+        cluster.member(1),
+        "cannot compare etcd's data, because one is too far behind",
+        &files,
+    )?;
     cluster.spawn(0)?;
     cluster.wait_ready()?;
     for number in 0..3 {
-        ensure_intact(&cluster, number)?;
+        ensure_data_intact(&cluster, number)?;
         ensure!(cluster.member(number).client()?.get("missed")?.as_deref() == Some(MARKER));
     }
-    cluster.member(1).wait_logged(&["delete them with `rm -r` when the cluster works"])?;
+    cluster.member(1).wait_log_text(&["delete them with `rm -r` when the cluster works"])?;
     ensure!(!cluster.member(2).log().contains("delete"), "its data was not compared");
 
     // It has served, and may have voted.
     cluster.member_mut(2).kill()?;
     cluster.member(2).wipe()?;
     cluster.spawn(2)?;
-    cluster.member(2).wait_logged(&["has already been bootstrapped"])?;
-    cluster.done()
+    cluster.member(2).wait_log_text(&["has already been bootstrapped"])?;
+    cluster.mark_passed()
 }
 
 #[test]
-fn members_that_all_differ_wait_until_one_is_forced() -> anyhow::Result<()> {
+fn diverged_members_wait_until_one_is_forced() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
-    wait_persisted(&cluster)?;
-    swap(&mut cluster, &[0, 1, 2])?;
-    diverge(cluster.member(1), "one")?;
-    diverge(cluster.member(2), "two")?;
+    wait_etcd_persisted(&cluster)?;
+    switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
+    alter_stored_value(cluster.member(1), "one")?;
+    alter_stored_value(cluster.member(2), "two")?;
     let files = [0, 1, 2].map(|number| checksums(&cluster.member(number).data_dir()));
     (0..3).try_for_each(|number| cluster.spawn(number))?;
     for (number, files) in files.into_iter().enumerate() {
-        ensure_waiting(cluster.member(number), "etcd's data differs between the members", &files?)?;
+        ensure_member_waits(cluster.member(number), "etcd's data differs between the members", &files?)?;
         ensure!(cluster.member(number).log().contains(": keys"), "the log does not say what differs");
     }
     cluster.member_mut(0).kill()?;
-    ensure!(start_error(&mut cluster, &["--force-new-cluster"])?.is_none());
+    ensure!(try_start_member(&mut cluster, &["--force-new-cluster"])?.is_none());
     ensure!(cluster.member(0).client()?.get("marked")?.as_deref() == Some(MARKER));
-    cluster.member(1).wait_logged(&["already runs on converted data"])?;
-    cluster.done()
+    cluster.member(1).wait_log_text(&["already runs on converted data"])?;
+    cluster.mark_passed()
 }
 
 #[test]
 fn majority_of_old_copies_does_not_outvote_committed_entries() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
     let old = |cluster: &Cluster, number| cluster.member(number).dir().join("old");
     [1, 2]
         .into_iter()
-        .try_for_each(|number| copy(&cluster.member(number).data_dir(), &old(&cluster, number)))?;
+        .try_for_each(|number| copy_dir(&cluster.member(number).data_dir(), &old(&cluster, number)))?;
     cluster.start_all()?;
-    wait_persisted(&cluster)?;
-    swap(&mut cluster, &[0, 1, 2])?;
+    wait_etcd_persisted(&cluster)?;
+    switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
     let files = checksums(&cluster.member(0).data_dir())?;
     cluster.spawn(0)?;
-    cluster.member(0).wait_logged(&["found etcd's data directory"])?;
+    cluster.member(0).wait_log_text(&["found etcd's data directory"])?;
     for number in [1, 2] {
         cluster.member(number).wipe()?;
         fs::rename(old(&cluster, number), cluster.member(number).data_dir())?;
         cluster.spawn(number)?;
     }
-    ensure_waiting(cluster.member(0), "has committed entries that the majority lacks", &files)?;
-    cluster.member(2).wait_logged(&["has committed entries that the majority lacks"])?;
-    cluster.done()
+    ensure_member_waits(cluster.member(0), "has committed entries that the majority lacks", &files)?;
+    cluster.member(2).wait_log_text(&["has committed entries that the majority lacks"])?;
+    cluster.mark_passed()
 }
 
 #[test]
-fn vote_of_version_0_2_holds_until_its_candidate_shows_etcds_data() -> anyhow::Result<()> {
+fn conversion_vote_of_0_2_holds_until_candidate_reports_etcd_data() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
-    wait_persisted(&cluster)?;
+    wait_etcd_persisted(&cluster)?;
     let candidate = cluster.member(2).client()?.status()?.header.context("a header")?.member_id;
-    swap(&mut cluster, &[0, 1, 2])?;
+    switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
     cluster.spawn(0)?;
     let peer = ([127, 0, 0, 1], cluster.member(0).setup.peer_port).into();
     let report = until(TIMEOUT, || {
@@ -267,20 +272,22 @@ fn vote_of_version_0_2_holds_until_its_candidate_shows_etcds_data() -> anyhow::R
     let vote = serde_json::json!({ "last": [last["term"], last["index"]], "vote": { "member": candidate, "attempt": 1 } });
     fs::write(cluster.member(0).data_dir().join("conversion-vote"), vote.to_string())?;
     cluster.spawn(1)?;
-    cluster.member(0).wait_logged(&["the member that was chosen to convert etcd's data does not answer"])?;
+    cluster
+        .member(0)
+        .wait_log_text(&["the member that was chosen to convert etcd's data does not answer"])?;
     ensure!(!cluster.member(1).is_healthy());
     cluster.start_all()?;
-    ensure_intact(&cluster, 0)?;
-    cluster.done()
+    ensure_data_intact(&cluster, 0)?;
+    cluster.mark_passed()
 }
 
 #[test]
-fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
+fn second_conversion_keeps_the_backup_of_the_first() -> anyhow::Result<()> {
     for (is_linked, flags) in [(false, &[][..]), (false, &["--wal-dir=wal"]), (true, &[])] {
         let mut cluster = start_etcd(NEWEST, 1, flags)?;
-        swap(&mut cluster, &[0])?;
+        switch_to_kvorum(&mut cluster, &[0])?;
         let (dir, data) = (cluster.member(0).dir().to_owned(), cluster.member(0).data_dir());
-        copy(&data.join("member"), &dir.join("saved"))?;
+        copy_dir(&data.join("member"), &dir.join("saved"))?;
         if is_linked {
             fs::rename(data.join("member"), dir.join("volume"))?;
             symlink(dir.join("volume"), data.join("member"))?;
@@ -293,7 +300,7 @@ fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
                     || name.to_string_lossy().contains("etcd-backup")
             });
             cluster.restart(0)?;
-            ensure_intact(&cluster, 0)?;
+            ensure_data_intact(&cluster, 0)?;
             ensure!(cluster.member(0).client()?.get("later")?.is_none(), "round {round} has older data");
             cluster.member(0).client()?.put("later", "write")?;
             cluster.member_mut(0).kill()?;
@@ -306,13 +313,13 @@ fn second_swap_overwrites_nothing_of_the_first() -> anyhow::Result<()> {
             ensure!(changed.is_empty(), "round {round} has changed {changed:?}");
             if is_linked {
                 fs::remove_file(data.join("member/snap/db"))?;
-                copy(&dir.join("saved/snap/db"), &data.join("member/snap/db"))?;
+                copy_dir(&dir.join("saved/snap/db"), &data.join("member/snap/db"))?;
             } else {
                 fs::remove_dir_all(data.join("member"))?;
-                copy(&dir.join("saved"), &data.join("member"))?;
+                copy_dir(&dir.join("saved"), &data.join("member"))?;
             }
         }
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
@@ -329,9 +336,9 @@ fn restore(snapshot: &Path, directories: &[(&str, &Path)]) -> anyhow::Result<()>
 }
 
 #[test]
-fn backup_of_a_swap_does_not_block_a_restore() -> anyhow::Result<()> {
+fn conversion_backup_does_not_block_a_restore() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
-    swap(&mut cluster, &[0])?;
+    switch_to_kvorum(&mut cluster, &[0])?;
     cluster.restart(0)?;
     let (data, snapshot) = (cluster.member(0).data_dir(), cluster.dir().join("snapshot.db"));
     cluster.etcdctl(&[0], &["snapshot", "save", &snapshot.display().to_string()])?;
@@ -340,15 +347,15 @@ fn backup_of_a_swap_does_not_block_a_restore() -> anyhow::Result<()> {
     let files = checksums(&data.join("etcd-backup"))?;
     restore(&snapshot, &[("--data-dir", &data)])?;
     cluster.restart(0)?;
-    ensure_intact(&cluster, 0)?;
+    ensure_data_intact(&cluster, 0)?;
     ensure!(checksums(&data.join("etcd-backup"))? == files, "the backup has changed");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
-    swap(&mut cluster, &[0])?;
+    switch_to_kvorum(&mut cluster, &[0])?;
     let (member, volume) = (cluster.member(0).data_dir().join("member"), cluster.dir().join("volume"));
     fs::rename(&member, &volume)?;
     symlink(&volume, &member)?;
@@ -359,13 +366,13 @@ fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::R
     cluster.member_mut(0).kill()?;
     let [data, log] = ["snap/kvorum", "wal/kvorum"].map(|name| member.join(name));
     [&data, &log].into_iter().try_for_each(fs::remove_dir_all)?;
-    let output = start_error(&mut cluster, &[])?.unwrap_or_default();
+    let output = try_start_member(&mut cluster, &[])?.unwrap_or_default();
     ensure!(output.contains("member/snap/db leads nowhere"), "{output}");
     restore(&snapshot, &[("--data-dir", &data), ("--wal-dir", &log)])?;
     cluster.restart(0)?;
-    ensure_intact(&cluster, 0)?;
+    ensure_data_intact(&cluster, 0)?;
     ensure!(cluster.member(0).client()?.get("later")?.is_none());
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -378,14 +385,14 @@ fn damaged_wal_of_single_member_is_refused_with_a_remedy() -> anyhow::Result<()>
         fs::File::options().write(true).open(data.join(format!("member/wal/{0:016x}-{0:016x}.wal", 0)))?;
     log.write_all_at(b"damage", 200)?;
     let files = checksums(&data)?;
-    let output = start_error(&mut cluster, &[])?.unwrap_or_default();
+    let output = try_start_member(&mut cluster, &[])?.unwrap_or_default();
     ensure!(output.contains("the log is damaged") && output.contains("--skip-hash-check"), "{output}");
     ensure!(checksums(&data)? == files, "files have changed");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
-fn default_of_a_package_does_not_hide_etcds_default_directory() -> anyhow::Result<()> {
+fn packaged_data_dir_default_does_not_hide_etcds_data_dir() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     fs::create_dir_all(dir.path().join("default.etcd/member/snap"))?;
     fs::write(dir.path().join("default.etcd/member/snap/db"), "")?;
@@ -401,21 +408,21 @@ fn default_of_a_package_does_not_hide_etcds_default_directory() -> anyhow::Resul
 #[test]
 fn linked_database_file_is_refused_with_nothing_changed() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
-    swap(&mut cluster, &[0])?;
+    switch_to_kvorum(&mut cluster, &[0])?;
     let (data, moved) = (cluster.member(0).data_dir(), cluster.dir().join("db"));
     fs::rename(data.join("member/snap/db"), &moved)?;
     symlink(&moved, data.join("member/snap/db"))?;
     let files = checksums(&data)?;
-    let output = start_error(&mut cluster, &[])?.unwrap_or_default();
+    let output = try_start_member(&mut cluster, &[])?.unwrap_or_default();
     ensure!(output.contains("member/snap/db is a link or a mount point"), "{output}");
     ensure!(checksums(&data)? == files, "files have changed");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn wal_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &["--wal-dir=data/member/wal"])?;
-    swap(&mut cluster, &[0])?;
+    switch_to_kvorum(&mut cluster, &[0])?;
     cluster.restart(0)?;
     cluster.member(0).client()?.put("later", "write")?;
     cluster.member_mut(0).kill()?;
@@ -424,18 +431,18 @@ fn wal_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()
     symlink(data.join("member/wal/kvorum"), data.join("member/wal"))?;
     cluster.restart(0)?;
     ensure!(cluster.member(0).client()?.get("later")?.is_some());
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn one_survivor_starts_with_force_new_cluster() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
-    swap(&mut cluster, &[0, 1, 2])?;
-    let refused = start_error(&mut cluster, &["--force-new-cluster"])?;
+    switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
+    let refused = try_start_member(&mut cluster, &["--force-new-cluster"])?;
     ensure!(refused.is_none(), "{refused:?}");
     ensure!(cluster.member(0).client()?.members()?.len() == 1);
-    ensure_intact(&cluster, 0)?;
-    cluster.done()
+    ensure_data_intact(&cluster, 0)?;
+    cluster.mark_passed()
 }
 
 #[test]
@@ -459,8 +466,8 @@ fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()
         for number in 0..3 {
             ensure!(cluster.etcdctl(&[number], &["get", "key", "--rev=2"])? == "key\nold\n");
         }
-        cluster.wait_equal(&[0, 1, 2])?;
-        source.done().and(cluster.done())?;
+        cluster.wait_equal_hashes(&[0, 1, 2])?;
+        source.mark_passed().and(cluster.mark_passed())?;
     }
     Ok(())
 }
@@ -468,15 +475,15 @@ fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()
 #[test]
 fn conversion_on_full_disk_changes_nothing_needs_root() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
-    swap(&mut cluster, &[0])?;
+    switch_to_kvorum(&mut cluster, &[0])?;
     let disk = Disk::mount(&cluster.dir().join("disk"), 200 << 20)?;
     let data = disk.dir().join("data");
-    copy(&cluster.member(0).data_dir(), &data)?;
+    copy_dir(&cluster.member(0).data_dir(), &data)?;
     disk.fill()?;
     let (files, flag) = (checksums(&data)?, format!("--data-dir={}", data.display()));
-    let output = start_error(&mut cluster, &[&flag])?.unwrap_or_default();
+    let output = try_start_member(&mut cluster, &[&flag])?.unwrap_or_default();
     ensure!(output.contains("MiB are free: free some space"), "{output}");
     ensure!(checksums(&data)? == files, "files have changed");
     drop(disk);
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -10,8 +10,10 @@ use ::tests::disk::Disk;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
 
-use super::conversion::{NEWEST, diverge, ensure_intact, start_etcd, swap, wait_persisted};
-use super::{TIMEOUT, checksums, copy};
+use super::conversion::{
+    NEWEST, alter_stored_value, ensure_data_intact, start_etcd, switch_to_kvorum, wait_etcd_persisted,
+};
+use super::{TIMEOUT, checksums, copy_dir};
 
 #[derive(Clone, Copy, Debug)]
 struct DirLayout {
@@ -65,7 +67,7 @@ impl DirLayout {
     }
 
     /// Moves the parts to their disks.
-    fn arrange(self, member: &Member) -> anyhow::Result<Vec<Disk>> {
+    fn move_files_to_disks(self, member: &Member) -> anyhow::Result<Vec<Disk>> {
         let mut disks = Vec::new();
         for (number, part) in self.external_dirs.iter().enumerate() {
             let (path, volume) = (member.data_dir().join(part), member.dir().join(format!("volume{number}")));
@@ -73,7 +75,7 @@ impl DirLayout {
             fs::rename(&path, &volume)?;
             if self.is_mounted {
                 disks.push(Disk::mount(&path, 1 << 30)?);
-                copy(&volume.join("."), &path)?;
+                copy_dir(&volume.join("."), &path)?;
                 fs::remove_dir_all(&volume)?;
             } else {
                 symlink(&volume, &path)?;
@@ -101,7 +103,7 @@ impl DirLayout {
     }
 }
 
-fn damage(member: &Member, layout: DirLayout, fault: MemberFault) -> anyhow::Result<()> {
+fn damage_member(member: &Member, layout: DirLayout, fault: MemberFault) -> anyhow::Result<()> {
     let overwrite = |path: &Path, range: std::ops::RangeFrom<usize>, length: usize| {
         let mut bytes = fs::read(path)?;
         bytes[range].iter_mut().take(length).for_each(|byte| *byte = 0x55);
@@ -114,7 +116,7 @@ fn damage(member: &Member, layout: DirLayout, fault: MemberFault) -> anyhow::Res
         MemberFault::DamagedWal => {
             overwrite(&layout.wal_path(member).join(format!("{0:016x}-{0:016x}.wal", 0)), 200.., 8)
         }
-        MemberFault::Diverged => diverge(member, "bad"),
+        MemberFault::Diverged => alter_stored_value(member, "bad"),
         MemberFault::EmptyFirst | MemberFault::EmptySecond | MemberFault::EmptyLast => {
             fs::remove_dir_all(layout.wal_path(member))?;
             member.wipe()
@@ -158,19 +160,19 @@ fn start(
         }
         MemberFault::EmptyFirst => {
             cluster.spawn(bad)?;
-            cluster.member(bad).wait_logged(&["now serving peer/client/metrics"])?;
+            cluster.member(bad).wait_log_text(&["now serving peer/client/metrics"])?;
             cluster.spawn(good)?;
         }
         MemberFault::EmptySecond => {
             cluster.spawn(good)?;
-            cluster.member(good).wait_logged(&["found etcd's data directory"])?;
+            cluster.member(good).wait_log_text(&["found etcd's data directory"])?;
             cluster.spawn(bad)?;
-            cluster.member(bad).wait_logged(&["waiting for the others to convert etcd's"])?;
+            cluster.member(bad).wait_log_text(&["waiting for the others to convert etcd's"])?;
         }
         MemberFault::Diverged => {
             cluster.spawn(bad)?;
             cluster.spawn(good)?;
-            cluster.member(bad).wait_logged(&["etcd's data differs between the members"])?;
+            cluster.member(bad).wait_log_text(&["etcd's data differs between the members"])?;
         }
         MemberFault::None | MemberFault::DamagedDatabase | MemberFault::DamagedWal => {
             cluster.spawn(bad)?;
@@ -182,19 +184,19 @@ fn start(
 }
 
 /// `is_converter` says whether the bad member has the highest id, with which it wins among equal logs, or the lowest.
-fn check(layout: DirLayout, fault: MemberFault, is_converter: bool) -> anyhow::Result<()> {
+fn check_conversion(layout: DirLayout, fault: MemberFault, is_converter: bool) -> anyhow::Result<()> {
     eprintln!("{layout:?}, {fault:?}, converter: {is_converter}");
     let flag = layout.wal_dir.map(|wal_dir| format!("--wal-dir={wal_dir}"));
     let mut cluster = start_etcd(NEWEST, 3, flag.as_deref().as_slice())?;
-    let mut order = wait_persisted(&cluster)?;
+    let mut order = wait_etcd_persisted(&cluster)?;
     if is_converter {
         order.reverse();
     }
-    swap(&mut cluster, &[0, 1, 2])?;
-    damage(cluster.member(order[0]), layout, fault)?;
+    switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
+    damage_member(cluster.member(order[0]), layout, fault)?;
     let (mut disks, mut etcds_files) = (Vec::new(), Vec::new());
     for member in (0..3).map(|number| cluster.member(number)) {
-        disks.extend(layout.arrange(member)?);
+        disks.extend(layout.move_files_to_disks(member)?);
         let files = checksums(member.dir())?.into_iter();
         let is_data = |name: &Path| name.ends_with("db") || name.extension().is_some_and(|end| end == "wal");
         etcds_files
@@ -231,37 +233,37 @@ fn check(layout: DirLayout, fault: MemberFault, is_converter: bool) -> anyhow::R
     }
     cluster.start_all()?;
     for number in 0..3 {
-        ensure_intact(&cluster, number)?;
+        ensure_data_intact(&cluster, number)?;
         ensure!(cluster.member(number).client()?.get("later")?.as_deref() == Some("write"));
     }
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "an alarm");
     drop(disks);
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn diverged_member_gets_the_data_of_the_majority() -> anyhow::Result<()> {
-    check(LINKED_MEMBER, MemberFault::Diverged, true)
+    check_conversion(LINKED_MEMBER, MemberFault::Diverged, true)
 }
 
 #[test]
 fn damaged_member_does_not_block_the_conversion() -> anyhow::Result<()> {
-    check(DEFAULT_WAL_DIR, MemberFault::DamagedDatabase, true)?;
-    check(INNER_WAL_DIR, MemberFault::DamagedWal, true)
+    check_conversion(DEFAULT_WAL_DIR, MemberFault::DamagedDatabase, true)?;
+    check_conversion(INNER_WAL_DIR, MemberFault::DamagedWal, true)
 }
 
 #[test]
 fn empty_member_may_start_at_any_time_needs_root() -> anyhow::Result<()> {
-    check(MOUNTED_PARTS, MemberFault::EmptyFirst, true)?;
-    check(MOUNTED_MEMBER, MemberFault::EmptySecond, true)?;
-    check(OUTER_WAL_DIR, MemberFault::EmptyLast, true)
+    check_conversion(MOUNTED_PARTS, MemberFault::EmptyFirst, true)?;
+    check_conversion(MOUNTED_MEMBER, MemberFault::EmptySecond, true)?;
+    check_conversion(OUTER_WAL_DIR, MemberFault::EmptyLast, true)
 }
 
 #[test]
-fn lost_converter_comes_back_without_a_second_history() -> anyhow::Result<()> {
-    check(PLAIN, MemberFault::Killed("after-accept"), true)?;
-    check(LINKED_PARTS, MemberFault::Killed("after-exchange"), true)
+fn lost_converting_member_rejoins_without_diverging() -> anyhow::Result<()> {
+    check_conversion(PLAIN, MemberFault::Killed("after-accept"), true)?;
+    check_conversion(LINKED_PARTS, MemberFault::Killed("after-exchange"), true)
 }
 
 /// The whole matrix, for `make test-full`.
@@ -269,7 +271,7 @@ mod every_fault {
     use super::*;
 
     /// `turn` varies which of the killed members are converters.
-    fn check_all(layout: DirLayout, turn: usize) -> anyhow::Result<()> {
+    fn check_all_faults(layout: DirLayout, turn: usize) -> anyhow::Result<()> {
         use MemberFault::{DamagedDatabase, DamagedWal, Diverged, EmptyFirst, EmptyLast, EmptySecond, Late};
         for fault in [
             MemberFault::None,
@@ -281,18 +283,18 @@ mod every_fault {
             EmptyLast,
             Late,
         ] {
-            check(layout, fault, true)?;
+            check_conversion(layout, fault, true)?;
         }
         (turn..)
             .zip(FAILPOINTS)
-            .try_for_each(|(turn, at)| check(layout, MemberFault::Killed(at), turn % 2 == 0))
+            .try_for_each(|(turn, at)| check_conversion(layout, MemberFault::Killed(at), turn % 2 == 0))
     }
 
     macro_rules! tests {
         ($($name:ident: $layout:expr, $turn:expr;)*) => {$(
             #[test]
             fn $name() -> anyhow::Result<()> {
-                check_all($layout, $turn)
+                check_all_faults($layout, $turn)
             }
         )*};
     }

@@ -9,8 +9,8 @@ use store::{Direction, Family, Options, Span, Store};
 use super::TIMEOUT;
 
 /// Three members with every kind of content. The last one is stopped, and has lost its first row with this prefix.
-fn cluster_missing_row(family: Family, prefix: &[u8], flags: &[&str]) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).flags(flags))?;
+fn cluster_with_missing_row(family: Family, prefix: &[u8], flags: &[&str]) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_flags(flags))?;
     let (client, address) = (cluster.member(0).client()?, cluster.member(0).address());
     // Raising the level is followed by a check, which must be over before the row is lost.
     let hashed = || {
@@ -40,12 +40,12 @@ fn wait_corrupt_alarm(cluster: Cluster) -> anyhow::Result<()> {
         until(TIMEOUT, || cluster.etcdctl(&[0], &["alarm", "list"]).ok().filter(|alarms| !alarms.is_empty()));
     let id = operator::member_id(&cluster, &[0], &cluster.member(2).setup.name)?;
     ensure!(alarms.as_deref().map(str::trim) == Some(&format!("memberID:{id} alarm:CORRUPT")), "{alarms:?}");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn periodic_check_finds_a_lost_key() -> anyhow::Result<()> {
-    let mut cluster = cluster_missing_row(Family::Keys, b"key", &["--corrupt-check-time=500ms"])?;
+    let mut cluster = cluster_with_missing_row(Family::Keys, b"key", &["--corrupt-check-time=500ms"])?;
     cluster.spawn(2)?;
     wait_corrupt_alarm(cluster)
 }
@@ -53,7 +53,7 @@ fn periodic_check_finds_a_lost_key() -> anyhow::Result<()> {
 #[test]
 fn initial_check_finds_a_lost_role_before_any_client_is_served() -> anyhow::Result<()> {
     let mut cluster =
-        cluster_missing_row(Family::Meta, b"auth/role/", &["--feature-gates=InitialCorruptCheck=true"])?;
+        cluster_with_missing_row(Family::Meta, b"auth/role/", &["--feature-gates=InitialCorruptCheck=true"])?;
     cluster.spawn(2)?;
     let request = http1::request("GET", "/v2/keys/node", &[], None);
     let first = until(TIMEOUT, || http1::exchange(cluster.member(2).address(), &request, TIMEOUT).ok());
@@ -65,7 +65,7 @@ fn initial_check_finds_a_lost_role_before_any_client_is_served() -> anyhow::Resu
 #[test]
 fn check_after_a_compaction_finds_a_lost_lease() -> anyhow::Result<()> {
     let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=100ms"];
-    let mut cluster = cluster_missing_row(Family::Meta, b"lease/", &flags)?;
+    let mut cluster = cluster_with_missing_row(Family::Meta, b"lease/", &flags)?;
     cluster.restart(2)?;
     cluster.etcdctl(&[0], &["compact", "2"])?;
     wait_corrupt_alarm(cluster)
@@ -89,5 +89,5 @@ fn hash_at_a_revision_survives_its_compaction_and_a_restart() -> anyhow::Result<
         cluster.restart(0)?;
         ensure!(hash(&cluster)? == before, "at {revision}, after a restart");
     }
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -10,7 +10,7 @@ use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, checksums, copy, prepare_single, start_error};
+use super::{TIMEOUT, checksums, copy_dir, prepare_single_member, try_start_member};
 
 /// Keys per run of the member. Three runs fill the WAL's first segment, and leave table files.
 const KEYS: usize = 10;
@@ -39,33 +39,33 @@ const DAMAGES: [Damage; 6] = [
 
 #[test]
 fn every_damage_is_survived_or_refused_after_a_clean_stop() -> anyhow::Result<()> {
-    check_matrix(false, |_| true)
+    check_damage_matrix(false, |_| true)
 }
 
 #[test]
 fn every_damage_is_survived_or_refused_after_a_kill() -> anyhow::Result<()> {
-    check_matrix(true, |_| true)
+    check_damage_matrix(true, |_| true)
 }
 
 #[test]
 fn wal_and_manifest_damage_after_a_kill_is_survived_or_refused() -> anyhow::Result<()> {
-    check_matrix(true, |file| {
+    check_damage_matrix(true, |file| {
         ["00000002.seg", "CURRENT", "control"].iter().any(|name| file.to_string_lossy().ends_with(name))
     })
 }
 
-fn value(number: usize) -> String {
+fn large_marked_value(number: usize) -> String {
     format!("{number} {} {MARKER}", "x".repeat(50_000))
 }
 
 /// Writes keys in several runs. Leaves the data in `intact`, and a copy from before the last run in `older`.
 fn write_history(is_killed: bool) -> anyhow::Result<Cluster> {
-    let mut cluster = prepare_single()?;
+    let mut cluster = prepare_single_member()?;
     let (data, dir) = (cluster.member(0).data_dir(), cluster.dir().to_owned());
     for run in 0..RUNS {
         let is_last = run == RUNS - 1;
         if is_last {
-            copy(&data, &dir.join("older"))?;
+            copy_dir(&data, &dir.join("older"))?;
         }
         cluster.start_all()?;
         V2Client::new(&[cluster.member(0).address()], TIMEOUT).request_with_retry(
@@ -75,7 +75,7 @@ fn write_history(is_killed: bool) -> anyhow::Result<Cluster> {
         )?;
         let client = cluster.member(0).client()?;
         (run * KEYS..(run + 1) * KEYS)
-            .try_for_each(|key| client.put(&format!("k{key}"), &value(key)).map(drop))?;
+            .try_for_each(|key| client.put(&format!("k{key}"), &large_marked_value(key)).map(drop))?;
         if is_last && is_killed {
             until(TIMEOUT, || is_last_write_recorded(&data).ok()?.then_some(()))
                 .context("the control file stays behind")?;
@@ -96,10 +96,10 @@ fn is_last_write_recorded(data: &Path) -> anyhow::Result<bool> {
     };
     let log = fs::read(data.join(format!("member/wal/{segment}.seg")))?;
     let recorded = log.get(..usize::from_str_radix(offset, 16)?).context("a position in the log")?;
-    Ok(String::from_utf8_lossy(recorded).contains(&value(RUNS * KEYS - 1)))
+    Ok(String::from_utf8_lossy(recorded).contains(&large_marked_value(RUNS * KEYS - 1)))
 }
 
-fn check_matrix(is_killed: bool, is_chosen: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
+fn check_damage_matrix(is_killed: bool, is_chosen: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
     let (mut cluster, other) = (write_history(is_killed)?, write_history(is_killed)?);
     let (data, intact) = (cluster.member(0).data_dir(), cluster.dir().join("intact"));
     let copies = [cluster.dir().join("older"), other.dir().join("intact")];
@@ -107,22 +107,25 @@ fn check_matrix(is_killed: bool, is_chosen: impl Fn(&Path) -> bool) -> anyhow::R
     for file in checksums(&intact)?.into_keys().filter(|file| is_chosen(file)) {
         for damage in DAMAGES {
             cluster.member(0).wipe()?;
-            copy(&intact, &data)?;
-            if damage.inflict(&data.join(&file), &copies.each_ref().map(|copy| copy.join(&file)))? {
+            copy_dir(&intact, &data)?;
+            if damage.apply_to_file(&data.join(&file), &copies.each_ref().map(|copy| copy.join(&file)))? {
                 let case = || format!("{}, {damage:?}, killed: {is_killed}", file.display());
-                *(if start_twice(&mut cluster).with_context(case)? { &mut served } else { &mut refused }) +=
-                    1;
+                *(if serves_after_two_starts(&mut cluster).with_context(case)? {
+                    &mut served
+                } else {
+                    &mut refused
+                }) += 1;
             }
         }
     }
     eprintln!("killed: {is_killed}; {served} cases served everything, {refused} were refused");
     ensure!(served > 0 && refused >= 10, "too few cases");
-    other.done().and(cluster.done())
+    other.mark_passed().and(cluster.mark_passed())
 }
 
 impl Damage {
     /// Returns `false` if this damage does not apply to the file.
-    fn inflict(self, file: &Path, [older, other]: &[PathBuf; 2]) -> anyhow::Result<bool> {
+    fn apply_to_file(self, file: &Path, [older, other]: &[PathBuf; 2]) -> anyhow::Result<bool> {
         let intact = fs::read(file)?;
         // The last value if there is one, and else the middle of what is not padding.
         let pages = intact.chunks(4096).rposition(|page| page != [0; 4096]).map_or(0, |last| last + 1);
@@ -147,13 +150,13 @@ impl Damage {
 }
 
 /// Returns whether the member served.
-fn start_twice(cluster: &mut Cluster) -> anyhow::Result<bool> {
+fn serves_after_two_starts(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let data = cluster.member(0).data_dir();
     let before = checksums(&data)?;
     let is_verified =
         Program::kvorum()?.run(&["verify", "--data-dir", &data.to_string_lossy()])?.status.success();
     for _ in 0..2 {
-        if let Some(cause) = start_error(cluster, &[])? {
+        if let Some(cause) = try_start_member(cluster, &[])? {
             ensure!(!is_verified, "verify found nothing, but: {cause}");
             ensure!(
                 cause.contains("kvorum verify") || cause.contains("nothing was changed"),
@@ -165,7 +168,7 @@ fn start_twice(cluster: &mut Cluster) -> anyhow::Result<bool> {
         ensure!(is_verified, "it serves data in which verify found damage");
         let client = cluster.member(0).client()?;
         for key in 0..RUNS * KEYS {
-            ensure!(client.get(&format!("k{key}"))? == Some(value(key)), "k{key} is lost");
+            ensure!(client.get(&format!("k{key}"))? == Some(large_marked_value(key)), "k{key} is lost");
         }
         let run =
             V2Client::new(&[cluster.member(0).address()], TIMEOUT).request_with_retry("GET", "/run", &[])?;

@@ -5,21 +5,21 @@ use std::fs;
 use ::tests::{Cluster, Program, Release};
 use anyhow::{Context, ensure};
 
-use super::{checksums, copy, prepare_single, start_error};
+use super::{checksums, copy_dir, prepare_single_member, try_start_member};
 
 const ORIGINAL: [&str; 2] = ["--data-dir=live/data", "--wal-dir=live/wal"];
 
 /// A stopped member in `live`, with one key.
-fn stopped_with_wal_dir() -> anyhow::Result<Cluster> {
-    let mut cluster = prepare_single()?;
-    ensure!(start_error(&mut cluster, &ORIGINAL)?.is_none());
+fn stopped_member_with_wal_dir() -> anyhow::Result<Cluster> {
+    let mut cluster = prepare_single_member()?;
+    ensure!(try_start_member(&mut cluster, &ORIGINAL)?.is_none());
     cluster.member(0).client()?.put("precious", "1")?;
     cluster.member_mut(0).kill()?;
     Ok(cluster)
 }
 
 fn ensure_key_survives(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<()> {
-    let refused = start_error(cluster, flags)?;
+    let refused = try_start_member(cluster, flags)?;
     ensure!(refused.is_none(), "{flags:?}: {refused:?}");
     ensure!(cluster.member(0).client()?.get("precious")?.is_some(), "{flags:?}: the key is lost");
     Ok(())
@@ -27,12 +27,12 @@ fn ensure_key_survives(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<
 
 #[test]
 fn copy_never_writes_to_the_wal_of_its_original() -> anyhow::Result<()> {
-    let mut cluster = stopped_with_wal_dir()?;
+    let mut cluster = stopped_member_with_wal_dir()?;
     let dir = cluster.member(0).dir().to_owned();
-    copy(&dir.join("live"), &dir.join("copy"))?;
+    copy_dir(&dir.join("live"), &dir.join("copy"))?;
     let before = checksums(&dir.join("live"))?;
     for flags in [&["--data-dir=copy/data"][..], &["--data-dir=copy/data", "--wal-dir=live/wal"]] {
-        let cause = start_error(&mut cluster, flags)?.context("the copy serves")?;
+        let cause = try_start_member(&mut cluster, flags)?.context("the copy serves")?;
         ensure!(cause.contains("it is a copy of"), "{cause}");
     }
     ensure_key_survives(&mut cluster, &["--data-dir=copy/data", "--wal-dir=copy/wal"])?;
@@ -40,12 +40,12 @@ fn copy_never_writes_to_the_wal_of_its_original() -> anyhow::Result<()> {
     cluster.member_mut(0).terminate()?;
     ensure!(checksums(&dir.join("live"))? == before, "the original was changed");
     ensure_key_survives(&mut cluster, &ORIGINAL)?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn moved_directories_start_together_or_one_at_a_time() -> anyhow::Result<()> {
-    let mut cluster = stopped_with_wal_dir()?;
+    let mut cluster = stopped_member_with_wal_dir()?;
     let dir = cluster.member(0).dir().to_owned();
     for (source, target, flags) in [
         ("live", "new", ["--data-dir=new/data", "--wal-dir=new/wal"]),
@@ -56,31 +56,31 @@ fn moved_directories_start_together_or_one_at_a_time() -> anyhow::Result<()> {
         ensure_key_survives(&mut cluster, &flags)?;
         cluster.member_mut(0).kill()?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn start_refuses_unmounted_wal_or_data_dir() -> anyhow::Result<()> {
-    let mut cluster = stopped_with_wal_dir()?;
+    let mut cluster = stopped_member_with_wal_dir()?;
     let dir = cluster.member(0).dir().to_owned();
     for (disk, text) in [("live/wal", "mount its disk"), ("live/data", "is not empty")] {
         fs::rename(dir.join(disk), dir.join("unmounted"))?;
         fs::create_dir(dir.join(disk))?;
-        let cause = start_error(&mut cluster, &ORIGINAL)?.context("it serves")?;
+        let cause = try_start_member(&mut cluster, &ORIGINAL)?.context("it serves")?;
         ensure!(cause.contains(text), "{cause}");
         fs::remove_dir_all(dir.join(disk))?;
         fs::rename(dir.join("unmounted"), dir.join(disk))?;
     }
     ensure_key_survives(&mut cluster, &ORIGINAL)?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn etcd_refuses_kvorum_data_dir_and_leaves_it_intact() -> anyhow::Result<()> {
-    let mut cluster = stopped_with_wal_dir()?;
+    let mut cluster = stopped_member_with_wal_dir()?;
     for release in Release::ALL {
         let member = cluster.member_mut(0);
-        member.set_program(&Program::release(release)?);
+        member.set_program(&Program::etcd_release(release)?);
         let logged = member.log().len();
         member.spawn()?;
         ensure!(member.wait_exit()?.code() == Some(1), "{}", member.log_tail());
@@ -91,5 +91,5 @@ fn etcd_refuses_kvorum_data_dir_and_leaves_it_intact() -> anyhow::Result<()> {
         ensure_key_survives(&mut cluster, &ORIGINAL)?;
         cluster.member_mut(0).kill()?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -8,10 +8,10 @@ use std::process::Command;
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, root, until};
+use ::tests::{Cluster, Program, repository_root, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, checksums, prepare_single, start_error};
+use super::{TIMEOUT, checksums, prepare_single_member, try_start_member};
 
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
@@ -22,7 +22,7 @@ const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exc
 
 /// Unpacks a fixture into `dir`. `options` are for tar.
 fn unpack(fixture: &str, dir: &Path, options: &[&str]) -> anyhow::Result<()> {
-    let archive = root().join(format!("tests/fixtures/{fixture}.tar.gz"));
+    let archive = repository_root().join(format!("tests/fixtures/{fixture}.tar.gz"));
     let mut tar = Command::new("tar");
     ensure!(
         tar.args(["--no-same-owner", "-xzf"]).arg(archive).args(options).current_dir(dir).status()?.success()
@@ -32,18 +32,18 @@ fn unpack(fixture: &str, dir: &Path, options: &[&str]) -> anyhow::Result<()> {
 
 /// A member that is not started yet, with the files of a fixture in its directory.
 fn prepare_fixture(fixture: &str) -> anyhow::Result<Cluster> {
-    let cluster = prepare_single()?;
+    let cluster = prepare_single_member()?;
     unpack(fixture, cluster.member(0).dir(), &[])?;
     Ok(cluster)
 }
 
 fn start_and_check(cluster: &mut Cluster, flags: &[&str], last: Option<&str>) -> anyhow::Result<()> {
-    let refused = start_error(cluster, flags)?;
+    let refused = try_start_member(cluster, flags)?;
     ensure!(refused.is_none(), "{flags:?}: {refused:?}");
-    check(cluster, 0, last).with_context(|| format!("{flags:?}"))
+    check_fixture_data(cluster, 0, last).with_context(|| format!("{flags:?}"))
 }
 
-fn check(cluster: &Cluster, number: usize, last: Option<&str>) -> anyhow::Result<()> {
+fn check_fixture_data(cluster: &Cluster, number: usize, last: Option<&str>) -> anyhow::Result<()> {
     let ctl = |words: &[&str]| cluster.etcdctl(&[number], words);
     ensure!(
         ctl(&["get", "a", "--rev=3"])? == "a\n2\n" && ctl(&["get", "a", "--rev=2"]).is_err(),
@@ -115,16 +115,16 @@ fn files_of_every_format_open_intact() -> anyhow::Result<()> {
                 cluster.member_mut(0).terminate()?;
             }
         }
-        ensure!(start_error(&mut cluster, &[])?.is_none());
+        ensure!(try_start_member(&mut cluster, &[])?.is_none());
         kvorumctl(&["--endpoints", &cluster.member(0).setup.client_url(), "import", &path("export.jsonl")])?;
         ensure!(cluster.member(0).client()?.get("a")?.as_deref() == Some("3"), "the export");
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
 
 #[test]
-fn restored_forced_bridged_and_auth_data_dirs_open_intact() -> anyhow::Result<()> {
+fn data_dirs_from_restore_force_new_cluster_bridge_and_auth_open_intact() -> anyhow::Result<()> {
     for fixture in FULL_FIXTURES {
         let mut cluster = prepare_fixture(fixture)?;
         let archive = cluster.member(0).dir().join("forced-archive");
@@ -149,7 +149,7 @@ fn restored_forced_bridged_and_auth_data_dirs_open_intact() -> anyhow::Result<()
         assert_eq!(as_root(&["member", "list"])?.lines().count(), 1);
         assert_eq!(as_root(&["get", "last"])?, "last\nwrite\n");
         ensure!(cluster.etcdctl(&[0], &["get", "last"]).is_err(), "authentication is disabled");
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
@@ -173,13 +173,13 @@ fn automatic_snapshots_of_every_format_continue_with_their_archive() -> anyhow::
             check_full_data(&cluster, 0)?;
             cluster.member_mut(0).terminate()?;
         }
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
 
 #[test]
-fn upgraded_member_keeps_the_backups_without_a_history() -> anyhow::Result<()> {
+fn upgrade_keeps_backups_that_have_no_history_id() -> anyhow::Result<()> {
     for fixture in ["format-1", "format-2-ac9e4cb"] {
         let mut cluster = prepare_fixture(fixture)?;
         let archive = cluster.member(0).dir().join("archive");
@@ -190,7 +190,7 @@ fn upgraded_member_keeps_the_backups_without_a_history() -> anyhow::Result<()> {
         let revision = cluster.member(0).client()?.put("last", "upgraded")? - 1;
         let is_pruned = || cluster.member(0).log().matches("wrote an automatic snapshot").nth(3).map(drop);
         until(TIMEOUT, is_pruned).context("no snapshots are written")?;
-        cluster.member(0).wait_logged(&["removed a file that is older"])?;
+        cluster.member(0).wait_log_text(&["removed a file that is older"])?;
         cluster.member(0).client()?.put("last", "archived")?;
         cluster.member_mut(0).terminate()?;
         let now = checksums(&archive)?;
@@ -200,21 +200,21 @@ fn upgraded_member_keeps_the_backups_without_a_history() -> anyhow::Result<()> {
         restore(&cluster, &[&from], "all")?;
         restore(&cluster, &[&from, &format!("--to-revision={}", revision - 1)], "earlier")?;
         for (flag, last) in [("--data-dir=all", Some("archived")), ("--data-dir=earlier", None)] {
-            ensure!(start_error(&mut cluster, &[flag])?.is_none());
+            ensure!(try_start_member(&mut cluster, &[flag])?.is_none());
             assert_eq!(cluster.member(0).client()?.get("last")?.as_deref(), last);
             assert_eq!(cluster.member(0).client()?.get("a")?.as_deref(), Some("3"));
             cluster.member_mut(0).terminate()?;
         }
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
 
 #[test]
-fn single_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()> {
+fn single_member_resumes_conversion_begun_by_last_release() -> anyhow::Result<()> {
     for (layout, flags) in [("plain", &[][..]), ("wal-dir", &["--wal-dir=wal"])] {
         for step in CONVERSION_STEPS {
-            let mut cluster = prepare_single()?;
+            let mut cluster = prepare_single_member()?;
             let (dir, case) = (cluster.member(0).dir(), format!("{layout}-{step}"));
             // The links to the WAL must lead to where it is now.
             let relink = format!("--transform=s,^/srv/{case},{},RH", dir.display());
@@ -225,14 +225,14 @@ fn single_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()
                 check_full_data(&cluster, 0)?;
                 cluster.member_mut(0).terminate()?;
             }
-            cluster.done()?;
+            cluster.mark_passed()?;
         }
     }
     Ok(())
 }
 
 #[test]
-fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()> {
+fn three_members_resume_conversion_begun_by_last_release() -> anyhow::Result<()> {
     for step in CONVERSION_STEPS {
         let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
         for number in 0..3 {
@@ -242,7 +242,7 @@ fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()>
                 dir,
                 &["--strip-components=1", &format!("three-{step}/m{number}")],
             )?;
-            for other in cluster.others(number) {
+            for other in cluster.other_members(number) {
                 let socket = format!("m{other}:2380");
                 symlink(cluster.member(other).dir().join(&socket), dir.join(&socket))?;
             }
@@ -257,12 +257,12 @@ fn three_members_finish_a_conversion_of_the_last_release() -> anyhow::Result<()>
         for _ in 0..2 {
             cluster.start_all().context(step)?;
             for number in 0..3 {
-                check(&cluster, number, Some("write")).context(step)?;
+                check_fixture_data(&cluster, number, Some("write")).context(step)?;
                 check_full_data(&cluster, number)?;
             }
             (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
         }
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
@@ -280,5 +280,5 @@ fn snapshot_of_a_newer_format_is_refused() -> anyhow::Result<()> {
         refused.as_ref().is_some_and(|error| error.to_string().contains("a newer Kvorum")),
         "{refused:?}"
     );
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -22,12 +22,12 @@ use anyhow::{Context, ensure};
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A single member that is not started yet.
-fn prepare_single() -> anyhow::Result<Cluster> {
+fn prepare_single_member() -> anyhow::Result<Cluster> {
     Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))
 }
 
 /// Starts the only member with these flags. Returns the last line of its log if it exits instead of serving.
-fn start_error(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Option<String>> {
+fn try_start_member(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Option<String>> {
     let member = cluster.member_mut(0);
     member.setup.flags = flags.iter().map(ToString::to_string).collect();
     member.spawn()?;
@@ -43,7 +43,7 @@ fn start_error(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Option<S
     Ok(member.log().lines().last().map(str::to_owned))
 }
 
-fn copy(source: &Path, target: &Path) -> anyhow::Result<()> {
+fn copy_dir(source: &Path, target: &Path) -> anyhow::Result<()> {
     ensure!(Command::new("cp").arg("-a").args([source, target]).status()?.success(), "cp failed");
     Ok(())
 }

@@ -11,12 +11,12 @@ use std::thread;
 
 use ::tests::cluster::{ClusterConfig, Link};
 use ::tests::disk::Disk;
-use ::tests::rehearsal::{self, TrialServer, expect};
+use ::tests::rehearsal::{self, TrialServer, expect_report};
 use ::tests::{Cluster, Program, Release, etcdctl, free_port, operator, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{TIMEOUT, checksums, copy};
+use super::{TIMEOUT, checksums, copy_dir};
 
 const NEWEST: Release = Release::V3_5;
 const READY: &str = "Verdict: READY";
@@ -24,7 +24,7 @@ const LIKE_ETCD: &str = "like etcd's HashKV";
 
 /// No election on a busy machine, which would add to etcd's log.
 fn settings(release: Release, size: usize) -> anyhow::Result<ClusterConfig> {
-    Ok(ClusterConfig::new(&Program::release(release)?, size).timing(100, 3000))
+    Ok(ClusterConfig::new(&Program::etcd_release(release)?, size).with_timing(100, 3000))
 }
 
 /// A running etcd cluster at revision 5.
@@ -43,7 +43,7 @@ fn scratch_dir(cluster: &Cluster) -> PathBuf {
     cluster.dir().join("it's $HOME; *")
 }
 
-fn rehearse_on(cluster: &Cluster, number: usize) -> anyhow::Result<Command> {
+fn rehearse_command(cluster: &Cluster, number: usize) -> anyhow::Result<Command> {
     rehearsal::command(cluster.member(number).pid(), &scratch_dir(cluster))
 }
 
@@ -56,8 +56,8 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
     for release in Release::ALL {
         let cluster = start_etcd(&settings(release, 3)?)?;
         let (member, client) = (cluster.member(1), cluster.member(1).client()?);
-        client.put_leased("leased", client.grant(600)?)?;
-        let (revision, hash) = cluster.wait_equal(&[0, 1, 2])?;
+        client.put_with_lease("leased", client.grant(600)?)?;
+        let (revision, hash) = cluster.wait_equal_hashes(&[0, 1, 2])?;
         // etcd itself commits to its database before it sends a snapshot.
         let files = || {
             let mut files = checksums(&member.data_dir())?;
@@ -77,7 +77,7 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
             READY,
         ];
         expected.extend(passed.iter().map(String::as_str));
-        let report = expect(&mut rehearse_on(&cluster, 1)?, 0, &expected)?;
+        let report = expect_report(&mut rehearse_command(&cluster, 1)?, 0, &expected)?;
         ensure!(client.status()?.raft_index == index, "something has entered etcd's log");
         ensure!(files()? == before, "etcd's files have changed");
         let [dir] = &list_dir(&scratch_dir(&cluster))?[..] else { panic!("not one directory") };
@@ -93,49 +93,53 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
         ensure!(client.get("key")?.as_deref() == Some("new") && !stray.exists());
         trial.delete()?;
         ensure!(list_dir(&scratch_dir(&cluster))?.is_empty());
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
 
 #[test]
-fn directory_or_peer_url_that_the_running_member_does_not_use_is_named() -> anyhow::Result<()> {
+fn rehearsal_reports_wrong_directory_or_peer_url() -> anyhow::Result<()> {
     let mut cluster = start_etcd(&settings(NEWEST, 3)?)?;
     let old = cluster.dir().join("old");
     cluster.member_mut(2).kill()?;
-    copy(&cluster.member(2).data_dir(), &old)?;
+    copy_dir(&cluster.member(2).data_dir(), &old)?;
     cluster.member_mut(2).setup.peer_port = free_port()?;
     cluster.member_mut(2).setup.advertised_port = cluster.member(2).setup.peer_port;
     cluster.restart(2)?;
     cluster.member(2).client()?.put("later", "write")?;
-    expect(
-        &mut rehearse_on(&cluster, 2)?,
+    expect_report(
+        &mut rehearse_command(&cluster, 2)?,
         1,
         &["it is that of m3", "the others must reach m3 at its stored peer URL"],
     )?;
     for (data_dir, reason) in [(old, "ends at entry"), (cluster.member(0).data_dir(), "belongs to member")] {
-        let mut command = rehearse_on(&cluster, 2)?;
-        expect(command.arg("--data-dir").arg(data_dir), 1, &["the running etcd does not use it", reason])?;
+        let mut command = rehearse_command(&cluster, 2)?;
+        expect_report(
+            command.arg("--data-dir").arg(data_dir),
+            1,
+            &["the running etcd does not use it", reason],
+        )?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn rehearsal_detects_a_wrong_conversion() -> anyhow::Result<()> {
     let cluster = start_etcd(&settings(NEWEST, 1)?)?;
-    let mut command = rehearse_on(&cluster, 0)?;
+    let mut command = rehearse_command(&cluster, 0)?;
     command.env("KVORUM_FAULT", "wrong-value-converted");
-    expect(
+    expect_report(
         &mut command,
         1,
         &["FAILED conversion the converted data has the hash", "ok members", "NOT READY"],
     )?;
     ensure!(list_dir(&scratch_dir(&cluster))?.is_empty(), "a wrong copy is kept");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
-fn every_state_of_compaction_has_etcds_hash() -> anyhow::Result<()> {
+fn rehearsal_hash_matches_etcd_in_every_compaction_state() -> anyhow::Result<()> {
     for release in Release::ALL {
         let cluster = start_etcd(&settings(release, 1)?)?;
         // Compacted before the end, at the end, at a deletion, and without any key before and after it.
@@ -151,15 +155,15 @@ fn every_state_of_compaction_has_etcds_hash() -> anyhow::Result<()> {
             let mut words: Vec<&str> = step.split(' ').collect();
             words.extend(step.starts_with("compact").then_some("--physical"));
             cluster.etcdctl(&[0], &words)?;
-            expect(&mut rehearse_on(&cluster, 0)?, 0, &[LIKE_ETCD, READY]).context(step)?;
+            expect_report(&mut rehearse_command(&cluster, 0)?, 0, &[LIKE_ETCD, READY]).context(step)?;
         }
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
 
 #[test]
-fn writes_and_compactions_do_not_change_the_verdict() -> anyhow::Result<()> {
+fn rehearsal_passes_during_writes_and_compactions() -> anyhow::Result<()> {
     for release in Release::ALL {
         let cluster = start_etcd(&settings(release, 3)?)?;
         let stop = AtomicBool::new(false);
@@ -180,12 +184,12 @@ fn writes_and_compactions_do_not_change_the_verdict() -> anyhow::Result<()> {
         thread::scope(|scope| {
             let writer = scope.spawn(write);
             let done = (0..6).try_for_each(|round| {
-                expect(&mut rehearse_on(&cluster, round % 3)?, 0, &["on m1, m2, m3"]).map(drop)
+                expect_report(&mut rehearse_command(&cluster, round % 3)?, 0, &["on m1, m2, m3"]).map(drop)
             });
             stop.store(true, Ordering::Relaxed);
             writer.join().expect("no panic").and(done)
         })?;
-        cluster.done()?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
@@ -208,7 +212,7 @@ fn restore_cluster(snapshots: &[&str], more: &[&str]) -> anyhow::Result<Cluster>
     Ok(cluster)
 }
 
-fn save(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
+fn save_snapshot(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
     let path = cluster.dir().join(name).display().to_string();
     cluster.etcdctl(&[0], &["snapshot", "save", &path]).map(|_| path)
 }
@@ -217,42 +221,42 @@ fn save(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
 fn bumped_revision_passes_the_rehearsal() -> anyhow::Result<()> {
     let source = start_etcd(&settings(NEWEST, 1)?)?;
     let cluster =
-        restore_cluster(&[&save(&source, "saved")?], &["--bump-revision=1000", "--mark-compacted"])?;
-    expect(&mut rehearse_on(&cluster, 0)?, 0, &["at revision 1005", READY])?;
+        restore_cluster(&[&save_snapshot(&source, "saved")?], &["--bump-revision=1000", "--mark-compacted"])?;
+    expect_report(&mut rehearse_command(&cluster, 0)?, 0, &["at revision 1005", READY])?;
     cluster.member(0).client()?.put("later", "write")?;
-    expect(&mut rehearse_on(&cluster, 0)?, 0, &["at revision 1006", READY])?;
-    source.done().and(cluster.done())
+    expect_report(&mut rehearse_command(&cluster, 0)?, 0, &["at revision 1006", READY])?;
+    source.mark_passed().and(cluster.mark_passed())
 }
 
 #[test]
 fn diverged_member_is_reported_on_every_machine() -> anyhow::Result<()> {
     let source = start_etcd(&settings(NEWEST, 1)?)?;
-    let older = save(&source, "older")?;
+    let older = save_snapshot(&source, "older")?;
     source.member(0).client()?.put("lost", "by one")?;
-    let newer = save(&source, "newer")?;
+    let newer = save_snapshot(&source, "newer")?;
     let cluster = restore_cluster(&[&newer, &older, &newer], &[])?;
     // All have the same hash at the older revision.
     for number in [0, 1] {
-        expect(
-            &mut rehearse_on(&cluster, number)?,
+        expect_report(
+            &mut rehearse_command(&cluster, number)?,
             1,
             &["FAILED members m2 has the revision 5", "NOT READY"],
         )?;
     }
     // Now the member has a revision that the others have with other content.
     cluster.member(0).client()?.put("key", "newest")?;
-    expect(
-        &mut rehearse_on(&cluster, 1)?,
+    expect_report(
+        &mut rehearse_command(&cluster, 1)?,
         1,
         &["FAILED members m1 has the hash", "FAILED members m3 has the hash"],
     )?;
-    source.done().and(cluster.done())
+    source.mark_passed().and(cluster.mark_passed())
 }
 
 #[test]
-fn learners_stopped_members_and_alarms_are_named() -> anyhow::Result<()> {
+fn rehearsal_reports_learners_stopped_members_and_alarms() -> anyhow::Result<()> {
     for release in Release::ALL {
-        let mut cluster = start_etcd(&ClusterConfig::new(&Program::release(release)?, 3))?;
+        let mut cluster = start_etcd(&ClusterConfig::new(&Program::etcd_release(release)?, 3))?;
         let learner = operator::register_member(&mut cluster, &[0], &["--learner"])?;
         cluster.spawn(learner)?;
         let has_started = || {
@@ -263,22 +267,26 @@ fn learners_stopped_members_and_alarms_are_named() -> anyhow::Result<()> {
             cluster.member(learner).client().ok()?.status().ok().filter(|status| status.is_learner)
         })
         .context("no learner")?;
-        expect(
-            &mut rehearse_on(&cluster, 0)?,
+        expect_report(
+            &mut rehearse_command(&cluster, 0)?,
             0,
             &["warning members m4 was not compared: it is a learner", READY],
         )?;
-        expect(&mut rehearse_on(&cluster, learner)?, 2, &["add --endpoint with the client URL of a voter"])?;
-        expect(
-            rehearse_on(&cluster, learner)?.args(["--endpoint", &cluster.member(0).setup.client_url()]),
+        expect_report(
+            &mut rehearse_command(&cluster, learner)?,
+            2,
+            &["add --endpoint with the client URL of a voter"],
+        )?;
+        expect_report(
+            rehearse_command(&cluster, learner)?.args(["--endpoint", &cluster.member(0).setup.client_url()]),
             0,
             &[READY],
         )?;
 
         cluster.member_mut(2).kill()?;
         cluster.wait_leader_among(&[0, 1])?;
-        expect(
-            &mut rehearse_on(&cluster, 0)?,
+        expect_report(
+            &mut rehearse_command(&cluster, 0)?,
             2,
             &["UNCHECKED members m3 was not compared", "on m1, m2", LIKE_ETCD, "INCOMPLETE"],
         )?;
@@ -287,8 +295,12 @@ fn learners_stopped_members_and_alarms_are_named() -> anyhow::Result<()> {
         let body = format!(r#"{{"action":"ACTIVATE","memberID":"{id}","alarm":"NOSPACE"}}"#);
         let request = ::tests::http1::request("POST", "/v3/maintenance/alarm", &[], Some(body.as_bytes()));
         ensure!(::tests::http1::exchange(cluster.member(0).address(), &request, TIMEOUT)?.status == 200);
-        expect(&mut rehearse_on(&cluster, 0)?, 1, &["FAILED alarms NOSPACE for m2", "failed: alarms."])?;
-        cluster.done()?;
+        expect_report(
+            &mut rehearse_command(&cluster, 0)?,
+            1,
+            &["FAILED alarms NOSPACE for m2", "failed: alarms."],
+        )?;
+        cluster.mark_passed()?;
     }
     Ok(())
 }
@@ -310,21 +322,21 @@ fn rehearsal_reports_local_obstacles_to_the_swap() -> anyhow::Result<()> {
         ("--scratch-dir=data/member", 2, &["it is in etcd's directory"]),
         ("--name=other", 0, &["warning flags no member is named \"other\""]),
     ] {
-        expect(rehearse_on(&cluster, 0)?.arg(flag), status, expected).context(flag)?;
+        expect_report(rehearse_command(&cluster, 0)?.arg(flag), status, expected).context(flag)?;
     }
     ensure!(!cluster.member(0).dir().join("elsewhere").exists());
-    let mut command = rehearse_on(&cluster, 0)?;
+    let mut command = rehearse_command(&cluster, 0)?;
     command.current_dir(cluster.member(0).dir());
     cluster.member_mut(0).kill()?;
-    expect(&mut command, 2, &["cannot connect to etcd"])?;
+    expect_report(&mut command, 2, &["cannot connect to etcd"])?;
     cluster.member_mut(0).set_program(&Program::kvorum()?);
     cluster.restart(0)?;
-    expect(&mut command, 2, &["the endpoint is Kvorum already"])?;
-    cluster.done()
+    expect_report(&mut command, 2, &["the endpoint is Kvorum already"])?;
+    cluster.mark_passed()
 }
 
 #[test]
-fn variables_files_sockets_and_listeners_on_all_addresses_are_understood() -> anyhow::Result<()> {
+fn rehearsal_accepts_env_config_file_unix_and_wildcard_listeners() -> anyhow::Result<()> {
     let all = format!("http://0.0.0.0:{}", free_port()?);
     let mut cluster = Cluster::prepare(&settings(NEWEST, 1)?)?;
     let setup = &mut cluster.member_mut(0).setup;
@@ -332,31 +344,31 @@ fn variables_files_sockets_and_listeners_on_all_addresses_are_understood() -> an
     cluster.start_all()?;
     let dir = cluster.member(0).dir();
 
-    let mut command = rehearsal::without_flags(&scratch_dir(&cluster))?;
+    let mut command = rehearsal::bare_command(&scratch_dir(&cluster))?;
     command.env("ETCD_DATA_DIR", cluster.member(0).data_dir()).env("ETCD_NAME", "m1");
     command.env("ETCD_LISTEN_CLIENT_URLS", &all).env("ETCD_ADVERTISE_CLIENT_URLS", &all);
-    expect(&mut command, 0, &[&all.replace("0.0.0.0", "127.0.0.1"), "0 keys", READY])?;
+    expect_report(&mut command, 0, &[&all.replace("0.0.0.0", "127.0.0.1"), "0 keys", READY])?;
 
     fs::write(dir.join("etcd.yml"), "name: m1\ndata-dir: data\nlisten-client-urls: unix://etcd.sock:0\n")?;
-    let mut command = rehearsal::without_flags(&scratch_dir(&cluster))?;
-    expect(
+    let mut command = rehearsal::bare_command(&scratch_dir(&cluster))?;
+    expect_report(
         command.args(["--config-file", "etcd.yml"]).current_dir(dir),
         0,
         &["at unix://etcd.sock:0", READY],
     )?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn interrupted_rehearsal_leaves_no_files() -> anyhow::Result<()> {
-    let mut cluster = start_etcd(&ClusterConfig::new(&Program::release(NEWEST)?, 3).linked())?;
+    let mut cluster = start_etcd(&ClusterConfig::new(&Program::etcd_release(NEWEST)?, 3).with_links())?;
     let leader = cluster.wait_leader()?;
     // The rehearsal has its snapshot, and waits for the member that is cut off.
-    let cut_off = cluster.others(leader)[0];
-    cluster.links().partition(&[cut_off], &cluster.others(cut_off), Link::Silent);
+    let cut_off = cluster.other_members(leader)[0];
+    cluster.links().partition(&[cut_off], &cluster.other_members(cut_off), Link::Silent);
     cluster.member(leader).client()?.put("missed", "by one")?;
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
-        let mut child = rehearse_on(&cluster, leader)?
+        let mut child = rehearse_command(&cluster, leader)?
             .arg("--data-dir=absent")
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -370,7 +382,7 @@ fn interrupted_rehearsal_leaves_no_files() -> anyhow::Result<()> {
         ensure!(child.wait()?.signal() == Some(signal.as_raw()));
         ensure!(list_dir(&scratch_dir(&cluster))?.is_empty(), "the snapshot is left");
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -380,14 +392,14 @@ fn rehearsal_refuses_to_fill_etcds_disk_needs_root() -> anyhow::Result<()> {
     cluster.member_mut(0).setup.flags.push(format!("--data-dir={}/data", disk.dir().display()));
     cluster.start_all()?;
     let (pid, scratch) = (cluster.member(0).pid(), disk.dir().join("scratch"));
-    expect(
+    expect_report(
         &mut rehearsal::command(pid, &scratch)?,
         2,
         &["must stay free for etcd", "choose another --scratch-dir"],
     )?;
     ensure!(list_dir(&scratch)?.is_empty());
     disk.fill()?;
-    expect(&mut rehearse_on(&cluster, 0)?, 1, &["FAILED space", LIKE_ETCD])?;
+    expect_report(&mut rehearse_command(&cluster, 0)?, 1, &["FAILED space", LIKE_ETCD])?;
     drop(disk);
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -4,7 +4,7 @@ use ::tests::etcdctl::create_users;
 use ::tests::{Program, Release, free_port};
 use anyhow::ensure;
 
-use crate::tls::member::{curl, etcdctl, start_single};
+use crate::tls::member::{curl, etcdctl, start_single_member};
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
@@ -13,20 +13,25 @@ const NOT_LISTED: &str = "only if --ui-cert-users lists";
 const OWN_PAGE: &str = "Sec-Fetch-Site: same-origin";
 
 /// The head and the body of the response.
-fn curl_with_head(pki: &Pki, name: &str, headers: &[&str], request: &[&str]) -> anyhow::Result<String> {
+fn curl_with_response_headers(
+    pki: &Pki,
+    name: &str,
+    headers: &[&str],
+    request: &[&str],
+) -> anyhow::Result<String> {
     let headers = headers.iter().flat_map(|header| ["-H", header]);
     let arguments: Vec<&str> = headers.chain(["-i"]).chain(request.iter().copied()).collect();
     Ok(curl(pki, Some(name), &arguments)?.body)
 }
 
 #[test]
-fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> {
+fn allowed_certificate_authenticates_only_same_origin_requests() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     for name in ["ana", "root"] {
         pki.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
     let flags = ["--bcrypt-cost=4", "--ui-cert-users=client, ana,*", "--cors=https://app.example"];
-    let member = start_single(&Program::kvorum()?, &pki, &flags)?;
+    let member = start_single_member(&Program::kvorum()?, &pki, &flags)?;
     let url = member.https_url();
     create_users(|words| etcdctl(&pki, Release::V3_4, &url, words).map(drop))?;
     let own = format!("Origin: {url}");
@@ -45,7 +50,7 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
         ("root", &own, "kv/range", "a2V5LQ==", NOT_LISTED),
     ] {
         let request = [&format!("{url}/ui/api/v3/{path}"), "-d", &format!(r#"{{"key":"{key}"}}"#)];
-        let answer = curl_with_head(&pki, name, &[header], &request)?;
+        let answer = curl_with_response_headers(&pki, name, &[header], &request)?;
         ensure!(answer.contains(expected), "{name} {header} {path}: {answer}");
     }
     Ok(())
@@ -55,7 +60,7 @@ fn listed_certificate_is_a_user_for_the_own_origin_only() -> anyhow::Result<()> 
 fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
-    let member = start_single(&Program::kvorum()?, &pki, &["--bcrypt-cost=4"])?;
+    let member = start_single_member(&Program::kvorum()?, &pki, &["--bcrypt-cost=4"])?;
     let url = member.https_url();
     let call = |path: &str, header: &str, body: &str| {
         let target = format!("{url}/ui/api/v3/{path}");
@@ -71,7 +76,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
         let answer = call("auth/user/list", header, "{}")?;
         ensure!(answer.contains("\"code\"") && !answer.contains("\"users\""), "{header}: {answer}");
     }
-    let session = curl_with_head(&pki, "root", &[], &[&format!("{url}/ui/api/session")])?;
+    let session = curl_with_response_headers(&pki, "root", &[], &[&format!("{url}/ui/api/session")])?;
     ensure!(session.contains(r#""certificate":null"#) && session.contains(r#""unlistedCertificate":"root""#));
 
     let login = call("auth/authenticate", "X: y", r#"{"name":"ana","password":"word"}"#)?;
@@ -81,7 +86,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
     ensure!(call("auth/user/list", &token, "{}")?.contains("permission denied"));
 
     // `/v2` itself takes the name, as in etcd.
-    let v2 = |request: &[&str]| curl_with_head(&pki, "root", &[OWN_PAGE], request);
+    let v2 = |request: &[&str]| curl_with_response_headers(&pki, "root", &[OWN_PAGE], request);
     v2(&["-XPUT", &format!("{url}/v2/auth/users/root"), "-d", r#"{"user":"root","password":"secret"}"#])?;
     v2(&["-XPUT", &format!("{url}/v2/auth/enable")])?;
     ensure!(v2(&[&format!("{url}/v2/auth/users")])?.contains(r#""user":"root""#));
@@ -96,7 +101,7 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     let metrics = format!("https://127.0.0.1:{}", free_port()?);
     // Certificates are required, but name no users.
     let flags = ["--client-cert-auth=false", "--cors=*,https://app.example"];
-    let member = start_single(
+    let member = start_single_member(
         &Program::kvorum()?,
         &pki,
         &[&flags[..], &[&format!("--listen-metrics-urls={metrics}")]].concat(),
@@ -121,7 +126,12 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     ];
     let send_all = |headers: &[&str], is_refused: bool| {
         for (options, url) in &requests {
-            let answer = curl_with_head(&pki, "client", headers, &[options, &[url.as_str()][..]].concat())?;
+            let answer = curl_with_response_headers(
+                &pki,
+                "client",
+                headers,
+                &[options, &[url.as_str()][..]].concat(),
+            )?;
             ensure!(answer.starts_with("HTTP/"), "{headers:?} {url}: {answer}");
             ensure!(answer.contains(CORS_ERROR) == is_refused, "{headers:?} {url}: {answer}");
         }
@@ -131,9 +141,9 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     send_all(&["Origin: null"], true)?;
     send_all(&["Sec-Fetch-Site: same-site"], true)?;
     send_all(&[&format!("Origin: {}", member.url())], true)?;
-    ensure!(!curl_with_head(&pki, "client", &[], &[&at("/v2/keys/")])?.contains("queue"));
+    ensure!(!curl_with_response_headers(&pki, "client", &[], &[&at("/v2/keys/")])?.contains("queue"));
     ensure!(
-        !curl_with_head(&pki, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?
+        !curl_with_response_headers(&pki, "client", &[], &[&at("/v3/kv/range"), "-d", r#"{"key":"YQ=="}"#])?
             .contains("kvs")
     );
 
@@ -144,7 +154,7 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     send_all(&["Sec-Fetch-Mode: cors"], false)?;
     let link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate", "Accept: text/html"];
     ensure!(
-        curl_with_head(&pki, "client", &link, &["-L", &at("/")])?.contains("main.js"),
+        curl_with_response_headers(&pki, "client", &link, &["-L", &at("/")])?.contains("main.js"),
         "a link opens the console"
     );
     Ok(())

@@ -10,7 +10,7 @@ use client::{Client, Config, Credentials, Endpoint, Tls, TlsFiles};
 use proto::etcdserverpb::{HashKvRequest, MemberListRequest, PutRequest, RangeRequest};
 
 use crate::tls::disaster::{dump_state, fill};
-use crate::tls::member::{TIMEOUT, start_three, wait_healthy};
+use crate::tls::member::{TIMEOUT, start_three_members, wait_healthy};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
@@ -69,11 +69,14 @@ fn kill_under_load(pki: &Pki, members: &mut [Node]) -> anyhow::Result<Vec<(Strin
     })
 }
 
-fn check_swap(release: Release) -> anyhow::Result<()> {
+fn check_conversion(release: Release) -> anyhow::Result<()> {
     let pki = standard_pki()?;
     // Snapshots of the v2 tree are made and the WAL is truncated while the test runs.
-    let mut members =
-        start_three(&Program::release(release)?, &pki, &["--bcrypt-cost=4", "--snapshot-count=100"])?;
+    let mut members = start_three_members(
+        &Program::etcd_release(release)?,
+        &pki,
+        &["--bcrypt-cost=4", "--snapshot-count=100"],
+    )?;
     fill(&pki, &members)?;
     let (before, ids) = (dump_state(&pki, &members[0])?, cluster_identity(&root_client(&pki, &members[0])?)?);
     let acknowledged = kill_under_load(&pki, &mut members)?;
@@ -108,10 +111,10 @@ fn check_swap(release: Release) -> anyhow::Result<()> {
 
 #[test]
 fn killed_etcd_3_4_members_restart_as_kvorum() -> anyhow::Result<()> {
-    check_swap(Release::V3_4)
+    check_conversion(Release::V3_4)
 }
 
 #[test]
 fn killed_etcd_3_5_members_restart_as_kvorum() -> anyhow::Result<()> {
-    check_swap(Release::V3_5)
+    check_conversion(Release::V3_5)
 }

@@ -10,20 +10,20 @@ use ::tests::{Node, Program};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::tls::member::{curl, start_three, wait_healthy};
+use crate::tls::member::{curl, start_three_members, wait_healthy};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
 const ROOT: &str = "--user=root:secret";
 
 /// Runs kvorumctl with the certificate `client` and these members.
-fn ctl(pki: &Pki, members: &[Node], words: &[&str]) -> anyhow::Result<String> {
+fn run_kvorumctl(pki: &Pki, members: &[Node], words: &[&str]) -> anyhow::Result<String> {
     let urls: Vec<String> = members.iter().map(Node::https_url).collect();
     let flags = [
         format!("--endpoints={}", urls.join(",")),
-        format!("--cacert={}", pki.arg("ca.pem")),
-        format!("--cert={}", pki.arg("client.pem")),
-        format!("--key={}", pki.arg("client-key.pem")),
+        format!("--cacert={}", pki.path_arg("ca.pem")),
+        format!("--cert={}", pki.path_arg("client.pem")),
+        format!("--key={}", pki.path_arg("client-key.pem")),
         "--command-timeout=30s".to_owned(),
     ];
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
@@ -39,18 +39,18 @@ fn v2_put(pki: &Pki, member: &Node, key: &str, form: &str) -> anyhow::Result<()>
 
 pub(super) fn fill(pki: &Pki, members: &[Node]) -> anyhow::Result<()> {
     for number in 0..30 {
-        ctl(pki, members, &["put", &format!("key-{}", number % 10), &format!("value {number}")])?;
+        run_kvorumctl(pki, members, &["put", &format!("key-{}", number % 10), &format!("value {number}")])?;
     }
     for number in 0..3 {
-        let granted = ctl(pki, members, &["lease", "grant", &(5000 + number).to_string()])?;
+        let granted = run_kvorumctl(pki, members, &["lease", "grant", &(5000 + number).to_string()])?;
         let id = granted.split_whitespace().nth(1).context("an id")?;
-        ctl(pki, members, &["put", &format!("leased-{number}"), "x", "--lease", id])?;
+        run_kvorumctl(pki, members, &["put", &format!("leased-{number}"), "x", "--lease", id])?;
     }
-    ctl(pki, members, &["del", "key-3"])?;
+    run_kvorumctl(pki, members, &["del", "key-3"])?;
     for number in 0..20 {
         v2_put(pki, &members[number % 3], &format!("tree/{}/{number}", number % 4), "value=x&ttl=7200")?;
     }
-    etcdctl::create_users(|words| ctl(pki, members, words).map(drop))
+    etcdctl::create_users(|words| run_kvorumctl(pki, members, words).map(drop))
 }
 
 /// Everything that a member shows, at the latest and at an old revision.
@@ -65,7 +65,7 @@ pub(super) fn dump_state(pki: &Pki, member: &Node) -> anyhow::Result<String> {
         &["user", "get", "ana", "--detail"],
         &["role", "get", "reader"],
     ] {
-        let shown = ctl(pki, at, &[&[ROOT], words].concat())?;
+        let shown = run_kvorumctl(pki, at, &[&[ROOT], words].concat())?;
         let mut lines: Vec<&str> = shown.lines().collect();
         if words[0] == "lease" {
             // Leases are listed by expiry, which changes when the member starts.
@@ -75,25 +75,26 @@ pub(super) fn dump_state(pki: &Pki, member: &Node) -> anyhow::Result<String> {
     }
     let tree = format!("{}/v2/keys/?recursive=true&sorted=true", member.https_url());
     let tree: Value = serde_json::from_str(&curl(pki, Some("client"), &[&tree])?.body)?;
-    state.push_str(&without_ttl(tree).to_string());
+    state.push_str(&strip_ttl(tree).to_string());
     Ok(state)
 }
 
 /// Removes the remaining TTL, which depends on the clock.
-fn without_ttl(mut tree: Value) -> Value {
+fn strip_ttl(mut tree: Value) -> Value {
     match &mut tree {
         Value::Object(fields) => {
             fields.remove("ttl");
-            fields.values_mut().for_each(|field| *field = without_ttl(field.take()));
+            fields.values_mut().for_each(|field| *field = strip_ttl(field.take()));
         }
-        Value::Array(nodes) => nodes.iter_mut().for_each(|node| *node = without_ttl(node.take())),
+        Value::Array(nodes) => nodes.iter_mut().for_each(|node| *node = strip_ttl(node.take())),
         _ => {}
     }
     tree
 }
 
 fn revision(pki: &Pki, members: &[Node]) -> anyhow::Result<i64> {
-    let output: Value = serde_json::from_str(&ctl(pki, members, &[ROOT, "get", "none", "-w", "json"])?)?;
+    let output: Value =
+        serde_json::from_str(&run_kvorumctl(pki, members, &[ROOT, "get", "none", "-w", "json"])?)?;
     output["header"]["revision"].as_i64().context("a revision")
 }
 
@@ -132,9 +133,9 @@ fn ensure_state(pki: &Pki, members: &[Node], expected: &str) -> anyhow::Result<(
         let difference = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
         ensure!(found == expected, "{}: {difference:?}", member.name);
         let at = std::slice::from_ref(member);
-        ensure!(ctl(pki, at, &["--user=ana:word", "get", "key-1"])?.starts_with("key-1\n"));
+        ensure!(run_kvorumctl(pki, at, &["--user=ana:word", "get", "key-1"])?.starts_with("key-1\n"));
         for words in [&["get", "key-1"][..], &["--user=ana:word", "put", "key-1", "x"]] {
-            ensure!(ctl(pki, at, words).is_err(), "{words:?} is allowed");
+            ensure!(run_kvorumctl(pki, at, words).is_err(), "{words:?} is allowed");
         }
     }
     Ok(())
@@ -143,22 +144,23 @@ fn ensure_state(pki: &Pki, members: &[Node], expected: &str) -> anyhow::Result<(
 #[test]
 fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let mut members = start_three(&Program::kvorum()?, &pki, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
+    let mut members =
+        start_three_members(&Program::kvorum()?, &pki, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
     fill(&pki, &members)?;
     let saved_at = revision(&pki, &members)?;
     let saved = dump_state(&pki, &members[1])?;
-    let file = pki.arg("backup.db");
-    ctl(&pki, &members[1..2], &[ROOT, "snapshot", "save", &file])?;
+    let file = pki.path_arg("backup.db");
+    run_kvorumctl(&pki, &members[1..2], &[ROOT, "snapshot", "save", &file])?;
 
     for number in 0..10 {
-        ctl(&pki, &members, &[ROOT, "put", &format!("later-{number}"), "x"])?;
+        run_kvorumctl(&pki, &members, &[ROOT, "put", &format!("later-{number}"), "x"])?;
         v2_put(&pki, &members[0], &format!("later/{number}"), "value=x")?;
     }
-    ctl(&pki, &members, &[ROOT, "put", "last", "x"])?;
+    run_kvorumctl(&pki, &members, &[ROOT, "put", "last", "x"])?;
     let later_at = revision(&pki, &members)?;
     let later = dump_state(&pki, &members[2])?;
     for number in 0..5 {
-        ctl(&pki, &members, &[ROOT, "put", &format!("too-late-{number}"), "x"])?;
+        run_kvorumctl(&pki, &members, &[ROOT, "put", &format!("too-late-{number}"), "x"])?;
     }
     for member in &mut members {
         member.terminate()?;
@@ -174,18 +176,18 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
     restore_to_revision(&pki, &mut members, &archive, later_at)?;
     ensure_state(&pki, &members, &later)?;
     ensure!(revision(&pki, &members)? == later_at, "the revision is not the requested one");
-    ctl(&pki, &members, &[ROOT, "put", "last", "since"])?;
+    run_kvorumctl(&pki, &members, &[ROOT, "put", "last", "since"])?;
 
     // Watches at old revisions must fail, so that clients start again.
     let archive = format!("--archive-dir={}", archive.display());
     let words = [&archive, "--bump-revision=1000", "--mark-compacted"];
     wipe_and_restore(&pki, &mut members, "third", &words)?;
     for since in [saved_at, later_at, later_at + 100] {
-        let watch = ctl(&pki, &members, &[ROOT, "watch", "key-1", &format!("--rev={since}")]);
+        let watch = run_kvorumctl(&pki, &members, &[ROOT, "watch", "key-1", &format!("--rev={since}")]);
         let response = watch.err().context("a watch at an old revision continues")?.to_string();
         ensure!(response.contains("required revision has been compacted"), "{response}");
     }
-    let all = ctl(&pki, &members, &[ROOT, "get", "too-late", "--prefix", "--keys-only"])?;
+    let all = run_kvorumctl(&pki, &members, &[ROOT, "get", "too-late", "--prefix", "--keys-only"])?;
     ensure!(all.matches("too-late-").count() == 5, "the last writes are not in the archive: {all}");
     Ok(())
 }
@@ -193,7 +195,7 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
 /// Restores from the archive of a single member. A revision after its end is rejected.
 fn restore_to_revision(pki: &Pki, members: &mut [Node], archive: &Path, later: i64) -> anyhow::Result<()> {
     let archive = format!("--archive-dir={}", archive.display());
-    let target = pki.arg("nothing");
+    let target = pki.path_arg("nothing");
     let far = format!("--to-revision={}", later + 1000);
     let refused = kvorumctl(&["snapshot", "restore", &archive, &far, "--data-dir", &target]);
     let refused = refused.err().context("a revision after the end is accepted")?.to_string();

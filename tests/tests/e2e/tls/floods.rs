@@ -7,7 +7,7 @@ use ::tests::{Node, Program, Release, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::tls::member::{TIMEOUT, curl, etcdctl, start_three};
+use crate::tls::member::{TIMEOUT, curl, etcdctl, start_three_members};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
@@ -20,7 +20,7 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
     // The members inherit this limit.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
-    let members = start_three(&Program::kvorum()?, &pki, &[])?;
+    let members = start_three_members(&Program::kvorum()?, &pki, &[])?;
     let target = &members[0];
     let terms = |member: &Node| -> anyhow::Result<String> {
         let body = curl(

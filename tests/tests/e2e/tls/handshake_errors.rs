@@ -6,7 +6,8 @@ use ::tests::{Node, Program, Release, until};
 use anyhow::ensure;
 
 use crate::tls::member::{
-    CurlOutput, TIMEOUT, curl, etcdctl, prepare, spawn_cluster, spawn_single, start_single,
+    CurlOutput, TIMEOUT, curl, etcdctl, prepare_member, spawn_cluster, spawn_single_member,
+    start_single_member,
 };
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
@@ -47,9 +48,9 @@ fn get_version(pki: &Pki, member: &Node, who: Option<&str>) -> anyhow::Result<Cu
 fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     sign_bad_certificates(&pki)?;
-    let crl = ["--client-crl-file", &pki.arg("crl.der")];
-    let ours = start_single(&Program::kvorum()?, &pki, &crl)?;
-    let theirs = start_single(&Program::etcd()?, &pki, &crl)?;
+    let crl = ["--client-crl-file", &pki.path_arg("crl.der")];
+    let ours = start_single_member(&Program::kvorum()?, &pki, &crl)?;
+    let theirs = start_single_member(&Program::etcd()?, &pki, &crl)?;
     for (who, words) in REFUSED_CLIENTS {
         let (here, there) = (get_version(&pki, &ours, who)?, get_version(&pki, &theirs, who)?);
         // curl can notice the closed connection in HTTP/2 frames (16), in a truncated response (18), while it writes
@@ -66,7 +67,7 @@ fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
 
     // A client that does not trust our CA, one without TLS, and one with an old TLS version.
     let url = format!("{}/version", ours.https_url());
-    let other = pki.arg("other.pem");
+    let other = pki.path_arg("other.pem");
     let distrusting = |member: &Node| {
         curl(&pki, Some("client"), &["--cacert", &other, &format!("{}/version", member.https_url())])
     };
@@ -95,7 +96,7 @@ fn clients_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
 fn check_allowed_name(rule: [&str; 2], reason: &str) -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.sign("ca", "friend", "client", &["friend.example"], KeyType::Ecdsa)?;
-    let member = spawn_single(&Program::kvorum()?, &pki, &rule)?;
+    let member = spawn_single_member(&Program::kvorum()?, &pki, &rule)?;
     let url = format!("{}/health", member.https_url());
     let healthy = || curl(&pki, Some("friend"), &[&url]).ok().filter(|answer| answer.body.contains("true"));
     ensure!(until(TIMEOUT, healthy).is_some(), "{}", member.log());
@@ -112,8 +113,8 @@ fn peer_name_mismatch_logs_the_names_in_the_certificate() -> anyhow::Result<()> 
     let program = Program::kvorum()?;
     let member = |name: &str, certificate: &str| {
         let (cert, key) =
-            (pki.arg(&format!("{certificate}.pem")), pki.arg(&format!("{certificate}-key.pem")));
-        prepare(&program, &pki, name, &["--peer-cert-file", &cert, "--peer-key-file", &key])
+            (pki.path_arg(&format!("{certificate}.pem")), pki.path_arg(&format!("{certificate}-key.pem")));
+        prepare_member(&program, &pki, name, &["--peer-cert-file", &cert, "--peer-key-file", &key])
     };
     let mut members = [member("a", "peer")?, member("b", "elsewhere")?];
     spawn_cluster(&mut members, "https")?;
@@ -140,7 +141,7 @@ fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<(
             &[&["--ciphers", "ECDHE-ECDSA-AES128-GCM-SHA256"], &["--tlsv1.3"]],
         ),
     ] {
-        let member = start_single(&Program::kvorum()?, &pki, flags)?;
+        let member = start_single_member(&Program::kvorum()?, &pki, flags)?;
         let asked = |more: &[&str]| {
             let url = format!("{}/version", member.https_url());
             curl(&pki, Some("client"), &[more, &[&url]].concat())
@@ -160,7 +161,7 @@ fn world_readable_key_logs_a_warning() -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let pki = standard_pki()?;
     fs::set_permissions(pki.path("server-key.pem"), fs::Permissions::from_mode(0o644))?;
-    let member = start_single(&Program::kvorum()?, &pki, &[])?;
+    let member = start_single_member(&Program::kvorum()?, &pki, &[])?;
     member.wait_log_line(&[
         "all users of this machine can read this private key",
         "server-key.pem",

@@ -7,15 +7,17 @@ use ::tests::etcdctl::kvorumctl;
 use ::tests::{Node, Program, until};
 use anyhow::{Context, ensure};
 
-use crate::tls::member::{TIMEOUT, client_flags, curl, peer_files, prepare, start_single, wait_healthy};
+use crate::tls::member::{
+    TIMEOUT, client_flags, curl, peer_files, prepare_member, start_single_member, wait_healthy,
+};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
 #[test]
 fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let secure = start_single(&Program::kvorum()?, &pki, &[])?;
-    let mut mixed = prepare(&Program::kvorum()?, &pki, "mixed", &[])?;
+    let secure = start_single_member(&Program::kvorum()?, &pki, &[])?;
+    let mut mixed = prepare_member(&Program::kvorum()?, &pki, "mixed", &[])?;
     let both = format!("--listen-client-urls={},http://{}", mixed.https_url(), mixed.address());
     mixed.flags.push(both);
     mixed.spawn()?;
@@ -42,7 +44,8 @@ fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
             "--peer-client-cert-auth".to_owned(),
         ];
         let mut member = Node::new(&Program::kvorum()?, name, |client, _| {
-            let listen = format!("--listen-client-urls=https://127.0.0.1:{client},unixs://{}", pki.arg(name));
+            let listen =
+                format!("--listen-client-urls=https://127.0.0.1:{client},unixs://{}", pki.path_arg(name));
             [client_flags(&pki, client), peer_files(&pki), more.to_vec(), vec![listen]].concat()
         })?;
         // The sockets of members are in the working directory, which these two do not share.
@@ -52,7 +55,7 @@ fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
         members.push(member);
     }
     members.iter().try_for_each(|member| wait_healthy(&pki, member))?;
-    let (socket, url) = (pki.arg("b"), "https://localhost/v2/keys/k");
+    let (socket, url) = (pki.path_arg("b"), "https://localhost/v2/keys/k");
     let put = ["--unix-socket", &socket, "-X", "PUT", url, "-d", "value=v"];
     ensure!(curl(&pki, None, &put)?.code != 0, "the socket needs no certificate");
     ensure!(curl(&pki, Some("client"), &put)?.body.contains("\"set\""));
@@ -63,7 +66,7 @@ fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
 }
 
 /// Signs the key of `client` again as `name`, in a certificate without extensions.
-fn sign_v1(pki: &Pki, name: &str, authority: &str, days: &str) -> anyhow::Result<()> {
+fn sign_x509_v1(pki: &Pki, name: &str, authority: &str, days: &str) -> anyhow::Result<()> {
     let (ca, key, out) = (format!("{authority}.pem"), format!("{authority}-key.pem"), format!("{name}.pem"));
     fs::copy(pki.path("client-key.pem"), pki.path(&format!("{name}-key.pem")))?;
     pki.openssl(&["req", "-new", "-key", "client-key.pem", "-subj", "/CN=client", "-out", "v1.csr"])?;
@@ -86,7 +89,7 @@ fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
         ("signed-by-a-leaf", "server", "1"),
         ("revoked", "ca", "1"),
     ];
-    cases.iter().try_for_each(|(name, authority, days)| sign_v1(&pki, name, authority, days))?;
+    cases.iter().try_for_each(|(name, authority, days)| sign_x509_v1(&pki, name, authority, days))?;
     pki.revoke("revoked")?;
     // As Notepad saves it.
     fs::write(
@@ -96,9 +99,9 @@ fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
     // As `>` of PowerShell saves it.
     let list = format!("\u{feff}{}", pki.openssl(&["crl", "-inform", "DER", "-in", "crl.der"])?);
     fs::write(pki.path("saved.crl"), list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>())?;
-    let crl = format!("--client-crl-file={}", pki.arg("saved.crl"));
-    let ca = format!("--trusted-ca-file={}", pki.arg("saved.pem"));
-    let member = start_single(&Program::kvorum()?, &pki, &[&crl, &ca])?;
+    let crl = format!("--client-crl-file={}", pki.path_arg("saved.crl"));
+    let ca = format!("--trusted-ca-file={}", pki.path_arg("saved.pem"));
+    let member = start_single_member(&Program::kvorum()?, &pki, &[&crl, &ca])?;
     for (name, ..) in cases {
         let answer = curl(&pki, Some(name), &[&format!("{}/health", member.https_url())])?;
         ensure!(answer.body.contains("\"true\"") == (name == "valid"), "{name}: {answer:?}");

@@ -21,7 +21,12 @@ pub(crate) struct CurlOutput {
 
 /// Creates a member that requires certificates of the PKI on both ports, without starting it. `more` are additional
 /// flags.
-pub(crate) fn prepare(program: &Program, pki: &Pki, name: &str, more: &[&str]) -> anyhow::Result<Node> {
+pub(crate) fn prepare_member(
+    program: &Program,
+    pki: &Pki,
+    name: &str,
+    more: &[&str],
+) -> anyhow::Result<Node> {
     Node::new(program, name, |client, peer| {
         let more = more.iter().map(ToString::to_string).collect();
         [client_flags(pki, client), peer_flags(pki, peer), more].concat()
@@ -29,22 +34,22 @@ pub(crate) fn prepare(program: &Program, pki: &Pki, name: &str, more: &[&str]) -
 }
 
 /// Starts a cluster of one such member, without waiting for it.
-pub(crate) fn spawn_single(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Node> {
-    let mut member = prepare(program, pki, "single", more)?;
+pub(crate) fn spawn_single_member(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Node> {
+    let mut member = prepare_member(program, pki, "single", more)?;
     spawn_cluster(slice::from_mut(&mut member), "https")?;
     Ok(member)
 }
 
-/// Like [`spawn_single`], and waits until it is healthy.
-pub(crate) fn start_single(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Node> {
-    let member = spawn_single(program, pki, more)?;
+/// Like [`spawn_single_member`], and waits until it is healthy.
+pub(crate) fn start_single_member(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Node> {
+    let member = spawn_single_member(program, pki, more)?;
     wait_healthy(pki, &member)?;
     Ok(member)
 }
 
 /// Starts a cluster of three such members, and waits until they are healthy.
-pub(crate) fn start_three(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Vec<Node>> {
-    let members = ["a", "b", "c"].into_iter().map(|name| prepare(program, pki, name, more));
+pub(crate) fn start_three_members(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Vec<Node>> {
+    let members = ["a", "b", "c"].into_iter().map(|name| prepare_member(program, pki, name, more));
     let mut members = members.collect::<anyhow::Result<Vec<_>>>()?;
     spawn_cluster(&mut members, "https")?;
     members.iter().try_for_each(|member| wait_healthy(pki, member))?;
@@ -97,7 +102,7 @@ pub(crate) fn peer_files(pki: &Pki) -> Vec<String> {
 }
 
 fn file_flags<const N: usize>(pki: &Pki, named: [(&str, &str); N]) -> Vec<String> {
-    named.into_iter().flat_map(|(flag, file)| [format!("--{flag}"), pki.arg(file)]).collect()
+    named.into_iter().flat_map(|(flag, file)| [format!("--{flag}"), pki.path_arg(file)]).collect()
 }
 
 /// Waits until it is healthy for a client with the certificate `client`.
@@ -112,13 +117,13 @@ pub(crate) fn wait_healthy(pki: &Pki, member: &Node) -> anyhow::Result<()> {
 /// Runs curl with the trusted CA and the certificate of this name.
 pub(crate) fn curl(pki: &Pki, certificate: Option<&str>, arguments: &[&str]) -> anyhow::Result<CurlOutput> {
     let mut command = Command::new("curl");
-    command.args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", &pki.arg("ca.pem")]);
+    command.args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", &pki.path_arg("ca.pem")]);
     if let Some(name) = certificate {
         command.args([
             "--cert",
-            &pki.arg(&format!("{name}.pem")),
+            &pki.path_arg(&format!("{name}.pem")),
             "--key",
-            &pki.arg(&format!("{name}-key.pem")),
+            &pki.path_arg(&format!("{name}-key.pem")),
         ]);
     }
     let Output { status, stdout, .. } = command.args(arguments).stdin(Stdio::null()).output()?;
@@ -132,21 +137,21 @@ pub(crate) fn etcdctl(
     endpoints: &str,
     arguments: &[&str],
 ) -> anyhow::Result<String> {
-    let (success, output) = etcdctl_as(pki, "client", release, endpoints, arguments)?;
+    let (success, output) = etcdctl_with_cert(pki, "client", release, endpoints, arguments)?;
     ensure!(success, "etcdctl {arguments:?} fails: {output}");
     Ok(output)
 }
 
 /// Runs etcdctl with the trusted CA and the certificate of this name. Returns whether it succeeded, and its output.
-pub(crate) fn etcdctl_as(
+pub(crate) fn etcdctl_with_cert(
     pki: &Pki,
     name: &str,
     release: Release,
     endpoints: &str,
     arguments: &[&str],
 ) -> anyhow::Result<(bool, String)> {
-    let (cert, key) = (pki.arg(&format!("{name}.pem")), pki.arg(&format!("{name}-key.pem")));
-    let ca = pki.arg("ca.pem");
+    let (cert, key) = (pki.path_arg(&format!("{name}.pem")), pki.path_arg(&format!("{name}-key.pem")));
+    let ca = pki.path_arg("ca.pem");
     let output = Command::new(release.program("etcdctl")?)
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoints, "--cacert", &ca, "--cert", &cert, "--key", &key])

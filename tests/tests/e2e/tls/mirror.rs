@@ -8,17 +8,17 @@ use ::tests::{Node, Program, until};
 use anyhow::{Context, ensure};
 
 use crate::support::KillOnDrop;
-use crate::tls::member::{TIMEOUT, start_single};
+use crate::tls::member::{TIMEOUT, start_single_member};
 use crate::tls::pki::Pki;
 use crate::tls::serving::standard_pki;
 
 /// The flags for a PKI's certificates. `begin` is the prefix of the flags' names.
 fn tls_flags(pki: &Pki, begin: &str) -> [String; 3] {
     let files = [("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client-key.pem")];
-    files.map(|(flag, file)| format!("--{begin}{flag}={}", pki.arg(file)))
+    files.map(|(flag, file)| format!("--{begin}{flag}={}", pki.path_arg(file)))
 }
 
-fn ctl(pki: &Pki, member: &Node, words: &[&str]) -> anyhow::Result<String> {
+fn run_kvorumctl(pki: &Pki, member: &Node, words: &[&str]) -> anyhow::Result<String> {
     let (files, url) = (tls_flags(pki, ""), format!("--endpoints={}", member.https_url()));
     let flags = [url.as_str(), &files[0], &files[1], &files[2], "--command-timeout=30s"];
     kvorumctl(&[&flags, words].concat())
@@ -33,12 +33,12 @@ fn enable_auth(pki: &Pki, member: &Node, may: &str, prefixes: &[&str]) -> anyhow
         &["role", "add", "copier"],
         &["user", "grant-role", "mirror", "copier"],
     ] {
-        ctl(pki, member, words)?;
+        run_kvorumctl(pki, member, words)?;
     }
     for prefix in prefixes {
-        ctl(pki, member, &["role", "grant-permission", "copier", may, prefix, "--prefix"])?;
+        run_kvorumctl(pki, member, &["role", "grant-permission", "copier", may, prefix, "--prefix"])?;
     }
-    ctl(pki, member, &["auth", "enable"]).map(drop)
+    run_kvorumctl(pki, member, &["auth", "enable"]).map(drop)
 }
 
 /// The command for a mirror, or for `--verify`.
@@ -62,11 +62,12 @@ fn mirror_command(
 fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> {
     let (here, there) = (standard_pki()?, standard_pki()?);
     let program = Program::kvorum()?;
-    let (source, target) = (start_single(&program, &here, &[])?, start_single(&program, &there, &[])?);
+    let (source, target) =
+        (start_single_member(&program, &here, &[])?, start_single_member(&program, &there, &[])?);
     for number in 0..30 {
-        ctl(&here, &source, &["put", &format!("app/{number}"), "before"])?;
+        run_kvorumctl(&here, &source, &["put", &format!("app/{number}"), "before"])?;
     }
-    ctl(&there, &target, &["put", "copy/stray", "goes"])?;
+    run_kvorumctl(&there, &target, &["put", "copy/stray", "goes"])?;
     enable_auth(&here, &source, "read", &["app/"])?;
     enable_auth(&there, &target, "readwrite", &["copy/", "mirror/"])?;
     let (pkis, members) = ([&here, &there], [&source, &target]);
@@ -81,10 +82,12 @@ fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> 
     }
     let running = KillOnDrop(mirror_command(pkis, members, "word", &[])?.spawn()?);
     let root = "--user=root:secret";
-    let get = |key: &str| ctl(&there, &target, &[root, "get", key, "--print-value-only"]).unwrap_or_default();
+    let get = |key: &str| {
+        run_kvorumctl(&there, &target, &[root, "get", key, "--print-value-only"]).unwrap_or_default()
+    };
     until(TIMEOUT, || (get("copy/29") == "before\n").then_some(())).context("the copy")?;
-    ctl(&here, &source, &[root, "put", "app/0", "after"])?;
-    ctl(&here, &source, &[root, "del", "app/1"])?;
+    run_kvorumctl(&here, &source, &[root, "put", "app/0", "after"])?;
+    run_kvorumctl(&here, &source, &[root, "del", "app/1"])?;
     until(TIMEOUT, || (get("copy/0") == "after\n" && get("copy/1").is_empty()).then_some(()))
         .context("a later write")?;
     ensure!(get("copy/stray").is_empty(), "a key that the source does not have was not deleted");

@@ -2,7 +2,6 @@
 //!
 //! docs/operations/tls.md describes the same steps.
 
-mod changes;
 mod console;
 mod conversion;
 mod disaster;
@@ -15,6 +14,7 @@ mod mirror;
 mod names;
 mod peers;
 mod pki;
+mod reconfiguration;
 mod refused_bodies;
 mod rehearsal;
 mod serving;

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::ensure;
 use tests::{Program, until};
 
-use crate::tls::member::{TIMEOUT, curl, spawn_single, start_single};
+use crate::tls::member::{TIMEOUT, curl, spawn_single_member, start_single_member};
 use crate::tls::pki::KeyType;
 use crate::tls::serving::standard_pki;
 
@@ -26,7 +26,7 @@ fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
             "it must be valid for n1.cluster.example",
         ),
     ] {
-        let member = start_single(&Program::kvorum()?, &pki, &rule)?;
+        let member = start_single_member(&Program::kvorum()?, &pki, &rule)?;
         let asked =
             |who: &str| curl(&pki, Some(who), &[&format!("https://127.0.0.1:{}/version", member.peer_port)]);
         for who in accepted {
@@ -47,8 +47,8 @@ fn wildcard_certificate_works_and_near_expiry_is_logged() -> anyhow::Result<()> 
     let names = ["-subj", "/CN=wild", "-addext", "subjectAltName=DNS:*.cluster.example", "-days", "9"];
     let files = ["-keyout", "wild-key.pem", "-out", "wild.pem"];
     pki.openssl(&[&request[..], &names, &files].concat())?;
-    let (cert, key) = (pki.arg("wild.pem"), pki.arg("wild-key.pem"));
-    let member = spawn_single(&Program::kvorum()?, &pki, &["--cert-file", &cert, "--key-file", &key])?;
+    let (cert, key) = (pki.path_arg("wild.pem"), pki.path_arg("wild-key.pem"));
+    let member = spawn_single_member(&Program::kvorum()?, &pki, &["--cert-file", &cert, "--key-file", &key])?;
     member.wait_log_line(&["a certificate expires soon", "wild.pem", "days-left"])?;
     let called = |host: &str| {
         let resolve = format!("{host}:{}:127.0.0.1", member.client_port);
@@ -69,8 +69,8 @@ fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let (plain, over_tls) = (::tests::free_port()?, ::tests::free_port()?);
     let urls = format!("http://127.0.0.1:{plain},https://127.0.0.1:{over_tls}");
-    let member = start_single(&Program::kvorum()?, &pki, &["--listen-metrics-urls", &urls])?;
-    member.wait_log_line(&["TLS is set up", &format!(r#""cert-file":"{}""#, pki.arg("server.pem"))])?;
+    let member = start_single_member(&Program::kvorum()?, &pki, &["--listen-metrics-urls", &urls])?;
+    member.wait_log_line(&["TLS is set up", &format!(r#""cert-file":"{}""#, pki.path_arg("server.pem"))])?;
     let warning = |line: &str| line.contains("scheme is HTTP") && line.contains(&format!(":{plain}"));
     ensure!(!member.log().lines().any(warning), "{}", member.log());
     let get = |who: Option<&str>, url: String| curl(&pki, who, &["-w", " %{http_code}", &url]);
@@ -91,14 +91,14 @@ fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
     // Health checks of containers also support HTTPS.
     let asked = |more: &[&str]| {
         let endpoint = format!("--endpoint=https://127.0.0.1:{}", member.client_port);
-        let ca = format!("--cacert={}", pki.arg("ca.pem"));
+        let ca = format!("--cacert={}", pki.path_arg("ca.pem"));
         Command::new(Program::kvorum()?.path)
             .args(["health", &endpoint, &ca])
             .args(more)
             .output()
             .map_err(anyhow::Error::from)
     };
-    let (cert, key) = (pki.arg("client.pem"), pki.arg("client-key.pem"));
+    let (cert, key) = (pki.path_arg("client.pem"), pki.path_arg("client-key.pem"));
     let response = asked(&["--cert", &cert, "--key", &key])?;
     ensure!(response.status.success(), "{}", String::from_utf8_lossy(&response.stderr));
     ensure!(asked(&[])?.status.code() == Some(1));

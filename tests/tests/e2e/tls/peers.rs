@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use ::tests::{Node, Program, until};
 use anyhow::{Context as _, ensure};
 
-use crate::tls::member::{TIMEOUT, curl, prepare, spawn_cluster, start_single, wait_healthy};
+use crate::tls::member::{TIMEOUT, curl, prepare_member, spawn_cluster, start_single_member, wait_healthy};
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
@@ -23,13 +23,13 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
     pki.sign("ca", "doomed", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     pki.sign("ca", "unused", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     pki.revoke("unused")?;
-    let flag = |flag: &str, file: &str| format!("--peer-{flag}-file={}", pki.arg(file));
+    let flag = |flag: &str, file: &str| format!("--peer-{flag}-file={}", pki.path_arg(file));
     let (program, crl) = (Program::kvorum()?, flag("crl", "crl.der"));
     let mut members = [
-        prepare(&program, &pki, "a", &[&crl])?,
-        prepare(&program, &pki, "b", &[&crl])?,
+        prepare_member(&program, &pki, "a", &[&crl])?,
+        prepare_member(&program, &pki, "b", &[&crl])?,
         // It does not know of its revocation.
-        prepare(&program, &pki, "c", &[&flag("cert", "doomed.pem"), &flag("key", "doomed-key.pem")])?,
+        prepare_member(&program, &pki, "c", &[&flag("cert", "doomed.pem"), &flag("key", "doomed-key.pem")])?,
     ];
     spawn_cluster(&mut members, "https")?;
     members.iter().try_for_each(|member| wait_healthy(&pki, member))?;
@@ -51,7 +51,7 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
 #[test]
 fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let member = start_single(&Program::kvorum()?, &pki, &[])?;
+    let member = start_single_member(&Program::kvorum()?, &pki, &[])?;
     let series = r#"kvorum_tls_certificate_not_after_seconds{listener="peer",file="cert"}"#;
     let before = metric_sum(&pki, &member, series).filter(|end| *end > 0.0).context("no expiry")?;
     pki.openssl(&[
@@ -66,14 +66,14 @@ fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<
         "-out",
         "new.pem",
     ])?;
-    pki.replace("new.pem", "peer.pem")?;
+    pki.replace_file("new.pem", "peer.pem")?;
     until(TIMEOUT, || metric_sum(&pki, &member, series).filter(|end| *end > before))
         .context("the old expiry stays")?;
     Ok(())
 }
 
 #[test]
-fn wildcard_may_cover_any_name_of_the_callers_address_needs_root() -> anyhow::Result<()> {
+fn wildcard_certificate_may_match_any_reverse_dns_name_needs_root() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.sign("ca", "covering", "peer", &["*.peers.test"], KeyType::Ecdsa)?;
     pki.sign("ca", "foreign", "peer", &["*.others.test"], KeyType::Ecdsa)?;
@@ -81,13 +81,13 @@ fn wildcard_may_cover_any_name_of_the_callers_address_needs_root() -> anyhow::Re
     let mut program = Program::kvorum()?;
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/hosts && exec \"$0\" \"$@\"' {} \"$@\"\n",
-        pki.arg("hosts"),
+        pki.path_arg("hosts"),
         program.path.display()
     );
     program.path = pki.path("with-hosts");
     fs::write(&program.path, script)?;
     fs::set_permissions(&program.path, fs::Permissions::from_mode(0o755))?;
-    let member = start_single(&program, &pki, &[])?;
+    let member = start_single_member(&program, &pki, &[])?;
     let url = format!("https://127.0.0.1:{}/version", member.peer_port);
     let is_served =
         |name| curl(&pki, Some(name), &[&url]).is_ok_and(|answer| answer.body.contains("etcdserver"));

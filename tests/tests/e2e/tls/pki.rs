@@ -46,7 +46,7 @@ impl Pki {
     }
 
     /// The path of a file as a command-line argument.
-    pub(crate) fn arg(&self, name: &str) -> String {
+    pub(crate) fn path_arg(&self, name: &str) -> String {
         self.path(name).display().to_string()
     }
 
@@ -84,7 +84,7 @@ impl Pki {
     }
 
     /// Replaces a file atomically: copies the new one, then renames it.
-    pub(crate) fn replace(&self, source: &str, target: &str) -> anyhow::Result<()> {
+    pub(crate) fn replace_file(&self, source: &str, target: &str) -> anyhow::Result<()> {
         fs::copy(self.path(source), self.path("draft"))?;
         Ok(fs::rename(self.path("draft"), self.path(target))?)
     }

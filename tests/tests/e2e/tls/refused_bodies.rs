@@ -7,7 +7,7 @@ use std::fs;
 use anyhow::ensure;
 use tests::Program;
 
-use crate::tls::member::{curl, start_single};
+use crate::tls::member::{curl, start_single_member};
 use crate::tls::serving::standard_pki;
 
 /// More than the initial window of a stream.
@@ -20,10 +20,10 @@ const ROUNDS: usize = 4;
 #[test]
 fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let member = start_single(&Program::kvorum()?, &pki, &[])?;
+    let member = start_single_member(&Program::kvorum()?, &pki, &[])?;
     fs::write(pki.path("body"), vec![b'x'; BODY_BYTES])?;
     fs::write(pki.path("huge"), vec![b'x'; TOO_MANY_BYTES])?;
-    let (body, huge) = (format!("@{}", pki.arg("body")), format!("@{}", pki.arg("huge")));
+    let (body, huge) = (format!("@{}", pki.path_arg("body")), format!("@{}", pki.path_arg("huge")));
     let json = "Content-Type: application/json";
     let table = [
         ("POST", "/v3/nothing", &body, "", "404"),

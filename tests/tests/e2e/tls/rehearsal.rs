@@ -1,10 +1,10 @@
 //! `kvorum rehearse` beside etcd members that require client certificates, and then a user.
 
-use ::tests::rehearsal::{self, TrialServer, expect};
+use ::tests::rehearsal::{self, TrialServer, expect_report};
 use ::tests::{Node, Program, Release};
 use anyhow::ensure;
 
-use crate::tls::member::{curl, etcdctl, start_three};
+use crate::tls::member::{curl, etcdctl, start_three_members};
 use crate::tls::pki::KeyType;
 use crate::tls::serving::standard_pki;
 
@@ -14,14 +14,16 @@ fn rehearsal_finds_a_client_certificate_and_the_copy_requires_one() -> anyhow::R
     pki.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
     pki.sign("other", "foreign", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     for release in Release::ALL {
-        let members = start_three(&Program::release(release)?, &pki, &["--bcrypt-cost=4"])?;
+        let members = start_three_members(&Program::etcd_release(release)?, &pki, &["--bcrypt-cost=4"])?;
         let ctl = |words: &[&str]| etcdctl(&pki, release, &members[0].https_url(), words).map(drop);
         let beside = || rehearsal::command(members[0].pid(), scratch.path());
         ctl(&["put", "key-1", "secret"])?;
 
         // The server's certificate is not valid for a client, but that between members is.
-        let trial =
-            TrialServer::start(&expect(&mut beside()?, 0, &["on a, b, c", "Kvorum reaches b, c"])?, &[])?;
+        let trial = TrialServer::start(
+            &expect_report(&mut beside()?, 0, &["on a, b, c", "Kvorum reaches b, c"])?,
+            &[],
+        )?;
         ensure!(trial.read("")?.trim() == "key-1");
         ensure!(
             curl(&pki, None, &[&format!("{}/health", trial.url()?)])?.code != 0,
@@ -29,21 +31,24 @@ fn rehearsal_finds_a_client_certificate_and_the_copy_requires_one() -> anyhow::R
         );
         trial.delete()?;
 
-        let missing = format!("--key-file={}", pki.arg("missing.pem"));
-        expect(beside()?.arg(missing), 1, &["FAILED flags", "missing.pem"])?;
-        let (cert, key) = (pki.arg("foreign.pem"), pki.arg("foreign-key.pem"));
-        expect(beside()?.args(["--cert", &cert, "--key", &key]), 2, &["cannot connect to etcd"])?;
-        let other = format!("--peer-trusted-ca-file={}", pki.arg("other.pem"));
-        expect(beside()?.arg(other), 1, &["FAILED peers Kvorum cannot reach b"])?;
+        let missing = format!("--key-file={}", pki.path_arg("missing.pem"));
+        expect_report(beside()?.arg(missing), 1, &["FAILED flags", "missing.pem"])?;
+        let (cert, key) = (pki.path_arg("foreign.pem"), pki.path_arg("foreign-key.pem"));
+        expect_report(beside()?.args(["--cert", &cert, "--key", &key]), 2, &["cannot connect to etcd"])?;
+        let other = format!("--peer-trusted-ca-file={}", pki.path_arg("other.pem"));
+        expect_report(beside()?.arg(other), 1, &["FAILED peers Kvorum cannot reach b"])?;
 
         ::tests::etcdctl::create_users(ctl)?;
         for wrong in ["--user=", "--user=ana:word", "--user=root:wrong"] {
-            expect(beside()?.arg(wrong), 2, &["etcd's user root is needed"])?;
+            expect_report(beside()?.arg(wrong), 2, &["etcd's user root is needed"])?;
         }
-        let (cert, key) = (pki.arg("root.pem"), pki.arg("root-key.pem"));
-        expect(beside()?.args(["--cert", &cert, "--key", &key]), 0, &["on a, b, c"])?;
-        let report =
-            expect(beside()?.arg("--user=root").env("ETCDCTL_PASSWORD", "secret"), 0, &["on a, b, c"])?;
+        let (cert, key) = (pki.path_arg("root.pem"), pki.path_arg("root-key.pem"));
+        expect_report(beside()?.args(["--cert", &cert, "--key", &key]), 0, &["on a, b, c"])?;
+        let report = expect_report(
+            beside()?.arg("--user=root").env("ETCDCTL_PASSWORD", "secret"),
+            0,
+            &["on a, b, c"],
+        )?;
         ensure!(!report.contains("secret\n") && !report.contains("secret "), "{report}");
         ensure!(TrialServer::start(&report, &[])?.read("--password=secret")?.trim() == "key-1");
     }
@@ -53,7 +58,7 @@ fn rehearsal_finds_a_client_certificate_and_the_copy_requires_one() -> anyhow::R
 #[test]
 fn rehearsal_with_auto_tls_adds_no_certificate_to_etcds_dir() -> anyhow::Result<()> {
     let scratch = tempfile::tempdir()?;
-    let mut member = Node::new(&Program::release(Release::V3_5)?, "a", |client, peer| {
+    let mut member = Node::new(&Program::etcd_release(Release::V3_5)?, "a", |client, peer| {
         let (client, peer) = (format!("https://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
         vec![
             format!("--listen-client-urls={client}"),
@@ -65,7 +70,7 @@ fn rehearsal_with_auto_tls_adds_no_certificate_to_etcds_dir() -> anyhow::Result<
     member.spawn()?;
     member.wait_log_line(&["serving client traffic securely"])?;
     let mut command = rehearsal::command(member.pid(), scratch.path())?;
-    let report = expect(command.arg("--peer-auto-tls"), 0, &["Verdict: READY"])?;
+    let report = expect_report(command.arg("--peer-auto-tls"), 0, &["Verdict: READY"])?;
     ensure!(TrialServer::start(&report, &[])?.read("")?.is_empty());
     ensure!(!member.data_dir().join("fixtures/peer").exists());
     Ok(())

@@ -3,7 +3,7 @@
 use ::tests::{Node, Program, Release, free_port, until};
 use anyhow::ensure;
 
-use crate::tls::member::{TIMEOUT, curl, etcdctl, prepare, spawn_cluster, start_three};
+use crate::tls::member::{TIMEOUT, curl, etcdctl, prepare_member, spawn_cluster, start_three_members};
 use crate::tls::pki::{KeyType, Pki};
 
 /// The certificates from the documentation.
@@ -20,7 +20,7 @@ pub(crate) fn standard_pki() -> anyhow::Result<Pki> {
 #[test]
 fn three_members_with_certificates_by_cfssl_serve_curl_and_etcdctl() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let members = start_three(&Program::kvorum()?, &pki, &[])?;
+    let members = start_three_members(&Program::kvorum()?, &pki, &[])?;
     let urls: Vec<String> = members.iter().map(Node::https_url).collect();
 
     let put = curl(&pki, Some("client"), &["-X", "PUT", &format!("{}/v2/keys/k", urls[0]), "-d", "value=v"])?;
@@ -57,15 +57,15 @@ fn member_serves_https_and_http_with_every_key_format() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     // A chain of three certificates, a PKCS#8 key, a key file with its curve's parameters, and a P-384 key.
     pki.openssl(&["pkcs8", "-topk8", "-nocrypt", "-in", "server-key.pem", "-out", "pkcs8-key.pem"])?;
-    pki.replace("server.pem", "pkcs8.pem")?;
+    pki.replace_file("server.pem", "pkcs8.pem")?;
     pki.openssl(&["ecparam", "-name", "secp384r1", "-genkey", "-out", "p384-key.pem"])?;
     let subject = ["-subj", "/O=self", "-addext", "subjectAltName=IP:127.0.0.1"];
     let request = ["req", "-x509", "-days", "9", "-key", "p384-key.pem", "-out", "p384.pem"];
     pki.openssl(&[&request[..], &subject].concat())?;
     for (name, ca) in [("server", "ca.pem"), ("pkcs8", "ca.pem"), ("p384", "p384.pem")] {
-        let (cert, key) = (pki.arg(&format!("{name}.pem")), pki.arg(&format!("{name}-key.pem")));
+        let (cert, key) = (pki.path_arg(&format!("{name}.pem")), pki.path_arg(&format!("{name}-key.pem")));
         let mut member =
-            prepare(&Program::kvorum()?, &pki, "single", &["--cert-file", &cert, "--key-file", &key])?;
+            prepare_member(&Program::kvorum()?, &pki, "single", &["--cert-file", &cert, "--key-file", &key])?;
         let plain = format!("http://127.0.0.1:{}", free_port()?);
         let listen = format!("--listen-client-urls={},{plain}", member.https_url());
         member.flags.push(listen);
@@ -74,7 +74,7 @@ fn member_serves_https_and_http_with_every_key_format() -> anyhow::Result<()> {
         let healthy = || curl(&pki, None, &[&url]).ok().filter(|answer| answer.body.contains("true"));
         ensure!(until(TIMEOUT, healthy).is_some(), "{name}: {}", member.log());
         let health = format!("{}/health", member.https_url());
-        let over_tls = curl(&pki, Some("client"), &["--cacert", &pki.arg(ca), &health])?;
+        let over_tls = curl(&pki, Some("client"), &["--cacert", &pki.path_arg(ca), &health])?;
         ensure!(
             over_tls.code == 0 && over_tls.body.contains("true"),
             "{name}: {over_tls:?}\n{}",

@@ -12,7 +12,7 @@ use crate::tls::serving::standard_pki;
 fn invalid_tls_settings_fail_the_start_with_a_reason() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     fs::write(pki.path("empty.pem"), "nothing\n")?;
-    let file = |name: &str| pki.arg(name);
+    let file = |name: &str| pki.path_arg(name);
     let (cert, key, ca) = (file("server.pem"), file("server-key.pem"), file("ca.pem"));
     let (other_key, empty, none) = (file("client-key.pem"), file("empty.pem"), file("none.pem"));
     let pair = ["--cert-file", &cert, "--key-file", &key];

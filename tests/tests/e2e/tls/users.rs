@@ -4,7 +4,9 @@
 use ::tests::{Node, Program, Release, until};
 use anyhow::ensure;
 
-use crate::tls::member::{TIMEOUT, curl, etcdctl_as, prepare, start_single, wait_healthy};
+use crate::tls::member::{
+    TIMEOUT, curl, etcdctl_with_cert, prepare_member, start_single_member, wait_healthy,
+};
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
@@ -21,7 +23,7 @@ fn create_users(pki: &Pki, member: &Node) -> anyhow::Result<()> {
         &["auth", "enable"],
     ];
     for command in commands {
-        let output = etcdctl_as(pki, "client", Release::V3_5, &member.https_url(), command)?;
+        let output = etcdctl_with_cert(pki, "client", Release::V3_5, &member.https_url(), command)?;
         ensure!(output.0, "{command:?}: {}", output.1);
     }
     Ok(())
@@ -35,13 +37,13 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
     for name in ["root", "alice"] {
         pki.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
-    let programs = [Program::kvorum()?, Program::release(Release::V3_5)?];
+    let programs = [Program::kvorum()?, Program::etcd_release(Release::V3_5)?];
     let mut response = Vec::new();
     for program in &programs {
-        let member = start_single(program, &pki, &[])?;
+        let member = start_single_member(program, &pki, &[])?;
         create_users(&pki, &member)?;
         let as_user = |name: &str, command: &[&str]| {
-            etcdctl_as(&pki, name, Release::V3_5, &member.https_url(), command)
+            etcdctl_with_cert(&pki, name, Release::V3_5, &member.https_url(), command)
                 .map(|(success, output)| (success, output.contains("permission denied")))
         };
         let seen = [
@@ -64,7 +66,7 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
             ensure!(!answer.body.contains("revision"), "JSON accepts root's certificate: {answer:?}");
             answers.push(answer.body);
         }
-        let kept = etcdctl_as(
+        let kept = etcdctl_with_cert(
             &pki,
             "root",
             Release::V3_5,
@@ -86,9 +88,9 @@ fn ghsa_3wh4_j44w_pg92_every_listener_enforces_the_crl() -> anyhow::Result<()> {
     pki.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
     pki.sign("ca", "neighbour", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
     pki.revoke("revoked")?;
-    let crl = pki.arg("crl.der");
+    let crl = pki.path_arg("crl.der");
     let flags = ["--client-crl-file", &crl, "--peer-crl-file", &crl];
-    let mut member = prepare(&Program::kvorum()?, &pki, "single", &flags)?;
+    let mut member = prepare_member(&Program::kvorum()?, &pki, "single", &flags)?;
     let listen =
         format!("--listen-client-urls={},https://127.0.0.2:{}", member.https_url(), member.client_port);
     member.flags.push(listen);

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use ::tests::{Node, Program, until};
 use anyhow::{Context, ensure};
 
-use crate::tls::member::{CurlOutput, TIMEOUT, curl, start_single};
+use crate::tls::member::{CurlOutput, TIMEOUT, curl, start_single_member};
 use crate::tls::pki::{KeyType, Pki};
 use crate::tls::serving::standard_pki;
 
@@ -20,7 +20,7 @@ fn v2_put(pki: &Pki, member: &Node, path: &str, body: &str) -> anyhow::Result<Cu
 
 /// The responses to clients with these certificates.
 fn collect_responses(pki: &Pki, program: &Program) -> anyhow::Result<Vec<(String, String)>> {
-    let member = start_single(program, pki, &[])?;
+    let member = start_single_member(program, pki, &[])?;
     for (path, body) in [
         ("keys/own/a", "value=1"),
         ("keys/other", "value=1"),
@@ -86,16 +86,18 @@ fn common_name_identifies_a_v2_user_as_in_etcd() -> anyhow::Result<()> {
 #[test]
 fn v2_tree_is_migrated_over_https() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let (source, target) =
-        (start_single(&Program::etcd()?, &pki, &[])?, start_single(&Program::kvorum()?, &pki, &[])?);
+    let (source, target) = (
+        start_single_member(&Program::etcd()?, &pki, &[])?,
+        start_single_member(&Program::kvorum()?, &pki, &[])?,
+    );
     for (path, body) in [("keys/a/b", "value=1"), ("keys/c", "value=2&ttl=600"), ("keys/d", "dir=true")] {
         v2_put(&pki, &source, path, body)?;
     }
     let program = Program::kvorum()?.path.with_file_name("kvorumctl");
     ensure!(program.is_file(), "there is no {}; run `make test`, which builds it first", program.display());
     let output = Command::new(program)
-        .args(["--endpoints", &source.https_url(), "--cacert", &pki.arg("ca.pem")])
-        .args(["--cert", &pki.arg("client.pem"), "--key", &pki.arg("client-key.pem")])
+        .args(["--endpoints", &source.https_url(), "--cacert", &pki.path_arg("ca.pem")])
+        .args(["--cert", &pki.path_arg("client.pem"), "--key", &pki.path_arg("client-key.pem")])
         .args(["migrate", "--prefix=/v2/", "--dest-endpoints", &target.https_url()])
         .stdin(Stdio::null())
         .output()?;

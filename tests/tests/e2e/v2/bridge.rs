@@ -18,7 +18,7 @@ use proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
 };
 
-use crate::support::write_until_truncated;
+use crate::support::write_until_wal_truncated;
 
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,17 +32,17 @@ struct BridgedCluster {
 }
 
 impl BridgedCluster {
-    fn v2(&self, member: usize) -> V2Client {
-        V2Client::new(&self.addresses, TIMEOUT).starting_at(member)
+    fn v2_client(&self, member: usize) -> V2Client {
+        V2Client::new(&self.addresses, TIMEOUT).with_first_member(member)
     }
 
-    fn v3(&self, member: usize) -> anyhow::Result<Client> {
+    fn v3_client(&self, member: usize) -> anyhow::Result<Client> {
         Client::with_timeout(self.addresses[member], TIMEOUT)
     }
 
     /// Starts a v2 wait at a member in another thread.
-    fn spawn_wait(&self, member: usize, path: &str) -> JoinHandle<anyhow::Result<V2Response>> {
-        let (mut client, path) = (self.v2(member), path.to_owned());
+    fn spawn_v2_watch(&self, member: usize, path: &str) -> JoinHandle<anyhow::Result<V2Response>> {
+        let (mut client, path) = (self.v2_client(member), path.to_owned());
         thread::spawn(move || client.request("GET", &path, &[]))
     }
 }
@@ -50,7 +50,7 @@ impl BridgedCluster {
 #[test]
 fn v2_and_v3_see_the_same_data_through_failures() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true", BRIDGE]))?;
+        Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true", BRIDGE]))?;
     let leader = cluster.wait_leader()?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
     let mut bridged = BridgedCluster { cluster, addresses };
@@ -58,13 +58,14 @@ fn v2_and_v3_see_the_same_data_through_failures() -> anyhow::Result<()> {
     check_watches(&bridged)?;
     check_concurrent_cas(&bridged)?;
     check_ttls(&bridged)?;
-    let before = bridged.v2(0).request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?;
+    let before =
+        bridged.v2_client(0).request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?;
     check_leader_failure(&mut bridged, leader)?;
-    let since = bridged.v2(0).request_with_retry("GET", "/kept?quorum=true", &[])?.modified_index();
+    let since = bridged.v2_client(0).request_with_retry("GET", "/kept?quorum=true", &[])?.modified_index();
     bridged.cluster.start_all()?;
     bridged.cluster.wait_leader()?;
     for member in 0..3 {
-        let mut client = bridged.v2(member);
+        let mut client = bridged.v2_client(member);
         let after = client.request_with_retry("GET", "/?recursive=true&sorted=true&quorum=true", &[])?;
         for (key, value, index) in before.nodes() {
             ensure!(after.nodes().contains(&(key.clone(), value, index)), "{key} is lost: {after:?}");
@@ -73,27 +74,27 @@ fn v2_and_v3_see_the_same_data_through_failures() -> anyhow::Result<()> {
             client.request_with_retry("GET", &format!("/kept?wait=true&waitIndex={since}"), &[])?;
         ensure!(response.body["action"] == "create" && response.modified_index() == since, "{response:?}");
     }
-    bridged.cluster.wait_equal(&[0, 1, 2])?;
+    bridged.cluster.wait_equal_hashes(&[0, 1, 2])?;
     ensure!(
         !bridged.cluster.logs().contains("different values of --v2-bridge-prefix"),
         "the prefixes differ"
     );
-    bridged.cluster.done()
+    bridged.cluster.mark_passed()
 }
 
 fn check_values(bridged: &BridgedCluster) -> anyhow::Result<()> {
-    let (mut v2, v3) = (bridged.v2(0), bridged.v3(1)?);
+    let (mut v2, v3) = (bridged.v2_client(0), bridged.v3_client(1)?);
     let response = v2.request_with_retry("PUT", "/app/config", &[("value", "one")])?;
     ensure!(response.status == 201 && response.index == response.modified_index(), "{response:?}");
     ensure!(v3.get("/reg/app/config")?.as_deref() == Some("one"));
     let revision = v3.put("/reg/app/config", "two")?;
-    let response = bridged.v2(2).request_with_retry("GET", "/app/config?quorum=true", &[])?;
+    let response = bridged.v2_client(2).request_with_retry("GET", "/app/config?quorum=true", &[])?;
     ensure!(
         response.node("value") == "two" && response.modified_index() == u64::try_from(revision)?,
         "{response:?}"
     );
     v3.put("/reg/app/deep/er", "x")?;
-    let response = bridged.v2(2).request_with_retry("GET", "/app?quorum=true&sorted=true", &[])?;
+    let response = bridged.v2_client(2).request_with_retry("GET", "/app?quorum=true&sorted=true", &[])?;
     let names: Vec<String> = response.nodes().into_iter().map(|(key, ..)| key).collect();
     ensure!(names == ["/app/config", "/app/deep"], "{response:?}");
     let response = v2.request_with_retry("DELETE", "/app?recursive=true", &[])?;
@@ -107,7 +108,7 @@ fn check_values(bridged: &BridgedCluster) -> anyhow::Result<()> {
 }
 
 fn check_watches(bridged: &BridgedCluster) -> anyhow::Result<()> {
-    let (mut v2, v3) = (bridged.v2(0), bridged.v3(1)?);
+    let (mut v2, v3) = (bridged.v2_client(0), bridged.v3_client(1)?);
     let index = v2.request_with_retry("GET", "/?quorum=true", &[])?.index;
     v3.put("/reg/w/a", "v3")?;
     v2.request_with_retry("PUT", "/w/a", &[("value", "v2")])?;
@@ -116,7 +117,7 @@ fn check_watches(bridged: &BridgedCluster) -> anyhow::Result<()> {
     let mut response = Vec::new();
     let mut next = index + 1;
     for _ in 0..4 {
-        let event = bridged.v2(2).request_with_retry(
+        let event = bridged.v2_client(2).request_with_retry(
             "GET",
             &format!("/w?wait=true&recursive=true&waitIndex={next}"),
             &[],
@@ -132,7 +133,7 @@ fn check_watches(bridged: &BridgedCluster) -> anyhow::Result<()> {
     let expect = ["put /reg/w/a v3", "put /reg/w/a v2", "put /reg/w/b new", "delete /reg/w/a "];
     ensure!(seen == expect, "{seen:?}");
     // Wait for new events at other members than the writer's.
-    let live = bridged.spawn_wait(2, "/live?wait=true&recursive=true");
+    let live = bridged.spawn_v2_watch(2, "/live?wait=true&recursive=true");
     // The wait may start after the first put, so the put is repeated.
     let received = until(TIMEOUT, || {
         v3.put("/reg/live/x", "now").ok()?;
@@ -177,19 +178,21 @@ fn watch_events(address: SocketAddr, prefix: &str, start: i64, count: usize) -> 
 
 /// Both sides increment the same counter with compare-and-swap. No increment may be lost.
 fn check_concurrent_cas(bridged: &BridgedCluster) -> anyhow::Result<()> {
-    bridged.v2(0).request_with_retry("PUT", "/counter", &[("value", "0")])?;
+    bridged.v2_client(0).request_with_retry("PUT", "/counter", &[("value", "0")])?;
     thread::scope(|scope| -> anyhow::Result<()> {
-        let v2 = (0..2).map(|member| scope.spawn(move || count_in_v2(bridged, member))).collect::<Vec<_>>();
-        let v3 = (1..3).map(|member| scope.spawn(move || count_in_v3(bridged, member))).collect::<Vec<_>>();
+        let v2 =
+            (0..2).map(|member| scope.spawn(move || increment_via_v2(bridged, member))).collect::<Vec<_>>();
+        let v3 =
+            (1..3).map(|member| scope.spawn(move || increment_via_v3(bridged, member))).collect::<Vec<_>>();
         v2.into_iter().chain(v3).try_for_each(|counter| counter.join().expect("it reports"))
     })?;
-    let response = bridged.v2(0).request_with_retry("GET", "/counter?quorum=true", &[])?;
+    let response = bridged.v2_client(0).request_with_retry("GET", "/counter?quorum=true", &[])?;
     ensure!(response.node("value") == (4 * ROUNDS).to_string().as_str(), "{response:?}");
     Ok(())
 }
 
-fn count_in_v2(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
-    let mut client = bridged.v2(member);
+fn increment_via_v2(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
+    let mut client = bridged.v2_client(member);
     let mut done = 0;
     while done < ROUNDS {
         let now = client.request("GET", "/counter?quorum=true", &[])?;
@@ -205,7 +208,7 @@ fn count_in_v2(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn count_in_v3(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
+fn increment_via_v3(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
     let mut client = KvClient::new(channel(bridged.addresses[member], TIMEOUT)?);
     let key = bytes::Bytes::from_static(b"/reg/counter");
     runtime().block_on(async {
@@ -235,7 +238,7 @@ fn count_in_v3(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
 }
 
 fn check_ttls(bridged: &BridgedCluster) -> anyhow::Result<()> {
-    let (mut v2, v3) = (bridged.v2(1), bridged.v3(2)?);
+    let (mut v2, v3) = (bridged.v2_client(1), bridged.v3_client(2)?);
     let began = Instant::now();
     let response = v2.request_with_retry("PUT", "/t/soon", &[("value", "x"), ("ttl", "2")])?;
     ensure!(response.node("ttl") == 2 && response.node("expiration").is_string(), "{response:?}");
@@ -254,7 +257,7 @@ fn check_ttls(bridged: &BridgedCluster) -> anyhow::Result<()> {
         } else {
             v2.request_with_retry("GET", &format!("{path}?quorum=true"), &[])?.modified_index() + 1
         };
-        waits.push(bridged.spawn_wait(member, &format!("{path}?wait=true&waitIndex={next}")));
+        waits.push(bridged.spawn_v2_watch(member, &format!("{path}?wait=true&waitIndex={next}")));
     }
     let response: anyhow::Result<Vec<V2Response>> =
         waits.into_iter().map(|wait| wait.join().expect("it reports")).collect();
@@ -272,15 +275,15 @@ fn check_ttls(bridged: &BridgedCluster) -> anyhow::Result<()> {
     // The directory is kept, as in v2.
     ensure!(v2.request_with_retry("GET", "/t?quorum=true", &[])?.node("dir") == true);
     let lease = v3.grant(600)?;
-    v3.put_leased("/reg/t/leased", lease)?;
+    v3.put_with_lease("/reg/t/leased", lease)?;
     let response = v2.request_with_retry("GET", "/t/leased?quorum=true", &[])?;
     ensure!(response.node("ttl") == 600, "{response:?}");
     Ok(())
 }
 
 fn check_leader_failure(bridged: &mut BridgedCluster, leader: usize) -> anyhow::Result<()> {
-    let others = bridged.cluster.others(leader);
-    let mut client = bridged.v2(others[0]);
+    let others = bridged.cluster.other_members(leader);
+    let mut client = bridged.v2_client(others[0]);
     let began = Instant::now();
     client.request_with_retry("PUT", "/k/short", &[("value", "x"), ("ttl", "4")])?;
     let long = client.request_with_retry("PUT", "/k/long", &[("value", "x"), ("ttl", "3600")])?;
@@ -301,7 +304,8 @@ fn check_leader_failure(bridged: &mut BridgedCluster, leader: usize) -> anyhow::
 
 #[test]
 fn differing_bridge_prefixes_warn_and_keep_state_equal() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 2).flags(&["--enable-v2=true"]))?;
+    let mut cluster =
+        Cluster::prepare(&ClusterConfig::new(&program()?, 2).with_flags(&["--enable-v2=true"]))?;
     cluster.member_mut(0).setup.flags.push(BRIDGE.to_owned());
     cluster.start_all()?;
     cluster.wait_leader()?;
@@ -314,9 +318,9 @@ fn differing_bridge_prefixes_warn_and_keep_state_equal() -> anyhow::Result<()> {
         anyhow::Ok(response.node("value").as_str().unwrap_or_default().to_owned())
     };
     ensure!(value(&cluster, 0)? == "bridged" && value(&cluster, 1)? == "own");
-    cluster.wait_equal(&[0, 1])?;
+    cluster.wait_equal_hashes(&[0, 1])?;
     for member in 0..2 {
-        cluster.member(member).wait_logged(&["different values of --v2-bridge-prefix"])?;
+        cluster.member(member).wait_log_text(&["different values of --v2-bridge-prefix"])?;
     }
     ensure!(!cluster.member(0).log().contains("is kept, but hidden"), "hidden keys are logged too early");
     for member in 0..2 {
@@ -325,18 +329,18 @@ fn differing_bridge_prefixes_warn_and_keep_state_equal() -> anyhow::Result<()> {
     cluster.member_mut(1).setup.flags.push(BRIDGE.to_owned());
     cluster.start_all()?;
     cluster.wait_leader()?;
-    cluster.member(1).wait_logged(&["is kept, but hidden"])?;
+    cluster.member(1).wait_log_text(&["is kept, but hidden"])?;
     ensure!(value(&cluster, 1)? == "bridged", "hidden keys are shown");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
     let flags = ["--enable-v2=true", "--snapshot-count=10", BRIDGE];
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&flags))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&flags))?;
     let leader = cluster.wait_leader()?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
-    let [one, other] = cluster.others(leader)[..] else { anyhow::bail!("three members") };
+    let [one, other] = cluster.other_members(leader)[..] else { anyhow::bail!("three members") };
     cluster.member_mut(other).kill()?;
     let mut bridged = BridgedCluster { cluster, addresses };
     let mut client = V2Client::new(&[bridged.addresses[one]], TIMEOUT);
@@ -346,10 +350,10 @@ fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
     client.request_with_retry("PUT", "/dir", &[("dir", "true"), ("ttl", "3600")])?;
     client.request_with_retry("PUT", "/dir/inside", &[("value", "y")])?;
     client.request_with_retry("POST", "/queue", &[("value", "job")])?;
-    let v3 = bridged.v3(one)?;
+    let v3 = bridged.v3_client(one)?;
     v3.put("/reg/from/v3", "z")?;
     // These keys are outside of the prefix.
-    write_until_truncated(&bridged.cluster, [one, leader])?;
+    write_until_wal_truncated(&bridged.cluster, [one, leader])?;
     let read = |member: usize| {
         let mut client = V2Client::new(&[bridged.addresses[member]], TIMEOUT);
         let top = client.request_with_retry("GET", "/", &[])?;
@@ -364,7 +368,7 @@ fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
     bridged.cluster.restart(other)?;
     let same = until(TIMEOUT, || read(other).ok().filter(|seen| *seen == expected));
     same.with_context(|| format!("it returns {:?}, expected {expected:?}", read(other)))?;
-    bridged.cluster.member(other).wait_logged(&["installed a snapshot"])?;
+    bridged.cluster.member(other).wait_log_text(&["installed a snapshot"])?;
     // The snapshot contains the history too, and the member gets changes from both sides.
     let response = V2Client::new(&[bridged.addresses[other]], TIMEOUT).request_with_retry(
         "GET",
@@ -372,9 +376,9 @@ fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
         &[],
     )?;
     ensure!(response.body["action"] == "compareAndSwap" && response.node("value") == "2", "{response:?}");
-    let waiting =
-        bridged.spawn_wait(other, &format!("/from?recursive=true&wait=true&waitIndex={}", expected.0 + 1));
-    bridged.v3(other)?.put("/reg/from/v3", "again")?;
+    let waiting = bridged
+        .spawn_v2_watch(other, &format!("/from?recursive=true&wait=true&waitIndex={}", expected.0 + 1));
+    bridged.v3_client(other)?.put("/reg/from/v3", "again")?;
     let response = waiting.join().expect("the thread does not panic")?;
     ensure!(response.node("value") == "again", "{response:?}");
     let ttl = V2Client::new(&[bridged.addresses[other]], TIMEOUT)
@@ -382,6 +386,6 @@ fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
         .node("ttl")
         .as_i64();
     ensure!(ttl.is_some_and(|ttl| (3_400..=3_600).contains(&ttl)), "{ttl:?}");
-    bridged.cluster.wait_equal(&[0, 1, 2])?;
-    bridged.cluster.done()
+    bridged.cluster.wait_equal_hashes(&[0, 1, 2])?;
+    bridged.cluster.mark_passed()
 }

@@ -24,7 +24,7 @@ fn field_names(value: &Value) -> Vec<&str> {
 
 #[test]
 fn debug_vars_have_the_same_fields_as_in_etcd() -> anyhow::Result<()> {
-    let etcd = variables(&Program::release(Release::V3_4)?)?;
+    let etcd = variables(&Program::etcd_release(Release::V3_4)?)?;
     let ours = variables(&Program::kvorum()?)?;
     ensure!(etcd.keys().eq(ours.keys()), "{:?} and {:?}", etcd.keys(), ours.keys());
     let raft = |of: &Map<String, Value>| of["raft.status"].clone();

@@ -56,14 +56,14 @@ fn now() -> anyhow::Result<Duration> {
 }
 
 /// Writes `count` nodes below `dir` that all expire at about the time `end`. Returns the last expiration.
-fn write_all(
+fn write_nodes(
     addresses: &[SocketAddr],
     dir: &str,
     count: usize,
     end: Option<Duration>,
 ) -> anyhow::Result<Duration> {
     let write = |writer: usize| -> anyhow::Result<Duration> {
-        let mut client = V2Client::new(addresses, TIMEOUT).starting_at(writer);
+        let mut client = V2Client::new(addresses, TIMEOUT).with_first_member(writer);
         let mut last = Duration::ZERO;
         for number in (writer..count).step_by(WRITERS) {
             let path = format!("/{dir}/{}/{number}", number % 100);
@@ -90,11 +90,11 @@ fn write_all(
 /// expiration, which is in the future.
 fn write_expiring_nodes(addresses: &[SocketAddr]) -> anyhow::Result<Duration> {
     let began = Instant::now();
-    write_all(addresses, "pilots", CALIBRATION_NODES, None)?;
+    write_nodes(addresses, "pilots", CALIBRATION_NODES, None)?;
     let calibration = began.elapsed();
     for factor in TIME_FACTORS {
         let writing = calibration * (NODES / CALIBRATION_NODES) as u32 * factor;
-        let last = write_all(addresses, "crowd", NODES, Some(now()? + writing + LEAD_TIME))?;
+        let last = write_nodes(addresses, "crowd", NODES, Some(now()? + writing + LEAD_TIME))?;
         if last.saturating_sub(now()?) > Duration::from_secs(1) {
             return Ok(last);
         }
@@ -105,19 +105,19 @@ fn write_expiring_nodes(addresses: &[SocketAddr]) -> anyhow::Result<Duration> {
 }
 
 /// The current index of a member's keyspace. Reading a missing node costs almost nothing.
-fn index(client: &mut V2Client) -> anyhow::Result<u64> {
+fn current_index(client: &mut V2Client) -> anyhow::Result<u64> {
     Ok(client.request("GET", "/none", &[])?.index)
 }
 
 #[test]
 fn mass_expiry_reaches_all_members_at_length() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true"]))?;
     cluster.wait_leader()?;
     let addresses = addresses(&cluster);
     let last = write_expiring_nodes(&addresses)?;
     let ahead = last.saturating_sub(now()?);
     // Each expired node increases the index.
-    let end = index(&mut V2Client::new(&addresses, TIMEOUT))? + NODES as u64;
+    let end = current_index(&mut V2Client::new(&addresses, TIMEOUT))? + NODES as u64;
     let mut gone = Vec::new();
     thread::scope(|scope| -> anyhow::Result<()> {
         let waiting: Vec<_> = addresses
@@ -127,11 +127,11 @@ fn mass_expiry_reaches_all_members_at_length() -> anyhow::Result<()> {
                     let mut client = V2Client::new(&[*address], ahead + LATE_MAX + TIMEOUT);
                     // Reason to sleep: no node expires before, and requests would slow down the members.
                     thread::sleep(last.saturating_sub(now()?).saturating_sub(Duration::from_millis(200)));
-                    let found = until(LATE_MAX + TIMEOUT, || match index(&mut client) {
+                    let found = until(LATE_MAX + TIMEOUT, || match current_index(&mut client) {
                         Ok(index) if index == end => now().ok(),
                         _ => None,
                     });
-                    found.with_context(|| format!("{:?} of {end}", index(&mut client)))
+                    found.with_context(|| format!("{:?} of {end}", current_index(&mut client)))
                 })
             })
             .collect();
@@ -155,12 +155,12 @@ fn mass_expiry_reaches_all_members_at_length() -> anyhow::Result<()> {
         })
         .collect::<anyhow::Result<_>>()?;
     ensure!(left.iter().all(|member| *member == left[0] && member.0 == end), "the members differ");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn ttls_keep_running_through_leader_changes_and_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
     let addresses = addresses(&cluster);
     let mut client = V2Client::new(&addresses, TIMEOUT);
@@ -173,7 +173,7 @@ fn ttls_keep_running_through_leader_changes_and_restarts() -> anyhow::Result<()>
     ensure!(response.status == 201, "{response:?}");
     client.request_with_retry("PUT", "/dir/inside", &[("value", "x")])?;
     cluster.member_mut(leader).kill()?;
-    let others = cluster.others(leader);
+    let others = cluster.other_members(leader);
     cluster.wait_leader_among(&others)?;
     let mut client =
         V2Client::new(&others.iter().map(|other| addresses[*other]).collect::<Vec<_>>(), TIMEOUT);
@@ -207,5 +207,5 @@ fn ttls_keep_running_through_leader_changes_and_restarts() -> anyhow::Result<()>
         let response = client.request_with_retry("GET", "/dir/inside?wait=true&waitIndex=9", &[])?;
         ensure!(response.body["action"] == "expire" && response.node("key") == "/dir", "{response:?}");
     }
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -156,8 +156,8 @@ fn bridge_serves_the_tree_migrated_within_a_cluster() -> anyhow::Result<()> {
     cluster.member_mut(0).terminate()?;
     cluster.member_mut(0).setup.flags.push("--v2-bridge-prefix=/v2/".to_owned());
     cluster.start_all()?;
-    cluster.member(0).wait_logged(&["is kept, but hidden"])?;
+    cluster.member(0).wait_log_text(&["is kept, but hidden"])?;
     let after = read_tree(&mut V2Client::new(&[address], TIMEOUT))?;
     ensure!(before == after, "{after}");
-    cluster.done()
+    cluster.mark_passed()
 }

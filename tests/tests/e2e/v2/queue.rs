@@ -48,7 +48,7 @@ fn produce(
     jobs: usize,
     counts: &JobCounters,
 ) -> anyhow::Result<JobHistory> {
-    let mut client = V2Client::new(addresses, TIMEOUT).starting_at(producer);
+    let mut client = V2Client::new(addresses, TIMEOUT).with_first_member(producer);
     let mut history = JobHistory::default();
     let mut attempt = 0_usize;
     while history.produced.len() < jobs / PRODUCERS {
@@ -76,7 +76,7 @@ fn produce(
 }
 
 fn consume(addresses: &[SocketAddr], consumer: usize, counts: &JobCounters) -> anyhow::Result<JobHistory> {
-    let mut client = V2Client::new(addresses, TIMEOUT).starting_at(consumer);
+    let mut client = V2Client::new(addresses, TIMEOUT).with_first_member(consumer);
     let mut history = JobHistory::default();
     loop {
         let over = counts.stop.load(Ordering::Acquire);
@@ -119,7 +119,7 @@ fn each_job_goes_to_one_consumer_at_length() -> anyhow::Result<()> {
 }
 
 fn run_queue(jobs: usize) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let counts = JobCounters::default();
@@ -160,11 +160,11 @@ fn run_queue(jobs: usize) -> anyhow::Result<()> {
         }
         failed.map_or(Ok(history), Err)
     })?;
-    check(&history, jobs)?;
-    cluster.done()
+    check_job_history(&history, jobs)?;
+    cluster.mark_passed()
 }
 
-fn check(history: &JobHistory, jobs: usize) -> anyhow::Result<()> {
+fn check_job_history(history: &JobHistory, jobs: usize) -> anyhow::Result<()> {
     ensure!(history.produced.len() == jobs, "{} jobs were made", history.produced.len());
     let keys: Vec<&String> = history.taken.values().map(|(key, _)| key).collect();
     ensure!(keys.is_sorted_by(|one, other| one < other), "jobs were taken out of order, or twice");

@@ -38,10 +38,10 @@ type Leases = BTreeMap<String, String>;
 
 /// Leases a free subnet for this node, and renews it until the end. Returns the subnet.
 fn lease_subnet(addresses: &[SocketAddr], node: usize, shared: &SharedProgress) -> anyhow::Result<String> {
-    let mut client = V2Client::new(addresses, TIMEOUT).starting_at(node);
+    let mut client = V2Client::new(addresses, TIMEOUT).with_first_member(node);
     let name = format!("node-{node}");
     let (subnet, mut index) = loop {
-        let taken = leases_of(&client.request_with_retry(
+        let taken = parse_leases(&client.request_with_retry(
             "GET",
             &format!("{SUBNETS}?recursive=true&quorum=true"),
             &[],
@@ -93,7 +93,7 @@ fn follow_leases(
     shared: &SharedProgress,
 ) -> anyhow::Result<(Leases, usize)> {
     // A wait can take long, and fails when its member is killed.
-    let mut client = V2Client::new(addresses, Duration::from_secs(3)).starting_at(node);
+    let mut client = V2Client::new(addresses, Duration::from_secs(3)).with_first_member(node);
     let mut lists = 0_usize;
     let mut known = Leases::new();
     let mut next = 0;
@@ -101,7 +101,7 @@ fn follow_leases(
         if next == 0 {
             let response =
                 client.request_with_retry("GET", &format!("{SUBNETS}?recursive=true&quorum=true"), &[])?;
-            (known, next) = (leases_of(&response), response.index.saturating_add(1));
+            (known, next) = (parse_leases(&response), response.index.saturating_add(1));
             lists = lists.wrapping_add(1);
             if node.is_multiple_of(20) {
                 // Reason to sleep: this node is slow, so that it misses events of the limited history.
@@ -137,13 +137,13 @@ fn apply_event(known: &mut Leases, response: &V2Response) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn leases_of(response: &V2Response) -> Leases {
+fn parse_leases(response: &V2Response) -> Leases {
     response.nodes().into_iter().map(|(key, value, _)| (key, value)).collect()
 }
 
 #[test]
 fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true"]))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let mut client = V2Client::new(&addresses, TIMEOUT);
@@ -177,7 +177,7 @@ fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()
         ensure!(half.is_some() && all.is_some() && renewed.is_some(), "the nodes are too slow");
         Ok((subnets?, views?))
     })?;
-    let now = leases_of(&client.request_with_retry(
+    let now = parse_leases(&client.request_with_retry(
         "GET",
         &format!("{SUBNETS}?recursive=true&quorum=true"),
         &[],
@@ -191,5 +191,5 @@ fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()
     }
     let again = views.iter().filter(|(_, lists)| *lists > 1).count();
     eprintln!("{NODES} nodes, {} renewals; {again} listed again", shared.renewed.load(Ordering::Relaxed));
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -12,7 +12,7 @@ use ::tests::v2::V2Client;
 use ::tests::{Cluster, Program, http1, operator, until};
 use anyhow::{Context, ensure};
 
-use crate::support::write_until_truncated;
+use crate::support::write_until_wal_truncated;
 
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -104,22 +104,23 @@ fn wait_state(address: SocketAddr, expected: &str, after: &str) -> anyhow::Resul
 
 #[test]
 fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<()> {
-    let settings = ClusterConfig::new(&program()?, 3).flags(&["--enable-v2=true", "--snapshot-count=10"]);
+    let settings =
+        ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true", "--snapshot-count=10"]);
     let mut cluster = Cluster::start(&settings)?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> =
         (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
-    let [one, other] = cluster.others(leader)[..] else { anyhow::bail!("three members") };
+    let [one, other] = cluster.other_members(leader)[..] else { anyhow::bail!("three members") };
     // This member gets everything as a snapshot, because the others truncate the log entries that it needs.
     cluster.member_mut(other).kill()?;
     populate(&[addresses[leader], addresses[one]])?;
-    write_until_truncated(&cluster, [one, leader])?;
+    write_until_wal_truncated(&cluster, [one, leader])?;
     let expected = dump_state(addresses[leader])?;
     ensure!(expected.len() > 100_000, "{} bytes of an image", expected.len());
     wait_state(addresses[one], &expected, "writing")?;
     cluster.restart(other)?;
     wait_state(addresses[other], &expected, "a snapshot")?;
-    cluster.member(other).wait_logged(&["installed a snapshot"])?;
+    cluster.member(other).wait_log_text(&["installed a snapshot"])?;
 
     cluster.member_mut(one).kill()?;
     cluster.restart(one)?;
@@ -137,13 +138,13 @@ fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<
     for address in &addresses {
         wait_state(*address, &expected, "a restart of all")?;
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
 fn restored_snapshot_has_the_tree_and_its_history() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(&["--enable-v2=true"]))?;
+        Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&["--enable-v2=true"]))?;
     cluster.wait_leader()?;
     let address = cluster.member(0).address();
     populate(&[address])?;
@@ -153,7 +154,7 @@ fn restored_snapshot_has_the_tree_and_its_history() -> anyhow::Result<()> {
     V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/afterwards", &[("value", "1")])?;
     cluster.member_mut(0).kill()?;
     cluster.member(0).wipe()?;
-    operator::restore(&cluster, 0, &file, "tests")?;
+    operator::restore_snapshot(&cluster, 0, &file, "tests")?;
     cluster.restart(0)?;
     wait_state(address, &expected, "a restore")?;
     let response = V2Client::new(&[address], TIMEOUT).request("POST", "/queue", &[("value", "next")])?;
@@ -161,5 +162,5 @@ fn restored_snapshot_has_the_tree_and_its_history() -> anyhow::Result<()> {
         response.status == 201 && expected.contains(&format!(" {} ", response.index.saturating_sub(1))),
         "{response:?}"
     );
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -8,7 +8,7 @@ use ::tests::cluster::{ClusterConfig, program};
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context, ensure};
 
-use crate::support::write_until_truncated;
+use crate::support::write_until_wal_truncated;
 
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,16 +73,17 @@ fn check_permissions(cluster: &Cluster, when: &str) -> anyhow::Result<()> {
 
 #[test]
 fn permissions_are_equal_on_all_members_after_failures() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).flags(&["--snapshot-count=10"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--snapshot-count=10"]))?;
     let leader = cluster.wait_leader()?;
-    let [one, other] = cluster.others(leader)[..] else { anyhow::bail!("three members") };
+    let [one, other] = cluster.other_members(leader)[..] else { anyhow::bail!("three members") };
     // This member gets everything as a snapshot, because the others truncate the log entries that it needs.
     cluster.member_mut(other).kill()?;
     create_users(cluster.member(one).address())?;
-    write_until_truncated(&cluster, [one, leader])?;
+    write_until_wal_truncated(&cluster, [one, leader])?;
     cluster.restart(other)?;
     check_permissions(&cluster, "after a snapshot")?;
-    cluster.member(other).wait_logged(&["installed a snapshot"])?;
+    cluster.member(other).wait_log_text(&["installed a snapshot"])?;
     cluster.member_mut(leader).kill()?;
     cluster.restart(leader)?;
     check_permissions(&cluster, "after the leader's failure")?;
@@ -91,7 +92,7 @@ fn permissions_are_equal_on_all_members_after_failures() -> anyhow::Result<()> {
     }
     cluster.start_all()?;
     check_permissions(&cluster, "after a restart of all")?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// The next event of a stream; `None` if it has ended.
@@ -136,5 +137,5 @@ fn wait_stream_ends_when_read_permission_is_lost() -> anyhow::Result<()> {
     write("secret")?;
     let after = next_event(&mut ann)?;
     ensure!(after.is_none(), "she still gets events: {after:?}");
-    cluster.done()
+    cluster.mark_passed()
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
-use tests::{root, until};
+use tests::{repository_root, until};
 
 /// Timeout for the start of an engine.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
@@ -28,14 +28,14 @@ pub(crate) struct Engine {
     host: Option<String>,
     /// `docker compose` or `docker-compose`.
     compose: Vec<&'static str>,
-    project: String,
+    compose_project: String,
 }
 
 impl Engine {
     /// Finds a running engine, or installs and starts one.
     pub(crate) fn find_or_start() -> anyhow::Result<Self> {
-        let project = format!("kvorum-test-{}", std::process::id());
-        let mut engine = Self { daemon: None, host: None, compose: Vec::new(), project };
+        let compose_project = format!("kvorum-test-{}", std::process::id());
+        let mut engine = Self { daemon: None, host: None, compose: Vec::new(), compose_project };
         ensure!(is_root()?, "building the base images needs root");
         if !engine.is_running() {
             install_docker().context("no Docker engine is running, and none can be installed")?;
@@ -51,8 +51,8 @@ impl Engine {
     }
 
     /// The prefix of all names that this test uses on the engine.
-    pub(crate) fn project(&self) -> &str {
-        &self.project
+    pub(crate) fn compose_project(&self) -> &str {
+        &self.compose_project
     }
 
     /// Builds the base images, so that no registry is needed. On an existing engine, they get separate names.
@@ -81,17 +81,17 @@ impl Engine {
 
     /// Runs compose on compose.yaml.
     pub(crate) fn compose(&self, words: &[&str]) -> anyhow::Result<String> {
-        run(self.command(&self.compose).args(["--project-name", &self.project]).args(words))
+        run(self.command(&self.compose).args(["--project-name", &self.compose_project]).args(words))
     }
 
     /// The id of a service's container.
-    pub(crate) fn container(&self, service: &str) -> anyhow::Result<String> {
+    pub(crate) fn container_id(&self, service: &str) -> anyhow::Result<String> {
         let found = self.docker(&[
             "ps",
             "--all",
             "--quiet",
             "--filter",
-            &format!("label=com.docker.compose.project={}", self.project),
+            &format!("label=com.docker.compose.project={}", self.compose_project),
             "--filter",
             &format!("label=com.docker.compose.service={service}"),
         ])?;
@@ -101,7 +101,7 @@ impl Engine {
 
     fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(words[0]);
-        command.args(&words[1..]).current_dir(root());
+        command.args(&words[1..]).current_dir(repository_root());
         match &self.host {
             Some(host) => {
                 command.env("DOCKER_HOST", host);
@@ -206,5 +206,5 @@ fn is_root() -> anyhow::Result<bool> {
 
 /// Installs Debian's Docker engine and docker-compose, if necessary.
 fn install_docker() -> anyhow::Result<()> {
-    run(Command::new(".ci/prepare").arg("docker").current_dir(root())).map(drop)
+    run(Command::new(".ci/prepare").arg("docker").current_dir(repository_root())).map(drop)
 }

@@ -45,16 +45,16 @@ fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Resu
     check_etcd_aliases(&engine)?;
     check_hardened_container(&engine)?;
     for (name, _) in MEMBERS {
-        check_confined(&engine, &engine.container(name)?)?;
+        check_unprivileged(&engine, &engine.container_id(name)?)?;
     }
-    check_tables()?;
+    check_etcdctl_tables()?;
     check_advertised_urls(&engine)?;
     check_prometheus(&engine)?;
 
     put(&all_ports(), "before", "1")?;
     let leader = leader()?;
     let others: Vec<u16> = all_ports().into_iter().filter(|port| *port != MEMBERS[leader].1).collect();
-    let container = engine.container(MEMBERS[leader].0)?;
+    let container = engine.container_id(MEMBERS[leader].0)?;
     engine.docker(&["kill", &container])?;
     let killed = Instant::now();
     until(GAP_MAX, || put(&others, "during", "2").ok()).context("writes still fail")?;
@@ -67,11 +67,16 @@ fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Resu
     let port = MEMBERS[leader].1;
     until(TIMEOUT, || serializable_get(port, "during-19").filter(|value| value == "3"))
         .context("it lags behind")?;
-    check_tables()?;
+    check_etcdctl_tables()?;
 
     engine.compose(&["--profile", "monitoring", "down", "-v"])?;
-    let left =
-        engine.docker(&["volume", "ls", "--quiet", "--filter", &format!("name={}", engine.project())])?;
+    let left = engine.docker(&[
+        "volume",
+        "ls",
+        "--quiet",
+        "--filter",
+        &format!("name={}", engine.compose_project()),
+    ])?;
     ensure!(left.trim().is_empty(), "volumes are left behind: {left}");
     engine::print_uncaptured(&format!(
         "docker: up in {up:.1?}, first write {gap:.1?} after the leader was killed"
@@ -120,7 +125,7 @@ fn leader() -> anyhow::Result<usize> {
 }
 
 /// The first commands from the documentation.
-fn check_tables() -> anyhow::Result<()> {
+fn check_etcdctl_tables() -> anyhow::Result<()> {
     let status = etcdctl(&all_ports(), &["endpoint", "status", "-w", "table"])?;
     for (_, port) in MEMBERS {
         ensure!(status.contains(&format!("http://127.0.0.1:{port} ")), "{status}");
@@ -137,7 +142,7 @@ fn check_tables() -> anyhow::Result<()> {
 
 /// Debian's etcdctl on this machine and in a fourth container, and `kvorumctl` in a member's.
 fn check_advertised_urls(engine: &Engine) -> anyhow::Result<()> {
-    let network = format!("--network={}_default", engine.project());
+    let network = format!("--network={}_default", engine.compose_project());
     let run =
         ["run", "--rm", &network, "--volume=/usr/bin/etcdctl:/etcdctl:ro", "--entrypoint=/etcdctl", "--env"];
     for (api, words) in
@@ -150,13 +155,13 @@ fn check_advertised_urls(engine: &Engine) -> anyhow::Result<()> {
             std::process::Command::new("etcdctl").env("ETCDCTL_API", api).arg(endpoints(&[2379])).args(words),
         )?;
     }
-    let status = engine.docker(&["exec", &engine.container("infra2")?, "kvorumctl", "status"])?;
+    let status = engine.docker(&["exec", &engine.container_id("infra2")?, "kvorumctl", "status"])?;
     ensure!(status.matches("follower").count() == 2, "{status}");
     Ok(())
 }
 
 fn wait_healthy(engine: &Engine, name: &str) -> anyhow::Result<()> {
-    let container = engine.container(name)?;
+    let container = engine.container_id(name)?;
     let healthy = until(TIMEOUT, || {
         let status = engine.docker(&["inspect", "--format", "{{.State.Health.Status}}", &container]).ok()?;
         (status.trim() == "healthy").then_some(())
@@ -200,7 +205,7 @@ fn check_etcd_aliases(engine: &Engine) -> anyhow::Result<()> {
 }
 
 /// The process must run as an unprivileged user, and be able to write only to its volume.
-fn check_confined(engine: &Engine, container: &str) -> anyhow::Result<()> {
+fn check_unprivileged(engine: &Engine, container: &str) -> anyhow::Result<()> {
     let owners = engine.docker(&["top", container, "-eo", "pid,uid"])?;
     let owners: Vec<&str> =
         owners.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1)).collect();
@@ -238,7 +243,7 @@ fn check_prometheus(engine: &Engine) -> anyhow::Result<()> {
 /// Runs the image as strict Kubernetes manifests do: with a read-only root file system, without capabilities, and
 /// under etcd's name.
 fn check_hardened_container(engine: &Engine) -> anyhow::Result<()> {
-    let name = format!("{}-strict", engine.project());
+    let name = format!("{}-strict", engine.compose_project());
     let started = engine.docker(&[
         "run",
         "--detach",
@@ -262,7 +267,7 @@ fn check_hardened_container(engine: &Engine) -> anyhow::Result<()> {
             let get = engine.docker(&["exec", &name, path, "get", "strict", "--print-value-only"])?;
             ensure!(get.trim() == "yes", "{path}: {get}");
         }
-        check_confined(engine, &name)
+        check_unprivileged(engine, &name)
     });
     // Clean up even after a failure, because the engine may not be ours.
     drop(engine.docker(&["rm", "--force", &name]));

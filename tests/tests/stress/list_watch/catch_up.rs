@@ -39,7 +39,7 @@ fn ten_thousand_watchers_catch_up() {
         tokio::time::timeout(TIMEOUT, catch_up(&cluster)).await.context("it takes too long")?
     });
     run.unwrap_or_else(|error| panic!("{error:#}"));
-    cluster.done().expect("the end");
+    cluster.mark_passed().expect("the end");
 }
 
 async fn catch_up(cluster: &Cluster) -> anyhow::Result<()> {
@@ -56,7 +56,7 @@ async fn catch_up(cluster: &Cluster) -> anyhow::Result<()> {
         }
     }
     let done = Arc::new(AtomicBool::new(false));
-    let beside = tokio::spawn(put_until(client::channel(address, TIMEOUT)?, Arc::clone(&done)));
+    let beside = tokio::spawn(put_until_done(client::channel(address, TIMEOUT)?, Arc::clone(&done)));
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
         streams.push(tokio::spawn(check_stream(client::channel(address, TIMEOUT)?)));
@@ -102,7 +102,7 @@ async fn check_stream(channel: Channel) -> anyhow::Result<()> {
 }
 
 /// Puts keys one after the other until `done` is set.
-async fn put_until(channel: Channel, done: Arc<AtomicBool>) -> anyhow::Result<()> {
+async fn put_until_done(channel: Channel, done: Arc<AtomicBool>) -> anyhow::Result<()> {
     let mut kv = KvClient::new(channel);
     let mut puts = 0;
     while !done.load(Ordering::Relaxed) {

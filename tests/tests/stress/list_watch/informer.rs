@@ -44,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// The state of a client: the value of each object and its revision.
-pub(crate) type State = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
+pub(crate) type ObjectCache = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
 /// State shared by all clients.
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ pub(crate) struct Informer {
     kv: KvClient<Channel>,
     watch: WatchClient<Channel>,
     shared: Arc<SharedProgress>,
-    state: State,
+    state: ObjectCache,
     /// All events up to this revision are in the state.
     revision: i64,
 }
@@ -96,12 +96,12 @@ pub(crate) struct Informer {
 impl Informer {
     pub(crate) fn new(number: usize, channel: Channel, shared: Arc<SharedProgress>) -> Self {
         let (kv, watch) = (KvClient::new(channel.clone()), WatchClient::new(channel));
-        Self { number, kv, watch, shared, state: State::new(), revision: 0 }
+        Self { number, kv, watch, shared, state: ObjectCache::new(), revision: 0 }
     }
 
     /// The same as [`Informer::run`], but the client pauses twice until its revision is compacted: between two pages
     /// of its first list, and before its first watch.
-    pub(crate) async fn run_after_lagging(mut self) -> anyhow::Result<State> {
+    pub(crate) async fn run_after_lagging(mut self) -> anyhow::Result<ObjectCache> {
         let (_, revision) = read_page(&mut self.kv, PREFIX.as_bytes(), 0).await?;
         self.shared.wait_compacted(revision).await;
         let Err(gone) = read_page(&mut self.kv, PREFIX.as_bytes(), revision).await else {
@@ -113,7 +113,7 @@ impl Informer {
         self.shared.wait_compacted(self.revision).await;
         // Another member answered the compaction. After a linearizable read, this one has applied it too.
         read_page(&mut self.kv, PREFIX.as_bytes(), 0).await?;
-        let (_requests, mut stream) = self.watch_from(self.revision + 1).await?;
+        let (_requests, mut stream) = self.watch_from_revision(self.revision + 1).await?;
         ensure!(
             !self.is_watch_accepted(&mut stream).await?,
             "a watch from {}, which is compacted",
@@ -129,12 +129,12 @@ impl Informer {
     }
 
     /// Lists, watches and writes until told to stop, then receives the remaining events.
-    pub(crate) async fn run(mut self) -> anyhow::Result<State> {
+    pub(crate) async fn run(mut self) -> anyhow::Result<ObjectCache> {
         let mut turn = self.number;
         let mut done = false;
         'again: loop {
             (self.state, self.revision) = list(&mut self.kv).await?;
-            let (_requests, mut stream) = self.watch_from(self.revision + 1).await?;
+            let (_requests, mut stream) = self.watch_from_revision(self.revision + 1).await?;
             loop {
                 let stopped = self.shared.stopped.load(Ordering::Relaxed);
                 if !stopped {
@@ -201,7 +201,7 @@ impl Informer {
         Ok(true)
     }
 
-    async fn watch_from(
+    async fn watch_from_revision(
         &mut self,
         revision: i64,
     ) -> anyhow::Result<(mpsc::Sender<WatchRequest>, Streaming<WatchResponse>)> {
@@ -251,7 +251,7 @@ impl Informer {
 }
 
 /// Lists all objects in pages at the revision of the first page. Returns them with that revision.
-pub(crate) async fn list(kv: &mut KvClient<Channel>) -> anyhow::Result<(State, i64)> {
+pub(crate) async fn list(kv: &mut KvClient<Channel>) -> anyhow::Result<(ObjectCache, i64)> {
     loop {
         match list_pages(kv).await {
             Err(status) if status.code() == Code::OutOfRange => {}
@@ -260,8 +260,8 @@ pub(crate) async fn list(kv: &mut KvClient<Channel>) -> anyhow::Result<(State, i
     }
 }
 
-async fn list_pages(kv: &mut KvClient<Channel>) -> Result<(State, i64), tonic::Status> {
-    let mut state = State::new();
+async fn list_pages(kv: &mut KvClient<Channel>) -> Result<(ObjectCache, i64), tonic::Status> {
+    let mut state = ObjectCache::new();
     let mut from = PREFIX.as_bytes().to_vec();
     let mut revision = 0;
     loop {

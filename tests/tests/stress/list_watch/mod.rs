@@ -36,13 +36,13 @@ const COMPACTED_EVERY: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_mins(3);
 
 #[test]
-fn twenty_clients_end_with_the_same_state() {
+fn twenty_informers_converge_to_the_same_state() {
     let cluster = Cluster::start(&ClusterConfig::new(&program().expect("a program"), 3)).expect("it starts");
     let run = client::runtime().block_on(async {
         tokio::time::timeout(TIMEOUT, run_informers(&cluster)).await.context("it takes too long")?
     });
     run.unwrap_or_else(|error| panic!("{error:#}"));
-    cluster.done().expect("the end");
+    cluster.mark_passed().expect("the end");
 }
 
 async fn run_informers(cluster: &Cluster) -> anyhow::Result<()> {

@@ -57,7 +57,7 @@ impl Drop for Mirror {
 }
 
 /// Keys and values with a prefix. The keys are returned without it.
-fn content(cluster: &Cluster, prefix: &str) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
+fn read_prefix(cluster: &Cluster, prefix: &str) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let reply = cluster.member(0).client()?.list(prefix)?;
     let pair = |pair: proto::mvccpb::KeyValue| {
         let key = String::from_utf8_lossy(&pair.key).into_owned();
@@ -68,7 +68,7 @@ fn content(cluster: &Cluster, prefix: &str) -> anyhow::Result<BTreeMap<String, V
 
 /// Writes and deletes until told to stop, using any member that responds. Each value is greater than all before.
 /// Returns the number of writes.
-fn load(source: &Cluster, done: &AtomicBool) -> anyhow::Result<u64> {
+fn write_until_done(source: &Cluster, done: &AtomicBool) -> anyhow::Result<u64> {
     let mut clients = Vec::new();
     for at in 0..source.len() {
         clients.push(::tests::Client::with_timeout(source.member(at).address(), Duration::from_secs(2))?);
@@ -107,7 +107,7 @@ fn mirror_resumes_after_kills() -> anyhow::Result<()> {
     let (source_leader, target_leader) = (source.wait_leader()?, target.wait_leader()?);
     let done = AtomicBool::new(false);
     thread::scope(|scope| -> anyhow::Result<()> {
-        let writer = scope.spawn(|| load(&source, &done));
+        let writer = scope.spawn(|| write_until_done(&source, &done));
         let killed = (0..KILLS).try_for_each(|kill| -> anyhow::Result<()> {
             let mirror = Mirror::start(&source, &target)?;
             // Reason to sleep: the mirror is killed at an arbitrary point.
@@ -136,7 +136,7 @@ fn mirror_resumes_after_kills() -> anyhow::Result<()> {
     let mirror = Mirror::start(&source, &target)?;
     source.member_mut(source_leader).kill()?;
     target.member_mut(target_leader).kill()?;
-    let at = source.others(source_leader)[0];
+    let at = source.other_members(source_leader)[0];
     let client = source.member(at).client()?;
     for number in 0..100 {
         let key = format!("load/{}", number % KEYS);
@@ -146,14 +146,14 @@ fn mirror_resumes_after_kills() -> anyhow::Result<()> {
     source.restart(source_leader)?;
     target.restart(target_leader)?;
     let same = until(TIMEOUT, || {
-        let (here, there) = (content(&source, "load/").ok()?, content(&target, "copy/").ok()?);
+        let (here, there) = (read_prefix(&source, "load/").ok()?, read_prefix(&target, "copy/").ok()?);
         (here == there && here.len() > 1500).then_some(())
     });
     ensure!(
         same.is_some(),
         "{:?} and {:?}",
-        content(&source, "load/")?.len(),
-        content(&target, "copy/")?.len()
+        read_prefix(&source, "load/")?.len(),
+        read_prefix(&target, "copy/")?.len()
     );
     ensure!(target.member(0).client()?.get("other")?.is_some(), "a key outside of the prefix was deleted");
     client.put("load/0", "9~")?;
@@ -161,8 +161,8 @@ fn mirror_resumes_after_kills() -> anyhow::Result<()> {
     drop(mirror);
     check_no_value_regressed(&target)?;
     check_difference_is_reported(&source, &target)?;
-    source.done()?;
-    target.done()
+    source.mark_passed()?;
+    target.mark_passed()
 }
 
 /// The flags of the mirror that `--verify` needs.
@@ -210,7 +210,7 @@ fn run_verify(source: &Cluster, target: &Cluster, words: &[&str]) -> anyhow::Res
 #[test]
 fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
     let start = |program: &Program| Cluster::start(&ClusterConfig::new(program, 1));
-    let (etcd, ours) = (start(&Program::release(Release::V3_4)?)?, start(&Program::kvorum()?)?);
+    let (etcd, ours) = (start(&Program::etcd_release(Release::V3_4)?)?, start(&Program::kvorum()?)?);
     for (source, target, prefix) in [(&etcd, &ours, "from/"), (&ours, &etcd, "back/")] {
         let client = source.member(0).client()?;
         let large = "x".repeat(60_000);
@@ -263,8 +263,8 @@ fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
             "{ended}: {last}"
         );
     }
-    etcd.done()?;
-    ours.done()
+    etcd.mark_passed()?;
+    ours.mark_passed()
 }
 
 /// Reads the complete history of the destination, and checks that no key returned to an older value.

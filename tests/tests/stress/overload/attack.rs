@@ -48,7 +48,7 @@ impl AttackScale {
     pub(crate) const SMALL: Self = Self { half_open: 2_500, slow: 120, large: 20 };
 
     /// Reduces the number of half-open connections to what the limit of open files allows.
-    pub(crate) fn limit_to_files(self, files_max: u64) -> Self {
+    pub(crate) fn cap_to_open_file_limit(self, files_max: u64) -> Self {
         let available =
             usize::try_from(files_max).unwrap_or(usize::MAX).saturating_sub(self.slow + self.large + 500);
         Self { half_open: self.half_open.min(available), ..self }
@@ -94,7 +94,7 @@ async fn run(
     }
     let mut slow = JoinSet::new();
     for _ in 0..scale.slow {
-        slow.spawn(slow_body(port, Arc::clone(&tls)));
+        slow.spawn(send_slow_body(port, Arc::clone(&tls)));
     }
     let together = Arc::new(Barrier::new(scale.large));
     let mut large = JoinSet::new();
@@ -171,10 +171,13 @@ async fn reconnect_repeatedly(
 }
 
 /// Sends a slow request; returns whether it was ended with a response.
-async fn slow_body(port: u16, tls: Arc<Client>) -> bool {
+async fn send_slow_body(port: u16, tls: Arc<Client>) -> bool {
     let trickle = async {
         let mut line = TlsConnection::open(port, &tls).await.ok()?;
-        line.0.write_all(TlsConnection::head("POST", "/v3/kv/put", SLOW_BYTES).as_bytes()).await.ok()?;
+        line.0
+            .write_all(TlsConnection::request_head("POST", "/v3/kv/put", SLOW_BYTES).as_bytes())
+            .await
+            .ok()?;
         line.0.write_all(&[b' '; SLOW_INITIAL_BYTES]).await.ok()?;
         let mut pace = tokio::time::interval(SLOW_PAUSE);
         loop {

@@ -18,7 +18,7 @@ impl TlsConnection {
     }
 
     /// The head of a request with this body length.
-    pub(crate) fn head(method: &str, path: &str, bytes: usize) -> String {
+    pub(crate) fn request_head(method: &str, path: &str, bytes: usize) -> String {
         format!("{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {bytes}\r\n\r\n")
     }
 
@@ -29,7 +29,7 @@ impl TlsConnection {
         path: &str,
         body: &[u8],
     ) -> anyhow::Result<(u16, String)> {
-        self.0.write_all(Self::head(method, path, body.len()).as_bytes()).await?;
+        self.0.write_all(Self::request_head(method, path, body.len()).as_bytes()).await?;
         self.0.write_all(body).await?;
         self.0.flush().await?;
         self.read_response().await

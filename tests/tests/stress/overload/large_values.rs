@@ -56,7 +56,7 @@ fn ignore_value_puts_of_large_value_use_bounded_memory() -> anyhow::Result<()> {
     let used_again = memory_peak(cluster.member(0).pid().context("it runs")?)?;
     eprintln!("the member used {} MiB, and {} MiB after a restart", used >> 20, used_again >> 20);
     ensure!(used.max(used_again) < COPYING_MEMORY_MAX, "the member used {} MiB", used.max(used_again) >> 20);
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn txn_with_oversized_response_uses_bounded_memory() -> anyhow::Result<()> {
         ensure!(refused.message().contains("the request was executed"), "{refused:?}");
     }
     ensure!(client.get("written")? == Some((WRITES - 1).to_string()), "the writes had no effect");
-    cluster.wait_equal(&[0, 1, 2])?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
     // It replays the WAL.
     cluster.member_mut(1).kill()?;
     cluster.restart(1)?;
@@ -88,7 +88,7 @@ fn txn_with_oversized_response_uses_bounded_memory() -> anyhow::Result<()> {
         eprintln!("member {number} used {} MiB", bytes >> 20);
         ensure!(bytes < bytes_max, "member {number} used {} MiB", bytes >> 20);
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn response_memory_flag_allows_larger_responses() -> anyhow::Result<()> {
     cluster.restart(0)?;
     let bytes = ask()?;
     ensure!(bytes > RANGES * VALUES * VALUE_BYTES, "the response has only {bytes} bytes");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 fn read_txn() -> TxnRequest {

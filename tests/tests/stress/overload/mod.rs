@@ -38,7 +38,7 @@ fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
     // The member inherits this limit.
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
     let wanted = if is_full { AttackScale::FULL } else { AttackScale::SMALL };
-    let scale = wanted.limit_to_files(limit.maximum.unwrap_or(u64::MAX));
+    let scale = wanted.cap_to_open_file_limit(limit.maximum.unwrap_or(u64::MAX));
     ensure!(!is_full || scale == wanted, "{:?} open files are too few for {wanted:?}", limit.maximum);
     let mut target = AttackTarget::start()?;
     let before = target.election_count()?;

@@ -33,7 +33,7 @@ const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 
 #[test]
 fn unread_grpc_request_data_uses_bounded_memory() -> anyhow::Result<()> {
-    let body = [framed(&HealthCheckRequest::default()), vec![0; LARGE_BYTES]].concat();
+    let body = [grpc_frame(&HealthCheckRequest::default()), vec![0; LARGE_BYTES]].concat();
     Attack::new(HEALTH_WATCH, body).check_survived()
 }
 
@@ -45,13 +45,13 @@ fn unread_json_request_data_uses_bounded_memory() -> anyhow::Result<()> {
 
 #[test]
 fn requests_held_by_streams_use_bounded_memory() -> anyhow::Result<()> {
-    Attack::new(HEALTH_WATCH, framed(&HealthCheckRequest { service: "s".repeat(LARGE_BYTES) }))
+    Attack::new(HEALTH_WATCH, grpc_frame(&HealthCheckRequest { service: "s".repeat(LARGE_BYTES) }))
         .check_survived()
 }
 
 #[test]
 fn unread_reflection_responses_use_bounded_memory() -> anyhow::Result<()> {
-    let body = framed(&ServerReflectionRequest { host: "h".repeat(10_000), message_request: None });
+    let body = grpc_frame(&ServerReflectionRequest { host: "h".repeat(10_000), message_request: None });
     let path = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
     Attack { calls: 300, ..Attack::new(path, body) }.check_survived()
 }
@@ -108,7 +108,7 @@ fn long_watch_keys_are_limited_and_short_ones_accepted() -> anyhow::Result<()> {
         ensure!(ask(create(1 << 20)).await?.is_empty(), "a canceled watch still counts");
         Ok(())
     })?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// The same call, many times on each of a hundred connections.
@@ -148,15 +148,20 @@ impl Attack {
                 metric(address, &format!(r#"kvorum_queue_length{{queue="{queue}"}}"#))
                     >= Some(90 * u64::from(self.calls))
             }
-            None => closed_count(address) >= Some(50),
+            None => closed_connection_count(address) >= Some(50),
         };
         let ended = until(TIMEOUT, || (is_over() || memory_peak(pid).ok()? >= MEMORY_MAX).then_some(()));
         let memory = memory_peak(pid)?;
-        eprintln!("{}: {} MiB, {:?} connections closed", self.path, memory >> 20, closed_count(address));
+        eprintln!(
+            "{}: {} MiB, {:?} connections closed",
+            self.path,
+            memory >> 20,
+            closed_connection_count(address)
+        );
         ensure!(ended.is_some() && memory < MEMORY_MAX, "{} MiB", memory >> 20);
 
         ensure!(
-            self.queue.is_none() || closed_count(address) == Some(0),
+            self.queue.is_none() || closed_connection_count(address) == Some(0),
             "a connection was closed, though its calls can wait"
         );
 
@@ -164,7 +169,7 @@ impl Attack {
         http1::exchange(address, &http1::request("PUT", "/v2/keys/bystander", &[], Some(b"")), TIMEOUT)?;
         ensure!(bystander.receive()?.is_some_and(|event| event.contains("/bystander")));
         drop(held);
-        cluster.done()
+        cluster.mark_passed()
     }
 
     /// One frame for each call in each round, so that the member can open the windows of the streams in between.
@@ -196,15 +201,15 @@ fn send(address: SocketAddr, calls: &[Vec<u8>]) -> anyhow::Result<TcpStream> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
-    exchange(&mut socket, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
-    exchange(&mut socket, &frame(SETTINGS, 1, 0, &[]))?;
+    send_frames_and_ping(&mut socket, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
+    send_frames_and_ping(&mut socket, &frame(SETTINGS, 1, 0, &[]))?;
     // The member may close the connection at any time.
-    drop(calls.iter().try_for_each(|round| exchange(&mut socket, round)));
+    drop(calls.iter().try_for_each(|round| send_frames_and_ping(&mut socket, round)));
     Ok(socket)
 }
 
 /// Sends `frames` and a ping, and reads until its answer.
-fn exchange(socket: &mut TcpStream, frames: &[u8]) -> std::io::Result<()> {
+fn send_frames_and_ping(socket: &mut TcpStream, frames: &[u8]) -> std::io::Result<()> {
     socket.write_all(frames)?;
     socket.write_all(&frame(PING, 0, 0, &[0; 8]))?;
     let mut head = [0; 9];
@@ -216,7 +221,7 @@ fn exchange(socket: &mut TcpStream, frames: &[u8]) -> std::io::Result<()> {
 }
 
 /// The number of connections that were closed because of their backlog.
-fn closed_count(address: SocketAddr) -> Option<u64> {
+fn closed_connection_count(address: SocketAddr) -> Option<u64> {
     metric(address, r#"kvorum_gateway_limits_total{limit="backlog-bytes"}"#)
 }
 
@@ -238,10 +243,10 @@ fn hpack_literal(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes());
 }
 
-fn framed(message: &impl Message) -> Vec<u8> {
+fn grpc_frame(message: &impl Message) -> Vec<u8> {
     [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat()
 }
 
 fn range(key: &'static str) -> Vec<u8> {
-    framed(&RangeRequest { key: key.into(), ..RangeRequest::default() })
+    grpc_frame(&RangeRequest { key: key.into(), ..RangeRequest::default() })
 }

@@ -144,7 +144,7 @@ pub(crate) fn parse_number(text: Option<&str>, what: &str) -> anyhow::Result<u64
 mod tests {
     use super::*;
 
-    fn recovered(keys: &[(&str, &str, u64)]) -> RecoveredData {
+    fn recovered_data(keys: &[(&str, &str, u64)]) -> RecoveredData {
         let keys =
             keys.iter().map(|(key, value, at)| ((*key).to_owned(), ((*value).to_owned(), *at))).collect();
         RecoveredData { revision: 9, v2_index: 9, keys }
@@ -154,7 +154,7 @@ mod tests {
         keys.iter().map(|(key, value)| ((*key).to_owned(), value.map(str::to_owned))).collect()
     }
 
-    fn ledger() -> WriteLedger {
+    fn sample_ledger() -> WriteLedger {
         let mut ledger = WriteLedger::default();
         ledger.acknowledge(write(&[("a", Some("1"))]), 5).expect("fresh");
         ledger.acknowledge(write(&[("/b", Some("1"))]), 4).expect("fresh");
@@ -164,28 +164,33 @@ mod tests {
     #[test]
     fn pending_write_may_be_applied_or_not() {
         let same = [("a", "1", 5), ("/b", "1", 4)];
-        ledger().reconcile(&recovered(&same)).expect("nothing changed");
-        let mut twice = ledger();
+        sample_ledger().reconcile(&recovered_data(&same)).expect("nothing changed");
+        let mut twice = sample_ledger();
         twice.add_pending(write(&[("a", Some("2")), ("c", Some("2"))]));
-        twice.reconcile(&recovered(&[("a", "2", 8), ("c", "2", 8), ("/b", "1", 4)])).expect("it happened");
-        let mut removed = ledger();
+        twice
+            .reconcile(&recovered_data(&[("a", "2", 8), ("c", "2", 8), ("/b", "1", 4)]))
+            .expect("it happened");
+        let mut removed = sample_ledger();
         removed.add_pending(write(&[("a", None)]));
-        removed.reconcile(&recovered(&[("/b", "1", 4)])).expect("it happened");
+        removed.reconcile(&recovered_data(&[("/b", "1", 4)])).expect("it happened");
     }
 
     #[test]
     fn each_kind_of_data_loss_is_detected() {
-        let loses = |found: &RecoveredData| ledger().reconcile(found).is_err();
-        assert!(loses(&recovered(&[("/b", "1", 4)])), "a key is gone");
-        assert!(loses(&recovered(&[("a", "0", 3), ("/b", "1", 4)])), "an old value is back");
-        assert!(loses(&recovered(&[("a", "1", 6), ("/b", "1", 4)])), "the revision changed");
-        assert!(loses(&recovered(&[("a", "1", 5)])), "a v2 key is gone");
-        assert!(loses(&recovered(&[("a", "1", 5), ("/b", "1", 4), ("x", "1", 7)])), "an unknown key");
-        let low = RecoveredData { revision: 4, ..recovered(&[("a", "1", 5), ("/b", "1", 4)]) };
+        let loses = |found: &RecoveredData| sample_ledger().reconcile(found).is_err();
+        assert!(loses(&recovered_data(&[("/b", "1", 4)])), "a key is gone");
+        assert!(loses(&recovered_data(&[("a", "0", 3), ("/b", "1", 4)])), "an old value is back");
+        assert!(loses(&recovered_data(&[("a", "1", 6), ("/b", "1", 4)])), "the revision changed");
+        assert!(loses(&recovered_data(&[("a", "1", 5)])), "a v2 key is gone");
+        assert!(loses(&recovered_data(&[("a", "1", 5), ("/b", "1", 4), ("x", "1", 7)])), "an unknown key");
+        let low = RecoveredData { revision: 4, ..recovered_data(&[("a", "1", 5), ("/b", "1", 4)]) };
         assert!(loses(&low), "the revision decreased");
-        let mut half = ledger();
+        let mut half = sample_ledger();
         half.add_pending(write(&[("a", Some("2")), ("c", Some("2"))]));
-        assert!(half.reconcile(&recovered(&[("a", "2", 8), ("/b", "1", 4)])).is_err(), "half a transaction");
-        assert!(ledger().acknowledge(write(&[("a", Some("2"))]), 5).is_err(), "a revision used twice");
+        assert!(
+            half.reconcile(&recovered_data(&[("a", "2", 8), ("/b", "1", 4)])).is_err(),
+            "half a transaction"
+        );
+        assert!(sample_ledger().acknowledge(write(&[("a", Some("2"))]), 5).is_err(), "a revision used twice");
     }
 }

@@ -127,18 +127,18 @@ pub(crate) fn read_all(address: SocketAddr) -> anyhow::Result<RecoveredData> {
     };
     for pair in reply.kvs {
         let at = to_revision(Some(pair.mod_revision))?;
-        found.keys.insert(text(&pair.key), (text(&pair.value), at));
+        found.keys.insert(lossy_text(&pair.key), (lossy_text(&pair.value), at));
     }
     let request = http1::request("GET", "/v2/keys/?recursive=true&quorum=true", &[], None);
     let reply = http1::exchange(address, &request, TIMEOUT).context("list the v2 keyspace")?;
     ensure!(reply.status == 200, "listing the v2 keyspace returns {}: {}", reply.status, reply.body_text());
     found.v2_index = parse_number(reply.header("x-etcd-index"), "X-Etcd-Index")?;
     let root: Value = serde_json::from_slice(&reply.body).context("the listing is JSON")?;
-    collect(root.get("node").unwrap_or(&Value::Null), &mut found);
+    collect_v2_nodes(root.get("node").unwrap_or(&Value::Null), &mut found);
     Ok(found)
 }
 
-fn collect(node: &Value, found: &mut RecoveredData) {
+fn collect_v2_nodes(node: &Value, found: &mut RecoveredData) {
     if let (Some(key), Some(value), Some(at)) = (
         node.get("key").and_then(Value::as_str),
         node.get("value").and_then(Value::as_str),
@@ -147,7 +147,7 @@ fn collect(node: &Value, found: &mut RecoveredData) {
         found.keys.insert(key.to_owned(), (value.to_owned(), at));
     }
     for child in node.get("nodes").and_then(Value::as_array).into_iter().flatten() {
-        collect(child, found);
+        collect_v2_nodes(child, found);
     }
 }
 
@@ -222,7 +222,7 @@ fn to_revision(revision: Option<i64>) -> anyhow::Result<u64> {
     u64::try_from(revision.context("an answer without a header")?).context("a revision below zero")
 }
 
-fn text(bytes: &[u8]) -> String {
+fn lossy_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 

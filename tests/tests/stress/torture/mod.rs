@@ -45,24 +45,24 @@ fn with_seed(test: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<()>
 
 #[test]
 fn acknowledged_writes_survive_ten_kills() {
-    survives_kills(10);
+    assert_survives_kills(10);
 }
 
 #[test]
 fn acknowledged_writes_survive_a_hundred_kills() {
-    survives_kills(100);
+    assert_survives_kills(100);
 }
 
-fn survives_kills(rounds: usize) {
+fn assert_survives_kills(rounds: usize) {
     let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
     let mut report = String::new();
-    if let Err(error) = torture(seed, rounds, &mut report) {
+    if let Err(error) = run_kill_rounds(seed, rounds, &mut report) {
         panic!("TORTURE_SEED={seed}: {error:#}\nthe last rounds:\n{}", last_lines(&report));
     }
     eprint!("{}", last_lines(&report));
 }
 
-fn torture(seed: u64, rounds: usize, report: &mut String) -> anyhow::Result<()> {
+fn run_kill_rounds(seed: u64, rounds: usize, report: &mut String) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut node = Node::start(&Program::kvorum()?, &[])?;
     let mut ledger = WriteLedger::default();

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use tokio::time::{sleep, timeout};
 
-use super::probe::Probe;
-use crate::compare::table::mib;
+use super::probe::LatencyProbe;
+use crate::compare::table::kib_to_mib;
 use crate::proc::{self, CpuClock};
-use crate::stream::{Figure, Goal};
+use crate::stream::{Goal, Measurement};
 
 pub(super) const CPU: &str = "server CPU ms";
 pub(super) const READ: &str = "read KiB";
@@ -34,7 +34,7 @@ pub(super) struct CostMeter<'a> {
     /// Whether delays are measured instead of costs.
     pub(super) probed: bool,
     /// The figures of each operation so far.
-    pub(super) costs: &'a mut Vec<(&'static str, Vec<Figure>)>,
+    pub(super) costs: &'a mut Vec<(&'static str, Vec<Measurement>)>,
 }
 
 impl CostMeter<'_> {
@@ -64,7 +64,7 @@ impl CostMeter<'_> {
     ) -> Result<()> {
         let work = async { timeout(OPERATION_TIMEOUT, work).await.context("it did not end in time")? };
         let figures = if self.probed {
-            let probe = Probe::start(&self.authority).await;
+            let probe = LatencyProbe::start(&self.authority).await;
             work.await?;
             if writes {
                 sleep(IDLE_INTERVAL).await;
@@ -72,7 +72,7 @@ impl CostMeter<'_> {
             let delays = probe.stop().await?;
             vec![(PUT_DELAY, delays.put.as_secs_f64() * 1e3), (WATCH_DELAY, delays.event.as_secs_f64() * 1e3)]
         } else {
-            proc::reset_peak(self.pid)?;
+            proc::reset_peak_memory(self.pid)?;
             let (memory, read, clock) =
                 (proc::memory(self.pid)?, proc::bytes_read(self.pid)?, CpuClock::read(self.pid)?);
             work.await?;
@@ -86,11 +86,11 @@ impl CostMeter<'_> {
             vec![
                 (CPU, cpu.as_secs_f64() * 1e3),
                 (READ, (proc::bytes_read(self.pid)? - read) as f64 / 1024.0),
-                (RSS_RISE, mib(peak_kib.saturating_sub(memory.rss_kib))),
-                (PEAK, mib(peak_kib)),
+                (RSS_RISE, kib_to_mib(peak_kib.saturating_sub(memory.rss_kib))),
+                (PEAK, kib_to_mib(peak_kib)),
             ]
         };
-        let figures = figures.into_iter().map(|(name, value)| Figure::new(name, value, Goal::Less));
+        let figures = figures.into_iter().map(|(name, value)| Measurement::new(name, value, Goal::Less));
         self.costs.push((title, figures.collect()));
         Ok(())
     }

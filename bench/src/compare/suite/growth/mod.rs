@@ -15,20 +15,20 @@ pub(super) use self::table::render;
 use crate::compare::cases::system_order;
 use crate::compare::server::Server;
 use crate::compare::settings::Settings;
-use crate::compare::systems::System;
+use crate::compare::systems::ServerProgram;
 use crate::compare::table::{Results, ScenarioRun};
-use crate::stream::{Figure, Goal};
+use crate::stream::{Goal, Measurement};
 
 /// The larger size divided by the smaller one.
 const SIZE_FACTOR: u64 = 10;
 
 /// The name of a figure at the smaller or the larger size.
-fn figure_name(name: &str, multiple: u64) -> String {
+fn measurement_name(name: &str, multiple: u64) -> String {
     format!("{name} at {multiple} N")
 }
 
 /// Measures all rounds and the pass with the probe, which is recorded as round zero.
-pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
+pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
     for round in (1..=settings.rounds).chain([0]) {
         for multiple in [1, SIZE_FACTOR] {
             for turn in system_order(systems.len(), round as usize) {
@@ -36,14 +36,19 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
                 let pass = if round == 0 { "delays".to_owned() } else { format!("round {round}") };
                 eprintln!("bench: {pass}, {}, {keys} keys", system.name);
                 let mut costs = Vec::new();
-                if let Err(error) = measure_size(settings, system, keys, round == 0, &mut costs).await {
-                    results.record_failure(settings.medium(), &format!("{keys} keys"), system, &error);
+                if let Err(error) = measure_at_size(settings, system, keys, round == 0, &mut costs).await {
+                    results.record_failure(
+                        settings.storage_medium(),
+                        &format!("{keys} keys"),
+                        system,
+                        &error,
+                    );
                 }
                 for (title, mut figures) in costs {
                     for figure in &mut figures {
-                        figure.name = figure_name(&figure.name, multiple);
+                        figure.name = measurement_name(&figure.name, multiple);
                     }
-                    figures.push(Figure::new(table::SIZE, settings.size as f64, Goal::More));
+                    figures.push(Measurement::new(table::SIZE, settings.size as f64, Goal::More));
                     results.flows.push(ScenarioRun::new(settings, system, round, title, figures));
                 }
             }
@@ -51,19 +56,19 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
     }
 }
 
-async fn measure_size(
+async fn measure_at_size(
     settings: &Settings,
-    system: &System,
+    system: &ServerProgram,
     keys: u64,
     probed: bool,
-    costs: &mut Vec<(&'static str, Vec<Figure>)>,
+    costs: &mut Vec<(&'static str, Vec<Measurement>)>,
 ) -> Result<()> {
     // Dropped last: the server must have exited before its directory is deleted.
-    let dir = settings.temp_dir(settings.medium())?;
+    let dir = settings.temp_dir(settings.storage_medium())?;
     let mut system = system.clone();
     system.flags.push(format!("--max-txn-ops={}", keys.max(128)));
     let mut server = Server::start(&system, dir.path()).await?;
-    let mut meter = CostMeter { pid: server.pid(), authority: server.authority(), probed, costs };
+    let mut meter = CostMeter { pid: server.pid(), authority: server.client_address(), probed, costs };
     let done = Box::pin(operations::run_all(&mut meter, keys)).await;
     // If the server has exited, its log explains the error better than the broken connection.
     server.check_alive()?;

@@ -13,7 +13,7 @@ use proto::etcdserverpb::{
 use super::meter::CostMeter;
 use crate::compare::prefill::Prefill;
 use crate::compare::suite::client::{
-    Client, Watch, prefix_get, prefix_range, prefix_watch, put_op, revision_of,
+    Client, Watch, header_revision, prefix_get, prefix_range, prefix_watch, put_op,
 };
 use crate::stream::HttpConnection;
 use crate::workload::{LoadKind, Rng};
@@ -51,16 +51,16 @@ struct Dataset {
 }
 
 /// A key that is padded with random letters to at least `bytes`.
-fn key(prefix: &str, number: u64, bytes: usize) -> Bytes {
+fn padded_key(prefix: &str, number: u64, bytes: usize) -> Bytes {
     let mut key = format!("{prefix}/{number:08}").into_bytes();
     let mut random = Rng(number);
-    key.resize_with(key.len().max(bytes), || b'a' + random.below(26) as u8);
+    key.resize_with(key.len().max(bytes), || b'a' + random.next_below(26) as u8);
     key.into()
 }
 
-fn value(number: u64, bytes: usize) -> Bytes {
+fn random_value(number: u64, bytes: usize) -> Bytes {
     let mut random = Rng(number);
-    (0..bytes / size_of::<u64>()).flat_map(|_| random.below(u64::MAX).to_le_bytes()).collect()
+    (0..bytes / size_of::<u64>()).flat_map(|_| random.next_below(u64::MAX).to_le_bytes()).collect()
 }
 
 impl Dataset {
@@ -70,7 +70,7 @@ impl Dataset {
         let response =
             self.client.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await?.into_inner();
         ensure!(response.responses.len() == count, "a transaction lacks responses");
-        revision_of(response.header)
+        header_revision(response.header)
     }
 
     fn batches(&self) -> impl Iterator<Item = std::ops::Range<u64>> {
@@ -81,8 +81,9 @@ impl Dataset {
     async fn fill(&self, prefix: &str, key_bytes: usize, lease: i64) -> Result<(i64, i64)> {
         let mut revisions = Vec::new();
         for batch in self.batches() {
-            let puts =
-                batch.map(|number| put_op(key(prefix, number, key_bytes), value(number, VALUE_BYTES), lease));
+            let puts = batch.map(|number| {
+                put_op(padded_key(prefix, number, key_bytes), random_value(number, VALUE_BYTES), lease)
+            });
             revisions.push(self.txn(puts.collect()).await?);
         }
         revisions.first().copied().zip(revisions.last().copied()).context("there are no keys")
@@ -96,10 +97,10 @@ impl Dataset {
     }
 
     /// Checks that the first key of the queue at `revision` is the item `number`.
-    async fn expect_first(&self, revision: i64, number: u64) -> Result<()> {
+    async fn expect_queue_head(&self, revision: i64, number: u64) -> Result<()> {
         let response = self.client.range(RangeRequest { limit: 1, revision, ..prefix_get("/queue") }).await?;
         let first = response.kvs.first().context("the queue is empty")?;
-        ensure!(first.key == key("/queue", number, 0), "the queue does not start with item {number}");
+        ensure!(first.key == padded_key("/queue", number, 0), "the queue does not start with item {number}");
         Ok(())
     }
 
@@ -115,7 +116,7 @@ impl Dataset {
 async fn expect_events(watch: &mut Watch, count: u64, with_previous: u64) -> Result<()> {
     let (mut events, mut previous, mut revision) = (0, 0, 0);
     while events < count {
-        for event in watch.events().await? {
+        for event in watch.next_events().await? {
             let next = event.kv.context("an event has no key")?.mod_revision;
             ensure!(next >= revision, "events are out of order");
             revision = next;
@@ -132,7 +133,7 @@ async fn expect_events(watch: &mut Watch, count: u64, with_previous: u64) -> Res
 
 /// A queue through which all keys have passed, so that its head is behind that many deleted keys.
 async fn measure_queue(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
-    let item = |number| key("/queue", number, 0);
+    let item = |number| padded_key("/queue", number, 0);
     let mut old = (0, 0);
     for batch in data.batches() {
         let first = batch.start;
@@ -143,7 +144,7 @@ async fn measure_queue(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> 
         };
         let consume =
             (first > 0).then_some(RequestOp { request: Some(Request::RequestDeleteRange(consume)) });
-        let puts = batch.map(|number| put_op(item(number), value(number, VALUE_BYTES), 0));
+        let puts = batch.map(|number| put_op(item(number), random_value(number, VALUE_BYTES), 0));
         let revision = data.txn(puts.chain(consume).collect()).await?;
         if first <= data.keys / 2 {
             old = (revision, first);
@@ -155,17 +156,17 @@ async fn measure_queue(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> 
         for at in 0..data.keys / 100 {
             let put = PutRequest {
                 key: item(data.keys + at),
-                value: value(at, VALUE_BYTES),
+                value: random_value(at, VALUE_BYTES),
                 ..PutRequest::default()
             };
             data.client.kv().put(put).await?;
             data.delete((item(head + at), Bytes::new()), 1).await?;
-            data.expect_first(0, head + at + 1).await?;
+            data.expect_queue_head(0, head + at + 1).await?;
         }
         Ok(())
     };
     meter.measure_write("queue: N/100 times put, delete, get first", cycles).await?;
-    meter.measure_read("queue: get first at an old revision", data.expect_first(old.0, old.1)).await?;
+    meter.measure_read("queue: get first at an old revision", data.expect_queue_head(old.0, old.1)).await?;
     let revision = data.client.revision().await?;
     meter.measure_write("queue: physical compaction", data.client.compact(revision, true)).await
 }
@@ -205,7 +206,7 @@ async fn measure_watches(meter: &mut CostMeter<'_>, data: &Dataset, start_revisi
     };
     // The last key, so that its second event is at the end of the history.
     let narrow = |prev_kv| WatchCreateRequest {
-        key: key("/data", data.keys - 1, 0),
+        key: padded_key("/data", data.keys - 1, 0),
         prev_kv,
         ..WatchCreateRequest::default()
     };
@@ -246,8 +247,8 @@ async fn measure_writes(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()>
     data.fill("/watched", 0, 0).await?;
     meter.wait_until_idle().await?;
 
-    let puts =
-        (0..data.keys / 10).map(|number| put_op(key("/txn", number, 0), value(number, TXN_VALUE_BYTES), 0));
+    let puts = (0..data.keys / 10)
+        .map(|number| put_op(padded_key("/txn", number, 0), random_value(number, TXN_VALUE_BYTES), 0));
     let puts = puts.collect();
     meter.measure_write("transaction of N/10 puts", async { data.txn(puts).await.map(drop) }).await?;
     meter.measure_write("prefix delete", data.delete(prefix_range("/data"), data.keys)).await?;

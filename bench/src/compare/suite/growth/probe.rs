@@ -18,7 +18,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The longest times from sending a put.
 #[derive(Default)]
-pub(super) struct Delays {
+pub(super) struct MaxLatencies {
     /// Until its response.
     pub(super) put: Duration,
     /// Until its event.
@@ -26,12 +26,12 @@ pub(super) struct Delays {
 }
 
 /// A running probe. It also ends when it is dropped.
-pub(super) struct Probe {
+pub(super) struct LatencyProbe {
     running: oneshot::Sender<()>,
-    result: oneshot::Receiver<Result<Delays>>,
+    result: oneshot::Receiver<Result<MaxLatencies>>,
 }
 
-impl Probe {
+impl LatencyProbe {
     /// Returns when the probe's first put, which is not measured, has its event.
     pub(super) async fn start(authority: &str) -> Self {
         let (running, stop) = oneshot::channel();
@@ -52,22 +52,26 @@ impl Probe {
     }
 
     /// Waits for the last put and its event.
-    pub(super) async fn stop(self) -> Result<Delays> {
+    pub(super) async fn stop(self) -> Result<MaxLatencies> {
         drop(self.running);
         self.result.await.context("the probe ended without a result")?.context("the probe failed")
     }
 }
 
-async fn run(authority: &str, ready: oneshot::Sender<()>, mut stop: oneshot::Receiver<()>) -> Result<Delays> {
+async fn run(
+    authority: &str,
+    ready: oneshot::Sender<()>,
+    mut stop: oneshot::Receiver<()>,
+) -> Result<MaxLatencies> {
     let client = Client::connect(authority, None).await?;
     let mut watch =
         client.watch(WatchCreateRequest { key: KEY.into(), ..WatchCreateRequest::default() }).await?;
     put_once(&client, &mut watch).await?;
     drop(ready);
-    let mut longest = Delays::default();
+    let mut longest = MaxLatencies::default();
     loop {
         let delays = put_once(&client, &mut watch).await?;
-        longest = Delays { put: longest.put.max(delays.put), event: longest.event.max(delays.event) };
+        longest = MaxLatencies { put: longest.put.max(delays.put), event: longest.event.max(delays.event) };
         if stop.try_recv() != Err(TryRecvError::Empty) {
             return Ok(longest);
         }
@@ -75,17 +79,17 @@ async fn run(authority: &str, ready: oneshot::Sender<()>, mut stop: oneshot::Rec
     }
 }
 
-async fn put_once(client: &Client, watch: &mut Watch) -> Result<Delays> {
+async fn put_once(client: &Client, watch: &mut Watch) -> Result<MaxLatencies> {
     let start = Instant::now();
     let put = async {
         client.kv().put(PutRequest { key: KEY.into(), value: "x".into(), ..PutRequest::default() }).await?;
         anyhow::Ok(start.elapsed())
     };
     let event = async {
-        let events = timeout(EVENT_TIMEOUT, watch.events()).await.context("a put has no event")??;
+        let events = timeout(EVENT_TIMEOUT, watch.next_events()).await.context("a put has no event")??;
         ensure!(events.len() == 1, "a put has {} events", events.len());
         Ok(start.elapsed())
     };
     let (put, event) = tokio::try_join!(put, event)?;
-    Ok(Delays { put, event })
+    Ok(MaxLatencies { put, event })
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::meter::{CPU, PEAK, PUT_DELAY, READ, RSS_RISE, WATCH_DELAY};
-use super::{SIZE_FACTOR, figure_name};
+use super::{SIZE_FACTOR, measurement_name};
 use crate::compare::table::{
     Results, ScenarioRun, TextTable, format_number, format_ratio, format_spread, median, to_strings,
 };
@@ -19,7 +19,7 @@ const COLUMNS: [(&str, f64); 6] =
 /// Appends the table, with a row per operation and system.
 pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
     let (Some(first), Some((ours, _))) = (results.flows.first(), results.systems.first()) else { return };
-    let size = median(&results.values(&first.scenario, &first.system, SIZE));
+    let size = median(&results.measured_values(&first.scenario, &first.system, SIZE));
     let _ = writeln!(
         out,
         "## Growth from N = {size} to {SIZE_FACTOR} N keys, on {}\n\nA cell shows the value at N, that at {SIZE_FACTOR} N, and the \
@@ -30,12 +30,13 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
     let head = [&["operation", "system"], &COLUMNS.map(|(name, _)| name)[..], &["CPU ms at 10 N"]].concat();
     let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
     for ScenarioRun { scenario, .. } in results.scenarios() {
-        let values =
-            |system: &str, name, multiple| results.values(scenario, system, &figure_name(name, multiple));
+        let values = |system: &str, name, multiple| {
+            results.measured_values(scenario, system, &measurement_name(name, multiple))
+        };
         for (system, _) in &results.systems {
             let mut row = vec![if system == ours { scenario.clone() } else { String::new() }, system.clone()];
             row.extend(COLUMNS.map(|(name, floor)| {
-                cell(&values(system, name, 1), &values(system, name, SIZE_FACTOR), floor)
+                format_cell(&values(system, name, 1), &values(system, name, SIZE_FACTOR), floor)
             }));
             row.push(format_spread(&values(system, CPU, SIZE_FACTOR)));
             grid.rows.push(row);
@@ -56,7 +57,7 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
     grid.render(out);
 }
 
-fn cell(small: &[f64], large: &[f64], floor: f64) -> String {
+fn format_cell(small: &[f64], large: &[f64], floor: f64) -> String {
     if small.is_empty() || large.is_empty() {
         return "-".to_owned();
     }
@@ -72,9 +73,9 @@ mod tests {
 
     #[test]
     fn factor_above_15_is_marked_unless_below_noise_floor() {
-        assert_eq!(cell(&[2.0], &[30.0], 1.0), "2.00 → 30.0, 15.0x");
-        assert_eq!(cell(&[2.0, 9.0, 1.0], &[200.0], 1.0), "2.00 → 200, 100.0x **!**");
-        assert_eq!(cell(&[0.0], &[3.0], 1.0), "0.00 → 3.00, 3.0x");
-        assert_eq!(cell(&[2.0], &[], 1.0), "-");
+        assert_eq!(format_cell(&[2.0], &[30.0], 1.0), "2.00 → 30.0, 15.0x");
+        assert_eq!(format_cell(&[2.0, 9.0, 1.0], &[200.0], 1.0), "2.00 → 200, 100.0x **!**");
+        assert_eq!(format_cell(&[0.0], &[3.0], 1.0), "0.00 → 3.00, 3.0x");
+        assert_eq!(format_cell(&[2.0], &[], 1.0), "-");
     }
 }

@@ -14,17 +14,17 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 
 use self::objects::Objects;
-use self::requests::Model;
+use self::requests::ApiServerModel;
 use super::client::{Client, prefix_watch};
 use crate::compare::cases::system_order;
 use crate::compare::certificates::Certificates;
 use crate::compare::cluster::Cluster;
 use crate::compare::server;
 use crate::compare::settings::Settings;
-use crate::compare::systems::System;
-use crate::compare::table::{Results, ScenarioRun, mib};
+use crate::compare::systems::ServerProgram;
+use crate::compare::table::{Results, ScenarioRun, kib_to_mib};
 use crate::proc;
-use crate::stream::{CpuMeter, Figure, Goal};
+use crate::stream::{CpuMeter, Goal, Measurement};
 use crate::workload::Rng;
 
 const MEMBERS: usize = 3;
@@ -61,33 +61,33 @@ fn request_kind(at: u64) -> RequestKind {
 }
 
 /// Measures every size on every system.
-pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
+pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
     for (at, &megabytes) in settings.megabytes.iter().enumerate() {
         for turn in system_order(systems.len(), at) {
             let system = &systems[turn];
-            if let Err(error) = measure_size(settings, system, megabytes, &mut results.flows).await {
-                results.record_failure(settings.medium(), &format!("{megabytes} MB"), system, &error);
+            if let Err(error) = measure_at_size(settings, system, megabytes, &mut results.flows).await {
+                results.record_failure(settings.storage_medium(), &format!("{megabytes} MB"), system, &error);
             }
         }
     }
 }
 
-async fn measure_size(
+async fn measure_at_size(
     settings: &Settings,
-    system: &System,
+    system: &ServerProgram,
     megabytes: u64,
     runs: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
     // Dropped last: the servers must have exited before their directory is deleted.
-    let dir = settings.temp_dir(settings.medium())?;
+    let dir = settings.temp_dir(settings.storage_medium())?;
     let certificates = Certificates::create(dir.path())?;
-    let cluster = Cluster::start_with(system, dir.path(), MEMBERS, Some(&certificates)).await?;
+    let cluster = Cluster::start_with_certificates(system, dir.path(), MEMBERS, Some(&certificates)).await?;
     let mut clients = Vec::new();
     for server in cluster.servers() {
-        let authority = server.tls_authority().context("a member without TLS")?;
+        let authority = server.tls_client_address().context("a member without TLS")?;
         clients.push(Client::connect(&authority, Some(&certificates.connector)).await?);
     }
-    let model = Rc::new(Model::new(Objects::new(megabytes * 1_000_000)));
+    let model = Rc::new(ApiServerModel::new(Objects::new(megabytes * 1_000_000)));
     let title =
         format!("{megabytes} MB, {} requests/s for {} s", settings.rate, settings.duration.as_secs_f64());
 
@@ -95,8 +95,8 @@ async fn measure_size(
     let begin = Instant::now();
     fill(&model, &clients[cluster.leader().await?.index]).await.context("the fill failed")?;
     let filled = [
-        Figure::new("fill s", begin.elapsed().as_secs_f64(), Goal::Less),
-        Figure::new("peak RSS of the fill MiB", mib(cluster.memory()?.peak_kib), Goal::Less),
+        Measurement::new("fill s", begin.elapsed().as_secs_f64(), Goal::Less),
+        Measurement::new("peak RSS of the fill MiB", kib_to_mib(cluster.memory()?.peak_kib), Goal::Less),
     ];
     server::wait_until_idle(cluster.servers()).await?;
 
@@ -117,7 +117,7 @@ async fn measure_size(
 
 /// Creates each object with its own transaction, as Kubernetes does. Batches would make etcd keep all values in its
 /// Raft log, which is limited by the number of entries.
-async fn fill(model: &Rc<Model>, client: &Client) -> Result<()> {
+async fn fill(model: &Rc<ApiServerModel>, client: &Client) -> Result<()> {
     let mut fillers = JoinSet::new();
     for first in 0..FILLERS {
         let (model, client) = (Rc::clone(model), client.clone());
@@ -138,7 +138,7 @@ async fn fill(model: &Rc<Model>, client: &Client) -> Result<()> {
 struct LoadDriver {
     cluster: Cluster,
     clients: Vec<Client>,
-    model: Rc<Model>,
+    model: Rc<ApiServerModel>,
     watches: JoinSet<Result<()>>,
     random: Rng,
     rate: u64,
@@ -158,13 +158,13 @@ impl LoadDriver {
         Ok(())
     }
 
-    async fn run_round(&mut self, span: Duration) -> Result<Vec<Figure>> {
+    async fn run_round(&mut self, span: Duration) -> Result<Vec<Measurement>> {
         let term = self.cluster.leader().await?.term;
         let start_revision = self.clients[0].revision().await?;
         self.model.grant(&self.clients[0]).await?;
         self.model.round.take();
-        self.cluster.pids().into_iter().try_for_each(proc::reset_peak)?;
-        let meter = CpuMeter::start_for(self.cluster.pids())?;
+        self.cluster.pids().into_iter().try_for_each(proc::reset_peak_memory)?;
+        let meter = CpuMeter::start_for_pids(self.cluster.pids())?;
 
         let count = (span.as_secs_f64() * self.rate as f64) as u64;
         let mut ticks = interval(Duration::from_secs_f64(1.0 / self.rate as f64));
@@ -180,7 +180,7 @@ impl LoadDriver {
             if at % MEMORY_SAMPLE_REQUESTS == 0 {
                 anon_peak_kib = anon_peak_kib.max(self.cluster.memory()?.anon_kib);
             }
-            self.reap(&mut requests)?;
+            self.remove_finished(&mut requests)?;
             ensure!(requests.len() < IN_FLIGHT_MAX, "the cluster does not sustain this --rate");
         }
         self.drain(&mut requests).await?;
@@ -189,28 +189,28 @@ impl LoadDriver {
         ensure!(self.cluster.leader().await?.term == term, "the leader was lost");
         let round = self.model.round.take();
         let cpu_us = used.server_s * 1e6 / count.max(1) as f64;
-        let mut figures = vec![Figure::new("server CPU us/request", cpu_us, Goal::Part(3.0))];
+        let mut figures = vec![Measurement::new("server CPU us/request", cpu_us, Goal::Part(3.0))];
         for (timed, stats) in &round.latencies {
             let (name, latency) = (timed.name(), stats.latency());
-            figures.push(Figure::new(&format!("{name} p50 ms"), latency.p50 / 1000.0, Goal::Less));
-            figures.push(Figure::new(&format!("{name} p99 ms"), latency.p99 / 1000.0, Goal::Part(2.0)));
+            figures.push(Measurement::new(&format!("{name} p50 ms"), latency.p50 / 1000.0, Goal::Less));
+            figures.push(Measurement::new(&format!("{name} p99 ms"), latency.p99 / 1000.0, Goal::Part(2.0)));
         }
         figures.extend([
-            Figure::new("peak RSS MiB", mib(memory.peak_kib), Goal::Less),
-            Figure::new("final RSS MiB", mib(memory.rss_kib), Goal::Less),
-            Figure::new("peak anon MiB", mib(anon_peak_kib.max(memory.anon_kib)), Goal::Less),
-            Figure::new("final anon MiB", mib(memory.anon_kib), Goal::Less),
-            Figure::new("requests/s", count as f64 / used.seconds, Goal::More),
-            Figure::new("expired keys", round.delete_events as f64 / MEMBERS as f64, Goal::More),
+            Measurement::new("peak RSS MiB", kib_to_mib(memory.peak_kib), Goal::Less),
+            Measurement::new("final RSS MiB", kib_to_mib(memory.rss_kib), Goal::Less),
+            Measurement::new("peak anon MiB", kib_to_mib(anon_peak_kib.max(memory.anon_kib)), Goal::Less),
+            Measurement::new("final anon MiB", kib_to_mib(memory.anon_kib), Goal::Less),
+            Measurement::new("requests/s", count as f64 / used.seconds, Goal::More),
+            Measurement::new("expired keys", round.delete_events as f64 / MEMBERS as f64, Goal::More),
         ]);
-        figures.extend(used.figures());
+        figures.extend(used.measurements());
         Ok(figures)
     }
 
     /// Starts a request without waiting for earlier ones.
     fn send(&mut self, at: u64, requests: &mut JoinSet<Result<()>>) {
         let client = self.clients[at as usize % MEMBERS].clone();
-        let (model, number) = (Rc::clone(&self.model), self.random.below(self.model.objects.count));
+        let (model, number) = (Rc::clone(&self.model), self.random.next_below(self.model.objects.count));
         requests.spawn_local(async move {
             match request_kind(at) {
                 RequestKind::Get => model.get(&client, number).await,
@@ -223,7 +223,7 @@ impl LoadDriver {
     }
 
     /// Removes finished requests; returns the first error of a request or a watch.
-    fn reap(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
+    fn remove_finished(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
         while let Some(ended) = requests.try_join_next().or_else(|| self.watches.try_join_next()) {
             ended??;
         }
@@ -234,7 +234,7 @@ impl LoadDriver {
     async fn drain(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
         let begin = Instant::now();
         loop {
-            self.reap(requests)?;
+            self.remove_finished(requests)?;
             let (events, expected) = {
                 let round = self.model.round.borrow();
                 (round.put_events, round.sent.len() * MEMBERS)

@@ -47,9 +47,9 @@ impl Objects {
         let mut random = Rng(1);
         let mut pool = Vec::new();
         while pool.len() < POOL_BYTES + VALUE_BYTES_MAX {
-            pool.extend_from_slice(PHRASES[random.below(PHRASES.len() as u64) as usize].as_bytes());
+            pool.extend_from_slice(PHRASES[random.next_below(PHRASES.len() as u64) as usize].as_bytes());
             for _ in 0..RANDOM_BYTES / size_of::<u64>() {
-                pool.extend_from_slice(&random.below(u64::MAX).to_le_bytes());
+                pool.extend_from_slice(&random.next_below(u64::MAX).to_le_bytes());
             }
         }
         Self { count: (bytes / VALUE_BYTES_MEAN).max(1), pool: pool.into() }
@@ -80,15 +80,15 @@ impl Objects {
     /// An object keeps its size, and changes its content with each version.
     pub(super) fn value(&self, number: u64, version: i64) -> Bytes {
         let mut random = Rng(number);
-        let exponent = random.below(1000) as f64 / 1000.0;
+        let exponent = random.next_below(1000) as f64 / 1000.0;
         let ratio = VALUE_BYTES_MAX as f64 / VALUE_BYTES_MIN as f64;
         let size = (VALUE_BYTES_MIN as f64 * ratio.powf(exponent)) as usize;
-        let at = Rng(random.below(u64::MAX) ^ version as u64).below(POOL_BYTES as u64) as usize;
+        let at = Rng(random.next_below(u64::MAX) ^ version as u64).next_below(POOL_BYTES as u64) as usize;
         self.pool.slice(at..at + size)
     }
 
     /// Checks that `pair` has the value of its key and version; returns the number of the object.
-    pub(super) fn check(&self, pair: &KeyValue) -> Result<u64> {
+    pub(super) fn check_value(&self, pair: &KeyValue) -> Result<u64> {
         let digits = pair.key.last_chunk::<NUMBER_DIGITS>().and_then(|digits| str::from_utf8(digits).ok());
         let number = digits.and_then(|digits| digits.parse().ok()).context("an unknown key")?;
         ensure!(pair.key == self.key(number), "object {number} has a wrong key");
@@ -128,7 +128,7 @@ mod tests {
         let objects = Objects::new(1_000_000);
         let pair =
             KeyValue { key: objects.key(7), value: objects.value(7, 2), version: 2, ..KeyValue::default() };
-        assert_eq!(objects.check(&pair).expect("the right value"), 7);
-        assert!(objects.check(&KeyValue { version: 3, ..pair }).is_err());
+        assert_eq!(objects.check_value(&pair).expect("the right value"), 7);
+        assert!(objects.check_value(&KeyValue { version: 3, ..pair }).is_err());
     }
 }

@@ -14,7 +14,7 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
 use super::objects::Objects;
-use crate::compare::suite::client::{Client, Watch, prefix_get, put_op, revision_of};
+use crate::compare::suite::client::{Client, Watch, header_revision, prefix_get, put_op};
 use crate::load::CallStats;
 
 const PAGE_KEYS: i64 = 500;
@@ -66,7 +66,7 @@ pub(super) struct RoundStats {
 }
 
 /// What all API servers know about the cluster's content.
-pub(super) struct Model {
+pub(super) struct ApiServerModel {
     pub(super) objects: Objects,
     pub(super) round: RefCell<RoundStats>,
     written: RefCell<HashMap<u64, LastWrite>>,
@@ -74,7 +74,7 @@ pub(super) struct Model {
     lease: Cell<i64>,
 }
 
-impl Model {
+impl ApiServerModel {
     pub(super) fn new(objects: Objects) -> Self {
         let next_event = Cell::new(objects.count);
         Self {
@@ -86,7 +86,7 @@ impl Model {
         }
     }
 
-    fn record(&self, timed: LatencyKind, start: Instant) {
+    fn record_latency(&self, timed: LatencyKind, start: Instant) {
         let mut round = self.round.borrow_mut();
         round.latencies.entry(timed).or_insert_with(CallStats::new).add_success(start.elapsed(), 1, true);
     }
@@ -128,9 +128,9 @@ impl Model {
         let start = Instant::now();
         self.round.borrow_mut().sent.insert((number, version), start);
         let response = client.kv().txn(request).await?.into_inner();
-        self.record(timed, start);
+        self.record_latency(timed, start);
         ensure!(response.succeeded, "the compare-and-swap of object {number} failed");
-        let mod_revision = revision_of(response.header)?;
+        let mod_revision = header_revision(response.header)?;
         self.written.borrow_mut().insert(number, LastWrite { version, mod_revision, in_flight: false });
         Ok(())
     }
@@ -139,10 +139,10 @@ impl Model {
         let (known, start) = (self.last_write(number).version, Instant::now());
         let response =
             client.range(RangeRequest { key: self.objects.key(number), ..RangeRequest::default() }).await?;
-        self.record(LatencyKind::Get, start);
+        self.record_latency(LatencyKind::Get, start);
         let pair = response.kvs.first().with_context(|| format!("object {number} is missing"))?;
         ensure!(
-            self.objects.check(pair)? == number && pair.version >= known,
+            self.objects.check_value(pair)? == number && pair.version >= known,
             "a stale read of object {number}"
         );
         Ok(())
@@ -154,10 +154,10 @@ impl Model {
         let request = RangeRequest { limit: PAGE_KEYS, ..prefix_get(&self.objects.prefix(number)) };
         let mut start = Instant::now();
         let listed = client.list(request, |revision, page| {
-            self.record(LatencyKind::ListPage, start);
+            self.record_latency(LatencyKind::ListPage, start);
             ensure!(page.count as u64 == expected.end - expected.start, "a page has a wrong count");
             for pair in &page.kvs {
-                let number = self.objects.check(pair)?;
+                let number = self.objects.check_value(pair)?;
                 ensure!(expected.next() == Some(number), "object {number} is out of order in a list");
                 let last = self.last_write(number);
                 let stale = last.mod_revision <= revision && pair.version < last.version;
@@ -178,7 +178,7 @@ impl Model {
     pub(super) async fn grant(&self, client: &Client) -> Result<()> {
         let start = Instant::now();
         self.lease.set(client.grant(LEASE_SECONDS).await?);
-        self.record(LatencyKind::Grant, start);
+        self.record_latency(LatencyKind::Grant, start);
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl Model {
     pub(super) async fn check_events(&self, mut watch: Watch) -> Result<()> {
         let mut revision = 0;
         loop {
-            for event in watch.events().await? {
+            for event in watch.next_events().await? {
                 revision = self.on_event(&event, revision)?;
             }
         }
@@ -197,7 +197,7 @@ impl Model {
         let pair = event.kv.as_ref().context("an event has no key")?;
         let previous = event.prev_kv.as_ref();
         if let Some(previous) = previous {
-            self.objects.check(previous)?;
+            self.objects.check_value(previous)?;
             ensure!(previous.key == pair.key, "an event has the previous value of another key");
         }
         if event.r#type() == EventType::Delete {
@@ -208,14 +208,14 @@ impl Model {
             return Ok(pair.mod_revision);
         }
         let KeyValue { version, mod_revision, .. } = *pair;
-        let number = self.objects.check(pair)?;
+        let number = self.objects.check_value(pair)?;
         ensure!(mod_revision > after, "the event of object {number} is repeated or out of order");
         ensure!(
             previous.map_or(0, |previous| previous.version) == version - 1,
             "the event of object {number} lacks its previous version"
         );
         let sent = self.round.borrow().sent.get(&(number, version)).copied();
-        self.record(
+        self.record_latency(
             LatencyKind::Event,
             sent.context("an event for a write that was not sent in this round")?,
         );
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn repeated_events_and_missing_previous_values_are_refused() {
-        let model = Model::new(Objects::new(1_000_000));
+        let model = ApiServerModel::new(Objects::new(1_000_000));
         let pair = |version| KeyValue {
             key: model.objects.key(3),
             value: model.objects.value(3, version),

@@ -189,7 +189,7 @@ impl Load {
                 (RANGE, SORTED_LIMIT as usize * self.value_bytes, u64::MAX)
             }
         };
-        let body = [&grpc::prefix(message.len() as u32)[..], &message].concat().into();
+        let body = [&grpc::message_prefix(message.len() as u32)[..], &message].concat().into();
         Request { path, body, response_bytes_min, served_max }
     }
 }
@@ -201,6 +201,6 @@ fn key(number: usize) -> String {
 /// Bytes that no store can compress.
 pub(super) fn random_bytes(len: usize) -> Bytes {
     let mut random = Rng(1);
-    let words = std::iter::repeat_with(|| random.below(u64::MAX).to_le_bytes());
+    let words = std::iter::repeat_with(|| random.next_below(u64::MAX).to_le_bytes());
     words.flatten().take(len).collect()
 }

@@ -4,8 +4,8 @@
 
 mod errors;
 mod loads;
-mod noisy;
-mod quiet;
+mod noisy_clients;
+mod quiet_client;
 mod table;
 mod watcher;
 
@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use self::errors::ErrorCount;
 use self::loads::{LOADS, Load};
-use self::noisy::NoisyClients;
-use self::quiet::{QuietClient, RequestKind};
+use self::noisy_clients::NoisyClients;
+use self::quiet_client::{QuietClient, RequestKind};
 pub(super) use self::table::render;
 use self::watcher::Watcher;
 use super::client::Client;
@@ -25,10 +25,10 @@ use crate::compare::cases::system_order;
 use crate::compare::cluster::Cluster;
 use crate::compare::server;
 use crate::compare::settings::Settings;
-use crate::compare::systems::System;
-use crate::compare::table::{Results, ScenarioRun, mib};
+use crate::compare::systems::ServerProgram;
+use crate::compare::table::{Results, ScenarioRun, kib_to_mib};
 use crate::proc::{self, Memory};
-use crate::stream::{CpuMeter, Figure, Goal};
+use crate::stream::{CpuMeter, Goal, Measurement};
 
 /// A fill of this size leaves background work, which must end before the measurement.
 const SETTLE_BYTES: usize = 100_000_000;
@@ -41,7 +41,7 @@ pub(crate) fn load_names() -> [&'static str; LOADS.len()] {
 }
 
 /// Measures every round of every selected load.
-pub(super) async fn measure(settings: &Settings, systems: &[System], results: &mut Results) {
+pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
     let wanted =
         |load: &&Load| settings.loads.is_empty() || settings.loads.iter().any(|name| name == load.name);
     for round in 1..=settings.rounds {
@@ -56,7 +56,9 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
                             ..ScenarioRun::new(settings, system, round, load.title, figures)
                         });
                     }
-                    Err(error) => results.record_failure(settings.medium(), load.name, system, &error),
+                    Err(error) => {
+                        results.record_failure(settings.storage_medium(), load.name, system, &error);
+                    }
                 }
             }
         }
@@ -66,15 +68,15 @@ pub(super) async fn measure(settings: &Settings, systems: &[System], results: &m
 /// Returns the figures, and the first error of each kind of client.
 async fn measure_load(
     settings: &Settings,
-    system: &System,
+    system: &ServerProgram,
     load: &'static Load,
-) -> Result<(Vec<Figure>, Vec<String>)> {
+) -> Result<(Vec<Measurement>, Vec<String>)> {
     // Dropped last: the servers must have exited before their directory is deleted.
-    let dir = settings.temp_dir(settings.medium())?;
+    let dir = settings.temp_dir(settings.storage_medium())?;
     let cluster = Cluster::start(system, dir.path(), load.members).await?;
     let leader = cluster.leader().await?;
     // All clients use one member, so that they compete for its limits.
-    let authority = cluster.servers()[leader.index].authority();
+    let authority = cluster.servers()[leader.index].client_address();
     let client = Client::connect(&authority, None).await?;
     load.fill(&client).await.context("the fill failed")?;
     if load.data_bytes() >= SETTLE_BYTES {
@@ -87,16 +89,16 @@ async fn measure_load(
 
     let epoch = Instant::now();
     let watcher = if load.shared { Some(Watcher::start(&client, epoch).await?) } else { None };
-    cluster.pids().into_iter().try_for_each(proc::reset_peak)?;
+    cluster.pids().into_iter().try_for_each(proc::reset_peak_memory)?;
     let quiet = QuietClient::start(&authority, load, epoch).await?;
-    let meter = CpuMeter::start_for(cluster.pids())?;
+    let meter = CpuMeter::start_for_pids(cluster.pids())?;
     let (counts, peak) = with_peak_memory(&cluster, noisy.run(settings.duration)).await?;
     let used = meter.usage()?;
     let quiet = quiet.stop().await?;
     let elections = cluster.leader().await?.term.saturating_sub(leader.term);
 
-    let less = |name: &str, value| Figure::new(name, value, Goal::Less);
-    let more = |name: &str, value| Figure::new(name, value, Goal::More);
+    let less = |name: &str, value| Measurement::new(name, value, Goal::Less);
+    let more = |name: &str, value| Measurement::new(name, value, Goal::More);
     let latency = quiet.all.latency();
     let mut figures = vec![
         more(table::SERVED, counts.served as f64),
@@ -108,15 +110,15 @@ async fn measure_load(
         less(table::QUIET_P50, latency.p50 / 1000.0),
         less(table::QUIET_P99, latency.p99 / 1000.0),
         less(table::QUIET_MAX, latency.max / 1000.0),
-        less(table::PEAK, mib(peak.peak_kib)),
-        less(table::PEAK_ANON, mib(peak.anon_kib)),
+        less(table::PEAK, kib_to_mib(peak.peak_kib)),
+        less(table::PEAK_ANON, kib_to_mib(peak.anon_kib)),
         less(table::ELECTIONS, elections as f64),
         less(table::SECONDS, used.seconds),
     ];
     for (kind, stats) in RequestKind::ALL.into_iter().zip(&quiet.by_kind) {
         figures.push(less(&table::p99_name(kind), stats.latency().p99 / 1000.0));
     }
-    figures.extend(used.figures());
+    figures.extend(used.measurements());
     let mut watch_errors = ErrorCount::default();
     if let Some(watcher) = watcher {
         match watcher.stop().await {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::quiet::RequestKind;
+use super::quiet_client::RequestKind;
 use crate::compare::table::{Results, TextTable, format_ratio, format_spread, median};
 use crate::stream::OTHER_CPU;
 
@@ -45,7 +45,7 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
         PEAK_ANON,
         ELECTIONS,
     ];
-    grid(results, &main).render(out);
+    results_table(results, &main).render(out);
     for run in results.flows.iter().filter(|run| !run.figures.is_empty()) {
         for note in &run.notes {
             let _ = writeln!(out, "- {}, `{}`, round {}: {note}", run.title, run.system, run.round);
@@ -56,10 +56,10 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
     let mut details = vec![QUIET_P50, QUIET_MAX];
     details.extend(kinds.iter().map(String::as_str));
     details.extend([EVENT_P99, SECONDS, "server CPU s", "generator CPU s", OTHER_CPU]);
-    grid(results, &details).render(out);
+    results_table(results, &details).render(out);
 }
 
-fn grid(results: &Results, figures: &[&str]) -> TextTable {
+fn results_table(results: &Results, figures: &[&str]) -> TextTable {
     let row = |load: &str, system: &str, cell: &dyn Fn(&str) -> String| {
         [load.to_owned(), system.to_owned()]
             .into_iter()
@@ -68,7 +68,7 @@ fn grid(results: &Results, figures: &[&str]) -> TextTable {
     };
     let mut grid = TextTable { head: row("load", "system", &str::to_owned), rows: Vec::new() };
     for load in results.scenarios() {
-        let values = |system: &str, figure: &str| results.values(&load.scenario, system, figure);
+        let values = |system: &str, figure: &str| results.measured_values(&load.scenario, system, figure);
         for (system, _) in &results.systems {
             let mut runs = results.flows.iter();
             let Some(run) = runs.find(|run| run.scenario == load.scenario && run.system == *system) else {
@@ -79,7 +79,7 @@ fn grid(results: &Results, figures: &[&str]) -> TextTable {
                 Some(note) if run.figures.is_empty() => format!("{system}: {note}"),
                 _ => system.clone(),
             };
-            grid.rows.push(row(&load.title, &name, &|figure| cell(figure, &values(system, figure))));
+            grid.rows.push(row(&load.title, &name, &|figure| format_cell(figure, &values(system, figure))));
         }
         let Some(((ours, _), others)) = results.systems.split_first() else { continue };
         let measured = |system: &str| !values(system, SERVED).is_empty();
@@ -94,7 +94,7 @@ fn grid(results: &Results, figures: &[&str]) -> TextTable {
     grid
 }
 
-fn cell(figure: &str, rounds: &[f64]) -> String {
+fn format_cell(figure: &str, rounds: &[f64]) -> String {
     if COUNTS.contains(&figure) && !rounds.is_empty() {
         return rounds.iter().sum::<f64>().to_string();
     }
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn failure_in_one_round_is_not_hidden_by_median() {
-        assert_eq!(cell(FAILED, &[0.0, 7.0, 0.0]), "7");
-        assert_eq!(cell(FAILED, &[]), "-");
-        assert_eq!(cell(PEAK, &[100.0, 700.0, 200.0]), "200 (100–700)");
+        assert_eq!(format_cell(FAILED, &[0.0, 7.0, 0.0]), "7");
+        assert_eq!(format_cell(FAILED, &[]), "-");
+        assert_eq!(format_cell(PEAK, &[100.0, 700.0, 200.0]), "200 (100–700)");
     }
 }

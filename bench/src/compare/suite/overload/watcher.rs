@@ -8,7 +8,7 @@ use proto::mvccpb::event::EventType;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, timeout};
 
-use super::quiet::{PUT_KEY, due_time};
+use super::quiet_client::{PUT_KEY, due_time};
 use crate::compare::suite::client::{Client, Watch};
 use crate::load::{CallStats, Latency};
 
@@ -39,7 +39,7 @@ async fn check_events(mut watch: Watch, epoch: Instant) -> Result<Latency> {
     let mut delays = CallStats::new();
     let mut version = 0;
     loop {
-        for event in watch.events().await? {
+        for event in watch.next_events().await? {
             if event.r#type() == EventType::Delete {
                 return Ok(delays.latency());
             }

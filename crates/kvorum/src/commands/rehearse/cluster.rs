@@ -11,10 +11,10 @@ use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusRe
 use stdx::error_chain;
 use telemetry::Registry;
 
-use super::connect::{Connection, connect, distinct, endpoints, own_endpoints};
+use super::connect::{Connection, connect, deduplicate, endpoints, own_endpoints};
 use super::error::Error;
 use super::options::Options;
-use super::report::{Outcome, Report, format_size, print_progress};
+use super::report::{CheckOutcome, CheckReport, format_size, print_progress};
 use crate::config::{Config, bool_flag};
 use crate::flags::settings::Settings;
 
@@ -56,12 +56,12 @@ impl Cluster {
         }
         let mut members = Vec::new();
         for record in call(&source.client, "MemberList", MemberListRequest::default()).await?.members {
-            let connection = if record.id == status_ids(&status).1 {
+            let connection = if record.id == cluster_and_member_id(&status).1 {
                 Ok((source.client.clone(), status.clone()))
             } else if record.is_learner {
                 Err("it is a learner, which gives no hash".to_owned())
             } else {
-                connect_member(&record, status_ids(&status).0, options, settings).await
+                connect_member(&record, cluster_and_member_id(&status).0, options, settings).await
             };
             members.push(Member { record, connection });
         }
@@ -74,8 +74,8 @@ impl Cluster {
         self.status.db_size.unsigned_abs()
     }
 
-    pub(super) fn is_source(&self, member: &Member) -> bool {
-        member.record.id == status_ids(&self.status).1
+    pub(super) fn is_source_member(&self, member: &Member) -> bool {
+        member.record.id == cluster_and_member_id(&self.status).1
     }
 
     /// The number of members whose peer URL has the same host as that of the source, including it.
@@ -85,12 +85,12 @@ impl Cluster {
             let is_loopback = url.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
             Some(if is_loopback || url.scheme().is_file() { "localhost" } else { url.host() }.to_owned())
         };
-        let own = self.members.iter().find(|member| self.is_source(member)).and_then(host);
+        let own = self.members.iter().find(|member| self.is_source_member(member)).and_then(host);
         self.members.iter().filter(|member| host(member) == own).count()
     }
 
     /// Checks that the flags fit the cluster, and the alarms.
-    pub(super) fn check(&self, settings: &Settings, report: &mut Report) {
+    pub(super) fn check(&self, settings: &Settings, report: &mut CheckReport) {
         let names: Vec<String> = self.members.iter().map(Member::name).collect();
         let text = format!(
             "{} at {}, a database of {}; members: {}",
@@ -99,40 +99,40 @@ impl Cluster {
             format_size(self.database_bytes()),
             names.join(", ")
         );
-        report.add(Outcome::Passed, "etcd", &text);
+        report.add(CheckOutcome::Passed, "etcd", &text);
         let name = settings.value("name");
         if !names.iter().any(|known| known == name) {
             let text = format!("no member is named {name:?}: are these the flags that etcd runs with?");
-            report.add(Outcome::Warning, "flags", &text);
+            report.add(CheckOutcome::Warning, "flags", &text);
         }
         if names.len() > 1 && bool_flag(settings, "force-new-cluster") {
             report.add(
-                Outcome::Failed,
+                CheckOutcome::Failed,
                 "flags",
                 "--force-new-cluster would make this member leave the others: remove it",
             );
         }
         // A status names the alarms too. Asking for their list would write to etcd's log.
         let statuses = self.members.iter().filter_map(|member| member.connection.as_ref().ok());
-        let errors = distinct(statuses.flat_map(|(_, status)| &status.errors));
+        let errors = deduplicate(statuses.flat_map(|(_, status)| &status.errors));
         let (alarms, others): (Vec<_>, Vec<_>) =
             errors.into_iter().partition(|error| error.contains("alarm:"));
         for alarm in &alarms {
             let text =
                 format!("{}: remove its cause, and run `etcdctl alarm disarm`", self.describe_alarm(alarm));
-            report.add(Outcome::Failed, "alarms", &text);
+            report.add(CheckOutcome::Failed, "alarms", &text);
         }
         if alarms.is_empty() {
-            report.add(Outcome::Passed, "alarms", "none");
+            report.add(CheckOutcome::Passed, "alarms", "none");
         }
         for error in others {
-            report.add(Outcome::Warning, "etcd", error);
+            report.add(CheckOutcome::Warning, "etcd", error);
         }
     }
 
     /// Checks that the WAL in `wal_dir` is the one that a member of this cluster writes, and not an old copy. With
     /// `is_source`, that must be the member that gives the snapshot.
-    pub(super) async fn check_wal(&self, wal_dir: &Path, is_source: bool, report: &mut Report) {
+    pub(super) async fn check_wal(&self, wal_dir: &Path, is_source: bool, report: &mut CheckReport) {
         /// A member reports an entry as committed shortly before it has written it.
         const ATTEMPTS: u32 = 10;
         const PAUSE: Duration = Duration::from_millis(300);
@@ -140,12 +140,15 @@ impl Cluster {
         for _ in 0..ATTEMPTS {
             let (cluster, id, last) = match etcdfolder::wal_end(wal_dir) {
                 Ok(end) => end,
-                Err(error) => return report.add(Outcome::Failed, "directory", &error_chain(&error)),
+                Err(error) => return report.add(CheckOutcome::Failed, "directory", &error_chain(&error)),
             };
             let is_owner =
-                |member: &&Member| member.record.id == id.0 && (!is_source || self.is_source(member));
-            let Some(member) =
-                self.members.iter().find(is_owner).filter(|_| cluster.0 == status_ids(&self.status).0)
+                |member: &&Member| member.record.id == id.0 && (!is_source || self.is_source_member(member));
+            let Some(member) = self
+                .members
+                .iter()
+                .find(is_owner)
+                .filter(|_| cluster.0 == cluster_and_member_id(&self.status).0)
             else {
                 reason = format!("belongs to member {id} of cluster {cluster}");
                 break;
@@ -153,7 +156,7 @@ impl Cluster {
             let committed = member.connection.as_ref().map_or(0, |(_, status)| status.raft_index);
             if last.0 >= committed {
                 return report.add(
-                    Outcome::Passed,
+                    CheckOutcome::Passed,
                     "data directory",
                     &format!("it is that of {}", member.name()),
                 );
@@ -165,7 +168,7 @@ impl Cluster {
             "the running etcd does not use it: the log in {} {reason}. Give the --data-dir and --wal-dir that etcd runs with",
             wal_dir.display()
         );
-        report.add(Outcome::Failed, "directory", &text);
+        report.add(CheckOutcome::Failed, "directory", &text);
     }
 
     /// Turns `memberID:7 alarm:NOSPACE` into `NOSPACE for NAME`.
@@ -180,18 +183,22 @@ impl Cluster {
 
     /// Asks the running members for their version, on the peer port and with Kvorum's TLS. A certificate for
     /// `--peer-auto-tls` is generated in `scratch`.
-    pub(super) async fn check_peers(&self, config: &Config, scratch: &Path, report: &mut Report) {
+    pub(super) async fn check_peers(&self, config: &Config, scratch: &Path, report: &mut CheckReport) {
         let running: Vec<&Member> = self.members.iter().filter(|member| member.connection.is_ok()).collect();
         if running.len() < 2 {
             return;
         }
         let domain =
             if let ClusterSource::Srv { domain, .. } = &config.initial { Some(domain.clone()) } else { None };
-        let tls =
-            match config.peer_security.client(&config.listen_peer_urls, scratch, domain, &Registry::new()) {
-                Ok(tls) => tls,
-                Err(error) => return report.add(Outcome::Failed, "peers", &error.to_string()),
-            };
+        let tls = match config.peer_security.client_tls(
+            &config.listen_peer_urls,
+            scratch,
+            domain,
+            &Registry::new(),
+        ) {
+            Ok(tls) => tls,
+            Err(error) => return report.add(CheckOutcome::Failed, "peers", &error.to_string()),
+        };
         let mut reached = Vec::new();
         for member in running {
             let mut failures = Vec::new();
@@ -203,8 +210,8 @@ impl Cluster {
                 }
             }
             if failures.len() < member.record.peer_ur_ls.len() {
-                reached.extend((!self.is_source(member)).then(|| member.name()));
-            } else if self.is_source(member) {
+                reached.extend((!self.is_source_member(member)).then(|| member.name()));
+            } else if self.is_source_member(member) {
                 // Behind NAT, a machine may be unable to reach its own address.
                 let is_advertised = |url: &MemberUrl| member.record.peer_ur_ls.contains(&url.to_string());
                 let has_moved = !config.advertise_peer_urls.iter().any(is_advertised);
@@ -214,15 +221,19 @@ impl Cluster {
                     member.name(),
                     failures.join("; ")
                 );
-                report.add(if has_moved { Outcome::Failed } else { Outcome::Warning }, "peers", &text);
+                report.add(
+                    if has_moved { CheckOutcome::Failed } else { CheckOutcome::Warning },
+                    "peers",
+                    &text,
+                );
             } else {
                 let text =
                     format!("Kvorum cannot reach {} from here: {}", member.name(), failures.join("; "));
-                report.add(Outcome::Failed, "peers", &text);
+                report.add(CheckOutcome::Failed, "peers", &text);
             }
         }
         if !reached.is_empty() {
-            report.add(Outcome::Passed, "peers", &format!("Kvorum reaches {}", reached.join(", ")));
+            report.add(CheckOutcome::Passed, "peers", &format!("Kvorum reaches {}", reached.join(", ")));
         }
     }
 }
@@ -240,7 +251,7 @@ async fn connect_member(
             let client = connect(std::slice::from_ref(&endpoint), options, settings).await?.client;
             let status =
                 call(&client, "Status", StatusRequest {}).await.map_err(|error| error.to_string())?;
-            if status_ids(&status) != (cluster, record.id) {
+            if cluster_and_member_id(&status) != (cluster, record.id) {
                 return Err(format!("another member answers at {endpoint}"));
             }
             Ok((client, status))
@@ -254,7 +265,7 @@ async fn connect_member(
 }
 
 /// The ids of the cluster and of the member.
-fn status_ids(status: &StatusResponse) -> (u64, u64) {
+fn cluster_and_member_id(status: &StatusResponse) -> (u64, u64) {
     status.header.as_ref().map_or((0, 0), |header| (header.cluster_id, header.member_id))
 }
 

@@ -34,7 +34,7 @@ pub(super) fn own_endpoints(options: &Options, settings: &Settings) -> Vec<Endpo
         return vec![endpoint.clone()];
     }
     // The default of the advertised URLs could be another etcd on this machine.
-    let advertised = Some("advertise-client-urls").filter(|flag| settings.is_given(flag));
+    let advertised = Some("advertise-client-urls").filter(|flag| settings.is_set(flag));
     let lists = ["listen-client-urls"].into_iter().chain(advertised).map(|flag| settings.value(flag));
     endpoints(lists)
 }
@@ -48,7 +48,7 @@ pub(super) fn endpoints<'a>(lists: impl IntoIterator<Item = &'a str>) -> Vec<End
         }
         _ => url.to_string(),
     });
-    distinct(texts.filter_map(|text| Endpoint::parse(&text).ok()))
+    deduplicate(texts.filter_map(|text| Endpoint::parse(&text).ok()))
 }
 
 /// Connects to the first endpoint that works. Otherwise returns what is wrong with each.
@@ -59,7 +59,7 @@ pub(super) async fn connect(
 ) -> Result<Connection, String> {
     let mut failures = Vec::new();
     for endpoint in endpoints {
-        match connect_to(endpoint, options, settings).await {
+        match connect_endpoint(endpoint, options, settings).await {
             Ok(connection) => return Ok(connection),
             Err(reason) => failures.push(format!("{endpoint}: {reason}")),
         }
@@ -67,7 +67,7 @@ pub(super) async fn connect(
     Err(if failures.is_empty() { "it has no client URL".to_owned() } else { failures.join("; ") })
 }
 
-async fn connect_to(
+async fn connect_endpoint(
     endpoint: &Endpoint,
     options: &Options,
     settings: &Settings,
@@ -77,7 +77,7 @@ async fn connect_to(
         dial_timeout: DIAL_TIMEOUT,
         keepalive_timeout: PING_TIMEOUT,
         credentials: options.credentials.clone(),
-        prefers_tls: options.cacert.is_some() || options.pair.is_some() || settings.is_given("cert-file"),
+        prefers_tls: options.cacert.is_some() || options.pair.is_some() || settings.is_set("cert-file"),
         ..Config::default()
     };
     let mut candidates = vec![None];
@@ -104,7 +104,7 @@ async fn connect_to(
             Err(reason) => failures.push(reason),
         }
     }
-    Err(distinct(failures).join(", or "))
+    Err(deduplicate(failures).join(", or "))
 }
 
 /// The combinations of a CA and a client certificate, the most likely first.
@@ -114,7 +114,7 @@ fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
         vec![options.pair.clone()]
     } else {
         let pair = |prefix| path(&format!("{prefix}cert-file")).zip(path(&format!("{prefix}key-file")));
-        distinct(CERT_FLAG_PREFIXES.into_iter().filter_map(pair).map(Some).chain([None]))
+        deduplicate(CERT_FLAG_PREFIXES.into_iter().filter_map(pair).map(Some).chain([None]))
     };
     // Nothing can verify what `--auto-tls` has generated.
     let blindly = options.cacert.is_none() && bool_flag(settings, "auto-tls") && path("cert-file").is_none();
@@ -123,7 +123,7 @@ fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
     } else {
         // The file of the certificate may have its CA too. `None` stands for those of the system.
         let files = ["trusted-ca-file", "peer-trusted-ca-file", "cert-file"].into_iter().filter_map(path);
-        distinct(files.map(Some).chain([None]))
+        deduplicate(files.map(Some).chain([None]))
     };
     let with_pairs = |cacert: Option<PathBuf>| {
         pairs.iter().map(move |pair| TlsFiles {
@@ -137,7 +137,7 @@ fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
 }
 
 /// Removes repetitions, and keeps the order.
-pub(super) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+pub(super) fn deduplicate<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut found = Vec::new();
     for item in items {
         if !found.contains(&item) {

@@ -18,7 +18,7 @@ use types::Revision;
 
 use super::cluster::{CALL_TIMEOUT, Cluster, call, call_error};
 use super::error::Error;
-use super::report::{Outcome, Report, print_progress};
+use super::report::{CheckOutcome, CheckReport, print_progress};
 use super::scratch::ScratchDir;
 
 /// A snapshot is fetched at least this often, if compactions make that necessary.
@@ -34,7 +34,7 @@ const HASH_TIMEOUT: Duration = Duration::from_mins(10);
 /// The size of a write to the snapshot's file, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
 
-enum Comparison {
+enum HashComparison {
     /// With the member's hash.
     Equal(u32),
     Differs(String),
@@ -54,7 +54,7 @@ struct AppliedState {
 pub(super) async fn compare(
     cluster: &Cluster,
     scratch: &ScratchDir,
-    report: &mut Report,
+    report: &mut CheckReport,
 ) -> Result<(EtcdSnapshot, Option<u32>), Error> {
     let (began, mut attempts) = (Instant::now(), 0);
     let (snapshot, comparisons) = loop {
@@ -62,8 +62,8 @@ pub(super) async fn compare(
         attempts += 1;
         let may_retry =
             attempts < ATTEMPTS_MIN || (attempts < ATTEMPTS_MAX && began.elapsed() < RETRY_TIME_MAX);
-        let is_compacted = comparisons.iter().any(|found| matches!(found, Comparison::Compacted));
-        let differs = comparisons.iter().any(|found| matches!(found, Comparison::Differs(_)));
+        let is_compacted = comparisons.iter().any(|found| matches!(found, HashComparison::Compacted));
+        let differs = comparisons.iter().any(|found| matches!(found, HashComparison::Differs(_)));
         if !is_compacted || differs || !may_retry {
             break (snapshot, comparisons);
         }
@@ -74,29 +74,29 @@ pub(super) async fn compare(
     for (member, comparison) in cluster.members.iter().zip(comparisons) {
         let name = member.name();
         let reason = match comparison {
-            Comparison::Equal(hash) => {
-                source_hash = source_hash.or(cluster.is_source(member).then_some(hash));
+            HashComparison::Equal(hash) => {
+                source_hash = source_hash.or(cluster.is_source_member(member).then_some(hash));
                 equal.push(name);
                 continue;
             }
-            Comparison::Differs(how) => {
+            HashComparison::Differs(how) => {
                 let text = format!(
                     "{name} {how}. A swap keeps only what a majority agrees on: find out first which data is right"
                 );
-                report.add(Outcome::Failed, "members", &text);
+                report.add(CheckOutcome::Failed, "members", &text);
                 continue;
             }
-            Comparison::Compacted => "it has compacted the revision of each snapshot too soon".to_owned(),
-            Comparison::Unavailable(reason) => reason,
+            HashComparison::Compacted => "it has compacted the revision of each snapshot too soon".to_owned(),
+            HashComparison::Unavailable(reason) => reason,
         };
         // The data of a learner does not count in a swap.
-        let outcome = if member.record.is_learner { Outcome::Warning } else { Outcome::Unchecked };
+        let outcome = if member.record.is_learner { CheckOutcome::Warning } else { CheckOutcome::Unchecked };
         report.add(outcome, "members", &format!("{name} was not compared: {reason}"));
     }
     if !equal.is_empty() {
         let revision = snapshot.hash().etcd.last.0;
         let text = format!("HashKV at revision {revision} equals the snapshot's on {}", equal.join(", "));
-        report.add(Outcome::Passed, "members", &text);
+        report.add(CheckOutcome::Passed, "members", &text);
     }
     Ok((Arc::into_inner(snapshot).expect("all work on it has ended"), source_hash))
 }
@@ -105,7 +105,7 @@ pub(super) async fn compare(
 async fn compare_once(
     cluster: &Cluster,
     scratch: &ScratchDir,
-) -> Result<(Arc<EtcdSnapshot>, Vec<Comparison>), Error> {
+) -> Result<(Arc<EtcdSnapshot>, Vec<HashComparison>), Error> {
     let (path, cancel) = (scratch.path().join("snapshot.db"), scratch.progress());
     scratch.run_step("fetching a snapshot", fetch_snapshot(&cluster.source.client, &path)).await?;
     let snapshot = Arc::new(
@@ -131,11 +131,11 @@ async fn compare_once(
         comparisons.push(match client {
             Ok(client) => match compare_member(client, goal, &snapshot).await {
                 Err(error @ (Error::Call { .. } | Error::Denied(_))) => {
-                    Comparison::Unavailable(error.to_string())
+                    HashComparison::Unavailable(error.to_string())
                 }
                 comparison => comparison?,
             },
-            Err(reason) => Comparison::Unavailable(reason),
+            Err(reason) => HashComparison::Unavailable(reason),
         });
     }
     Ok((snapshot, comparisons))
@@ -158,11 +158,11 @@ async fn compare_member(
     client: &Client,
     goal: AppliedState,
     snapshot: &Arc<EtcdSnapshot>,
-) -> Result<Comparison, Error> {
+) -> Result<HashComparison, Error> {
     let began = Instant::now();
     while call(client, "Status", StatusRequest {}).await?.raft_applied_index < goal.index {
         if began.elapsed() > CATCH_UP_TIMEOUT {
-            return Ok(Comparison::Unavailable(format!(
+            return Ok(HashComparison::Unavailable(format!(
                 "it lags behind, and has not applied entry {}",
                 goal.index
             )));
@@ -172,7 +172,7 @@ async fn compare_member(
     // A hash at an old revision would not show that later ones are missing.
     let reached = revision(&call(client, "Status", StatusRequest {}).await?);
     if reached < goal.revision {
-        return Ok(Comparison::Differs(format!(
+        return Ok(HashComparison::Differs(format!(
             "has the revision {reached} after log entry {}, and another member {}",
             goal.index, goal.revision
         )));
@@ -184,21 +184,21 @@ async fn compare_member(
     let request = HashKvRequest { revision: if is_current { 0 } else { at } };
     let reply = match client.call(request, Some(HASH_TIMEOUT)).await {
         Ok(reply) => reply,
-        Err(fault) if fault.code() == Some(Code::OutOfRange) => return Ok(Comparison::Compacted),
+        Err(fault) if fault.code() == Some(Code::OutOfRange) => return Ok(HashComparison::Compacted),
         Err(fault) => return Err(call_error("HashKV", &fault)),
     };
     if is_current && reply.header.as_ref().is_none_or(|header| header.revision != at) {
-        return Ok(Comparison::Compacted);
+        return Ok(HashComparison::Compacted);
     }
     let (snapshot, compacted) =
         (Arc::clone(snapshot), u64::try_from(reply.compact_revision).ok().map(Revision));
     let expected = tokio::task::spawn_blocking(move || snapshot.hash_after_compaction(compacted)).await??;
     Ok(if reply.hash == expected.etcd.hash {
-        Comparison::Equal(reply.hash)
+        HashComparison::Equal(reply.hash)
     } else if expected.depends_on_progress {
-        Comparison::Compacted
+        HashComparison::Compacted
     } else {
-        Comparison::Differs(format!(
+        HashComparison::Differs(format!(
             "has the hash {} at revision {at}, and the snapshot {}",
             reply.hash, expected.etcd.hash
         ))

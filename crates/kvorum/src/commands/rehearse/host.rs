@@ -8,19 +8,19 @@ use restore::DirLayout;
 use stdx::error_chain;
 use telemetry::Registry;
 
-use super::report::{Outcome, Report, format_size};
+use super::report::{CheckOutcome, CheckReport, format_size};
 use crate::commands::config::{notices, validate};
 use crate::config::Config;
 use crate::flags::settings::Settings;
 
 /// The data directory, and the directory of the WAL if it is given.
-pub(super) fn directories(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
+pub(super) fn data_and_wal_dirs(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
     let wal_dir = settings.path("wal-dir");
     (crate::flags::precedence::data_dir(settings), wal_dir)
 }
 
 pub(super) fn etcd_wal_dir(settings: &Settings) -> PathBuf {
-    let (data_dir, wal_dir) = directories(settings);
+    let (data_dir, wal_dir) = data_and_wal_dirs(settings);
     wal_dir.unwrap_or_else(|| data_dir.join("member/wal"))
 }
 
@@ -28,47 +28,49 @@ pub(super) fn etcd_wal_dir(settings: &Settings) -> PathBuf {
 pub(super) fn check_flags(
     settings: &mut Settings,
     environment: &[(String, String)],
-    report: &mut Report,
+    report: &mut CheckReport,
 ) -> Option<Config> {
     let config =
-        validate(settings, environment).and_then(|config| check_other_files(&config).map(|()| config));
+        validate(settings, environment).and_then(|config| check_key_and_cert_files(&config).map(|()| config));
     match &config {
         Ok(_) => {
             report.add(
-                Outcome::Passed,
+                CheckOutcome::Passed,
                 "flags",
                 "Kvorum accepts them, and can read the files that they name",
             );
         }
-        Err(reason) => report.add(Outcome::Failed, "flags", &format!("Kvorum would not start: {reason}")),
+        Err(reason) => {
+            report.add(CheckOutcome::Failed, "flags", &format!("Kvorum would not start: {reason}"));
+        }
     }
     for (_, notice) in notices(settings).into_iter().filter(|(is_warning, _)| *is_warning) {
-        report.add(Outcome::Warning, "flags", &notice);
+        report.add(CheckOutcome::Warning, "flags", &notice);
     }
     config.ok()
 }
 
 /// Reads the keys of tokens, and the certificates of one side if the other generates its own.
-fn check_other_files(config: &Config) -> Result<(), String> {
+fn check_key_and_cert_files(config: &Config) -> Result<(), String> {
     let sides = [
         (&config.client_security, &config.listen_client_urls),
         (&config.peer_security, &config.listen_peer_urls),
     ];
     for (security, urls) in sides.into_iter().filter(|(security, _)| !security.uses_auto_tls()) {
-        security.server(urls, &config.data_dir, &Registry::new()).map_err(|error| error.to_string())?;
+        security.server_tls(urls, &config.data_dir, &Registry::new()).map_err(|error| error.to_string())?;
     }
     crate::config::tokens::token_provider(config).map(drop).map_err(|error| error.to_string())
 }
 
 /// Returns the size of etcd's WAL in bytes, if its directories are on this machine.
-pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Option<u64> {
-    let (data_dir, wal_dir) = directories(settings);
+pub(super) fn check_directories(settings: &Settings, report: &mut CheckReport) -> Option<u64> {
+    let (data_dir, wal_dir) = data_and_wal_dirs(settings);
     let shown = std::path::absolute(&data_dir).unwrap_or_else(|_| data_dir.clone());
     let database_bytes = match data_dir.join("member/snap/db").metadata() {
         Ok(database) if database.is_file() => database.len(),
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             let text = format!("cannot read {}: {error}; run this as the user of etcd", shown.display());
-            report.add(Outcome::Failed, "access", &text);
+            report.add(CheckOutcome::Failed, "access", &text);
             return None;
         }
         _ => {
@@ -77,15 +79,15 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
                  its flags and in its working directory",
                 shown.display()
             );
-            report.add(Outcome::Unchecked, "placement", &text);
+            report.add(CheckOutcome::Unchecked, "placement", &text);
             return None;
         }
     };
     let etcd_wal = etcd_wal_dir(settings);
     let wal_bytes = wal_bytes(&etcd_wal);
     let mut add = |check, result: Result<String, restore::ConvertError>| match result {
-        Ok(text) => report.add(Outcome::Passed, check, &text),
-        Err(error) => report.add(Outcome::Failed, check, &error_chain(&error)),
+        Ok(text) => report.add(CheckOutcome::Passed, check, &text),
+        Err(error) => report.add(CheckOutcome::Failed, check, &error_chain(&error)),
     };
     match DirLayout::find(&data_dir, wal_dir.as_deref()) {
         Ok(placement) => {
@@ -108,7 +110,7 @@ pub(super) fn check_directories(settings: &Settings, report: &mut Report) -> Opt
     }
     if wal_bytes == 0 && etcd_wal.read_dir().err().is_none_or(|error| error.kind() == ErrorKind::NotFound) {
         let text = format!("etcd's log is not in {}: give etcd's --wal-dir", etcd_wal.display());
-        report.add(Outcome::Failed, "placement", &text);
+        report.add(CheckOutcome::Failed, "placement", &text);
     }
     Some(wal_bytes)
 }

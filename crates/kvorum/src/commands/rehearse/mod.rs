@@ -25,7 +25,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::cluster::Cluster;
 use self::error::Error;
 use self::options::Options;
-use self::report::{Outcome, Report, format_size};
+use self::report::{CheckOutcome, CheckReport, format_size};
 use self::scratch::ScratchDir;
 use self::trial::TrialCluster;
 use crate::commands::process::{Invocation, exit_by_signal, print_stdout, write};
@@ -43,7 +43,7 @@ pub(super) fn run(mut invocation: Invocation) -> ExitCode {
     };
     // etcd's whole command line can be pasted.
     invocation.take_program_name();
-    let mut report = Report::default();
+    let mut report = CheckReport::default();
     let settings = match parse(invocation.arguments.iter().cloned(), invocation.environment.iter().cloned()) {
         Ok(ParsedArgs::Help | ParsedArgs::Version) => return print_stdout(&options::usage()),
         Ok(ParsedArgs::Run(mut settings)) => {
@@ -55,7 +55,7 @@ pub(super) fn run(mut invocation: Invocation) -> ExitCode {
     let settings = match settings {
         Ok(settings) => settings,
         Err(reason) => {
-            report.add(Outcome::Failed, "flags", &format!("Kvorum would not start: {reason}"));
+            report.add(CheckOutcome::Failed, "flags", &format!("Kvorum would not start: {reason}"));
             return report.finish(None);
         }
     };
@@ -78,9 +78,9 @@ pub(super) fn run(mut invocation: Invocation) -> ExitCode {
         }
         (Ok(_), _) => {}
         (Err(Error::Data(error)), _) if !matches!(error, RehearsalError::NotEtcd) => {
-            report.add(Outcome::Failed, "conversion", &error_chain(&error));
+            report.add(CheckOutcome::Failed, "conversion", &error_chain(&error));
         }
-        (Err(error), _) => report.add(Outcome::Unchecked, "data", &error_chain(&error)),
+        (Err(error), _) => report.add(CheckOutcome::Unchecked, "data", &error_chain(&error)),
     }
     report.finish(None)
 }
@@ -96,7 +96,7 @@ enum RehearsalResult {
 struct Rehearsal {
     options: Options,
     settings: Settings,
-    report: Report,
+    report: CheckReport,
     scratch: Option<ScratchDir>,
 }
 
@@ -152,7 +152,7 @@ impl Rehearsal {
                  is a bug in Kvorum",
                 found.hash, converted.revision.0, wanted.0, revision.0
             );
-            report.add(Outcome::Failed, "conversion", &text);
+            report.add(CheckOutcome::Failed, "conversion", &text);
             return Ok(RehearsalResult::Failed);
         }
         let reference = if source_hash == Some(found.hash) { "etcd's HashKV" } else { "the snapshot" };
@@ -160,29 +160,33 @@ impl Rehearsal {
             "{} keys; the converted history has the hash {} at revision {}, like {reference}",
             converted.keys, found.hash, revision.0
         );
-        report.add(Outcome::Passed, "conversion", &text);
+        report.add(CheckOutcome::Passed, "conversion", &text);
         check_quota(settings, &converted, report);
         if scratch.is_in_memory() {
             let text = "it is in memory, so the estimate leaves out the time of the disk";
-            report.add(Outcome::Warning, "scratch", text);
+            report.add(CheckOutcome::Warning, "scratch", text);
         }
         let pause = estimate::downtime_text(&converted, wal_bytes, &cluster, settings);
         Ok(RehearsalResult::Verified(format!("{pause}\n{}", trial.instructions(&cluster))))
     }
 }
 
-fn check_quota(settings: &Settings, converted: &RehearsalReport, report: &mut Report) {
+fn check_quota(settings: &Settings, converted: &RehearsalReport, report: &mut CheckReport) {
     const WARNING_PERCENT: u64 = 80;
     let bytes = converted.counted_bytes;
     let Some(quota) = crate::config::storage::quota(settings) else {
-        return report.add(Outcome::Passed, "quota", &format!("{}, without a limit", format_size(bytes)));
+        return report.add(
+            CheckOutcome::Passed,
+            "quota",
+            &format!("{}, without a limit", format_size(bytes)),
+        );
     };
     let percent = bytes.saturating_mul(100) / quota;
     let advice = ": raise --quota-backend-bytes, or compact etcd";
     let (outcome, advice) = match percent {
-        100.. => (Outcome::Failed, advice),
-        WARNING_PERCENT.. => (Outcome::Warning, advice),
-        _ => (Outcome::Passed, ""),
+        100.. => (CheckOutcome::Failed, advice),
+        WARNING_PERCENT.. => (CheckOutcome::Warning, advice),
+        _ => (CheckOutcome::Passed, ""),
     };
     report.add(
         outcome,

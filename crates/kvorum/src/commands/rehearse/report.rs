@@ -13,7 +13,7 @@ const NOT_CHECKED_TEXT: &str = "Not checked: v2 data and etcd's log, which are n
     converted but\nnot in etcd's hash; and the other machines: rehearse on each of them.\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum CheckOutcome {
     Passed,
     /// It does not affect the verdict.
     Warning,
@@ -23,17 +23,17 @@ pub(super) enum Outcome {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Report {
-    checks: Vec<(Outcome, &'static str)>,
+pub(super) struct CheckReport {
+    checks: Vec<(CheckOutcome, &'static str)>,
 }
 
-impl Report {
-    pub(super) fn add(&mut self, outcome: Outcome, check: &'static str, text: &str) {
+impl CheckReport {
+    pub(super) fn add(&mut self, outcome: CheckOutcome, check: &'static str, text: &str) {
         let word = match outcome {
-            Outcome::Passed => "ok",
-            Outcome::Warning => "warning",
-            Outcome::Unchecked => "UNCHECKED",
-            Outcome::Failed => "FAILED",
+            CheckOutcome::Passed => "ok",
+            CheckOutcome::Warning => "warning",
+            CheckOutcome::Unchecked => "UNCHECKED",
+            CheckOutcome::Failed => "FAILED",
         };
         // Names and errors come from other machines, and must not control the terminal.
         let text = text.replace(char::is_control, " ");
@@ -49,7 +49,7 @@ impl Report {
             let checks = self.checks.iter().filter(|(outcome, _)| *outcome == wanted);
             checks.map(|(_, check)| *check).collect::<Vec<_>>().join(", ")
         };
-        let (failed, unchecked) = (list(Outcome::Failed), list(Outcome::Unchecked));
+        let (failed, unchecked) = (list(CheckOutcome::Failed), list(CheckOutcome::Unchecked));
         let (status, verdict) = match (failed.as_str(), unchecked.as_str()) {
             ("", "") => (0, "READY. This member can be swapped.".to_owned()),
             ("", _) => (

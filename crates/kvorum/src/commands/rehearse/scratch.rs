@@ -13,7 +13,7 @@ use restore::{Progress, RehearsalError};
 use tempfile::TempDir;
 
 use super::error::Error;
-use super::host::directories;
+use super::host::data_and_wal_dirs;
 use super::options::Options;
 use super::report::{format_size, print_progress};
 use crate::flags::settings::Settings;
@@ -37,7 +37,7 @@ impl ScratchDir {
         let parent = options.scratch_dir.clone().unwrap_or_else(default_parent);
         let refused = |reason: String| Error::Scratch { path: parent.clone(), reason };
         let resolved = parent.canonicalize().map_err(|error| refused(error.to_string()))?;
-        let (data_dir, wal_dir) = directories(settings);
+        let (data_dir, wal_dir) = data_and_wal_dirs(settings);
         let parts = ["", "member", "member/snap", "member/wal"].map(|part| data_dir.join(part));
         let mut etcds = parts.iter().chain(&wal_dir).filter_map(|path| path.canonicalize().ok());
         if let Some(path) = etcds.find(|path| resolved.starts_with(path)) {

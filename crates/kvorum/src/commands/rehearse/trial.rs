@@ -59,8 +59,11 @@ impl TrialCluster {
         let flags = names.into_iter().flat_map(str::split_whitespace).filter_map(Flag::named);
         let inherited = flags.filter(|flag| settings.value(flag.name) != flag.default).map(|flag| {
             let value = settings.value(flag.name);
-            let value =
-                if flag.name.ends_with("-file") { absolute(Path::new(value)) } else { value.to_owned() };
+            let value = if flag.name.ends_with("-file") {
+                absolute_path_text(Path::new(value))
+            } else {
+                value.to_owned()
+            };
             format!("--{}={value}", flag.name)
         });
         Ok(Self { scratch: scratch.to_owned(), client_url, peer_url, etcd_flags: inherited.collect() })
@@ -99,11 +102,14 @@ impl TrialCluster {
             let files = cluster.source.tls.clone().unwrap_or_default();
             // The certificate is only known to be valid for the host that was called.
             read.push(match files.cacert.filter(|_| cluster.source.endpoint.host() == "127.0.0.1") {
-                Some(cacert) => format!("--cacert={}", absolute(&cacert)),
+                Some(cacert) => format!("--cacert={}", absolute_path_text(&cacert)),
                 None => "--insecure-skip-tls-verify".to_owned(),
             });
             if let Some((cert, key)) = files.pair {
-                read.extend([format!("--cert={}", absolute(&cert)), format!("--key={}", absolute(&key))]);
+                read.extend([
+                    format!("--cert={}", absolute_path_text(&cert)),
+                    format!("--key={}", absolute_path_text(&key)),
+                ]);
             }
         }
         read.extend(cluster.user.iter().map(|user| format!("--user={user}")));
@@ -119,7 +125,7 @@ impl TrialCluster {
     }
 }
 
-fn absolute(path: &Path) -> String {
+fn absolute_path_text(path: &Path) -> String {
     std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
 }
 

@@ -6,7 +6,7 @@
 //! INVARIANT: a majority of the winner's voters has the winner's state at one point, and the winner's log has every entry
 //! that any claim knows to be committed.
 
-use super::claim::{EntryId, LogRange, MemberState};
+use super::member_state::{EntryId, LogRange, MemberState};
 
 /// Why no data can be chosen with these members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,21 +20,21 @@ pub(super) enum BlockReason {
 
 /// The result of [`compare`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ComparisonResult {
     Winner(u64),
     /// These members have yet to compute their state at these points, lowest first.
     Incomplete(Vec<(EntryId, u64)>),
     Blocked(BlockReason),
 }
 
-pub(super) fn compare<D: Eq>(claims: &[&MemberState<D>]) -> Verdict {
+pub(super) fn compare<D: Eq>(claims: &[&MemberState<D>]) -> ComparisonResult {
     let agreed = claims.iter().flat_map(|claim| &claim.digests).filter_map(|(point, digest)| {
-        majority_winner(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest)))
+        most_up_to_date_voter(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest)))
     });
     let (complete, lacking): (Vec<_>, Vec<_>) =
-        agreed.partition(|one| member_ahead_of(claims, &one.log).is_none());
-    if let Some(winner) = complete.into_iter().max_by_key(|claim| log_rank(claim)) {
-        return Verdict::Winner(winner.member);
+        agreed.partition(|one| member_with_newer_commit(claims, &one.log).is_none());
+    if let Some(winner) = complete.into_iter().max_by_key(|claim| log_recency_key(claim)) {
+        return ComparisonResult::Winner(winner.member);
     }
     let points = common_entries(claims);
     let lacks = |point, claim: &MemberState<D>| claim.log.contains(point) && claim.digest_at(point).is_none();
@@ -44,47 +44,49 @@ pub(super) fn compare<D: Eq>(claims: &[&MemberState<D>]) -> Verdict {
     };
     let missing: Vec<_> = points.iter().flat_map(missing).collect();
     if !missing.is_empty() {
-        return Verdict::Incomplete(missing);
+        return ComparisonResult::Incomplete(missing);
     }
-    Verdict::Blocked(match lacking.iter().find_map(|one| member_ahead_of(claims, &one.log)) {
-        Some(member) => BlockReason::Committed(member),
-        None if !points.is_empty() => BlockReason::Different,
-        None if majority_winner(claims.iter().copied()).is_some() => BlockReason::NoCommonPoint,
-        None => BlockReason::NoMajority,
-    })
+    ComparisonResult::Blocked(
+        match lacking.iter().find_map(|one| member_with_newer_commit(claims, &one.log)) {
+            Some(member) => BlockReason::Committed(member),
+            None if !points.is_empty() => BlockReason::Different,
+            None if most_up_to_date_voter(claims.iter().copied()).is_some() => BlockReason::NoCommonPoint,
+            None => BlockReason::NoMajority,
+        },
+    )
 }
 
 /// A member that knows of a committed entry which `log` lacks.
-pub(super) fn member_ahead_of<D>(claims: &[&MemberState<D>], log: &LogRange) -> Option<u64> {
-    claims.iter().find(|claim| !log.has_committed(&claim.log)).map(|claim| claim.member)
+pub(super) fn member_with_newer_commit<D>(claims: &[&MemberState<D>], log: &LogRange) -> Option<u64> {
+    claims.iter().find(|claim| !log.contains_commits_of_peer(&claim.log)).map(|claim| claim.member)
 }
 
 /// Whether a majority has the state of `own` at some point.
-pub(super) fn is_confirmed<D: Eq>(own: &MemberState<D>, claims: &[&MemberState<D>]) -> bool {
+pub(super) fn is_confirmed_by_majority<D: Eq>(own: &MemberState<D>, claims: &[&MemberState<D>]) -> bool {
     own.digests.iter().any(|(point, digest)| {
-        majority_winner(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest)))
+        most_up_to_date_voter(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest)))
             .is_some()
     })
 }
 
-fn log_rank<D>(claim: &MemberState<D>) -> (EntryId, u64) {
+fn log_recency_key<D>(claim: &MemberState<D>) -> (EntryId, u64) {
     (claim.log.last, claim.member)
 }
 
 /// The voter with the most recent log, if the group is a majority by that log.
-fn majority_winner<'a, D>(
+fn most_up_to_date_voter<'a, D>(
     group: impl Iterator<Item = &'a MemberState<D>> + Clone,
 ) -> Option<&'a MemberState<D>> {
     let voters = group.clone().filter(|claim| claim.log.voters.contains(&claim.member));
-    let best = voters.max_by_key(|claim| log_rank(claim))?;
-    best.log.is_majority(group.map(|claim| claim.member)).then_some(best)
+    let best = voters.max_by_key(|claim| log_recency_key(claim))?;
+    best.log.is_voter_majority(group.map(|claim| claim.member)).then_some(best)
 }
 
 /// The points that a majority reaches, lowest first. One is left out if all who reach it also reach a later one.
 fn common_entries<D>(claims: &[&MemberState<D>]) -> Vec<EntryId> {
     let group = |point: EntryId| claims.iter().copied().filter(move |claim| claim.log.contains(point));
     let mut points: Vec<EntryId> = claims.iter().map(|claim| claim.log.applied).collect();
-    points.retain(|point| majority_winner(group(*point)).is_some());
+    points.retain(|point| most_up_to_date_voter(group(*point)).is_some());
     points.sort_unstable();
     points.dedup();
     let is_needed = |point: &EntryId| {

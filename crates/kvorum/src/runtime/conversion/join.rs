@@ -52,7 +52,7 @@ pub(super) async fn decide_join(
 
 /// For a member with an empty directory that cannot bootstrap or join. Waits while its peers convert etcd's data. `None` if
 /// they do not, or do not await it.
-pub(crate) async fn join_empty(params: &BootstrapParams) -> Option<BootstrapConfig> {
+pub(crate) async fn join_with_empty_dir(params: &BootstrapParams) -> Option<BootstrapConfig> {
     let peers = PeerPoller::start(bootstrap::other_peer_urls(params).await, params.tls.as_ref()).await;
     let mut logged: Option<Instant> = None;
     loop {

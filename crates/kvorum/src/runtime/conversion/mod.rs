@@ -4,10 +4,10 @@
 //! of an agreeing majority converts the rest of its log, and the others fetch that database (`paxos`, `transfer`). When a
 //! majority has it, it replaces etcd's data. A member that comes later, or whose data is damaged, starts empty (`join`).
 
-mod blocked;
-mod claim;
+mod block_reason;
 mod comparison;
 mod join;
+mod member_state;
 mod participant;
 mod paxos;
 mod peers;
@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-pub(crate) use join::join_empty;
+pub(crate) use join::join_with_empty_dir;
 pub(crate) use transfer::{PublishedState, routes};
 
 use self::join::{JoinDecision, decide_join};
@@ -96,7 +96,8 @@ pub(crate) async fn run(
     published: &watch::Sender<Option<PublishedState>>,
 ) -> Result<(), DataDirError> {
     let staging = Arc::new(staging);
-    let kept: Vec<String> = staging.kept_files().iter().map(|path| path.display().to_string()).collect();
+    let kept: Vec<String> =
+        staging.etcd_backup_paths().iter().map(|path| path.display().to_string()).collect();
     let kept = kept.join(" ");
     match convert(&staging, config, params, published)
         .await
@@ -170,7 +171,9 @@ async fn convert(
         }
         match decide_join(&answering, params, None).await {
             JoinDecision::Awaited(initial, mark) => {
-                return start_empty(staging, initial, mark).await.map(|()| LocalDataStatus::Unconfirmed);
+                return reset_to_empty_member(staging, initial, mark)
+                    .await
+                    .map(|()| LocalDataStatus::Unconfirmed);
             }
             JoinDecision::Refused(url) => return Err(Error::NotAwaited(url)),
             JoinDecision::NotYet => tokio::time::sleep(POLL_INTERVAL).await,
@@ -179,14 +182,14 @@ async fn convert(
 }
 
 /// Replaces etcd's data by an empty member of the running cluster.
-async fn start_empty(
+async fn reset_to_empty_member(
     staging: &Arc<StagingDir>,
     initial: BootstrapConfig,
     mark: ConversionMark,
 ) -> Result<(), Error> {
     info!("the other members have converted etcd's data; this one gets it from there");
     run_blocking(staging, move |staging| {
-        staging.complete_empty((initial.cluster, initial.member), &initial.members, Some(&mark))?;
+        staging.complete_without_data((initial.cluster, initial.member), &initial.members, Some(&mark))?;
         Ok(staging.activate()?)
     })
     .await

@@ -18,13 +18,13 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use types::{Index, MemberId};
 
-use super::claim::{AcceptedResult, AcceptorState, EntryId, LogRange, MemberState};
-use super::comparison::{BlockReason, is_confirmed};
+use super::comparison::{BlockReason, is_confirmed_by_majority};
 use super::join::{JoinDecision, decide_join};
+use super::member_state::{AcceptedResult, AcceptorState, EntryId, LogRange, MemberState};
 use super::paxos::{Step, step};
 use super::peers::{POLL_INTERVAL, Peer, PeerPoller};
 use super::transfer::{ConvertedFiles, FetchError, FetchSource, PublishedState, snapshot_id};
-use super::{Error, LOG_INTERVAL, LocalDataStatus, blocked, run_blocking, start_empty};
+use super::{Error, LOG_INTERVAL, LocalDataStatus, block_reason, reset_to_empty_member, run_blocking};
 use crate::config::Config;
 
 /// Once a majority is present, the others get this long to start, because one of them may know more. Once a majority has
@@ -61,7 +61,7 @@ impl<'a> Participant<'a> {
             "found etcd's data directory"
         );
         let saved =
-            staging.ballots()?.map(|bytes| serde_json::from_slice::<AcceptorState>(&bytes)).transpose();
+            staging.load_ballots()?.map(|bytes| serde_json::from_slice::<AcceptorState>(&bytes)).transpose();
         let ballots = saved.map_err(Error::Ballots)?.unwrap_or_default();
         let claim = MemberState {
             member: summary.member.0,
@@ -74,12 +74,12 @@ impl<'a> Participant<'a> {
         let mut this =
             Self { staging, conversion, params, published, claim, offer: None, own_data, vote_file };
         if let Some(accepted) = this.claim.ballots.accepted.clone() {
-            this.offer = Some(this.make_offer(accepted).await?);
+            this.offer = Some(this.prepare_converted_files(accepted).await?);
         }
         if config.force_new_cluster || this.claim.log.voters == [this.claim.member] {
             this.convert_alone(config.force_new_cluster).await?;
         } else {
-            this.publish();
+            this.publish_state();
             this.run_paxos().await?;
         }
         // It is never read again.
@@ -91,10 +91,10 @@ impl<'a> Participant<'a> {
         if !is_forced {
             // There may be learners.
             self.poll_peers().await.reachable_peers().map_err(Error::Etcd)?;
-            self.publish();
+            self.publish_state();
         }
         if self.offer.is_some() {
-            return self.activate().await;
+            return self.activate_converted_data().await;
         }
         info!("converting etcd's data without a comparison with other members");
         self.own_data = LocalDataStatus::Served;
@@ -122,17 +122,17 @@ impl<'a> Participant<'a> {
             let mut others: Vec<_> = answering.iter().filter_map(|peer| peer.report.etcd.clone()).collect();
             others.retain(|other| other.member != self.claim.member);
             let claims: Vec<_> = others.iter().chain([&self.claim]).collect();
-            if is_confirmed(&self.claim, &claims) {
+            if is_confirmed_by_majority(&self.claim, &claims) {
                 self.own_data = LocalDataStatus::Served;
-            } else if let Some(differences) = blocked::diff_from_majority(&self.claim, &claims) {
+            } else if let Some(differences) = block_reason::diff_from_majority(&self.claim, &claims) {
                 self.own_data = LocalDataStatus::Different(differences);
             }
             let LogRange { voters, .. } = &self.claim.log;
             let is_complete = voters.iter().all(|voter| claims.iter().any(|claim| claim.member == *voter));
-            let is_majority = self.claim.log.is_majority(claims.iter().map(|claim| claim.member));
+            let is_majority = self.claim.log.is_voter_majority(claims.iter().map(|claim| claim.member));
             let is_early = !is_complete && is_majority && is_recent(&mut majority_since);
             let is_fetched = others.iter().all(|other| other.ballots.accepted == self.claim.ballots.accepted);
-            let voted_for = self.earlier_vote(&others)?;
+            let voted_for = self.legacy_vote(&others)?;
             let next = match step(&self.claim, &others) {
                 _ if voted_for.is_some() => Step::Wait,
                 Step::Propose(_) | Step::Blocked(_) if is_early => Step::Wait,
@@ -151,7 +151,12 @@ impl<'a> Participant<'a> {
                     (logged, logged_step) = (Instant::now(), next.clone());
                     match (next, voted_for) {
                         (Step::Blocked(why), _) => {
-                            blocked::log_reason(why, &self.claim, &claims, peers.absent_reasons(cluster));
+                            block_reason::log_reason(
+                                why,
+                                &self.claim,
+                                &claims,
+                                peers.describe_absent_peers(cluster),
+                            );
                             if self.offer.is_none() {
                                 self.run_blocking(Conversion::discard).await?;
                             }
@@ -166,7 +171,7 @@ impl<'a> Participant<'a> {
                 }
             } else if next == Step::Activate {
                 info!("a majority of the members has the converted data; it replaces etcd's now");
-                return self.activate().await;
+                return self.activate_converted_data().await;
             } else {
                 self.execute_step(next, &answering).await?;
                 continue;
@@ -176,7 +181,7 @@ impl<'a> Participant<'a> {
     }
 
     /// The member that version 0.2 has voted for here. It may have a result of its own, unless it shows etcd's data.
-    fn earlier_vote(&self, others: &[MemberState<Digest>]) -> Result<Option<MemberId>, Error> {
+    fn legacy_vote(&self, others: &[MemberState<Digest>]) -> Result<Option<MemberId>, Error> {
         let Ok(bytes) = fs::read(&self.vote_file) else { return Ok(None) };
         let stored: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let EntryId { term, index } = self.claim.log.last;
@@ -194,7 +199,7 @@ impl<'a> Participant<'a> {
     async fn join(&mut self, answering: &[Peer]) -> Result<bool, Error> {
         let own_result = self.offer.as_ref().map(|offer| offer.id);
         if own_result.is_some() && answering.iter().any(|peer| peer.report.id == own_result) {
-            return self.activate().await.map(|()| true);
+            return self.activate_converted_data().await.map(|()| true);
         }
         match decide_join(answering, self.params, Some(MemberId(self.claim.member))).await {
             JoinDecision::NotYet => Ok(false),
@@ -203,8 +208,8 @@ impl<'a> Participant<'a> {
                 Err(Error::Ahead { converted: mark.index.0, committed: self.claim.log.committed.index })
             }
             JoinDecision::Awaited(initial, mark) => {
-                self.discard().await?;
-                start_empty(self.staging, initial, mark).await.map(|()| true)
+                self.discard_converted_data().await?;
+                reset_to_empty_member(self.staging, initial, mark).await.map(|()| true)
             }
         }
     }
@@ -213,14 +218,15 @@ impl<'a> Participant<'a> {
         match step {
             Step::Digest(point) => {
                 info!(entry = point.index, "converting etcd's data, to compare it with the other members");
-                let (index, digest) =
-                    self.run_blocking(move |conversion| conversion.digest_at(Index(point.index))).await?;
+                let (index, digest) = self
+                    .run_blocking(move |conversion| conversion.digest_at_index(Index(point.index)))
+                    .await?;
                 let reached = self.claim.log.entry_id(index.0);
                 if reached != point {
                     self.claim.log.applied = reached;
                 }
                 self.claim.digests.push((reached, digest));
-                self.publish();
+                self.publish_state();
             }
             Step::Promise(promised) | Step::Propose(promised) => {
                 self.save_ballots(AcceptorState { promised, ..self.claim.ballots.clone() }).await?;
@@ -234,19 +240,19 @@ impl<'a> Participant<'a> {
                 let accepted @ AcceptedResult { id, .. } =
                     AcceptedResult { ballot, id: rand::random(), source };
                 self.run_blocking(move |conversion| conversion.complete(id)).await?;
-                self.offer = Some(self.make_offer(accepted.clone()).await?);
-                self.accept(accepted).await?;
+                self.offer = Some(self.prepare_converted_files(accepted.clone()).await?);
+                self.accept_result(accepted).await?;
             }
             Step::Accept(ballot) => {
                 if let Some(accepted) = self.claim.ballots.accepted.clone() {
-                    self.accept(AcceptedResult { ballot, ..accepted }).await?;
+                    self.accept_result(AcceptedResult { ballot, ..accepted }).await?;
                 }
             }
             Step::Fetch(holder, accepted) => {
                 let is_holder =
                     |peer: &&Peer| peer.report.etcd.as_ref().is_some_and(|claim| claim.member == holder);
                 if let Some(peer) = answering.iter().find(is_holder) {
-                    self.fetch(peer, accepted).await?;
+                    self.fetch_converted_data(peer, accepted).await?;
                 }
             }
             Step::Activate | Step::Wait | Step::Blocked(_) => {}
@@ -254,12 +260,12 @@ impl<'a> Participant<'a> {
         Ok(())
     }
 
-    async fn fetch(&mut self, peer: &Peer, accepted: AcceptedResult) -> Result<(), Error> {
+    async fn fetch_converted_data(&mut self, peer: &Peer, accepted: AcceptedResult) -> Result<(), Error> {
         info!(from = peer.url, "fetching the converted data");
-        self.discard().await?;
+        self.discard_converted_data().await?;
         let (url, tls) = (peer.url.clone(), self.params.tls.clone());
         let source = FetchSource { url, cluster: peer.cluster, tls, runtime: Handle::current() };
-        let (wanted, owner) = (accepted.clone(), self.conversion.owner());
+        let (wanted, owner) = (accepted.clone(), self.conversion.member_identity());
         let fetched =
             run_blocking(self.staging, move |staging| match source.fetch(&wanted, &staging.begin()?) {
                 Ok(manifest) => {
@@ -273,7 +279,7 @@ impl<'a> Participant<'a> {
         match fetched.await? {
             Ok(offer) => {
                 self.offer = Some(offer);
-                self.accept(accepted).await
+                self.accept_result(accepted).await
             }
             Err(reason) => {
                 info!(from = peer.url, reason, "the transfer of the converted data was interrupted");
@@ -283,7 +289,7 @@ impl<'a> Participant<'a> {
         }
     }
 
-    async fn make_offer(&self, accepted: AcceptedResult) -> Result<ConvertedFiles, Error> {
+    async fn prepare_converted_files(&self, accepted: AcceptedResult) -> Result<ConvertedFiles, Error> {
         let cluster = self.conversion.summary().cluster;
         run_blocking(self.staging, move |staging| {
             let folder = staging.database()?;
@@ -294,14 +300,14 @@ impl<'a> Participant<'a> {
         .await
     }
 
-    async fn accept(&mut self, accepted: AcceptedResult) -> Result<(), Error> {
+    async fn accept_result(&mut self, accepted: AcceptedResult) -> Result<(), Error> {
         self.save_ballots(AcceptorState { promised: accepted.ballot, accepted: Some(accepted) }).await?;
         fail::fail_point!("after-accept");
         Ok(())
     }
 
     /// Withdraws the accepted result, if any, and deletes what was converted.
-    async fn discard(&mut self) -> Result<(), Error> {
+    async fn discard_converted_data(&mut self) -> Result<(), Error> {
         if self.offer.take().is_some() {
             self.save_ballots(AcceptorState { accepted: None, ..self.claim.ballots }).await?;
         }
@@ -312,15 +318,15 @@ impl<'a> Participant<'a> {
         let bytes = serde_json::to_vec(&ballots).expect("numbers only");
         run_blocking(self.staging, move |staging| Ok(staging.save_ballots(&bytes)?)).await?;
         self.claim.ballots = ballots;
-        self.publish();
+        self.publish_state();
         Ok(())
     }
 
-    async fn activate(&self) -> Result<(), Error> {
+    async fn activate_converted_data(&self) -> Result<(), Error> {
         run_blocking(self.staging, |staging| Ok(staging.activate()?)).await
     }
 
-    fn publish(&self) {
+    fn publish_state(&self) {
         let summary = self.conversion.summary();
         self.published.send_replace(Some(PublishedState {
             cluster: summary.cluster,

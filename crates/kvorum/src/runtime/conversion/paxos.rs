@@ -6,8 +6,8 @@
 //!
 //! INVARIANT: all members that activate a result activate the same one.
 
-use super::claim::{AcceptedResult, Ballot, EntryId, MemberState};
-use super::comparison::{BlockReason, Verdict, compare, member_ahead_of};
+use super::comparison::{BlockReason, ComparisonResult, compare, member_with_newer_commit};
+use super::member_state::{AcceptedResult, Ballot, EntryId, MemberState};
 
 /// What a member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,23 +38,23 @@ pub(super) fn step<D: Eq>(own: &MemberState<D>, others: &[MemberState<D>]) -> St
     let holders = claims.iter().filter_map(|claim| Some((claim.ballots.accepted.as_ref()?, claim.member)));
     let latest = holders.clone().max_by_key(|(accepted, member)| (accepted.ballot, *member));
     let proposer = match latest {
-        Some((accepted, holder)) => match member_ahead_of(&claims, &accepted.source) {
+        Some((accepted, holder)) => match member_with_newer_commit(&claims, &accepted.source) {
             Some(member) => return Step::Blocked(BlockReason::Committed(member)),
             None => holder,
         },
         None => match compare(&claims) {
-            Verdict::Winner(member) => member,
-            Verdict::Incomplete(missing) => {
+            ComparisonResult::Winner(member) => member,
+            ComparisonResult::Incomplete(missing) => {
                 let first = missing.into_iter().find(|(_, member)| *member == own.member);
                 return first.map_or(Step::Wait, |(point, _)| Step::Digest(point));
             }
-            Verdict::Blocked(obstacle) => return Step::Blocked(obstacle),
+            ComparisonResult::Blocked(obstacle) => return Step::Blocked(obstacle),
         },
     };
     let own_id = own.ballots.accepted.as_ref().map(|accepted| accepted.id);
     let is_chosen = |accepted: &AcceptedResult| {
         let equal = holders.clone().filter(|(other, _)| *other == accepted);
-        accepted.source.is_majority(equal.map(|(_, member)| member))
+        accepted.source.is_voter_majority(equal.map(|(_, member)| member))
     };
     if holders.clone().any(|(accepted, _)| Some(accepted.id) == own_id && is_chosen(accepted)) {
         return Step::Activate;
@@ -81,7 +81,7 @@ pub(super) fn step<D: Eq>(own: &MemberState<D>, others: &[MemberState<D>]) -> St
             let promised = claims.iter().filter(|claim| claim.ballots.promised == ballot);
             let log = latest.map_or(&own.log, |(accepted, _)| &accepted.source);
             match latest {
-                _ if !log.is_majority(promised.map(|claim| claim.member)) => Step::Wait,
+                _ if !log.is_voter_majority(promised.map(|claim| claim.member)) => Step::Wait,
                 Some(_) => Step::Accept(ballot),
                 None => Step::Convert,
             }

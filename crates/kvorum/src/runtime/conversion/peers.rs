@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use transport::CONVERSION_PATH;
 use types::ClusterId;
 
-use super::claim::MemberState;
+use super::member_state::MemberState;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,7 +84,7 @@ impl PeerPoller {
     }
 
     /// For the log: each peer that has no claim for `cluster`, with the reason.
-    pub(super) fn absent_reasons(&self, cluster: ClusterId) -> Vec<String> {
+    pub(super) fn describe_absent_peers(&self, cluster: ClusterId) -> Vec<String> {
         let answers = self.answers.borrow();
         let reasons = answers.iter().filter_map(|answer| match answer {
             PeerReply::Unreachable(reason) => Some(reason.clone()),

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use transport::CONVERSION_PATH;
 use types::{ClusterId, Index, Term};
 
-use super::claim::{AcceptedResult, MemberState};
+use super::member_state::{AcceptedResult, MemberState};
 use super::peers::ConversionStatus;
 use crate::runtime::bootstrap_peer::{RouteResponse, Routes};
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::commands::support::common::{NoArguments, TextReply};
 use crate::error::{CliError, CliResult};
-use crate::output::{Fields, Output, Printable, message};
+use crate::output::{Fields, Output, Printable, message_to_json};
 use crate::session::Session;
 
 /// The user and the role with all permissions.
@@ -37,7 +37,9 @@ impl AuthCommand {
             Self::Status(NoArguments { args }) => ("status", args),
         };
         if !args.is_empty() {
-            return Err(CliError::arguments(format!("auth {verb} command does not accept any arguments")));
+            return Err(CliError::bad_arguments(format!(
+                "auth {verb} command does not accept any arguments"
+            )));
         }
         match self {
             Self::Enable(_) => enable(session).await,
@@ -74,13 +76,13 @@ impl Printable for AuthStatusResponse {
     }
 
     fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.AuthStatusResponse", self)
+        message_to_json("etcdserverpb.AuthStatusResponse", self)
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
-        fields.value("Enabled", self.enabled);
-        fields.value("AuthRevision", self.auth_revision);
+        fields.push_value("Enabled", self.enabled);
+        fields.push_value("AuthRevision", self.auth_revision);
         fields
     }
 

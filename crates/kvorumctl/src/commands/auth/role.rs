@@ -15,7 +15,7 @@ use std::ffi::OsString;
 
 use crate::commands::support::common::{self, NoArguments, TextReply, key_range, single_arg};
 use crate::error::{CliError, CliResult};
-use crate::output::{Fields, Output, Printable, message};
+use crate::output::{Fields, Output, Printable, message_to_json};
 use crate::session::Session;
 
 /// The end of an open range.
@@ -93,7 +93,7 @@ impl RoleCommand {
             }
             Self::List(NoArguments { args }) => {
                 if !args.is_empty() {
-                    return Err(CliError::arguments("role list command requires no arguments"));
+                    return Err(CliError::bad_arguments("role list command requires no arguments"));
                 }
                 let response = session.call(AuthRoleListRequest {}).await?;
                 let kind = "etcdserverpb.AuthRoleListResponse";
@@ -116,7 +116,7 @@ async fn grant(session: &Session, range: &PermissionArgs) -> CliResult {
         "read" => Type::Read,
         "write" => Type::Write,
         "readwrite" => Type::Readwrite,
-        _ => return Err(CliError::arguments(format!("invalid permission type: {kind}"))),
+        _ => return Err(CliError::bad_arguments(format!("invalid permission type: {kind}"))),
     };
     let (key, range_end) = range.key_range(keys)?;
     let perm = Some(Permission { perm_type: kind.into(), key, range_end });
@@ -126,7 +126,7 @@ async fn grant(session: &Session, range: &PermissionArgs) -> CliResult {
 }
 
 fn grant_usage_error() -> CliError {
-    CliError::arguments(
+    CliError::bad_arguments(
         "role grant command requires role name, permission type, and key [endkey] as its argument",
     )
 }
@@ -136,7 +136,7 @@ async fn revoke(session: &Session, range: &PermissionArgs) -> CliResult {
         Some((role, keys)) if !keys.is_empty() => (role.to_string_lossy().into_owned(), keys),
         _ => {
             let text = "role revoke-permission command requires role name and key [endkey] as its argument";
-            return Err(CliError::arguments(text));
+            return Err(CliError::bad_arguments(text));
         }
     };
     let (key, range_end) = range.key_range(keys)?;
@@ -157,7 +157,7 @@ impl PermissionArgs {
     fn key_range(&self, keys: &[OsString]) -> Result<(Bytes, Bytes), CliError> {
         let bytes = |key: &OsString| common::arg_bytes(key.clone());
         if self.prefix && self.from_key {
-            return Err(CliError::arguments("--from-key and --prefix flags are mutually exclusive"));
+            return Err(CliError::bad_arguments("--from-key and --prefix flags are mutually exclusive"));
         }
         match keys {
             // An empty key stands for the first possible key.
@@ -166,13 +166,13 @@ impl PermissionArgs {
             }
             [key] => Ok(key_range(bytes(key), self.prefix, self.from_key)),
             [_, _] if self.prefix => {
-                Err(CliError::arguments("unexpected endkey argument with --prefix flag"))
+                Err(CliError::bad_arguments("unexpected endkey argument with --prefix flag"))
             }
             [_, _] if self.from_key => {
-                Err(CliError::arguments("unexpected endkey argument with --from-key flag"))
+                Err(CliError::bad_arguments("unexpected endkey argument with --from-key flag"))
             }
             [key, end, ..] => Ok((bytes(key), bytes(end))),
-            [] => Err(CliError::arguments("no key is given")),
+            [] => Err(CliError::bad_arguments("no key is given")),
         }
     }
 }
@@ -206,15 +206,15 @@ impl Printable for RoleOutput {
     }
 
     fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.AuthRoleGetResponse", &self.response)
+        message_to_json("etcdserverpb.AuthRoleGetResponse", &self.response)
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.response.header.as_ref());
         for permission in &self.response.perm {
-            fields.value("PermType", format!(" {}", permission.perm_type().as_str_name()));
-            fields.quoted("Key", &permission.key);
-            fields.quoted("RangeEnd", &permission.range_end);
+            fields.push_value("PermType", format!(" {}", permission.perm_type().as_str_name()));
+            fields.push_quoted("Key", &permission.key);
+            fields.push_quoted("RangeEnd", &permission.range_end);
         }
         fields
     }

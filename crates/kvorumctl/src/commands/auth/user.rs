@@ -97,12 +97,12 @@ impl UserCommand {
             Self::Get(flags) => get(session, &flags).await,
             Self::List(NoArguments { args }) => {
                 if !args.is_empty() {
-                    return Err(CliError::arguments("user list command requires no arguments"));
+                    return Err(CliError::bad_arguments("user list command requires no arguments"));
                 }
                 let reply = session.call(AuthUserListRequest {}).await?;
                 let kind = "etcdserverpb.AuthUserListResponse";
                 let output = TextReply::new(reply.users.join("\n"), kind, reply.header, &reply);
-                session.show(&output.with_fields("User", as_bytes(&reply.users)))
+                session.show(&output.with_fields("User", names_to_bytes(&reply.users)))
             }
             Self::Passwd(flags) => {
                 let name = single_arg(&flags.args, "user passwd command requires user name as its argument")?;
@@ -115,7 +115,7 @@ impl UserCommand {
             Self::GrantRole(UserAndRole { args }) => {
                 let [user, role] = args.as_slice() else {
                     let text = "user grant command requires user name and role name as its argument";
-                    return Err(CliError::arguments(text));
+                    return Err(CliError::bad_arguments(text));
                 };
                 let request = AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
                 let reply = session.call(request).await?;
@@ -126,7 +126,7 @@ impl UserCommand {
             Self::RevokeRole(UserAndRole { args }) => {
                 let [user, role] = args.as_slice() else {
                     let text = "user revoke-role requires user name and role name as its argument";
-                    return Err(CliError::arguments(text));
+                    return Err(CliError::bad_arguments(text));
                 };
                 let request = AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
                 let reply = session.call(request).await?;
@@ -146,7 +146,7 @@ async fn add(session: &Session, flags: AddUser) -> CliResult {
         (given, password)
     } else if let Some((name, password)) = given.split_once(':') {
         if name.is_empty() {
-            return Err(CliError::arguments("empty user name is not allowed"));
+            return Err(CliError::bad_arguments("empty user name is not allowed"));
         }
         (name.to_owned(), password.to_owned())
     } else {
@@ -168,10 +168,10 @@ fn read_password(name: &str, input: &PasswordInput) -> Result<String, CliError> 
     }
     let first = password::prompt(&format!("Password of {name}: "))?;
     if first.is_empty() {
-        return Err(CliError::arguments("empty password"));
+        return Err(CliError::bad_arguments("empty password"));
     }
     let second = password::prompt(&format!("Type password of {name} again for confirmation: "))?;
-    if first == second { Ok(first) } else { Err(CliError::arguments("given passwords are different.")) }
+    if first == second { Ok(first) } else { Err(CliError::bad_arguments("given passwords are different.")) }
 }
 
 async fn get(session: &Session, flags: &GetUser) -> CliResult {
@@ -190,10 +190,10 @@ async fn get(session: &Session, flags: &GetUser) -> CliResult {
     let roles = roles.concat();
     let kind = "etcdserverpb.AuthUserGetResponse";
     let text = TextReply::new(format!("User: {name}\nRoles:{roles}"), kind, reply.header, &reply);
-    session.show(&text.with_fields("Role", as_bytes(&reply.roles)))
+    session.show(&text.with_fields("Role", names_to_bytes(&reply.roles)))
 }
 
 /// Converts strings to bytes.
-fn as_bytes(names: &[String]) -> Vec<Vec<u8>> {
+fn names_to_bytes(names: &[String]) -> Vec<Vec<u8>> {
     names.iter().map(|name| name.clone().into_bytes()).collect()
 }

@@ -32,9 +32,9 @@ impl Downgrade {
             Self::Cancel(_) => (DowngradeAction::Cancel, "cancel", vec![String::new()]),
         };
         let version = match args.as_slice() {
-            [] => return Err(CliError::arguments("no target version inputs")),
+            [] => return Err(CliError::bad_arguments("no target version inputs")),
             [version] => version.clone(),
-            _ => return Err(CliError::arguments("too many arguments")),
+            _ => return Err(CliError::bad_arguments("too many arguments")),
         };
         let request = DowngradeRequest { action: action.into(), version };
         let reply = session.call(request).await?;

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::{Fields, Format, Output, Printable, Table, etcd_tool, message, print};
+use crate::output::{Fields, Format, Output, Printable, Table, etcdctl_compat, message_to_json, print};
 use crate::session::Session;
 
 /// The maximum number of attempts to add a member if it is refused for a temporary reason, and the pause between them.
@@ -161,15 +161,15 @@ impl MemberCommand {
 }
 
 async fn member_id_arg(session: &Session, args: &[String]) -> Result<u64, CliError> {
-    let [word] = args else { return Err(CliError::arguments("member ID is not provided")) };
+    let [word] = args else { return Err(CliError::bad_arguments("member ID is not provided")) };
     let id = resolve_id(session, word).await?;
-    id.map_err(|reason| CliError::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
+    id.map_err(|reason| CliError::bad_arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
 }
 
 /// The id in `word`, or of the only member with that name. An existing id counts before a name.
 pub(super) async fn resolve_id(session: &Session, word: &str) -> Result<Result<u64, String>, CliError> {
     let parsed = go::parse_hex_unsigned(word);
-    if etcd_tool::is_active() || parsed.is_ok() && word.len() >= ID_DIGITS_MIN {
+    if etcdctl_compat::is_active() || parsed.is_ok() && word.len() >= ID_DIGITS_MIN {
         return Ok(parsed);
     }
     let members = session.call(MemberListRequest { linearizable: false }).await?.members;
@@ -179,7 +179,7 @@ pub(super) async fn resolve_id(session: &Session, word: &str) -> Result<Result<u
         _ if members.iter().any(|member| parsed == Ok(member.id)) => Ok(parsed),
         [] => Ok(parsed),
         [id] => Ok(Ok(id)),
-        _ => Err(CliError::arguments(format!(
+        _ => Err(CliError::bad_arguments(format!(
             "several members have the name {word:?}; `member list` shows their IDs"
         ))),
     }
@@ -188,20 +188,22 @@ pub(super) async fn resolve_id(session: &Session, word: &str) -> Result<Result<u
 /// Parses peer URLs, with the error messages of Go's client.
 fn parse_peer_urls(text: &str) -> Result<Vec<String>, CliError> {
     if text.is_empty() {
-        return Err(CliError::arguments("member peer urls not provided"));
+        return Err(CliError::bad_arguments("member peer urls not provided"));
     }
     let mut urls = Vec::new();
     for url in text.split(',') {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
         if !["http", "https", "unix", "unixs"].contains(&scheme) {
-            return Err(CliError::error(format!("URL scheme must be http, https, unix, or unixs: {url}")));
+            return Err(CliError::general(format!("URL scheme must be http, https, unix, or unixs: {url}")));
         }
         let (host, path) = rest.split_once('/').map_or((rest, None), |(host, path)| (host, Some(path)));
         if scheme.starts_with("http") && !host.contains(':') {
-            return Err(CliError::error(format!("URL address does not have the form \"host:port\": {url}")));
+            return Err(CliError::general(format!(
+                "URL address does not have the form \"host:port\": {url}"
+            )));
         }
         if scheme.starts_with("http") && path.is_some() {
-            return Err(CliError::error(format!("URL must not contain a path: {url}")));
+            return Err(CliError::general(format!("URL must not contain a path: {url}")));
         }
         urls.push(url.to_owned());
     }
@@ -220,13 +222,13 @@ impl ReplaceMember {
                 matches.len(),
                 self.member
             );
-            return Err(CliError::arguments(text));
+            return Err(CliError::bad_arguments(text));
         };
         if !self.force && is_reachable(old).await {
             let details = vec!["hint: stop it first, or use --force".to_owned()];
             return Err(CliError {
                 details,
-                ..CliError::error(format!("member {:x} still answers", old.id))
+                ..CliError::general(format!("member {:x} still answers", old.id))
             });
         }
         let name = if old.name.is_empty() { self.member.clone() } else { old.name.clone() };
@@ -282,20 +284,24 @@ async fn is_reachable(member: &Member) -> bool {
 
 async fn add(session: &Session, flags: AddMember) -> CliResult {
     let name = match flags.args.as_slice() {
-        [] => return Err(CliError::arguments("member name not provided")),
+        [] => return Err(CliError::bad_arguments("member name not provided")),
         [name] => name.clone(),
-        _ => return Err(CliError::arguments("too many arguments")),
+        _ => return Err(CliError::bad_arguments("too many arguments")),
     };
     let peer_ur_ls = parse_peer_urls(&flags.peer_urls)?;
     let request = MemberAddRequest { peer_ur_ls, is_learner: flags.learner };
     let response: MemberAddResponse = session.call(request).await?;
     let Some(new) = response.member.clone() else {
-        return Err(CliError::error("the response does not contain the new member"));
+        return Err(CliError::general("the response does not contain the new member"));
     };
     let (members, header) = (response.members.clone(), response.header);
     session.show(&MemberChange {
         member: new.id,
-        action: if new.is_learner && etcd_tool::is_active() { "added as learner to" } else { "added to" },
+        action: if new.is_learner && etcdctl_compat::is_active() {
+            "added as learner to"
+        } else {
+            "added to"
+        },
         name: "etcdserverpb.MemberAddResponse",
         header,
         response,
@@ -314,7 +320,7 @@ fn startup_variables(name: &str, new: &Member, members: &[Member]) -> String {
         member.peer_ur_ls.iter().map(move |url| format!("{}={url}", named(member))).collect::<Vec<_>>()
     });
     let cluster = pairs.collect::<Vec<_>>().join(",");
-    let quoted = |text: &str| go::quoted(text.as_bytes());
+    let quoted = |text: &str| go::quote(text.as_bytes());
     format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
@@ -331,7 +337,7 @@ impl<M: Message> Printable for MemberChange<M> {
     }
 
     fn json(&self, output: Output) -> Value {
-        let mut json = message(self.name, &self.response);
+        let mut json = message_to_json(self.name, &self.response);
         if output.hex {
             hex_ids(&mut json);
         }
@@ -340,7 +346,7 @@ impl<M: Message> Printable for MemberChange<M> {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
-        fields.member_id("ID", self.member);
+        fields.push_member_id("ID", self.member);
         fields
     }
 
@@ -350,7 +356,7 @@ impl<M: Message> Printable for MemberChange<M> {
 }
 
 /// The table cells of one member.
-fn cells(member: &Member) -> Vec<String> {
+fn table_row(member: &Member) -> Vec<String> {
     let status = if member.name.is_empty() { "unstarted" } else { "started" };
     vec![
         format!("{:x}", member.id),
@@ -364,11 +370,11 @@ fn cells(member: &Member) -> Vec<String> {
 
 impl Printable for MemberListResponse {
     fn simple(&self, _output: Output) -> Vec<u8> {
-        self.members.iter().map(|member| cells(member).join(", ") + "\n").collect::<String>().into_bytes()
+        self.members.iter().map(|member| table_row(member).join(", ") + "\n").collect::<String>().into_bytes()
     }
 
     fn json(&self, output: Output) -> Value {
-        let mut json = message("etcdserverpb.MemberListResponse", self);
+        let mut json = message_to_json("etcdserverpb.MemberListResponse", self);
         if output.hex {
             hex_ids(&mut json);
         }
@@ -378,11 +384,11 @@ impl Printable for MemberListResponse {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
         for member in &self.members {
-            fields.member_id("ID", member.id);
-            fields.quoted("Name", member.name.as_bytes());
-            member.peer_ur_ls.iter().for_each(|url| fields.quoted("PeerURL", url.as_bytes()));
-            member.client_ur_ls.iter().for_each(|url| fields.quoted("ClientURL", url.as_bytes()));
-            fields.value("IsLearner", member.is_learner);
+            fields.push_member_id("ID", member.id);
+            fields.push_quoted("Name", member.name.as_bytes());
+            member.peer_ur_ls.iter().for_each(|url| fields.push_quoted("PeerURL", url.as_bytes()));
+            member.client_ur_ls.iter().for_each(|url| fields.push_quoted("ClientURL", url.as_bytes()));
+            fields.push_value("IsLearner", member.is_learner);
             fields.blank_line();
         }
         fields
@@ -394,12 +400,12 @@ impl Printable for MemberListResponse {
 
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"]);
-        self.members.iter().for_each(|member| table.row(cells(member)));
+        self.members.iter().for_each(|member| table.row(table_row(member)));
         Some(table)
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
-        self.members.iter().map(|member| message("etcdserverpb.Member", member)).collect()
+        self.members.iter().map(|member| message_to_json("etcdserverpb.Member", member)).collect()
     }
 }
 

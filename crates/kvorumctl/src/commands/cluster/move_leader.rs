@@ -20,9 +20,9 @@ pub(crate) struct MoveLeader {
 impl MoveLeader {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [target] = self.args.as_slice() else {
-            return Err(CliError::arguments("move-leader command needs 1 argument"));
+            return Err(CliError::bad_arguments("move-leader command needs 1 argument"));
         };
-        let target_id = super::member::resolve_id(session, target).await?.map_err(CliError::arguments)?;
+        let target_id = super::member::resolve_id(session, target).await?.map_err(CliError::bad_arguments)?;
         let mut endpoints = Vec::new();
         for endpoint in session.client.endpoints() {
             let client = session.client.for_endpoint(endpoint);
@@ -34,6 +34,6 @@ impl MoveLeader {
             }
             endpoints.push(endpoint.to_string());
         }
-        Err(CliError::arguments(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
+        Err(CliError::bad_arguments(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
     }
 }

@@ -39,12 +39,12 @@ impl Elect {
         let mut args = self.args.into_iter();
         let (Some(election), proposal, None) = (args.next(), args.next(), args.next()) else {
             let text = "elect takes one election name argument and an optional proposal argument";
-            return Err(CliError::arguments(text));
+            return Err(CliError::bad_arguments(text));
         };
         match (proposal, self.listen) {
             (None, true) => observe(session, election).await,
-            (None, false) => Err(CliError::arguments("no proposal argument but -l not set")),
-            (Some(_), true) => Err(CliError::arguments("proposal given but -l is set")),
+            (None, false) => Err(CliError::bad_arguments("no proposal argument but -l not set")),
+            (Some(_), true) => Err(CliError::bad_arguments("proposal given but -l is set")),
             (Some(proposal), false) => campaign(session, election, proposal).await,
         }
     }
@@ -54,14 +54,14 @@ async fn campaign(session: &Session, election: String, proposal: String) -> CliR
     let mut stop = StopSignal::listen()?;
     let mut lease = tokio::select! {
         lease = LeaseSession::grant(session, TTL) => lease?,
-        () = stop.recv() => return Err(CliError::error("context canceled")),
+        () = stop.recv() => return Err(CliError::general("context canceled")),
     };
     let name = election.into_bytes().into();
     let request = CampaignRequest { name, lease: lease.lease, value: proposal.into_bytes().into() };
     let elected = tokio::select! {
         elected = session.client.call(request, None) => elected.map_err(CliError::from),
-        () = lease.expired() => Err(CliError::error("elect: session expired")),
-        () = stop.recv() => Err(CliError::error("context canceled")),
+        () = lease.wait_expired() => Err(CliError::general("elect: session expired")),
+        () = stop.recv() => Err(CliError::general("context canceled")),
     };
     let done = match elected {
         Ok(elected) => {
@@ -77,7 +77,7 @@ async fn campaign(session: &Session, election: String, proposal: String) -> CliR
                         let resign = ResignRequest { leader: Some(leader) };
                         session.client.call(resign, Some(RESIGN_TIMEOUT)).await.map(drop).map_err(CliError::from)
                     }
-                    () = lease.expired() => Err(CliError::error("elect: session expired")),
+                    () = lease.wait_expired() => Err(CliError::general("elect: session expired")),
                 }
             }
         }

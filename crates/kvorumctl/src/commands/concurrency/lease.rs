@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use crate::commands::support::common::TextReply;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Printable, base64, message, print_line};
+use crate::output::{Fields, Output, Printable, base64, message_to_json, print_line};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -85,15 +85,16 @@ impl LeaseCommand {
 }
 
 fn lease_id_arg(args: &[String], usage: &str) -> Result<i64, CliError> {
-    let [id] = args else { return Err(CliError::arguments(usage)) };
-    go::parse_hex(id)
-        .map_err(|reason| CliError::arguments(format!("bad lease ID arg ({reason}), expecting ID in Hex")))
+    let [id] = args else { return Err(CliError::bad_arguments(usage)) };
+    go::parse_hex(id).map_err(|reason| {
+        CliError::bad_arguments(format!("bad lease ID arg ({reason}), expecting ID in Hex"))
+    })
 }
 
 async fn grant(session: &Session, args: &[String]) -> CliResult {
-    let [ttl] = args else { return Err(CliError::arguments("lease grant command needs TTL argument")) };
+    let [ttl] = args else { return Err(CliError::bad_arguments("lease grant command needs TTL argument")) };
     let ttl = crate::flags::parse_seconds(ttl)
-        .map_err(|reason| CliError::arguments(format!("bad TTL ({reason})")))?;
+        .map_err(|reason| CliError::bad_arguments(format!("bad TTL ({reason})")))?;
     let granted = session.call(LeaseGrantRequest { ttl, id: 0 }).await;
     session.show(&granted.map_err(|failure| failure.wrap("failed to grant lease ({})"))?)
 }
@@ -131,7 +132,7 @@ fn header_bytes(header: Option<&ResponseHeader>) -> Vec<u8> {
 }
 
 fn header_json(header: Option<&ResponseHeader>) -> Map<String, Value> {
-    match message("etcdserverpb.ResponseHeader", &header.copied().unwrap_or_default()) {
+    match message_to_json("etcdserverpb.ResponseHeader", &header.copied().unwrap_or_default()) {
         Value::Object(object) => object,
         _ => Map::new(),
     }
@@ -152,8 +153,8 @@ impl Printable for LeaseGrantResponse {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
-        fields.lease_id("ID", self.id);
-        fields.value("TTL", self.ttl);
+        fields.push_lease_id("ID", self.id);
+        fields.push_value("TTL", self.ttl);
         fields
     }
 
@@ -193,11 +194,11 @@ impl Printable for TtlOutput {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.0.header.as_ref());
-        fields.lease_id("ID", self.0.id);
-        fields.value("TTL", self.0.ttl);
-        fields.value("GrantedTTL", self.0.granted_ttl);
+        fields.push_lease_id("ID", self.0.id);
+        fields.push_value("TTL", self.0.ttl);
+        fields.push_value("GrantedTTL", self.0.granted_ttl);
         for key in &self.0.keys {
-            fields.quoted("Key", key);
+            fields.push_quoted("Key", key);
         }
         fields
     }
@@ -223,7 +224,7 @@ impl Printable for LeaseLeasesResponse {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
         for lease in &self.leases {
-            fields.lease_id("ID", lease.id);
+            fields.push_lease_id("ID", lease.id);
         }
         fields
     }
@@ -247,8 +248,8 @@ impl Printable for LeaseKeepAliveResponse {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
-        fields.lease_id("ID", self.id);
-        fields.value("TTL", self.ttl);
+        fields.push_lease_id("ID", self.id);
+        fields.push_value("TTL", self.ttl);
         fields
     }
 

@@ -43,23 +43,23 @@ impl Lock {
         let mut words = self.args.into_iter().chain(self.command);
         let Some(name) = words.next() else {
             let text = "lock takes a lock name argument and an optional command to execute";
-            return Err(CliError::arguments(text));
+            return Err(CliError::bad_arguments(text));
         };
         let command: Vec<OsString> = words.collect();
         let mut stop = StopSignal::listen()?;
         let mut held = tokio::select! {
             held = LeaseSession::grant(session, self.ttl) => held?,
-            () = stop.recv() => return Err(CliError::error("context canceled")),
+            () = stop.recv() => return Err(CliError::general("context canceled")),
         };
         let request = LockRequest { name: common::arg_bytes(name), lease: held.lease };
         let locked = tokio::select! {
             locked = session.client.call(request, None) => locked.map_err(CliError::from),
-            () = held.expired() => Err(CliError::error("session expired")),
-            () = stop.recv() => Err(CliError::error("context canceled")),
+            () = held.wait_expired() => Err(CliError::general("session expired")),
+            () = stop.recv() => Err(CliError::general("context canceled")),
         };
         let done = match locked {
             Err(failure) => Err(failure),
-            Ok(lock) if command.is_empty() => hold(session, &lock, &mut held, &mut stop).await,
+            Ok(lock) if command.is_empty() => hold_lock(session, &lock, &mut held, &mut stop).await,
             Ok(lock) => run(&lock, &command).await,
         };
         held.revoke(session).await;
@@ -68,7 +68,7 @@ impl Lock {
 }
 
 /// Prints the key and waits.
-async fn hold(
+async fn hold_lock(
     session: &Session,
     lock: &LockResponse,
     held: &mut LeaseSession,
@@ -76,7 +76,7 @@ async fn hold(
 ) -> CliResult {
     let reply = session.call(RangeRequest { key: lock.key.clone(), ..Default::default() }).await?;
     if reply.kvs.is_empty() {
-        return Err(CliError::error("lock lost on init"));
+        return Err(CliError::general("lock lost on init"));
     }
     session.show(&reply)?;
     tokio::select! {
@@ -85,7 +85,7 @@ async fn hold(
             session.client.call(unlock, Some(RELEASE_TIMEOUT)).await?;
             Ok(())
         }
-        () = held.expired() => Err(CliError::error("session expired")),
+        () = held.wait_expired() => Err(CliError::general("session expired")),
     }
 }
 
@@ -96,7 +96,7 @@ async fn run(lock: &LockResponse, command: &[OsString]) -> CliResult {
         ("ETCD_LOCK_KEY", String::from_utf8_lossy(&lock.key).into_owned()),
         ("ETCD_LOCK_REV", revision.to_string()),
     ];
-    let status = execute(command, &variables).await.map_err(CliError::error)?;
+    let status = run_child_process(command, &variables).await.map_err(CliError::general)?;
     match status.code() {
         Some(0) => Ok(()),
         Some(code) => {
@@ -108,7 +108,7 @@ async fn run(lock: &LockResponse, command: &[OsString]) -> CliResult {
 }
 
 /// Runs a command with additional environment variables and waits for it.
-pub(crate) async fn execute(
+pub(crate) async fn run_child_process(
     command: &[OsString],
     variables: &[(&str, String)],
 ) -> Result<ExitStatus, String> {
@@ -130,12 +130,13 @@ pub(crate) async fn execute(
 impl LeaseSession {
     /// Grants a lease with this TTL and keeps it alive.
     pub(crate) async fn grant(session: &Session, ttl: i64) -> Result<Self, CliError> {
-        let granted = session.client.call(LeaseGrantRequest { ttl, id: 0 }, session.long_timeout()).await?;
+        let granted =
+            session.client.call(LeaseGrantRequest { ttl, id: 0 }, session.long_command_timeout()).await?;
         Ok(Self { lease: granted.id, keep_alive: KeepAlive::start(&session.client, granted.id) })
     }
 
     /// Waits until the lease is lost.
-    pub(crate) async fn expired(&mut self) {
+    pub(crate) async fn wait_expired(&mut self) {
         while let Some(Ok(KeepAliveEvent::Kept(_))) = self.keep_alive.next().await {}
     }
 

@@ -22,14 +22,14 @@ pub(crate) struct Compaction {
 impl Compaction {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [revision] = self.args.as_slice() else {
-            return Err(CliError::arguments("compaction command needs 1 argument"));
+            return Err(CliError::bad_arguments("compaction command needs 1 argument"));
         };
-        let revision = go::parse_int(revision).map_err(CliError::error)?;
+        let revision = go::parse_int(revision).map_err(CliError::general)?;
         let request = CompactionRequest { revision, physical: self.physical };
         let timeout = if self.physical {
             // Removing a large history takes longer than other commands. So first check that a member answers.
             session.call(StatusRequest {}).await?;
-            session.long_timeout()
+            session.long_command_timeout()
         } else {
             session.timeout()
         };

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::commands::support::common;
 use crate::error::{CliError, CliResult};
-use crate::output::{Fields, Output, Printable, message};
+use crate::output::{Fields, Output, Printable, message_to_json};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -54,14 +54,14 @@ impl Printable for DeleteRangeResponse {
     }
 
     fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.DeleteRangeResponse", self)
+        message_to_json("etcdserverpb.DeleteRangeResponse", self)
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
-        fields.value("Deleted", self.deleted);
+        fields.push_value("Deleted", self.deleted);
         for pair in &self.prev_kvs {
-            fields.key_value("Prev", pair);
+            fields.push_key_value("Prev", pair);
         }
         fields
     }

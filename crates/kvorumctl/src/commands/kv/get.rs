@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::commands::support::common;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Format, Output, Printable, Table, etcd_tool, message};
+use crate::output::{Fields, Format, Output, Printable, Table, etcdctl_compat, message_to_json};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -75,16 +75,16 @@ pub(crate) struct Get {
 const PAGE_KEYS: i64 = 1000;
 
 /// A response that is printed without keys.
-struct ValuesOnly(RangeResponse);
+struct ValuesOnlyOutput(RangeResponse);
 
 impl Get {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let request = self.request()?;
         if self.count_only && matches!(session.output.format, Format::Simple | Format::Table) {
-            return Err(CliError::arguments("--count-only is only for `--write-out=fields`"));
+            return Err(CliError::bad_arguments("--count-only is only for `--write-out=fields`"));
         }
         if self.print_value_only && session.output.format != Format::Simple {
-            return Err(CliError::arguments("print-value-only is only for `--write-out=simple`"));
+            return Err(CliError::bad_arguments("print-value-only is only for `--write-out=simple`"));
         }
         let is_in_order = self.order.is_empty() && self.sort_by.is_empty();
         let is_by_line = matches!(session.output.format, Format::Simple | Format::JsonLines);
@@ -92,7 +92,7 @@ impl Get {
             return self.stream(session, request).await;
         }
         let reply = session.call(request).await?;
-        if self.print_value_only { session.show(&ValuesOnly(reply)) } else { session.show(&reply) }
+        if self.print_value_only { session.show(&ValuesOnlyOutput(reply)) } else { session.show(&reply) }
     }
 }
 
@@ -110,7 +110,7 @@ impl Get {
             let next = reply.kvs.last().filter(|_| reply.more && left > 0);
             let next = next.map(|last| [&last.key[..], b"\0"].concat());
             if self.print_value_only {
-                session.show(&ValuesOnly(reply))?;
+                session.show(&ValuesOnlyOutput(reply))?;
             } else {
                 session.show(&reply)?;
             }
@@ -123,7 +123,7 @@ impl Get {
     pub(crate) fn request(&self) -> Result<RangeRequest, CliError> {
         let (key, range_end) = common::parse_range("get", self.args.clone(), self.prefix, self.from_key)?;
         if self.keys_only && self.count_only {
-            return Err(CliError::arguments(
+            return Err(CliError::bad_arguments(
                 "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
             ));
         }
@@ -190,16 +190,16 @@ impl Printable for RangeResponse {
     }
 
     fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.RangeResponse", self)
+        message_to_json("etcdserverpb.RangeResponse", self)
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
         for pair in &self.kvs {
-            fields.key_value("", pair);
+            fields.push_key_value("", pair);
         }
-        fields.value("More", self.more);
-        fields.value("Count", self.count);
+        fields.push_value("More", self.more);
+        fields.push_value("Count", self.count);
         fields
     }
 
@@ -209,9 +209,9 @@ impl Printable for RangeResponse {
 
     fn table(&self, output: Output) -> Option<Table> {
         // Text that would break a row is quoted.
-        let cell = |bytes: &[u8]| match String::from_utf8(output.bytes(bytes)) {
+        let cell = |bytes: &[u8]| match String::from_utf8(output.format_bytes(bytes)) {
             Ok(text) if !text.contains(char::is_control) => text,
-            _ => go::quoted(bytes),
+            _ => go::quote(bytes),
         };
         let mut table = Table::new(&["key", "value", "version", "revision", "lease"]);
         for pair in &self.kvs {
@@ -224,15 +224,15 @@ impl Printable for RangeResponse {
                 lease,
             ]);
         }
-        Some(table).filter(|_| !etcd_tool::is_active())
+        Some(table).filter(|_| !etcdctl_compat::is_active())
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
-        self.kvs.iter().map(|pair| message("mvccpb.KeyValue", pair)).collect()
+        self.kvs.iter().map(|pair| message_to_json("mvccpb.KeyValue", pair)).collect()
     }
 }
 
-impl Printable for ValuesOnly {
+impl Printable for ValuesOnlyOutput {
     fn simple(&self, output: Output) -> Vec<u8> {
         self.0.kvs.iter().flat_map(|pair| common::format_value(output, pair)).collect()
     }

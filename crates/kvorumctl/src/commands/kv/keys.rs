@@ -25,7 +25,7 @@ const OVERFLOW_GROUP: &[u8] = b"(others)";
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
     /// Count keys, bytes and versions by prefix.
-    Stat(Stat),
+    Stat(StatCommand),
 }
 
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub(crate) enum KeysCommand {
     after_help = "Reads all keys once, in pages, at one revision.\n\nExamples:\n  kvorumctl keys stat\n  kvorumctl keys \
                   stat --prefix /registry/ --depth 2 --limit 20"
 )]
-pub(crate) struct Stat {
+pub(crate) struct StatCommand {
     /// Only count keys with this prefix.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
     prefix: String,
@@ -81,7 +81,7 @@ impl KeysCommand {
     }
 }
 
-impl Stat {
+impl StatCommand {
     async fn run(self, session: &Session) -> CliResult {
         let range = key_range(self.prefix.clone().into_bytes().into(), true, false);
         let mut pages = RangePager::new(&session.client, range, self.rev, session.timeout());
@@ -91,7 +91,7 @@ impl Stat {
             bar.inc(page.len() as u64);
             for pair in &page {
                 all.add(pair);
-                let mut group = self.group(&pair.key);
+                let mut group = self.group_prefix(&pair.key);
                 if groups.len() >= GROUPS_MAX && !groups.contains_key(group) {
                     group = OVERFLOW_GROUP;
                 }
@@ -111,7 +111,7 @@ impl Stat {
     }
 
     /// The first parts of a key, including the last separator if something follows it.
-    fn group<'k>(&self, key: &'k [u8]) -> &'k [u8] {
+    fn group_prefix<'k>(&self, key: &'k [u8]) -> &'k [u8] {
         let separator = self.separator.as_bytes();
         let mut end = self.prefix.len().min(key.len());
         for _ in 0..self.depth {
@@ -153,7 +153,7 @@ impl GroupStats {
         })
     }
 
-    fn cells(&self) -> Vec<String> {
+    fn table_row(&self) -> Vec<String> {
         let sizes = [self.key_bytes, self.value_bytes].map(go::format_size);
         let [keys, versions, leased] =
             [self.keys, self.versions, self.leased].map(|number| number.to_string());
@@ -166,8 +166,9 @@ const TITLES: [&str; 7] = ["prefix", "keys", "key bytes", "value bytes", "versio
 
 impl KeyStats {
     fn rows(&self, output: Output) -> Vec<Vec<String>> {
-        let row = |name: String, count: &GroupStats| std::iter::once(name).chain(count.cells()).collect();
-        let named = |name: &[u8]| String::from_utf8_lossy(&output.bytes(name)).escape_debug().to_string();
+        let row = |name: String, count: &GroupStats| std::iter::once(name).chain(count.table_row()).collect();
+        let named =
+            |name: &[u8]| String::from_utf8_lossy(&output.format_bytes(name)).escape_debug().to_string();
         let groups = self.groups.iter().map(|(name, count)| row(named(name), count));
         groups.chain([row("(all)".to_owned(), &self.all)]).collect()
     }
@@ -199,7 +200,7 @@ impl Printable for KeyStats {
 
     fn json_lines(&self, output: Output) -> Vec<Value> {
         let group = |(name, count): &(Vec<u8>, GroupStats)| {
-            let mut shown = json!({"prefix": String::from_utf8_lossy(&output.bytes(name))});
+            let mut shown = json!({"prefix": String::from_utf8_lossy(&output.format_bytes(name))});
             if let (Value::Object(shown), Value::Object(count)) = (&mut shown, count.json()) {
                 shown.extend(count);
             }
@@ -210,11 +211,11 @@ impl Printable for KeyStats {
 
     fn fields(&self, output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.value("Revision", self.revision);
+        fields.push_value("Revision", self.revision);
         for row in self.rows(output) {
             fields.blank_line();
             for (title, cell) in TITLES.iter().zip(row) {
-                fields.quoted(title, cell.as_bytes());
+                fields.push_quoted(title, cell.as_bytes());
             }
         }
         fields
@@ -231,14 +232,18 @@ impl Printable for KeyStats {
 mod tests {
     use super::*;
 
-    fn stat(prefix: &str, depth: usize) -> Stat {
-        Stat { prefix: prefix.to_owned(), depth, separator: "/".to_owned(), limit: 0, rev: 0 }
+    fn stat(prefix: &str, depth: usize) -> StatCommand {
+        StatCommand { prefix: prefix.to_owned(), depth, separator: "/".to_owned(), limit: 0, rev: 0 }
     }
 
     #[test]
     fn keys_are_grouped_by_prefix_and_depth() {
         let check = |prefix: &str, depth: usize, key: &str, group: &str| {
-            assert_eq!(stat(prefix, depth).group(key.as_bytes()), group.as_bytes(), "{prefix} {depth} {key}");
+            assert_eq!(
+                stat(prefix, depth).group_prefix(key.as_bytes()),
+                group.as_bytes(),
+                "{prefix} {depth} {key}"
+            );
         };
         check("", 1, "/registry/pods/a", "/registry/");
         check("", 2, "/registry/pods/a", "/registry/pods/");

@@ -26,7 +26,7 @@ pub(crate) struct Ls {
     prefix: Option<OsString>,
 }
 
-struct Entries(Vec<Bytes>);
+struct LsOutput(Vec<Bytes>);
 
 impl Ls {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
@@ -34,7 +34,7 @@ impl Ls {
         let (key, range_end) = common::key_range(prefix.clone(), true, false);
         let mut request =
             RangeRequest { key, range_end, limit: PAGE_KEYS, keys_only: true, ..Default::default() };
-        let mut entries = Entries(Vec::new());
+        let mut entries = LsOutput(Vec::new());
         loop {
             let page = session.call(request.clone()).await?;
             for key in page.kvs.iter().map(|pair| &pair.key) {
@@ -51,15 +51,15 @@ impl Ls {
                 return session.show(&entries);
             }
             if session.output.format == Format::Simple {
-                session.show(&Entries(std::mem::take(&mut entries.0)))?;
+                session.show(&LsOutput(std::mem::take(&mut entries.0)))?;
             }
         }
     }
 }
 
-impl Printable for Entries {
+impl Printable for LsOutput {
     fn simple(&self, output: Output) -> Vec<u8> {
-        self.0.iter().flat_map(|entry| output.bytes(entry).into_iter().chain(*b"\n")).collect()
+        self.0.iter().flat_map(|entry| output.format_bytes(entry).into_iter().chain(*b"\n")).collect()
     }
 
     fn json(&self, output: Output) -> Value {
@@ -67,12 +67,12 @@ impl Printable for Entries {
     }
 
     fn json_lines(&self, output: Output) -> Vec<Value> {
-        self.0.iter().map(|entry| String::from_utf8_lossy(&output.bytes(entry)).into()).collect()
+        self.0.iter().map(|entry| String::from_utf8_lossy(&output.format_bytes(entry)).into()).collect()
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        self.0.iter().for_each(|entry| fields.quoted("Key", entry));
+        self.0.iter().for_each(|entry| fields.push_quoted("Key", entry));
         fields
     }
 }

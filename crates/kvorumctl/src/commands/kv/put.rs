@@ -13,7 +13,7 @@ use crate::commands::support::common;
 use crate::error::{CliError, CliResult, exit};
 use crate::flags::parse_seconds;
 use crate::go;
-use crate::output::{Fields, Output, Printable, message};
+use crate::output::{Fields, Output, Printable, message_to_json};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ impl Put {
         let mut request = self.request()?;
         if let Some(ttl) = self.ttl {
             if ttl <= 0 || self.lease.is_some() || self.ignore_lease {
-                return Err(CliError::arguments(
+                return Err(CliError::bad_arguments(
                     "--ttl must be positive, and excludes --lease and --ignore-lease",
                 ));
             }
@@ -62,12 +62,13 @@ impl Put {
         let key = args.next().ok_or_else(usage_error)?;
         let given = args.next();
         if self.ignore_value && given.is_some() {
-            return Err(CliError::arguments("put command needs only 1 argument when 'ignore-value' is set"));
+            return Err(CliError::bad_arguments(
+                "put command needs only 1 argument when 'ignore-value' is set",
+            ));
         }
-        let lease =
-            self.lease.as_deref().map_or(Ok(0), go::parse_hex).map_err(|reason| {
-                CliError::arguments(format!("bad lease ID ({reason}), expecting ID in Hex"))
-            })?;
+        let lease = self.lease.as_deref().map_or(Ok(0), go::parse_hex).map_err(|reason| {
+            CliError::bad_arguments(format!("bad lease ID ({reason}), expecting ID in Hex"))
+        })?;
         let value = match given {
             Some(value) => value,
             None if self.ignore_value => Bytes::new(),
@@ -85,7 +86,7 @@ impl Put {
 }
 
 fn usage_error() -> CliError {
-    CliError::arguments("put command needs 1 argument and input from stdin or 2 arguments")
+    CliError::bad_arguments("put command needs 1 argument and input from stdin or 2 arguments")
 }
 
 /// The value from stdin. As in etcdctl, it must not be empty: the program before the pipe may have failed.
@@ -105,13 +106,13 @@ impl Printable for PutResponse {
     }
 
     fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.PutResponse", self)
+        message_to_json("etcdserverpb.PutResponse", self)
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
         if let Some(pair) = &self.prev_kv {
-            fields.key_value("Prev", pair);
+            fields.push_key_value("Prev", pair);
         }
         fields
     }

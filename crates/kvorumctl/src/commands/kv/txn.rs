@@ -18,7 +18,7 @@ use crate::commands::kv::put;
 use crate::error::{CliError, CliResult, exit};
 use crate::flags::with_go_flags;
 use crate::go;
-use crate::output::{Fields, Output, Printable, message, print_line};
+use crate::output::{Fields, Output, Printable, message_to_json, print_line};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -38,7 +38,7 @@ pub(crate) struct Txn {
 impl Txn {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         if !self.args.is_empty() {
-            return Err(CliError::arguments("txn command does not accept argument"));
+            return Err(CliError::bad_arguments("txn command does not accept argument"));
         }
         let prompt = |words: &str| if self.interactive { print_line(words) } else { Ok(()) };
         prompt("compares:")?;
@@ -83,7 +83,7 @@ fn parse_compare(line: &str) -> Result<Compare, String> {
         return Err(invalid());
     }
     let malformed = |key: &[u8], operator: &str, value: &[u8]| {
-        let (key, value) = (go::quoted(key), go::quoted(value));
+        let (key, value) = (go::quote(key), go::quote(value));
         format!("malformed comparison: {line}; got {target}({key}) {operator} {value}")
     };
     let (key, rest) = go::unquote(rest).ok_or_else(|| malformed(b"", "", b""))?;
@@ -167,12 +167,12 @@ impl Printable for TxnResponse {
     }
 
     fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.TxnResponse", self)
+        message_to_json("etcdserverpb.TxnResponse", self)
     }
 
     fn fields(&self, output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
-        fields.value("Succeeded", self.succeeded);
+        fields.push_value("Succeeded", self.succeeded);
         for reply in self.responses.iter().filter_map(as_printable) {
             fields.append(&reply.fields(output));
         }

@@ -16,13 +16,13 @@ use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use tokio::time::interval;
 
-use crate::commands::concurrency::lock::execute;
+use crate::commands::concurrency::lock::run_child_process;
 use crate::commands::support::common;
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult, exit};
 use crate::flags::with_go_flags;
 use crate::go;
-use crate::output::{Fields, Output, Printable, eprint_line, message, pluralize, print_line};
+use crate::output::{Fields, Output, Printable, eprint_line, message_to_json, pluralize, print_line};
 use crate::session::Session;
 
 /// The interval for checking the connection, and the number of checks without one after which a message is printed.
@@ -78,7 +78,7 @@ impl WatchArgs {
         if self.interactive {
             return run_until_signal(Box::pin(run_interactive(session, &counter)), on_signal).await;
         }
-        let create = self.create_request(session).map_err(CliError::arguments)?;
+        let create = self.create_request(session).map_err(CliError::bad_arguments)?;
         let watch = Watch::open(&session.client, create);
         run_until_signal(Box::pin(print_events(session.output, watch, self.command, &counter)), on_signal)
             .await
@@ -86,7 +86,7 @@ impl WatchArgs {
 
     /// The watch request. If no key is given, variables are used.
     fn create_request(&self, session: &Session) -> Result<WatchCreateRequest, String> {
-        let variable = |name: &str| session.variable(name).map(OsString::from);
+        let variable = |name: &str| session.env_var(name).map(OsString::from);
         let key = variable("WATCH_KEY").filter(|key| !key.is_empty());
         let (key, end) = match (self.args.as_slice(), key) {
             ([], Some(key)) => (key, variable("WATCH_RANGE_END").filter(|end| !end.is_empty())),
@@ -177,7 +177,7 @@ async fn print_events(
             continue;
         }
         for event in &reply.events {
-            run_for_event(&command, event, &reply).await?;
+            run_event_command(&command, event, &reply).await?;
         }
     }
     Err(CliError::new(exit::INTERRUPTED, "watch is canceled by the server"))
@@ -192,21 +192,21 @@ fn cancel_reason(reply: &WatchResponse) -> &str {
 }
 
 /// Runs the command for an event.
-async fn run_for_event(command: &[OsString], event: &Event, reply: &WatchResponse) -> CliResult {
+async fn run_event_command(command: &[OsString], event: &Event, reply: &WatchResponse) -> CliResult {
     let pair = event.kv.clone().unwrap_or_default();
     let revision = reply.header.map_or(0, |header| header.revision);
     let variables = [
         ("ETCD_WATCH_REVISION", revision.to_string()),
-        ("ETCD_WATCH_EVENT_TYPE", go::quoted(event_type(event).as_bytes())),
-        ("ETCD_WATCH_KEY", go::quoted(&pair.key)),
-        ("ETCD_WATCH_VALUE", go::quoted(&pair.value)),
+        ("ETCD_WATCH_EVENT_TYPE", go::quote(event_type(event).as_bytes())),
+        ("ETCD_WATCH_KEY", go::quote(&pair.key)),
+        ("ETCD_WATCH_VALUE", go::quote(&pair.value)),
     ];
-    let failed = match execute(command, &variables).await {
+    let failed = match run_child_process(command, &variables).await {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => status.code().map_or_else(|| status.to_string(), |code| format!("exit status {code}")),
         Err(reason) => reason,
     };
-    let words: Vec<String> = command.iter().map(|word| go::quoted(word.as_encoded_bytes())).collect();
+    let words: Vec<String> = command.iter().map(|word| go::quote(word.as_encoded_bytes())).collect();
     eprint_line(&format!("command [{}] error ({failed})", words.join(" ")));
     Err(CliError::silent(exit::ERROR))
 }
@@ -216,7 +216,7 @@ fn event_type(event: &Event) -> &'static str {
 }
 
 /// The lines of stdin, read by a separate thread.
-fn lines() -> mpsc::Receiver<String> {
+fn stdin_lines() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(LINES_MAX);
     thread::spawn(move || {
         let mut input = stdx::LineDecoder::default();
@@ -231,7 +231,7 @@ fn lines() -> mpsc::Receiver<String> {
 
 /// Interactive mode: reads commands and prints the events of all their watches.
 async fn run_interactive(session: &Session, counter: &Arc<EventCounter>) -> CliResult {
-    let mut lines = lines();
+    let mut lines = stdin_lines();
     let mut watches: Vec<WatchProgress> = Vec::new();
     let (ends, mut ended) = mpsc::channel(1);
     loop {
@@ -248,7 +248,7 @@ async fn run_interactive(session: &Session, counter: &Arc<EventCounter>) -> CliR
         match words.first().map(|word| word.to_str().unwrap_or_default()) {
             None => eprint_line(&format!("Invalid command: {line} (watch and progress supported)")),
             Some("progress") => watches.iter().for_each(WatchProgress::request),
-            Some("watch") if words.len() < 2 && session.variable("WATCH_KEY").is_none() => {
+            Some("watch") if words.len() < 2 && session.env_var("WATCH_KEY").is_none() => {
                 eprint_line(&format!("Invalid command {line} (command type or key is not provided)"));
             }
             Some("watch") => {
@@ -296,7 +296,7 @@ impl Printable for WatchResponse {
     fn json(&self, output: Output) -> Value {
         let header = self.header.unwrap_or_default();
         Value::Object(Map::from_iter([
-            ("Header".to_owned(), message("etcdserverpb.ResponseHeader", &header)),
+            ("Header".to_owned(), message_to_json("etcdserverpb.ResponseHeader", &header)),
             ("Events".to_owned(), self.json_lines(output).into()),
             ("CompactRevision".to_owned(), self.compact_revision.into()),
             ("Canceled".to_owned(), self.canceled.into()),
@@ -307,19 +307,19 @@ impl Printable for WatchResponse {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
         for event in &self.events {
-            fields.value("Type", event_type(event));
+            fields.push_value("Type", event_type(event));
             if let Some(pair) = &event.prev_kv {
-                fields.key_value("Prev", pair);
+                fields.push_key_value("Prev", pair);
             }
             if let Some(pair) = &event.kv {
-                fields.key_value("", pair);
+                fields.push_key_value("", pair);
             }
         }
         fields
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
-        self.events.iter().map(|event| message("mvccpb.Event", event)).collect()
+        self.events.iter().map(|event| message_to_json("mvccpb.Event", event)).collect()
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

@@ -59,14 +59,14 @@ impl ContextCommand {
     pub(crate) fn run(self, session: &Session) -> CliResult {
         let path = session
             .contexts_path()
-            .ok_or_else(|| CliError::error("cannot find the file of contexts: HOME is not set"))?;
+            .ok_or_else(|| CliError::general("cannot find the file of contexts: HOME is not set"))?;
         let mut contexts = Contexts::read(&path)?;
         let sentence = match self {
             Self::List => return session.show(&ContextList(contexts)),
             Self::Show { name } => {
                 let name = name.or_else(|| contexts.current.clone());
                 let Some(name) = name else {
-                    return Err(CliError::arguments("there is no current context: give a name"));
+                    return Err(CliError::bad_arguments("there is no current context: give a name"));
                 };
                 let flags = contexts.flags(&name)?.clone();
                 let all = BTreeMap::from([(name, flags)]);
@@ -76,7 +76,7 @@ impl ContextCommand {
                 let flags = flags_to_save(&session.explicit_flags)?;
                 if name.is_empty() || flags.is_empty() {
                     let text = "context add needs a name and the flags to save, such as --endpoints";
-                    return Err(CliError::arguments(text));
+                    return Err(CliError::bad_arguments(text));
                 }
                 let done =
                     if contexts.all.insert(name.clone(), flags).is_some() { "replaced" } else { "added" };
@@ -149,10 +149,10 @@ impl Printable for ContextList {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
         for (name, flags) in &self.0.all {
-            fields.quoted("Name", name.as_bytes());
-            fields.value("Current", self.0.current.as_ref() == Some(name));
+            fields.push_quoted("Name", name.as_bytes());
+            fields.push_value("Current", self.0.current.as_ref() == Some(name));
             for (flag, value) in flags {
-                fields.quoted(flag, redact(flag, value).as_bytes());
+                fields.push_quoted(flag, redact(flag, value).as_bytes());
             }
             fields.blank_line();
         }

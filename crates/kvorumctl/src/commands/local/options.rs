@@ -3,7 +3,7 @@
 use clap::{Args, Command};
 
 use crate::error::CliResult;
-use crate::flags::{Globals, with_go_flags};
+use crate::flags::{GlobalFlags, with_go_flags};
 use crate::output::print;
 use crate::session::Session;
 
@@ -14,7 +14,7 @@ pub(crate) struct Options {}
 
 impl Options {
     pub(crate) fn run(session: &Session) -> CliResult {
-        let options = Globals::augment_args(Command::new("options").disable_help_flag(true));
+        let options = GlobalFlags::augment_args(Command::new("options").disable_help_flag(true));
         let template =
             format!("All commands of {} share these flags. {ENV_HELP}\n\n{{options}}", session.name);
         let mut options = with_go_flags(options).help_template(template);

@@ -60,11 +60,11 @@ impl Init {
             if host.is_empty() || host.contains(['/', ' ']) || (host.contains(':') && !is_ip_address(host)) {
                 let text =
                     format!("{host:?} is not a host name or IP address; --hosts takes no ports and no URLs");
-                return Err(CliError::arguments(text));
+                return Err(CliError::bad_arguments(text));
             }
         }
         if self.client == PEER_NAME {
-            return Err(CliError::arguments(format!(
+            return Err(CliError::bad_arguments(format!(
                 "--client must not be {PEER_NAME:?}: members accept a certificate with that name on their peer port"
             )));
         }

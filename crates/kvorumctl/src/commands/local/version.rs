@@ -14,13 +14,13 @@ pub(crate) struct Version {}
 
 impl Version {
     pub(crate) fn run(name: &str) -> CliResult {
-        print_line(&format!("{name} version: {}", for_program(name)))?;
+        print_line(&format!("{name} version: {}", version_for_program(name)))?;
         print_line(&format!("API version: {API_VERSION}"))
     }
 }
 
 /// The version for a program name. With the name of an etcd tool, this is the compatible version of etcd, which scripts
 /// expect.
-pub(crate) fn for_program(name: &str) -> &'static str {
+pub(crate) fn version_for_program(name: &str) -> &'static str {
     if name == "kvorumctl" { env!("CARGO_PKG_VERSION") } else { ETCD_VERSION }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::commands::support::common::NoArguments;
 use crate::error::{CliError, CliResult};
-use crate::output::{Fields, Output, Printable, message};
+use crate::output::{Fields, Output, Printable, message_to_json};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
@@ -26,7 +26,7 @@ impl AlarmCommand {
             Self::Disarm(NoArguments { args }) => ("disarm", args),
         };
         if !args.is_empty() {
-            return Err(CliError::arguments(format!("alarm {verb} command accepts no arguments")));
+            return Err(CliError::bad_arguments(format!("alarm {verb} command accepts no arguments")));
         }
         let known: AlarmResponse = session.call(AlarmRequest::default()).await?;
         if verb == "list" {
@@ -56,14 +56,14 @@ impl Printable for AlarmResponse {
     }
 
     fn json(&self, _output: Output) -> Value {
-        message("etcdserverpb.AlarmResponse", self)
+        message_to_json("etcdserverpb.AlarmResponse", self)
     }
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::from_header(self.header.as_ref());
         for alarm in &self.alarms {
-            fields.member_id("MemberID", alarm.member_id);
-            fields.value("AlarmType", alarm_name(alarm.alarm));
+            fields.push_member_id("MemberID", alarm.member_id);
+            fields.push_value("AlarmType", alarm_name(alarm.alarm));
             fields.blank_line();
         }
         fields

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use restore::{Progress, RestoreError, RestorePlan, is_kvorum_dir, member_of, restore_data_dir};
+use restore::{Progress, RestoreError, RestorePlan, is_kvorum_dir, owning_member, restore_data_dir};
 use stdx::error_chain;
 
 use crate::commands::support::blocking::with_progress;
@@ -43,7 +43,7 @@ impl Backup {
     pub(crate) async fn run(self) -> CliResult {
         for (name, value) in [("data-dir", &self.data_dir), ("backup-dir", &self.target)] {
             if value.is_empty() {
-                return Err(CliError::arguments(format!("backup requires --{name}")));
+                return Err(CliError::bad_arguments(format!("backup requires --{name}")));
             }
         }
         let (source, target) = (PathBuf::from(&self.data_dir), PathBuf::from(&self.target));
@@ -55,7 +55,7 @@ impl Backup {
             let initial_cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
             let (initial_cluster, urls) = (initial_cluster.join(","), urls.join(","));
             let plan = RestorePlan::new(target.clone(), &name, &initial_cluster, &urls, "backup")
-                .map_err(|error| CliError::error(error_chain(&error)))?;
+                .map_err(|error| CliError::general(error_chain(&error)))?;
             let plan = RestorePlan { log: target_wal, ..plan };
             let restored = restore_data_dir(&source, wal_dir.as_deref(), false, &plan).map_err(|error| {
                 let mut failure = restore_error(&error);
@@ -80,8 +80,11 @@ impl Backup {
 
 /// The name and peer URLs of the member that owns the directory.
 fn name_and_urls(dir: &Path, log: Option<&Path>) -> Result<(String, Vec<String>), CliError> {
-    let member =
-        if is_kvorum_dir(dir) { member_of(dir, log).map_err(|error| restore_error(&error))? } else { None };
+    let member = if is_kvorum_dir(dir) {
+        owning_member(dir, log).map_err(|error| restore_error(&error))?
+    } else {
+        None
+    };
     Ok(match member {
         Some(member) if member.is_started() => (member.name, member.peer_urls),
         Some(member) => (DEFAULT_NAME.to_owned(), member.peer_urls),
@@ -90,5 +93,5 @@ fn name_and_urls(dir: &Path, log: Option<&Path>) -> Result<(String, Vec<String>)
 }
 
 fn restore_error(error: &RestoreError) -> CliError {
-    CliError::error(error_chain(error))
+    CliError::general(error_chain(error))
 }

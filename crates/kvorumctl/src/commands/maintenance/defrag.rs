@@ -15,7 +15,7 @@ use crate::commands::support::blocking::with_progress;
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{eprint_line, etcd_tool, print_line};
+use crate::output::{eprint_line, etcdctl_compat, print_line};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -64,7 +64,7 @@ pub(crate) async fn run_offline(dir: PathBuf) -> CliResult {
     let shared = progress.clone();
     let done = with_progress(0, progress, move || defragment(&dir, &shared)).await?;
     let done = done.map_err(|error| {
-        CliError::error(format!("Failed to defragment etcd data[{name}] ({})", error_chain(&error)))
+        CliError::general(format!("Failed to defragment etcd data[{name}] ({})", error_chain(&error)))
     })?;
     if done.is_stopped {
         let text = format!("stopped: {name} is intact, but only partly defragmented");
@@ -79,11 +79,11 @@ async fn defrag(session: &Session, all: &[Endpoint], state: &Mutex<DefragProgres
     let locked = || state.lock().expect("not poisoned");
     let mut failures = 0;
     for endpoint in all {
-        locked().start_next();
+        locked().start_next_member();
         let client = session.client.for_endpoint(endpoint);
         let started = Instant::now();
         let reply = client.call(DefragmentRequest {}, session.timeout()).await;
-        let (took, stop) = if etcd_tool::is_active() {
+        let (took, stop) = if etcdctl_compat::is_active() {
             (format!(". took {}", stdx::format_duration(started.elapsed())), ".")
         } else {
             (String::new(), "")
@@ -105,7 +105,7 @@ async fn defrag(session: &Session, all: &[Endpoint], state: &Mutex<DefragProgres
 
 impl DefragProgress {
     /// Moves on to the next member.
-    fn start_next(&mut self) {
+    fn start_next_member(&mut self) {
         self.current = (!self.pending.is_empty()).then(|| self.pending.remove(0));
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct HashKv {
 impl HashKv {
     pub(crate) async fn run(self, output: Output) -> CliResult {
         let [name] = self.args.as_slice() else {
-            return Err(CliError::arguments("hashkv requires exactly one argument"));
+            return Err(CliError::bad_arguments("hashkv requires exactly one argument"));
         };
         let at = Some(Revision(self.rev)).filter(|at| at.0 > 0);
         let hash = inspect_snapshot(name, 1, move |source, temp_dir| hash_file(source, at, temp_dir)).await?;
@@ -43,14 +43,14 @@ impl HashOutput {
         self.0.compacted.and_then(|compacted| i64::try_from(compacted.0).ok()).unwrap_or(-1)
     }
 
-    fn cells(&self) -> Vec<String> {
+    fn table_row(&self) -> Vec<String> {
         vec![self.0.hash.to_string(), self.0.revision.to_string(), self.compact_revision().to_string()]
     }
 }
 
 impl Printable for HashOutput {
     fn simple(&self, _output: Output) -> Vec<u8> {
-        (self.cells().join(", ") + "\n").into_bytes()
+        (self.table_row().join(", ") + "\n").into_bytes()
     }
 
     fn json(&self, _output: Output) -> Value {
@@ -59,15 +59,15 @@ impl Printable for HashOutput {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.value("Hash", self.0.hash);
-        fields.value("Hash revision", self.0.revision.0);
-        fields.value("Compact revision", self.compact_revision());
+        fields.push_value("Hash", self.0.hash);
+        fields.push_value("Hash revision", self.0.revision.0);
+        fields.push_value("Compact revision", self.compact_revision());
         fields
     }
 
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["Hash", "Hash Revision", "Compact Revision"]);
-        table.row(self.cells());
+        table.row(self.table_row());
         Some(table)
     }
 }

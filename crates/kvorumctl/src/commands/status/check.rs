@@ -99,7 +99,7 @@ impl CheckCommand {
 
 impl LoadArgs {
     /// The index of the load in s, m, l, xl.
-    fn size_index(&self) -> Result<usize, CliError> {
+    fn load_size_index(&self) -> Result<usize, CliError> {
         match self.size.as_str() {
             "s" | "small" => Ok(0),
             "m" | "medium" => Ok(1),
@@ -116,11 +116,11 @@ impl LoadArgs {
 
 async fn perf(session: &Session, load: &LoadArgs) -> CliResult {
     let (rate, clients) = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)]
-        .get(load.size_index()?)
+        .get(load.load_size_index()?)
         .copied()
         .unwrap_or_default();
     let prefix = load.prefix("/etcdctl-check-perf/");
-    expect_empty(session, &prefix).await?;
+    require_empty_prefix(session, &prefix).await?;
     let writes = rate * PERF_DURATION.as_secs();
     let plan = Workload { rate: Some(rate), writes, clients, key_bytes: KEY_BYTES };
     let measured = measure(session, load, &prefix, plan).await?;
@@ -171,11 +171,11 @@ fn print_verdict(measured: &Measurement, rate: u64) -> Result<bool, CliError> {
 
 async fn datascale(session: &Session, load: &LoadArgs) -> CliResult {
     let (writes, clients) = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)]
-        .get(load.size_index()?)
+        .get(load.load_size_index()?)
         .copied()
         .unwrap_or_default();
     let prefix = load.prefix("/etcdctl-check-datascale/");
-    expect_empty(session, &prefix).await?;
+    require_empty_prefix(session, &prefix).await?;
     let before = resident_memory(session).await?;
     print_line(&format!(
         "Start data scale check for work load [{writes} key-value pairs, {VALUE_BYTES} bytes per key-value, {clients} \
@@ -212,7 +212,7 @@ fn with_cleanup_hint(cleared: CliResult, session: &Session, prefix: &str) -> Cli
 }
 
 /// Fails if there are keys with the prefix, so that no other data is deleted.
-async fn expect_empty(session: &Session, prefix: &str) -> CliResult {
+async fn require_empty_prefix(session: &Session, prefix: &str) -> CliResult {
     let (key, range_end) = key_range(prefix.to_owned().into_bytes().into(), true, false);
     let reply = session.call(RangeRequest { key, range_end, limit: 1, ..Default::default() }).await?;
     if reply.kvs.is_empty() {
@@ -231,7 +231,7 @@ async fn measure(
     plan: Workload,
 ) -> Result<Measurement, CliError> {
     let mut stop = StopSignal::listen()?;
-    let measured = Box::pin(write_all(session, prefix, plan, &mut stop)).await?;
+    let measured = Box::pin(run_workload(session, prefix, plan, &mut stop)).await?;
     let Some(status) = measured.stopped else { return Ok(measured) };
     let left = match timeout(STOP_CLEANUP_TIMEOUT, clean_up(session, load, prefix)).await {
         Ok(Ok(())) => "its keys were deleted".to_owned(),
@@ -242,7 +242,7 @@ async fn measure(
 }
 
 /// Runs the workload with a progress bar on stderr.
-async fn write_all(
+async fn run_workload(
     session: &Session,
     prefix: &str,
     plan: Workload,
@@ -277,7 +277,7 @@ async fn write_all(
     permits.close();
     let mut measured = Measurement { stopped, ..Measurement::default() };
     while let Some(written) = writers.join_next().await {
-        let (seconds, failures) = written.map_err(|error| CliError::error(error.to_string()))?;
+        let (seconds, failures) = written.map_err(|error| CliError::general(error.to_string()))?;
         measured.latencies.extend(seconds);
         measured.failures.extend(failures);
     }
@@ -349,7 +349,7 @@ async fn clean_up(session: &Session, load: &LoadArgs, prefix: &str) -> CliResult
     let mut stop = StopSignal::listen()?;
     tokio::select! {
         done = delete_keys(session, load, prefix) => done,
-        () = stop.recv() => Err(CliError::error("context canceled")),
+        () = stop.recv() => Err(CliError::general("context canceled")),
     }
 }
 
@@ -365,7 +365,7 @@ async fn delete_keys(session: &Session, load: &LoadArgs, prefix: &str) -> CliRes
     }
     if load.auto_defrag {
         for endpoint in session.client.endpoints() {
-            let name = go::quoted(endpoint.to_string().as_bytes());
+            let name = go::quote(endpoint.to_string().as_bytes());
             print_line(&format!("Defragmenting {name}"))?;
             session.client.for_endpoint(endpoint).call(DefragmentRequest {}, None).await?;
             print_line(&format!("Defragmented {name}"))?;
@@ -378,7 +378,7 @@ async fn delete_keys(session: &Session, load: &LoadArgs, prefix: &str) -> CliRes
 async fn resident_memory(session: &Session) -> Result<f64, CliError> {
     const NAME: &str = "process_resident_memory_bytes ";
     let endpoint =
-        session.client.endpoints().next().ok_or_else(|| CliError::error("no endpoint is given"))?;
+        session.client.endpoints().next().ok_or_else(|| CliError::general("no endpoint is given"))?;
     let failed = |error: ClientError| CliError::from(error).wrap("cannot read the metrics: {}");
     let page = session
         .client
@@ -388,5 +388,5 @@ async fn resident_memory(session: &Session) -> Result<f64, CliError> {
         .map_err(failed)?;
     let text = String::from_utf8_lossy(&page.body);
     let value = text.lines().find_map(|line| line.strip_prefix(NAME)?.trim().parse().ok());
-    value.ok_or_else(|| CliError::error(format!("could not find: {NAME}")))
+    value.ok_or_else(|| CliError::general(format!("could not find: {NAME}")))
 }

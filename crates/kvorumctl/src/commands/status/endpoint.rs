@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Output, Printable, Table, eprint_line, etcd_tool, message};
+use crate::output::{Fields, Output, Printable, Table, eprint_line, etcdctl_compat, message_to_json};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -55,17 +55,18 @@ impl EndpointArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let endpoints = endpoints(session, self.cluster).await?;
         match self.action {
-            EndpointCommand::Health => check_all(session, &endpoints).await,
+            EndpointCommand::Health => check_all_endpoints(session, &endpoints).await,
             EndpointCommand::Status => {
-                let (replies, failed) = call_all(session, &endpoints, StatusRequest {}, "status").await;
+                let (replies, failed) =
+                    call_all_endpoints(session, &endpoints, StatusRequest {}, "status").await;
                 session.show(&StatusList(replies))?;
                 failed.map_or(Ok(()), |_| Err(CliError::silent(exit::ERROR)))
             }
             EndpointCommand::Hashkv { rev } => {
                 let (replies, failed) =
-                    call_all(session, &endpoints, HashKvRequest { revision: rev }, "hash").await;
+                    call_all_endpoints(session, &endpoints, HashKvRequest { revision: rev }, "hash").await;
                 session.show(&HashList(replies))?;
-                failed.map_or(Ok(()), |error| Err(CliError::error(error.to_string())))
+                failed.map_or(Ok(()), |error| Err(CliError::general(error.to_string())))
             }
         }
     }
@@ -81,11 +82,11 @@ pub(crate) async fn endpoints(session: &Session, cluster: bool) -> Result<Vec<En
         .await
         .map_err(|failure| failure.wrap("failed to fetch endpoints from etcd cluster member list: {}"))?;
     let urls = members.members.iter().flat_map(|member| &member.client_ur_ls);
-    urls.map(|url| Endpoint::parse(url).map_err(|error| CliError::error(error.to_string()))).collect()
+    urls.map(|url| Endpoint::parse(url).map_err(|error| CliError::general(error.to_string()))).collect()
 }
 
 /// Sends a request to all endpoints in parallel and returns the responses in order. Prints errors on stderr.
-async fn call_all<C: Call>(
+async fn call_all_endpoints<C: Call>(
     session: &Session,
     endpoints: &[Endpoint],
     request: C,
@@ -123,7 +124,7 @@ fn print_failures(error: &ClientError) {
     }
 }
 
-async fn check_all(session: &Session, endpoints: &[Endpoint]) -> CliResult {
+async fn check_all_endpoints(session: &Session, endpoints: &[Endpoint]) -> CliResult {
     let tasks: Vec<_> = endpoints
         .iter()
         .map(|endpoint| {
@@ -137,7 +138,7 @@ async fn check_all(session: &Session, endpoints: &[Endpoint]) -> CliResult {
     }
     let all = healths.iter().all(|health| health.is_healthy);
     session.show(&HealthList(healths))?;
-    if all { Ok(()) } else { Err(CliError::error("unhealthy cluster")) }
+    if all { Ok(()) } else { Err(CliError::general("unhealthy cluster")) }
 }
 
 /// A member is healthy if a linearizable read succeeds and there is no alarm. A denied read counts as success.
@@ -186,10 +187,10 @@ impl Printable for HealthList {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
         for health in &self.0 {
-            fields.quoted("Endpoint", health.endpoint.as_bytes());
-            fields.value("Health", health.is_healthy);
-            fields.value("Took", stdx::format_duration(health.took));
-            fields.value("Error", &health.error);
+            fields.push_quoted("Endpoint", health.endpoint.as_bytes());
+            fields.push_value("Health", health.is_healthy);
+            fields.push_value("Took", stdx::format_duration(health.took));
+            fields.push_value("Error", &health.error);
             fields.blank_line();
         }
         fields
@@ -230,7 +231,7 @@ fn with_endpoint(endpoint: &str, name: &str, value: Value) -> Value {
 }
 
 impl StatusList {
-    fn cells(&self) -> impl Iterator<Item = Vec<String>> {
+    fn table_rows(&self) -> impl Iterator<Item = Vec<String>> {
         self.0.iter().map(|(endpoint, status)| {
             let header = status.header.unwrap_or_default();
             vec![
@@ -251,7 +252,7 @@ impl StatusList {
 
 impl Printable for StatusList {
     fn simple(&self, _output: Output) -> Vec<u8> {
-        self.cells().map(|cells| cells.join(", ") + "\n").collect::<String>().into_bytes()
+        self.table_rows().map(|cells| cells.join(", ") + "\n").collect::<String>().into_bytes()
     }
 
     fn json(&self, output: Output) -> Value {
@@ -261,27 +262,27 @@ impl Printable for StatusList {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
         for (endpoint, status) in &self.0 {
-            fields.header(status.header.as_ref());
-            fields.quoted("Version", status.version.as_bytes());
-            if etcd_tool::is_active() {
-                fields.quoted("StorageVersion", status.storage_version.as_bytes());
+            fields.push_header(status.header.as_ref());
+            fields.push_quoted("Version", status.version.as_bytes());
+            if etcdctl_compat::is_active() {
+                fields.push_quoted("StorageVersion", status.storage_version.as_bytes());
             }
-            fields.value("DBSize", status.db_size);
-            if etcd_tool::is_active() {
-                fields.value("DBSizeInUse", status.db_size_in_use);
-                fields.value("DBSizeQuota", status.db_size_quota);
+            fields.push_value("DBSize", status.db_size);
+            if etcdctl_compat::is_active() {
+                fields.push_value("DBSizeInUse", status.db_size_in_use);
+                fields.push_value("DBSizeQuota", status.db_size_quota);
             }
-            fields.value("Leader", status.leader);
-            fields.value("IsLearner", status.is_learner);
-            fields.value("RaftIndex", status.raft_index);
-            fields.value("RaftTerm", status.raft_term);
-            fields.value("RaftAppliedIndex", status.raft_applied_index);
-            fields.value("Errors", format!("[{}]", status.errors.join(" ")));
-            fields.quoted("Endpoint", endpoint.as_bytes());
-            if etcd_tool::is_active() {
+            fields.push_value("Leader", status.leader);
+            fields.push_value("IsLearner", status.is_learner);
+            fields.push_value("RaftIndex", status.raft_index);
+            fields.push_value("RaftTerm", status.raft_term);
+            fields.push_value("RaftAppliedIndex", status.raft_applied_index);
+            fields.push_value("Errors", format!("[{}]", status.errors.join(" ")));
+            fields.push_quoted("Endpoint", endpoint.as_bytes());
+            if etcdctl_compat::is_active() {
                 let downgrade = status.downgrade_info.clone().unwrap_or_default();
-                fields.quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes());
-                fields.value("DowngradeEnabled", downgrade.enabled);
+                fields.push_quoted("DowngradeTargetVersion", downgrade.target_version.as_bytes());
+                fields.push_value("DowngradeEnabled", downgrade.enabled);
             }
             fields.blank_line();
         }
@@ -301,12 +302,12 @@ impl Printable for StatusList {
             "Raft Applied Index",
             "Errors",
         ]);
-        self.cells().for_each(|cells| table.row(cells));
+        self.table_rows().for_each(|cells| table.row(cells));
         Some(table)
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
-        let status = |status| message("etcdserverpb.StatusResponse", status);
+        let status = |status| message_to_json("etcdserverpb.StatusResponse", status);
         self.0.iter().map(|(endpoint, reply)| with_endpoint(endpoint, "Status", status(reply))).collect()
     }
 }
@@ -324,11 +325,11 @@ impl Printable for HashList {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
         for (endpoint, reply) in &self.0 {
-            fields.header(reply.header.as_ref());
-            fields.quoted("Endpoint", endpoint.as_bytes());
-            fields.value("Hash", reply.hash);
-            if etcd_tool::is_active() {
-                fields.value("HashRevision", reply.hash_revision);
+            fields.push_header(reply.header.as_ref());
+            fields.push_quoted("Endpoint", endpoint.as_bytes());
+            fields.push_value("Hash", reply.hash);
+            if etcdctl_compat::is_active() {
+                fields.push_value("HashRevision", reply.hash_revision);
             }
             fields.blank_line();
         }
@@ -342,7 +343,7 @@ impl Printable for HashList {
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
-        let hash = |reply| message("etcdserverpb.HashKVResponse", reply);
+        let hash = |reply| message_to_json("etcdserverpb.HashKVResponse", reply);
         self.0.iter().map(|(endpoint, reply)| with_endpoint(endpoint, "HashKV", hash(reply))).collect()
     }
 }

@@ -12,7 +12,7 @@ use proto::kvorumpb::client_usage::Kind;
 use proto::kvorumpb::{Usage, UsageRequest, UsageResponse};
 use serde_json::{Value, json};
 
-use crate::commands::status::locate;
+use crate::commands::status::topology;
 use crate::commands::support::metrics::{Metrics, format_seconds};
 use crate::go;
 use crate::output::Fields;
@@ -58,7 +58,7 @@ struct QueueStats {
 
 /// The counts of [`Usage`] per second, with times in seconds.
 #[derive(Clone, Copy, Debug, Default)]
-struct Rates {
+struct UsageRates {
     requests: f64,
     received_bytes: f64,
     sent_bytes: f64,
@@ -74,8 +74,8 @@ type UsageKey = (&'static str, Vec<u8>);
 #[derive(Debug, Default)]
 pub(super) struct ClusterLoad {
     queues: Vec<QueueStats>,
-    clients: BTreeMap<UsageKey, Rates>,
-    prefixes: BTreeMap<UsageKey, Rates>,
+    clients: BTreeMap<UsageKey, UsageRates>,
+    prefixes: BTreeMap<UsageKey, UsageRates>,
     /// What is missing and why, with the members that it concerns.
     notes: BTreeMap<String, Vec<String>>,
 }
@@ -83,7 +83,7 @@ pub(super) struct ClusterLoad {
 impl ClusterLoad {
     /// Adds a member's queues, from its metrics and from their growth `within` some time.
     pub(super) fn add_queues(&mut self, member: &str, now: &Metrics, growth: &Metrics, within: Duration) {
-        for (labels, waiting) in now.labelled("kvorum_queue_length") {
+        for (labels, waiting) in now.values_with_labels("kvorum_queue_length") {
             let of =
                 |metrics: &Metrics, name: &str| metrics.sum(&format!("{name}{{{labels}}}")).unwrap_or(0.0);
             let waits = of(growth, "kvorum_queue_wait_seconds_count");
@@ -112,7 +112,7 @@ impl ClusterLoad {
                         "only root may see them".to_owned()
                     }
                     Some(UNIMPLEMENTED) => "etcd and Kvorum before 0.3.0 do not count them".to_owned(),
-                    _ => locate::error_reason(error),
+                    _ => topology::error_reason(error),
                 };
                 return note(format!("no clients and prefixes: {reason}"));
             }
@@ -160,7 +160,7 @@ impl ClusterLoad {
                 write_row(text, ["req/s", "in/s", "out/s", "reading", "waiting"].map(str::to_owned), title);
             }
             for (subject, rates) in sort_by_weight(rows).into_iter().take(ROWS_SHOWN) {
-                write_row(text, rates.cells(), &label(subject));
+                write_row(text, rates.table_cells(), &usage_key_label(subject));
             }
         }
         for note in self.notes() {
@@ -184,12 +184,12 @@ impl ClusterLoad {
                 "usedPercent": queue.used_percent,
             })
         };
-        let client = |((kind, name), rates): (&UsageKey, &Rates)| {
+        let client = |((kind, name), rates): (&UsageKey, &UsageRates)| {
             rates.json(json!({"kind": kind, "name": String::from_utf8_lossy(name)}))
         };
         // Quoted, because a key need not be UTF-8.
-        let prefix = |((api, key), rates): (&UsageKey, &Rates)| {
-            rates.json(json!({"api": api, "prefix": go::quoted(key)}))
+        let prefix = |((api, key), rates): (&UsageKey, &UsageRates)| {
+            rates.json(json!({"api": api, "prefix": go::quote(key)}))
         };
         top["queues"] = self.queues.iter().map(queue).collect();
         top["clients"] = sort_by_weight(&self.clients).into_iter().map(client).collect();
@@ -200,24 +200,24 @@ impl ClusterLoad {
     pub(super) fn add_fields(&self, fields: &mut Fields) {
         for queue in &self.queues {
             fields.blank_line();
-            fields.quoted("Queue", queue.name.as_bytes());
-            fields.quoted("QueueMember", queue.member.as_bytes());
-            fields.value("Waiting", queue.waiting);
+            fields.push_quoted("Queue", queue.name.as_bytes());
+            fields.push_quoted("QueueMember", queue.member.as_bytes());
+            fields.push_value("Waiting", queue.waiting);
         }
         for (title, rows) in [("Client", &self.clients), ("Prefix", &self.prefixes)] {
             for ((kind, name), rates) in sort_by_weight(rows) {
                 fields.blank_line();
-                fields.quoted(title, name);
-                fields.quoted("Kind", kind.as_bytes());
-                fields.value("RequestsPerSecond", rates.requests);
-                fields.value("ReceivedBytesPerSecond", rates.received_bytes);
-                fields.value("SentBytesPerSecond", rates.sent_bytes);
+                fields.push_quoted(title, name);
+                fields.push_quoted("Kind", kind.as_bytes());
+                fields.push_value("RequestsPerSecond", rates.requests);
+                fields.push_value("ReceivedBytesPerSecond", rates.received_bytes);
+                fields.push_value("SentBytesPerSecond", rates.sent_bytes);
             }
         }
     }
 }
 
-impl Rates {
+impl UsageRates {
     fn add(&mut self, usage: Option<Usage>, period: Duration) {
         let usage = usage.unwrap_or_default();
         let rate = |count: u64| count as f64 / period.as_secs_f64().max(1.0);
@@ -229,7 +229,7 @@ impl Rates {
         self.weight += rate(usage.weight);
     }
 
-    fn cells(&self) -> [String; 5] {
+    fn table_cells(&self) -> [String; 5] {
         let size = |bytes: f64| go::format_size(bytes as u64).replace(' ', "");
         [
             format!("{:.1}", self.requests),
@@ -250,7 +250,7 @@ impl Rates {
     }
 }
 
-fn sort_by_weight(rows: &BTreeMap<UsageKey, Rates>) -> Vec<(&UsageKey, &Rates)> {
+fn sort_by_weight(rows: &BTreeMap<UsageKey, UsageRates>) -> Vec<(&UsageKey, &UsageRates)> {
     let mut rows: Vec<_> = rows.iter().collect();
     rows.sort_by(|(_, one), (_, other)| other.weight.total_cmp(&one.weight));
     rows
@@ -264,11 +264,11 @@ fn write_row(text: &mut String, cells: [String; 5], name: &str) {
 }
 
 /// One line of printable text.
-fn label((kind, name): &UsageKey) -> String {
+fn usage_key_label((kind, name): &UsageKey) -> String {
     // `quoted` keeps the characters that are invisible, or reverse the text.
     let visible =
         |char: char| if char.is_ascii() { char.to_string() } else { char.escape_debug().to_string() };
-    let quoted: String = go::quoted(name).chars().map(visible).collect();
+    let quoted: String = go::quote(name).chars().map(visible).collect();
     let label = match *kind {
         "address" => quoted.trim_matches('"').to_owned(),
         "local" => "local".to_owned(),
@@ -303,7 +303,7 @@ mod tests {
         load.add_usage("m2", &reply(60, &[("bob", 120)]));
         let rows: Vec<_> = sort_by_weight(&load.clients)
             .iter()
-            .map(|(who, rates)| format!("{} {}", label(who), rates.requests))
+            .map(|(who, rates)| format!("{} {}", usage_key_label(who), rates.requests))
             .collect();
         assert_eq!(rows, [r#"user "bob" 4"#, r#"user "ana" 3"#]);
     }
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn labels_are_escaped_and_truncated() {
         let name = b"\x1b[2J\n\xff\xc2\x9b\xe2\x80\xae\xc3\xa4".to_vec();
-        assert_eq!(label(&("v2", name)), r#"v2 "\x1b[2J\n\xff\u009b\u{202e}ä""#);
-        assert_eq!(label(&("v3", "ä".repeat(500).into())).chars().count(), NAME_CHARS_MAX + 1);
+        assert_eq!(usage_key_label(&("v2", name)), r#"v2 "\x1b[2J\n\xff\u009b\u{202e}ä""#);
+        assert_eq!(usage_key_label(&("v3", "ä".repeat(500).into())).chars().count(), NAME_CHARS_MAX + 1);
     }
 }

@@ -4,6 +4,6 @@ pub(crate) mod check;
 pub(crate) mod doctor;
 pub(crate) mod endpoint;
 mod load;
-mod locate;
 pub(crate) mod overview;
 pub(crate) mod top;
+mod topology;

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::commands::status::locate::{self, MemberEndpoint, PeerState};
+use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
@@ -24,7 +24,7 @@ struct MemberRows(Vec<[String; 7]>);
 
 impl Status {
     pub(crate) async fn run(session: &Session) -> CliResult {
-        let (members, targets) = locate::locate_members(session).await?;
+        let (members, targets) = topology::locate_members(session).await?;
         let mut known = Vec::new();
         if targets.iter().any(|target| target.status.is_err()) {
             for target in targets.iter().filter(|target| target.status.is_ok()) {
@@ -37,7 +37,7 @@ impl Status {
         let row = |target: &MemberEndpoint| {
             let (state, size, revision, problem) = match &target.status {
                 Ok(status) => (
-                    locate::role(status),
+                    topology::role(status),
                     go::format_size(status.db_size.unsigned_abs()),
                     status.header.unwrap_or_default().revision.to_string(),
                     status.errors.join(", "),
@@ -86,7 +86,7 @@ impl Printable for MemberRows {
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
         for row in &self.0 {
-            TITLES.into_iter().zip(row).for_each(|(title, cell)| fields.quoted(title, cell.as_bytes()));
+            TITLES.into_iter().zip(row).for_each(|(title, cell)| fields.push_quoted(title, cell.as_bytes()));
             fields.blank_line();
         }
         fields

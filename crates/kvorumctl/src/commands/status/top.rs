@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::commands::status::load::{self, ClusterLoad};
-use crate::commands::status::locate::{self, MemberEndpoint, PeerState};
+use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::keyboard;
 use crate::commands::support::metrics::{self, Metrics, format_seconds};
 use crate::commands::support::signal::StopSignal;
@@ -118,7 +118,7 @@ impl Top {
     }
 
     async fn refresh_loop(&self, session: &Session) -> CliResult {
-        let (_, targets) = locate::locate_members(session).await?;
+        let (_, targets) = topology::locate_members(session).await?;
         let mut before = sample_members(session, &targets).await;
         let mut since = Instant::now();
         let mut watch = self.hot.then(|| {
@@ -146,7 +146,7 @@ impl Top {
             let now = sample_members(session, &targets).await;
             let mut screen = build_screen(session, &targets, &before, &now, since.elapsed()).await;
             if self.hot {
-                screen.hot = Some(counts.hottest(since.elapsed()));
+                screen.hot = Some(counts.take_top_prefixes(since.elapsed()));
             }
             (before, since) = (now, Instant::now());
             if !self.once && io::stdout().is_terminal() {
@@ -183,11 +183,11 @@ impl PrefixCounts {
     }
 
     /// The prefixes with the most changes per second. Resets the counters.
-    fn hottest(&mut self, within: Duration) -> Vec<(String, f64)> {
+    fn take_top_prefixes(&mut self, within: Duration) -> Vec<(String, f64)> {
         let mut all: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
         all.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         let shown = |(prefix, count): (Vec<u8>, u64)| {
-            (go::quoted(&prefix), count as f64 / within.as_secs_f64().max(0.001))
+            (go::quote(&prefix), count as f64 / within.as_secs_f64().max(0.001))
         };
         all.into_iter().take(PREFIXES_SHOWN).map(shown).collect()
     }
@@ -198,7 +198,7 @@ async fn sample_members(session: &Session, targets: &[MemberEndpoint]) -> Vec<Me
     let mut tasks = JoinSet::new();
     for (at, target) in targets.iter().enumerate() {
         let (id, endpoint, timeout) = (target.member.id, target.endpoint.clone(), session.timeout());
-        let (client, status) = (session.client.clone(), locate::status(session, &endpoint));
+        let (client, status) = (session.client.clone(), topology::status(session, &endpoint));
         let usage = load::fetch_usage(session, &endpoint);
         tasks.spawn(async move {
             let started = Instant::now();
@@ -209,8 +209,9 @@ async fn sample_members(session: &Session, targets: &[MemberEndpoint]) -> Vec<Me
                 return (at, MemberSample::default());
             }
             let (page, usage) = tokio::join!(metrics::fetch(&client, &endpoint, timeout), usage);
-            let metrics =
-                page.map(|(metrics, _)| metrics).filter(|metrics| locate::is_from_member(metrics, id));
+            let metrics = page
+                .map(|(metrics, _)| metrics)
+                .filter(|metrics| topology::metrics_match_member(metrics, id));
             (at, MemberSample { status, round_trip, metrics, usage: Some(usage) })
         });
     }
@@ -279,7 +280,7 @@ async fn build_screen(
 }
 
 fn metrics_delta(before: &MemberSample, now: &Metrics) -> Metrics {
-    before.metrics.as_ref().map(|before| now.since(before)).unwrap_or_default()
+    before.metrics.as_ref().map(|before| now.delta_since(before)).unwrap_or_default()
 }
 
 fn member_row(
@@ -298,7 +299,7 @@ fn member_row(
     };
     Some(MemberRow {
         name,
-        role: locate::role(status),
+        role: topology::role(status),
         is_up: true,
         version: status.version.clone(),
         size: status.db_size.unsigned_abs(),
@@ -419,15 +420,15 @@ impl Printable for TopScreen {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.value("Revision", self.revision);
+        fields.push_value("Revision", self.revision);
         for row in &self.rows {
             fields.blank_line();
-            fields.quoted("Member", row.name.as_bytes());
-            fields.quoted("Role", row.role.as_bytes());
-            fields.value("PutsPerSecond", row.puts);
-            fields.value("ReadsPerSecond", row.reads);
-            fields.value("Watchers", row.watchers);
-            fields.value("LagEntries", row.lag);
+            fields.push_quoted("Member", row.name.as_bytes());
+            fields.push_quoted("Role", row.role.as_bytes());
+            fields.push_value("PutsPerSecond", row.puts);
+            fields.push_value("ReadsPerSecond", row.reads);
+            fields.push_value("Watchers", row.watchers);
+            fields.push_value("LagEntries", row.lag);
         }
         self.load.add_fields(&mut fields);
         fields
@@ -444,9 +445,9 @@ mod tests {
         for key in ["/a/b/c", "/a/b/d", "/a/x", "alone", "/a/b/e/f"] {
             counts.add(key.as_bytes(), 2);
         }
-        let hottest = counts.hottest(Duration::from_secs(1));
+        let hottest = counts.take_top_prefixes(Duration::from_secs(1));
         assert_eq!(hottest.first(), Some(&("\"/a/b/\"".to_owned(), 3.0)));
         assert_eq!(hottest.len(), 3);
-        assert!(counts.hottest(Duration::from_secs(1)).is_empty());
+        assert!(counts.take_top_prefixes(Duration::from_secs(1)).is_empty());
     }
 }

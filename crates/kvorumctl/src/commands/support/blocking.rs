@@ -40,10 +40,10 @@ pub(crate) async fn inspect_snapshot<T: Send + 'static, E: Error + Send + 'stati
 ) -> Result<T, CliError> {
     let progress = Progress::default();
     let mut source = SnapshotSource::open(Path::new(name), progress.clone())
-        .map_err(|error| CliError::error(error_chain(&error)))?;
+        .map_err(|error| CliError::general(error_chain(&error)))?;
     let bytes = source.bytes();
     let temp_dir = tempfile::tempdir()
         .map_err(|error| CliError::io(format!("cannot create a temporary directory: {error}")))?;
     let found = with_progress(bytes * times, progress, move || inspect(&mut source, temp_dir.path())).await?;
-    found.map_err(|error| CliError::error(error_chain(&error)))
+    found.map_err(|error| CliError::general(error_chain(&error)))
 }

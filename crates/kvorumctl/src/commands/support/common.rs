@@ -13,7 +13,7 @@ use proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use crate::error::CliError;
-use crate::output::{Fields, Output, Printable, message};
+use crate::output::{Fields, Output, Printable, message_to_json};
 
 // For commands that report an argument with the message of etcdctl. A doc comment would become their help.
 #[derive(Debug, Args)]
@@ -24,7 +24,7 @@ pub(crate) struct NoArguments {
 
 /// A key and its value, each on its own line.
 pub(crate) fn format_pair(output: Output, pair: &KeyValue) -> Vec<u8> {
-    let mut text = output.bytes(&pair.key);
+    let mut text = output.format_bytes(&pair.key);
     text.push(b'\n');
     text.extend(format_value(output, pair));
     text
@@ -32,7 +32,7 @@ pub(crate) fn format_pair(output: Output, pair: &KeyValue) -> Vec<u8> {
 
 /// A value on its own line.
 pub(crate) fn format_value(output: Output, pair: &KeyValue) -> Vec<u8> {
-    let mut text = output.bytes(&pair.value);
+    let mut text = output.format_bytes(&pair.value);
     text.push(b'\n');
     text
 }
@@ -50,7 +50,7 @@ pub(crate) fn parse_range(
     from_key: bool,
 ) -> Result<(Bytes, Bytes), CliError> {
     if prefix && from_key {
-        return Err(CliError::arguments(
+        return Err(CliError::bad_arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
         ));
     }
@@ -62,13 +62,13 @@ pub(crate) fn parse_range(
         (key, end, Some(_)) if verb == "get" => (key, end),
         _ => (None, None),
     }) else {
-        return Err(CliError::arguments(format!(
+        return Err(CliError::bad_arguments(format!(
             "{verb} command needs one argument as key and an optional argument as range_end"
         )));
     };
     Ok(match end {
         Some(_) if prefix || from_key => {
-            return Err(CliError::arguments(
+            return Err(CliError::bad_arguments(
                 "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
             ));
         }
@@ -111,7 +111,7 @@ pub(crate) fn compare_unchanged(key: Bytes, mod_revision: i64) -> Compare {
 pub(crate) fn single_arg(args: &[String], otherwise: &str) -> Result<String, CliError> {
     match args {
         [word] => Ok(word.clone()),
-        _ => Err(CliError::arguments(otherwise)),
+        _ => Err(CliError::bad_arguments(otherwise)),
     }
 }
 
@@ -132,7 +132,7 @@ impl TextReply {
         header: Option<ResponseHeader>,
         reply: &impl Message,
     ) -> Self {
-        let (json, protobuf) = (message(name, reply), reply.encode_to_vec());
+        let (json, protobuf) = (message_to_json(name, reply), reply.encode_to_vec());
         Self { sentence: sentence.into(), json, protobuf, header, fields: Fields::default() }
     }
 
@@ -142,13 +142,13 @@ impl TextReply {
         name: &'static str,
         values: impl IntoIterator<Item = Vec<u8>>,
     ) -> Self {
-        values.into_iter().for_each(|value| self.fields.quoted(name, &value));
+        values.into_iter().for_each(|value| self.fields.push_quoted(name, &value));
         self
     }
 
     /// Adds one field with several values.
     pub(crate) fn with_list(mut self, name: &'static str, values: &[String]) -> Self {
-        self.fields.list(name, values);
+        self.fields.push_list(name, values);
         self
     }
 }

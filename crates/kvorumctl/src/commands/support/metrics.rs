@@ -48,7 +48,7 @@ impl Metrics {
     }
 
     /// All values with this name, with the text of their labels.
-    pub(crate) fn labelled(&self, name: &str) -> Vec<(String, f64)> {
+    pub(crate) fn values_with_labels(&self, name: &str) -> Vec<(String, f64)> {
         let labels = |full: &str| {
             full.split_once('{').map_or("", |(_, labels)| labels).trim_end_matches('}').to_owned()
         };
@@ -59,7 +59,7 @@ impl Metrics {
     /// observations.
     pub(crate) fn quantile(&self, name: &str, part: f64) -> Option<f64> {
         let mut bounds: Vec<(f64, f64)> = Vec::new();
-        for (labels, count) in self.labelled(&format!("{name}_bucket")) {
+        for (labels, count) in self.values_with_labels(&format!("{name}_bucket")) {
             let bound = labels.split("le=\"").nth(1).and_then(|rest| rest.split('"').next())?;
             let bound = if bound == "+Inf" { f64::INFINITY } else { bound.parse().ok()? };
             match bounds.iter_mut().find(|(known, _)| known.total_cmp(&bound).is_eq()) {
@@ -73,7 +73,7 @@ impl Metrics {
     }
 
     /// The difference to an earlier page. A value that has decreased was reset and is taken as it is.
-    pub(crate) fn since(&self, before: &Self) -> Self {
+    pub(crate) fn delta_since(&self, before: &Self) -> Self {
         let grown = |(name, now): (&String, &f64)| {
             let before = before.0.get(name).copied().unwrap_or(0.0);
             (name.clone(), if *now < before { *now } else { now - before })
@@ -105,7 +105,10 @@ mod tests {
         assert_eq!([metrics.quantile("h", 0.9), metrics.quantile("h", 0.99)], [Some(0.001), Some(0.002)]);
         assert_eq!(metrics.quantile("a", 0.5), None);
         let later = Metrics::parse("a 10\nb{x=\"1\"} 1\n");
-        assert_eq!([later.since(&metrics).sum("a"), later.since(&metrics).sum("b")], [Some(7.0), Some(1.0)]);
+        assert_eq!(
+            [later.delta_since(&metrics).sum("a"), later.delta_since(&metrics).sum("b")],
+            [Some(7.0), Some(1.0)]
+        );
         assert_eq!(
             [format_seconds(0.0021), format_seconds(2.0), format_seconds(0.0004)],
             ["2.1 ms", "2.0 s", "400 us"]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressState, ProgressStyle};
 
-use crate::output::etcd_tool;
+use crate::output::etcdctl_compat;
 
 /// The interval for redrawing, also without progress, so that a stall is visible.
 pub(crate) const DRAW_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,7 +21,7 @@ fn write_rate(state: &ProgressState, text: &mut dyn Write) {
 }
 
 fn with_template(bar: ProgressBar, template: &str) -> ProgressBar {
-    if etcd_tool::is_active() {
+    if etcdctl_compat::is_active() {
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }
     let style = ProgressStyle::with_template(template)

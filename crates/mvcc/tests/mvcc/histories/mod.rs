@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use generator::{random_query, random_read_txn, random_request};
 use model::{Model, Reply, Request};
-use mvcc::{IndexPart, KeyInventory, Mvcc, ReadError, RequestError, WriteError, Writer};
+use mvcc::{IndexPart, KeyIndexLoader, Mvcc, ReadError, RequestError, WriteError, Writer};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use store::{Family, Options, Store};
@@ -60,24 +60,24 @@ impl Member {
 
     fn open(&mut self) {
         let store = Arc::new(Store::open(&self.path, &self.options).expect("open the store"));
-        self.open_on(store);
+        self.open_with_store(store);
     }
 
     /// Reopens only the keyspace, not the store.
     fn reopen(&mut self) {
         let store = Arc::clone(self.store());
-        self.open_on(store);
+        self.open_with_store(store);
     }
 
     /// Uses the inventory if it is complete and valid.
-    fn open_on(&mut self, store: Arc<Store>) {
+    fn open_with_store(&mut self, store: Arc<Store>) {
         let inventory = self.inventory.as_ref().filter(|listed| listed.next.is_none()).and_then(|listed| {
-            let mut inventory = KeyInventory::begin(&store, listed.after, listed.until).expect("whole")?;
+            let mut inventory = KeyIndexLoader::begin(&store, listed.after, listed.until).expect("whole")?;
             assert!(inventory.add_keys(&listed.keys), "a listed inventory is valid");
             Some(inventory)
         });
         let read = |parts: Vec<IndexPart<'_>>| parts.into_iter().map(IndexPart::read).collect();
-        let mvcc = Mvcc::open_with(Arc::clone(&store), inventory, 1, read, &mut |_, _| {});
+        let mvcc = Mvcc::open_with_index_loader(Arc::clone(&store), inventory, 1, read, &mut |_, _| {});
         self.mvcc = Some((mvcc.expect("open the keyspace"), store));
     }
 
@@ -121,7 +121,7 @@ impl Member {
         mut unpublished: impl FnMut(&mut Writer<'_>),
     ) -> Vec<Result<Reply, RequestError>> {
         let (mvcc, store) = self.mvcc.as_ref().expect("a member is open between two steps");
-        let mut writer = mvcc.begin();
+        let mut writer = mvcc.begin_write();
         let mut replies = Vec::new();
         for request in requests {
             replies.push(apply(&mut writer, request));
@@ -170,7 +170,7 @@ fn step_write(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
         (0..=rng.random_range(0..4)).map(|_| random_request(rng, model.revision)).collect();
     let published = model.clone();
     if rng.random_ratio(1, 8) {
-        let mut writer = member.mvcc().begin();
+        let mut writer = member.mvcc().begin_write();
         for request in &requests {
             let _ = apply(&mut writer, request);
         }
@@ -211,7 +211,7 @@ fn step(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
             assert_eq!(member.mvcc().read_txn(&txn, usize::MAX).map_err(request_error), expect, "{txn:?}");
         }
         15..18 => {
-            member.mvcc().sweep(1 + rng.random_range(0..6)).expect("sweep");
+            member.mvcc().physical_compaction_step(1 + rng.random_range(0..6)).expect("sweep");
         }
         18 => member.reopen(),
         20.. => member.dump_index(1 + rng.random_range(0..5)),
@@ -221,10 +221,10 @@ fn step(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
 
 /// Final checks: all data at every remaining revision, the same after all rows are swept, and the same hashes as a
 /// member that never swept.
-fn check_all(member: &Member, model: &Model, mut twin: Option<&mut Member>) {
+fn check_final_state(member: &Member, model: &Model, mut twin: Option<&mut Member>) {
     let mvcc = member.mvcc();
     assert_eq!(mvcc.revision().0, model.revision);
-    assert_eq!(mvcc.compacted().0, model.compacted());
+    assert_eq!(mvcc.compacted_revision().0, model.compacted_revision());
     if let Some(twin) = &mut twin {
         for (request, reply) in &member.log {
             assert_eq!(twin.write(std::slice::from_ref(request), |_| {}), std::slice::from_ref(reply));
@@ -232,9 +232,9 @@ fn check_all(member: &Member, model: &Model, mut twin: Option<&mut Member>) {
     }
     for swept in [false, true] {
         if swept {
-            while !mvcc.sweep(3).expect("sweep").done {}
+            while !mvcc.physical_compaction_step(3).expect("sweep").done {}
         }
-        for at in model.compacted().max(1)..=model.revision {
+        for at in model.compacted_revision().max(1)..=model.revision {
             let mut query = RangeQuery::new(types::KeyRange::all());
             query.at = Some(Revision(at));
             check_read(member, model, &query);
@@ -265,7 +265,7 @@ fn run_history(options: &Options, seed: u64) {
     }
     // One in three has a twin that never sweeps, to compare hashes with.
     let mut twin = rng.random_ratio(1, 3).then(|| Member::new(options, format!("/twin/{seed}")));
-    check_all(&member, &model, twin.as_mut());
+    check_final_state(&member, &model, twin.as_mut());
 }
 
 /// The number of histories that share an environment, before it is dropped with all its files.

@@ -41,16 +41,16 @@ type State = BTreeMap<Bytes, KeyValue>;
 pub(crate) struct Model {
     changes: Vec<Change>,
     pub(crate) revision: u64,
-    compacted: Option<u64>,
+    compacted_revision: Option<u64>,
 }
 
 impl Model {
     pub(crate) fn new() -> Self {
-        Self { changes: Vec::new(), revision: 1, compacted: None }
+        Self { changes: Vec::new(), revision: 1, compacted_revision: None }
     }
 
-    pub(crate) fn compacted(&self) -> u64 {
-        self.compacted.unwrap_or(0)
+    pub(crate) fn compacted_revision(&self) -> u64 {
+        self.compacted_revision.unwrap_or(0)
     }
 
     pub(crate) fn apply(&mut self, request: &Request) -> Result<Reply, RequestError> {
@@ -126,7 +126,7 @@ impl Model {
     fn check_revision(&self, at: Option<Revision>) -> Result<(), RequestError> {
         match at {
             Some(at) if at.0 > self.revision => Err(RequestError::FutureRevision),
-            Some(at) if at.0 < self.compacted() => Err(RequestError::Compacted),
+            Some(at) if at.0 < self.compacted_revision() => Err(RequestError::Compacted),
             _ => Ok(()),
         }
     }
@@ -179,13 +179,13 @@ impl Model {
     }
 
     fn compact(&mut self, revision: i64) -> Result<(), RequestError> {
-        if revision < 0 || self.compacted.is_some_and(|compacted| revision as u64 <= compacted) {
+        if revision < 0 || self.compacted_revision.is_some_and(|compacted| revision as u64 <= compacted) {
             return Err(RequestError::Compacted);
         }
         if revision as u64 > self.revision {
             return Err(RequestError::FutureRevision);
         }
-        self.compacted = Some(revision as u64);
+        self.compacted_revision = Some(revision as u64);
         Ok(())
     }
 

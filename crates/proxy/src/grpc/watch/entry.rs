@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// The memory of an entry besides its events, roughly.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-pub(super) enum Entry {
+pub(super) enum FeedEntry {
     Events(EventBatch),
     /// The member's periodic notification.
     Progress(ResponseHeader),
@@ -33,7 +33,7 @@ pub(super) enum Entry {
     Interruption,
 }
 
-impl Entry {
+impl FeedEntry {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Events(batch) => ENTRY_OVERHEAD_BYTES + batch.events.len(),

@@ -16,7 +16,7 @@ use stdx::{LocalWaker, WakeBatch};
 use telemetry::{Counter, Gauge, Registry};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::grpc::watch::entry::Entry;
+use crate::grpc::watch::entry::FeedEntry;
 use crate::grpc::watch::hub::WatchKey;
 
 /// Maximum size of a log that is kept for its slower readers.
@@ -96,14 +96,14 @@ pub(super) enum EndReason {
 
 pub(super) enum ReadResult {
     /// An entry, and whether to read again. Otherwise, the ready queue tells when.
-    Entry(Arc<Entry>, bool),
+    Entry(Arc<FeedEntry>, bool),
     /// Nothing for now, and whether that is because no member with a leader is reachable.
     Idle {
         is_lost: bool,
     },
     /// The reader has to continue in another feed.
     Resubscribe,
-    EndReason(EndReason),
+    End(EndReason),
 }
 
 pub(super) type FeedId = u64;
@@ -111,7 +111,7 @@ pub(super) type FeedId = u64;
 /// A notification from a feed to its source.
 pub(super) enum FeedChange {
     Added(Arc<WatchFeed>),
-    /// There is something to do. It is sent again only after [`WatchFeed::take_demand`].
+    /// There is something to do. It is sent again only after [`WatchFeed::take_pending_work`].
     PendingWork(FeedId),
     /// The last reader has left.
     Abandoned(FeedId),
@@ -129,7 +129,7 @@ pub(super) struct WatchFeed {
 #[derive(Default)]
 struct State {
     /// The entries, each with the value of `written` after it.
-    log: VecDeque<(Arc<Entry>, u64)>,
+    log: VecDeque<(Arc<FeedEntry>, u64)>,
     /// The number of the first entry, and the size of all.
     first: u64,
     bytes: usize,
@@ -201,13 +201,13 @@ impl State {
         }
     }
 
-    fn notify_demand(&mut self, feed: FeedId) {
+    fn notify_pending_work(&mut self, feed: FeedId) {
         if !std::mem::replace(&mut self.is_demand_sent, true) {
             self.notify_source(FeedChange::PendingWork(feed));
         }
     }
 
-    fn append(&mut self, entry: Entry, totals: &FeedStats, wakes: &mut WakeBatch) {
+    fn append(&mut self, entry: FeedEntry, totals: &FeedStats, wakes: &mut WakeBatch) {
         self.bytes += entry.bytes();
         self.written += entry.bytes() as u64;
         totals.bytes.fetch_add(entry.bytes(), Ordering::Relaxed);
@@ -298,7 +298,7 @@ impl WatchFeed {
         state.notify_source(FeedChange::Added(Arc::clone(self)));
     }
 
-    pub(super) fn take_demand(&self) -> PendingWork {
+    pub(super) fn take_pending_work(&self) -> PendingWork {
         let mut state = self.state.lock();
         state.is_demand_sent = false;
         let progress = (state.progress > state.replied).then_some(state.progress);
@@ -306,7 +306,7 @@ impl WatchFeed {
     }
 
     /// Whether its source may stop reading. It is then notified when a reader has read.
-    pub(super) fn can_wait(&self) -> bool {
+    pub(super) fn can_pause_source(&self) -> bool {
         let mut state = self.state.lock();
         // The answer to a check comes behind the events.
         state.is_awaited = state.is_paused(&self.totals) && state.checks.is_empty();
@@ -318,7 +318,7 @@ impl WatchFeed {
     }
 
     /// A member has created the watch, from `start` on, or from now on if that is 0. Returns `false` if that leaves a gap.
-    pub(super) fn accept_creation(&self, start: i64, header: ResponseHeader) -> bool {
+    pub(super) fn on_watch_created(&self, start: i64, header: ResponseHeader) -> bool {
         let mut state = self.state.lock();
         if start == 0 {
             if state.next != 0 && state.next <= header.revision {
@@ -332,7 +332,7 @@ impl WatchFeed {
     }
 
     /// Answers the oldest `count` checks.
-    pub(super) fn answer_checks(&self, count: usize, result: &CreateResult) {
+    pub(super) fn answer_create_checks(&self, count: usize, result: &CreateResult) {
         let mut state = self.state.lock();
         let mut result = result.clone();
         // A watch from now on starts after this revision. etcd sends an event before it shows its revision.
@@ -345,13 +345,13 @@ impl WatchFeed {
     }
 
     /// Returns whether the feed is behind: it was paused already, or reads a long history.
-    pub(super) fn push(&self, entry: Entry, header: ResponseHeader) -> bool {
+    pub(super) fn push(&self, entry: FeedEntry, header: ResponseHeader) -> bool {
         // Declared first, so that the last tasks are woken after the lock is released.
         let mut wakes = WakeBatch::default();
         let mut state = self.state.lock();
         let was_paused = state.is_paused(&self.totals);
         match &entry {
-            Entry::Events(batch) => {
+            FeedEntry::Events(batch) => {
                 state.next = state.next.max(batch.last_revision() + 1);
                 let is_past = batch.last_revision() < state.created_at;
                 state.history_bytes = if is_past { state.history_bytes + entry.bytes() } else { 0 };
@@ -359,13 +359,13 @@ impl WatchFeed {
                     .shared_events
                     .increment((batch.count() * state.readers.len().saturating_sub(1)) as u64);
             }
-            Entry::Progress(header) => {
+            FeedEntry::Progress(header) => {
                 (state.next, state.history_bytes) = (state.next.max(header.revision + 1), 0);
             }
             // etcd before 3.4.25 and 3.5.8 answers a request before it has sent the events. So only the readers that have
             // asked rely on a progress reply, and only after an interruption.
-            Entry::ProgressReply(ticket, _) => state.replied = state.replied.max(*ticket),
-            Entry::Interruption => {}
+            FeedEntry::ProgressReply(ticket, _) => state.replied = state.replied.max(*ticket),
+            FeedEntry::Interruption => {}
         }
         state.header = Some(header);
         state.append(entry, &self.totals, &mut wakes);
@@ -373,15 +373,15 @@ impl WatchFeed {
     }
 
     /// The stream to the member has failed. Checks that are not answered are dropped, and their watches join again.
-    pub(super) fn interrupt(&self) {
+    pub(super) fn on_stream_failure(&self) {
         let mut wakes = WakeBatch::default();
         let mut state = self.state.lock();
-        state.append(Entry::Interruption, &self.totals, &mut wakes);
+        state.append(FeedEntry::Interruption, &self.totals, &mut wakes);
         state.checks.clear();
     }
 
     /// Sets whether no member with a leader has been reachable for some time.
-    pub(super) fn set_lost(&self, is_lost: bool) {
+    pub(super) fn set_leader_unreachable(&self, is_lost: bool) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.is_lost, is_lost) && is_lost {
             state.notify_all(&mut WakeBatch::default());
@@ -411,12 +411,12 @@ pub(super) struct Subscription {
 
 impl Subscription {
     /// Asks whether a member would create this watch now, and at which revision.
-    pub(super) fn request_check(&self) -> oneshot::Receiver<CreateResult> {
+    pub(super) fn request_create_check(&self) -> oneshot::Receiver<CreateResult> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.feed.state.lock();
         if state.end.is_none() {
             state.checks.push(sender);
-            state.notify_demand(self.feed.id);
+            state.notify_pending_work(self.feed.id);
         }
         receiver
     }
@@ -425,7 +425,7 @@ impl Subscription {
     pub(super) fn request_progress(&self) -> u64 {
         let mut state = self.feed.state.lock();
         state.progress += 1;
-        state.notify_demand(self.feed.id);
+        state.notify_pending_work(self.feed.id);
         state.progress
     }
 
@@ -452,7 +452,7 @@ impl Subscription {
                 {
                     ReadResult::Resubscribe
                 }
-                Some(end) => ReadResult::EndReason(end.clone()),
+                Some(end) => ReadResult::End(end.clone()),
             };
         };
         state.read = state.read.max(written);
@@ -464,7 +464,7 @@ impl Subscription {
             state.catch_up(totals);
         }
         if std::mem::take(&mut state.is_awaited) {
-            state.notify_demand(*id);
+            state.notify_pending_work(*id);
         }
         ReadResult::Entry(entry, has_more)
     }
@@ -475,7 +475,7 @@ impl Drop for Subscription {
         let mut state = self.feed.state.lock();
         if state.readers.remove(self.key).cursor < state.end_of_log() {
             state.catch_up(&self.feed.totals);
-            state.notify_demand(self.feed.id);
+            state.notify_pending_work(self.feed.id);
         }
         if state.readers.is_empty() {
             state.notify_source(FeedChange::Abandoned(self.feed.id));

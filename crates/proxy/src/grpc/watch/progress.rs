@@ -19,12 +19,12 @@ const LATE_TIME_MAX: Duration = Duration::from_secs(5);
 const OVERTAKEN_MAX: u64 = 128;
 
 /// The feeds that wait for a progress reply, each with its last ticket.
-type Tickets = HashMap<FeedId, u64>;
+type WaitingFeeds = HashMap<FeedId, u64>;
 
 #[derive(Default)]
 pub(super) struct ProgressTracker {
     /// For the next round.
-    waiting: Tickets,
+    waiting: WaitingFeeds,
     round: Option<ProgressRound>,
     answers: u64,
     /// Requests that were ignored, or whose answers are on their way.
@@ -33,7 +33,7 @@ pub(super) struct ProgressTracker {
 }
 
 struct ProgressRound {
-    tickets: Tickets,
+    tickets: WaitingFeeds,
     /// The lowest revision of an answer; `None` while the member is asked for it.
     revision: Option<i64>,
     sent_at: Option<Instant>,
@@ -44,7 +44,7 @@ struct ProgressRound {
 pub(super) enum NextRequest {
     /// A creation, whose revision goes to [`ProgressTracker::set_revision`].
     Revision,
-    ProgressTracker,
+    Progress,
 }
 
 impl ProgressTracker {
@@ -76,7 +76,7 @@ impl ProgressTracker {
         }
         round.sent_at = Some(now);
         self.unanswered += 1;
-        Some(NextRequest::ProgressTracker)
+        Some(NextRequest::Progress)
     }
 
     pub(super) fn set_revision(&mut self, revision: i64) {
@@ -84,7 +84,7 @@ impl ProgressTracker {
     }
 
     /// Takes an answer. Returns its number, and the feeds that it is for.
-    pub(super) fn on_response(&mut self, revision: i64) -> (u64, Tickets) {
+    pub(super) fn on_response(&mut self, revision: i64) -> (u64, WaitingFeeds) {
         self.answers += 1;
         self.unanswered = self.unanswered.saturating_sub(1);
         let round = self.round.take_if(|round| round.revision.is_some_and(|lowest| lowest <= revision));
@@ -92,7 +92,7 @@ impl ProgressTracker {
     }
 
     /// The number of the last answer that the member may have given before the creation that it answers now.
-    pub(super) fn last_overtaken(&self) -> u64 {
+    pub(super) fn last_response_before_create(&self) -> u64 {
         self.answers + self.unanswered.min(OVERTAKEN_MAX)
     }
 }
@@ -105,22 +105,22 @@ mod tests {
     fn late_progress_response_does_not_answer_next_request() {
         let (mut progress, now) = (ProgressTracker::default(), Instant::now());
         progress.enqueue(1, 1);
-        assert_eq!(progress.next_request(now), Some(NextRequest::ProgressTracker));
+        assert_eq!(progress.next_request(now), Some(NextRequest::Progress));
         progress.enqueue(2, 1);
         assert_eq!(progress.next_request(now), None);
         let now = now + REPEAT_INTERVAL;
-        assert_eq!(progress.next_request(now), Some(NextRequest::ProgressTracker));
-        assert_eq!(progress.on_response(5), (1, Tickets::from([(1, 1)])));
+        assert_eq!(progress.next_request(now), Some(NextRequest::Progress));
+        assert_eq!(progress.on_response(5), (1, WaitingFeeds::from([(1, 1)])));
 
-        assert_eq!(progress.last_overtaken(), 2);
+        assert_eq!(progress.last_response_before_create(), 2);
         assert_eq!(progress.next_request(now), Some(NextRequest::Revision));
         assert_eq!(progress.next_request(now), None);
         progress.set_revision(6);
-        assert_eq!(progress.next_request(now), Some(NextRequest::ProgressTracker));
-        assert_eq!(progress.on_response(5), (2, Tickets::new()));
-        assert_eq!(progress.on_response(6), (3, Tickets::from([(2, 1)])));
+        assert_eq!(progress.next_request(now), Some(NextRequest::Progress));
+        assert_eq!(progress.on_response(5), (2, WaitingFeeds::new()));
+        assert_eq!(progress.on_response(6), (3, WaitingFeeds::from([(2, 1)])));
 
         progress.enqueue(1, 2);
-        assert_eq!(progress.next_request(now), Some(NextRequest::ProgressTracker));
+        assert_eq!(progress.next_request(now), Some(NextRequest::Progress));
     }
 }

@@ -19,7 +19,7 @@ use proto::etcdserverpb::{
 };
 use tokio::time::Instant;
 
-use crate::grpc::watch::entry::{Entry, EventBatch};
+use crate::grpc::watch::entry::{EventBatch, FeedEntry};
 use crate::grpc::watch::feed::{EndReason, FeedId, WatchFeed};
 use crate::grpc::watch::hub::{Hub, WatchKey};
 use crate::grpc::watch::progress::{NextRequest, ProgressTracker};
@@ -69,7 +69,7 @@ struct UpstreamWatch {
 
 enum PendingCreate {
     /// The watch of a feed, from this revision on, or from now on if it is 0.
-    UpstreamWatch(FeedId, i64),
+    Watch(FeedId, i64),
     Check(FeedId),
     /// For a progress request.
     Revision,
@@ -114,24 +114,24 @@ impl Session {
         while self.creations.len() < CREATIONS_MAX
             && let Some(feed) = self.changed.pop_front()
         {
-            self.queue_requests_for(feed);
+            self.queue_feed_requests(feed);
         }
         match self.progress.next_request(now) {
-            Some(NextRequest::ProgressTracker) => {
+            Some(NextRequest::Progress) => {
                 self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
             }
             // A refusal tells the revision as well.
             Some(NextRequest::Revision) => {
-                self.create_and_cancel(WatchCreateRequest::default(), PendingCreate::Revision);
+                self.send_trial_watch(WatchCreateRequest::default(), PendingCreate::Revision);
             }
             None => {}
         }
         (!self.requests.is_empty()).then(|| std::mem::take(&mut self.requests).freeze())
     }
 
-    fn queue_requests_for(&mut self, feed: FeedId) {
+    fn queue_feed_requests(&mut self, feed: FeedId) {
         let Some(watch) = self.watches.get_mut(&feed) else { return };
-        let demand = watch.feed.take_demand();
+        let demand = watch.feed.take_pending_work();
         if let Some(ticket) = demand.progress.filter(|_| watch.id.is_some()) {
             self.progress.enqueue(feed, ticket);
         }
@@ -146,13 +146,13 @@ impl Session {
             ..Default::default()
         };
         if watch.id.is_some() {
-            return self.create_and_cancel(range, PendingCreate::Check(feed));
+            return self.send_trial_watch(range, PendingCreate::Check(feed));
         }
         let start_revision = if demand.next <= self.revision { demand.next } else { 0 };
         // Notifications keep the revision at which an idle watch continues ahead of compactions.
         let (filters, prev_kv, progress_notify) = (filters.clone(), *prev_kv, true);
         let request = WatchCreateRequest { start_revision, progress_notify, filters, prev_kv, ..range };
-        self.create(request, PendingCreate::UpstreamWatch(feed, start_revision));
+        self.create(request, PendingCreate::Watch(feed, start_revision));
     }
 
     fn create(&mut self, request: WatchCreateRequest, creation: PendingCreate) {
@@ -161,7 +161,7 @@ impl Session {
         self.send(RequestUnion::CreateRequest(WatchCreateRequest { watch_id: self.last_id, ..request }));
     }
 
-    fn create_and_cancel(&mut self, range: WatchCreateRequest, creation: PendingCreate) {
+    fn send_trial_watch(&mut self, range: WatchCreateRequest, creation: PendingCreate) {
         let filters = vec![FilterType::Noput.into(), FilterType::Nodelete.into()];
         self.create(WatchCreateRequest { filters, ..range }, creation);
         self.cancel(self.last_id);
@@ -201,14 +201,14 @@ impl Session {
             let text = format!("grpc: received message larger than max ({bytes} vs. {bytes_max})");
             Some(FeedStatus::Ended(EndReason::Failed(RpcError::new(Code::ResourceExhausted, text))))
         } else if response.events.is_empty() {
-            let was_behind = feed.push(Entry::Progress(header), header);
+            let was_behind = feed.push(FeedEntry::Progress(header), header);
             Some(if was_behind { FeedStatus::Behind } else { FeedStatus::Idle })
         } else {
             if let Some(namespace) = &hub.namespace {
                 let events = response.events.iter_mut();
-                namespace.strip_all(events.flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv)));
+                namespace.strip_kvs(events.flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv)));
             }
-            feed.push(Entry::Events(EventBatch::new(&response)), header).then_some(FeedStatus::Behind)
+            feed.push(FeedEntry::Events(EventBatch::new(&response)), header).then_some(FeedStatus::Behind)
         };
         Ok(notice.map(|notice| (feed.id, notice)))
     }
@@ -217,7 +217,7 @@ impl Session {
         let header = response.header.unwrap_or_default();
         let (id, creation) = self.creations.pop_front()?;
         let (feed, start) = match creation {
-            PendingCreate::UpstreamWatch(feed, start) => (feed, Some(start)),
+            PendingCreate::Watch(feed, start) => (feed, Some(start)),
             PendingCreate::Check(feed) => (feed, None),
             PendingCreate::Revision => {
                 self.progress.set_revision(header.revision);
@@ -237,19 +237,20 @@ impl Session {
         if let Some(start) = start {
             if response.canceled {
                 let end = resume_error(&response.cancel_reason);
-                watch.feed.answer_checks(usize::MAX, &Ok(response));
+                watch.feed.answer_create_checks(usize::MAX, &Ok(response));
                 return Some((feed, FeedStatus::Ended(end)));
             }
-            if !watch.feed.accept_creation(start, header) {
+            if !watch.feed.on_watch_created(start, header) {
                 // The next attempt knows the revision, and starts in the past.
                 self.cancel(id);
                 return None;
             }
             watch.id = Some(id);
-            watch.history = (start != 0).then(|| (header.revision, self.progress.last_overtaken()));
+            watch.history =
+                (start != 0).then(|| (header.revision, self.progress.last_response_before_create()));
             self.by_id.insert(id, feed);
         }
-        watch.feed.answer_checks(checks, &Ok(response));
+        watch.feed.answer_create_checks(checks, &Ok(response));
         None
     }
 
@@ -261,7 +262,7 @@ impl Session {
             if watch.history.is_some_and(|(created, older)| header.revision <= created && number <= older) {
                 self.progress.enqueue(feed, ticket);
             } else {
-                watch.feed.push(Entry::ProgressReply(ticket, header), header);
+                watch.feed.push(FeedEntry::ProgressReply(ticket, header), header);
             }
         }
     }

@@ -96,7 +96,7 @@ impl WatchSource {
             // The member that also takes the writes: a watch from now on must not get an event that was acknowledged before.
             for member in upstream.members.sticky_candidates() {
                 let stop = tokio::select! {
-                    Err(stop) = self.stream_from(&member) => stop,
+                    Err(stop) = self.stream_from_member(&member) => stop,
                     () = upstream.members.wait_failover(&member) => StreamEnd::Failed("it is not healthy".to_owned()),
                 };
                 let session = std::mem::take(&mut self.session);
@@ -105,7 +105,7 @@ impl WatchSource {
                     StreamEnd::Paused => {}
                     StreamEnd::Refused(error) => self.fail_all(&error, session.has_worked),
                     StreamEnd::Failed(reason) => {
-                        session.created_feeds().for_each(WatchFeed::interrupt);
+                        session.created_feeds().for_each(WatchFeed::on_stream_failure);
                         if !session.has_worked {
                             failures.push(format!("{}: {reason}", member.endpoint()));
                             continue;
@@ -118,8 +118,8 @@ impl WatchSource {
             if outage.elapsed() >= OUTAGE_TIME_MAX {
                 let result = Err(upstream::unreachable_error(&failures));
                 for feed in self.feeds.values() {
-                    feed.answer_checks(usize::MAX, &result);
-                    feed.set_lost(true);
+                    feed.answer_create_checks(usize::MAX, &result);
+                    feed.set_leader_unreachable(true);
                 }
             }
             sleep(pause).await;
@@ -127,7 +127,7 @@ impl WatchSource {
         }
     }
 
-    async fn stream_from(&mut self, member: &Arc<Member<Pool>>) -> Result<Infallible, StreamEnd> {
+    async fn stream_from_member(&mut self, member: &Arc<Member<Pool>>) -> Result<Infallible, StreamEnd> {
         let silent = || StreamEnd::Failed(format!("no answer within {CREATE_TIME_MAX:?}"));
         self.session = Session::default();
         for feed in self.feeds.values() {
@@ -142,7 +142,7 @@ impl WatchSource {
             credentials.map(|(name, value)| (HeaderName::from_static(name), value.clone())).collect();
         // Behind a single endpoint, probes may reach other members, so this one has to say if it is cut off. Otherwise
         // the stream outlasts a lost quorum: its token may have expired, and its revision may be compacted.
-        if self.hub.upstream.members.targets().len() == 1 {
+        if self.hub.upstream.members.weighted_endpoints().len() == 1 {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }
         let method = upstream::find_method("/etcdserverpb.Watch/Watch").expect("it is in the .proto files");
@@ -173,7 +173,7 @@ impl WatchSource {
                     }
                     let was_lost = std::mem::replace(&mut is_lost, healthy.elapsed() >= OUTAGE_TIME_MAX);
                     if is_lost || was_lost {
-                        self.feeds.values().for_each(|feed| feed.set_lost(is_lost));
+                        self.feeds.values().for_each(|feed| feed.set_leader_unreachable(is_lost));
                     }
                 }
                 message = messages.next(), if !is_paused => {
@@ -223,14 +223,14 @@ impl WatchSource {
     }
 
     fn is_paused(&self) -> bool {
-        self.kind == SourceKind::Dedicated && self.feeds.values().all(|feed| feed.can_wait())
+        self.kind == SourceKind::Dedicated && self.feeds.values().all(|feed| feed.can_pause_source())
     }
 
     async fn wait_for_change(&mut self) {
         // A feed reports its next change only after this. The next session starts with all that the feed needs.
         self.session = Session::default();
         for feed in self.feeds.values() {
-            feed.take_demand();
+            feed.take_pending_work();
         }
         if self.is_paused()
             && let Some(change) = self.changes.recv().await
@@ -283,7 +283,7 @@ impl WatchSource {
     fn fail_all(&mut self, error: &RpcError, has_worked: bool) {
         let end = if has_worked { EndReason::Failed(error.clone()) } else { resume_error(&error.text) };
         for (id, feed) in self.feeds.clone() {
-            feed.answer_checks(usize::MAX, &Err(error.clone()));
+            feed.answer_create_checks(usize::MAX, &Err(error.clone()));
             self.finish(id, end.clone());
         }
     }

@@ -20,7 +20,7 @@ use slab::Slab;
 use tokio::sync::oneshot;
 
 use crate::grpc::upstream::{HAS_LEADER, NO_LEADER};
-use crate::grpc::watch::entry::{Entry, OutputBuffer};
+use crate::grpc::watch::entry::{FeedEntry, OutputBuffer};
 use crate::grpc::watch::feed::{CreateResult, EndReason, ReadResult, ReadyQueue, Subscription};
 use crate::grpc::watch::hub::{self, Credentials, Hub, TOO_MANY_FEEDS};
 use crate::request_body::RequestBody;
@@ -60,7 +60,7 @@ enum PendingRequest {
     Create(usize, i64, oneshot::Receiver<CreateResult>),
     Refuse(&'static str),
     Cancel(i64),
-    PendingProgress,
+    Progress,
 }
 
 struct ClientWatch {
@@ -79,7 +79,7 @@ struct ClientWatch {
 
 impl ClientWatch {
     /// After the error, clients open their stream again, and only the watches above the limit are refused.
-    fn subscribe_again(
+    fn resubscribe(
         &self,
         hub: &Arc<Hub>,
         ready_queue: &Arc<ReadyQueue>,
@@ -127,7 +127,7 @@ impl ClientStream {
     }
 
     /// Works until the output is full or nothing is left to do.
-    fn advance(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
+    fn fill_output(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
         self.ready_queue.take(&mut self.ready, cx.waker());
         self.read_requests(cx)?;
         let was_full = self.pending.len() >= PENDING_MAX;
@@ -152,7 +152,7 @@ impl ClientStream {
                     }
                     Some(RequestUnion::CreateRequest(create)) => self.create(&create),
                     Some(RequestUnion::CancelRequest(cancel)) => PendingRequest::Cancel(cancel.watch_id),
-                    Some(RequestUnion::ProgressRequest(_)) => PendingRequest::PendingProgress,
+                    Some(RequestUnion::ProgressRequest(_)) => PendingRequest::Progress,
                     None => continue,
                 };
                 self.pending.push_back(pending);
@@ -175,7 +175,7 @@ impl ClientStream {
         else {
             return PendingRequest::Refuse(TOO_MANY_FEEDS);
         };
-        let result = subscription.request_check();
+        let result = subscription.request_create_check();
         let WatchCreateRequest { start_revision: next, progress_notify, fragment, watch_id, .. } = *create;
         self.watches.insert(ClientWatch {
             subscription,
@@ -205,8 +205,8 @@ impl ClientStream {
                         // The feed has ended meanwhile, or has lost its member.
                         Poll::Ready(Err(_)) => {
                             let watch = &mut self.watches[slot];
-                            watch.subscription = watch.subscribe_again(&self.hub, &self.ready_queue, slot)?;
-                            *result = watch.subscription.request_check();
+                            watch.subscription = watch.resubscribe(&self.hub, &self.ready_queue, slot)?;
+                            *result = watch.subscription.request_create_check();
                             continue;
                         }
                     }
@@ -218,7 +218,7 @@ impl ClientStream {
                         self.cancel(slot, WatchResponse { header, ..Default::default() });
                     }
                 }
-                PendingRequest::PendingProgress => {
+                PendingRequest::Progress => {
                     let is_repeated = self.progress.is_some();
                     self.progress = Some(PendingProgress { rounds: 0, may_be_complete: true, is_repeated });
                     self.request_progress();
@@ -284,12 +284,12 @@ impl ClientStream {
         let moved = match watch.subscription.read(watch.next) {
             ReadResult::Entry(entry, has_more) => {
                 match *entry {
-                    Entry::Events(ref batch) => {
+                    FeedEntry::Events(ref batch) => {
                         self.output.put_events(id, batch, watch.next, watch.fragment);
                         watch.synced = watch.synced.max(batch.last_revision());
                         watch.next = watch.next.max(batch.last_revision() + 1);
                     }
-                    Entry::Progress(header) if header.revision + 1 >= watch.next => {
+                    FeedEntry::Progress(header) if header.revision + 1 >= watch.next => {
                         watch.next = header.revision + 1;
                         if watch.progress_notify {
                             self.output.put(&WatchResponse {
@@ -299,13 +299,15 @@ impl ClientStream {
                             });
                         }
                     }
-                    Entry::ProgressReply(ticket, header) if watch.ticket.is_some_and(|own| own <= ticket) => {
+                    FeedEntry::ProgressReply(ticket, header)
+                        if watch.ticket.is_some_and(|own| own <= ticket) =>
+                    {
                         (watch.ticket, watch.synced) = (None, watch.synced.max(header.revision));
                         self.header = header;
                         self.progress.iter_mut().for_each(|progress| progress.may_be_complete = true);
                     }
                     // As a client of the member would, it continues after the last revision that was confirmed to it.
-                    Entry::Interruption if watch.synced > 0 => {
+                    FeedEntry::Interruption if watch.synced > 0 => {
                         watch.next = watch.next.max(std::mem::take(&mut watch.synced) + 1);
                     }
                     _ => {}
@@ -321,9 +323,9 @@ impl ClientStream {
                 return Err(RpcError::new(Code::Unavailable, NO_LEADER));
             }
             ReadResult::Idle { .. } => None,
-            ReadResult::Resubscribe => Some(watch.subscribe_again(&self.hub, &self.ready_queue, slot)?),
-            ReadResult::EndReason(EndReason::Failed(error)) => return Err(error),
-            ReadResult::EndReason(EndReason::Canceled(response)) => {
+            ReadResult::Resubscribe => Some(watch.resubscribe(&self.hub, &self.ready_queue, slot)?),
+            ReadResult::End(EndReason::Failed(error)) => return Err(error),
+            ReadResult::End(EndReason::Canceled(response)) => {
                 self.cancel(slot, response);
                 return Ok(());
             }
@@ -381,7 +383,7 @@ impl Body for ClientStream {
             return Poll::Ready(None);
         }
         if self.error.is_none() && !self.output.is_full() {
-            self.error = self.advance(cx).err();
+            self.error = self.fill_output(cx).err();
         }
         if let Some(chunk) = self.output.take() {
             return Poll::Ready(Some(Ok(Frame::data(chunk))));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::{AlarmAction, ApiError, Consistency, Member as _};
 use types::{Alarm, AlarmKind};
 
-use super::{Cluster, until};
+use super::{Cluster, wait_until};
 use crate::Config;
 use crate::tests::{all_keys, put};
 
@@ -20,11 +20,11 @@ async fn diverged_member_gets_corrupt_alarm_and_stops_serving() {
     let (leader, wrong) = (cluster.leader().await, cluster.follower().await);
     cluster.member(leader).put(put("a", "1")).await.expect("written");
     cluster.wait_converged().await;
-    cluster.member(wrong).applier.corrupt_with(&put("ghost", "?"));
+    cluster.member(wrong).applier.inject_corruption(&put("ghost", "?"));
     cluster.member(leader).put(put("a", "2")).await.expect("written");
 
     let member = cluster.member(wrong);
-    until("it knows that it is corrupt", || member.node.shared.is_corrupt()).await;
+    wait_until("it knows that it is corrupt", || member.node.shared.is_corrupt()).await;
     assert_eq!(member.put(put("b", "1")).await.err(), Some(ApiError::Corrupt));
     let all = types::RangeQuery::new(types::KeyRange::all());
     assert_eq!(member.range(all, Consistency::Serializable).await.err(), Some(ApiError::Corrupt));

@@ -73,7 +73,7 @@ async fn keep_alive_fails_without_leader() {
     }
     // Until it notices, its queries fail. It may also have received the leadership, which it then gives up.
     let member = cluster.member(follower);
-    until("it knows of no leader", || member.node.shared.leader() == types::MemberId(0)).await;
+    wait_until("it knows of no leader", || member.node.shared.leader() == types::MemberId(0)).await;
     let refused = cluster.member(follower).lease_keep_alive(vec![LeaseId(7)]).await;
     assert_eq!(refused.err(), Some(api::ApiError::NoLeader));
 }

@@ -3,7 +3,7 @@
 use api::{ApiError, Consistency, Member as _};
 use types::MemberId;
 
-use super::{Cluster, MemberSlot, peer_urls, until};
+use super::{Cluster, MemberSlot, peer_urls, wait_until};
 use crate::StopReason;
 use crate::tests::{all_keys, put};
 
@@ -28,7 +28,7 @@ async fn cluster_grows_to_three_and_shrinks_to_one() {
     let id = cluster.member(leader).id();
     let left = cluster.member(follower).member_remove(id).await.expect("removed").body;
     assert!(left.iter().all(|member| member.id != id) && left.len() == 2);
-    assert_eq!(cluster.member(leader).ended().await, StopReason::Removed);
+    assert_eq!(cluster.member(leader).wait_stop_reason().await, StopReason::Removed);
     cluster.stop(leader);
     let survivor = cluster.leader().await;
     cluster.member(survivor).put(put("a", "3")).await.expect("the others continue");
@@ -37,7 +37,7 @@ async fn cluster_grows_to_three_and_shrinks_to_one() {
     let other = cluster.follower().await;
     let id = cluster.member(other).id();
     cluster.member(survivor).member_remove(id).await.expect("removed");
-    assert_eq!(cluster.member(other).ended().await, StopReason::Removed);
+    assert_eq!(cluster.member(other).wait_stop_reason().await, StopReason::Removed);
     cluster.stop(other);
     cluster.member(survivor).put(put("a", "4")).await.expect("alone again");
     let id = cluster.member(survivor).id();
@@ -76,7 +76,7 @@ async fn learner_is_promoted_only_after_catching_up() {
     assert!(members.iter().all(|member| !member.learner));
     assert_eq!(cluster.member(follower).member_promote(id).await.err(), Some(ApiError::MemberNotLearner));
     let learner = cluster.member(joined);
-    until("it knows that it is a voter", || !learner.is_learner()).await;
+    wait_until("it knows that it is a voter", || !learner.is_learner()).await;
     cluster.wait_converged().await;
 }
 
@@ -121,7 +121,7 @@ async fn force_new_cluster_keeps_data_and_removes_others() {
     let other = (survivor + 1) % 3;
     cluster.settings = |config| config;
     cluster.restart(other);
-    assert_eq!(cluster.member(other).ended().await, StopReason::Removed);
+    assert_eq!(cluster.member(other).wait_stop_reason().await, StopReason::Removed);
     cluster.stop(other);
     let (slot, listener) = MemberSlot::new(9);
     let added = cluster.member(survivor).member_add(peer_urls(&slot), false).await.expect("added").body;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use api::{Consistency, Member as _};
 
-use super::{Cluster, TIMEOUT, until};
+use super::{Cluster, TIMEOUT, wait_until};
 use crate::Config;
 use crate::tests::{all_keys, put};
 
@@ -36,7 +36,7 @@ async fn write_until_wal_released(cluster: &Cluster) {
     cluster.member(writer).put(put("b", "last")).await.expect("written");
     let began = Instant::now();
     // The WAL is deleted up to where it was at an earlier check. On a busy machine, all writes can be between two checks.
-    while node.shared.released().0 <= 100 {
+    while node.shared.released_index().0 <= 100 {
         assert!(began.elapsed() < TIMEOUT, "timed out waiting until the log was deleted");
         cluster.member(writer).put(put("b", "last")).await.expect("written");
         // Reason to sleep: the polling interval.
@@ -83,13 +83,13 @@ async fn reads_continue_during_snapshot_install() {
     });
     let leader = cluster.leader().await;
     let revision = cluster.member(leader).header().revision;
-    until("it has caught up", || reader.header().revision >= revision).await;
+    wait_until("it has caught up", || reader.header().revision >= revision).await;
     stop.store(true, Ordering::Relaxed);
     reading.await.expect("all reads were consistent");
     cluster.wait_converged().await;
     // When it has no readers any more, the old database is deleted.
     let old = cluster.slots[slow].parent.path().join("member/db");
-    until("the old database is gone", || {
+    wait_until("the old database is gone", || {
         reader.applier.remove_unused_files();
         !old.exists()
     })

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use wal::{AppendError, Batch, Config, Disk, Durability, Entry, HardState, Identity, Recovered, Wal};
+use wal::{AppendError, Batch, Config, Disk, Durability, Entry, HardState, Identity, RecoveredState, Wal};
 
 pub(crate) const IDENTITY: Identity = Identity { cluster: 11, member: 22, salt: 33 };
 
@@ -56,7 +56,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn last(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.base.0 + self.entries.len() as u64
     }
 
@@ -81,9 +81,9 @@ impl State {
     }
 
     /// Compares the state with an open WAL.
-    fn check(&self, wal: &Wal, found: &Recovered) -> Result<(), String> {
-        if found.last_index != self.last() {
-            return Err(format!("last index {} instead of {}", found.last_index, self.last()));
+    fn check(&self, wal: &Wal, found: &RecoveredState) -> Result<(), String> {
+        if found.last_index != self.last_index() {
+            return Err(format!("last index {} instead of {}", found.last_index, self.last_index()));
         }
         if found.hard_state != self.hard {
             return Err(format!("{:?} instead of {:?}", found.hard_state, self.hard));
@@ -101,7 +101,7 @@ impl State {
     /// Compares all entries from `first` on, read in chunks.
     pub(crate) fn check_entries(&self, wal: &Wal, first: u64) -> Result<(), String> {
         let reader = wal.reader();
-        let (mut low, high) = (first, self.last() + 1);
+        let (mut low, high) = (first, self.last_index() + 1);
         while low < high {
             let got =
                 reader.entries(low, high, 600 + low % 3000).map_err(|error| format!("{error}: {error:?}"))?;
@@ -179,17 +179,17 @@ impl ModelRunner {
                 self.append(*back, *term_up, sizes, *hard, *durability)
             }
             Op::Release { keep } => {
-                let up_to = self.state().last().saturating_sub(*keep).min(self.acked.last());
+                let up_to = self.state().last_index().saturating_sub(*keep).min(self.acked.last_index());
                 let released = self.acked.released.max(up_to);
                 self.acked.released = released;
                 self.wal().release(released)
             }
             Op::Reset { ahead } => {
                 let state = self.state();
-                let (index, term) = (state.last() + ahead, state.term(state.last()) + 1);
+                let (index, term) = (state.last_index() + ahead, state.term(state.last_index()) + 1);
                 let hard = HardState { term, vote: 0, commit: index };
                 self.steps.extend([RecordEffect::Reset(index, term), RecordEffect::Hard(hard)]);
-                self.wal().reset_to(index, term, Some(hard))?;
+                self.wal().reset_to_snapshot(index, term, Some(hard))?;
                 self.acked = self.state();
                 self.steps.clear();
                 Ok(())
@@ -217,12 +217,12 @@ impl ModelRunner {
         durability: Durability,
     ) -> Result<(), AppendError> {
         let state = self.state();
-        let after = state.last().saturating_sub(back).max(state.base.0).max(state.released);
+        let after = state.last_index().saturating_sub(back).max(state.base.0).max(state.released);
         // Released entries cannot be replaced.
-        let after = after.min(state.last());
-        let term = state.term(state.last()).max(1) + term_up;
+        let after = after.min(state.last_index());
+        let term = state.term(state.last_index()).max(1) + term_up;
         self.batch.clear();
-        if after < state.last() && !sizes.is_empty() {
+        if after < state.last_index() && !sizes.is_empty() {
             self.steps.push(RecordEffect::Cut(after));
         }
         for (index, size) in (after + 1..).zip(sizes) {

@@ -69,7 +69,7 @@ pub(crate) struct ModelWatch {
 }
 
 impl ModelWatch {
-    fn wants(&self, event: &Event) -> bool {
+    fn matches_event(&self, event: &Event) -> bool {
         let is_wanted = match event.kind {
             EventKind::Put => !self.spec.without_puts,
             EventKind::Delete => !self.spec.without_deletes,
@@ -82,7 +82,7 @@ impl ModelWatch {
     /// The next event that it should receive.
     fn next<'p>(&mut self, model: &'p ModelHistory) -> Option<&'p Event> {
         while let Some(event) = model.events.get(self.position) {
-            if self.wants(event) {
+            if self.matches_event(event) {
                 return Some(event);
             }
             self.position += 1;
@@ -96,11 +96,11 @@ impl ModelWatch {
 pub(crate) struct StreamChecker {
     requested: std::collections::VecDeque<ModelWatch>,
     watches: BTreeMap<WatchId, ModelWatch>,
-    pub(crate) counts: Counts,
+    pub(crate) counts: ReplyCounts,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Counts {
+pub(crate) struct ReplyCounts {
     pub(crate) events: usize,
     pub(crate) compacted: usize,
     pub(crate) progress: usize,

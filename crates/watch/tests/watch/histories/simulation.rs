@@ -14,7 +14,7 @@ use store::{Direction, Family, Options, Span, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, Revision, Txn, TxnOp, WatchId, WatchSpec};
 use watch::{FetchedHistory, HistoryFetch, Hub, Limits, Outbox, StreamId, TakeResult};
 
-use crate::histories::check::{Counts, ModelHistory, StreamChecker};
+use crate::histories::check::{ModelHistory, ReplyCounts, StreamChecker};
 
 enum HubInput {
     Changes(Changes),
@@ -47,7 +47,7 @@ pub(crate) struct Simulation {
     model: ModelHistory,
     now: Instant,
     streams: u64,
-    pub(crate) counts: Counts,
+    pub(crate) counts: ReplyCounts,
     pub(crate) lagged: usize,
 }
 
@@ -87,7 +87,7 @@ impl Simulation {
             model: ModelHistory::default(),
             now: Instant::now(),
             streams: 0,
-            counts: Counts::default(),
+            counts: ReplyCounts::default(),
             lagged: 0,
         };
         sim.connect();
@@ -153,15 +153,15 @@ impl Simulation {
         while !self.clients.is_empty() {
             self.close_client(0);
         }
-        assert_eq!(self.hub.counts(), watch::Counts::default());
+        assert_eq!(self.hub.counts(), watch::HubCounts::default());
     }
 
     fn deliver_input(&mut self) {
         match self.in_flight.pop_front() {
             Some(HubInput::Changes(changes)) => self.hub.apply(changes).expect("undamaged"),
-            Some(HubInput::Lost) => self.hub.changes_lost(),
+            Some(HubInput::Lost) => self.hub.on_changes_dropped(),
             Some(HubInput::Replaced(mvcc)) => self.hub.replace_mvcc(mvcc),
-            Some(HubInput::Fetched(fetched)) => self.hub.fetched(fetched).expect("undamaged"),
+            Some(HubInput::Fetched(fetched)) => self.hub.on_history_fetched(fetched).expect("undamaged"),
             Some(HubInput::Create(stream, spec)) => self.hub.create(stream, &spec, self.now),
             Some(HubInput::Cancel(stream, id)) => self.hub.cancel(stream, id),
             Some(HubInput::Progress(stream)) => self.hub.request_progress(stream),
@@ -216,7 +216,7 @@ impl Simulation {
     /// Writes a few transactions and publishes them together.
     fn write_txns(&mut self) -> Changes {
         let mvcc = Arc::clone(&self.mvcc);
-        let mut writer = mvcc.begin();
+        let mut writer = mvcc.begin_write();
         for _ in 0..=self.rng.random_range(0..3) {
             let revision = writer.revision().0 + 1;
             let mut txn = Txn::default();
@@ -250,7 +250,7 @@ impl Simulation {
     fn compact(&mut self) {
         let mvcc = Arc::clone(&self.mvcc);
         let target = mvcc.revision().0.saturating_sub(self.rng.random_range(0..8));
-        let mut writer = mvcc.begin();
+        let mut writer = mvcc.begin_write();
         if writer.compact(target as i64).is_ok() {
             let mut batch = self.store.batch();
             writer.stage(&mut batch);
@@ -260,7 +260,7 @@ impl Simulation {
         } else {
             drop(writer);
         }
-        mvcc.sweep(self.rng.random_range(0..20)).expect("swept");
+        mvcc.physical_compaction_step(self.rng.random_range(0..20)).expect("swept");
     }
 
     fn connect(&mut self) {

@@ -15,12 +15,12 @@ const SAMPLES_MAX: u64 = 24;
 /// Compares a member's history with the states of the model.
 pub(crate) fn check(node: usize, machine: &StateMachine, order: &WriteOrder) -> CheckResult {
     let mvcc = machine.mvcc();
-    let (newest, compacted) = (mvcc.revision().0, mvcc.compacted().0);
-    require(NAME, newest == order.revision() && compacted == order.model().compacted(), || {
+    let (newest, compacted) = (mvcc.revision().0, mvcc.compacted_revision().0);
+    require(NAME, newest == order.revision() && compacted == order.model().compacted_revision(), || {
         format!(
             "member {node} is at revision {newest}, compacted {compacted}; the log results in {} and {}",
             order.revision(),
-            order.model().compacted()
+            order.model().compacted_revision()
         )
     })?;
     let first = compacted.max(1);

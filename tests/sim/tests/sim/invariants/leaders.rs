@@ -12,12 +12,12 @@ const NAME: &str = "leaders";
 #[derive(Default)]
 pub(crate) struct LeaderChecker {
     by_term: BTreeMap<u64, usize>,
-    terms: BTreeMap<usize, u64>,
+    term_count: BTreeMap<usize, u64>,
 }
 
 impl LeaderChecker {
     /// The number of terms with a leader.
-    pub(crate) fn terms(&self) -> u64 {
+    pub(crate) fn term_count(&self) -> u64 {
         self.by_term.len() as u64
     }
 
@@ -32,14 +32,14 @@ impl LeaderChecker {
     }
 
     /// A member sent a message in this term, which it must never forget.
-    pub(crate) fn record_sent(&mut self, node: usize, term: u64) {
-        let known = self.terms.entry(node).or_default();
+    pub(crate) fn record_sent_term(&mut self, node: usize, term: u64) {
+        let known = self.term_count.entry(node).or_default();
         *known = term.max(*known);
     }
 
     /// A member starts with this term.
-    pub(crate) fn check_start(&self, node: usize, term: u64) -> CheckResult {
-        let known = self.terms.get(&node).copied().unwrap_or_default();
+    pub(crate) fn check_start_term(&self, node: usize, term: u64) -> CheckResult {
+        let known = self.term_count.get(&node).copied().unwrap_or_default();
         require(NAME, known <= term, || {
             format!("member {node} starts in term {term}, but has sent messages in term {known}")
         })

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use command::{CommandError, Effect, Outcome};
 use types::{KeyRange, KeyValue, Revision};
 
-use super::committed::CommittedLog;
+use super::committed_log::CommittedLog;
 use super::model::{ExpectedResult, Model};
 use super::{CheckResult, require};
 use crate::history::{History, Operation, Request, Response};
@@ -40,8 +40,9 @@ struct WritePosition {
 impl WriteOrder {
     /// Finds every write in the log.
     pub(crate) fn new(history: &History, committed: &CommittedLog) -> Result<Self, super::Violation> {
-        let numbers: BTreeMap<&Bytes, u64> =
-            (0..history.next_id()).filter_map(|number| Some((history.data(number)?, number))).collect();
+        let numbers: BTreeMap<&Bytes, u64> = (0..history.next_id())
+            .filter_map(|number| Some((history.encoded_command(number)?, number)))
+            .collect();
         let mut order = Self { model: Model::new(), positions: BTreeMap::new() };
         for (index, entry) in committed.entries() {
             for (at, command) in entry.commands.iter().enumerate() {
@@ -110,7 +111,7 @@ pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
         moments.push((operation.began, number, true));
         moments.extend(operation.ended.map(|ended| (ended, number, false)));
         if matches!(operation.response, Some(Response::Refused)) {
-            check_refused(order, number)?;
+            check_refused_write(order, number)?;
         }
     }
     moments.sort_unstable();
@@ -118,16 +119,21 @@ pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
     for (_, number, begins) in moments {
         let operation = &history.operations[number as usize];
         if begins {
-            check_begin(order, number, operation, ended)?;
+            check_real_time_order(order, number, operation, ended)?;
         } else {
-            check_end(order, number, operation, &mut ended)?;
+            check_response(order, number, operation, &mut ended)?;
         }
     }
     Ok(())
 }
 
 /// An operation must not be placed before those that had ended when it began.
-fn check_begin(order: &WriteOrder, number: u64, operation: &Operation, ended: HighWaterMark) -> CheckResult {
+fn check_real_time_order(
+    order: &WriteOrder,
+    number: u64,
+    operation: &Operation,
+    ended: HighWaterMark,
+) -> CheckResult {
     match (&operation.request, &operation.response) {
         (Request::LinearRead(_), Some(Response::Read { revision, v2_index, .. })) => {
             require(NAME, revision.0 >= ended.revision && *v2_index >= ended.v2_index, || {
@@ -149,7 +155,7 @@ fn check_begin(order: &WriteOrder, number: u64, operation: &Operation, ended: Hi
 }
 
 /// Checks that a response matches the order, and updates `ended`.
-fn check_end(
+fn check_response(
     order: &WriteOrder,
     number: u64,
     operation: &Operation,
@@ -162,7 +168,7 @@ fn check_end(
                 format!("write {number} was acknowledged by member {} and is not in the log", operation.node)
             })?;
             let Some(at) = at else { return Ok(()) };
-            let fits = outcome.revision.0 == at.revision && is_expected(outcome, at.expected);
+            let fits = outcome.revision.0 == at.revision && is_expected_outcome(outcome, at.expected);
             require(NAME, fits, || format!("write {number} returned {outcome:?}, expected {at:?}"))?;
             ended.position = ended.position.max(at.position);
             ended.revision = ended.revision.max(at.revision);
@@ -181,12 +187,12 @@ fn check_end(
     }
 }
 
-fn check_refused(order: &WriteOrder, number: u64) -> CheckResult {
+fn check_refused_write(order: &WriteOrder, number: u64) -> CheckResult {
     let at = order.positions.get(&number);
     require(NAME, at.is_none(), || format!("write {number} was reported as not executed, but is at {at:?}"))
 }
 
-fn is_expected(outcome: &Outcome, expected: ExpectedResult) -> bool {
+fn is_expected_outcome(outcome: &Outcome, expected: ExpectedResult) -> bool {
     match (&outcome.result, expected) {
         (_, ExpectedResult::Other)
         | (Ok(Effect::Put(_)), ExpectedResult::Put)

@@ -39,12 +39,12 @@ impl MembershipChecker {
     }
 
     /// The number of changes.
-    pub(crate) fn changes(&self) -> u64 {
+    pub(crate) fn change_count(&self) -> u64 {
         self.history.len() as u64 - 1
     }
 
     /// The latest member list.
-    pub(crate) fn newest(&self) -> MemberSet {
+    pub(crate) fn latest_members(&self) -> MemberSet {
         self.members_at(u64::MAX)
     }
 

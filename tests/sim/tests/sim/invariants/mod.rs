@@ -3,14 +3,14 @@
 //!
 //! Some are checked during the run ([`leaders`], [`durability`], [`logs`], [`committed`], [`state`], [`expiry`],
 //! [`leases`], [`membership`]), others afterwards on the recorded history ([`linearizable`], [`reads`], [`events`],
-//! [`watches`], [`attachments`]).
+//! [`watches`], [`lease_keys`]).
 
-pub(crate) mod attachments;
-pub(crate) mod committed;
+pub(crate) mod committed_log;
 pub(crate) mod durability;
 pub(crate) mod events;
 pub(crate) mod expiry;
 pub(crate) mod leaders;
+pub(crate) mod lease_keys;
 pub(crate) mod leases;
 pub(crate) mod linearizable;
 pub(crate) mod logs;
@@ -54,13 +54,13 @@ pub(crate) fn require(property: &'static str, holds: bool, what: impl FnOnce() -
 
 /// All checks that are made during the run.
 #[derive(Default)]
-pub(crate) struct Checks {
+pub(crate) struct InvariantCheckers {
     /// One leader per term.
     pub(crate) leaders: leaders::LeaderChecker,
     /// Logs match.
     pub(crate) logs: logs::LogChecker,
     /// Nothing committed is lost.
-    pub(crate) committed: committed::CommittedLog,
+    pub(crate) committed: committed_log::CommittedLog,
     /// Equal state at equal index.
     pub(crate) state: state::StateChecker,
     /// Leases do not end too early, and only by a leader.

@@ -9,7 +9,7 @@ use types::{CompareResult, CompareTarget, KeyValue, LeaseId, Put, Txn, TxnOp};
 
 /// A key's value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Value {
+pub(crate) struct VersionedValue {
     bytes: Vec<u8>,
     created: u64,
     modified: u64,
@@ -18,7 +18,7 @@ pub(crate) struct Value {
 }
 
 /// The keys at one revision.
-pub(crate) type Keys = BTreeMap<Vec<u8>, Value>;
+pub(crate) type Keys = BTreeMap<Vec<u8>, VersionedValue>;
 
 /// The expected result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(crate) enum ExpectedResult {
 /// The keyspace.
 pub(crate) struct Model {
     states: Vec<Rc<Keys>>,
-    compacted: u64,
+    compacted_revision: u64,
     /// The index of the entry that granted each lease.
     leases: BTreeMap<LeaseId, u64>,
 }
@@ -53,7 +53,7 @@ impl Model {
     /// An empty keyspace at revision 1.
     pub(crate) fn new() -> Self {
         let nothing: Rc<Keys> = Rc::default();
-        Self { states: vec![Rc::clone(&nothing), nothing], compacted: 0, leases: BTreeMap::new() }
+        Self { states: vec![Rc::clone(&nothing), nothing], compacted_revision: 0, leases: BTreeMap::new() }
     }
 
     /// The latest revision.
@@ -62,8 +62,8 @@ impl Model {
     }
 
     /// The compacted revision.
-    pub(crate) fn compacted(&self) -> u64 {
-        self.compacted
+    pub(crate) fn compacted_revision(&self) -> u64 {
+        self.compacted_revision
     }
 
     /// The keys at a revision.
@@ -78,7 +78,7 @@ impl Model {
 
     /// The keys attached to a lease, sorted.
     pub(crate) fn attached_keys(&self, lease: LeaseId) -> Vec<&[u8]> {
-        let keys = self.newest().iter();
+        let keys = self.latest_keys().iter();
         keys.filter(|(_, value)| value.lease == lease).map(|(key, _)| key.as_slice()).collect()
     }
 
@@ -97,9 +97,9 @@ impl Model {
             Command::Txn(txn) => self.transact(|change| change.txn(txn)),
             Command::Compact(revision) => {
                 let revision = u64::try_from(*revision).unwrap_or_default();
-                let accepted = revision > self.compacted && revision <= self.revision();
+                let accepted = revision > self.compacted_revision && revision <= self.revision();
                 if accepted {
-                    self.compacted = revision;
+                    self.compacted_revision = revision;
                 }
                 ExpectedResult::Compact(accepted)
             }
@@ -138,7 +138,7 @@ impl Model {
         done
     }
 
-    fn newest(&self) -> &Keys {
+    fn latest_keys(&self) -> &Keys {
         &self.states[self.revision() as usize]
     }
 }
@@ -163,7 +163,7 @@ impl PendingTxn<'_> {
     fn put(&mut self, put: &Put) -> ExpectedResult {
         let before = self.keys.get(put.key.as_bytes().as_ref());
         let kept = |keeps: bool| before.filter(|_| keeps);
-        let value = Value {
+        let value = VersionedValue {
             bytes: kept(put.ignore_value).map_or(put.value.to_vec(), |before| before.bytes.clone()),
             created: before.map_or(self.revision, |before| before.created),
             modified: self.revision,
@@ -175,7 +175,7 @@ impl PendingTxn<'_> {
         ExpectedResult::Put
     }
 
-    fn delete(&mut self, matches: impl Fn(&[u8], &Value) -> bool) -> u64 {
+    fn delete(&mut self, matches: impl Fn(&[u8], &VersionedValue) -> bool) -> u64 {
         let before = self.keys.len();
         self.keys.retain(|key, value| !matches(key, value));
         let deleted = (before - self.keys.len()) as u64;
@@ -213,7 +213,7 @@ impl PendingTxn<'_> {
     }
 }
 
-impl Value {
+impl VersionedValue {
     /// Whether a pair that was read is equal to this value.
     pub(crate) fn matches(&self, pair: &KeyValue) -> bool {
         let received = (pair.create_revision.0, pair.mod_revision.0, pair.version);

@@ -9,7 +9,7 @@ use store::Family;
 use types::v2::{Path, Watch};
 use v2store::HISTORY_EVENTS_MAX;
 
-use super::committed::CommittedLog;
+use super::committed_log::CommittedLog;
 use super::{CheckResult, Violation, logs, require};
 use crate::disk::Row;
 
@@ -68,7 +68,7 @@ const EVENT_ROW_PREFIX: u8 = 0;
 fn v2_events(machine: &StateMachine) -> String {
     let since = machine.v2().index().saturating_sub(HISTORY_EVENTS_MAX - 1).max(1);
     let all = Watch { path: Path::clean("/"), recursive: true, stream: true, since: Some(since) };
-    format!("{:?}", machine.v2().seek(&all, since, usize::MAX))
+    format!("{:?}", machine.v2().events_since(&all, since, usize::MAX))
 }
 
 /// A hash of everything that is replicated, given all rows of the store.

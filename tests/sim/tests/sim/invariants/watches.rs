@@ -5,7 +5,7 @@
 use types::{Event, EventKind, KeyRange, KeyValue};
 
 use super::linearizable::WriteOrder;
-use super::model::{Keys, Value};
+use super::model::{Keys, VersionedValue};
 use super::{CheckResult, require};
 
 const NAME: &str = "watches";
@@ -46,7 +46,7 @@ pub(crate) fn check(
             WatchMessage::Progress(revision) => watch.check_no_gap(*revision + 1, "progress")?,
             WatchMessage::Compacted(compacted) => {
                 let next = watch.next.unwrap_or_default();
-                require(NAME, next < *compacted && *compacted <= order.model().compacted(), || {
+                require(NAME, next < *compacted && *compacted <= order.model().compacted_revision(), || {
                     format!("{compacted} is reported as compacted to a watch that needs {next}")
                 })?;
                 watch.next = Some(*compacted);
@@ -113,11 +113,12 @@ impl WatchChecker<'_> {
             _ => false,
         };
         require(NAME, is_right, || format!("received {event:?}, expected {new:?}"))?;
-        let is_known =
-            |prev: &KeyValue| old.is_some_and(|old: &Value| old.matches(prev) && *prev.key == *kv.key);
+        let is_known = |prev: &KeyValue| {
+            old.is_some_and(|old: &VersionedValue| old.matches(prev) && *prev.key == *kv.key)
+        };
         let is_right = match prev {
             Some(prev) => self.prev_kv && is_known(prev),
-            None => !self.prev_kv || old.is_none() || revision <= self.order.model().compacted(),
+            None => !self.prev_kv || old.is_none() || revision <= self.order.model().compacted_revision(),
         };
         require(NAME, is_right, || format!("the previous value in {event:?} is {prev:?}, expected {old:?}"))
     }

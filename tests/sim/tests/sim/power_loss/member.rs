@@ -12,7 +12,7 @@ use consensus::{
 use store::{Options, Store};
 use types::v2::{self, Expiry, Path, Timestamp, Write};
 use types::{Index, Key, KeyRange, LeaseId, MemberId, MemberRecord, Put, RangeQuery, Term};
-use wal::sim::{Loss, SimDisk};
+use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{Batch, Durability, HardState, Identity, Wal};
 
 const MEMBER: MemberId = MemberId(7);
@@ -53,7 +53,7 @@ impl Disks {
     }
 
     /// The disks after a power failure.
-    pub(crate) fn after_power_loss(&self, loss: Loss) -> Self {
+    pub(crate) fn after_power_loss(&self, loss: PowerLossPolicy) -> Self {
         Self {
             wal: self.wal.power_loss(loss),
             database: self.database.clone(),
@@ -131,7 +131,7 @@ impl Process {
     }
 
     /// Checks that the state contains all acknowledged commands, possibly followed by other proposed ones, in order.
-    pub(crate) fn check(&self, acknowledged: &[String], note: &str) {
+    pub(crate) fn check_acknowledged_writes(&self, acknowledged: &[String], note: &str) {
         assert!(
             self.applied >= acknowledged.len(),
             "{note}: {} of {} commands exist",
@@ -173,7 +173,7 @@ impl Process {
     }
 
     fn handle_ready(&mut self) -> Result<(), RunError> {
-        while let Some(output) = self.replica.output() {
+        while let Some(output) = self.replica.next_output() {
             let run: Vec<Entry> = output
                 .committed
                 .iter()
@@ -186,7 +186,7 @@ impl Process {
                 .collect();
             if !run.is_empty() {
                 self.machine.apply(&run).expect("applies");
-                self.replica.applied(self.machine.position().index);
+                self.replica.report_applied(self.machine.position().index);
                 self.applied = self.applied_count();
                 // Commands that were proposed earlier and lost are replaced by the ones acknowledged now.
                 let tickets: Vec<String> = output
@@ -207,9 +207,9 @@ impl Process {
             }
             if let Some(append) = output.append {
                 let mut batch = Batch::new();
-                append.write_into(&mut batch);
+                append.add_to_batch(&mut batch);
                 self.wal.append(&mut batch, Durability::Synced).map_err(|_| RunError::PowerLost)?;
-                self.replica.persisted(append.number);
+                self.replica.report_persisted(append.number);
             }
         }
         Ok(())
@@ -250,7 +250,8 @@ fn open_wal(disks: &Disks) -> Result<(Wal, HardState), RunError> {
         return Ok((wal, recovered.hard_state));
     }
     let hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
-    wal.reset_to(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).map_err(|_| RunError::PowerLost)?;
+    wal.reset_to_snapshot(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state))
+        .map_err(|_| RunError::PowerLost)?;
     Ok((wal, hard_state))
 }
 

@@ -10,7 +10,7 @@ mod member;
 use member::{Disks, Process, RunError};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use wal::sim::Loss;
+use wal::sim::PowerLossPolicy;
 
 /// Steps of a short run: enough for a start, two batches, and a flush between them.
 const SMALL_HISTORY: [Step; 4] = [Step::Propose(2), Step::Flush, Step::Propose(1), Step::Propose(1)];
@@ -59,15 +59,16 @@ fn small_histories_survive_losing_any_unsynced_writes() {
             assert!(change > 8, "a small history makes more changes than {change}");
             break;
         }
-        let pending = disks.wal.pending();
+        let pending = disks.wal.unsynced_change_count();
         assert!(pending < 14, "{pending} changes not synced at {change}: too many for every subset");
         for kept in 0..1_u64 << pending {
             losses += 1;
-            let after = disks.after_power_loss(Loss::Keep(kept));
+            let after = disks.after_power_loss(PowerLossPolicy::Keep(kept));
             let mut process = Process::start(&after, 1).unwrap_or_else(|stop| {
                 panic!("no start after a loss at change {change}, kept {kept:b}: {stop:?}")
             });
-            process.check(&disks.acknowledged, &format!("change {change}, kept {kept:b}"));
+            process
+                .check_acknowledged_writes(&disks.acknowledged, &format!("change {change}, kept {kept:b}"));
             process.propose(1).expect("the member accepts commands");
         }
     }
@@ -83,11 +84,11 @@ fn long_histories_survive_random_power_losses() {
         for number in 0..rng.random_range(2..6) {
             let note = format!("SEED={seed}, process {number}");
             if rng.random_bool(0.8) {
-                disks.wal.cut_power_at(disks.wal.changes() + rng.random_range(0..60));
+                disks.wal.cut_power_at(disks.wal.change_count() + rng.random_range(0..60));
             }
             match Process::start(&disks, number) {
                 Ok(mut process) => {
-                    process.check(&disks.acknowledged, &note);
+                    process.check_acknowledged_writes(&disks.acknowledged, &note);
                     for _ in 0..rng.random_range(1..40) {
                         let step = if rng.random_bool(0.15) {
                             Step::Flush
@@ -103,12 +104,13 @@ fn long_histories_survive_random_power_losses() {
                 Err(RunError::PowerLost) => {}
                 Err(stop) => panic!("{note}: {stop:?}"),
             }
-            let loss = if rng.random_bool(0.2) { Loss::All } else { Loss::Seed(rng.random()) };
+            let loss =
+                if rng.random_bool(0.2) { PowerLossPolicy::All } else { PowerLossPolicy::Seed(rng.random()) };
             disks = disks.after_power_loss(loss);
         }
         let process =
             Process::start(&disks, 99).unwrap_or_else(|stop| panic!("SEED={seed}, last start: {stop:?}"));
-        process.check(&disks.acknowledged, &format!("SEED={seed}, at the end"));
+        process.check_acknowledged_writes(&disks.acknowledged, &format!("SEED={seed}, at the end"));
     }
 }
 
@@ -121,7 +123,7 @@ fn check_detects_lost_acknowledged_write() {
     disks.acknowledged.push("a command that was never proposed".to_owned());
     let process = Process::start(&disks, 1).expect("starts");
     let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        process.check(&disks.acknowledged, "on purpose");
+        process.check_acknowledged_writes(&disks.acknowledged, "on purpose");
     }));
     assert!(seen.is_err(), "a missing acknowledged command must be detected");
 }

@@ -27,7 +27,7 @@ fn as_list(value: &Value) -> Vec<Value> {
     value.as_array().cloned().unwrap_or_default()
 }
 
-fn sorted(value: &Value) -> Vec<String> {
+fn sorted_strings(value: &Value) -> Vec<String> {
     let mut items: Vec<_> = as_list(value).iter().map(Value::to_string).collect();
     items.sort();
     items
@@ -43,9 +43,9 @@ impl JsonClient {
         let ready = until(TIMEOUT, || {
             let mut api = Self::new(address);
             api.log_in("root").ok()?;
-            api.v3_ok("maintenance/alarm", &json!({})).ok()?;
+            api.call_v3_ok("maintenance/alarm", &json!({})).ok()?;
             // etcd has no v2 users until it knows the cluster's version.
-            api.v2("GET", "auth/enable", "").ok()?.get("enabled").map(|_| api)
+            api.call_v2("GET", "auth/enable", "").ok()?.get("enabled").map(|_| api)
         });
         ready.context("the member does not answer")
     }
@@ -67,22 +67,22 @@ impl JsonClient {
         Ok(serde_json::from_slice(&reply.body).unwrap_or_default())
     }
 
-    pub(super) fn v3(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
+    pub(super) fn call_v3(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
         self.send("POST", &format!("/v3/{path}"), self.token.clone(), &body.to_string())
     }
 
-    /// Like [`Self::v3`], but a refusal is an error.
-    pub(super) fn v3_ok(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
-        let reply = self.v3(path, body)?;
+    /// Like [`Self::call_v3`], but a refusal is an error.
+    pub(super) fn call_v3_ok(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
+        let reply = self.call_v3(path, body)?;
         ensure!(reply.is_object() && reply.get("code").is_none(), "{path} {body}: {reply}");
         Ok(reply)
     }
 
-    pub(super) fn v2(&mut self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
+    pub(super) fn call_v2(&mut self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
         self.send(method, &format!("/v2/{path}"), None, body)
     }
 
-    pub(super) fn v2_as_root(&mut self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
+    pub(super) fn call_v2_as_root(&mut self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
         let login = format!("Basic {}", base64(&format!("root:{}", PASSWORDS[0])));
         self.send(method, &format!("/v2/{path}"), Some(login), body)
     }
@@ -91,7 +91,7 @@ impl JsonClient {
     pub(super) fn log_in(&mut self, user: &str) -> anyhow::Result<Option<&'static str>> {
         self.token = None;
         for password in PASSWORDS {
-            let reply = self.v3("auth/authenticate", &json!({"name": user, "password": password}))?;
+            let reply = self.call_v3("auth/authenticate", &json!({"name": user, "password": password}))?;
             if let Some(token) = reply["token"].as_str() {
                 self.token = Some(token.to_owned());
                 return Ok(Some(password));
@@ -104,63 +104,63 @@ impl JsonClient {
     }
 
     pub(super) fn add_root(&mut self) -> anyhow::Result<()> {
-        self.v3_ok("auth/user/add", &json!({"name": "root", "password": PASSWORDS[0]}))?;
-        self.v3_ok("auth/user/grant", &json!({"user": "root", "role": "root"})).map(drop)
+        self.call_v3_ok("auth/user/add", &json!({"name": "root", "password": PASSWORDS[0]}))?;
+        self.call_v3_ok("auth/user/grant", &json!({"user": "root", "role": "root"})).map(drop)
     }
 
     /// Everything that clients can see, one item per line. To see it, this disarms alarms and enables authentication.
     pub(super) fn dump_state(&mut self) -> anyhow::Result<Vec<String>> {
         let mut lines = vec![format!("authentication: {}", self.log_in("root")?.is_some())];
-        let alarms = self.v3_ok("maintenance/alarm", &json!({}))?;
-        lines.push(format!("alarms: {:?}", sorted(&alarms["alarms"])));
+        let alarms = self.call_v3_ok("maintenance/alarm", &json!({}))?;
+        lines.push(format!("alarms: {:?}", sorted_strings(&alarms["alarms"])));
         for mut alarm in as_list(&alarms["alarms"]) {
             alarm["action"] = json!("DEACTIVATE");
-            self.v3_ok("maintenance/alarm", &alarm)?;
+            self.call_v3_ok("maintenance/alarm", &alarm)?;
         }
-        lines.extend(self.history()?);
+        lines.extend(self.dump_history()?);
 
-        let mut leases: Vec<_> = as_list(&self.v3_ok("lease/leases", &json!({}))?["leases"])
+        let mut leases: Vec<_> = as_list(&self.call_v3_ok("lease/leases", &json!({}))?["leases"])
             .iter()
             .map(|one| as_number(&one["ID"]))
             .collect();
         leases.sort_unstable();
         for id in leases {
-            let lease = self.v3_ok("lease/timetolive", &json!({"ID": id, "keys": true}))?;
-            lines.push(format!("lease {id}: {} {:?}", lease["grantedTTL"], sorted(&lease["keys"])));
+            let lease = self.call_v3_ok("lease/timetolive", &json!({"ID": id, "keys": true}))?;
+            lines.push(format!("lease {id}: {} {:?}", lease["grantedTTL"], sorted_strings(&lease["keys"])));
         }
 
-        for role in as_list(&self.v3_ok("auth/role/list", &json!({}))?["roles"]) {
-            let found = self.v3_ok("auth/role/get", &json!({"role": role}))?;
-            lines.push(format!("role {role}: {:?}", sorted(&found["perm"])));
+        for role in as_list(&self.call_v3_ok("auth/role/list", &json!({}))?["roles"]) {
+            let found = self.call_v3_ok("auth/role/get", &json!({"role": role}))?;
+            lines.push(format!("role {role}: {:?}", sorted_strings(&found["perm"])));
         }
-        let users = as_list(&self.v3_ok("auth/user/list", &json!({}))?["users"]);
+        let users = as_list(&self.call_v3_ok("auth/user/list", &json!({}))?["users"]);
         for user in &users {
             lines.push(format!(
                 "user {user}: {}",
-                self.v3_ok("auth/user/get", &json!({"name": user}))?["roles"]
+                self.call_v3_ok("auth/user/get", &json!({"name": user}))?["roles"]
             ));
         }
-        self.v3_ok("auth/enable", &json!({}))?;
+        self.call_v3_ok("auth/enable", &json!({}))?;
         for user in users.iter().filter_map(Value::as_str) {
             lines.push(format!("password of {user}: {:?}", self.log_in(user)?));
         }
 
         for path in ["keys/?recursive=true&sorted=true", "keys/_hidden?recursive=true&sorted=true"] {
-            v2_nodes(&self.v2_as_root("GET", path, "")?["node"], &mut lines);
+            v2_nodes(&self.call_v2_as_root("GET", path, "")?["node"], &mut lines);
         }
         for path in ["auth/enable", "auth/users", "auth/roles"] {
-            lines.push(format!("v2 {path}: {}", self.v2_as_root("GET", path, "")?));
+            lines.push(format!("v2 {path}: {}", self.call_v2_as_root("GET", path, "")?));
         }
         Ok(lines)
     }
 
     /// All keys at every revision that is not compacted.
-    pub(super) fn history(&mut self) -> anyhow::Result<Vec<String>> {
+    pub(super) fn dump_history(&mut self) -> anyhow::Result<Vec<String>> {
         let all = |revision| json!({"key": base64("\0"), "range_end": base64("\0"), "revision": revision});
-        let newest = as_number(&self.v3_ok("kv/range", &all(0))?["header"]["revision"]);
+        let newest = as_number(&self.call_v3_ok("kv/range", &all(0))?["header"]["revision"]);
         let mut lines = Vec::new();
         for revision in (1..=newest).rev() {
-            let reply = self.v3("kv/range", &all(revision))?;
+            let reply = self.call_v3("kv/range", &all(revision))?;
             if reply.get("code").is_some() {
                 ensure!(reply.to_string().contains("compacted"), "{reply}");
                 break;

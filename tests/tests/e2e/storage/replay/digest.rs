@@ -35,7 +35,7 @@ fn ensure_equal_digests(cluster: &Cluster) -> anyhow::Result<()> {
     for index in starts.iter().copied().min().unwrap_or_default().. {
         let mut digests = Vec::new();
         for (number, import) in imports.iter_mut().enumerate() {
-            import.advance(Index(index))?;
+            import.replay_until(Index(index))?;
             if import.position().index.0 == index {
                 digests.push((number, import.position(), import.digest()?));
             }
@@ -56,12 +56,13 @@ fn ensure_equal_digests(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Adds a third member, which gets a snapshot from the leader.
-fn join_late(cluster: &mut Cluster, api: &mut JsonClient) -> anyhow::Result<()> {
+fn add_member_via_snapshot(cluster: &mut Cluster, api: &mut JsonClient) -> anyhow::Result<()> {
     let address = cluster.member(cluster.leader_among(&[0, 1]).unwrap_or_default()).address();
     thread::scope(|scope| {
         let fill = move || {
             let mut api = JsonClient::new(address);
-            (0..CATCH_UP_ENTRIES / 8 + 50).try_for_each(|_| api.v2("PUT", "keys/filler", "value=x").map(drop))
+            (0..CATCH_UP_ENTRIES / 8 + 50)
+                .try_for_each(|_| api.call_v2("PUT", "keys/filler", "value=x").map(drop))
         };
         let threads: Vec<_> = (0..8).map(|_| scope.spawn(fill)).collect();
         threads.into_iter().try_for_each(|thread| thread.join().expect("no panic"))
@@ -70,21 +71,23 @@ fn join_late(cluster: &mut Cluster, api: &mut JsonClient) -> anyhow::Result<()> 
     let learner = |url: String| json!({"peerURLs": [url], "isLearner": true});
     // A follower forwards a promotion without the token.
     api.log_in("root")?;
-    api.v3_ok("auth/disable", &json!({}))?;
+    api.call_v3_ok("auth/disable", &json!({}))?;
     api.log_in("root")?;
-    let added = api.v3_ok("cluster/member/add", &learner(cluster.member(late).setup.peer_url()))?;
-    let second = api.v3("cluster/member/add", &learner(format!("http://127.0.0.1:{}", free_port()?)))?;
+    let added = api.call_v3_ok("cluster/member/add", &learner(cluster.member(late).setup.peer_url()))?;
+    let second = api.call_v3("cluster/member/add", &learner(format!("http://127.0.0.1:{}", free_port()?)))?;
     ensure!(second.to_string().contains("too many learner"), "{second}");
     cluster.spawn(late)?;
     let promote = json!({"ID": added["member"]["ID"]});
-    until(TIMEOUT, || api.v3_ok("cluster/member/promote", &promote).ok()).context("it is not promoted")?;
-    api.v3_ok("auth/enable", &json!({}))?;
-    cluster.member(late).wait_logged(&["applied snapshot"])
+    until(TIMEOUT, || api.call_v3_ok("cluster/member/promote", &promote).ok())
+        .context("it is not promoted")?;
+    api.call_v3_ok("auth/enable", &json!({}))?;
+    cluster.member(late).wait_log_text(&["applied snapshot"])
 }
 
 fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
     let flags = ["--bcrypt-cost=4", "--strict-reconfig-check=false", "--snapshot-count=300"];
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::release(release)?, 2).flags(&flags))?;
+    let mut cluster =
+        Cluster::prepare(&ClusterConfig::new(&Program::etcd_release(release)?, 2).with_flags(&flags))?;
     for (number, flags) in [
         (0, ["--backend-batch-interval=1h", "--snapshot-count=170"]),
         (1, ["--backend-batch-interval=1ms", "--experimental-compaction-batch-limit=2"]),
@@ -94,22 +97,22 @@ fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
     cluster.start_all()?;
     let mut workload = Workload::new(1, true);
     let mut api = JsonClient::wait_ready(cluster.member(0).address())?;
-    workload.prepare(&mut api)?;
+    workload.create_users_and_roles(&mut api)?;
     workload.run(&mut api, 100)?;
-    join_late(&mut cluster, &mut api)?;
+    add_member_via_snapshot(&mut cluster, &mut api)?;
     for round in 0..3 {
         let addresses = [0, 1, 2].map(|number| cluster.member(number).address());
         let mut api = JsonClient::wait_ready(addresses[round])?;
         if round == 2 {
-            api.v2("POST", "keys/in-order", "value=x")?;
-            workload.v2_auth(&mut api)?;
+            api.call_v2("POST", "keys/in-order", "value=x")?;
+            workload.send_v2_auth_request(&mut api)?;
         }
         thread::scope(|scope| {
             for address in addresses {
                 scope.spawn(move || {
                     let mut api = JsonClient::new(address);
-                    while api.v3("kv/put", &json!({"key": base64("load")})).is_ok()
-                        && api.v2("POST", "keys/queue", "value=x&ttl=1").is_ok()
+                    while api.call_v3("kv/put", &json!({"key": base64("load")})).is_ok()
+                        && api.call_v2("POST", "keys/queue", "value=x&ttl=1").is_ok()
                     {}
                 });
             }
@@ -123,7 +126,7 @@ fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
             cluster.start_all()?;
         }
     }
-    cluster.done()
+    cluster.mark_passed()
 }
 
 #[test]
@@ -137,21 +140,21 @@ fn healthy_members_of_3_5_have_equal_digests() -> anyhow::Result<()> {
 }
 
 #[test]
-fn import_of_3_4_begins_after_leases_and_compactions_that_its_index_omits() -> anyhow::Result<()> {
+fn import_of_3_4_skips_applied_entries_beyond_its_consistent_index() -> anyhow::Result<()> {
     let (mut cluster, mut api) = start_etcd(Release::V3_4, &[])?;
-    api.v3_ok("kv/put", &json!({"key": base64("a")}))?;
-    api.v3_ok("lease/grant", &json!({"TTL": 1000}))?;
-    api.v3_ok("kv/compaction", &json!({"revision": 2, "physical": true}))?;
+    api.call_v3_ok("kv/put", &json!({"key": base64("a")}))?;
+    api.call_v3_ok("lease/grant", &json!({"TTL": 1000}))?;
+    api.call_v3_ok("kv/compaction", &json!({"revision": 2, "physical": true}))?;
     let compaction = cluster.member(0).client()?.status()?.raft_index;
-    api.v3_ok("kv/put", &json!({"key": base64("b")}))?;
+    api.call_v3_ok("kv/put", &json!({"key": base64("b")}))?;
     cluster.member_mut(0).kill()?;
     let position = begin_import(&cluster, 0)?.position();
     ensure!(position.index.0 >= compaction, "{position:?}");
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// The digest after a fixed history in which one text is replaced.
-fn digest_with(old: &str, new: &str) -> anyhow::Result<Digest> {
+fn digest_with_replacement(old: &str, new: &str) -> anyhow::Result<Digest> {
     const HISTORY: &str = r#"
         lease/grant {"ID": 1, "TTL": 1000}
         lease/grant {"ID": 2, "TTL": 2000}
@@ -168,20 +171,20 @@ fn digest_with(old: &str, new: &str) -> anyhow::Result<Digest> {
     let (mut cluster, mut api) = start_etcd(Release::V3_5, &[])?;
     for (path, body) in HISTORY.replace(old, new).lines().filter_map(|line| line.trim().split_once(' ')) {
         match path.strip_prefix("v2/") {
-            Some(path) => api.v2("PUT", path, body)?,
-            None => api.v3_ok(path, &serde_json::from_str::<Value>(body)?)?,
+            Some(path) => api.call_v2("PUT", path, body)?,
+            None => api.call_v3_ok(path, &serde_json::from_str::<Value>(body)?)?,
         };
     }
     cluster.member_mut(0).kill()?;
     let mut import = begin_import(&cluster, 0)?;
-    import.advance(Index(u64::MAX))?;
-    cluster.done()?;
+    import.replay_until(Index(u64::MAX))?;
+    cluster.mark_passed()?;
     Ok(serde_json::from_str(&serde_json::to_string(&import.digest()?)?)?)
 }
 
 #[test]
 fn digest_names_the_part_that_differs() -> anyhow::Result<()> {
-    let original = digest_with("", "")?;
+    let original = digest_with_replacement("", "")?;
     let content = "keys: 1 at revision 3 on both, with different content or history";
     for (old, new, expected) in [
         ("word", "salt", None),
@@ -197,7 +200,7 @@ fn digest_names_the_part_that_differs() -> anyhow::Result<()> {
         ("_hidden/node", "node", Some("v2: 2 against 1")),
         ("/some", "/more", Some("v2 users and roles: 1 on both, with different content")),
     ] {
-        let changed = digest_with(old, new)?;
+        let changed = digest_with_replacement(old, new)?;
         let differences = original.differences(&changed);
         ensure!(differences == expected.as_slice(), "{old}: {differences:?}");
         ensure!((original == changed) == expected.is_none(), "{old}");

@@ -18,13 +18,14 @@ use serde_json::json;
 
 use self::api::{JsonClient, PASSWORDS};
 use self::workload::Workload;
-use super::copy;
+use super::copy_dir;
 
 /// One member, which starts quickly, and writes its database only where it must.
 fn start_etcd(release: Release, flags: &[&str]) -> anyhow::Result<(Cluster, JsonClient)> {
-    let settings = ClusterConfig::new(&Program::release(release)?, 1).timing(10, 100);
-    let cluster =
-        Cluster::start(&settings.flags(&["--bcrypt-cost=4", "--backend-batch-interval=1h"]).flags(flags))?;
+    let settings = ClusterConfig::new(&Program::etcd_release(release)?, 1).with_timing(10, 100);
+    let cluster = Cluster::start(
+        &settings.with_flags(&["--bcrypt-cost=4", "--backend-batch-interval=1h"]).with_flags(flags),
+    )?;
     let api = JsonClient::wait_ready(cluster.member(0).address())?;
     Ok((cluster, api))
 }
@@ -35,14 +36,14 @@ fn restart(cluster: &mut Cluster) -> anyhow::Result<JsonClient> {
 }
 
 /// Starts Kvorum on a copy of the stopped member's directory.
-fn swap_copy(etcd: &Cluster) -> anyhow::Result<(Cluster, JsonClient)> {
-    let mut kvorum = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1).timing(10, 100))?;
-    copy(&etcd.member(0).data_dir(), &kvorum.member(0).data_dir())?;
+fn start_kvorum_on_copy(etcd: &Cluster) -> anyhow::Result<(Cluster, JsonClient)> {
+    let mut kvorum = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1).with_timing(10, 100))?;
+    copy_dir(&etcd.member(0).data_dir(), &kvorum.member(0).data_dir())?;
     let api = restart(&mut kvorum)?;
     Ok((kvorum, api))
 }
 
-fn ensure_equal(etcd: &[String], kvorum: &[String]) -> anyhow::Result<()> {
+fn ensure_equal_state(etcd: &[String], kvorum: &[String]) -> anyhow::Result<()> {
     let only = |one: &[String], other: &[String]| {
         one.iter().filter(|line| !other.contains(line)).take(3).cloned().collect::<Vec<_>>().join("\n")
     };
@@ -59,7 +60,7 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
     let mut workload = Workload::new(seed, false);
     let snapshots = format!("--snapshot-count={}", workload.random.random_range(30..600));
     let (mut cluster, mut api) = start_etcd(Release::ALL[seed as usize % 2], &[&snapshots])?;
-    workload.prepare(&mut api)?;
+    workload.create_users_and_roles(&mut api)?;
     let count = workload.random.random_range(0..80);
     workload.run(&mut api, count)?;
 
@@ -68,12 +69,12 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
     let is_rewound = workload.random.random_ratio(3, 4);
     if is_rewound {
         cluster.member_mut(0).kill()?;
-        copy(&snap, &earlier)?;
+        copy_dir(&snap, &earlier)?;
         api = restart(&mut cluster)?;
     }
     workload.run(&mut api, 200)?;
     if workload.random.random_ratio(1, 4) {
-        workload.v2_auth(&mut api)?;
+        workload.send_v2_auth_request(&mut api)?;
     }
     cluster.member_mut(0).kill()?;
     if is_rewound {
@@ -81,12 +82,12 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
         fs::rename(&earlier, &snap)?;
     }
 
-    let (kvorum, mut swapped) = swap_copy(&cluster)?;
-    ensure_equal(
+    let (kvorum, mut swapped) = start_kvorum_on_copy(&cluster)?;
+    ensure_equal_state(
         &restart(&mut cluster)?.dump_state().context("etcd")?,
         &swapped.dump_state().context("Kvorum")?,
     )?;
-    kvorum.done().and(cluster.done())
+    kvorum.mark_passed().and(cluster.mark_passed())
 }
 
 fn check_seeds(seeds: Range<u64>) -> anyhow::Result<()> {
@@ -111,11 +112,11 @@ fn converted_random_history_matches_etcd_at_length() -> anyhow::Result<()> {
 
 /// Kills etcd. Kvorum must have the keys that it had before that.
 fn ensure_keys_survive(mut cluster: Cluster, mut api: JsonClient) -> anyhow::Result<()> {
-    let expected = api.history()?;
+    let expected = api.dump_history()?;
     cluster.member_mut(0).kill()?;
-    let (kvorum, mut swapped) = swap_copy(&cluster)?;
-    ensure_equal(&expected, &swapped.history()?)?;
-    kvorum.done().and(cluster.done())
+    let (kvorum, mut swapped) = start_kvorum_on_copy(&cluster)?;
+    ensure_equal_state(&expected, &swapped.dump_history()?)?;
+    kvorum.mark_passed().and(cluster.mark_passed())
 }
 
 #[test]
@@ -124,11 +125,11 @@ fn nested_put_that_etcd_acknowledged_under_nospace_is_kept() -> anyhow::Result<(
         let (cluster, mut api) = start_etcd(release, &["--quota-backend-bytes=1000000"])?;
         // It is refused before it is proposed, and raises the alarm.
         let refused =
-            api.v3("kv/put", &json!({"key": base64("large"), "value": base64(&"x".repeat(1_100_000))}))?;
+            api.call_v3("kv/put", &json!({"key": base64("large"), "value": base64(&"x".repeat(1_100_000))}))?;
         ensure!(refused.to_string().contains("space exceeded"), "{refused}");
         let put = |key| json!({"success": [{"request_put": {"key": base64(key)}}]});
-        ensure!(api.v3_ok("kv/txn", &put("refused")).is_err());
-        api.v3_ok("kv/txn", &json!({"success": [{"request_txn": put("nested")}]}))?;
+        ensure!(api.call_v3_ok("kv/txn", &put("refused")).is_err());
+        api.call_v3_ok("kv/txn", &json!({"success": [{"request_txn": put("nested")}]}))?;
         ensure_keys_survive(cluster, api)?;
     }
     Ok(())
@@ -139,21 +140,21 @@ fn single_member_keeps_refusing_transaction_whose_read_failed() -> anyhow::Resul
     for release in Release::ALL {
         let (cluster, mut api) = start_etcd(release, &[])?;
         api.add_root()?;
-        api.v3_ok("auth/user/add", &json!({"name": "ana", "password": PASSWORDS[0]}))?;
-        api.v3_ok("auth/role/add", &json!({"name": "red"}))?;
-        api.v3_ok(
+        api.call_v3_ok("auth/user/add", &json!({"name": "ana", "password": PASSWORDS[0]}))?;
+        api.call_v3_ok("auth/role/add", &json!({"name": "red"}))?;
+        api.call_v3_ok(
             "auth/role/grant",
             &json!({"name": "red", "perm": {"key": base64("a"), "permType": "READWRITE"}}),
         )?;
-        api.v3_ok("auth/user/grant", &json!({"user": "ana", "role": "red"}))?;
-        api.v3_ok("auth/enable", &json!({}))?;
+        api.call_v3_ok("auth/user/grant", &json!({"user": "ana", "role": "red"}))?;
+        api.call_v3_ok("auth/enable", &json!({}))?;
         api.log_in("ana")?;
         let put = json!({"key": base64("a")});
         for read in [json!({"key": base64("secret")}), json!({"key": base64("a"), "revision": 99})] {
             let txn = json!({"success": [{"request_range": read}, {"request_put": put}]});
-            ensure!(api.v3_ok("kv/txn", &txn).is_err());
+            ensure!(api.call_v3_ok("kv/txn", &txn).is_err());
         }
-        api.v3_ok("kv/put", &put)?;
+        api.call_v3_ok("kv/put", &put)?;
         api.log_in("root")?;
         ensure_keys_survive(cluster, api)?;
     }
@@ -166,15 +167,15 @@ fn snapshot_that_the_wal_has_not_recorded_is_ignored() -> anyhow::Result<()> {
     Workload::new(0, true).run(&mut api, 60)?;
     other.member_mut(0).terminate()?;
     let (cluster, mut api) = start_etcd(Release::V3_5, &[])?;
-    api.v3_ok("kv/put", &json!({"key": base64("own")}))?;
+    api.call_v3_ok("kv/put", &json!({"key": base64("own")}))?;
     let mut copied = 0;
     for file in fs::read_dir(other.member(0).data_dir().join("member/snap"))? {
         let path = file?.path();
         if path.extension().is_some_and(|extension| extension == "snap") {
-            copy(&path, &cluster.member(0).data_dir().join("member/snap"))?;
+            copy_dir(&path, &cluster.member(0).data_dir().join("member/snap"))?;
             copied += 1;
         }
     }
     ensure!(copied > 0, "there is no snapshot");
-    ensure_keys_survive(cluster, api).and(other.done())
+    ensure_keys_survive(cluster, api).and(other.mark_passed())
 }

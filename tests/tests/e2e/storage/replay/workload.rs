@@ -46,32 +46,34 @@ impl Workload {
         items[self.random.random_range(0..items.len())]
     }
 
-    fn one_in(&mut self, count: u32) -> bool {
+    fn chance_one_in(&mut self, count: u32) -> bool {
         self.random.random_ratio(1, count)
     }
 
     /// Creates users and roles with a few permissions.
-    pub(super) fn prepare(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
+    pub(super) fn create_users_and_roles(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
         api.add_root()?;
         for (user, role) in USERS.into_iter().zip(ROLES) {
-            api.v3_ok("auth/user/add", &json!({"name": user, "password": PASSWORDS[0]}))?;
-            api.v3_ok("auth/role/add", &json!({"name": role}))?;
-            api.v3_ok("auth/user/grant", &json!({"user": user, "role": role}))?;
+            api.call_v3_ok("auth/user/add", &json!({"name": user, "password": PASSWORDS[0]}))?;
+            api.call_v3_ok("auth/role/add", &json!({"name": role}))?;
+            api.call_v3_ok("auth/user/grant", &json!({"user": user, "role": role}))?;
             for _ in 0..3 {
-                api.v3_ok("auth/role/grant", &json!({"name": role, "perm": self.permission()}))?;
+                api.call_v3_ok("auth/role/grant", &json!({"name": role, "perm": self.random_permission()}))?;
             }
         }
-        if self.one_in(2) {
-            api.v3_ok("auth/enable", &json!({}))?;
+        if self.chance_one_in(2) {
+            api.call_v3_ok("auth/enable", &json!({}))?;
         }
         Ok(())
     }
 
     pub(super) fn run(&mut self, api: &mut JsonClient, count: usize) -> anyhow::Result<()> {
-        (0..count).try_for_each(|_| if self.one_in(4) { self.v2(api) } else { self.v3(api) })
+        (0..count).try_for_each(|_| {
+            if self.chance_one_in(4) { self.send_v2_request(api) } else { self.send_v3_request(api) }
+        })
     }
 
-    fn v3(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
+    fn send_v3_request(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
         let user = self.pick(&["root", "root", "root", "root", "ana", "ana", "bob", "nobody"]);
         api.log_in(user)?;
         self.has_open_delete = false;
@@ -81,22 +83,22 @@ impl Workload {
             29..51 => ("kv/txn", self.txn(user == "root", 0)),
             51..53 => ("kv/compaction", json!({"revision": self.old_revision()})),
             53..61 => {
-                self.lease += i64::from(!self.one_in(5));
+                self.lease += i64::from(!self.chance_one_in(5));
                 ("lease/grant", json!({"ID": self.lease.max(1), "TTL": self.random.random_range(1000..2000)}))
             }
-            61..66 => ("lease/revoke", json!({"ID": self.lease()})),
-            66..84 => self.auth(),
+            61..66 => ("lease/revoke", json!({"ID": self.random_lease_id()})),
+            66..84 => self.random_auth_request(),
             // Both are refused when they are applied.
             84 => ("cluster/member/remove", json!({"ID": 1})),
             85 => {
-                let members = api.v3("cluster/member/list", &json!({}))?;
+                let members = api.call_v3("cluster/member/list", &json!({}))?;
                 let Some(urls) = members["members"][0].get("peerURLs") else { return Ok(()) };
                 ("cluster/member/add", json!({"peerURLs": urls, "isLearner": true}))
             }
             _ if self.is_crash_safe => ("lease/grant", json!({"TTL": self.pick(&[0, 1, 3])})),
-            _ => ("maintenance/alarm", self.alarm()),
+            _ => ("maintenance/alarm", self.random_alarm_request()),
         };
-        let reply = api.v3(path, &body)?;
+        let reply = api.call_v3(path, &body)?;
         self.revision = self.revision.max(as_number(&reply["header"]["revision"]));
         Ok(())
     }
@@ -105,7 +107,7 @@ impl Workload {
         self.revision - self.random.random_range(-1..12)
     }
 
-    fn lease(&mut self) -> i64 {
+    fn random_lease_id(&mut self) -> i64 {
         (self.lease - self.random.random_range(-i64::from(!self.is_crash_safe)..3)).max(0)
     }
 
@@ -118,9 +120,9 @@ impl Workload {
     fn put(&mut self, has_options: bool) -> Value {
         let mut put = json!({"key": base64(self.pick(&KEYS)), "value": base64(self.pick(&["", "x", "y"]))});
         if has_options {
-            put["prev_kv"] = json!(self.one_in(4));
+            put["prev_kv"] = json!(self.chance_one_in(4));
             match self.random.random_range(0..8) {
-                0..3 => put["lease"] = json!(self.lease()),
+                0..3 => put["lease"] = json!(self.random_lease_id()),
                 // etcd overlooks that such a delete overlaps a later put, and panics if that needs the deleted key.
                 _ if self.has_open_delete => {}
                 3 => put["ignore_lease"] = json!(true),
@@ -134,7 +136,7 @@ impl Workload {
     fn delete(&mut self) -> Value {
         let mut delete = self.range();
         self.has_open_delete |= delete["range_end"] == base64("\0");
-        delete["prev_kv"] = json!(self.one_in(4));
+        delete["prev_kv"] = json!(self.chance_one_in(4));
         delete
     }
 
@@ -145,17 +147,17 @@ impl Workload {
             0 => ("VERSION", "version", json!(self.pick(&[0, 1, 2]))),
             1 => ("CREATE", "create_revision", json!(self.old_revision())),
             2 => ("MOD", "mod_revision", json!(self.old_revision())),
-            3 => ("LEASE", "lease", json!(self.lease())),
+            3 => ("LEASE", "lease", json!(self.random_lease_id())),
             _ => ("VALUE", "value", json!(base64("x"))),
         };
         (compare["target"], compare[field]) = (json!(target), value);
         let mut branch = || -> Vec<Value> {
-            (0..self.random.random_range(1..3)).map(|_| self.operation(is_root, depth)).collect()
+            (0..self.random.random_range(1..3)).map(|_| self.random_txn_op(is_root, depth)).collect()
         };
         json!({"compare": [compare], "success": branch(), "failure": branch()})
     }
 
-    fn operation(&mut self, is_root: bool, depth: usize) -> Value {
+    fn random_txn_op(&mut self, is_root: bool, depth: usize) -> Value {
         match self.random.random_range(0..10) {
             0..3 if is_root && depth < 2 => json!({"request_txn": self.txn(is_root, depth + 1)}),
             3 if is_root => {
@@ -168,17 +170,17 @@ impl Workload {
         }
     }
 
-    fn permission(&mut self) -> Value {
+    fn random_permission(&mut self) -> Value {
         let (key, end) = self.pick(&[("a", ""), ("a", "c"), ("a", "\0"), ("b", ""), ("b", "d"), ("c", "\0")]);
         let access = self.pick(&["READ", "WRITE", "READWRITE", "READWRITE"]);
         json!({"key": base64(key), "range_end": base64(end), "permType": access})
     }
 
-    fn auth(&mut self) -> (&'static str, Value) {
+    fn random_auth_request(&mut self) -> (&'static str, Value) {
         let (user, role, password) = (self.pick(&USERS), self.pick(&ROLES), self.pick(&PASSWORDS));
         match self.random.random_range(0..20) {
             0..2 => {
-                let options = json!({"no_password": self.one_in(4)});
+                let options = json!({"no_password": self.chance_one_in(4)});
                 ("auth/user/add", json!({"name": user, "password": password, "options": options}))
             }
             2 => ("auth/user/delete", json!({"name": user})),
@@ -189,9 +191,9 @@ impl Workload {
             8 => ("auth/user/revoke", json!({"name": user, "role": self.pick(&[role, "root"])})),
             9 => ("auth/role/add", json!({"name": role})),
             10 => ("auth/role/delete", json!({"role": role})),
-            11..15 => ("auth/role/grant", json!({"name": role, "perm": self.permission()})),
+            11..15 => ("auth/role/grant", json!({"name": role, "perm": self.random_permission()})),
             15..17 => {
-                let range = self.permission();
+                let range = self.random_permission();
                 (
                     "auth/role/revoke",
                     json!({"role": role, "key": range["key"], "range_end": range["range_end"]}),
@@ -203,8 +205,8 @@ impl Workload {
     }
 
     /// Disarms more often than it raises, so that about half of a history has no alarm.
-    fn alarm(&mut self) -> Value {
-        if !self.alarms.is_empty() && !self.one_in(4) {
+    fn random_alarm_request(&mut self) -> Value {
+        if !self.alarms.is_empty() && !self.chance_one_in(4) {
             let mut alarm = self.alarms.swap_remove(self.random.random_range(0..self.alarms.len()));
             alarm["action"] = json!("DEACTIVATE");
             return alarm;
@@ -215,7 +217,7 @@ impl Workload {
         alarm
     }
 
-    fn v2(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
+    fn send_v2_request(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
         let method = self.pick(&["PUT", "PUT", "PUT", "PUT", "POST", "DELETE"]);
         let index = format!("prevIndex={}", (self.v2_index - self.random.random_range(0..3)).max(1));
         let condition = self.pick(&["", "", "", "prevExist=true", "prevExist=false", "prevValue=x", &index]);
@@ -227,13 +229,13 @@ impl Workload {
         let (short, bytes) = if self.is_crash_safe { ("ttl=1", "value=%F0%9F%FF") } else { ("", content) };
         let (ttl, content) = (self.pick(&["", short, "ttl=5000"]), self.pick(&[content, content, bytes]));
         let reply =
-            api.v2(method, &format!("keys/{}?{condition}&{content}&{ttl}", self.pick(&V2_PATHS)), "")?;
+            api.call_v2(method, &format!("keys/{}?{condition}&{content}&{ttl}", self.pick(&V2_PATHS)), "")?;
         self.v2_index = self.v2_index.max(as_number(&reply["node"]["modifiedIndex"]));
         Ok(())
     }
 
     /// Changes v2 users and roles. This is slow, because etcd's bcrypt cost is fixed for them.
-    pub(super) fn v2_auth(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
+    pub(super) fn send_v2_auth_request(&mut self, api: &mut JsonClient) -> anyhow::Result<()> {
         let role = json!({"role": "red", "permissions": {"kv": {"read": ["/dir/*"], "write": ["/a"]}}});
         let revoke = json!({"role": "red", "revoke": {"kv": {"write": ["/a"]}}});
         for (method, path, body) in [
@@ -245,8 +247,8 @@ impl Workload {
             ("DELETE", "roles/guest", String::new()),
             ("DELETE", self.pick(&["users/ana", "roles/red", "enable"]), String::new()),
         ] {
-            if !self.one_in(5) {
-                api.v2_as_root(method, &format!("auth/{path}"), &body)?;
+            if !self.chance_one_in(5) {
+                api.call_v2_as_root(method, &format!("auth/{path}"), &body)?;
             }
         }
         Ok(())

@@ -13,70 +13,70 @@ use super::{LARGE, Server, TIMEOUT, list, read_lists, run, start};
 #[test]
 fn stalled_connection_does_not_delay_another_of_its_client() -> anyhow::Result<()> {
     let server = Server::start()?;
-    let stalled = server.stall(&[&server.connect(2)?])?;
-    ensure!(used_share(&server)? <= 0.5);
-    check_served(&server, &server.connect(2)?)?;
+    let stalled = server.send_unread_lists(&[&server.connect(2)?])?;
+    ensure!(used_capacity_ratio(&server)? <= 0.5);
+    check_list_served(&server, &server.connect(2)?)?;
     read_lists(stalled)?;
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
 fn stalled_client_does_not_delay_another_and_is_logged() -> anyhow::Result<()> {
     let server = Server::start()?;
     let (_, stalled) = server.stall_connections(|_| server.connect(2))?;
-    ensure!(used_share(&server)? <= 0.75);
-    check_served(&server, &server.connect(3)?)?;
-    ensure_logged(&server, "127.0.0.2")?;
+    ensure!(used_capacity_ratio(&server)? <= 0.75);
+    check_list_served(&server, &server.connect(3)?)?;
+    ensure_queue_warning(&server, "127.0.0.2")?;
     ensure!(queues::metric(server.address, "oldest_seconds", LARGE)? > 0.0);
     read_lists(stalled)?;
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
 fn metrics_listener_shows_client_queues() -> anyhow::Result<()> {
     let monitor = std::net::SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
     let server = Server::with_flags(&[&format!("--listen-metrics-urls=http://{monitor}")])?;
-    let stalled = server.stall(&[&server.connect(2)?])?;
+    let stalled = server.send_unread_lists(&[&server.connect(2)?])?;
     ensure!(queues::length(monitor, LARGE)? > 0);
     read_lists(stalled)?;
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
 fn two_users_on_one_address_are_two_clients() -> anyhow::Result<()> {
-    let server = with_users()?;
+    let server = start_with_users()?;
     let (ana, root) = (token(&server, "ana", "word")?, token(&server, "root", "secret")?);
     let connect = |token| server.connect(1)?.with_token(token);
     let (_, stalled) = server.stall_connections(|_| connect(&ana))?;
-    check_served(&server, &connect(&root)?)?;
-    ensure_logged(&server, "ana")?;
+    check_list_served(&server, &connect(&root)?)?;
+    ensure_queue_warning(&server, "ana")?;
     read_lists(stalled)?;
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
 fn one_user_on_several_addresses_is_one_client() -> anyhow::Result<()> {
-    let server = with_users()?;
+    let server = start_with_users()?;
     // Each connection has a token of its own.
     let connect = |number| server.connect(2 + number)?.with_token(&token(&server, "ana", "word")?);
     let (_, stalled) = server.stall_connections(connect)?;
-    ensure!(used_share(&server)? <= 0.75, "the user holds more than the share of one client");
+    ensure!(used_capacity_ratio(&server)? <= 0.75, "the user holds more than the share of one client");
     read_lists(stalled)?;
-    server.done()
+    server.mark_passed()
 }
 
 /// Reads a list while others go on waiting.
-fn check_served(server: &Server, connection: &Connection) -> anyhow::Result<()> {
+fn check_list_served(server: &Server, connection: &Connection) -> anyhow::Result<()> {
     read_lists(start(connection, "Range", &list(), 1))?;
-    server.ensure_waiting(LARGE)
+    server.ensure_queue_not_empty(LARGE)
 }
 
-fn used_share(server: &Server) -> anyhow::Result<f64> {
+fn used_capacity_ratio(server: &Server) -> anyhow::Result<f64> {
     Ok(queues::metric(server.address, "used", LARGE)? / queues::metric(server.address, "capacity", LARGE)?)
 }
 
 /// Waits for the warning about the queue of lists. It must name the client, which no metric may do.
-fn ensure_logged(server: &Server, client: &str) -> anyhow::Result<()> {
+fn ensure_queue_warning(server: &Server, client: &str) -> anyhow::Result<()> {
     let find = || {
         let log = server.cluster.member(0).log();
         let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -92,7 +92,7 @@ fn ensure_logged(server: &Server, client: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn with_users() -> anyhow::Result<Server> {
+fn start_with_users() -> anyhow::Result<Server> {
     let server = Server::start()?;
     let endpoints = format!("--endpoints=http://{}", server.address);
     create_users(|command| kvorumctl(&[&[endpoints.as_str()], command].concat()).map(drop))?;

@@ -4,9 +4,9 @@
 //! returned. Most also read their stalled responses in the end, which shows that none was ended to let others pass.
 
 mod fairness;
+mod queued_requests;
 mod small_requests;
 mod stalls;
-mod waiting;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl Server {
     }
 
     fn with_flags(flags: &[&str]) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).flags(flags))?;
+        let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(flags))?;
         let server = Self { address: cluster.member(0).address(), cluster };
         server.fill("key-")?;
         Ok(server)
@@ -50,7 +50,8 @@ impl Server {
 
     fn fill(&self, prefix: &str) -> anyhow::Result<()> {
         let client = Client::with_timeout(self.address, TIMEOUT)?;
-        (0..VALUES).try_for_each(|number| client.put(&format!("{prefix}{number}"), &value(number)).map(drop))
+        (0..VALUES)
+            .try_for_each(|number| client.put(&format!("{prefix}{number}"), &large_value(number)).map(drop))
     }
 
     /// Connects from 127.0.0.`host`.
@@ -59,41 +60,41 @@ impl Server {
     }
 
     /// Sends [`LIST_COUNT`] lists on each connection, and returns when each list is either answered or waiting.
-    fn stall(&self, connections: &[&Connection]) -> anyhow::Result<Vec<Call>> {
+    fn send_unread_lists(&self, connections: &[&Connection]) -> anyhow::Result<Vec<Call>> {
         let calls: Vec<Call> = connections
             .iter()
             .flat_map(|connection| start(connection, "Range", &list(), LIST_COUNT))
             .collect();
-        self.wait_settled(LARGE, &calls)?;
+        self.wait_queued_or_answered(LARGE, &calls)?;
         Ok(calls)
     }
 
-    /// Like [`Self::stall`], with a connection for each list. So only the shares of clients limit them.
+    /// Like [`Self::send_unread_lists`], with a connection for each list. So only the shares of clients limit them.
     fn stall_connections(
         &self,
         connect: impl Fn(u8) -> anyhow::Result<Connection>,
     ) -> anyhow::Result<(Vec<Connection>, Vec<Call>)> {
         let connections = (0..LIST_COUNT as u8).map(connect).collect::<anyhow::Result<Vec<_>>>()?;
         let calls: Vec<Call> = connections.iter().flat_map(|one| start(one, "Range", &list(), 1)).collect();
-        self.wait_settled(LARGE, &calls)?;
+        self.wait_queued_or_answered(LARGE, &calls)?;
         Ok((connections, calls))
     }
 
     /// Waits until some of these unary calls wait in `queue`, and all others are answered.
-    fn wait_settled(&self, queue: &str, calls: &[Call]) -> anyhow::Result<usize> {
+    fn wait_queued_or_answered(&self, queue: &str, calls: &[Call]) -> anyhow::Result<usize> {
         let unanswered = || calls.iter().filter(|call| !call.is_answered()).count();
         queues::wait_length(self.address, queue, |length| length > 0 && length == unanswered())
             .with_context(|| format!("{} of {} calls are not answered", unanswered(), calls.len()))
     }
 
-    fn ensure_waiting(&self, queue: &str) -> anyhow::Result<()> {
+    fn ensure_queue_not_empty(&self, queue: &str) -> anyhow::Result<()> {
         ensure!(queues::length(self.address, queue)? > 0, "nothing waits in {queue} any more");
         Ok(())
     }
 
-    fn done(self) -> anyhow::Result<()> {
+    fn mark_passed(self) -> anyhow::Result<()> {
         queues::wait_idle(self.address)?;
-        self.cluster.done()
+        self.cluster.mark_passed()
     }
 }
 
@@ -109,11 +110,11 @@ fn start(connection: &Connection, method: &str, request: &impl Message, count: u
 /// Starts puts of 1 MiB that lack their last byte until their responses are read.
 fn start_uploads(connection: &Connection, count: usize) -> Vec<Call> {
     let _runtime = runtime().enter();
-    connection.start_incomplete("Put", &put("upload", "u".repeat(1 << 20)), count)
+    connection.start_incomplete_calls("Put", &put("upload", "u".repeat(1 << 20)), count)
 }
 
 /// Reads all responses at the same time. Returns what `check` says about the messages of each, or its error.
-fn read_each<M: Message + Default + 'static>(
+fn read_responses<M: Message + Default + 'static>(
     calls: Vec<Call>,
     check: fn(Vec<M>) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<Result<anyhow::Result<()>, tonic::Status>>> {
@@ -121,16 +122,16 @@ fn read_each<M: Message + Default + 'static>(
     run(async { Ok(calls.into_iter().map(read).collect::<JoinSet<_>>().join_all().await) })
 }
 
-/// Like [`read_each`], and all calls must succeed.
-fn read_all<M: Message + Default + 'static>(
+/// Like [`read_responses`], and all calls must succeed.
+fn read_all_ok<M: Message + Default + 'static>(
     calls: Vec<Call>,
     check: fn(Vec<M>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    read_each(calls, check)?.into_iter().try_for_each(|result| result?)
+    read_responses(calls, check)?.into_iter().try_for_each(|result| result?)
 }
 
 fn read_lists(calls: Vec<Call>) -> anyhow::Result<()> {
-    read_all(calls, check_list)
+    read_all_ok(calls, check_list)
 }
 
 /// Fails unless the parts together have all values.
@@ -141,11 +142,14 @@ fn check_list(parts: Vec<RangeResponse>) -> anyhow::Result<()> {
 /// Fails unless these are the first `count` values.
 fn check_values(pairs: &[KeyValue], count: usize) -> anyhow::Result<()> {
     ensure!(pairs.len() == count, "{} of {count} keys have arrived", pairs.len());
-    ensure!(pairs.iter().enumerate().all(|(number, pair)| pair.value == value(number)), "a value is damaged");
+    ensure!(
+        pairs.iter().enumerate().all(|(number, pair)| pair.value == large_value(number)),
+        "a value is damaged"
+    );
     Ok(())
 }
 
-fn value(number: usize) -> String {
+fn large_value(number: usize) -> String {
     number.to_string().repeat(VALUE_BYTES)
 }
 

@@ -23,10 +23,10 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::waiting::{check_two_values, two_values};
+use super::queued_requests::{check_two_values, range_of_two_values};
 use super::{
-    LARGE, Server, VALUES, check_values, get, list, put, read_all, read_lists, run, start, start_uploads,
-    txn, value,
+    LARGE, Server, VALUES, check_values, get, large_value, list, put, read_all_ok, read_lists, run, start,
+    start_uploads, txn,
 };
 
 const LEASE_SECONDS: i64 = 600;
@@ -118,7 +118,7 @@ fn check_all_served(server: &Server, queue: &str, mut earlier: QuietClient) -> a
     queues::wait_length(server.address, queue, |length| length > 0)?;
     earlier.check_served()?;
     QuietClient::start(&earlier.connection)?.check_served()?;
-    server.ensure_waiting(queue)
+    server.ensure_queue_not_empty(queue)
 }
 
 #[test]
@@ -126,10 +126,10 @@ fn small_requests_pass_waiting_lists_of_their_connection() -> anyhow::Result<()>
     let server = Server::start()?;
     let connection = server.connect(1)?;
     let quiet = QuietClient::start(&connection)?;
-    let stalled = server.stall(&[&connection, &server.connect(2)?])?;
+    let stalled = server.send_unread_lists(&[&connection, &server.connect(2)?])?;
     check_all_served(&server, LARGE, quiet)?;
     read_lists(stalled)?;
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
@@ -137,10 +137,10 @@ fn small_requests_pass_waiting_range_streams_of_their_connection() -> anyhow::Re
     let server = Server::start()?;
     let connection = server.connect(1)?;
     let quiet = QuietClient::start(&connection)?;
-    let stalled = start(&connection, "RangeStream", &two_values(), 200);
+    let stalled = start(&connection, "RangeStream", &range_of_two_values(), 200);
     check_all_served(&server, LARGE, quiet)?;
-    read_all(stalled, check_two_values)?;
-    server.done()
+    read_all_ok(stalled, check_two_values)?;
+    server.mark_passed()
 }
 
 #[test]
@@ -153,24 +153,24 @@ fn small_requests_pass_waiting_uploads_of_their_connection() -> anyhow::Result<(
     // A connection may upload 32 MiB at once.
     queues::wait_length(server.address, "uploads", |length| length >= UPLOADS - 32)?;
     check_all_served(&server, "uploads", quiet)?;
-    read_all(uploads, |_: Vec<PutResponse>| Ok(()))?;
+    read_all_ok(uploads, |_: Vec<PutResponse>| Ok(()))?;
     let written = run(async { Ok(KvClient::new(connection).range(get("upload")).await?.into_inner()) })?;
     ensure!(written.kvs.first().map(|pair| pair.version) == Some(UPLOADS as i64));
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
 fn writes_with_large_responses_are_answered_while_readers_are_paused() -> anyhow::Result<()> {
     let server = Server::start()?;
     let connections = [server.connect(2)?, server.connect(3)?];
-    let lists = server.stall(&connections.each_ref())?;
+    let lists = server.send_unread_lists(&connections.each_ref())?;
     let gets: Vec<_> = connections.iter().flat_map(|one| start(one, "Range", &get("key-0"), 48)).collect();
-    server.wait_settled("medium-responses", &gets)?;
+    server.wait_queued_or_answered("medium-responses", &gets)?;
 
     server.fill("old-")?;
     let mut kv = KvClient::new(server.connect(4)?).max_decoding_message_size(usize::MAX);
     run(async {
-        let request = PutRequest { prev_kv: true, ..put("old-0", value(0)) };
+        let request = PutRequest { prev_kv: true, ..put("old-0", large_value(0)) };
         check_values(kv.put(request).await.context("put")?.into_inner().prev_kv.as_slice(), 1)?;
         let request = txn([Op::RequestPut(put("small", String::new())), Op::RequestRange(list())]);
         let mut reply = kv.txn(request).await.context("txn")?.into_inner();
@@ -178,13 +178,16 @@ fn writes_with_large_responses_are_answered_while_readers_are_paused() -> anyhow
             bail!("no range");
         };
         check_values(&range.kvs, VALUES)?;
-        check_values(&kv.delete_range(delete_old()).await.context("delete")?.get_ref().prev_kvs, VALUES)
+        check_values(
+            &kv.delete_range(delete_old_keys_request()).await.context("delete")?.get_ref().prev_kvs,
+            VALUES,
+        )
     })?;
     read_lists(lists)?;
-    read_all(gets, |replies: Vec<RangeResponse>| {
+    read_all_ok(gets, |replies: Vec<RangeResponse>| {
         check_values(&replies.first().context("no message")?.kvs, 1)
     })?;
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
@@ -192,18 +195,18 @@ fn write_waits_for_response_memory_before_it_executes() -> anyhow::Result<()> {
     let server = Server::start()?;
     server.fill("old-")?;
     let connection = server.connect(2)?;
-    let lists = server.stall(&[&connection])?;
+    let lists = server.send_unread_lists(&[&connection])?;
     let waiting = queues::length(server.address, LARGE)?;
-    let delete = start(&connection, "DeleteRange", &delete_old(), 1);
+    let delete = start(&connection, "DeleteRange", &delete_old_keys_request(), 1);
     queues::wait_length(server.address, LARGE, |length| length == waiting + 1)?;
     ensure!(server.cluster.member(0).client()?.get("old-0")?.is_some(), "the waiting write was executed");
     read_lists(lists)?;
-    read_all(delete, |replies: Vec<DeleteRangeResponse>| {
+    read_all_ok(delete, |replies: Vec<DeleteRangeResponse>| {
         check_values(&replies.first().context("no message")?.prev_kvs, VALUES)
     })?;
-    server.done()
+    server.mark_passed()
 }
 
-fn delete_old() -> DeleteRangeRequest {
+fn delete_old_keys_request() -> DeleteRangeRequest {
     DeleteRangeRequest { key: "old-".into(), range_end: "old.".into(), prev_kv: true }
 }

@@ -9,11 +9,11 @@ use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutResponse, RangeResponse};
 
+use super::queued_requests::json_list;
 use super::small_requests::QuietClient;
-use super::waiting::json_list;
 use super::{
-    LARGE, LIST_COUNT, Server, TIMEOUT, check_list, check_values, get, list, read_all, read_each, run, start,
-    start_uploads,
+    LARGE, LIST_COUNT, Server, TIMEOUT, check_list, check_values, get, list, read_all_ok, read_responses,
+    run, start, start_uploads,
 };
 
 /// The limit, less what the member's clock may be coarse.
@@ -31,22 +31,22 @@ fn stalled_response_is_evicted_only_if_others_wait() -> anyhow::Result<()> {
     until(TIMEOUT, || (slow.is_answered() && unneeded[0].is_answered()).then_some(()))
         .context("no response")?;
     let slow = runtime().spawn(slow.read_slowly(Duration::from_millis(80)));
-    let stalled = server.stall(&[&connection])?;
+    let stalled = server.send_unread_lists(&[&connection])?;
 
     until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no response is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "a response was ended after {:?}", began.elapsed());
     run(async { check_list(slow.await?.context("the slow reader was ended")?) })?;
     let (served, ended): (Vec<_>, Vec<_>) =
-        read_each(stalled, check_list)?.into_iter().partition(Result::is_ok);
+        read_responses(stalled, check_list)?.into_iter().partition(Result::is_ok);
     ensure!(!ended.is_empty() && ended.len() == evicted_count(&server)?, "ended: {ended:?}");
     ensure!(!served.is_empty(), "the calls that waited were ended too");
     served.into_iter().try_for_each(|result| result?)?;
-    read_all(unneeded, |replies: Vec<RangeResponse>| {
+    read_all_ok(unneeded, |replies: Vec<RangeResponse>| {
         check_values(&replies.first().context("no message")?.kvs, 1)
     })?;
     quiet.check_served()?;
     drop(quiet);
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn stalled_http1_response_is_evicted_if_others_wait() -> anyhow::Result<()> {
     let broken = replies.iter().filter(|reply| reply.is_err()).count();
     ensure!(broken == evicted_count(&server)? && broken < LIST_COUNT, "{broken} transfers are broken");
     ensure!(replies.iter().flatten().all(|reply| reply.status == 200 && reply.body.ends_with(b"}")));
-    server.done()
+    server.mark_passed()
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn stalled_upload_is_evicted_but_connection_survives() -> anyhow::Result<()> {
     queues::wait_length(server.address, "uploads", |length| length > 0)?;
     until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no upload is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "an upload was ended after {:?}", began.elapsed());
-    let results = read_each(stalled, |_: Vec<PutResponse>| Ok(()))?;
+    let results = read_responses(stalled, |_: Vec<PutResponse>| Ok(()))?;
     let served = results.iter().filter(|result| result.is_ok()).count();
     ensure!(served > 0 && results.len() - served == evicted_count(&server)?, "{results:?}");
     let written = run(async { Ok(KvClient::new(connection).range(get("upload")).await?.into_inner()) })?;
@@ -89,7 +89,7 @@ fn stalled_upload_is_evicted_but_connection_survives() -> anyhow::Result<()> {
     );
     quiet.check_served()?;
     drop(quiet);
-    server.done()
+    server.mark_passed()
 }
 
 fn evicted_count(server: &Server) -> anyhow::Result<usize> {

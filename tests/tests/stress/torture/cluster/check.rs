@@ -62,10 +62,10 @@ pub(crate) fn check_with_other_writers(
         missing: BTreeMap::new(),
         observed_unknown: BTreeSet::new(),
     };
-    check.place_acknowledged()?;
-    check.place_observed()?;
+    check.assign_acknowledged_writes()?;
+    check.assign_observed_writes()?;
     check.check_reads()?;
-    check.check_swaps()?;
+    check.check_compare_and_swaps()?;
     check.check_deletes()?;
     check.check_real_time_order()?;
     check.check_revision_gaps(other_revisions)?;
@@ -73,7 +73,7 @@ pub(crate) fn check_with_other_writers(
 }
 
 impl<'a> Checker<'a> {
-    fn place_acknowledged(&mut self) -> anyhow::Result<()> {
+    fn assign_acknowledged_writes(&mut self) -> anyhow::Result<()> {
         for (number, operation) in self.operations.iter().enumerate() {
             let value = match &operation.kind {
                 OpKind::Put(value) | OpKind::Swap(_, value) => Some(value.as_str()),
@@ -83,13 +83,13 @@ impl<'a> Checker<'a> {
                 ensure!(self.writers.insert(value, number).is_none(), "the test writes {value} twice");
             }
             if let Outcome::Written(revision) = operation.outcome {
-                self.place(operation.key, revision, KeyState { value, writer: number })?;
+                self.assign_revision(operation.key, revision, KeyState { value, writer: number })?;
             }
         }
         Ok(())
     }
 
-    fn place(&mut self, key: usize, revision: i64, state: KeyState<'a>) -> anyhow::Result<()> {
+    fn assign_revision(&mut self, key: usize, revision: i64, state: KeyState<'a>) -> anyhow::Result<()> {
         let by = state.writer;
         if let Some(other) = self.revisions.insert(revision, by) {
             bail!(
@@ -103,7 +103,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Places the values that were read. Each must be known, or come from a write with an unknown outcome.
-    fn place_observed(&mut self) -> anyhow::Result<()> {
+    fn assign_observed_writes(&mut self) -> anyhow::Result<()> {
         for operation in self.operations {
             let Outcome::Read(at, Some((value, written))) = &operation.outcome else { continue };
             ensure!(written <= at, "the value has a later revision than the read: {operation:?}");
@@ -123,7 +123,11 @@ impl<'a> Checker<'a> {
                         OpKind::Put(value) | OpKind::Swap(_, value) => value.as_str(),
                         OpKind::Get | OpKind::Delete => bail!("this operation writes nothing: {writer:?}"),
                     };
-                    self.place(operation.key, *written, KeyState { value: Some(writer_value), writer: by })?;
+                    self.assign_revision(
+                        operation.key,
+                        *written,
+                        KeyState { value: Some(writer_value), writer: by },
+                    )?;
                 }
                 _ => bail!("written at another revision: {operation:?}, {writer:?}"),
             }
@@ -142,13 +146,18 @@ impl<'a> Checker<'a> {
         reads.sort_by_key(|(at, _)| *at);
         for (at, operation) in reads {
             let Outcome::Read(_, seen) = &operation.outcome else { continue };
-            self.check_visible(operation, at, seen.as_ref().map(|(_, written)| *written))?;
+            self.check_value_visible(operation, at, seen.as_ref().map(|(_, written)| *written))?;
         }
         Ok(())
     }
 
     /// Checks that at revision `at`, the operation could see a value written at `seen`, or no value.
-    fn check_visible(&mut self, operation: &Operation, at: i64, seen: Option<i64>) -> anyhow::Result<()> {
+    fn check_value_visible(
+        &mut self,
+        operation: &Operation,
+        at: i64,
+        seen: Option<i64>,
+    ) -> anyhow::Result<()> {
         let line = self.key_histories.get(&operation.key);
         let newest = line.and_then(|line| line.range(..=at).next_back());
         let newest = newest.map(|(written, state)| (*written, state.value.is_some(), state.writer));
@@ -170,7 +179,7 @@ impl<'a> Checker<'a> {
     }
 
     /// A swap must succeed if it finds the expected revision, and only then.
-    fn check_swaps(&mut self) -> anyhow::Result<()> {
+    fn check_compare_and_swaps(&mut self) -> anyhow::Result<()> {
         for operation in self.operations {
             let (OpKind::Swap(expected, _), Outcome::Read(_, seen)) = (&operation.kind, &operation.outcome)
             else {
@@ -183,7 +192,7 @@ impl<'a> Checker<'a> {
         for (revision, by) in happened {
             let operation = self.operations.get(by).context("an operation that was placed")?;
             let OpKind::Swap(expected, _) = operation.kind else { continue };
-            self.check_visible(operation, revision - 1, (expected != 0).then_some(expected))?;
+            self.check_value_visible(operation, revision - 1, (expected != 0).then_some(expected))?;
         }
         Ok(())
     }

@@ -15,11 +15,11 @@ fn put(value: &str, at: i64, began: u64, ended: u64) -> Operation {
     operation(OpKind::Put(value.to_owned()), Outcome::Written(at), began, ended)
 }
 
-fn lost_put(value: &str, began: u64) -> Operation {
+fn put_with_unknown_outcome(value: &str, began: u64) -> Operation {
     operation(OpKind::Put(value.to_owned()), Outcome::Unknown, began, began + 1)
 }
 
-fn swap(expected: i64, value: &str, at: i64, began: u64) -> Operation {
+fn successful_cas(expected: i64, value: &str, at: i64, began: u64) -> Operation {
     operation(OpKind::Swap(expected, value.to_owned()), Outcome::Written(at), began, began + 1)
 }
 
@@ -28,7 +28,7 @@ fn get(at: i64, seen: Option<(&str, i64)>, began: u64, ended: u64) -> Operation 
     operation(OpKind::Get, Outcome::Read(at, seen), began, ended)
 }
 
-fn failed_swap(expected: i64, at: i64, seen: Option<(&str, i64)>, began: u64) -> Operation {
+fn failed_cas(expected: i64, at: i64, seen: Option<(&str, i64)>, began: u64) -> Operation {
     Operation { kind: OpKind::Swap(expected, "unwritten".to_owned()), ..get(at, seen, began, began + 1) }
 }
 
@@ -39,16 +39,21 @@ fn remove(outcome: Outcome, began: u64) -> Operation {
 #[test]
 fn linearizable_histories_pass() {
     let good: [&[Operation]; 8] = [
-        &[put("a", 2, 0, 1), failed_swap(0, 2, Some(("a", 2)), 2)],
+        &[put("a", 2, 0, 1), failed_cas(0, 2, Some(("a", 2)), 2)],
         &[get(1, None, 0, 1), put("a", 2, 2, 3), get(2, Some(("a", 2)), 4, 5)],
         // A read that overlaps a write can see either state.
         &[put("a", 2, 0, 1), put("b", 3, 2, 9), get(2, Some(("a", 2)), 3, 4)],
         &[put("a", 2, 0, 1), put("b", 3, 2, 9), get(3, Some(("b", 3)), 3, 4)],
         // A write without a response may be executed later or never.
-        &[lost_put("a", 0), put("b", 2, 5, 6), get(3, Some(("a", 3)), 7, 8)],
-        &[lost_put("a", 0), put("b", 2, 5, 6), put("c", 4, 7, 8)],
+        &[put_with_unknown_outcome("a", 0), put("b", 2, 5, 6), get(3, Some(("a", 3)), 7, 8)],
+        &[put_with_unknown_outcome("a", 0), put("b", 2, 5, 6), put("c", 4, 7, 8)],
         &[put("a", 2, 0, 1), remove(Outcome::Unknown, 2), get(3, None, 4, 5), put("b", 4, 6, 7)],
-        &[put("a", 2, 0, 1), swap(2, "b", 3, 2), remove(Outcome::Written(4), 4), swap(0, "c", 5, 6)],
+        &[
+            put("a", 2, 0, 1),
+            successful_cas(2, "b", 3, 2),
+            remove(Outcome::Written(4), 4),
+            successful_cas(0, "c", 5, 6),
+        ],
     ];
     for history in good {
         check(history).unwrap_or_else(|error| panic!("{history:?}\nwas refused: {error:#}"));
@@ -58,16 +63,19 @@ fn linearizable_histories_pass() {
 #[test]
 fn each_linearizability_violation_is_detected() {
     let bad: [(&str, &[Operation]); 14] = [
-        ("a swap that should have succeeded", &[put("a", 2, 0, 1), failed_swap(2, 2, Some(("a", 2)), 2)]),
-        ("a creation that should have succeeded", &[failed_swap(0, 1, None, 0)]),
+        ("a swap that should have succeeded", &[put("a", 2, 0, 1), failed_cas(2, 2, Some(("a", 2)), 2)]),
+        ("a creation that should have succeeded", &[failed_cas(0, 1, None, 0)]),
         ("a stale read", &[put("a", 2, 0, 1), put("b", 3, 2, 3), get(2, Some(("a", 2)), 4, 5)]),
         ("a stale value", &[put("a", 2, 0, 1), put("b", 3, 2, 3), get(3, Some(("a", 2)), 4, 5)]),
         ("a lost write", &[put("a", 2, 0, 1), get(2, None, 2, 3)]),
         ("a value that was never written", &[get(2, Some(("x", 2)), 0, 1)]),
         ("a revision used twice", &[put("a", 2, 0, 1), put("b", 2, 0, 1)]),
         ("a write before its time", &[put("a", 3, 0, 1), put("b", 2, 2, 3)]),
-        ("a swap that should have failed", &[put("a", 2, 0, 1), put("b", 3, 2, 3), swap(2, "c", 4, 4)]),
-        ("a swap of what was there", &[put("a", 2, 0, 1), swap(0, "c", 3, 4)]),
+        (
+            "a swap that should have failed",
+            &[put("a", 2, 0, 1), put("b", 3, 2, 3), successful_cas(2, "c", 4, 4)],
+        ),
+        ("a swap of what was there", &[put("a", 2, 0, 1), successful_cas(0, "c", 3, 4)]),
         (
             "a removed value is back",
             &[
@@ -80,13 +88,16 @@ fn each_linearizability_violation_is_detected() {
         (
             "a write done twice",
             &[
-                lost_put("a", 0),
+                put_with_unknown_outcome("a", 0),
                 get(2, Some(("a", 2)), 2, 3),
                 put("b", 3, 4, 5),
                 get(4, Some(("a", 4)), 6, 7),
             ],
         ),
-        ("a stale later read", &[lost_put("a", 0), get(2, Some(("a", 2)), 4, 5), get(1, None, 6, 7)]),
+        (
+            "a stale later read",
+            &[put_with_unknown_outcome("a", 0), get(2, Some(("a", 2)), 4, 5), get(1, None, 6, 7)],
+        ),
         ("a revision without a write", &[put("a", 2, 0, 1), put("b", 4, 2, 3)]),
     ];
     for (what, history) in bad {

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 
 use super::events::{extra_key, extra_key_count};
 use super::history::{History, OpKind, Operation, Outcome};
-use super::route::Route;
+use super::route::ClientRoute;
 
 /// Number of clients.
 pub(crate) const CLIENTS: usize = 8;
@@ -48,7 +48,7 @@ impl Clients {
     /// Starts all clients with random choices that depend on `seed`. Reads are linearizable. To test the check
     /// itself, they can be serializable, but recorded as linearizable.
     pub(super) fn start(
-        route: &Route,
+        route: &ClientRoute,
         history: &Arc<History>,
         values: &Arc<AtomicU64>,
         seed: u64,
@@ -85,7 +85,7 @@ impl Clients {
 
 struct LoadClient {
     number: usize,
-    route: Route,
+    route: ClientRoute,
     connection: KvClient<Transport>,
     /// The current member, modulo the number of members.
     member: usize,
@@ -163,7 +163,7 @@ impl LoadClient {
                 Some(Outcome::Written(revision(reply.header)?))
             }
             OpKind::Put(value) => {
-                let request = TxnRequest { success: puts(&name, value), ..TxnRequest::default() };
+                let request = TxnRequest { success: put_ops(&name, value), ..TxnRequest::default() };
                 let reply = client.txn(request).await.ok()?.into_inner();
                 Some(Outcome::Written(revision(reply.header)?))
             }
@@ -172,7 +172,7 @@ impl LoadClient {
                 read_outcome(&client.range(request).await.ok()?.into_inner(), None)
             }
             OpKind::Delete => {
-                let request = TxnRequest { success: deletes(&name), ..TxnRequest::default() };
+                let request = TxnRequest { success: delete_ops(&name), ..TxnRequest::default() };
                 let reply = client.txn(request).await.ok()?.into_inner();
                 let at = revision(reply.header)?;
                 match reply.responses.first()?.response.as_ref()? {
@@ -190,7 +190,7 @@ impl LoadClient {
                 };
                 let request = TxnRequest {
                     compare: vec![compare],
-                    success: puts(&name, value),
+                    success: put_ops(&name, value),
                     failure: vec![RequestOp { request: Some(Op::RequestRange(range(&name))) }],
                 };
                 let reply = client.txn(request).await.ok()?.into_inner();
@@ -212,14 +212,14 @@ fn put(key: &str, value: &str) -> PutRequest {
 }
 
 /// Puts the client's key and the additional keys.
-fn puts(key: &str, value: &str) -> Vec<RequestOp> {
+fn put_ops(key: &str, value: &str) -> Vec<RequestOp> {
     let others = (0..extra_key_count(value)).map(|number| extra_key(key, number));
     let keys = [key.to_owned()].into_iter().chain(others);
     keys.map(|key| RequestOp { request: Some(Op::RequestPut(put(&key, value))) }).collect()
 }
 
 /// Deletes the client's key and all additional keys.
-fn deletes(key: &str) -> Vec<RequestOp> {
+fn delete_ops(key: &str) -> Vec<RequestOp> {
     let one = DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
     let (start, end) = (format!("{key}/"), format!("{key}0"));
     let others =

@@ -39,14 +39,15 @@ fn valid_events() -> Vec<WatchEvent> {
     ]
 }
 
-fn written(kind: OpKind, at: i64) -> Operation {
+fn acknowledged_write(kind: OpKind, at: i64) -> Operation {
     let now = Duration::ZERO;
     Operation { client: 0, key: 1, kind, outcome: Outcome::Written(at), began: now, ended: now }
 }
 
 #[test]
 fn correct_events_pass() {
-    let operations = [written(OpKind::Put("a".to_owned()), 2), written(OpKind::Delete, 4)];
+    let operations =
+        [acknowledged_write(OpKind::Put("a".to_owned()), 2), acknowledged_write(OpKind::Delete, 4)];
     check(&valid_events(), 7, &operations).expect("the events are correct");
 }
 
@@ -55,7 +56,7 @@ fn each_wrong_event_is_detected() {
     let refused = |change: fn(&mut Vec<WatchEvent>)| {
         let mut events = valid_events();
         change(&mut events);
-        check(&events, 7, &[written(OpKind::Put("b".to_owned()), 3)]).is_err()
+        check(&events, 7, &[acknowledged_write(OpKind::Put("b".to_owned()), 3)]).is_err()
     };
     assert!(refused(|events| drop(events.remove(1))), "an event is missing");
     assert!(refused(|events| drop(events.pop())), "the last event is missing");

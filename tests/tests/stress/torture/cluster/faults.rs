@@ -85,7 +85,7 @@ impl Fault {
             | Self::MuteLeader => leader,
             _ => some,
         };
-        let others = cluster.others(one);
+        let others = cluster.other_members(one);
         match self {
             Self::Kill | Self::KillLeader => cluster.member_mut(one).kill()?,
             Self::KillTwice => {
@@ -101,7 +101,7 @@ impl Fault {
             }
             Self::Replace => {
                 cluster.member_mut(one).kill()?;
-                operator::replace(cluster, one)?;
+                operator::replace_member(cluster, one)?;
                 cluster.member_mut(one).wait_ready()?;
             }
             Self::Pause | Self::PauseLeader => cluster.member(one).pause()?,
@@ -125,7 +125,7 @@ impl Fault {
             Self::Slow => {
                 let delay = Duration::from_millis(rng.random_range(5..40));
                 for other in &others {
-                    cluster.links().set_both(one, *other, Link::Slow(delay));
+                    cluster.links().set_both_directions(one, *other, Link::Slow(delay));
                 }
             }
         }

@@ -18,9 +18,9 @@ use serde_json::json;
 use super::clients::Clients;
 use super::lease_holders::{self, RENEW_MARGIN};
 use super::lock_holders::LockContention;
-use super::noisy_clients::NoiseConfig;
-use super::route::Route;
-use super::{ROUND_TIMEOUT, Torture, env_number, with_seed};
+use super::noisy_clients::NoisyClientConfig;
+use super::route::ClientRoute;
+use super::{ROUND_TIMEOUT, TortureRun, env_number, with_seed};
 
 /// Default number of checked operations.
 const OPERATIONS: u64 = 10_000;
@@ -29,11 +29,15 @@ pub(super) const ELECTION_MS: u64 = 3000;
 /// Each fault must have had an effect after so many attempts.
 const CYCLES_MAX: usize = 5;
 /// The noisy clients write 150 MiB at most.
-const NOISE: NoiseConfig =
-    NoiseConfig { burst: 6, bursts_max: 50, pause: Duration::from_secs(2), timeout: Duration::from_secs(10) };
+const NOISE: NoisyClientConfig = NoisyClientConfig {
+    burst: 6,
+    bursts_max: 50,
+    pause: Duration::from_secs(2),
+    timeout: Duration::from_secs(10),
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HalfFailure {
+enum PartialFailure {
     PausedFollowers,
     PausedLeader,
     PausedFollower,
@@ -43,18 +47,18 @@ enum HalfFailure {
     SlowLookupsAndBlockedLogs,
 }
 
-const ALL: [HalfFailure; 6] = [
-    HalfFailure::PausedFollowers,
-    HalfFailure::PausedLeader,
-    HalfFailure::PausedFollower,
-    HalfFailure::SlowSyncs,
-    HalfFailure::SlowLeaderSyncs,
-    HalfFailure::SlowLookupsAndBlockedLogs,
+const ALL: [PartialFailure; 6] = [
+    PartialFailure::PausedFollowers,
+    PartialFailure::PausedLeader,
+    PartialFailure::PausedFollower,
+    PartialFailure::SlowSyncs,
+    PartialFailure::SlowLeaderSyncs,
+    PartialFailure::SlowLookupsAndBlockedLogs,
 ];
 
 /// What the holders share with the test.
 pub(super) struct RunState {
-    pub(super) route: Route,
+    pub(super) route: ClientRoute,
     pub(super) leader: usize,
     pub(super) members: Vec<SocketAddr>,
     /// The number of holders that have got their leases.
@@ -65,11 +69,11 @@ pub(super) struct RunState {
 }
 
 impl RunState {
-    pub(super) fn new(torture: &Torture, leader: usize) -> Self {
+    pub(super) fn new(torture: &TortureRun, leader: usize) -> Self {
         Self {
             route: torture.route.clone(),
             leader,
-            members: Route::new(&torture.cluster, None).addresses,
+            members: ClientRoute::new(&torture.cluster, None).addresses,
             holders: AtomicUsize::new(0),
             is_over: AtomicBool::new(false),
             fault_ms: AtomicU64::new(0),
@@ -87,29 +91,33 @@ impl RunState {
 
 #[test]
 fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
-    with_seed(|seed| torture(seed, env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None))
+    with_seed(|seed| run_torture(seed, env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None))
 }
 
-pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> anyhow::Result<()> {
+pub(super) fn run_torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> anyhow::Result<()> {
     let mut cluster = Cluster::prepare(
-        &ClusterConfig::new(&program()?, 3).linked().with_hostnames().on_disk().timing(100, ELECTION_MS),
+        &ClusterConfig::new(&program()?, 3)
+            .with_links()
+            .with_hostnames()
+            .on_disk()
+            .with_timing(100, ELECTION_MS),
     )?;
     let lag = LagInjector::build(cluster.dir())?;
-    (0..3).for_each(|number| lag.load(&mut cluster.member_mut(number).setup));
-    let proxy = proxy.map(|kind| Proxy::start_with(&mut cluster, kind)).transpose()?;
+    (0..3).for_each(|number| lag.preload(&mut cluster.member_mut(number).setup));
+    let proxy = proxy.map(|kind| Proxy::start_with_cluster(&mut cluster, kind)).transpose()?;
     cluster.start_all()?;
     let leader = cluster.wait_leader()?;
-    let mut torture = Torture::new(cluster, proxy, seed);
+    let mut torture = TortureRun::new(cluster, proxy, seed);
     torture.start_watchers()?;
     let (run, contention) = (&RunState::new(&torture, leader), &LockContention::default());
     let clients = Clients::start(&run.route, &torture.history, &torture.values, seed, false)?;
-    let noisy = torture.start_noise(NOISE)?;
+    let noisy = torture.start_noisy_clients(NOISE)?;
     // A proxy may choose a follower, whose pause would use up a short margin.
     let margin = if run.route.proxy.is_some() { RENEW_MARGIN } else { Duration::from_millis(700) };
     let (renewed, expired) = thread::scope(|scope| {
         let late = scope.spawn(|| lease_holders::renew(run, leader, margin));
         let forwarded = scope.spawn(|| lease_holders::renew(run, leader + 1, RENEW_MARGIN));
-        let dead = scope.spawn(|| lease_holders::abandon(run));
+        let dead = scope.spawn(|| lease_holders::grant_and_let_expire(run));
         let lockers: Vec<_> =
             (0..4).map(|number| scope.spawn(move || contention.contend(run, seed ^ number))).collect();
         let has_failed = || [&late, &forwarded, &dead].iter().any(|holder| holder.is_finished());
@@ -120,7 +128,7 @@ pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> a
         let counts = (late? + forwarded?, dead?);
         faulted.map(|()| counts)
     })?;
-    noisy.map_or(Ok(()), |noisy| torture.record_noise(&noisy.finish()?))?;
+    noisy.map_or(Ok(()), |noisy| torture.record_noisy_client_stats(&noisy.finish()?))?;
     // A write that is forwarded into the partition below would keep its memory for longer than `finish` waits.
     clients.finish()?;
     if run.route.proxy.is_some() {
@@ -139,7 +147,7 @@ pub(super) fn torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> a
 
 /// Causes each fault until it has shown an effect, and goes on until enough operations were acknowledged.
 fn cause_faults(
-    torture: &mut Torture,
+    torture: &mut TortureRun,
     run: &RunState,
     leader: usize,
     operations: u64,
@@ -147,15 +155,15 @@ fn cause_faults(
 ) -> anyhow::Result<()> {
     let mut ineffective = ALL.to_vec();
     for (turn, fault) in ALL.iter().cycle().enumerate() {
-        if has_failed() || ineffective.is_empty() && torture.history.acknowledged() >= operations {
+        if has_failed() || ineffective.is_empty() && torture.history.acknowledged_count() >= operations {
             break;
         }
         ensure!(ineffective.is_empty() || turn < CYCLES_MAX * ALL.len(), "no effect: {ineffective:?}");
         let effect_before = fault.effect_count(run)?;
         fault.inject(&torture.cluster, run, leader, &mut torture.rng)?;
-        let (before, began) = (torture.history.acknowledged(), Instant::now());
+        let (before, began) = (torture.history.acknowledged_count(), Instant::now());
         let has_recovered =
-            || torture.history.acknowledged() > before + 100 && began.elapsed().as_millis() > 800;
+            || torture.history.acknowledged_count() > before + 100 && began.elapsed().as_millis() > 800;
         until(ROUND_TIMEOUT, || has_recovered().then_some(()))
             .with_context(|| format!("stuck after {fault:?}"))?;
         if fault.effect_count(run)?.zip(effect_before).is_none_or(|(after, before)| after > before) {
@@ -165,7 +173,7 @@ fn cause_faults(
     Ok(())
 }
 
-impl HalfFailure {
+impl PartialFailure {
     /// A count that the fault raises: of slow syncs, or of lost connections. A pause needs none, as no process can ignore it.
     fn effect_count(self, run: &RunState) -> anyhow::Result<Option<f64>> {
         let leader = run.members[run.leader];
@@ -197,7 +205,7 @@ impl HalfFailure {
         leader: usize,
         rng: &mut StdRng,
     ) -> anyhow::Result<()> {
-        let (followers, length) = (cluster.others(leader), rng.random_range(700..ELECTION_MS / 2));
+        let (followers, length) = (cluster.other_members(leader), rng.random_range(700..ELECTION_MS / 2));
         let victims = match self {
             Self::PausedFollowers => followers.clone(),
             Self::PausedLeader | Self::SlowLeaderSyncs => vec![leader],
@@ -209,12 +217,12 @@ impl HalfFailure {
         for lag in [Duration::from_millis(length), Duration::ZERO] {
             for member in victims.iter().map(|number| cluster.member(*number)) {
                 match self {
-                    Self::SlowSyncs | Self::SlowLeaderSyncs => member.inject(LagKind::SyncLag, lag)?,
+                    Self::SlowSyncs | Self::SlowLeaderSyncs => member.inject_lag(LagKind::SyncLag, lag)?,
                     Self::SlowLookupsAndBlockedLogs => {
-                        member.inject(LagKind::LookupLag, 2 * lag)?;
-                        member.inject(LagKind::LogLag, 2 * lag)?;
+                        member.inject_lag(LagKind::LookupLag, 2 * lag)?;
+                        member.inject_lag(LagKind::LogLag, 2 * lag)?;
                         let link = if lag.is_zero() { Link::Open } else { Link::Cut };
-                        cluster.links().set_both(followers[0], followers[1], link);
+                        cluster.links().set_both_directions(followers[0], followers[1], link);
                     }
                     _ if lag.is_zero() => member.resume()?,
                     _ => member.pause()?,
@@ -230,18 +238,21 @@ impl HalfFailure {
 /// Clients of a member without a leader give up, and their writes must not appear when it has one again.
 fn check_abandoned_write_is_dropped(cluster: &mut Cluster) -> anyhow::Result<()> {
     let leader = cluster.wait_leader()?;
-    let away = cluster.others(leader)[0];
+    let away = cluster.other_members(leader)[0];
     let (address, client) = (cluster.member(away).address(), cluster.member(away).client()?);
-    cluster.links().partition(&[away], &cluster.others(away), Link::Cut);
+    cluster.links().partition(&[away], &cluster.other_members(away), Link::Cut);
     until(ROUND_TIMEOUT, || (client.status().ok()?.leader == 0).then_some(()))
         .context("it still has a leader")?;
     let timeout = Duration::from_millis(500);
     ensure!(
-        json::call_within(address, "kv/put", &json!({"key": base64("abandoned/json")}), timeout).is_err()
+        json::call_with_timeout(address, "kv/put", &json!({"key": base64("abandoned/json")}), timeout)
+            .is_err()
     );
     ensure!(::tests::Client::with_timeout(address, timeout)?.put("abandoned/grpc", "").is_err());
     // The member has a moment to notice that the second client has left too.
-    ensure!(json::call_within(address, "kv/range", &json!({"key": base64("abandoned")}), timeout).is_err());
+    ensure!(
+        json::call_with_timeout(address, "kv/range", &json!({"key": base64("abandoned")}), timeout).is_err()
+    );
     cluster.links().heal();
     until(ROUND_TIMEOUT, || client.put("key-later", "").ok()).context("no write after the partition")?;
     let found = client.list("abandoned/")?.kvs;

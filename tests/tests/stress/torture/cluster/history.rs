@@ -46,13 +46,13 @@ pub(crate) struct Operation {
 pub(crate) struct History {
     start: Instant,
     operations: Mutex<Vec<Operation>>,
-    acknowledged: AtomicU64,
+    acknowledged_count: AtomicU64,
 }
 
 impl History {
     /// An empty history that starts now.
     pub(crate) fn new() -> Self {
-        Self { start: Instant::now(), operations: Mutex::default(), acknowledged: AtomicU64::new(0) }
+        Self { start: Instant::now(), operations: Mutex::default(), acknowledged_count: AtomicU64::new(0) }
     }
 
     /// The time since the start.
@@ -63,7 +63,7 @@ impl History {
     /// Adds an operation that has just ended.
     pub(crate) fn add(&self, operation: Operation) {
         if operation.outcome != Outcome::Unknown {
-            self.acknowledged.fetch_add(1, Ordering::Relaxed);
+            self.acknowledged_count.fetch_add(1, Ordering::Relaxed);
         }
         self.add_uncounted(operation);
     }
@@ -74,8 +74,8 @@ impl History {
     }
 
     /// The number of operations with a known result.
-    pub(crate) fn acknowledged(&self) -> u64 {
-        self.acknowledged.load(Ordering::Relaxed)
+    pub(crate) fn acknowledged_count(&self) -> u64 {
+        self.acknowledged_count.load(Ordering::Relaxed)
     }
 
     /// Drops all but the first operations, as a restore does. They still count as progress.

@@ -65,7 +65,7 @@ pub(super) fn renew(run: &RunState, member: usize, margin: Duration) -> anyhow::
 }
 
 /// Takes one lease after the other, and lets it end. Returns their number.
-pub(super) fn abandon(run: &RunState) -> anyhow::Result<u64> {
+pub(super) fn grant_and_let_expire(run: &RunState) -> anyhow::Result<u64> {
     let (client, mut ended) = (run.route.client(run.leader, TIMEOUT)?, 0);
     while run.is_active() {
         let (asked, term) = (Instant::now(), client.status()?.raft_term);

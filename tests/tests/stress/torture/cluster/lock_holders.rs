@@ -52,16 +52,17 @@ impl LockContention {
             let body = json!({"name": base64(NAME), "lease": lease}).to_string();
             let request = http1::request("POST", "/v3/lock/lock", &[], Some(body.as_bytes()));
             let call = LineStream::open(member, &request, TIMEOUT)?;
-            let Some(held) = self.wait(call, Duration::from_millis(rng.random_range(1..150)))? else {
+            let Some(held) = self.wait_for_lock(call, Duration::from_millis(rng.random_range(1..150)))?
+            else {
                 continue;
             };
-            self.hold(lease, &mut rng)?;
+            self.hold_lock(lease, &mut rng)?;
             json::call(member, "lock/unlock", &json!({"key": held["key"]}))?;
         }
         Ok(())
     }
 
-    fn hold(&self, lease: i64, rng: &mut StdRng) -> anyhow::Result<()> {
+    fn hold_lock(&self, lease: i64, rng: &mut StdRng) -> anyhow::Result<()> {
         let other = self.state().owner.replace(lease);
         ensure!(other.is_none(), "the leases {lease} and {other:?} own the lock");
         // Reason to sleep: others give up meanwhile.
@@ -80,7 +81,7 @@ impl LockContention {
         until(PROXY_TIMEOUT, || (call.is_finished() || gives_up()).then_some(()));
         call.abort();
         if client::runtime().block_on(call).unwrap_or_default() {
-            self.hold(lease, rng)?;
+            self.hold_lock(lease, rng)?;
         } else {
             self.state().gave_up += 1;
         }
@@ -107,7 +108,7 @@ impl LockContention {
     }
 
     /// Gives up after `timeout`, but only while another client owns the lock: otherwise the answer may be on its way.
-    fn wait(&self, call: LineStream, timeout: Duration) -> anyhow::Result<Option<Value>> {
+    fn wait_for_lock(&self, call: LineStream, timeout: Duration) -> anyhow::Result<Option<Value>> {
         let mut call = Some(call);
         let ended = until(TIMEOUT, || match call.as_ref()?.wait_first_byte(timeout) {
             Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
@@ -135,10 +136,10 @@ impl LockContention {
         let client = Client::new(run.members[run.leader])?;
         until(TIMEOUT, || client.list(QUEUE).ok()?.kvs.is_empty().then_some(()))
             .with_context(|| format!("callers that have left are in the queue: {:?}", client.list(QUEUE)))?;
-        Ok(self.counts())
+        Ok(self.locked_and_abandoned_counts())
     }
 
-    pub(super) fn counts(&self) -> (u64, u64) {
+    pub(super) fn locked_and_abandoned_counts(&self) -> (u64, u64) {
         let ledger = self.state();
         (ledger.locked, ledger.gave_up)
     }

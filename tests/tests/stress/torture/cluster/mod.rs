@@ -23,7 +23,7 @@ mod overload;
 mod proxies;
 mod route;
 mod v2;
-mod v2_waiter;
+mod v2_watcher;
 mod watchers;
 
 use std::collections::BTreeMap;
@@ -42,8 +42,8 @@ use self::check::{check, check_with_other_writers};
 use self::clients::Clients;
 use self::faults::Fault;
 use self::history::History;
-use self::noisy_clients::{NoiseConfig, NoiseStats, NoisyClients};
-use self::route::Route;
+use self::noisy_clients::{NoisyClientConfig, NoisyClientStats, NoisyClients};
+use self::route::ClientRoute;
 use self::watchers::Watchers;
 use super::{env_number, with_seed};
 
@@ -55,7 +55,7 @@ const OPERATIONS: u64 = 6_000;
 const ROUND_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The noisy clients write 9 MiB in a round at most.
-const NOISE: NoiseConfig = NoiseConfig {
+const NOISE: NoisyClientConfig = NoisyClientConfig {
     burst: 6,
     bursts_max: 3,
     pause: Duration::from_millis(700),
@@ -63,14 +63,18 @@ const NOISE: NoiseConfig = NoiseConfig {
 };
 
 /// Behind a proxy, a list has 1 MiB, because each byte is copied three times as often.
-const NOISE_BEHIND_PROXY: NoiseConfig =
-    NoiseConfig { burst: 2, bursts_max: 1, pause: Duration::from_secs(1), timeout: Duration::from_secs(5) };
+const NOISE_BEHIND_PROXY: NoisyClientConfig = NoisyClientConfig {
+    burst: 2,
+    bursts_max: 1,
+    pause: Duration::from_secs(1),
+    timeout: Duration::from_secs(5),
+};
 
 /// State that is used in all rounds.
-struct Torture {
+struct TortureRun {
     proxy: Option<Proxy>,
     cluster: Cluster,
-    route: Route,
+    route: ClientRoute,
     rng: StdRng,
     history: Arc<History>,
     values: Arc<AtomicU64>,
@@ -89,10 +93,10 @@ fn three_members_survive_random_faults() {
     let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
     let rounds = env_number("TORTURE_ROUNDS").unwrap_or(ROUNDS);
     let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS);
-    let result = Torture::start(seed).and_then(|mut torture| {
+    let result = TortureRun::start(seed).and_then(|mut torture| {
         torture.start_watchers()?;
         let ran = (1..=rounds).try_for_each(|round| {
-            torture.round(operations / rounds).with_context(|| format!("round {round} of {rounds}"))
+            torture.run_round(operations / rounds).with_context(|| format!("round {round} of {rounds}"))
         });
         if ran.is_err() {
             eprintln!("{}", torture.report);
@@ -110,20 +114,20 @@ const PARTITIONS_MAX: usize = 5;
 
 #[test]
 fn checker_detects_stale_serializable_reads() {
-    let caught = serializable_reads_are_caught().unwrap_or_else(|error| panic!("{error:#}"));
+    let caught = detects_stale_reads().unwrap_or_else(|error| panic!("{error:#}"));
     assert!(
         caught,
         "serializable reads were accepted as linearizable, although a member was isolated {PARTITIONS_MAX} times"
     );
 }
 
-fn serializable_reads_are_caught() -> anyhow::Result<bool> {
-    let mut torture = Torture::start(1)?;
+fn detects_stale_reads() -> anyhow::Result<bool> {
+    let mut torture = TortureRun::start(1)?;
     let mut caught = false;
     for partition in 0..PARTITIONS_MAX {
         let seed = torture.rng.random();
         let clients = Clients::start(&torture.route, &torture.history, &torture.values, seed, true)?;
-        torture.wait_acknowledged(torture.history.acknowledged() + 100)?;
+        torture.wait_acknowledged_operations(torture.history.acknowledged_count() + 100)?;
         Fault::Partition.inject(&mut torture.cluster, &mut torture.rng)?;
         torture.cluster.wait_ready()?;
         clients.finish()?;
@@ -133,19 +137,20 @@ fn serializable_reads_are_caught() -> anyhow::Result<bool> {
             break;
         }
     }
-    torture.cluster.done()?;
+    torture.cluster.mark_passed()?;
     Ok(caught)
 }
 
-impl Torture {
+impl TortureRun {
     fn start(seed: u64) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).linked().on_disk().timing(50, 500))?;
+        let cluster =
+            Cluster::start(&ClusterConfig::new(&program()?, 3).with_links().on_disk().with_timing(50, 500))?;
         Ok(Self::new(cluster, None, seed))
     }
 
     fn new(cluster: Cluster, proxy: Option<Proxy>, seed: u64) -> Self {
         Self {
-            route: Route::new(&cluster, proxy.as_ref()),
+            route: ClientRoute::new(&cluster, proxy.as_ref()),
             proxy,
             cluster,
             rng: StdRng::seed_from_u64(seed),
@@ -171,35 +176,35 @@ impl Torture {
     }
 
     /// Starts the noisy clients, if the route carries them. `load` applies without a proxy.
-    fn start_noise(&mut self, load: NoiseConfig) -> anyhow::Result<Option<NoisyClients>> {
+    fn start_noisy_clients(&mut self, load: NoisyClientConfig) -> anyhow::Result<Option<NoisyClients>> {
         let (seed, load) = (self.rng.random(), if self.proxy.is_some() { NOISE_BEHIND_PROXY } else { load });
         let start = || NoisyClients::start(&self.route.addresses, &self.history, &self.values, seed, load);
         self.route.carries_grpc().then(start).transpose()
     }
 
     /// Causes faults under load until this many more operations have succeeded. Then checks that all data is equal.
-    fn round(&mut self, operations: u64) -> anyhow::Result<()> {
-        self.under_load(operations, Self::cause_random_faults)?;
+    fn run_round(&mut self, operations: u64) -> anyhow::Result<()> {
+        self.run_under_load(operations, Self::cause_random_faults)?;
         self.heal_and_check(0)
     }
 
     /// Runs all clients that the route carries during `faults`, and until this many more operations have succeeded.
-    fn under_load(
+    fn run_under_load(
         &mut self,
         operations: u64,
         faults: impl FnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let before = self.history.acknowledged();
+        let before = self.history.acknowledged_count();
         let clients = Clients::start(&self.route, &self.history, &self.values, self.rng.random(), false)?;
-        let noisy = self.start_noise(NOISE)?;
+        let noisy = self.start_noisy_clients(NOISE)?;
         let v2_client = self
             .route
             .carries_http1()
             .then(|| v2::Writer::start(self.route.addresses.clone(), &self.v2_numbers));
-        self.wait_acknowledged(before + operations / 4)?;
+        self.wait_acknowledged_operations(before + operations / 4)?;
         faults(self)?;
-        self.wait_acknowledged(before + operations)?;
-        noisy.map_or(Ok(()), |noisy| self.record_noise(&noisy.finish()?))?;
+        self.wait_acknowledged_operations(before + operations)?;
+        noisy.map_or(Ok(()), |noisy| self.record_noisy_client_stats(&noisy.finish()?))?;
         clients.finish()?;
         self.v2_acknowledged.extend(v2_client.map(v2::Writer::finish).transpose()?.unwrap_or_default());
         Ok(())
@@ -212,19 +217,19 @@ impl Torture {
         for fault in faults {
             fault.inject(&mut self.cluster, &mut self.rng).with_context(|| format!("{fault:?}"))?;
             if self.rng.random_bool(0.7) {
-                self.restart_stopped()?;
+                self.restart_stopped_members()?;
             }
             // The next fault may occur while members recover from the last one, but all must be running.
             let running = (0..3).filter(|number| self.cluster.member_mut(*number).is_running()).count();
             if running < 3 {
-                self.restart_stopped()?;
+                self.restart_stopped_members()?;
             }
         }
         Ok(())
     }
 
-    fn record_noise(&mut self, counts: &NoiseStats) -> anyhow::Result<()> {
-        let NoiseStats { lists, writes, stalls, errors, first_error } = counts;
+    fn record_noisy_client_stats(&mut self, counts: &NoisyClientStats) -> anyhow::Result<()> {
+        let NoisyClientStats { lists, writes, stalls, errors, first_error } = counts;
         (self.noisy_lists, self.noisy_writes) = (self.noisy_lists + lists, self.noisy_writes + writes);
         let first = first_error.as_ref().map(|error| format!(" (first: {error})")).unwrap_or_default();
         let stalls: usize = stalls.iter().sum();
@@ -236,7 +241,7 @@ impl Torture {
 
     /// Stops the watchers, which are the last clients, and waits until all memory is returned. Returns the report.
     fn finish(self) -> anyhow::Result<String> {
-        self.check_forwarded()?;
+        self.check_proxy_not_bypassed()?;
         self.watchers.map_or(Ok(()), Watchers::finish)?;
         ensure!(
             self.noisy_lists > 0 && self.noisy_writes > 0 || !self.route.carries_grpc(),
@@ -248,16 +253,16 @@ impl Torture {
                 .try_for_each(|number| queues::wait_idle(self.cluster.member(number).address()))?;
         }
         drop(self.proxy);
-        self.cluster.done()?;
+        self.cluster.mark_passed()?;
         Ok(self.report)
     }
 
     /// Fails if there is a proxy, and operations have gone around it. Only the proxy sends to the members' links.
-    fn check_forwarded(&self) -> anyhow::Result<()> {
+    fn check_proxy_not_bypassed(&self) -> anyhow::Result<()> {
         /// Each request has at least two frame headers, the prefix of a message, and a key.
         const REQUEST_BYTES_MIN: u64 = 30;
         let Some(proxy) = &self.proxy else { return Ok(()) };
-        let (operations, forwarded) = (self.history.acknowledged(), proxy.forwarded_count()?);
+        let (operations, forwarded) = (self.history.acknowledged_count(), proxy.forwarded_count()?);
         let expected = if proxy.kind == ProxyKind::Gateway { clients::CLIENTS as u64 } else { operations };
         let bytes = self.cluster.links().non_member_bytes();
         ensure!(
@@ -268,14 +273,14 @@ impl Torture {
     }
 
     /// Waits until this many operations have succeeded in all. Fails if a thousand take too long.
-    fn wait_acknowledged(&self, goal: u64) -> anyhow::Result<()> {
-        while self.history.acknowledged() < goal {
-            let next = goal.min(self.history.acknowledged() + 1000);
-            until(ROUND_TIMEOUT, || (self.history.acknowledged() >= next).then_some(())).with_context(
+    fn wait_acknowledged_operations(&self, goal: u64) -> anyhow::Result<()> {
+        while self.history.acknowledged_count() < goal {
+            let next = goal.min(self.history.acknowledged_count() + 1000);
+            until(ROUND_TIMEOUT, || (self.history.acknowledged_count() >= next).then_some(())).with_context(
                 || {
                     format!(
                         "{} operations succeeded within {ROUND_TIMEOUT:?}, not {next}",
-                        self.history.acknowledged()
+                        self.history.acknowledged_count()
                     )
                 },
             )?;
@@ -283,7 +288,7 @@ impl Torture {
         Ok(())
     }
 
-    fn restart_stopped(&mut self) -> anyhow::Result<()> {
+    fn restart_stopped_members(&mut self) -> anyhow::Result<()> {
         for number in 0..self.cluster.len() {
             if self.cluster.member(number).pid().is_none() {
                 self.cluster.spawn(number)?;
@@ -295,11 +300,11 @@ impl Torture {
     }
 
     fn heal_and_check(&mut self, other_revisions: usize) -> anyhow::Result<()> {
-        self.restart_stopped()?;
+        self.restart_stopped_members()?;
         self.cluster.links().heal();
         self.cluster.wait_ready()?;
-        let (revision, hash) = self.cluster.wait_equal(&[0, 1, 2])?;
-        let v2_keys = v2::check_equal(&self.cluster, &self.v2_acknowledged)?;
+        let (revision, hash) = self.cluster.wait_equal_hashes(&[0, 1, 2])?;
+        let v2_keys = v2::check_members_equal(&self.cluster, &self.v2_acknowledged)?;
         let operations = self.history.operations();
         let stats = check_with_other_writers(&operations, other_revisions)
             .context("the history is not linearizable")?;

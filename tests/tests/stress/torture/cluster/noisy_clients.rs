@@ -35,7 +35,7 @@ const STALLED_LISTS: usize = 20;
 
 /// How much the noisy clients do.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NoiseConfig {
+pub(super) struct NoisyClientConfig {
     /// The number of large writes that are sent at once.
     pub(super) burst: usize,
     /// The maximum number of bursts, which limits the size of the database.
@@ -48,7 +48,7 @@ pub(super) struct NoiseConfig {
 
 /// What the noisy clients have done.
 #[derive(Clone, Debug, Default)]
-pub(super) struct NoiseStats {
+pub(super) struct NoisyClientStats {
     pub(super) lists: usize,
     pub(super) writes: usize,
     /// How often a client has stalled and then read, cancelled its calls, or closed its connection.
@@ -59,18 +59,18 @@ pub(super) struct NoiseStats {
 
 /// The running clients.
 pub(super) struct NoisyClients {
-    shared: Arc<NoiseState>,
+    shared: Arc<SharedState>,
     tasks: JoinSet<anyhow::Result<()>>,
     /// With a thread of their own, they do not delay the other clients inside the test.
     runtime: Runtime,
 }
 
-struct NoiseState {
+struct SharedState {
     members: Vec<SocketAddr>,
-    load: NoiseConfig,
+    load: NoisyClientConfig,
     history: Arc<History>,
     values: Arc<AtomicU64>,
-    counts: Mutex<NoiseStats>,
+    counts: Mutex<NoisyClientStats>,
     stop: AtomicBool,
 }
 
@@ -99,7 +99,7 @@ struct PendingList {
 struct NoisyClient {
     number: usize,
     rng: StdRng,
-    shared: Arc<NoiseState>,
+    shared: Arc<SharedState>,
 }
 
 impl NoisyClients {
@@ -109,10 +109,10 @@ impl NoisyClients {
         history: &Arc<History>,
         values: &Arc<AtomicU64>,
         seed: u64,
-        load: NoiseConfig,
+        load: NoisyClientConfig,
     ) -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let shared = Arc::new(NoiseState {
+        let shared = Arc::new(SharedState {
             members: members.to_vec(),
             load,
             history: Arc::clone(history),
@@ -131,15 +131,15 @@ impl NoisyClients {
         Ok(Self { shared, tasks, runtime })
     }
 
-    pub(super) fn counts(&self) -> NoiseStats {
-        self.shared.counts().clone()
+    pub(super) fn stats(&self) -> NoisyClientStats {
+        self.shared.stats().clone()
     }
 
     /// Stops all clients after their current turn, and closes their connections. Fails if a list was damaged.
-    pub(super) fn finish(self) -> anyhow::Result<NoiseStats> {
+    pub(super) fn finish(self) -> anyhow::Result<NoisyClientStats> {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.runtime.block_on(self.tasks.join_all()).into_iter().collect::<anyhow::Result<()>>()?;
-        Ok(self.shared.counts().clone())
+        Ok(self.shared.stats().clone())
     }
 }
 
@@ -150,7 +150,9 @@ impl NoisyClient {
         let first = self.rng.random_range(0..shared.members.len());
         for turn in (0..turns).take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
             let member = shared.members[(first + turn) % shared.members.len()];
-            if let Some(connection) = shared.attempt(Connection::open(self.number as u8, member)).await {
+            if let Some(connection) =
+                shared.run_counting_errors(Connection::open(self.number as u8, member)).await
+            {
                 match role {
                     Role::Lister => {
                         let lists = self.start_lists(&connection, 3);
@@ -174,7 +176,7 @@ impl NoisyClient {
     async fn stall(&mut self, connection: &Connection, ending: usize) -> anyhow::Result<()> {
         let lists = self.start_lists(connection, STALLED_LISTS);
         // These uploads never end, so they must not be executed: the check knows no write of this value.
-        let uploads = connection.start_incomplete("Txn", &write(LARGE_KEYS.start, "incomplete"), 4);
+        let uploads = connection.start_incomplete_calls("Txn", &write(LARGE_KEYS.start, "incomplete"), 4);
         self.pause().await;
         match ending {
             0 => self.read_all(lists).await?,
@@ -182,7 +184,7 @@ impl NoisyClient {
             _ => connection.close(),
         }
         drop(uploads);
-        self.shared.counts().stalls[ending] += 1;
+        self.shared.stats().stalls[ending] += 1;
         Ok(())
     }
 
@@ -214,7 +216,7 @@ impl NoisyClient {
             let (shared, client, form, began) =
                 (Arc::clone(&self.shared), self.number, list.kind, list.began);
             async move {
-                let Some(parts) = shared.attempt(list.read()).await else { return Ok(()) };
+                let Some(parts) = shared.run_counting_errors(list.read()).await else { return Ok(()) };
                 shared.record_list(client, began, &parts).with_context(|| format!("a list as {form:?}"))
             }
         };
@@ -229,12 +231,12 @@ impl NoisyClient {
             let began = shared.history.now();
             let call = connection.start("Txn", &write(key, &name));
             async move {
-                let revision = shared.attempt(async {
+                let revision = shared.run_counting_errors(async {
                     let header = call.read::<TxnResponse>().await?.pop().and_then(|reply| reply.header);
                     Ok(header.context("no header")?.revision)
                 });
                 let outcome = revision.await.map_or(Outcome::Unknown, Outcome::Written);
-                shared.counts().writes += usize::from(outcome != Outcome::Unknown);
+                shared.stats().writes += usize::from(outcome != Outcome::Unknown);
                 let (kind, ended) = (OpKind::Put(name), shared.history.now());
                 shared.history.add_uncounted(Operation { client, key, kind, outcome, began, ended });
             }
@@ -265,16 +267,16 @@ impl PendingList {
     }
 }
 
-impl NoiseState {
-    fn counts(&self) -> MutexGuard<'_, NoiseStats> {
+impl SharedState {
+    fn stats(&self) -> MutexGuard<'_, NoisyClientStats> {
         self.counts.lock().expect("nobody panics while holding it")
     }
 
     /// Counts an error, which is expected only under faults.
-    async fn attempt<T>(&self, request: impl Future<Output = anyhow::Result<T>>) -> Option<T> {
+    async fn run_counting_errors<T>(&self, request: impl Future<Output = anyhow::Result<T>>) -> Option<T> {
         let result = timeout(self.load.timeout, request).await.context("no response").flatten();
         let count = |error| {
-            let mut counts = self.counts();
+            let mut counts = self.stats();
             counts.errors += 1;
             counts.first_error.get_or_insert_with(|| format!("{error:#}"));
         };
@@ -297,7 +299,7 @@ impl NoiseState {
             self.history.add_uncounted(Operation { client, key, kind: OpKind::Get, outcome, began, ended });
         }
         ensure!(found.is_empty(), "nobody has written {found:?}");
-        self.counts().lists += 1;
+        self.stats().lists += 1;
         Ok(())
     }
 }

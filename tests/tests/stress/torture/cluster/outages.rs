@@ -15,8 +15,8 @@ use rand::seq::IndexedRandom as _;
 
 use super::half_failures::RunState;
 use super::lease_holders::{self, RENEW_MARGIN};
-use super::v2_waiter::Waiter;
-use super::{ROUND_TIMEOUT, Torture};
+use super::v2_watcher::V2Watcher;
+use super::{ROUND_TIMEOUT, TortureRun};
 
 /// With one stream of keep-alives for each member, a proxy that takes turns has one at the member that is lost.
 const HOLDERS: usize = 3;
@@ -38,8 +38,8 @@ impl Outage {
     /// Causes the outage for at least `length`, while leases are held, and undoes it.
     pub(super) fn inject(
         self,
-        torture: &mut Torture,
-        waiter: Option<&Waiter>,
+        torture: &mut TortureRun,
+        waiter: Option<&V2Watcher>,
         length: Duration,
     ) -> anyhow::Result<()> {
         let leader = torture.cluster.wait_leader()?;
@@ -49,7 +49,7 @@ impl Outage {
             let lasted =
                 until(ROUND_TIMEOUT, || (run.holders.load(Ordering::Relaxed) == HOLDERS).then_some(()))
                     .context("the holders get no leases")
-                    .and_then(|()| self.sustain(torture, waiter, length));
+                    .and_then(|()| self.run_for_duration(torture, waiter, length));
             run.end();
             let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
             let renewed = renewed.sum::<anyhow::Result<u64>>();
@@ -60,10 +60,15 @@ impl Outage {
         torture.cluster.wait_ready()
     }
 
-    fn sustain(self, torture: &mut Torture, waiter: Option<&Waiter>, length: Duration) -> anyhow::Result<()> {
+    fn run_for_duration(
+        self,
+        torture: &mut TortureRun,
+        waiter: Option<&V2Watcher>,
+        length: Duration,
+    ) -> anyhow::Result<()> {
         let victim = member_in_use(torture)?;
         let (cluster, began) = (&torture.cluster, Instant::now());
-        let others = cluster.others(victim);
+        let others = cluster.other_members(victim);
         match self {
             Self::Dropped => cluster.links().drop_packets(victim)?,
             Self::Frozen => cluster.member(victim).pause()?,
@@ -72,7 +77,7 @@ impl Outage {
         until(ROUND_TIMEOUT, || self.is_in_effect(torture, victim).then_some(()))
             .context("it has no effect")?;
         let leader = cluster.member(cluster.wait_leader_among(&others)?).address();
-        torture.wait_acknowledged(torture.history.acknowledged() + 100)?;
+        torture.wait_acknowledged_operations(torture.history.acknowledged_count() + 100)?;
         // The gateway sees only whether a member accepts connections, and leaves open ones to their clients.
         let is_gateway = torture.route.proxy == Some(ProxyKind::Gateway);
         if !is_gateway || self == Self::Dropped {
@@ -80,10 +85,10 @@ impl Outage {
             until(ROUND_TIMEOUT, || (0..READS).try_for_each(read).ok()).context("new calls still fail")?;
         }
         if !is_gateway {
-            torture.watchers()?.wait_for(revision(&Client::new(leader)?)?)?;
+            torture.watchers()?.wait_for_revision(revision(&Client::new(leader)?)?)?;
             let index =
                 || anyhow::Ok(V2Client::new(&[leader], TIMEOUT).request_with_retry("GET", "/", &[])?.index);
-            waiter.map_or(Ok(()), |waiter| waiter.wait_for(index()?))?;
+            waiter.map_or(Ok(()), |waiter| waiter.wait_for_index(index()?))?;
         }
         // Reason to sleep: this is the length of the fault.
         thread::sleep(length.saturating_sub(began.elapsed()));
@@ -91,7 +96,7 @@ impl Outage {
         cluster.member(victim).resume()
     }
 
-    fn is_in_effect(self, torture: &Torture, victim: usize) -> bool {
+    fn is_in_effect(self, torture: &TortureRun, victim: usize) -> bool {
         let status = Client::with_timeout(torture.cluster.member(victim).address(), TIMEOUT)
             .and_then(|one| one.status());
         let gets_no_answer = |endpoint| {
@@ -115,7 +120,7 @@ pub(super) fn revision(client: &Client) -> anyhow::Result<i64> {
 }
 
 /// A member whose loss the proxy has to handle: the one that gets the v2 proxy's requests, or one that has watches.
-fn member_in_use(torture: &mut Torture) -> anyhow::Result<usize> {
+fn member_in_use(torture: &mut TortureRun) -> anyhow::Result<usize> {
     let is_in_use = |number: &usize| {
         let member = torture.cluster.member(*number);
         if torture.route.proxy == Some(ProxyKind::V2) {

@@ -13,11 +13,11 @@ use serde_json::json;
 use super::clients::Clients;
 use super::half_failures::{ELECTION_MS, RunState};
 use super::lease_holders::{self, TTL};
-use super::noisy_clients::{NoiseConfig, NoisyClients};
-use super::{ROUND_TIMEOUT, Torture, env_number, with_seed};
+use super::noisy_clients::{NoisyClientConfig, NoisyClients};
+use super::{ROUND_TIMEOUT, TortureRun, env_number, with_seed};
 
 /// A burst has 40 MiB, which is more than one connection may upload at once.
-const LOAD: NoiseConfig = NoiseConfig {
+const LOAD: NoisyClientConfig = NoisyClientConfig {
     burst: 80,
     bursts_max: 3,
     pause: Duration::from_millis(400),
@@ -37,18 +37,19 @@ fn noisy_clients_cause_no_harm_at_length() -> anyhow::Result<()> {
 }
 
 fn run(rounds: u64) -> anyhow::Result<()> {
-    with_seed(|seed| torture(seed, rounds))
+    with_seed(|seed| run_torture(seed, rounds))
 }
 
-fn torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::start(&ClusterConfig::new(&program()?, 3).linked().on_disk().timing(100, ELECTION_MS))?;
+fn run_torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(
+        &ClusterConfig::new(&program()?, 3).with_links().on_disk().with_timing(100, ELECTION_MS),
+    )?;
     let leader = cluster.wait_leader()?;
     let term = cluster.member(leader).client()?.status()?.raft_term;
-    let mut torture = Torture::new(cluster, None, seed);
+    let mut torture = TortureRun::new(cluster, None, seed);
     torture.start_watchers()?;
     for number in 1..=rounds {
-        round(&mut torture, leader).with_context(|| format!("round {number} of {rounds}"))?;
+        run_round(&mut torture, leader).with_context(|| format!("round {number} of {rounds}"))?;
         for member in 0..3 {
             let now = torture.cluster.member(member).client()?.status()?.raft_term;
             ensure!(
@@ -61,7 +62,7 @@ fn torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
+fn run_round(torture: &mut TortureRun, leader: usize) -> anyhow::Result<()> {
     let run = &RunState::new(torture, leader);
     let waited = || -> anyhow::Result<Vec<f64>> {
         run.members
@@ -69,16 +70,16 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
             .map(|member| queues::metric(*member, "wait_seconds_count", "large-responses"))
             .collect()
     };
-    let (waited_before, goal) = (waited()?, torture.history.acknowledged() + OPERATIONS);
+    let (waited_before, goal) = (waited()?, torture.history.acknowledged_count() + OPERATIONS);
     let (history, values, seed) = (&torture.history, &torture.values, torture.rng.random());
     let clients = Clients::start(&run.route, history, values, seed, false)?;
     let noisy = NoisyClients::start(&run.members, history, values, seed, LOAD)?;
     let began = Instant::now();
     let is_complete = || {
-        let counts = noisy.counts();
+        let counts = noisy.stats();
         // In a shorter round, a lease would survive without its keep-alives.
         began.elapsed() > TTL * 3 / 2
-            && history.acknowledged() >= goal
+            && history.acknowledged_count() >= goal
             && counts.writes == LOAD.burst * LOAD.bursts_max
             && !counts.stalls.contains(&0)
             && waited().is_ok_and(|now| now.iter().zip(&waited_before).all(|(now, before)| now > before))
@@ -87,7 +88,7 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
         // Like etcd's client, the holders renew after a third of the TTL.
         let hold = |member| scope.spawn(move || lease_holders::renew(run, member, TTL * 2 / 3));
         let holders: Vec<_> = (0..run.members.len()).map(hold).collect();
-        let completed = until(ROUND_TIMEOUT, || (noisy.counts().errors > 0 || is_complete()).then_some(()));
+        let completed = until(ROUND_TIMEOUT, || (noisy.stats().errors > 0 || is_complete()).then_some(()));
         run.end();
         let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
         (completed, renewed.collect::<anyhow::Result<Vec<_>>>())
@@ -99,7 +100,7 @@ fn round(torture: &mut Torture, leader: usize) -> anyhow::Result<()> {
         format!("incomplete: {counts:?}; waited: {:?}, before: {waited_before:?}", waited())
     })?;
     ensure!(!renewed?.contains(&0), "no lease was renewed in time at some member");
-    torture.record_noise(&counts)?;
+    torture.record_noisy_client_stats(&counts)?;
     torture.heal_and_check(0)?;
     // The watchers have received everything, so the history can go.
     let revision =

@@ -18,8 +18,8 @@ use super::half_failures::{self, RunState};
 use super::lease_holders::TTL;
 use super::lock_holders::LockContention;
 use super::outages::{self, Outage};
-use super::v2_waiter::Waiter;
-use super::{ROUND_TIMEOUT, Torture, env_number, watchers, with_seed};
+use super::v2_watcher::V2Watcher;
+use super::{ROUND_TIMEOUT, TortureRun, env_number, watchers, with_seed};
 
 /// The least number of checked operations of a short run, and the default for a long one.
 const OPERATIONS_SHORT: u64 = 1_000;
@@ -33,19 +33,19 @@ macro_rules! tests {
 
             #[test]
             fn clients_survive_faults() -> anyhow::Result<()> {
-                with_seed(|seed| torture(seed, $kind, OPERATIONS_SHORT, false))
+                with_seed(|seed| run_torture(seed, $kind, OPERATIONS_SHORT, false))
             }
 
             #[test]
             fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
                 let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_SHORT);
-                with_seed(|seed| half_failures::torture(seed, operations, Some($kind)))
+                with_seed(|seed| half_failures::run_torture(seed, operations, Some($kind)))
             }
 
             #[test]
             fn clients_survive_faults_at_length() -> anyhow::Result<()> {
                 let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG);
-                with_seed(|seed| torture(seed, $kind, operations, true))
+                with_seed(|seed| run_torture(seed, $kind, operations, true))
             }
         }
     };
@@ -63,19 +63,19 @@ enum Step {
     Compaction,
 }
 
-fn torture(seed: u64, kind: ProxyKind, operations: u64, is_long: bool) -> anyhow::Result<()> {
+fn run_torture(seed: u64, kind: ProxyKind, operations: u64, is_long: bool) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).linked())?;
-    let proxy = Proxy::start_with(&mut cluster, kind)?;
-    let mut torture = Torture::new(cluster, Some(proxy), seed);
+    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
+    let proxy = Proxy::start_with_cluster(&mut cluster, kind)?;
+    let mut torture = TortureRun::new(cluster, Some(proxy), seed);
     torture.start_watchers()?;
-    rounds(&mut torture, operations, is_long).inspect_err(|_| eprintln!("{}", torture.report))?;
-    let acknowledged = torture.history.acknowledged();
+    run_rounds(&mut torture, operations, is_long).inspect_err(|_| eprintln!("{}", torture.report))?;
+    let acknowledged = torture.history.acknowledged_count();
     eprintln!("{}{acknowledged} operations through {kind:?} in {:.0?}", torture.finish()?, began.elapsed());
     Ok(())
 }
 
-fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Result<()> {
+fn run_rounds(torture: &mut TortureRun, operations: u64, is_long: bool) -> anyhow::Result<()> {
     let contention = &LockContention::default();
     // A lease can only be lost in an outage that is longer than its TTL. A short run has one of these.
     let long = TTL + Duration::from_secs(1);
@@ -91,31 +91,31 @@ fn rounds(torture: &mut Torture, operations: u64, is_long: bool) -> anyhow::Resu
     let mut faults: Vec<Step> = faults.into_iter().map(Step::Fault).collect();
     faults.insert(torture.rng.random_range(0..=faults.len()), Step::Compaction);
 
-    round(torture, contention, OPERATIONS_SHORT / 5, &[])?;
+    run_round(torture, contention, OPERATIONS_SHORT / 5, &[])?;
     let file = torture.cluster.dir().join("snapshot.db");
     let endpoint = torture.cluster.member(0).setup.client_url();
     kvorumctl(&["--endpoints", &endpoint, "snapshot", "save", &file.to_string_lossy()])?;
     let (length, v2_acknowledged) = (torture.history.operations().len(), torture.v2_acknowledged.clone());
-    round(torture, contention, operations / 2, &outages)?;
+    run_round(torture, contention, operations / 2, &outages)?;
 
-    let revision = restore(&mut torture.cluster, &file)?;
+    let revision = restore_cluster(&mut torture.cluster, &file)?;
     torture.history.truncate(length);
     torture.v2_acknowledged = v2_acknowledged;
     // The old watchers still wait for revisions of the lost history. New ones must not wait with them.
-    let new = torture.watchers()?.start_again(&torture.route, revision)?;
+    let new = torture.watchers()?.restart_after_restore(&torture.route, revision)?;
     let old = torture.watchers.replace(new).context("no watchers")?;
     ensure!(old.revision() > revision, "the restore has lost no revision");
     writeln!(torture.report, "  restored revision {revision} at {}", old.revision())?;
-    round(torture, contention, operations / 2, &faults)?;
-    let (locked, gave_up) = contention.counts();
+    run_round(torture, contention, operations / 2, &faults)?;
+    let (locked, gave_up) = contention.locked_and_abandoned_counts();
     ensure!(locked > 0 && gave_up > 0, "{locked} clients got the lock, and {gave_up} have left");
     writeln!(torture.report, "  {locked} locks, {gave_up} callers left")?;
     old.finish()
 }
 
 /// Takes the steps under load, goes on until this many operations have succeeded, and checks everything.
-fn round(
-    torture: &mut Torture,
+fn run_round(
+    torture: &mut TortureRun,
     contention: &LockContention,
     operations: u64,
     steps: &[Step],
@@ -123,17 +123,17 @@ fn round(
     let leader = torture.cluster.wait_leader()?;
     let run = &RunState::new(torture, leader);
     let v2_index = torture.v2_acknowledged.values().copied().max().unwrap_or_default();
-    let waiter = run.route.carries_http1().then(|| Waiter::starting_after(v2_index));
+    let waiter = run.route.carries_http1().then(|| V2Watcher::after_index(v2_index));
     let (waiter, seed) = (waiter.as_ref(), torture.rng.random::<u64>());
     write!(torture.report, "  {steps:?}: ")?;
     thread::scope(|scope| {
         let lockers = (0..3).map(|number| scope.spawn(move || contention.contend(run, seed ^ number)));
         let clients: Vec<_> =
-            lockers.chain(waiter.map(|waiter| scope.spawn(|| waiter.follow(run)))).collect();
-        let take_steps = |torture: &mut Torture| {
+            lockers.chain(waiter.map(|waiter| scope.spawn(|| waiter.receive_events(run)))).collect();
+        let take_steps = |torture: &mut TortureRun| {
             steps.iter().try_for_each(|step| step.run(torture, waiter).with_context(|| format!("{step:?}")))
         };
-        let loaded = torture.under_load(operations, take_steps);
+        let loaded = torture.run_under_load(operations, take_steps);
         let loaded =
             loaded.and_then(|()| waiter.map_or(Ok(()), |waiter| waiter.check(&torture.v2_acknowledged)));
         run.end();
@@ -144,25 +144,25 @@ fn round(
 }
 
 impl Step {
-    fn run(self, torture: &mut Torture, waiter: Option<&Waiter>) -> anyhow::Result<()> {
+    fn run(self, torture: &mut TortureRun, waiter: Option<&V2Watcher>) -> anyhow::Result<()> {
         match self {
             Self::Fault(fault) => {
                 fault.inject(&mut torture.cluster, &mut torture.rng)?;
-                torture.restart_stopped()?;
+                torture.restart_stopped_members()?;
                 torture.cluster.wait_ready()?;
             }
             Self::Outage(outage, length) => outage.inject(torture, waiter, length)?,
             Self::Compaction => compact(torture)?,
         }
-        torture.wait_acknowledged(torture.history.acknowledged() + 100)
+        torture.wait_acknowledged_operations(torture.history.acknowledged_count() + 100)
     }
 }
 
 /// Compacts what all watchers have received. So none of them may be canceled, but a new one from the beginning must be.
-fn compact(torture: &Torture) -> anyhow::Result<()> {
+fn compact(torture: &TortureRun) -> anyhow::Result<()> {
     let client = torture.route.client(0, TIMEOUT)?;
     let revision = outages::revision(&client)?;
-    torture.watchers()?.wait_for(revision)?;
+    torture.watchers()?.wait_for_revision(revision)?;
     // An attempt that has failed may have been executed.
     let compact =
         || client.compact(revision).map_or_else(|error| error.to_string().contains("compacted"), |()| true);
@@ -175,12 +175,12 @@ fn compact(torture: &Torture) -> anyhow::Result<()> {
 }
 
 /// Replaces the data of all members. Returns the revision of the snapshot.
-fn restore(cluster: &mut Cluster, file: &Path) -> anyhow::Result<i64> {
+fn restore_cluster(cluster: &mut Cluster, file: &Path) -> anyhow::Result<i64> {
     (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
     for number in 0..3 {
         cluster.member(number).wipe()?;
-        operator::restore(cluster, number, file, "restored")?;
+        operator::restore_snapshot(cluster, number, file, "restored")?;
     }
     cluster.start_all()?;
-    Ok(cluster.wait_equal(&[0, 1, 2])?.0)
+    Ok(cluster.wait_equal_hashes(&[0, 1, 2])?.0)
 }

@@ -7,13 +7,13 @@ use ::tests::cluster::{Proxy, ProxyKind};
 use ::tests::{Client, Cluster, Transport};
 
 #[derive(Clone, Debug)]
-pub(super) struct Route {
+pub(super) struct ClientRoute {
     /// The only addresses that clients know.
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) proxy: Option<ProxyKind>,
 }
 
-impl Route {
+impl ClientRoute {
     pub(super) fn new(cluster: &Cluster, proxy: Option<&Proxy>) -> Self {
         let members = || (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
         Self {

@@ -45,7 +45,10 @@ impl Writer {
 }
 
 /// Fails if the members' data stays different, or if an acknowledged key is missing.
-pub(crate) fn check_equal(cluster: &Cluster, acknowledged: &BTreeMap<String, u64>) -> anyhow::Result<usize> {
+pub(crate) fn check_members_equal(
+    cluster: &Cluster,
+    acknowledged: &BTreeMap<String, u64>,
+) -> anyhow::Result<usize> {
     let all = || (0..cluster.len()).map(|number| list(cluster.member(number).address()));
     let mut last = String::new();
     let same = until(CONVERGE_TIMEOUT, || {

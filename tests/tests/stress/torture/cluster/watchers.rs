@@ -19,7 +19,7 @@ use tonic::Streaming;
 
 use super::events::{self, WatchEvent};
 use super::history::Operation;
-use super::route::Route;
+use super::route::ClientRoute;
 
 /// Number of watchers of each member, and behind a proxy.
 const WATCHERS: usize = 2;
@@ -57,19 +57,19 @@ struct EventLog {
 
 impl Watchers {
     /// Starts all watchers of an empty store.
-    pub(super) fn start(route: &Route) -> anyhow::Result<Self> {
-        Self::start_after(route, &[])
+    pub(super) fn start(route: &ClientRoute) -> anyhow::Result<Self> {
+        Self::start_after_events(route, &[])
     }
 
     /// Starts other watchers for a store that was restored to `revision`.
-    pub(super) fn start_again(&self, route: &Route, revision: i64) -> anyhow::Result<Self> {
+    pub(super) fn restart_after_restore(&self, route: &ClientRoute, revision: i64) -> anyhow::Result<Self> {
         let mut events = self.all[0].0.events.lock().expect("no watcher panics").clone();
         events.retain(|event| event.revision <= revision);
-        Self::start_after(route, &events)
+        Self::start_after_events(route, &events)
     }
 
     /// Nobody may write until this returns. `earlier` has all events so far.
-    fn start_after(route: &Route, earlier: &[WatchEvent]) -> anyhow::Result<Self> {
+    fn start_after_events(route: &ClientRoute, earlier: &[WatchEvent]) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut all = Vec::new();
         // The gRPC proxy gets more, which share their watches.
@@ -102,7 +102,7 @@ impl Watchers {
     }
 
     /// Waits until all watchers have received everything up to `revision`.
-    pub(super) fn wait_for(&self, revision: i64) -> anyhow::Result<()> {
+    pub(super) fn wait_for_revision(&self, revision: i64) -> anyhow::Result<()> {
         for (number, (log, _)) in self.all.iter().enumerate() {
             let caught_up = until(CATCH_UP_TIMEOUT, || {
                 let wrong = log.violation.lock().expect("no watcher panics").is_some();
@@ -120,7 +120,7 @@ impl Watchers {
     /// Waits until all watchers have received everything up to `revision`, and checks the events. Returns how many
     /// times watchers had to reconnect.
     pub(crate) fn check(&self, revision: i64, operations: &[Operation]) -> anyhow::Result<i64> {
-        self.wait_for(revision)?;
+        self.wait_for_revision(revision)?;
         let mut resumed = 0;
         for (number, (log, _)) in self.all.iter().enumerate() {
             let events = log.events.lock().expect("no watcher panics").clone();
@@ -141,7 +141,7 @@ impl Watchers {
 }
 
 struct Watcher {
-    route: Route,
+    route: ClientRoute,
     /// The current member, modulo the number of members.
     member: usize,
     log: Arc<EventLog>,
@@ -152,7 +152,7 @@ impl Watcher {
     async fn run(mut self) {
         while !self.stop.load(Ordering::Relaxed) {
             // The end of a stream is not an error: the member may have stopped. Wrong events are in the log.
-            let _ended = self.follow().await;
+            let _ended = self.follow_stream().await;
             self.member += 1;
             self.log.resumed.fetch_add(1, Ordering::Relaxed);
             // Reason to sleep: a dead member is not called too often.
@@ -160,14 +160,14 @@ impl Watcher {
         }
     }
 
-    async fn follow(&mut self) -> anyhow::Result<()> {
+    async fn follow_stream(&mut self) -> anyhow::Result<()> {
         let has_start = self.log.has_start.load(Ordering::Relaxed);
         let start_revision = if has_start { self.log.revision.load(Ordering::Relaxed) + 1 } else { 0 };
-        let (_requests, mut stream) = open(&self.route, self.member, start_revision).await?;
+        let (_requests, mut stream) = open_watch(&self.route, self.member, start_revision).await?;
         let (mut silent, mut pending) = (0, Vec::new());
         let stays = self.route.proxy == Some(ProxyKind::Grpc);
         while (stays || silent < SILENT_MAX) && !self.stop.load(Ordering::Relaxed) {
-            match tokio::time::timeout(POLL_INTERVAL, next(&mut stream)).await {
+            match tokio::time::timeout(POLL_INTERVAL, next_response(&mut stream)).await {
                 Ok(message) => {
                     self.receive(&mut pending, message?)?;
                     silent = 0;
@@ -219,11 +219,11 @@ impl EventLog {
 }
 
 /// The compact revision in the first response to a watch from the beginning, after that of its creation.
-pub(super) fn compact_revision(route: &Route) -> anyhow::Result<i64> {
+pub(super) fn compact_revision(route: &ClientRoute) -> anyhow::Result<i64> {
     client::runtime().block_on(async {
-        let (_requests, mut stream) = open(route, 0, 2).await?;
+        let (_requests, mut stream) = open_watch(route, 0, 2).await?;
         loop {
-            let message = tokio::time::timeout(TIMEOUT, next(&mut stream)).await??;
+            let message = tokio::time::timeout(TIMEOUT, next_response(&mut stream)).await??;
             if message.canceled || !message.created {
                 return Ok(message.compact_revision);
             }
@@ -231,8 +231,8 @@ pub(super) fn compact_revision(route: &Route) -> anyhow::Result<i64> {
     })
 }
 
-async fn open(
-    route: &Route,
+async fn open_watch(
+    route: &ClientRoute,
     at: usize,
     start_revision: i64,
 ) -> anyhow::Result<(mpsc::Sender<WatchRequest>, Streaming<WatchResponse>)> {
@@ -251,6 +251,6 @@ async fn open(
     Ok((requests, open.await.context("no answer")??.into_inner()))
 }
 
-async fn next(stream: &mut Streaming<WatchResponse>) -> anyhow::Result<WatchResponse> {
+async fn next_response(stream: &mut Streaming<WatchResponse>) -> anyhow::Result<WatchResponse> {
     stream.message().await?.context("the stream ended")
 }

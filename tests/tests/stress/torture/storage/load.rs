@@ -14,7 +14,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde_json::json;
 
-use super::owner::KeyOwner;
+use super::exclusive_writer::ExclusiveWriter;
 use super::session::{Session, V2_ROOT};
 
 const OWNERS: u64 = 32;
@@ -57,18 +57,18 @@ impl Load {
         let mut load = Self { members: members.clone(), shared: Arc::default(), threads: Vec::new() };
         for number in 0..OWNERS {
             let rng = StdRng::seed_from_u64(seed.wrapping_add(number));
-            let mut owner = KeyOwner::new(Session::new(members.clone(), number as usize), number, rng);
-            load.repeat(Duration::ZERO, move |is_last| {
+            let mut owner = ExclusiveWriter::new(Session::new(members.clone(), number as usize), number, rng);
+            load.spawn_loop(Duration::ZERO, move |is_last| {
                 if is_last { owner.range().and_then(|()| owner.read_v2()) } else { owner.step() }.map(|()| 1)
             });
         }
-        load.repeat(MAINTENANCE_PAUSE, move |_| maintain(&mut session).map(|()| 0));
+        load.spawn_loop(MAINTENANCE_PAUSE, move |_| compact_and_defragment(&mut session).map(|()| 0));
         for (number, address) in members.into_iter().enumerate().filter(|_| at_each_member) {
             // This returns once the member has applied the changes above.
             cluster.etcdctl(&[number], &["--user=root:secret", "get", "any"])?;
             let (mut session, mut newest) = (Session::new(vec![address], 0), [0; 2]);
             let shared = Arc::clone(&load.shared);
-            load.repeat(READ_PAUSE, move |_| {
+            load.spawn_loop(READ_PAUSE, move |_| {
                 let committed = shared.committed.each_ref().map(|seen| seen.load(Ordering::Relaxed));
                 // A member that is down starts later, and must then answer with all that is committed now.
                 if !session.is_connected() && TcpStream::connect(address).is_err() {
@@ -85,7 +85,7 @@ impl Load {
     }
 
     /// Runs `step` until the end, when its argument is true, or a violation. It returns how many operations it checked.
-    fn repeat(
+    fn spawn_loop(
         &mut self,
         pause: Duration,
         mut step: impl FnMut(bool) -> anyhow::Result<u64> + Send + 'static,
@@ -109,7 +109,7 @@ impl Load {
     }
 
     /// The number of checked operations so far.
-    pub(crate) fn operations(&self) -> u64 {
+    pub(crate) fn operation_count(&self) -> u64 {
         self.shared.operations.load(Ordering::Relaxed)
     }
 
@@ -122,10 +122,11 @@ impl Load {
     }
 
     /// Waits for this many more operations.
-    pub(crate) fn wait_more(&self, count: u64) -> anyhow::Result<()> {
-        let goal = self.operations() + count;
-        let reached =
-            until(TIMEOUT, || self.check().map(|()| (self.operations() >= goal).then_some(())).transpose());
+    pub(crate) fn wait_more_operations(&self, count: u64) -> anyhow::Result<()> {
+        let goal = self.operation_count() + count;
+        let reached = until(TIMEOUT, || {
+            self.check().map(|()| (self.operation_count() >= goal).then_some(())).transpose()
+        });
         reached.context("the clients make no progress")?
     }
 
@@ -149,11 +150,11 @@ impl Drop for Load {
 }
 
 /// Compacts everything, and defragments one member after the other.
-fn maintain(session: &mut Session) -> anyhow::Result<()> {
+fn compact_and_defragment(session: &mut Session) -> anyhow::Result<()> {
     let now = session.v3_with_retry("kv/range", r#"{"key":"YQ=="}"#)?;
     session.v3_with_retry("kv/compaction", &json!({"revision": now["header"]["revision"]}).to_string())?;
     session.next_member();
-    session.v3("maintenance/defragment", "{}").map(drop)
+    session.call_v3("maintenance/defragment", "{}").map(drop)
 }
 
 /// Reads without a majority, and tries to read and write without credentials. `newest` are the member's highest v2 index
@@ -170,7 +171,7 @@ fn probe_member(session: &mut Session, newest: &mut [u64; 2]) -> anyhow::Result<
         ensure!(reply.status >= 400, "{method} {path} succeeds without credentials");
         checked += 1;
     }
-    let range = session.v3("kv/range", r#"{"key":"YQ==","serializable":true}"#)?;
+    let range = session.call_v3("kv/range", r#"{"key":"YQ==","serializable":true}"#)?;
     let revision = range.and_then(|range| range["header"]["revision"].as_str()?.parse().ok());
     for (seen, newest) in [index, revision].into_iter().zip(newest) {
         let Some(seen) = seen else { continue };

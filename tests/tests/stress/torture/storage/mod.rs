@@ -3,8 +3,8 @@
 //!
 //! `TORTURE_STORAGE_OPERATIONS` sets the length of the run, and `TORTURE_SEED` repeats its random choices.
 
+mod exclusive_writer;
 pub(crate) mod load;
-mod owner;
 mod session;
 
 use std::time::Duration;
@@ -61,13 +61,14 @@ const FAILPOINTS: [(&str, FailpointTrigger); 12] = [
 
 #[test]
 fn stored_data_survives_every_failpoint() -> anyhow::Result<()> {
-    with_seed(|seed| torture(seed, env_number("TORTURE_STORAGE_OPERATIONS").unwrap_or(OPERATIONS)))
+    with_seed(|seed| run_torture(seed, env_number("TORTURE_STORAGE_OPERATIONS").unwrap_or(OPERATIONS)))
 }
 
-fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
+fn run_torture(seed: u64, operations: u64) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut cluster =
-        Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).linked().on_disk().flags(&FLAGS))?;
+    let mut cluster = Cluster::prepare(
+        &ClusterConfig::new(&Program::kvorum()?, 3).with_links().on_disk().with_flags(&FLAGS),
+    )?;
     (0..2).try_for_each(|number| cluster.spawn(number))?;
     for failpoint in ["before-migration", "after-migration"] {
         ensure!(run_until_crash(&mut cluster, 2, failpoint, 1, |_| Ok(true))?, "{failpoint} was not reached");
@@ -81,7 +82,7 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
     }
     let load = Load::start(&cluster, seed, true)?;
     let mut rounds = 0;
-    while rounds < FAILPOINTS.len() || load.operations() < operations {
+    while rounds < FAILPOINTS.len() || load.operation_count() < operations {
         let (failpoint, cause) = FAILPOINTS[rounds % FAILPOINTS.len()];
         let round = crash_at_failpoint(&mut cluster, failpoint, cause, &mut rng).and_then(|()| {
             // Replacing a member needs a client with credentials; the other torture test does that.
@@ -93,12 +94,12 @@ fn torture(seed: u64, operations: u64) -> anyhow::Result<()> {
         // A client's finding says more than what it has caused.
         load.check()?;
         round.with_context(|| format!("round {rounds}, {failpoint}"))?;
-        load.wait_more(ROUND_OPERATIONS_MAX.min(operations / FAILPOINTS.len() as u64))?;
+        load.wait_more_operations(ROUND_OPERATIONS_MAX.min(operations / FAILPOINTS.len() as u64))?;
         rounds += 1;
     }
-    eprintln!("{} checked operations in {rounds} rounds", load.operations());
+    eprintln!("{} checked operations in {rounds} rounds", load.operation_count());
     load.finish()?;
-    cluster.done()
+    cluster.mark_passed()
 }
 
 /// Kills a random member, and then has it killed at a failpoint. Starts it again.
@@ -109,7 +110,7 @@ fn crash_at_failpoint(
     rng: &mut StdRng,
 ) -> anyhow::Result<()> {
     let number = rng.random_range(0..cluster.len());
-    let others = cluster.others(number).into_iter().map(|other| cluster.member(other).address());
+    let others = cluster.other_members(number).into_iter().map(|other| cluster.member(other).address());
     let mut session = Session::new(others.collect(), 0);
     // It enters the log, and stores nothing.
     let filler = json!({"failure": [{"request_put": {"key": base64("filler"), "value": base64(&"x".repeat(1 << 20))}}]});

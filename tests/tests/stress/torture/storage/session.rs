@@ -20,7 +20,7 @@ pub(super) const V2_ROOT: &str = "Basic cm9vdDpzZWNyZXQ=";
 const FINAL_ERRORS: [&str; 3] = ["lease already exists", "requested lease not found", "has been compacted"];
 
 /// The text of a base64 field.
-pub(super) fn text(field: &Value) -> String {
+pub(super) fn decode_base64_field(field: &Value) -> String {
     String::from_utf8_lossy(&STANDARD.decode(field.as_str().unwrap_or_default()).unwrap_or_default())
         .into_owned()
 }
@@ -63,7 +63,7 @@ impl Session {
     }
 
     /// Sends one v3 request. `None` if it has to be repeated.
-    pub(super) fn v3(&mut self, path: &str, body: &str) -> anyhow::Result<Option<Value>> {
+    pub(super) fn call_v3(&mut self, path: &str, body: &str) -> anyhow::Result<Option<Value>> {
         let token = self.token.clone();
         let Some(reply) = self.send("POST", &format!("/v3/{path}"), &token, body) else { return Ok(None) };
         let answer: Value = serde_json::from_slice(&reply.body).with_context(|| reply.body_text())?;
@@ -82,7 +82,7 @@ impl Session {
 
     /// Repeats a v3 request until it is answered.
     pub(super) fn v3_with_retry(&mut self, path: &str, body: &str) -> anyhow::Result<Value> {
-        self.retry(path, |session| session.v3(path, body))
+        self.retry(path, |session| session.call_v3(path, body))
     }
 
     /// Repeats a request for a v2 key until it is answered.

@@ -53,7 +53,7 @@ impl Destination<'_> {
         for entry in entries {
             match existing.get(&entry.key) {
                 None => diff.missing.push(entry),
-                Some(kv) if is_same(entry, kv) => {
+                Some(kv) if entry_matches_key_value(entry, kv) => {
                     diff.same += 1;
                     diff.expiring.extend(entry.ttl.map(|_| (entry, kv.mod_revision)));
                 }
@@ -100,7 +100,7 @@ impl Destination<'_> {
         }
         let text = format!("{} keys differ from the copied values: other clients write to them", wrong.len());
         let details = wrong.into_iter().take(super::LISTED_MAX).collect();
-        Err(CliError { details, ..CliError::error(text) })
+        Err(CliError { details, ..CliError::general(text) })
     }
 
     async fn write_txn(&self, batch: &[(&Entry, i64)]) -> Result<i64, CliError> {
@@ -108,7 +108,7 @@ impl Destination<'_> {
         let (mut compare, mut success) = (Vec::new(), Vec::new());
         for (entry, mod_revision) in batch {
             let lease = match entry.ttl {
-                Some(ttl) => self.grant(ttl).await?,
+                Some(ttl) => self.grant_lease(ttl).await?,
                 None => 0,
             };
             leases.push(lease);
@@ -127,11 +127,11 @@ impl Destination<'_> {
         }
         Err(CliError {
             details: vec!["hint: run it again to continue".to_owned()],
-            ..CliError::error("other clients changed some of the keys during the copy")
+            ..CliError::general("other clients changed some of the keys during the copy")
         })
     }
 
-    async fn grant(&self, ttl: i64) -> Result<i64, CliError> {
+    async fn grant_lease(&self, ttl: i64) -> Result<i64, CliError> {
         let request = LeaseGrantRequest { ttl: self.remaining_ttl(ttl).max(1), id: 0 };
         Ok(self.client.call(request, self.timeout).await?.id)
     }
@@ -169,6 +169,6 @@ impl Destination<'_> {
     }
 }
 
-fn is_same(entry: &Entry, kv: &KeyValue) -> bool {
+fn entry_matches_key_value(entry: &Entry, kv: &KeyValue) -> bool {
     kv.value == entry.value && (kv.lease != 0) == entry.ttl.is_some()
 }

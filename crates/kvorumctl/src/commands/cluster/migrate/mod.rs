@@ -24,7 +24,7 @@ use crate::output::print_line;
 use crate::session::{self, Session};
 
 use copy::{Destination, KeyDiff};
-use report::Report;
+use report::MigrationReport;
 
 /// The maximum number of conflicting keys that are listed.
 const LISTED_MAX: usize = 20;
@@ -93,7 +93,7 @@ impl Migrate {
         let (client, timeout, prefix) = (&target, session.timeout(), self.prefix.clone());
         let destination = Destination { client, timeout, prefix, read_at, written };
         let diff = destination.diff(&entries).await?;
-        let mut report = Report::new(&tree, &self.prefix, &diff);
+        let mut report = MigrationReport::new(&tree, &self.prefix, &diff);
         if self.dry_run {
             return self.print_dry_run(&diff, report, session);
         }
@@ -105,11 +105,11 @@ impl Migrate {
             failure
         })?;
         report.verified = destination.verify(&entries).await?;
-        report.index_after = source::index(session, &self.paths, user).await?;
+        report.index_after = source::current_v2_index(session, &self.paths, user).await?;
         session.show(&report)
     }
 
-    fn print_dry_run(&self, diff: &KeyDiff<'_>, mut report: Report, session: &Session) -> CliResult {
+    fn print_dry_run(&self, diff: &KeyDiff<'_>, mut report: MigrationReport, session: &Session) -> CliResult {
         let show = |word: &str, key: &[u8]| print_line(&format!("{word} {}", String::from_utf8_lossy(key)));
         for entry in &diff.missing {
             show("create", &entry.key)?;

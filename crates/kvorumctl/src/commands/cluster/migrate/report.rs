@@ -8,7 +8,7 @@ use crate::output::{Fields, Output, Printable};
 
 /// The report.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub(crate) struct MigrationReport {
     pub(crate) dry_run: bool,
     pub(crate) files: usize,
     pub(crate) directories: usize,
@@ -27,7 +27,7 @@ pub(crate) struct Report {
     pub(crate) non_utf8: Vec<String>,
 }
 
-impl Report {
+impl MigrationReport {
     pub(crate) fn new(tree: &Tree, prefix: &str, diff: &KeyDiff<'_>) -> Self {
         let (files, directories, with_ttl) = tree.count();
         Self {
@@ -48,7 +48,7 @@ impl Report {
     }
 }
 
-impl Printable for Report {
+impl Printable for MigrationReport {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let Self { files, directories, with_ttl, index, prefix, created, overwritten, same, .. } = self;
         let mut lines = vec![format!(
@@ -97,19 +97,19 @@ impl Printable for Report {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.value("DryRun", self.dry_run);
-        fields.value("Files", self.files);
-        fields.value("Directories", self.directories);
-        fields.value("WithTTL", self.with_ttl);
-        fields.value("Index", self.index);
-        fields.value("IndexAfter", self.index_after);
-        fields.quoted("Prefix", self.prefix.as_bytes());
-        fields.value("Created", self.created);
-        fields.value("Overwritten", self.overwritten);
-        fields.value("Same", self.same);
-        fields.value("Revision", self.revision);
-        fields.value("Verified", self.verified);
-        fields.value("NotText", self.non_utf8.len());
+        fields.push_value("DryRun", self.dry_run);
+        fields.push_value("Files", self.files);
+        fields.push_value("Directories", self.directories);
+        fields.push_value("WithTTL", self.with_ttl);
+        fields.push_value("Index", self.index);
+        fields.push_value("IndexAfter", self.index_after);
+        fields.push_quoted("Prefix", self.prefix.as_bytes());
+        fields.push_value("Created", self.created);
+        fields.push_value("Overwritten", self.overwritten);
+        fields.push_value("Same", self.same);
+        fields.push_value("Revision", self.revision);
+        fields.push_value("Verified", self.verified);
+        fields.push_value("NotText", self.non_utf8.len());
         fields
     }
 }

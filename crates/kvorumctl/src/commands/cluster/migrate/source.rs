@@ -63,7 +63,11 @@ pub(crate) async fn read_tree(
 }
 
 /// The current index of the source.
-pub(crate) async fn index(session: &Session, paths: &[String], user: Option<&str>) -> Result<u64, CliError> {
+pub(crate) async fn current_v2_index(
+    session: &Session,
+    paths: &[String],
+    user: Option<&str>,
+) -> Result<u64, CliError> {
     let path = paths.first().map_or("/", String::as_str);
     Ok(get_v2(session, path, "?quorum=true", user).await?.0)
 }
@@ -84,19 +88,19 @@ async fn get_v2(
         (200, Some(index), Some(body)) => Ok((index, body)),
         (status, _, Some(body)) if body["errorCode"].is_number() => {
             let json = |field: &str| body[field].as_str().unwrap_or_default().to_owned();
-            Err(CliError::error(format!("/{path}: {} ({status}): {}", json("message"), json("cause"))))
+            Err(CliError::general(format!("/{path}: {} ({status}): {}", json("message"), json("cause"))))
         }
         (404, ..) => Err(CliError {
             status: exit::ERROR,
             text: Some("the source does not serve v2".to_owned()),
             details: vec!["hint: start etcd with --enable-v2".to_owned()],
         }),
-        (status, ..) => Err(CliError::error(format!("/{path}: the source answers {status}"))),
+        (status, ..) => Err(CliError::general(format!("/{path}: the source answers {status}"))),
     }
 }
 
 fn not_a_node_error(path: &str) -> CliError {
-    CliError::error(format!("{path}: the source did not answer with a v2 node"))
+    CliError::general(format!("{path}: the source did not answer with a v2 node"))
 }
 
 /// Recursive, as deep as the response.
@@ -168,11 +172,11 @@ impl Tree {
     }
 
     fn for_each_node(&self, visit: &mut dyn FnMut(&Node)) {
-        fn descend(node: &Node, visit: &mut dyn FnMut(&Node)) {
+        fn visit_subtree(node: &Node, visit: &mut dyn FnMut(&Node)) {
             visit(node);
-            node.nodes.iter().for_each(|node| descend(node, visit));
+            node.nodes.iter().for_each(|node| visit_subtree(node, visit));
         }
-        self.nodes.iter().for_each(|node| descend(node, visit));
+        self.nodes.iter().for_each(|node| visit_subtree(node, visit));
     }
 }
 

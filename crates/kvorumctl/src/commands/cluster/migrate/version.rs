@@ -17,14 +17,14 @@ pub(crate) fn check_target(version: &str, dir: &Path) -> CliResult {
         version.split_once('.').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
     let Some((major, minor)): Option<(u32, u32)> = numbers else {
         let text = format!("wrong target version format, expected \"X.Y\", got {version:?}");
-        return Err(CliError::error(text));
+        return Err(CliError::general(text));
     };
-    check_data_dir(dir).map_err(|error| CliError::error(error_chain(&error)))?;
+    check_data_dir(dir).map_err(|error| CliError::general(error_chain(&error)))?;
     if !is_kvorum_dir(dir) {
-        return Err(CliError::error(format!("there is no member data in {}", dir.display())));
+        return Err(CliError::general(format!("there is no member data in {}", dir.display())));
     }
     if major != 3 || !SUPPORTED_MINORS.contains(&minor) {
-        return Err(CliError::error(format!("target version {version:?} not supported")));
+        return Err(CliError::general(format!("target version {version:?} not supported")));
     }
     print_line(&format!(
         "nothing to do: the format of {} is the same for all supported versions",

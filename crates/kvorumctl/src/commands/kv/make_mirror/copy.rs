@@ -13,7 +13,7 @@ use proto::mvccpb::KeyValue;
 use tokio::task::JoinSet;
 
 use super::Mirror;
-use super::position::Stage;
+use super::position::MirrorStage;
 use super::write::{Writer, split_txns};
 use crate::commands::support::common::key_range;
 use crate::error::{CliError, CliResult};
@@ -47,18 +47,18 @@ impl Mirror {
         loop {
             let page = self.read_page(key.clone(), at, limit).await?;
             if at == 0 && self.position.is_some() {
-                self.write(Vec::new(), Some(Stage::Copying(page.revision))).await?;
+                self.write(Vec::new(), Some(MirrorStage::Copying(page.revision))).await?;
             }
             at = page.revision;
-            limit = next_limit(&page);
+            limit = next_page_limit(&page);
             let mut requests = Vec::new();
             if self.position.is_some() {
-                requests = self.surplus_deletes(&key, &page).await?;
+                requests = self.deletes_for_extra_keys(&key, &page).await?;
             }
             requests.extend(page.pairs.iter().filter_map(|pair| self.put_request(pair)));
             for batch in split_txns(requests, self.operations_max()) {
                 if writes.len() >= WRITES_MAX {
-                    join_one(&mut writes).await?;
+                    wait_for_one_write(&mut writes).await?;
                 }
                 let mut writer = self.writer();
                 writes.spawn(async move { writer.write(batch, None).await });
@@ -67,9 +67,9 @@ impl Mirror {
             key = next;
         }
         while !writes.is_empty() {
-            join_one(&mut writes).await?;
+            wait_for_one_write(&mut writes).await?;
         }
-        self.write(Vec::new(), Some(Stage::At(at))).await?;
+        self.write(Vec::new(), Some(MirrorStage::At(at))).await?;
         Ok(at)
     }
 
@@ -83,7 +83,7 @@ impl Mirror {
     }
 
     /// The deletions of surplus keys at the destination, from `begin` to the start of the next page.
-    async fn surplus_deletes(&self, begin: &Bytes, page: &Page) -> Result<Vec<Request>, CliError> {
+    async fn deletes_for_extra_keys(&self, begin: &Bytes, page: &Page) -> Result<Vec<Request>, CliError> {
         let known: BTreeSet<Bytes> = page.pairs.iter().map(|pair| self.dest_key(&pair.key)).collect();
         let end = self.target_range().1;
         let range_end = page.next.as_ref().map_or(end, |next| self.dest_key(next));
@@ -95,7 +95,7 @@ impl Mirror {
             let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
             let existing = self.call_with_retry(&self.target, request).await?;
             for pair in &existing.kvs {
-                if !known.contains(&pair.key) && !self.is_position(&pair.key) {
+                if !known.contains(&pair.key) && !self.is_position_key(&pair.key) {
                     let key = pair.key.clone();
                     surplus
                         .push(Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }));
@@ -122,10 +122,10 @@ impl Mirror {
     }
 }
 
-async fn join_one(writes: &mut JoinSet<CliResult>) -> CliResult {
+async fn wait_for_one_write(writes: &mut JoinSet<CliResult>) -> CliResult {
     match writes.join_next().await {
         Some(Ok(done)) => done,
-        Some(Err(error)) => Err(CliError::error(error.to_string())),
+        Some(Err(error)) => Err(CliError::general(error.to_string())),
         None => Ok(()),
     }
 }
@@ -136,7 +136,7 @@ pub(super) fn next_key(key: &[u8]) -> Bytes {
 }
 
 /// The number of keys for the next page, assuming the same average size.
-fn next_limit(page: &Page) -> i64 {
+fn next_page_limit(page: &Page) -> i64 {
     let bytes: usize = page.pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
     let each = (bytes / page.pairs.len().max(1)).max(1);
     i64::try_from(PAGE_BYTES / each).unwrap_or(PAGE_KEYS_MAX).clamp(1, PAGE_KEYS_MAX)

@@ -28,7 +28,7 @@ use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 use tokio::time::{interval, sleep};
 
-use self::position::{Position, Stage};
+use self::position::{MirrorPosition, MirrorStage};
 use self::progress::Progress;
 use crate::commands::support::common::key_range;
 use crate::commands::support::signal::run_until_signal;
@@ -110,7 +110,7 @@ struct Mirror {
     target: Client,
     timeout: Option<Duration>,
     progress: Arc<Progress>,
-    position: Option<Position>,
+    position: Option<MirrorPosition>,
 }
 
 impl MakeMirror {
@@ -121,15 +121,15 @@ impl MakeMirror {
 
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [destination] = self.args.as_slice() else {
-            return Err(CliError::arguments("make-mirror takes one destination argument"));
+            return Err(CliError::bad_arguments("make-mirror takes one destination argument"));
         };
         if !self.dest_prefix.is_empty() && self.no_dest_prefix {
             let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
-            return Err(CliError::arguments(text));
+            return Err(CliError::bad_arguments(text));
         }
         if self.position.is_some() && (self.no_dest_prefix && !self.prefix.is_empty()) {
             let text = "--position needs a separate prefix at the destination: use --dest-prefix";
-            return Err(CliError::arguments(text));
+            return Err(CliError::bad_arguments(text));
         }
         let mut globals = session.globals.clone();
         globals.user = self.dest_user.clone();
@@ -171,7 +171,7 @@ impl MakeMirror {
         done.map_err(|mut failure| {
             // If a signal stopped it, the message already contains this.
             if failure.text.is_some() {
-                failure.details.push(if progress.has_begun() {
+                failure.details.push(if progress.has_progress() {
                     progress.stopped_message(has_position)
                 } else {
                     "nothing was written or deleted at the destination".to_owned()
@@ -187,12 +187,12 @@ impl Mirror {
         if let Some(key) = self.flags.position.clone() {
             self.load_position(&key).await?;
         }
-        let mut start = match self.position.as_ref().and_then(Position::revision) {
+        let mut start = match self.position.as_ref().and_then(MirrorPosition::revision) {
             Some(revision) => revision + 1,
             None if self.flags.rev > 0 => self.flags.rev,
             None => self.copy().await? + 1,
         };
-        while self.follow(start).await? {
+        while self.follow_changes(start).await? {
             eprint_line("the source has compacted the missing history: copying everything again");
             start = self.copy().await? + 1;
         }
@@ -204,11 +204,11 @@ impl Mirror {
         let header =
             self.source.call(self.revision_request(), self.timeout).await?.header.unwrap_or_default();
         let mut position =
-            Position::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix());
+            MirrorPosition::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix());
         position.load(&self.target, self.timeout).await?;
         match position.revision() {
             Some(revision) if revision > header.revision => {
-                return Err(CliError::error(format!(
+                return Err(CliError::general(format!(
                     "the mirror is at revision {revision}, but the source only at {}: the source was restored from a backup. Delete \
                      {key} at the destination to copy everything again",
                     header.revision
@@ -223,7 +223,7 @@ impl Mirror {
 
     /// Mirrors changes from revision `start` on. Returns true if the history was compacted and everything must be
     /// copied again.
-    async fn follow(&mut self, start: i64) -> Result<bool, CliError> {
+    async fn follow_changes(&mut self, start: i64) -> Result<bool, CliError> {
         let (key, range_end) = self.range();
         let create = WatchCreateRequest { key, range_end, start_revision: start, ..Default::default() };
         let mut watch = Watch::open_ignoring_progress(&self.source, create);
@@ -238,7 +238,7 @@ impl Mirror {
                     continue;
                 }
             };
-            let Some(reply) = reply else { return Err(CliError::error("the watch has ended")) };
+            let Some(reply) = reply else { return Err(CliError::general("the watch has ended")) };
             let reply = reply?;
             if reply.canceled {
                 if reply.compact_revision > 0 && self.position.is_some() {
@@ -248,13 +248,14 @@ impl Mirror {
                 let reason = if reply.compact_revision > 0 { compacted } else { &reply.cancel_reason };
                 return Err(CliError::new(exit::INTERRUPTED, reason));
             }
-            for change in reply.events.chunk_by(|one, next| revision(one) == revision(next)) {
+            for change in reply.events.chunk_by(|one, next| event_revision(one) == event_revision(next)) {
                 let requests = change.iter().filter_map(|event| self.event_request(event)).collect();
-                self.write(requests, change.first().map(|event| Stage::At(revision(event)))).await?;
-                self.progress.advance_to(change.first().map_or(0, revision));
+                self.write(requests, change.first().map(|event| MirrorStage::At(event_revision(event))))
+                    .await?;
+                self.progress.set_mirrored_revision(change.first().map_or(0, event_revision));
             }
             if reply.events.is_empty() {
-                self.progress.advance_to(reply.header.map_or(0, |header| header.revision));
+                self.progress.set_mirrored_revision(reply.header.map_or(0, |header| header.revision));
             }
         }
     }
@@ -295,14 +296,14 @@ impl Mirror {
         }
     }
 
-    fn is_position(&self, key: &[u8]) -> bool {
+    fn is_position_key(&self, key: &[u8]) -> bool {
         self.position.as_ref().is_some_and(|position| position.key() == key)
     }
 
     fn put_request(&self, pair: &KeyValue) -> Option<Request> {
         let (key, value) = (self.dest_key(&pair.key), pair.value.clone());
         let put = PutRequest { key, value, ..Default::default() };
-        (!self.is_position(&put.key)).then_some(Request::RequestPut(put))
+        (!self.is_position_key(&put.key)).then_some(Request::RequestPut(put))
     }
 
     fn event_request(&self, event: &Event) -> Option<Request> {
@@ -311,7 +312,7 @@ impl Mirror {
             EventType::Put => self.put_request(&pair),
             EventType::Delete => {
                 let delete = DeleteRangeRequest { key: self.dest_key(&pair.key), ..Default::default() };
-                (!self.is_position(&delete.key)).then_some(Request::RequestDeleteRange(delete))
+                (!self.is_position_key(&delete.key)).then_some(Request::RequestDeleteRange(delete))
             }
         }
     }
@@ -325,6 +326,6 @@ fn is_transient(error: &ClientError) -> bool {
     }
 }
 
-fn revision(event: &Event) -> i64 {
+fn event_revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
 }

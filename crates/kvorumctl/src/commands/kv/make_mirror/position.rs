@@ -16,7 +16,7 @@ use crate::error::CliError;
 
 /// The progress of a mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum MirrorStage {
     /// The keys at this revision are being copied. Each copy saves this first, so that delayed writes of an earlier
     /// copy fail.
     Copying(i64),
@@ -26,7 +26,7 @@ pub(super) enum Stage {
 
 /// The position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Position {
+pub(super) struct MirrorPosition {
     key: Bytes,
     /// The ID of the source cluster in hex, and the prefix there.
     cluster: String,
@@ -35,10 +35,10 @@ pub(super) struct Position {
     dest_prefix: String,
     /// The last known value of the key; `None` if it does not exist.
     stored: Option<Bytes>,
-    stage: Option<Stage>,
+    stage: Option<MirrorStage>,
 }
 
-impl Position {
+impl MirrorPosition {
     /// The position of a mirror of `prefix` in `cluster` to `dest_prefix`, saved in `key`. It is not read yet.
     pub(super) fn new(key: &str, cluster: u64, prefix: &str, dest_prefix: &str) -> Self {
         Self {
@@ -59,8 +59,8 @@ impl Position {
     /// The mirrored revision, or `None` if a copy was not completed.
     pub(super) fn revision(&self) -> Option<i64> {
         match self.stage {
-            Some(Stage::At(revision)) => Some(revision),
-            Some(Stage::Copying(_)) | None => None,
+            Some(MirrorStage::At(revision)) => Some(revision),
+            Some(MirrorStage::Copying(_)) | None => None,
         }
     }
 
@@ -85,12 +85,12 @@ impl Position {
     }
 
     /// Whether the last known value is this stage.
-    pub(super) fn is_at(&self, stage: Stage) -> bool {
+    pub(super) fn is_at_stage(&self, stage: MirrorStage) -> bool {
         self.stored.as_ref() == Some(&self.encode(stage))
     }
 
     /// A comparison that fails if the position was changed by another process.
-    pub(super) fn compare(&self) -> Compare {
+    pub(super) fn compare_unchanged(&self) -> Compare {
         let (target, union) = match &self.stored {
             Some(stored) => (CompareTarget::Value, TargetUnion::Value(stored.clone())),
             None => (CompareTarget::Version, TargetUnion::Version(0)),
@@ -105,7 +105,7 @@ impl Position {
     }
 
     /// A request that saves a new stage.
-    pub(super) fn put(&self, stage: Stage) -> Request {
+    pub(super) fn put_request(&self, stage: MirrorStage) -> Request {
         Request::RequestPut(PutRequest {
             key: self.key.clone(),
             value: self.encode(stage),
@@ -114,7 +114,7 @@ impl Position {
     }
 
     /// Records that the stage was saved.
-    pub(super) fn mark_saved(&mut self, stage: Stage) {
+    pub(super) fn mark_saved(&mut self, stage: MirrorStage) {
         self.stored = Some(self.encode(stage));
         self.stage = Some(stage);
     }
@@ -122,35 +122,37 @@ impl Position {
     /// The error if another process has changed the position.
     pub(super) fn conflict_error(&self) -> CliError {
         let key = self.key.escape_ascii();
-        CliError::error(format!("another mirror uses the position {key} at the destination; this one stops"))
+        CliError::general(format!(
+            "another mirror uses the position {key} at the destination; this one stops"
+        ))
     }
 
-    fn encode(&self, stage: Stage) -> Bytes {
+    fn encode(&self, stage: MirrorStage) -> Bytes {
         let (name, revision) = match stage {
-            Stage::Copying(revision) => ("copying", revision),
-            Stage::At(revision) => ("revision", revision),
+            MirrorStage::Copying(revision) => ("copying", revision),
+            MirrorStage::At(revision) => ("revision", revision),
         };
         json!({"cluster": self.cluster, "prefix": self.prefix, "destPrefix": self.dest_prefix, name: revision})
             .to_string()
             .into()
     }
 
-    fn decode(&self, stored: &[u8]) -> Result<Stage, CliError> {
+    fn decode(&self, stored: &[u8]) -> Result<MirrorStage, CliError> {
         let key = self.key.escape_ascii().to_string();
         let value: Value = serde_json::from_slice(stored).unwrap_or_default();
         let (cluster, prefix) = (value["cluster"].as_str(), value["prefix"].as_str());
-        let stage = value["revision"].as_i64().map(Stage::At);
-        let stage = stage.or_else(|| value["copying"].as_i64().map(Stage::Copying));
+        let stage = value["revision"].as_i64().map(MirrorStage::At);
+        let stage = stage.or_else(|| value["copying"].as_i64().map(MirrorStage::Copying));
         let Some(((cluster, prefix), stage)) = cluster.zip(prefix).zip(stage) else {
             let text = format!(
                 "{key} at the destination does not contain the position of a mirror: use another key"
             );
-            return Err(CliError::error(text));
+            return Err(CliError::general(text));
         };
         // Older positions lack this field.
         let dest_prefix = value["destPrefix"].as_str().unwrap_or(&self.dest_prefix);
         if dest_prefix != self.dest_prefix {
-            return Err(CliError::error(format!(
+            return Err(CliError::general(format!(
                 "{key} at the destination is the position of a mirror to {dest_prefix:?}, not to {:?}: use another key, \
                  or delete this one to copy everything again",
                 self.dest_prefix
@@ -159,7 +161,7 @@ impl Position {
         if (cluster, prefix) == (self.cluster.as_str(), self.prefix.as_str()) {
             return Ok(stage);
         }
-        Err(CliError::error(format!(
+        Err(CliError::general(format!(
             "{key} at the destination is the position of another mirror, of {prefix:?} of cluster {cluster}, not of {:?} of {}: \
              use another key, or delete this one to copy everything again",
             self.prefix, self.cluster
@@ -173,15 +175,15 @@ mod tests {
 
     #[test]
     fn position_of_another_mirror_is_refused() {
-        let position = Position::new("mirror/app", 0xcafe, "app/", "copy/");
-        let stored = position.encode(Stage::At(7));
-        assert_eq!(position.decode(&stored).ok(), Some(Stage::At(7)));
+        let position = MirrorPosition::new("mirror/app", 0xcafe, "app/", "copy/");
+        let stored = position.encode(MirrorStage::At(7));
+        assert_eq!(position.decode(&stored).ok(), Some(MirrorStage::At(7)));
         let older = br#"{"cluster":"cafe","prefix":"app/","copying":5}"#;
-        assert_eq!(position.decode(older).ok(), Some(Stage::Copying(5)));
+        assert_eq!(position.decode(older).ok(), Some(MirrorStage::Copying(5)));
         for other in [
-            Position::new("mirror/app", 0xcafe, "app/", "new/"),
-            Position::new("mirror/app", 0xcafe, "", "copy/"),
-            Position::new("mirror/app", 1, "app/", "copy/"),
+            MirrorPosition::new("mirror/app", 0xcafe, "app/", "new/"),
+            MirrorPosition::new("mirror/app", 0xcafe, "", "copy/"),
+            MirrorPosition::new("mirror/app", 1, "app/", "copy/"),
         ] {
             let refused = other.decode(&stored).expect_err("another mirror");
             let text = refused.text.unwrap_or_default();

@@ -50,16 +50,16 @@ impl Progress {
     /// Called when the copy is complete up to `revision` and changes are mirrored from then on.
     pub(super) fn start_following(&self, revision: i64) {
         self.copying.store(false, Ordering::Relaxed);
-        self.advance_to(revision);
+        self.set_mirrored_revision(revision);
     }
 
     /// Called when everything up to `revision` is mirrored.
-    pub(super) fn advance_to(&self, revision: i64) {
+    pub(super) fn set_mirrored_revision(&self, revision: i64) {
         self.revision.fetch_max(revision, Ordering::Relaxed);
     }
 
     /// Called when keys were written or deleted.
-    pub(super) fn add_written(&self, keys: u64) {
+    pub(super) fn add_written_keys(&self, keys: u64) {
         self.written.fetch_add(keys, Ordering::Relaxed);
     }
 
@@ -69,7 +69,7 @@ impl Progress {
     }
 
     /// Whether anything was done.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(super) fn has_progress(&self) -> bool {
         self.written.load(Ordering::Relaxed) > 0 || self.revision.load(Ordering::Relaxed) > 0
     }
 
@@ -111,7 +111,7 @@ impl Progress {
         loop {
             ticks.tick().await;
             if let Ok(reply) = source.call(request.clone(), Some(POLL_INTERVAL)).await {
-                self.record_source(reply.header.map_or(0, |header| header.revision), Instant::now());
+                self.record_source_revision(reply.header.map_or(0, |header| header.revision), Instant::now());
             }
             if !every.is_zero() && received.elapsed() >= every {
                 let now = self.written.load(Ordering::Relaxed);
@@ -122,7 +122,7 @@ impl Progress {
         }
     }
 
-    fn record_source(&self, revision: i64, now: Instant) {
+    fn record_source_revision(&self, revision: i64, now: Instant) {
         self.source_revision.store(revision, Ordering::Relaxed);
         let mut pending = self.pending.lock().expect("not poisoned");
         let at = self.revision.load(Ordering::Relaxed);
@@ -253,16 +253,18 @@ mod tests {
     fn lag_is_age_of_oldest_unmirrored_revision() {
         let (progress, now) = (Progress::default(), Instant::now());
         progress.start_following(10);
-        progress.record_source(10, now);
+        progress.record_source_revision(10, now);
         assert_eq!(progress.lag(), (0, Duration::ZERO));
-        progress
-            .record_source(12, now.checked_sub(Duration::from_secs(5)).expect("the clock has run that long"));
-        progress.record_source(15, now);
+        progress.record_source_revision(
+            12,
+            now.checked_sub(Duration::from_secs(5)).expect("the clock has run that long"),
+        );
+        progress.record_source_revision(15, now);
         let (behind, since) = progress.lag();
         assert!(behind == 5 && since >= Duration::from_secs(5), "{behind} {since:?}");
-        progress.advance_to(12);
+        progress.set_mirrored_revision(12);
         assert!(progress.lag().0 == 3 && progress.lag().1 < Duration::from_secs(5));
-        progress.advance_to(15);
+        progress.set_mirrored_revision(15);
         assert_eq!(progress.lag(), (0, Duration::ZERO));
         assert!(progress.metrics().contains("\nkvorumctl_mirror_revision 15\n"));
     }

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::sleep;
 
 use super::copy::next_key;
-use super::position::Position;
+use super::position::MirrorPosition;
 use super::{Mirror, RETRY_DELAY};
 use crate::error::{CliError, CliResult};
 use crate::go;
@@ -51,7 +51,7 @@ struct KeySummary {
 }
 
 /// The result of a comparison.
-struct Comparison {
+struct KeyComparison {
     source: KeySummary,
     target: KeySummary,
     different: u64,
@@ -78,7 +78,7 @@ impl Mirror {
         if compared.different == 0 {
             return Ok(());
         }
-        let mut failure = CliError::error(format!("{} keys differ", compared.different));
+        let mut failure = CliError::general(format!("{} keys differ", compared.different));
         if self.position.is_none() {
             failure.details.push(
                 "hint: if the source is changing, use --position to compare both at the same revision"
@@ -92,17 +92,17 @@ impl Mirror {
         let header =
             self.source.call(self.revision_request(), self.timeout).await?.header.unwrap_or_default();
         self.position =
-            Some(Position::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix()));
+            Some(MirrorPosition::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix()));
         Ok(())
     }
 
-    async fn compare(&self) -> Result<Comparison, CliError> {
+    async fn compare(&self) -> Result<KeyComparison, CliError> {
         let (mut source_at, mut target_at) = (0, 0);
         if let Some(position) = &self.position {
             let (mut position, name) = (position.clone(), position.key().escape_ascii().to_string());
             target_at = position.load_with_revision(&self.target, self.timeout).await?;
             source_at = position.revision().ok_or_else(|| {
-                CliError::error(format!(
+                CliError::general(format!(
                     "the first copy is not complete yet, so there is nothing to compare (position {name})"
                 ))
             })?;
@@ -110,16 +110,18 @@ impl Mirror {
         let compacted = |failure: &CliError| {
             failure.text.as_ref().is_some_and(|text| text.contains("required revision has been compacted"))
         };
-        match self.compare_at(source_at, target_at).await {
+        match self.compare_at_revisions(source_at, target_at).await {
             // The revision is compacted. There may have been no later changes with this prefix, so compare with the
             // current state.
-            Err(failure) if compacted(&failure) && source_at > 0 => self.compare_at(0, target_at).await,
+            Err(failure) if compacted(&failure) && source_at > 0 => {
+                self.compare_at_revisions(0, target_at).await
+            }
             compared => compared,
         }
     }
 
-    async fn compare_at(&self, source_at: i64, target_at: i64) -> Result<Comparison, CliError> {
-        let skipped = self.position.as_ref().map(Position::key);
+    async fn compare_at_revisions(&self, source_at: i64, target_at: i64) -> Result<KeyComparison, CliError> {
+        let skipped = self.position.as_ref().map(MirrorPosition::key);
         let target_prefix = self.flags.target_prefix().as_bytes();
         let mut source =
             KeyReader::new(self, &self.source, self.flags.prefix.as_bytes(), None, self.range(), source_at);
@@ -130,7 +132,7 @@ impl Mirror {
         let mut differs = |key: &[u8], how: &str| {
             different += 1;
             if differences.len() < LISTED_MAX {
-                differences.push(format!("{how}: {}", go::quoted(key)));
+                differences.push(format!("{how}: {}", go::quote(key)));
             }
         };
         loop {
@@ -155,7 +157,7 @@ impl Mirror {
                 there = target.next().await?;
             }
         }
-        Ok(Comparison { source: source.finish(), target: target.finish(), different, differences })
+        Ok(KeyComparison { source: source.finish(), target: target.finish(), different, differences })
     }
 }
 
@@ -235,7 +237,7 @@ impl KeySummary {
     }
 }
 
-impl Printable for Comparison {
+impl Printable for KeyComparison {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let verdict = if self.different == 0 { "equal\n" } else { "different\n" };
         let named = self.differences.iter().map(|line| format!("{line}\n")).collect::<Vec<_>>().concat();
@@ -254,14 +256,14 @@ impl Printable for Comparison {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.value("Equal", self.different == 0);
+        fields.push_value("Equal", self.different == 0);
         for (name, found) in [("Source", &self.source), ("Destination", &self.target)] {
-            fields.value(&format!("{name}Revision"), found.revision);
-            fields.value(&format!("{name}Keys"), found.keys);
-            fields.value(&format!("{name}Bytes"), found.bytes);
-            fields.quoted(&format!("{name}SHA256"), found.sha256.as_bytes());
+            fields.push_value(&format!("{name}Revision"), found.revision);
+            fields.push_value(&format!("{name}Keys"), found.keys);
+            fields.push_value(&format!("{name}Bytes"), found.bytes);
+            fields.push_quoted(&format!("{name}SHA256"), found.sha256.as_bytes());
         }
-        fields.value("Different", self.different);
+        fields.push_value("Different", self.different);
         fields
     }
 }

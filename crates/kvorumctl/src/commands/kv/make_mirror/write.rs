@@ -8,7 +8,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
 use tokio::time::sleep;
 
-use super::position::{Position, Stage};
+use super::position::{MirrorPosition, MirrorStage};
 use super::progress::Progress;
 use super::{Mirror, RETRY_DELAY, is_transient};
 use crate::error::{CliError, CliResult};
@@ -25,7 +25,7 @@ pub(super) struct Writer {
     pub(super) target: Client,
     pub(super) timeout: Option<Duration>,
     pub(super) progress: Arc<Progress>,
-    pub(super) position: Option<Position>,
+    pub(super) position: Option<MirrorPosition>,
 }
 
 /// Splits requests into transactions.
@@ -66,7 +66,7 @@ impl Mirror {
     }
 
     /// Writes the requests and waits for confirmation. The last transaction also saves the position `stage`.
-    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<Stage>) -> CliResult {
+    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<MirrorStage>) -> CliResult {
         let mut batches = split_txns(requests, self.operations_max());
         let last = batches.pop().unwrap_or_default();
         let mut writer = Writer {
@@ -89,13 +89,13 @@ impl Mirror {
 
 impl Writer {
     /// Writes one transaction and waits for confirmation.
-    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<Stage>) -> CliResult {
+    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<MirrorStage>) -> CliResult {
         let count = requests.len() as u64;
         let mut operations = requests;
         let mut compare = Vec::new();
         if let Some(position) = &self.position {
-            compare.push(position.compare());
-            operations.extend(stage.map(|stage| position.put(stage)));
+            compare.push(position.compare_unchanged());
+            operations.extend(stage.map(|stage| position.put_request(stage)));
         }
         if operations.is_empty() {
             return Ok(());
@@ -116,18 +116,20 @@ impl Writer {
                 // The transaction may have been executed by an earlier attempt whose response was lost.
                 (None, Some(position)) => {
                     position.load(&self.target, self.timeout).await?;
-                    if stage.is_some_and(|stage| position.is_at(stage)) {
+                    if stage.is_some_and(|stage| position.is_at_stage(stage)) {
                         break;
                     }
                     return Err(position.conflict_error());
                 }
-                (None, None) => return Err(CliError::error("a transaction without conditions was refused")),
+                (None, None) => {
+                    return Err(CliError::general("a transaction without conditions was refused"));
+                }
             }
         }
         if let (Some(position), Some(stage)) = (&mut self.position, stage) {
             position.mark_saved(stage);
         }
-        self.progress.add_written(count);
+        self.progress.add_written_keys(count);
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest,
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{Entry, Line, hex, parse_line};
+use super::{Entry, ExportLine, hex, parse_line};
 use crate::commands::support::common::{compare_unchanged, key_range};
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
@@ -64,7 +64,7 @@ pub(crate) struct Import {
 
 /// The number of changes, made or simulated.
 #[derive(Debug, Default)]
-struct Report {
+struct ImportReport {
     dry_run: bool,
     created: u64,
     updated: u64,
@@ -87,8 +87,8 @@ impl Import {
             return Err(self.file_error(format!(
                 "it contains no keys with the prefix {}, but those with {}, so --delete would delete everything there; \
                  --dest-prefix imports keys under another prefix",
-                go::quoted(wanted),
-                go::quoted(exported)
+                go::quote(wanted),
+                go::quote(exported)
             )));
         }
         if self.delete
@@ -99,7 +99,7 @@ impl Import {
                 "--delete with an empty --dest-prefix would delete all other keys of the cluster",
             ));
         }
-        let report = std::sync::Mutex::new(Report { dry_run: self.dry_run, ..Report::default() });
+        let report = std::sync::Mutex::new(ImportReport { dry_run: self.dry_run, ..ImportReport::default() });
         let locked = || report.lock().expect("not poisoned");
         let on_signal = || format!("import stopped: {}; run it again to continue", locked().summary());
         let work = async {
@@ -155,15 +155,17 @@ impl Import {
             let parsed =
                 parse_line(&text).map_err(|reason| self.file_error(format!("line {number}: {reason}")))?;
             match parsed {
-                Line::Head { prefix: exported } if prefix.is_none() => prefix = Some(exported),
+                ExportLine::Head { prefix: exported } if prefix.is_none() => prefix = Some(exported),
                 _ if prefix.is_none() => {
                     return Err(self.file_error("the first line is not an export header"));
                 }
-                Line::Head { .. } => return Err(self.file_error(format!("line {number} is another header"))),
+                ExportLine::Head { .. } => {
+                    return Err(self.file_error(format!("line {number} is another header")));
+                }
                 _ if is_complete && !self.skip_hash_check => {
                     return Err(edited(&format!("line {number} is after the end")));
                 }
-                Line::Key(Entry { key, .. }) => {
+                ExportLine::Key(Entry { key, .. }) => {
                     keys += 1;
                     // `export` writes no key twice.
                     if self.skip_hash_check
@@ -173,7 +175,7 @@ impl Import {
                         return Err(self.file_error(format!("lines {first} and {number} have the same key")));
                     }
                 }
-                Line::End { keys: count, sha256 } => {
+                ExportLine::End { keys: count, sha256 } => {
                     if !self.skip_hash_check && (count != keys || sha256 != hex(&sum.clone().finalize())) {
                         return Err(edited("the checksum does not match: a line was changed or is missing"));
                     }
@@ -209,18 +211,18 @@ impl Import {
         &self,
         session: &Session,
         summary: &FileSummary,
-        report: &std::sync::Mutex<Report>,
+        report: &std::sync::Mutex<ImportReport>,
     ) -> CliResult {
         let bar = progress::counter("keys");
         let (mut batch, mut bytes, mut known) = (Vec::new(), 0, BTreeSet::new());
         let mut keys = 0;
         for line in self.lines()? {
-            let Ok(Line::Key(Entry { key, value })) = parse_line(&line?.1) else { continue };
+            let Ok(ExportLine::Key(Entry { key, value })) = parse_line(&line?.1) else { continue };
             keys += 1;
             let Some(key) = self.dest_key(&key) else { continue };
             if self.delete {
                 if known.len() >= KEYS_MAX {
-                    return Err(CliError::error(format!(
+                    return Err(CliError::general(format!(
                         "--delete supports at most {KEYS_MAX} keys: import one prefix at a time"
                     )));
                 }
@@ -236,13 +238,13 @@ impl Import {
             batch.push((key, Bytes::from(value)));
         }
         if keys != summary.keys {
-            return Err(CliError::error(format!("{} was changed during the import", self.file.display())));
+            return Err(CliError::general(format!("{} was changed during the import", self.file.display())));
         }
         if !batch.is_empty() {
             self.import_batch(session, batch, report).await?;
         }
         if self.delete {
-            self.delete_others(session, summary, &known, report).await?;
+            self.delete_keys_not_in_file(session, summary, &known, report).await?;
         }
         bar.finish_and_clear();
         Ok(())
@@ -253,7 +255,7 @@ impl Import {
         &self,
         session: &Session,
         batch: Vec<(Bytes, Bytes)>,
-        report: &std::sync::Mutex<Report>,
+        report: &std::sync::Mutex<ImportReport>,
     ) -> CliResult {
         let get =
             |key: &Bytes| Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
@@ -286,12 +288,12 @@ impl Import {
         Ok(())
     }
 
-    async fn delete_others(
+    async fn delete_keys_not_in_file(
         &self,
         session: &Session,
         summary: &FileSummary,
         known: &BTreeSet<Bytes>,
-        report: &std::sync::Mutex<Report>,
+        report: &std::sync::Mutex<ImportReport>,
     ) -> CliResult {
         let begin = self.target_prefix(&summary.prefix);
         let mut pages =
@@ -317,7 +319,7 @@ impl Import {
 
     /// Prints a change in a dry run.
     fn print_change(&self, sign: char, key: &[u8]) -> CliResult {
-        if self.dry_run { print_line(&format!("{sign} {}", go::quoted(key))) } else { Ok(()) }
+        if self.dry_run { print_line(&format!("{sign} {}", go::quote(key))) } else { Ok(()) }
     }
 
     async fn write(
@@ -333,11 +335,11 @@ impl Import {
         if reply.succeeded {
             return Ok(reply.header.map_or(0, |header| header.revision));
         }
-        Err(CliError::error("some keys were changed by other clients at the same time and were skipped"))
+        Err(CliError::general("some keys were changed by other clients at the same time and were skipped"))
     }
 }
 
-impl Report {
+impl ImportReport {
     fn summary(&self) -> String {
         let Self { created, updated, deleted, same, .. } = self;
         let begin = if self.dry_run { "dry run: " } else { "" };
@@ -345,7 +347,7 @@ impl Report {
     }
 }
 
-impl Printable for Report {
+impl Printable for ImportReport {
     fn simple(&self, _output: Output) -> Vec<u8> {
         format!("{}\n", self.summary()).into_bytes()
     }
@@ -363,12 +365,12 @@ impl Printable for Report {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.value("DryRun", self.dry_run);
-        fields.value("Created", self.created);
-        fields.value("Updated", self.updated);
-        fields.value("Deleted", self.deleted);
-        fields.value("Same", self.same);
-        fields.value("Revision", self.revision);
+        fields.push_value("DryRun", self.dry_run);
+        fields.push_value("Created", self.created);
+        fields.push_value("Updated", self.updated);
+        fields.push_value("Deleted", self.deleted);
+        fields.push_value("Same", self.same);
+        fields.push_value("Revision", self.revision);
         fields
     }
 }

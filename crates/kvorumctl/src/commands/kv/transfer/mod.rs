@@ -23,7 +23,7 @@ struct Entry {
 
 /// A parsed line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Line {
+enum ExportLine {
     Head { prefix: Vec<u8> },
     Key(Entry),
     End { keys: u64, sha256: String },
@@ -65,21 +65,21 @@ fn trailer_line(keys: u64, sha256: &str) -> Value {
 }
 
 /// Parses a line. The error is a description for the user.
-fn parse_line(text: &str) -> Result<Line, String> {
+fn parse_line(text: &str) -> Result<ExportLine, String> {
     let value: Value = serde_json::from_str(text).map_err(|error| format!("not valid JSON: {error}"))?;
     if let Some(version) = value.get("kvorumExport") {
         if version.as_u64() != Some(VERSION) {
             return Err(format!("unsupported format {version}; this version reads {VERSION}"));
         }
-        return Ok(Line::Head { prefix: get_bytes(&value, "prefix")? });
+        return Ok(ExportLine::Head { prefix: get_bytes(&value, "prefix")? });
     }
     if value["end"].as_bool() == Some(true) {
         let sha256 = value["sha256"].as_str().unwrap_or_default().to_owned();
-        return Ok(Line::End { keys: value["keys"].as_u64().unwrap_or_default(), sha256 });
+        return Ok(ExportLine::End { keys: value["keys"].as_u64().unwrap_or_default(), sha256 });
     }
     let key = Some(get_bytes(&value, "key")?).filter(|key| !key.is_empty()).ok_or("the key is empty")?;
     let value = get_bytes(&value, "value")?;
-    Ok(Line::Key(Entry { key, value }))
+    Ok(ExportLine::Key(Entry { key, value }))
 }
 
 /// A SHA-256 in hex.
@@ -99,12 +99,12 @@ mod tests {
         let line = Value::Object(object).to_string();
         assert_eq!(line, r#"{"key":"a\n\"","valueBase64":"/wA="}"#);
         let entry = Entry { key: b"a\n\"".to_vec(), value: b"\xff\x00".to_vec() };
-        assert_eq!(parse_line(&line), Ok(Line::Key(entry)));
+        assert_eq!(parse_line(&line), Ok(ExportLine::Key(entry)));
         assert_eq!(
             parse_line(&header_line(7, 3, b"p/").to_string()),
-            Ok(Line::Head { prefix: b"p/".to_vec() })
+            Ok(ExportLine::Head { prefix: b"p/".to_vec() })
         );
-        let last = Line::End { keys: 2, sha256: "ab".to_owned() };
+        let last = ExportLine::End { keys: 2, sha256: "ab".to_owned() };
         assert_eq!(parse_line(&trailer_line(2, "ab").to_string()), Ok(last));
         for wrong in ["{", "{}", "[]", r#"{"key":"","value":""}"#, r#"{"key":"a"}"#, r#"{"kvorumExport":2}"#]
         {

@@ -14,7 +14,7 @@ use types::Revision;
 
 use crate::commands::support::blocking::with_progress;
 use crate::error::{CliError, CliResult, exit};
-use crate::output::{eprint_line, etcd_tool};
+use crate::output::{eprint_line, etcdctl_compat};
 
 #[derive(Debug, Args)]
 #[command(
@@ -102,7 +102,11 @@ impl Restore {
                     (_, Some(archive)) => {
                         archive.base_snapshot().map_err(|error| error_with_causes(&error))?
                     }
-                    _ => return Err(CliError::arguments("snapshot restore requires exactly one argument")),
+                    _ => {
+                        return Err(CliError::bad_arguments(
+                            "snapshot restore requires exactly one argument",
+                        ));
+                    }
                 };
                 let mut source = SnapshotSource::open(&path, progress.clone())
                     .map_err(|error| error_with_causes(&error))?;
@@ -112,7 +116,7 @@ impl Restore {
                 let work = move || (restore(&mut source, archive.as_ref(), &plan), plan);
                 (path.display().to_string(), with_progress(bytes * 3, progress, work).await?)
             }
-            _ => return Err(CliError::arguments("snapshot restore requires exactly one argument")),
+            _ => return Err(CliError::bad_arguments("snapshot restore requires exactly one argument")),
         };
         let restored = done.map_err(|error| match &error {
             RestoreError::Source(SourceError::Stopped) => {
@@ -170,13 +174,13 @@ impl Restore {
 
     fn plan(&self) -> Result<RestorePlan, CliError> {
         let missing = match (self.bump_revision, self.mark_compacted) {
-            (Some(0), _) => return Err(CliError::arguments("--bump-revision has to be greater than 0")),
+            (Some(0), _) => return Err(CliError::bad_arguments("--bump-revision has to be greater than 0")),
             (Some(_), false) => Some("mark-compacted"),
             (None, true) => Some("bump-revision"),
             (Some(_), true) | (None, false) => None,
         };
         if let Some(missing) = missing {
-            return Err(CliError::error(format!(
+            return Err(CliError::general(format!(
                 "if any flags in the group [bump-revision mark-compacted] are set they must all be set; missing [{missing}]"
             )));
         }
@@ -203,7 +207,7 @@ fn log_step(message: &str, source: &Path, plan: &RestorePlan) {
     let wal_dir = plan.log.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
     let snap = plan.data_dir.join("member/snap");
     let [source, wal_dir, data, snap] = [source, &wal_dir, &plan.data_dir, &snap].map(Path::to_string_lossy);
-    etcd_tool::log_columns(
+    etcdctl_compat::log_columns(
         message,
         &[("path", &source), ("wal-dir", &wal_dir), ("data-dir", &data), ("snap-dir", &snap)],
     );
@@ -230,5 +234,5 @@ fn parse_time(text: &str) -> Result<i64, String> {
 
 /// An error with its causes.
 fn error_with_causes(error: &dyn std::error::Error) -> CliError {
-    CliError::error(error_chain(error))
+    CliError::general(error_chain(error))
 }

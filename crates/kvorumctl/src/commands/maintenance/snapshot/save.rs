@@ -17,7 +17,7 @@ use crate::commands::support::progress;
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::etcd_tool::{self, log_json};
+use crate::output::etcdctl_compat::{self, log_json};
 use crate::output::print_line;
 use crate::session::Session;
 
@@ -34,7 +34,7 @@ pub(crate) struct Save {
 impl Save {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [name] = self.args.as_slice() else {
-            return Err(CliError::arguments("snapshot save expects one argument"));
+            return Err(CliError::bad_arguments("snapshot save expects one argument"));
         };
         let endpoints: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
         if endpoints.len() != 1 {
@@ -67,7 +67,7 @@ impl Save {
         );
         log_json("saved", &[("path", name)]);
         print_line(&format!("Snapshot saved at {name}"))?;
-        if etcd_tool::is_active() && !version.is_empty() {
+        if etcdctl_compat::is_active() && !version.is_empty() {
             print_line(&format!("Server version {version}"))?;
         }
         Ok(())
@@ -102,7 +102,7 @@ async fn fetch(session: &Session, part: &mut PartFile) -> Result<String, CliErro
     let mut bar = progress::spinner("the member prepares the snapshot");
     let mut chunks = session
         .client
-        .call_streaming(SnapshotRequest {}, session.long_timeout())
+        .call_streaming(SnapshotRequest {}, session.long_command_timeout())
         .await
         .map_err(interrupted)?;
     let mut version = String::new();

@@ -19,7 +19,7 @@ pub(crate) struct Status {
 impl Status {
     pub(crate) async fn run(self, output: Output) -> CliResult {
         let [name] = self.args.as_slice() else {
-            return Err(CliError::arguments("snapshot status requires exactly one argument"));
+            return Err(CliError::bad_arguments("snapshot status requires exactly one argument"));
         };
         // The file is read twice: to check it, and to summarize it.
         let found = inspect_snapshot(name, 2, |source, temp_dir| {
@@ -33,7 +33,7 @@ impl Status {
 struct StatusOutput(Digest, Option<String>);
 
 impl StatusOutput {
-    fn cells(&self) -> Vec<String> {
+    fn table_row(&self) -> Vec<String> {
         let Digest { hash, revision, rows, bytes, .. } = &self.0;
         let cells = [format!("{hash:x}"), revision.to_string(), rows.to_string(), go::format_size(*bytes)];
         cells.into_iter().chain(self.1.clone()).collect()
@@ -42,7 +42,7 @@ impl StatusOutput {
 
 impl Printable for StatusOutput {
     fn simple(&self, _output: Output) -> Vec<u8> {
-        (self.cells().join(", ") + "\n").into_bytes()
+        (self.table_row().join(", ") + "\n").into_bytes()
     }
 
     fn json(&self, _output: Output) -> Value {
@@ -56,18 +56,18 @@ impl Printable for StatusOutput {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.value("Hash", self.0.hash);
-        fields.value("Revision", self.0.revision.0);
-        fields.value("Keys", self.0.rows);
-        fields.value("Size", self.0.bytes);
+        fields.push_value("Hash", self.0.hash);
+        fields.push_value("Revision", self.0.revision.0);
+        fields.push_value("Keys", self.0.rows);
+        fields.push_value("Size", self.0.bytes);
         if let Some(version) = &self.1 {
-            fields.value("Version", version);
+            fields.push_value("Version", version);
         }
         fields
     }
 
     fn table(&self, _output: Output) -> Option<Table> {
-        let cells = self.cells();
+        let cells = self.table_row();
         let mut table =
             Table::new(["Hash", "Revision", "Total Keys", "Total Size", "Version"].get(..cells.len())?);
         table.row(cells);

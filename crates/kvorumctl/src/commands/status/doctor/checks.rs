@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::facts::{ClusterFacts, MemberFacts};
 use super::{Finding, Severity};
-use crate::commands::status::locate::PeerState;
+use crate::commands::status::topology::PeerState;
 use crate::commands::support::metrics::{Metrics, format_seconds};
 use crate::go;
 use crate::output::pluralize;
@@ -78,7 +78,7 @@ fn now() -> i64 {
 }
 
 /// `Fine` below `warning`, `Bad` from `bad` on.
-fn level(value: f64, warning: f64, bad: f64) -> Severity {
+fn severity_by_thresholds(value: f64, warning: f64, bad: f64) -> Severity {
     match value {
         value if value >= bad => Severity::Bad,
         value if value >= warning => Severity::Warning,
@@ -264,7 +264,7 @@ impl Findings<'_> {
             format!("the clocks of the members differ by about {apart:.0} s")
         };
         self.add(
-            level(apart, CLOCK_WARNING, CLOCK_BAD),
+            severity_by_thresholds(apart, CLOCK_WARNING, CLOCK_BAD),
             "clock",
             None,
             text,
@@ -283,7 +283,7 @@ impl Findings<'_> {
             .iter()
             .map(|(flag, path, end)| match end {
                 Ok(end) => {
-                    let (level, words) = rate_expiry(*end);
+                    let (level, words) = evaluate_cert_expiry(*end);
                     (level, format!("{flag} {}: {words}", path.display()))
                 }
                 Err(reason) => (Severity::Bad, format!("{flag} {}: {reason}", path.display())),
@@ -309,7 +309,7 @@ impl Findings<'_> {
             else {
                 continue;
             };
-            let labels = metrics.labelled("kvorum_version").pop().unwrap_or_default().0;
+            let labels = metrics.values_with_labels("kvorum_version").pop().unwrap_or_default().0;
             let version = labels.split('"').nth(1).unwrap_or_default();
             let text =
                 format!("Kvorum {version} supports level {supported}; the cluster is at level {cluster}");
@@ -339,8 +339,12 @@ impl Findings<'_> {
             );
         }
         let open = self.facts.probed.iter().filter(|probed| !probed.secure).count();
-        let remote =
-            self.facts.probed.iter().filter(|probed| !probed.secure && !is_local(&probed.endpoint)).count();
+        let remote = self
+            .facts
+            .probed
+            .iter()
+            .filter(|probed| !probed.secure && !is_local_endpoint(&probed.endpoint))
+            .count();
         if remote > 0 {
             let text = format!("client connections to {remote} members are not encrypted");
             self.add(
@@ -360,7 +364,7 @@ impl Findings<'_> {
             );
         }
         let peers = self.facts.members.iter().flat_map(|member| &member.peer_ur_ls);
-        let open_peers = peers.filter(|url| url.starts_with("http://") && !is_local(url)).count();
+        let open_peers = peers.filter(|url| url.starts_with("http://") && !is_local_endpoint(url)).count();
         if open_peers > 0 {
             let text = format!("connections between members are not encrypted ({open_peers} peer URLs)");
             self.add(
@@ -470,7 +474,13 @@ impl Findings<'_> {
             } else {
                 "compact old revisions, delete keys, or raise --quota-backend-bytes; `keys stat` shows what is large"
             };
-            self.add(level(part, QUOTA_WARNING, QUOTA_BAD), "quota", Some(member), text, hint);
+            self.add(
+                severity_by_thresholds(part, QUOTA_WARNING, QUOTA_BAD),
+                "quota",
+                Some(member),
+                text,
+                hint,
+            );
         }
         if used > 0 && free > FREE_BYTES_MIN && free as f64 > size as f64 * FREE_RATIO_MIN {
             let text = format!(
@@ -490,7 +500,7 @@ impl Findings<'_> {
         let text = format!("99th percentile since start: log syncs {}{commit}", format_seconds(sync));
         let hint =
             "use a fast SSD, with no other programs writing to it; --wal-dir puts the log on its own disk";
-        self.add(level(sync, SYNC_WARNING, SYNC_BAD), "disk", Some(member), text, hint);
+        self.add(severity_by_thresholds(sync, SYNC_WARNING, SYNC_BAD), "disk", Some(member), text, hint);
     }
 
     fn check_peers(&mut self, member: &MemberFacts, metrics: &Metrics) {
@@ -499,7 +509,13 @@ impl Findings<'_> {
                 format!("99th percentile of round trips to other members: {}", format_seconds(round_trip));
             let hint =
                 "set --heartbeat-interval to about the round trip, and --election-timeout to ten times that";
-            self.add(level(round_trip, PEER_WARNING, PEER_BAD), "network", Some(member), text, hint);
+            self.add(
+                severity_by_thresholds(round_trip, PEER_WARNING, PEER_BAD),
+                "network",
+                Some(member),
+                text,
+                hint,
+            );
         }
         let uptime = metrics.sum("process_start_time_seconds").map_or(0.0, |start| now() as f64 - start);
         let hours = (uptime / 3600.0).max(1.0);
@@ -542,8 +558,8 @@ impl Findings<'_> {
     }
 
     fn check_member_certs(&mut self, member: &MemberFacts, metrics: &Metrics) {
-        for (labels, end) in metrics.labelled("kvorum_tls_certificate_not_after_seconds") {
-            let (level, words) = rate_expiry(end as i64);
+        for (labels, end) in metrics.values_with_labels("kvorum_tls_certificate_not_after_seconds") {
+            let (level, words) = evaluate_cert_expiry(end as i64);
             let what = labels.replace('"', "").replace(',', " ");
             self.add(
                 level,
@@ -557,13 +573,13 @@ impl Findings<'_> {
 }
 
 /// Whether an endpoint or URL is on the local machine.
-fn is_local(endpoint: &str) -> bool {
+fn is_local_endpoint(endpoint: &str) -> bool {
     let host = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     endpoint.starts_with("unix") || ["127.", "localhost", "[::1]"].iter().any(|begin| host.starts_with(begin))
 }
 
 /// Evaluates the end of the validity of a certificate.
-fn rate_expiry(end: i64) -> (Severity, String) {
+fn evaluate_cert_expiry(end: i64) -> (Severity, String) {
     let left = end - now();
     let level = match left {
         left if left < CERTIFICATE_BAD => Severity::Bad,

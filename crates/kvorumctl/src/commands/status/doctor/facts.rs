@@ -10,7 +10,7 @@ use time::PrimitiveDateTime;
 use time::macros::format_description;
 use tokio::task::JoinSet;
 
-use crate::commands::status::locate::{self, MemberEndpoint, PeerState};
+use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics::{self, Metrics};
 use crate::session::Session;
 
@@ -50,8 +50,8 @@ pub(super) struct ClusterFacts {
 
 impl ClusterFacts {
     /// What is known without a member.
-    pub(super) fn local(session: &Session) -> Self {
-        Self { files: files(session), ..Self::default() }
+    pub(super) fn from_local_files(session: &Session) -> Self {
+        Self { files: read_cert_expiries(session), ..Self::default() }
     }
 
     pub(super) async fn gather(
@@ -59,7 +59,7 @@ impl ClusterFacts {
         members: Vec<Member>,
         targets: Vec<MemberEndpoint>,
     ) -> Self {
-        let mut facts = Self { members, ..Self::local(session) };
+        let mut facts = Self { members, ..Self::from_local_files(session) };
         // Listing alarms needs a leader.
         let with_leader =
             targets.iter().find(|target| target.status.as_ref().is_ok_and(|status| status.leader != 0));
@@ -148,7 +148,7 @@ async fn probe_member(
             Ok(status) if status.header.is_some_and(|header| header.member_id != id) => {}
             Ok(status) => facts.status = Some(status),
             Err(error) => {
-                facts.error = Some(locate::error_reason(&error));
+                facts.error = Some(topology::error_reason(&error));
                 return facts;
             }
         }
@@ -168,7 +168,8 @@ async fn probe_member(
     }
     let (tasks, clock) = (Instant::now(), SystemTime::now());
     let fetched = metrics::fetch(&client, &target.endpoint, timeout).await;
-    if let Some((metrics, page)) = fetched.filter(|(metrics, _)| locate::is_from_member(metrics, id)) {
+    if let Some((metrics, page)) = fetched.filter(|(metrics, _)| topology::metrics_match_member(metrics, id))
+    {
         let date = page.headers.get("date").and_then(|date| date.to_str().ok()).and_then(parse_http_date);
         let ours = clock + tasks.elapsed() / 2;
         let ours = ours.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64());
@@ -188,7 +189,7 @@ fn parse_http_date(text: &str) -> Option<i64> {
 }
 
 /// Reads the certificate files given by flags.
-fn files(session: &Session) -> Vec<(&'static str, PathBuf, Result<i64, String>)> {
+fn read_cert_expiries(session: &Session) -> Vec<(&'static str, PathBuf, Result<i64, String>)> {
     let named = [("--cacert", &session.globals.cacert), ("--cert", &session.globals.cert)];
     let named = named.into_iter().filter_map(|(flag, file)| Some((flag, PathBuf::from(file.as_ref()?))));
     named

@@ -11,7 +11,7 @@ use clap::Args;
 use proto::etcdserverpb::Member;
 use serde_json::{Value, json};
 
-use crate::commands::status::locate::{self, MemberEndpoint, Topology};
+use crate::commands::status::topology::{self, MemberEndpoint, Topology};
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{Fields, Output, Printable, Table, pluralize, wrap_words};
 use crate::session::Session;
@@ -62,7 +62,7 @@ struct Diagnosis {
 
 impl Doctor {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let (facts, mut findings) = match locate::locate(session, self.given_only).await {
+        let (facts, mut findings) = match topology::discover_topology(session, self.given_only).await {
             Ok(Topology::Members(members, targets)) => {
                 (ClusterFacts::gather(session, members, targets).await, Vec::new())
             }
@@ -71,17 +71,20 @@ impl Doctor {
                     level: Severity::Warning,
                     area: "members",
                     member: String::new(),
-                    text: format!("{}: only what it forwards was checked", locate::proxy_text(&endpoint)),
-                    hint: Some(locate::PROXY_HINT.to_owned()),
+                    text: format!(
+                        "{}: only what it forwards was checked",
+                        topology::grpc_proxy_message(&endpoint)
+                    ),
+                    hint: Some(topology::PROXY_HINT.to_owned()),
                 };
                 let target = MemberEndpoint { member: Member::default(), endpoint, status: Ok(*status) };
                 (ClusterFacts::gather(session, Vec::new(), vec![target]).await, vec![finding])
             }
-            Err(failure) => (ClusterFacts::local(session), vec![Finding::from_error(failure)]),
+            Err(failure) => (ClusterFacts::from_local_files(session), vec![Finding::from_error(failure)]),
         };
         findings.extend(checks::evaluate(&facts, session));
         findings.sort_by(|one, next| next.level.cmp(&one.level).then_with(|| one.area.cmp(next.area)));
-        let diagnosis = Diagnosis { findings, facts, columns: session.columns() };
+        let diagnosis = Diagnosis { findings, facts, columns: session.terminal_width() };
         session.show(&diagnosis)?;
         match diagnosis.verdict() {
             Severity::Bad => Err(CliError::silent(exit::ERROR)),
@@ -171,13 +174,13 @@ impl Printable for Diagnosis {
 
     fn fields(&self, _output: Output) -> Fields {
         let mut fields = Fields::default();
-        fields.quoted("Verdict", self.verdict().as_str().as_bytes());
+        fields.push_quoted("Verdict", self.verdict().as_str().as_bytes());
         for finding in &self.findings {
             fields.blank_line();
-            fields.quoted("Level", finding.level.as_str().as_bytes());
-            fields.quoted("Area", finding.area.as_bytes());
-            fields.quoted("Member", finding.member.as_bytes());
-            fields.quoted("Text", finding.text.as_bytes());
+            fields.push_quoted("Level", finding.level.as_str().as_bytes());
+            fields.push_quoted("Area", finding.area.as_bytes());
+            fields.push_quoted("Member", finding.member.as_bytes());
+            fields.push_quoted("Text", finding.text.as_bytes());
         }
         fields
     }

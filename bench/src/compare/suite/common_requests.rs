@@ -1,0 +1,258 @@
+//! The headline suite: the most common requests, each on its own, in alternating rounds.
+//!
+//! Lines that do not disturb each other share their servers. A line with a failed call or an election is not recorded.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use tokio::time::sleep;
+
+use crate::compare::cases::{ClientTarget, LoadCase, system_order};
+use crate::compare::cluster::Cluster;
+use crate::compare::server;
+use crate::compare::settings::Settings;
+use crate::compare::systems::ServerProgram;
+use crate::compare::table::{
+    Results, ScenarioRun, TextTable, format_number, format_ratio, format_spread, kib_to_mib, median,
+    to_strings,
+};
+use crate::load;
+use crate::stream::{
+    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, Goal, Measurement, OTHER_CPU, TargetServer,
+};
+use crate::workload::LoadKind;
+
+const WARM_UP: Duration = Duration::from_millis(500);
+/// Time for followers to apply the prepared keys: v2 reads are not linearizable.
+const REPLICATION_PAUSE: Duration = Duration::from_millis(200);
+/// The age of an idle member when its memory is read.
+const IDLE_AGE: Duration = Duration::from_secs(1);
+/// Number of clients for responses with hundreds of keys.
+const LIST_CLIENTS: usize = 4;
+const LARGE_VALUE_BYTES: usize = 6000;
+
+const CPU: &str = "server CPU us/op";
+const THROUGHPUT: &str = "ops/s";
+const P99: &str = "p99 ms";
+const RSS: &str = "RSS MiB";
+const ANON: &str = "anon MiB";
+
+/// What a line measures.
+enum Load {
+    Idle,
+    Requests(LoadCase),
+    Watches,
+}
+
+/// Lines that share their servers. The keys that the first one reads are written before.
+struct LoadGroup {
+    members: usize,
+    lines: Vec<(&'static str, Load)>,
+}
+
+fn load_groups(scale: u64) -> Vec<LoadGroup> {
+    let one = |kind, clients| Load::Requests(LoadCase::new(kind, clients));
+    let large = |kind, clients| {
+        Load::Requests(LoadCase {
+            keys: 100_000 / scale,
+            value_bytes: LARGE_VALUE_BYTES,
+            ..LoadCase::new(kind, clients)
+        })
+    };
+    let three = |kind, clients| Load::Requests(LoadCase::for_cluster(kind, clients, ClientTarget::Spread));
+    let v2 = |kind, clients| {
+        Load::Requests(LoadCase { keys: 250, ..LoadCase::for_cluster(kind, clients, ClientTarget::Spread) })
+    };
+    let group = |members, lines| LoadGroup { members, lines };
+    vec![
+        group(
+            1,
+            vec![
+                ("idle member", Load::Idle),
+                ("put, 1 client", one(LoadKind::Put, 1)),
+                ("put, 64 clients", one(LoadKind::Put, 64)),
+                ("compare-and-swap", one(LoadKind::Cas, 64)),
+            ],
+        ),
+        group(3, vec![("put, 64 clients, three members", three(LoadKind::Put, 64))]),
+        group(1, vec![("put with a watch on each of 1,000 keys", Load::Watches)]),
+        group(
+            1,
+            vec![
+                ("linearizable get", one(LoadKind::Get, 64)),
+                ("range of 500 keys", one(LoadKind::Page, LIST_CLIENTS)),
+            ],
+        ),
+        group(
+            1,
+            vec![
+                ("values of 6 KB: range of 500", large(LoadKind::Page, LIST_CLIENTS)),
+                ("values of 6 KB: put", large(LoadKind::Put, 64)),
+            ],
+        ),
+        group(
+            3,
+            vec![
+                ("three members: v2 get", v2(LoadKind::V2Get, 64)),
+                ("three members: v2 recursive list of 250", v2(LoadKind::V2List, LIST_CLIENTS)),
+                ("three members: v2 put", v2(LoadKind::V2Put, 64)),
+                ("three members: v2 put with TTL and prevExist", v2(LoadKind::V2PutTtl, 64)),
+                ("three members: v2 in-order POST", v2(LoadKind::V2Post, 64)),
+            ],
+        ),
+        group(
+            3,
+            vec![
+                ("three members: JSON get", three(LoadKind::JsonRange, 64)),
+                ("three members: JSON range of 500", three(LoadKind::JsonPage, LIST_CLIENTS)),
+                ("three members: JSON put", three(LoadKind::JsonPut, 64)),
+            ],
+        ),
+    ]
+}
+
+/// Measures every round of every line.
+pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
+    for round in 1..=settings.rounds {
+        for (at, group) in load_groups(settings.scale).iter().enumerate() {
+            for turn in system_order(systems.len(), round as usize + at) {
+                let system = &systems[turn];
+                if let Err(error) = measure_group(settings, system, round, group, &mut results.flows).await {
+                    results.record_failure(settings.storage_medium(), "headline", system, &error);
+                }
+            }
+        }
+    }
+}
+
+async fn measure_group(
+    settings: &Settings,
+    system: &ServerProgram,
+    round: u64,
+    group: &LoadGroup,
+    runs: &mut Vec<ScenarioRun>,
+) -> Result<()> {
+    // Dropped last: the servers must have exited before their directory is deleted.
+    let dir = settings.temp_dir(settings.storage_medium())?;
+    let mut cluster = Cluster::start(system, dir.path(), group.members).await?;
+    if let Some((_, Load::Requests(first))) = group.lines.first()
+        && first.kind.prerequisite().is_some()
+    {
+        prefill_keys(system, &mut cluster, first, round).await?;
+    }
+    for (title, load) in &group.lines {
+        eprintln!("bench: round {round}, {}, {title}", system.name);
+        let mut figures = measure_load(settings, &cluster, load, round).await.context(*title)?;
+        let memory = cluster.memory()?;
+        figures.push(Measurement::new(RSS, kib_to_mib(memory.rss_kib), Goal::Less));
+        figures.push(Measurement::new(ANON, kib_to_mib(memory.anon_kib), Goal::Less));
+        runs.push(ScenarioRun::new(settings, system, round, title, figures));
+    }
+    Ok(())
+}
+
+async fn prefill_keys(
+    system: &ServerProgram,
+    cluster: &mut Cluster,
+    reader: &LoadCase,
+    round: u64,
+) -> Result<()> {
+    let leader = cluster.leader().await?.index;
+    load::prefill_keys(&reader.workload(round, cluster.endpoints(ClientTarget::Leader, leader)), false)
+        .await?;
+    sleep(REPLICATION_PAUSE).await;
+    // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
+    if system.version.starts_with("etcd 3.4.") {
+        cluster.stop().await?;
+        cluster.restart(system).await?;
+    }
+    if reader.value_bytes == LARGE_VALUE_BYTES {
+        server::wait_until_idle(cluster.servers()).await?;
+    }
+    Ok(())
+}
+
+async fn measure_load(
+    settings: &Settings,
+    cluster: &Cluster,
+    load: &Load,
+    round: u64,
+) -> Result<Vec<Measurement>> {
+    let (cpu_us, throughput, p99_ms, others) = match load {
+        Load::Idle => {
+            sleep(IDLE_AGE).await;
+            return Ok(Vec::new());
+        }
+        Load::Requests(case) => {
+            let (report, elections) = cluster.measure(case, round, WARM_UP, settings.duration).await?;
+            ensure!(report.failures == 0, "calls failed: {:?}", report.failure_texts);
+            ensure!(elections == 0, "the leader was lost");
+            let cpu_us = report.server_cpu_us.context("no CPU time")?;
+            (
+                cpu_us,
+                report.throughput,
+                report.latency_us.p99 / 1000.0,
+                report.foreign_cpu.unwrap_or(0.0) * 100.0,
+            )
+        }
+        Load::Watches => {
+            let server = cluster.servers().first().context("no server")?;
+            let target = TargetServer { authority: server.client_address(), pid: server.pid() };
+            let figures = Fanout::OWN_KEYS.measure(&target, 1).await?;
+            let value = |name: &'static str| {
+                figures.iter().find(|figure| figure.name == name).map(|figure| figure.value).context(name)
+            };
+            // Each put has one event.
+            (
+                1e6 / value(EVENTS_PER_CPU_SECOND)?,
+                value(EVENTS_PER_SECOND)?,
+                value(EVENT_P99)?,
+                value(OTHER_CPU)?,
+            )
+        }
+    };
+    Ok(vec![
+        Measurement::new(CPU, cpu_us, Goal::Less),
+        Measurement::new(THROUGHPUT, throughput, Goal::More),
+        Measurement::new(P99, p99_ms, Goal::Less),
+        Measurement::new(OTHER_CPU, others, Goal::Less),
+    ])
+}
+
+/// Appends the table, with a row per line and system.
+pub(super) fn render(results: &Results, out: &mut String) {
+    let (Some(first), Some((ours, _))) = (results.flows.first(), results.systems.first()) else { return };
+    let _ = writeln!(
+        out,
+        "## On {}, {} s per measurement\n\n*Advantage* is a system's CPU time divided by that of `{ours}`. CPU time \
+         and memory are the sum of all members.\n",
+        first.medium, results.seconds
+    );
+    let head = ["load", "system", CPU, "advantage", THROUGHPUT, P99, RSS, ANON, "others %"];
+    let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
+    for ScenarioRun { scenario, .. } in results.scenarios() {
+        let our_cpu = median(&results.measured_values(scenario, ours, CPU));
+        for (system, _) in &results.systems {
+            let values = |figure| results.measured_values(scenario, system, figure);
+            let middle = |figure| match values(figure).as_slice() {
+                [] => "-".to_owned(),
+                found => format_number(median(found)),
+            };
+            let cpu = values(CPU);
+            let compared = system != ours && !cpu.is_empty();
+            grid.rows.push(vec![
+                if system == ours { scenario.clone() } else { String::new() },
+                system.clone(),
+                format_spread(&cpu),
+                if compared { format_ratio(median(&cpu), our_cpu) } else { String::new() },
+                format_spread(&values(THROUGHPUT)),
+                format_spread(&values(P99)),
+                middle(RSS),
+                middle(ANON),
+                middle(OTHER_CPU),
+            ]);
+        }
+    }
+    grid.render(out);
+}

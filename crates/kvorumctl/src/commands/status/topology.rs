@@ -1,0 +1,247 @@
+//! Finds the endpoint at which each member answers, and what is known about one that does not.
+//!
+//! INVARIANT: a member counts as down only if another member reports no connection to it. Its client URLs may just be
+//! unreachable from here.
+//! INVARIANT: a proxy is not taken for a member.
+
+use std::time::Duration;
+
+use client::{ClientError, Config, Endpoint};
+use proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use tokio::task::JoinSet;
+
+use crate::commands::support::metrics::{self, Metrics};
+use crate::error::CliError;
+use crate::session::Session;
+
+/// A member, and where it answers or was expected to.
+#[derive(Clone, Debug)]
+pub(super) struct MemberEndpoint {
+    pub(super) member: Member,
+    pub(super) endpoint: Endpoint,
+    /// Its status, or why there is none.
+    pub(super) status: Result<StatusResponse, String>,
+}
+
+/// What the given endpoints lead to.
+pub(super) enum Topology {
+    /// All members, and the endpoints of those that have started.
+    Members(Vec<Member>, Vec<MemberEndpoint>),
+    /// Only a gRPC proxy, whose member list names proxies. The status is that of any member behind it.
+    Proxy(Endpoint, Box<StatusResponse>),
+}
+
+/// What the members that answer know about one that does not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PeerState {
+    /// None of them is connected to it.
+    Down,
+    /// One of them is connected to it.
+    Unreachable,
+    /// None of them has metrics.
+    Unknown,
+}
+
+impl PeerState {
+    pub(super) fn from_metrics<'a>(member: u64, metrics: impl Iterator<Item = &'a Metrics>) -> Self {
+        let remote = format!("Remote=\"{member:x}\"");
+        let is_connected = |metrics: &Metrics| {
+            let peers = metrics.values_with_labels("etcd_network_active_peers");
+            peers.iter().any(|(labels, active)| labels.contains(&remote) && *active > 0.0)
+        };
+        match metrics.map(is_connected).max() {
+            Some(true) => Self::Unreachable,
+            Some(false) => Self::Down,
+            None => Self::Unknown,
+        }
+    }
+
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Down => "down",
+            Self::Unreachable => "unreachable",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl MemberEndpoint {
+    pub(super) fn name(&self) -> String {
+        if self.member.name.is_empty() { self.endpoint.to_string() } else { self.member.name.clone() }
+    }
+}
+
+/// The role of a member that answers.
+pub(super) fn role(status: &StatusResponse) -> &'static str {
+    match status.header.map(|header| header.member_id) {
+        _ if status.leader == 0 => "no leader",
+        Some(id) if id == status.leader => "leader",
+        _ if status.is_learner => "learner",
+        _ => "follower",
+    }
+}
+
+/// Fails at once if the connection is refused, whereas the client would retry.
+async fn connect(endpoint: &Endpoint, dial_timeout: Duration) -> Result<(), String> {
+    client::open_socket(endpoint, &Config { dial_timeout, ..Config::default() }).await.map(drop)
+}
+
+/// Asks one endpoint for its status.
+pub(super) fn status(
+    session: &Session,
+    endpoint: &Endpoint,
+) -> impl Future<Output = Result<StatusResponse, ClientError>> + use<> {
+    let (client, endpoint) = (session.client.for_endpoint(endpoint), endpoint.clone());
+    let (dial_timeout, timeout) = (session.globals.dial_timeout, session.timeout());
+    async move {
+        connect(&endpoint, dial_timeout).await.map_err(|reason| {
+            let failures = vec![client::EndpointFailure { place: endpoint.to_string(), reason }];
+            ClientError::Deadline { failures, may_have_happened: false }
+        })?;
+        client.call(StatusRequest {}, timeout).await
+    }
+}
+
+/// The reason of the endpoint, if it is known.
+pub(super) fn error_reason(error: &ClientError) -> String {
+    error.failures().first().map_or_else(|| error.to_string(), |failure| failure.reason.clone())
+}
+
+type StatusResults = Vec<(Endpoint, Result<StatusResponse, ClientError>)>;
+
+async fn fetch_statuses(session: &Session, endpoints: Vec<Endpoint>) -> StatusResults {
+    let mut tasks = JoinSet::new();
+    for (at, endpoint) in endpoints.into_iter().enumerate() {
+        let status = status(session, &endpoint);
+        tasks.spawn(async move { (at, endpoint, status.await) });
+    }
+    let mut replies = tasks.join_all().await;
+    replies.sort_by_key(|(at, ..)| *at);
+    replies.into_iter().map(|(_, endpoint, status)| (endpoint, status)).collect()
+}
+
+/// What to do about [`Topology::Proxy`].
+pub(super) const PROXY_HINT: &str = "add the client URL of a member to --endpoints";
+
+pub(super) fn grpc_proxy_message(endpoint: &Endpoint) -> String {
+    format!("{endpoint} is a gRPC proxy, which does not name the members")
+}
+
+/// Like [`discover_topology`], for commands that show nothing but members.
+pub(super) async fn locate_members(
+    session: &Session,
+) -> Result<(Vec<Member>, Vec<MemberEndpoint>), CliError> {
+    match discover_topology(session, false).await? {
+        Topology::Members(members, targets) => Ok((members, targets)),
+        Topology::Proxy(endpoint, _) => Err(CliError {
+            details: vec![format!("hint: {PROXY_HINT}")],
+            ..CliError::general(grpc_proxy_message(&endpoint))
+        }),
+    }
+}
+
+/// Whether these can be the metrics of `member`. Through a proxy, they may be another one's.
+pub(super) fn metrics_match_member(metrics: &Metrics, member: u64) -> bool {
+    let ids = metrics.values_with_labels("etcd_server_id");
+    ids.is_empty() || ids.iter().any(|(labels, _)| labels.contains(&format!("\"{member:x}\"")))
+}
+
+/// Whether others than `member` can answer at `endpoint`: it is a gRPC proxy, or its connections go to members in turn.
+async fn is_proxy(session: &Session, endpoint: &Endpoint, member: u64) -> bool {
+    let page = session.client.for_endpoint(endpoint).http_get("/proxy/health", None, session.timeout()).await;
+    if page.is_ok_and(|page| page.body.starts_with(b"{\"health\"")) {
+        return true;
+    }
+    for _ in 0..2 {
+        let fetched = metrics::fetch(&session.client, endpoint, session.timeout()).await;
+        if fetched.is_some_and(|(metrics, _)| !metrics_match_member(&metrics, member)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// With `given_only`, other endpoints than the given ones are not tried. Fails if none of the given ones answers.
+pub(super) async fn discover_topology(session: &Session, given_only: bool) -> Result<Topology, CliError> {
+    let mut replies = fetch_statuses(session, session.client.endpoints().cloned().collect()).await;
+    let (mut list, mut proxy) = (None, None);
+    for (endpoint, status) in &replies {
+        let Ok(status) = status else { continue };
+        // The list that a member has needs no leader.
+        let request = MemberListRequest { linearizable: false };
+        let listed = session.client.for_endpoint(endpoint).call(request, session.timeout()).await?;
+        // Proxies have no ID.
+        if listed.members.iter().any(|member| member.id != 0) {
+            list = Some(listed);
+            break;
+        }
+        proxy.get_or_insert_with(|| Topology::Proxy(endpoint.clone(), Box::new(status.clone())));
+    }
+    let Some(list) = list else { return proxy.ok_or_else(|| unreachable_error(replies)) };
+    let urls = |member: &Member| {
+        member.client_ur_ls.iter().filter_map(|url| Endpoint::parse(url).ok()).collect::<Vec<_>>()
+    };
+    let is_from = |member: &Member, status: &StatusResponse| {
+        status.header.is_some_and(|header| header.member_id == member.id)
+    };
+    let found = |member: &Member, replies: &StatusResults| {
+        replies.iter().position(|(_, status)| status.as_ref().is_ok_and(|status| is_from(member, status)))
+    };
+    // A proxy counts as the endpoint of a member only if that has no other.
+    let mut proxied = StatusResults::new();
+    for (endpoint, status) in std::mem::take(&mut replies) {
+        let is_advertised = list.members.iter().flat_map(urls).any(|url| is_same_endpoint(&url, &endpoint));
+        let header = status.as_ref().ok().and_then(|status| status.header);
+        let is_proxied = match header.filter(|_| !is_advertised && list.members.len() > 1) {
+            Some(header) => is_proxy(session, &endpoint, header.member_id).await,
+            None => false,
+        };
+        if is_proxied { &mut proxied } else { &mut replies }.push((endpoint, status));
+    }
+    if !given_only {
+        let missing = list.members.iter().filter(|member| found(member, &replies).is_none()).flat_map(urls);
+        let new = missing.filter(|url| replies.iter().all(|(known, _)| known != url)).collect();
+        replies.extend(fetch_statuses(session, new).await);
+    }
+    replies.extend(proxied);
+    let to_target = |member: &Member| {
+        let advertised = || {
+            replies
+                .iter()
+                .position(|(endpoint, _)| urls(member).iter().any(|url| is_same_endpoint(url, endpoint)))
+        };
+        let (endpoint, status) = replies[found(member, &replies).or_else(advertised)?].clone();
+        let status = match status {
+            Ok(status) if is_from(member, &status) => Ok(status),
+            Ok(_) => Err("another member answers there".to_owned()),
+            Err(error) => Err(error_reason(&error)),
+        };
+        Some(MemberEndpoint { member: member.clone(), endpoint, status })
+    };
+    let mut targets: Vec<MemberEndpoint> = list.members.iter().filter_map(to_target).collect();
+    targets.sort_by_key(MemberEndpoint::name);
+    Ok(Topology::Members(list.members, targets))
+}
+
+/// A given endpoint may lack the scheme.
+fn is_same_endpoint(url: &Endpoint, endpoint: &Endpoint) -> bool {
+    url == endpoint || url.as_str().split_once("://").is_some_and(|(_, address)| address == endpoint.as_str())
+}
+
+/// The error if no member answers. An error response takes precedence over connection errors.
+fn unreachable_error(replies: StatusResults) -> CliError {
+    let errors: Vec<ClientError> = replies.into_iter().filter_map(|(_, status)| status.err()).collect();
+    if let Some(refused) = errors.iter().find(|error| error.code().is_some()) {
+        return refused.clone().into();
+    }
+    let failures = errors.iter().flat_map(ClientError::failures).cloned().collect();
+    let details = CliError::from(ClientError::Deadline { failures, may_have_happened: false }).details;
+    let text = match errors
+        .iter()
+        .find(|error| matches!(error, ClientError::Credentials(_)) && error.failures().is_empty())
+    {
+        Some(_) => "the login got no answer; it needs a leader",
+        None => "no member answers",
+    };
+    CliError { details, ..CliError::general(text) }
+}

@@ -1,0 +1,398 @@
+//! Range queries with the semantics of etcd: count, filters, order, limit.
+//!
+//! They work on any [`KeySource`]: the published state, or the state that a writer sees. Values are read last, and only
+//! those that are returned (except for a sort by value).
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+
+use bytes::{Bytes, BytesMut};
+use store::Direction;
+use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, SortOrder, SortTarget};
+
+use crate::ReadError;
+use crate::budget::ResponseBudget;
+use crate::row::KeyMeta;
+
+/// The number of keys that are listed before their values are fetched, if the result is in key order.
+const PAGE_KEYS_MAX: usize = 1024;
+/// About how many bytes of values are fetched at the same time, if they are not kept.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// What the protocol adds to a pair, in bytes, at least.
+const PAIR_BYTES: usize = 16;
+/// The minimum and maximum size of an allocation for many small values.
+const ARENA_BYTES: (usize, usize) = (1 << 10, 64 << 10);
+
+/// Receives each visited key: its name, its metadata, and its value if the source has already read it.
+pub(crate) type KeyVisitor<'a> = dyn FnMut(&[u8], KeyMeta, Option<&[u8]>) -> ControlFlow<()> + 'a;
+
+/// A set of keys, each in one version.
+pub(crate) trait KeySource {
+    /// The number of keys in a range.
+    fn count(&self, range: &KeyRange) -> Result<u64, ReadError>;
+    /// Visits the keys of a range in order.
+    fn visit(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        visit: &mut KeyVisitor<'_>,
+    ) -> Result<(), ReadError>;
+    /// Fetches the missing values of entries, which are in key order, until the budget is used up: at least one.
+    fn fetch_missing_values(
+        &self,
+        entries: &mut [&mut Entry],
+        budget: &ResponseBudget,
+    ) -> Result<(), ReadError>;
+}
+
+/// A key of the result.
+pub(crate) struct Entry {
+    pub(crate) key: Bytes,
+    pub(crate) meta: KeyMeta,
+    /// `None` until it has been fetched.
+    pub(crate) value: Option<Bytes>,
+}
+
+impl Entry {
+    /// Its size in a response, at least.
+    fn bytes(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + PAIR_BYTES
+    }
+
+    pub(crate) fn into_kv(self) -> KeyValue {
+        KeyValue {
+            key: self.key,
+            value: self.value.unwrap_or_default(),
+            create_revision: Revision(self.meta.create),
+            mod_revision: self.meta.modified.revision(),
+            version: self.meta.version,
+            lease: LeaseId(self.meta.lease),
+        }
+    }
+}
+
+/// Stores many small byte strings in few allocations. Large ones get their own.
+pub(crate) struct Arena {
+    buffer: BytesMut,
+    next_bytes: usize,
+}
+
+impl Arena {
+    pub(crate) fn new() -> Self {
+        Self { buffer: BytesMut::new(), next_bytes: ARENA_BYTES.0 }
+    }
+
+    pub(crate) fn store(&mut self, chunk: &[u8]) -> Bytes {
+        if chunk.is_empty() {
+            return Bytes::new();
+        }
+        if chunk.len() > self.buffer.capacity() {
+            if chunk.len() * 4 > self.next_bytes {
+                self.next_bytes = (self.next_bytes * 2).min(ARENA_BYTES.1);
+                return Bytes::copy_from_slice(chunk);
+            }
+            self.buffer = BytesMut::with_capacity(self.next_bytes);
+            self.next_bytes = (self.next_bytes * 2).min(ARENA_BYTES.1);
+        }
+        self.buffer.extend_from_slice(chunk);
+        self.buffer.split().freeze()
+    }
+}
+
+/// Answers a query from a source.
+pub(crate) fn range(
+    source: &dyn KeySource,
+    query: &RangeQuery,
+    budget: &ResponseBudget,
+) -> Result<RangeReply, ReadError> {
+    if query.range.is_empty() {
+        return Ok(RangeReply::default());
+    }
+    if query.count_only {
+        return Ok(RangeReply { kvs: Vec::new(), more: false, count: source.count(&query.range)? });
+    }
+    if !is_in_key_order(query) {
+        return sorted_range(source, query, budget);
+    }
+    if query.limit == 0 {
+        let kvs = first_pairs(source, &query.range, usize::MAX, query.keys_only, budget)?;
+        return Ok(RangeReply { more: false, count: kvs.len() as u64, kvs });
+    }
+    let count = source.count(&query.range)?;
+    let kvs = first_pairs(source, &query.range, query_limit(query), query.keys_only, budget)?;
+    Ok(RangeReply { more: count > kvs.len() as u64, kvs, count })
+}
+
+/// Whether the result is the first keys of the range, in ascending order and without gaps.
+pub(crate) fn is_in_key_order(query: &RangeQuery) -> bool {
+    query.target == SortTarget::Key && query.order != SortOrder::Descend && !is_filtered(query)
+}
+
+/// The first pairs of a range. Reads page by page, so that little more than the result is kept in memory.
+pub(crate) fn first_pairs(
+    source: &dyn KeySource,
+    range: &KeyRange,
+    limit: usize,
+    keys_only: bool,
+    budget: &ResponseBudget,
+) -> Result<Vec<KeyValue>, ReadError> {
+    let mut kvs: Vec<KeyValue> = Vec::new();
+    let mut rest = range.clone();
+    loop {
+        let page_max = PAGE_KEYS_MAX.min(limit - kvs.len());
+        let RangeBuffer { mut entries, bytes, .. } =
+            list_page(source, &rest, page_max, !keys_only, budget.remaining_bytes())?;
+        budget.consume(bytes);
+        let is_last = entries.len() < page_max || entries.len() == limit - kvs.len();
+        if !keys_only && !budget.is_used_up() {
+            fetch_missing_values(source, &mut entries, budget)?;
+        }
+        if budget.should_truncate() && limit != usize::MAX {
+            if kvs.is_empty() {
+                // Values are fetched in the order of the keys.
+                let whole = entries.iter().take_while(|entry| keys_only || entry.value.is_some()).count();
+                kvs.extend(entries.drain(..whole).map(Entry::into_kv));
+            }
+            if !kvs.is_empty() {
+                return Ok(kvs);
+            }
+        }
+        budget.check()?;
+        kvs.extend(entries.into_iter().map(Entry::into_kv));
+        match kvs.last() {
+            Some(last) if !is_last && range.as_single().is_none() => rest.start = next_key(&last.key),
+            _ => return Ok(kvs),
+        }
+    }
+}
+
+/// Passes the pairs of a range to `visit` in key order, until it breaks. Keeps few of them in memory at the same time, and
+/// holds no lock while it calls `visit`.
+pub(crate) fn for_each_pair(
+    source: &dyn KeySource,
+    range: &KeyRange,
+    values: bool,
+    visit: &mut dyn FnMut(&Entry) -> ControlFlow<()>,
+) -> Result<(), ReadError> {
+    let mut rest = range.clone();
+    loop {
+        let RangeBuffer { mut entries, bytes, .. } =
+            list_page(source, &rest, PAGE_KEYS_MAX, values, PAGE_BYTES_MAX)?;
+        let is_last = entries.len() < PAGE_KEYS_MAX && bytes < PAGE_BYTES_MAX || range.as_single().is_some();
+        if let Some(last) = entries.last() {
+            rest.start = next_key(&last.key);
+        }
+        while !entries.is_empty() {
+            let mut ready = entries.len();
+            if values {
+                fetch_missing_values(source, &mut entries, &ResponseBudget::new(PAGE_BYTES_MAX))?;
+                ready = entries.iter().take_while(|entry| entry.value.is_some()).count();
+            }
+            for entry in entries.drain(..ready) {
+                if visit(&entry).is_break() {
+                    return Ok(());
+                }
+            }
+        }
+        if is_last {
+            return Ok(());
+        }
+    }
+}
+
+/// All keys of a range in order, without values.
+pub(crate) fn list_keys(source: &dyn KeySource, range: &KeyRange) -> Result<Vec<Entry>, ReadError> {
+    Ok(list_page(source, range, usize::MAX, false, usize::MAX)?.entries)
+}
+
+/// Fetches the values of entries that are in key order, for a response.
+pub(crate) fn fill_values(
+    source: &dyn KeySource,
+    entries: &mut [Entry],
+    budget: &ResponseBudget,
+) -> Result<(), ReadError> {
+    budget.consume(entries.iter().map(Entry::bytes).sum());
+    budget.check()?;
+    fetch_missing_values(source, entries, budget)?;
+    budget.check()
+}
+
+/// Whether a version is within the revision bounds of the query.
+pub(crate) fn passes_filters(query: &RangeQuery, meta: &KeyMeta) -> bool {
+    query.mod_bounds.contains(meta.modified.revision()) && query.create_bounds.contains(Revision(meta.create))
+}
+
+/// Whether the query has bounds for revisions.
+pub(crate) fn is_filtered(query: &RangeQuery) -> bool {
+    query.mod_bounds.is_bounded() || query.create_bounds.is_bounded()
+}
+
+fn query_limit(query: &RangeQuery) -> usize {
+    if query.limit == 0 { usize::MAX } else { usize::try_from(query.limit).unwrap_or(usize::MAX) }
+}
+
+/// Copies of keys, and of values if they are wanted and already read.
+struct RangeBuffer {
+    entries: Vec<Entry>,
+    arena: Arena,
+    values: bool,
+    /// The size of the entries in a response, at least.
+    bytes: usize,
+}
+
+impl RangeBuffer {
+    fn new(values: bool) -> Self {
+        Self { entries: Vec::new(), arena: Arena::new(), values, bytes: 0 }
+    }
+
+    fn push(&mut self, key: &[u8], meta: KeyMeta, value: Option<&[u8]>) {
+        let key = self.arena.store(key);
+        let value = if self.values { value.map(|value| self.arena.store(value)) } else { None };
+        let entry = Entry { key, meta, value };
+        self.bytes += entry.bytes();
+        self.entries.push(entry);
+    }
+
+    /// Keeps only the first `count` entries in the given order.
+    fn keep_first(&mut self, count: usize, order: impl Fn(&Entry, &Entry) -> Ordering) {
+        self.entries.sort_by(order);
+        self.entries.truncate(count);
+        // The remaining entries would otherwise keep the allocations alive that they share with the removed ones.
+        for entry in &mut self.entries {
+            entry.key = Bytes::copy_from_slice(&entry.key);
+            entry.value = entry.value.as_deref().map(Bytes::copy_from_slice);
+        }
+        self.bytes = self.entries.iter().map(Entry::bytes).sum();
+    }
+}
+
+/// Up to `keys_max` keys of a range in order, or fewer if they reach `bytes_max`. Values are only included if they are
+/// already read.
+fn list_page(
+    source: &dyn KeySource,
+    range: &KeyRange,
+    keys_max: usize,
+    values: bool,
+    bytes_max: usize,
+) -> Result<RangeBuffer, ReadError> {
+    let mut listing = RangeBuffer::new(values);
+    source.visit(range, Direction::Forward, &mut |key, meta, value| {
+        listing.push(key, meta, value);
+        let has_more = listing.entries.len() < keys_max && listing.bytes < bytes_max;
+        if has_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    Ok(listing)
+}
+
+/// Applies the filters, then sorts, then applies the limit.
+fn sorted_range(
+    source: &dyn KeySource,
+    query: &RangeQuery,
+    budget: &ResponseBudget,
+) -> Result<RangeReply, ReadError> {
+    let limit = query_limit(query);
+    // One entry more than the limit shows whether there is more.
+    let enough = limit.saturating_add(1);
+    let mut entries = if query.target == SortTarget::Key {
+        top_by_key(source, query, enough, budget)?
+    } else {
+        top_by_sort_target(source, query, enough, budget)?
+    };
+    let more = entries.len() > limit;
+    entries.truncate(limit);
+    if query.keys_only {
+        for entry in &mut entries {
+            entry.value = Some(Bytes::new());
+        }
+    }
+    fill_values(source, &mut entries, budget)?;
+    let kvs = entries.into_iter().map(Entry::into_kv).collect();
+    Ok(RangeReply { kvs, more, count: source.count(&query.range)? })
+}
+
+/// The first `enough` entries in the order of their keys, ascending or descending, that pass the filters.
+fn top_by_key(
+    source: &dyn KeySource,
+    query: &RangeQuery,
+    enough: usize,
+    budget: &ResponseBudget,
+) -> Result<Vec<Entry>, ReadError> {
+    let is_down = query.order == SortOrder::Descend;
+    let direction = if is_down { Direction::Backward } else { Direction::Forward };
+    let mut listing = RangeBuffer::new(false);
+    source.visit(&query.range, direction, &mut |key, meta, value| {
+        if passes_filters(query, &meta) {
+            listing.push(key, meta, value);
+        }
+        let has_more = listing.entries.len() < enough && listing.bytes < budget.remaining_bytes();
+        if has_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    if listing.bytes >= budget.remaining_bytes() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
+}
+
+/// The first `enough` entries in another order. Every key must be visited, but not kept. Without a direction and without
+/// filters, etcd sorts only the first `enough` keys.
+fn top_by_sort_target(
+    source: &dyn KeySource,
+    query: &RangeQuery,
+    enough: usize,
+    budget: &ResponseBudget,
+) -> Result<Vec<Entry>, ReadError> {
+    let by_value = query.target == SortTarget::Value;
+    let order = |left: &Entry, right: &Entry| compare(query, left, right);
+    let many = enough.max(PAGE_KEYS_MAX).saturating_mul(2);
+    let mut listing = RangeBuffer::new(by_value);
+    // Sorting costs no more than visiting if much was added since the last time.
+    let mut sort_at_bytes = budget.remaining_bytes();
+    let mut keys_left =
+        if query.order == SortOrder::None && !is_filtered(query) { enough } else { usize::MAX };
+    for_each_pair(source, &query.range, by_value, &mut |entry| {
+        let Some(left) = keys_left.checked_sub(1) else { return ControlFlow::Break(()) };
+        keys_left = left;
+        if passes_filters(query, &entry.meta) {
+            listing.push(&entry.key, entry.meta, entry.value.as_deref());
+        }
+        if listing.entries.len() < many && listing.bytes < sort_at_bytes {
+            return ControlFlow::Continue(());
+        }
+        listing.keep_first(enough, order);
+        sort_at_bytes = budget.remaining_bytes().saturating_add(listing.bytes);
+        if listing.bytes < budget.remaining_bytes() {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    })?;
+    listing.keep_first(enough, order);
+    if listing.bytes >= budget.remaining_bytes() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
+}
+
+/// The sort is stable, so equal entries stay in key order.
+fn compare(query: &RangeQuery, left: &Entry, right: &Entry) -> Ordering {
+    let ascending = match query.target {
+        SortTarget::Key => left.key.cmp(&right.key),
+        SortTarget::Version => left.meta.version.cmp(&right.meta.version),
+        SortTarget::Create => left.meta.create.cmp(&right.meta.create),
+        SortTarget::Mod => left.meta.modified.main.cmp(&right.meta.modified.main),
+        SortTarget::Value => left.value.cmp(&right.value),
+    };
+    if query.order == SortOrder::Descend { ascending.reverse() } else { ascending }
+}
+
+/// Fetches the missing values in key order, whatever the order of the entries is, until the budget is used up.
+fn fetch_missing_values(
+    source: &dyn KeySource,
+    entries: &mut [Entry],
+    budget: &ResponseBudget,
+) -> Result<(), ReadError> {
+    let mut missing: Vec<&mut Entry> = entries.iter_mut().filter(|entry| entry.value.is_none()).collect();
+    if !missing.is_sorted_by(|left, right| left.key < right.key) {
+        missing.sort_by(|left, right| left.key.cmp(&right.key));
+    }
+    if missing.is_empty() { Ok(()) } else { source.fetch_missing_values(&mut missing, budget) }
+}
+
+/// The smallest key greater than `key`.
+fn next_key(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}

@@ -1,0 +1,192 @@
+//! What requests ask of the scheduler: memory before a response is built, a thread for a large read, capacity for a write.
+//!
+//! Work outside of an [`admission::Request`] is the member's own, and does not wait.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use admission::{KeyPrefix, Permit, Queue, QueueFull, Request};
+use api::ApiError;
+use command::Command;
+use mvcc::ReadError;
+use types::{MemberId, Txn, TxnOp};
+
+use crate::member::Member;
+use crate::node::Node;
+use crate::service::read_cost::{ReadCost, ResponseQueries};
+use crate::state::replicated::ReplicatedState;
+
+/// Reads of at most this many keys and bytes run on the caller's thread. Larger ones would delay its other connections.
+const INLINE_KEYS_MAX: u64 = 512;
+pub(crate) const INLINE_BYTES_MAX: usize = 256 << 10;
+/// Reads of more keys are scans.
+const READ_KEYS_MAX: u64 = 4096;
+/// A read that has outgrown its memory starts again with this many times as much. So it wastes less than it costs.
+const RETRY_GROWTH_FACTOR: usize = 4;
+/// A write counts for at least this many bytes, which limits their number.
+const WRITE_BYTES_MIN: usize = 1 << 10;
+/// While the backlog is below this fraction of its limit, it has capacity for this many bytes of responses to writes.
+const UNRESERVED_BYTES_MAX: usize = 160 << 20;
+const UNRESERVED_BACKLOG_FRACTION: usize = 8;
+
+/// A read whose last argument limits its response, in bytes.
+pub(crate) type ReadFn<Q, T> = fn(&ReplicatedState, &Q, usize) -> Result<T, ReadError>;
+
+pub(crate) fn queue_full_error(_: QueueFull) -> ApiError {
+    ApiError::TooManyRequests
+}
+
+/// Tells the scheduler which key the current request is about.
+pub(crate) fn set_request_key_prefix(key: Option<&[u8]>) {
+    if let Some(key) = key {
+        Request::with_current(|request| request.set_prefix(KeyPrefix::from_key(key)));
+    }
+}
+
+/// The first key that a command is about.
+pub(crate) fn first_key(command: &Command) -> Option<&[u8]> {
+    match command {
+        Command::Put(put) => Some(put.key.as_bytes()),
+        Command::DeleteRange(delete) => Some(&delete.range.start),
+        Command::Txn(txn) => first_txn_key(txn),
+        _ => None,
+    }
+}
+
+/// The first key that a transaction is about.
+pub(crate) fn first_txn_key(txn: &Txn) -> Option<&[u8]> {
+    match txn.success.iter().chain(&txn.failure).next() {
+        Some(TxnOp::Range(query)) => Some(&query.range.start),
+        Some(TxnOp::Put(put)) => Some(put.key.as_bytes()),
+        Some(TxnOp::Delete(delete)) => Some(&delete.range.start),
+        Some(TxnOp::Txn(txn)) => first_txn_key(txn),
+        None => txn.compare.first().map(|compare| &*compare.range.start),
+    }
+}
+
+/// Waits for memory for a response of up to `bytes`.
+pub(crate) async fn reserve_response_memory(bytes: usize) -> Result<(), ApiError> {
+    match Request::current() {
+        Some(request) => request.reserve_memory(bytes).await.map_err(queue_full_error),
+        None => Ok(()),
+    }
+}
+
+/// Whether a response that has been built may be kept.
+pub(crate) fn try_reserve_response_memory(bytes: usize) -> bool {
+    Queue::for_response(bytes).is_none()
+        || Request::current().is_none_or(|request| request.try_reserve_memory(bytes))
+}
+
+/// The queue for a read that leaves the caller's thread.
+pub(crate) fn blocking_read_queue(cost: ReadCost) -> Queue {
+    if cost.keys > READ_KEYS_MAX { Queue::Scans } else { Queue::for_blocking_work(cost.bytes) }
+}
+
+/// Runs a read outside the network threads, as soon as `queue` has a thread for it.
+pub(crate) async fn read_blocking<T: Send + 'static>(
+    node: &Node,
+    queue: Queue,
+    read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    let (state, in_flight) = (Arc::clone(&node.state), Arc::clone(&node.in_flight));
+    let work = move || {
+        let _running = in_flight.start_read();
+        read(&state.load_full())
+    };
+    let result = match Request::current() {
+        Some(request) => {
+            let thread = request.acquire(queue, 1).await.map_err(queue_full_error)?;
+            request.run_blocking(thread, work).await
+        }
+        None => tokio::task::spawn_blocking(work).await.ok(),
+    };
+    result.ok_or(ApiError::Stopped)
+}
+
+impl Member {
+    /// Runs a read, and leaves the memory for its response reserved. `size` gives that of a result.
+    ///
+    /// A large response gets its memory before it is built. A small one is built first, because most need none, and is
+    /// dropped again if it has to wait. So is that of a scan, which would otherwise keep memory from small reads while it
+    /// waits for a thread.
+    pub(crate) async fn read_with_admission<Q: Clone + Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        query: &Q,
+        mut cost: ReadCost,
+        read: ReadFn<Q, T>,
+        size: fn(&T) -> usize,
+    ) -> Result<Result<T, ReadError>, ApiError> {
+        let response_max = self.settings.limits.response_bytes_max;
+        let is_scan = cost.keys > READ_KEYS_MAX;
+        let unreserved_max =
+            if is_scan { Queue::MEDIUM_RESPONSE_BYTES_MAX } else { Queue::SMALL_RESPONSE_BYTES_MAX };
+        let mut reserves = cost.bytes > unreserved_max;
+        loop {
+            let bytes_max =
+                if reserves { cost.bytes } else { unreserved_max.max(INLINE_BYTES_MAX) }.min(response_max);
+            // These are boxed, so that small reads need no memory for them.
+            if reserves {
+                Box::pin(reserve_response_memory(bytes_max)).await?;
+            }
+            let found = if cost.keys <= INLINE_KEYS_MAX && bytes_max <= INLINE_BYTES_MAX && !cost.is_uncertain
+            {
+                read(&self.node.state.load(), query, bytes_max)
+            } else {
+                let query = query.clone();
+                let work = move |state: &ReplicatedState| read(state, &query, bytes_max);
+                Box::pin(read_blocking(&self.node, blocking_read_queue(cost), work)).await?
+            };
+            cost.bytes = match found {
+                Err(ReadError::TooLarge) if bytes_max < response_max => {
+                    bytes_max.saturating_mul(RETRY_GROWTH_FACTOR)
+                }
+                Ok(found) if !reserves => match size(&found) {
+                    bytes if try_reserve_response_memory(bytes) => return Ok(Ok(found)),
+                    bytes => bytes,
+                },
+                found => return Ok(found),
+            };
+            reserves = true;
+        }
+    }
+
+    /// Waits for memory for the rows that a write will return: once it is executed, its response cannot wait.
+    pub(crate) async fn reserve_write_response(&self, command: &Command) -> Result<(), ApiError> {
+        let rows = ResponseQueries::from_command(command);
+        // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
+        let has_capacity = |request: &Request| {
+            self.node.in_flight.writes()
+                < UNRESERVED_BYTES_MAX / self.settings.limits.request_bytes_max.max(1)
+                && !request.scheduler().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
+        };
+        if rows.is_empty() || rows.is_single_key() && Request::with_current(has_capacity) != Some(false) {
+            return Ok(());
+        }
+        let bytes = ReadCost::for_queries(&self.node.state.load().mvcc, &rows).bytes;
+        Box::pin(reserve_response_memory(bytes.min(apply::ROWS_BYTES_MAX))).await
+    }
+
+    /// Waits until a write may be proposed. Like a proposal, it times out while there is no leader.
+    pub(crate) async fn admit_write(&self, data: &[u8]) -> Result<Option<Permit>, ApiError> {
+        let bytes = command::weight(data).max(WRITE_BYTES_MIN);
+        match Request::with_current(|request| request.try_acquire(Queue::for_write(bytes), bytes)) {
+            // Boxed, so that writes which do not wait need no memory for it.
+            Some(None) => Box::pin(self.acquire_write_permit(bytes)).await,
+            admitted => Ok(admitted.flatten()),
+        }
+    }
+
+    async fn acquire_write_permit(&self, bytes: usize) -> Result<Option<Permit>, ApiError> {
+        let Some(request) = Request::current() else { return Ok(None) };
+        let mut admitted = pin!(request.acquire(Queue::for_write(bytes), bytes));
+        loop {
+            match tokio::time::timeout(self.settings.request_timeout, &mut admitted).await {
+                Ok(permit) => return permit.map(Some).map_err(queue_full_error),
+                Err(_) if self.node.shared.has_failed_or_was_removed() => return Err(ApiError::Stopped),
+                Err(_) if self.node.shared.leader() == MemberId(0) => return Err(self.timeout_error()),
+                Err(_) => {}
+            }
+        }
+    }
+}

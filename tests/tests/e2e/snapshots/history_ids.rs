@@ -1,0 +1,209 @@
+//! Backups of several histories in one directory: none deletes, replaces or continues the files of another.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ::tests::cluster::ClusterConfig;
+use ::tests::{Cluster, Program, until};
+use anyhow::{Context, ensure};
+use tempfile::TempDir;
+
+use super::automatic::{
+    ensure_restore_refused, files_with_extension, metric, restore_and_start, wait_entries_archived,
+};
+use super::disaster::restore_snapshot;
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Members that are not started yet. They share one archive, and keep two snapshots each.
+fn prepare_cluster(archive: &TempDir, size: usize, every: &str) -> anyhow::Result<Cluster> {
+    let flags = [&archive_flag(archive), &format!("--snapshot-every={every}"), "--snapshot-keep=2"];
+    Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, size).with_flags(&flags))
+}
+
+fn archive_flag(archive: &TempDir) -> String {
+    format!("--archive-dir={}", archive.path().display())
+}
+
+/// Waits until the first member has written more snapshots than it keeps, and has archived everything.
+fn wait_snapshots_pruned(cluster: &Cluster) -> anyhow::Result<()> {
+    let saved = || metric(cluster, "kvorum_snapshots_saved_total").unwrap_or_default();
+    let before = saved();
+    until(TIMEOUT, || (saved() >= before + 4.0).then_some(())).context("no snapshots are written")?;
+    wait_entries_archived(cluster)
+}
+
+fn stop(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
+    members.iter().try_for_each(|number| cluster.member_mut(*number).terminate().map(drop))
+}
+
+fn read_files(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    files_with_extension(dir, "")?.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
+}
+
+fn ensure_files_unchanged(files: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<()> {
+    for (path, content) in files {
+        ensure!(fs::read(path).is_ok_and(|now| now == *content), "{} was deleted or changed", path.display());
+    }
+    Ok(())
+}
+
+/// The keys after a restore with these arguments.
+fn restored_keys(words: &[&str]) -> anyhow::Result<Vec<String>> {
+    let copy = restore_and_start(words)?;
+    let keys = copy.member(0).client()?.list("/")?.kvs;
+    copy.mark_passed()?;
+    Ok(keys.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
+}
+
+/// The last field of a file name.
+fn history_id_of_file(path: &Path) -> Option<&str> {
+    path.file_stem()?.to_str()?.rsplit('-').next()
+}
+
+/// Of three members, two never raise the level, so their ids stay provisional.
+#[test]
+fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
+    for (size, running) in [(1, &[0][..]), (3, &[0, 1])] {
+        let archive = tempfile::tempdir()?;
+        let mut cluster = prepare_cluster(&archive, size, "1s")?;
+        let mut live = |key: &str| {
+            running.iter().try_for_each(|number| cluster.member(*number).wipe())?;
+            running.iter().try_for_each(|number| cluster.spawn(*number))?;
+            running.iter().try_for_each(|number| cluster.member_mut(*number).wait_ready())?;
+            cluster.member(0).client()?.put(key, "1")?;
+            wait_snapshots_pruned(&cluster)?;
+            // The second run reaches a higher revision than the first.
+            for number in 0..key.len() * 2 {
+                cluster.member(0).client()?.put("counter", &number.to_string())?;
+            }
+            stop(&mut cluster, running)
+        };
+        live("/old")?;
+        let (old_files, old) = (read_files(archive.path())?, files_with_extension(archive.path(), ".db")?);
+        live("/after-the-loss")?;
+        ensure_files_unchanged(&old_files)?;
+        let mut new = files_with_extension(archive.path(), ".db")?;
+        new.retain(|path| !old.contains(path));
+        ensure!(new.len() <= 3 * running.len(), "the new history does not delete its own: {new:?}");
+
+        let flag = archive_flag(&archive);
+        for (snapshots, key) in [(&old, "/old"), (&new, "/after-the-loss")] {
+            let snapshot = snapshots.last().context("a snapshot")?.to_string_lossy();
+            assert_eq!(restored_keys(&[&snapshot, &flag])?, [key]);
+        }
+        if size == 1 {
+            cluster.member(0).wait_log_text(&["found snapshots of another history"])?;
+            ensure_restore_refused(&archive, &[&flag], "several clusters or histories: specify one")?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn each_restore_gets_a_new_history_id() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
+    let mut cluster = prepare_cluster(&archive, 1, "1s")?;
+    cluster.start_all()?;
+    cluster.member(0).client()?.put("/saved", "1")?;
+    let (file, token) = (cluster.dir().join("saved.db"), cluster.member(0).setup.token.clone());
+    cluster.etcdctl(&[0], &["snapshot", "save", &file.to_string_lossy()])?;
+    cluster.member(0).client()?.put("/original", "1")?;
+    for key in ["/first", "/second"] {
+        stop(&mut cluster, &[0])?;
+        let files = read_files(archive.path())?;
+        cluster.member(0).wipe()?;
+        restore_snapshot(&cluster, 0, &file, &token)?;
+        cluster.restart(0)?;
+        cluster.member(0).client()?.put(key, "1")?;
+        wait_snapshots_pruned(&cluster)?;
+        ensure_files_unchanged(&files)?;
+    }
+    stop(&mut cluster, &[0])?;
+    let flag = archive_flag(&archive);
+    assert_eq!(restored_keys(&[&file.to_string_lossy(), &flag])?, ["/original", "/saved"]);
+
+    // With the files of a single history, no snapshot needs to be named, and that of another one is refused.
+    let newest = files_with_extension(archive.path(), ".db")?
+        .into_iter()
+        .max_by_key(|path| path.metadata().and_then(|file| file.modified()).ok());
+    let newest = newest.context("a snapshot")?;
+    for path in files_with_extension(archive.path(), "")?
+        .iter()
+        .filter(|path| history_id_of_file(path) != history_id_of_file(&newest))
+    {
+        fs::remove_file(path)?;
+    }
+    assert_eq!(restored_keys(&[&flag])?, ["/saved", "/second"]);
+    ensure_restore_refused(
+        &archive,
+        &[&file.to_string_lossy(), &flag],
+        "no files of the history that the snapshot is from",
+    )
+}
+
+#[test]
+fn force_new_cluster_on_a_copy_keeps_the_original_backups() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
+    let mut cluster = prepare_cluster(&archive, 1, "1s")?;
+    cluster.start_all()?;
+    cluster.member(0).client()?.put("/before", "1")?;
+    wait_snapshots_pruned(&cluster)?;
+    stop(&mut cluster, &[0])?;
+    let (data, copy) = (cluster.member(0).data_dir(), cluster.dir().join("copy"));
+    ensure!(std::process::Command::new("cp").arg("-a").args([&data, &copy]).status()?.success());
+    cluster.restart(0)?;
+    cluster.member(0).client()?.put("/lost", "1")?;
+    stop(&mut cluster, &[0])?;
+    let files = read_files(archive.path())?;
+
+    cluster.member(0).wipe()?;
+    fs::rename(copy, data)?;
+    cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.restart(0)?;
+    cluster.member(0).client()?.put("/after", "1")?;
+    wait_snapshots_pruned(&cluster)?;
+    stop(&mut cluster, &[0])?;
+    ensure_files_unchanged(&files)?;
+    assert_eq!(restored_keys(&[&archive_flag(&archive)])?, ["/after", "/before"]);
+    Ok(())
+}
+
+#[test]
+fn archive_continues_from_provisional_to_shared_history_id() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
+    let flag = archive_flag(&archive);
+    let mut cluster = prepare_cluster(&archive, 3, "1h")?;
+    let snapshots = |count| {
+        until(TIMEOUT, || files_with_extension(archive.path(), ".db").ok().filter(|all| all.len() >= count))
+    };
+    cluster.spawn(1)?;
+    cluster.restart(0)?;
+    let provisional = snapshots(2).context("no snapshots below level 3")?;
+    cluster.member(0).client()?.put("/provisional", "1")?;
+    wait_entries_archived(&cluster)?;
+    assert_eq!(restored_keys(&[&flag])?, ["/provisional"]);
+
+    cluster.restart(2)?;
+    let is_shared = || {
+        let all = files_with_extension(archive.path(), ".db").ok()?;
+        let ids: Vec<_> = all.iter().map(|path| history_id_of_file(path)).collect();
+        (ids.len() - ids.iter().collect::<BTreeSet<_>>().len() >= 2).then_some(())
+    };
+    until(TIMEOUT, is_shared).context("the members do not share an id")?;
+    cluster.member(0).client()?.put("/shared", "1")?;
+    cluster.wait_equal_hashes(&[0, 1, 2])?;
+    // The last entry is only in the files of the others.
+    stop(&mut cluster, &[0])?;
+    cluster.wait_leader_among(&[1, 2])?;
+    cluster.member(1).client()?.put("/without-the-first", "1")?;
+    stop(&mut cluster, &[1, 2])?;
+    let all = ["/provisional", "/shared", "/without-the-first"];
+    assert_eq!(restored_keys(&[&flag])?, all);
+    for snapshot in provisional {
+        assert_eq!(restored_keys(&[&snapshot.to_string_lossy(), &flag])?, all);
+    }
+    Ok(())
+}
