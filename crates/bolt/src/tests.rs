@@ -174,3 +174,21 @@ proptest! {
         let _ = read_buckets(noise);
     }
 }
+
+#[test]
+fn lengths_give_the_layout_of_the_values_with_little_padding() {
+    for value_bytes in [10, 1_400, 2_100, 4_100, 6_000, 20_000] {
+        let buckets = vec![(b"rows".to_vec(), numbered_rows(2_000_000 / value_bytes as u32, value_bytes))];
+        let mut writer = Writer::for_measuring();
+        writer.bucket(b"rows").expect("the first");
+        let mut row_bytes = 0;
+        for (key, value) in &buckets[0].1 {
+            writer.put_length(key, value.len()).expect("in order");
+            row_bytes += crate::format::ELEMENT_BYTES + key.len() + value.len();
+        }
+        let (_, measured) = writer.finish().expect("measured");
+        let (bytes, _) = write_buckets(Writer::begin(Vec::new(), measured).expect("begun"), &buckets);
+        assert!(bytes.len() < row_bytes + row_bytes / 10, "{value_bytes}: {} for {row_bytes}", bytes.len());
+        assert!(read_buckets(bytes).expect("valid") == buckets);
+    }
+}

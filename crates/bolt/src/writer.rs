@@ -12,6 +12,10 @@ use crate::format::{
 /// Padding for incomplete pages.
 const ZEROS: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
+/// A leaf continues on overflow pages while more than this fraction of it would be padding, up to this size.
+const PADDING_DIVISOR: usize = 16;
+const LEAF_BYTES_MAX: usize = 64 << 10;
+
 /// The result of the first pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileLayout {
@@ -66,6 +70,11 @@ impl Writer<Sink> {
     pub fn for_measuring() -> Self {
         Self { sink: io::sink(), next: 2, expected: None, bucket: None, buckets: TreeBuilder::default() }
     }
+
+    /// Like [`Self::put`], for a value of this length.
+    pub fn put_length(&mut self, key: &[u8], value_bytes: usize) -> Result<(), WriteError> {
+        self.put_row(key, Value { data: &[], length: value_bytes })
+    }
 }
 
 impl<W: Write> Writer<W> {
@@ -96,6 +105,10 @@ impl<W: Write> Writer<W> {
 
     /// Adds a row to the current bucket. Keys must not be empty and must be in ascending order.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
+        self.put_row(key, value.into())
+    }
+
+    fn put_row(&mut self, key: &[u8], value: Value<'_>) -> Result<(), WriteError> {
         let Some((_, tree)) = &mut self.bucket else { return Err(WriteError::Homeless) };
         tree.add_row(key, value, 0, &mut PageWriter { sink: &mut self.sink, next: &mut self.next })
     }
@@ -105,7 +118,7 @@ impl<W: Write> Writer<W> {
         self.end_bucket()?;
         let mut pages = PageWriter { sink: &mut self.sink, next: &mut self.next };
         let root = std::mem::take(&mut self.buckets).finish(&mut pages)?;
-        let freelist = pages.write(FREELIST, 0, &[])?;
+        let freelist = pages.write(FREELIST, 0, &[], 0)?;
         let measured = FileLayout { root, freelist, pages: self.next };
         if self.expected.is_some_and(|expected| expected != measured) {
             return Err(WriteError::Changed);
@@ -120,7 +133,20 @@ impl<W: Write> Writer<W> {
         let root = tree.finish(&mut pages)?;
         let mut value = [0; BUCKET_BYTES];
         value[..8].copy_from_slice(&root.to_le_bytes());
-        self.buckets.add_row(&name, &value, IS_BUCKET, &mut pages)
+        self.buckets.add_row(&name, value[..].into(), IS_BUCKET, &mut pages)
+    }
+}
+
+/// The value of a row. In the first pass, its data may be left out.
+#[derive(Clone, Copy, Default)]
+struct Value<'a> {
+    data: &'a [u8],
+    length: usize,
+}
+
+impl<'a> From<&'a [u8]> for Value<'a> {
+    fn from(data: &'a [u8]) -> Self {
+        Self { data, length: data.len() }
     }
 }
 
@@ -132,14 +158,14 @@ struct PageWriter<'a, W> {
 
 impl<W: Write> PageWriter<'_, W> {
     /// Writes a page with its overflow pages and returns its number.
-    fn write(&mut self, kind: u16, count: u16, body: &[u8]) -> Result<u64, WriteError> {
-        let length = HEADER_BYTES + body.len();
+    fn write(&mut self, kind: u16, count: u16, body: &[&[u8]], body_bytes: usize) -> Result<u64, WriteError> {
+        let length = HEADER_BYTES + body_bytes;
         let whole = length.next_multiple_of(PAGE_BYTES as usize);
         let pages = whole / PAGE_BYTES as usize;
         let number = *self.next;
         let overflow = u32::try_from(pages - 1).map_err(|_| WriteError::Length(length))?;
         self.sink.write_all(&page_header(number, kind, count, overflow))?;
-        self.sink.write_all(body)?;
+        body.iter().try_for_each(|part| self.sink.write_all(part))?;
         self.sink.write_all(ZEROS.get(..whole - length).unwrap_or_default())?;
         *self.next += pages as u64;
         Ok(number)
@@ -168,6 +194,8 @@ struct TreeBuilder {
 struct PendingPage {
     elements: Vec<Element>,
     keys_and_values: Vec<u8>,
+    /// Their length, including values that were left out.
+    data_bytes: usize,
     /// The key of the first element.
     first: Vec<u8>,
     /// Whether other pages of this level have been written.
@@ -186,7 +214,7 @@ impl TreeBuilder {
     fn add_row<W: Write>(
         &mut self,
         key: &[u8],
-        value: &[u8],
+        value: Value<'_>,
         flags: u32,
         pages: &mut PageWriter<'_, W>,
     ) -> Result<(), WriteError> {
@@ -202,33 +230,29 @@ impl TreeBuilder {
         &mut self,
         depth: usize,
         key: &[u8],
-        value: &[u8],
+        value: Value<'_>,
         number: u64,
         pages: &mut PageWriter<'_, W>,
     ) -> Result<(), WriteError> {
         if self.levels.len() == depth {
             self.levels.push(PendingPage::default());
         }
-        // A branch page needs at least two elements, otherwise the upper levels would not get smaller.
-        let elements_min = if depth == 0 { 1 } else { 2 };
-        let added = ELEMENT_BYTES + key.len() + value.len();
-        let is_full = self.levels.get(depth).is_some_and(|level| {
-            level.elements.len() >= elements_min && level.bytes() + added > PAGE_BYTES as usize
-        });
-        if is_full {
+        let added = ELEMENT_BYTES + key.len() + value.length;
+        if self.levels.get(depth).is_some_and(|level| level.is_full(depth == 0, added)) {
             self.flush(depth, pages)?;
         }
         let Some(level) = self.levels.get_mut(depth) else { return Ok(()) };
         let too_long = |_| WriteError::Length(added);
         let key_bytes = u32::try_from(key.len()).map_err(too_long)?;
-        let value_bytes = u32::try_from(value.len()).map_err(too_long)?;
+        let value_bytes = u32::try_from(value.length).map_err(too_long)?;
         if level.elements.is_empty() {
             level.first.clear();
             level.first.extend_from_slice(key);
         }
         level.elements.push(Element { number, key_bytes, value_bytes });
         level.keys_and_values.extend_from_slice(key);
-        level.keys_and_values.extend_from_slice(value);
+        level.keys_and_values.extend_from_slice(value.data);
+        level.data_bytes += key.len() + value.length;
         Ok(())
     }
 
@@ -237,7 +261,7 @@ impl TreeBuilder {
         let Some(level) = self.levels.get_mut(depth) else { return Ok(()) };
         let number = level.write(depth == 0, pages)?;
         let first = std::mem::take(&mut level.first);
-        self.add(depth + 1, &first, &[], number, pages)
+        self.add(depth + 1, &first, Value::default(), number, pages)
     }
 
     /// Writes all incomplete pages and returns the number of the root page.
@@ -263,12 +287,24 @@ impl TreeBuilder {
 
 impl PendingPage {
     fn bytes(&self) -> usize {
-        HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.keys_and_values.len()
+        HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data_bytes
+    }
+
+    /// Whether an element of `added` bytes belongs on the next page.
+    fn is_full(&self, is_leaf: bool, added: usize) -> bool {
+        let bytes = self.bytes();
+        if !is_leaf {
+            // With fewer than two elements, the upper levels would not get smaller.
+            return self.elements.len() >= 2 && bytes + added > PAGE_BYTES as usize;
+        }
+        let padding = bytes.next_multiple_of(PAGE_BYTES as usize) - bytes;
+        let may_end = padding * PADDING_DIVISOR <= bytes || bytes + added > LEAF_BYTES_MAX;
+        !self.elements.is_empty() && added > padding && may_end
     }
 
     fn write<W: Write>(&mut self, is_leaf: bool, pages: &mut PageWriter<'_, W>) -> Result<u64, WriteError> {
-        let mut body = Vec::with_capacity(self.bytes());
         let headers = self.elements.len() * ELEMENT_BYTES;
+        let mut body = Vec::with_capacity(headers);
         let mut data = 0;
         for (at, element) in self.elements.iter().enumerate() {
             // Relative to the start of the element.
@@ -285,12 +321,12 @@ impl PendingPage {
             }
             data += element.key_bytes as usize + element.value_bytes as usize;
         }
-        body.extend_from_slice(&self.keys_and_values);
         let count = self.elements.len() as u16;
         let (kind, count) = if is_leaf { (LEAF, count) } else { (BRANCH, count) };
-        let number = pages.write(kind, count, &body)?;
+        let number = pages.write(kind, count, &[&body, &self.keys_and_values], headers + self.data_bytes)?;
         self.elements.clear();
         self.keys_and_values.clear();
+        self.data_bytes = 0;
         self.has_earlier_pages = true;
         Ok(number)
     }

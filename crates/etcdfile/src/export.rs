@@ -1,20 +1,19 @@
 //! Exports Kvorum's database as an etcd database file.
 
 use std::io::Write;
-use std::ops::ControlFlow;
 
 use bolt::{WriteError, Writer};
 use bytes::Bytes;
-use mvcc::{RevisionState, Version, VersionData};
+use mvcc::RevisionState;
 use prost::Message;
-use proto::{authpb, etcdserverpb, mvccpb};
+use proto::{authpb, etcdserverpb};
 use serde_json::json;
 use snap::SnapshotHeader;
 use store::{Store, StoreError};
 use types::{Access, AlarmKind, MemberRecord};
 
 use crate::revision::{self, EtcdRevision};
-use crate::{buckets, kvorum_bucket, messages};
+use crate::{buckets, key_bucket, kvorum_bucket, messages};
 
 /// Why an export failed.
 #[derive(Debug, thiserror::Error)]
@@ -51,18 +50,38 @@ pub fn write<W: Write>(
     write_with_history(store, head, None, file)
 }
 
-/// Like [`write`], and records the history that the data belongs to.
+/// Like [`write()`], and records the history that the data belongs to.
 pub fn write_with_history<W: Write>(
     store: &Store,
     head: &SnapshotHeader,
     history: Option<types::ClusterHistory>,
+    file: Writer<W>,
+) -> Result<(W, bolt::FileLayout), ExportError> {
+    write_buckets(store, head, history, file, key_bucket::write)
+}
+
+/// The layout of the file that [`write_with_history`] writes. This is much faster than writing it to a sink.
+pub fn measure(
+    store: &Store,
+    head: &SnapshotHeader,
+    history: Option<types::ClusterHistory>,
+) -> Result<bolt::FileLayout, ExportError> {
+    Ok(write_buckets(store, head, history, Writer::for_measuring(), key_bucket::measure)?.1)
+}
+
+fn write_buckets<W: Write>(
+    store: &Store,
+    head: &SnapshotHeader,
+    history: Option<types::ClusterHistory>,
     mut file: Writer<W>,
+    write_versions: fn(&Store, &mut Writer<W>) -> Result<(), ExportError>,
 ) -> Result<(W, bolt::FileLayout), ExportError> {
     // Buckets are ordered by name.
     write_alarms(store, &mut file)?;
     write_auth(store, &mut file)?;
     file.bucket(buckets::CLUSTER)?;
-    write_history(store, &mut file)?;
+    file.bucket(buckets::KEY)?;
+    write_versions(store, &mut file)?;
     kvorum_bucket::write(store, head, &mut file)?;
     if let Some(history) = history {
         file.bucket(buckets::KVORUM_HISTORY)?;
@@ -124,42 +143,6 @@ fn write_auth<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), Expor
         file.put(user.name.as_bytes(), &message.encode_to_vec())?;
     }
     Ok(())
-}
-
-fn write_history<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), ExportError> {
-    file.bucket(buckets::KEY)?;
-    let mut row = Vec::new();
-    let done = mvcc::for_each_version(store, &mut |version| {
-        row.clear();
-        let stamp = EtcdRevision { main: version.main as i64, sub: i64::from(version.sub) };
-        let key = revision::encode(stamp, version.held.is_none());
-        // Encoding into a vector cannot fail.
-        let _ = to_key_value(version).encode(&mut row);
-        match file.put(&key, &row) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(error) => ControlFlow::Break(error),
-        }
-    })?;
-    match done {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(error) => Err(error.into()),
-    }
-}
-
-/// The message that etcd stores for a version. For a deletion it contains only the key.
-fn to_key_value(version: &Version<'_>) -> mvccpb::KeyValue {
-    let key = Bytes::copy_from_slice(version.key);
-    match version.held {
-        None => mvccpb::KeyValue { key, ..Default::default() },
-        Some(VersionData { create, version: number, lease, value }) => mvccpb::KeyValue {
-            key,
-            create_revision: create as i64,
-            mod_revision: version.main as i64,
-            version: number as i64,
-            value: Bytes::copy_from_slice(value),
-            lease,
-        },
-    }
 }
 
 fn write_leases<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), ExportError> {

@@ -4,7 +4,7 @@
 
 use bolt::{BoltError, FileLayout, ReadAt, Reader, Row, Writer};
 use snap::{SnapshotHeader, SnapshotId};
-use store::{Direction, Family, Span, Store};
+use store::{Family, Span, Store};
 use types::{ClusterHistory, ClusterId, Index, MemberId, Revision, Term};
 
 use crate::import::{BatchWriter, ImportError, import_keys};
@@ -26,14 +26,14 @@ pub(crate) fn write<W: std::io::Write>(
     file: &mut Writer<W>,
 ) -> Result<(), ExportError> {
     file.bucket(buckets::KVORUM)?;
-    let mut prefixed = Vec::new();
+    let (snapshot, mut prefixed) = (store.snapshot(), Vec::new());
     let mut is_headed = false;
     for (letter, family) in FAMILY_PREFIXES {
         if !is_headed && *HEADER_KEY < [letter][..] {
             file.put(HEADER_KEY, &encode(head))?;
             is_headed = true;
         }
-        let mut cursor = store.scan(family, &Span::default(), Direction::Forward);
+        let mut cursor = snapshot.scan_bulk(family, &Span::default());
         while let Some((key, value)) = cursor.row() {
             prefixed.clear();
             prefixed.push(letter);
@@ -65,7 +65,7 @@ pub fn read_header(file: &Reader<impl ReadAt>) -> Result<Option<SnapshotHeader>,
     Ok(None)
 }
 
-/// The history that a file with a [`head`] belongs to. Versions before 0.3 did not record it.
+/// The history that a file with a [header](read_header) belongs to. Versions before 0.3 did not record it.
 pub fn read_history(file: &Reader<impl ReadAt>) -> Result<Option<ClusterHistory>, BoltError> {
     let Some(mut rows) = file.bucket(buckets::KVORUM_HISTORY)? else { return Ok(None) };
     rows.next_row()?
@@ -74,7 +74,7 @@ pub fn read_history(file: &Reader<impl ReadAt>) -> Result<Option<ClusterHistory>
         .ok_or_else(|| newer_format_error("format"))
 }
 
-/// Restores a file with a [`head`] into an empty store, durably. The restored rows are identical to the original ones.
+/// Restores a file with a [header](read_header) into an empty store, durably. The restored rows are identical to the original ones.
 pub fn import_bucket(file: &Reader<impl ReadAt>, store: &Store) -> Result<(), ImportError> {
     let mut batches = BatchWriter::new(store);
     let mut rows = file.bucket(buckets::KVORUM)?.ok_or(ImportError::Missing("kvorum"))?;

@@ -108,7 +108,7 @@ impl Mvcc {
         let mut missed: Vec<_> = wanted.iter().zip(&mut found).filter(|(_, found)| found.is_none()).collect();
         if !missed.is_empty() {
             missed.sort_unstable_by_key(|((key, position), _)| (*key, Reverse(*position)));
-            versions::read(
+            versions::read::<_, ReadError>(
                 &self.store.snapshot(),
                 &mut missed,
                 |(wanted, _)| **wanted,

@@ -36,6 +36,11 @@ impl Damage {
     }
 }
 
+/// The error of any operation that reads rows.
+pub(crate) trait RowError: From<Damage> + From<StoreError> {}
+
+impl<E: From<Damage> + From<StoreError>> RowError for E {}
+
 /// Why a keyspace could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {

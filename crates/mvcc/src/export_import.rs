@@ -1,20 +1,16 @@
-//! Exports and imports the history: every version, in the order of the changes.
+//! A version as it is exported and imported, and the import of a history.
 //!
 //! An import accepts versions in any order. Which version followed which is determined at the end, from the order of
 //! keys.
 
-use std::ops::ControlFlow;
-
 use store::{Batch, Family, ReadSnapshot, Span, Store};
 use types::{LeaseId, Revision};
 
+use crate::OpenError;
 use crate::row::{self, ChangeKind, ChangeTag, Event, Position, Record};
-use crate::{Damage, OpenError};
 
 /// A batch is written when it has reached this size in bytes.
 const BATCH_BYTES: usize = 1 << 20;
-/// The number of versions that an export reads at once. Each may have a value of the maximum size.
-const EXPORT_BATCH_MAX: usize = 64;
 
 /// A version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,73 +190,4 @@ pub(crate) fn snapshot_revision(snapshot: &ReadSnapshot<'_>) -> Result<Revision,
     let Some(record) = snapshot.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
     let [revision] = row::decode_numbers(row::META_REVISION, &record)?;
     Ok(Revision(revision))
-}
-
-/// Visits every version in a store that is not being written, in the order of the changes, until `visit` breaks.
-pub fn for_each_version<B>(
-    store: &Store,
-    visit: &mut dyn FnMut(&Version<'_>) -> ControlFlow<B>,
-) -> Result<ControlFlow<B>, OpenError> {
-    let snapshot = store.snapshot();
-    let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
-    let mut changes: Vec<(Position, ChangeKind, Vec<u8>)> = Vec::new();
-    loop {
-        changes.clear();
-        while changes.len() < EXPORT_BATCH_MAX
-            && let Some((row_key, record)) = cursor.row()
-        {
-            let (position, event) = Event::decode(row_key, record)?;
-            changes.push((position, event.kind, event.key.to_vec()));
-            cursor.step();
-        }
-        if changes.is_empty() {
-            cursor.finish()?;
-            return Ok(ControlFlow::Continue(()));
-        }
-        if let ControlFlow::Break(found) = visit_versions(&snapshot, &changes, visit)? {
-            return Ok(ControlFlow::Break(found));
-        }
-    }
-}
-
-/// Reads the rows of these changes together.
-fn visit_versions<B>(
-    snapshot: &ReadSnapshot<'_>,
-    changes: &[(Position, ChangeKind, Vec<u8>)],
-    visit: &mut dyn FnMut(&Version<'_>) -> ControlFlow<B>,
-) -> Result<ControlFlow<B>, OpenError> {
-    let held = changes.iter().enumerate().filter(|(_, (_, kind, _))| *kind != ChangeKind::Deleted);
-    let mut wanted: Vec<(Vec<u8>, usize)> = held
-        .map(|(at, (position, _, key))| {
-            let mut row_key = Vec::new();
-            row::row_key(key, *position, &mut row_key);
-            (row_key, at)
-        })
-        .collect();
-    wanted.sort_unstable();
-    let (row_keys, places): (Vec<Vec<u8>>, Vec<usize>) = wanted.into_iter().unzip();
-    let mut found: Vec<Option<(&Vec<u8>, store::Pinned<'_>)>> = Vec::new();
-    found.resize_with(changes.len(), || None);
-    for ((record, row_key), at) in
-        snapshot.get_many(Family::Keys, &row_keys)?.into_iter().zip(&row_keys).zip(places)
-    {
-        let record = record.ok_or_else(|| Damage::missing(Family::Keys, row_key))?;
-        if let Some(place) = found.get_mut(at) {
-            *place = Some((row_key, record));
-        }
-    }
-    for ((position, _, key), row) in changes.iter().zip(&found) {
-        let held = match row {
-            None => None,
-            Some((row_key, record)) => {
-                let Record { create, version, lease, value, .. } = Record::decode(row_key, record)?;
-                Some(VersionData { create, version, lease, value })
-            }
-        };
-        let version = Version { main: position.main, sub: position.sub, key, held };
-        if let ControlFlow::Break(found) = visit(&version) {
-            return Ok(ControlFlow::Break(found));
-        }
-    }
-    Ok(ControlFlow::Continue(()))
 }

@@ -1,11 +1,12 @@
 //! Hashes for comparing the data of members.
 
-use store::{Batch, Direction, Family, ReadSnapshot, Span, Store, StoreError};
+use store::{Batch, Direction, Family, ReadSnapshot, Span, Store};
 use types::Revision;
 
+use crate::error::RowError;
 use crate::row::{self, ChangeKind, Position, Record};
 use crate::view::resolve_revision;
-use crate::{Damage, Mvcc, ReadError};
+use crate::{Mvcc, ReadError};
 
 /// A compaction records the hash at its revision if the keyspace has at most this many bytes: it has to read them all.
 const RECORDED_BYTES_MAX: u64 = 2 << 30;
@@ -141,7 +142,7 @@ impl HistoryHash {
 
     /// The hash at `target` as it was before the compaction at `target`, if that is still to be recorded. The caller
     /// knows that no sweep for `target` has begun.
-    pub(crate) fn before_compaction<E: HashError>(
+    pub(crate) fn before_compaction<E: RowError>(
         store: &Store,
         snapshot: &ReadSnapshot<'_>,
         target: Revision,
@@ -167,7 +168,7 @@ impl HistoryHash {
     }
 
     /// Reads whole keys, until at least `bytes_min` were read. Returns whether the hash is complete.
-    pub(crate) fn hash_next_keys<E: HashError>(
+    pub(crate) fn hash_next_keys<E: RowError>(
         &mut self,
         snapshot: &ReadSnapshot<'_>,
         bytes_min: usize,
@@ -203,12 +204,7 @@ impl HistoryHash {
     }
 }
 
-/// The errors of reads and of sweeps.
-pub(crate) trait HashError: From<Damage> + From<StoreError> {}
-
-impl<E: From<Damage> + From<StoreError>> HashError for E {}
-
-fn read_meta_numbers<const N: usize, E: HashError>(
+fn read_meta_numbers<const N: usize, E: RowError>(
     snapshot: &ReadSnapshot<'_>,
     row_key: &[u8],
 ) -> Result<Option<[u64; N]>, E> {

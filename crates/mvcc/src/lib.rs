@@ -27,6 +27,7 @@ mod deprecated;
 mod error;
 mod estimate;
 mod events;
+mod export;
 mod export_import;
 mod hash;
 mod history;
@@ -50,8 +51,9 @@ pub use deprecated::*;
 pub use error::{Damage, OpenError, PhysicalCompactionError, ReadError, RequestError, WriteError};
 pub use estimate::RangeCostEstimate;
 pub use events::{Change, Changes, HistoryChunk};
+pub use export::{for_each_version, for_each_version_by_key};
 pub use export_import::{
-    Importer, RevisionState, Version, VersionData, for_each_version, read_revision_state, stored_revision,
+    Importer, RevisionState, Version, VersionData, read_revision_state, stored_revision,
 };
 pub use hash::{HashKv, hash_stored_keyspace, hash_visible_versions};
 pub use import::BulkImporter;

@@ -122,7 +122,7 @@ impl EtcdSnapshot {
 
         let id = SnapshotId { index: position.index, term: position.term };
         let head = SnapshotHeader { cluster: plan.cluster, member: plan.member, id, revision };
-        let (_, measured) = etcdfile::write(&store, &head, Writer::for_measuring())?;
+        let measured = etcdfile::measure(&store, &head, None)?;
         let file =
             CancellableFile { file: File::create_new(&path).map_err(failed)?, progress: progress.clone() };
         let writer = Writer::begin(BufWriter::with_capacity(WRITE_BYTES, file), measured);

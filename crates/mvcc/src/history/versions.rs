@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use store::{Cursor, Direction, Family, ReadSnapshot, Span};
 
-use crate::ReadError;
+use crate::error::RowError;
 use crate::row::{self, Position, Record};
 
 /// The number of rows that a cursor steps over before it seeks. A step costs a tenth of a seek.
@@ -23,15 +23,15 @@ const BATCH_MAX: usize = 32;
 /// The key and the position of the version that an item stands for.
 type KeyAndPositionFn<T> = fn(&T) -> (&[u8], Position);
 /// Receives an item with its record, or `None` if it has no row.
-type RecordVisitor<'a, T> = dyn FnMut(&mut T, Option<&Record<'_>>) -> Result<ControlFlow<()>, ReadError> + 'a;
+type RecordVisitor<'a, T, E> = dyn FnMut(&mut T, Option<&Record<'_>>) -> Result<ControlFlow<()>, E> + 'a;
 
 /// Passes each item to `take`, until that breaks. Items must be in the order of their rows: by key, and newest first.
-pub(crate) fn read<T>(
+pub(crate) fn read<T, E: RowError>(
     snapshot: &ReadSnapshot<'_>,
     mut rest: &mut [T],
     locate: KeyAndPositionFn<T>,
-    take: &mut RecordVisitor<'_, T>,
-) -> Result<(), ReadError> {
+    take: &mut RecordVisitor<'_, T, E>,
+) -> Result<(), E> {
     let mut lookups = LOOKUPS.0;
     let mut cursor = None;
     if let [first, _, .., last] = &*rest {
@@ -60,12 +60,12 @@ pub(crate) fn read<T>(
 }
 
 /// Reads the first items with a cursor, as long as it reaches them by steps. Returns how many, or `None` if `take` broke.
-fn read_by_cursor<T>(
+fn read_by_cursor<T, E: RowError>(
     cursor: &mut Cursor<'_>,
     items: &mut [T],
     locate: KeyAndPositionFn<T>,
-    take: &mut RecordVisitor<'_, T>,
-) -> Result<Option<usize>, ReadError> {
+    take: &mut RecordVisitor<'_, T, E>,
+) -> Result<Option<usize>, E> {
     let mut wanted = Vec::new();
     for (at, item) in items.iter_mut().enumerate() {
         let (key, position) = locate(item);
@@ -99,12 +99,12 @@ fn try_step_to_row(cursor: &mut Cursor<'_>, wanted: &[u8]) -> bool {
 }
 
 /// Reads items by single lookups.
-fn read_by_lookups<T>(
+fn read_by_lookups<T, E: RowError>(
     snapshot: &ReadSnapshot<'_>,
     items: &mut [T],
     locate: KeyAndPositionFn<T>,
-    take: &mut RecordVisitor<'_, T>,
-) -> Result<ControlFlow<()>, ReadError> {
+    take: &mut RecordVisitor<'_, T, E>,
+) -> Result<ControlFlow<()>, E> {
     let wanted: Vec<Vec<u8>> = items.iter().map(|item| row_key(locate(item))).collect();
     let records = snapshot.get_many(Family::Keys, &wanted)?;
     for ((item, wanted), record) in items.iter_mut().zip(&wanted).zip(records) {

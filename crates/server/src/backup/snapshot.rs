@@ -160,8 +160,7 @@ pub(crate) fn copy_database(
     let id = SnapshotId { index: position.index, term: position.term };
     let head = SnapshotHeader { cluster, member, id, revision };
     let history = load_history(&store, provisional).map_err(|error| error_chain(&error))?;
-    let (_, measured) = etcdfile::write_with_history(&store, &head, Some(history), Writer::for_measuring())
-        .map_err(|error| error_chain(&error))?;
+    let measured = etcdfile::measure(&store, &head, Some(history)).map_err(|error| error_chain(&error))?;
     Ok(DbCopy { store, head, history, measured, _files: files })
 }
 
@@ -240,6 +239,7 @@ impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let free = CHUNK_BYTES_MAX - self.chunk.len();
         let taken = bytes.get(..free.min(bytes.len())).unwrap_or_default();
+        self.chunk.reserve(free);
         self.chunk.extend_from_slice(taken);
         if self.chunk.len() == CHUNK_BYTES_MAX {
             self.flush()?;
