@@ -40,15 +40,15 @@ impl UnaryClient {
 
     /// Sends a request of the connection's method; returns the response message.
     pub(crate) async fn call(&mut self, request: &[u8]) -> Result<Vec<u8>> {
-        timeout(RESPONSE_TIMEOUT, self.exchange(request)).await.context("no answer in a minute")?
+        timeout(RESPONSE_TIMEOUT, self.round_trip(request)).await.context("no answer in a minute")?
     }
 
-    async fn exchange(&mut self, request: &[u8]) -> Result<Vec<u8>> {
+    async fn round_trip(&mut self, request: &[u8]) -> Result<Vec<u8>> {
         let broken = |WireError(text)| anyhow!(text);
-        self.codec.start(0, request).map_err(broken)?;
+        self.codec.start_request(0, request).map_err(broken)?;
         let mut finished = Vec::new();
         loop {
-            let output = self.codec.output();
+            let output = self.codec.output_buffer();
             while output.has_remaining() {
                 self.socket.write_buf(output).await?;
             }
@@ -63,7 +63,8 @@ impl UnaryClient {
                     if let Some(text) = call.failure {
                         bail!(text);
                     }
-                    let message = grpc::unframe(self.codec.body(0)).context("not one gRPC message")?;
+                    let message = grpc::strip_length_prefix(self.codec.response_body(0))
+                        .context("not one gRPC message")?;
                     return Ok(message.to_vec());
                 }
             }
@@ -73,22 +74,22 @@ impl UnaryClient {
     /// The number of keys from `k` to `l`, and the revision: a serializable read.
     pub(crate) async fn count_keys(&mut self) -> Result<KeyspaceState> {
         let mut request = Vec::new();
-        pb::put_bytes(&mut request, 1, b"k");
-        pb::put_bytes(&mut request, 2, b"l");
-        pb::put_number(&mut request, 7, 1);
-        pb::put_number(&mut request, 9, 1);
+        pb::put_bytes_field(&mut request, 1, b"k");
+        pb::put_bytes_field(&mut request, 2, b"l");
+        pb::put_varint_field(&mut request, 7, 1);
+        pb::put_varint_field(&mut request, 9, 1);
         let response = self.call(&request).await?;
         let revision =
-            pb::message_fields(&response, 1).next().map_or(0, |header| pb::number_field(header, 3));
-        Ok(KeyspaceState { keys: pb::number_field(&response, 4), revision })
+            pb::length_delimited_fields(&response, 1).next().map_or(0, |header| pb::varint_field(header, 3));
+        Ok(KeyspaceState { keys: pb::varint_field(&response, 4), revision })
     }
 
     /// Whether a linearizable read finds `key`. With an empty `key`, it only checks that the server responds.
     pub(crate) async fn has_key(&mut self, key: &[u8]) -> Result<bool> {
         let mut request = Vec::new();
-        pb::put_bytes(&mut request, 1, if key.is_empty() { b"probe" } else { key });
+        pb::put_bytes_field(&mut request, 1, if key.is_empty() { b"probe" } else { key });
         let response = self.call(&request).await?;
-        Ok(key.is_empty() || pb::message_fields(&response, 2).next().is_some())
+        Ok(key.is_empty() || pb::length_delimited_fields(&response, 2).next().is_some())
     }
 }
 
@@ -115,23 +116,24 @@ pub(crate) struct MemberStatus {
 /// Reads the size in bytes of the database of the member at `authority`.
 pub(crate) async fn database_bytes(authority: &str) -> Result<u64> {
     let response = UnaryClient::connect_for_method(authority, STATUS).await?.call(b"").await?;
-    Ok(pb::number_field(&response, 3))
+    Ok(pb::varint_field(&response, 3))
 }
 
 /// Reads the status of the member at `authority`.
 pub(crate) async fn member_status(authority: &str) -> Result<MemberStatus> {
     let response = UnaryClient::connect_for_method(authority, STATUS).await?.call(b"").await?;
-    let member = pb::message_fields(&response, 1).next().map_or(0, |header| pb::number_field(header, 2));
-    Ok(MemberStatus { member, leader: pb::number_field(&response, 4), term: pb::number_field(&response, 6) })
+    let member =
+        pb::length_delimited_fields(&response, 1).next().map_or(0, |header| pb::varint_field(header, 2));
+    Ok(MemberStatus { member, leader: pb::varint_field(&response, 4), term: pb::varint_field(&response, 6) })
 }
 
 /// Adds a learner with `peer_url` through the member at `authority`; returns its id.
 pub(crate) async fn add_learner(authority: &str, peer_url: &str) -> Result<u64> {
     let mut request = Vec::new();
-    pb::put_bytes(&mut request, 1, peer_url.as_bytes());
-    pb::put_number(&mut request, 2, 1);
+    pb::put_bytes_field(&mut request, 1, peer_url.as_bytes());
+    pb::put_varint_field(&mut request, 2, 1);
     let response = UnaryClient::connect_for_method(authority, MEMBER_ADD).await?.call(&request).await?;
-    let id = pb::message_fields(&response, 2).next().map_or(0, |member| pb::number_field(member, 1));
+    let id = pb::length_delimited_fields(&response, 2).next().map_or(0, |member| pb::varint_field(member, 1));
     ensure!(id != 0, "the response contains no member id");
     Ok(id)
 }
@@ -139,6 +141,6 @@ pub(crate) async fn add_learner(authority: &str, peer_url: &str) -> Result<u64> 
 /// Promotes the learner `id` to a voting member, which the leader rejects until it has caught up.
 pub(crate) async fn promote_learner(authority: &str, id: u64) -> Result<()> {
     let mut request = Vec::new();
-    pb::put_number(&mut request, 1, id);
+    pb::put_varint_field(&mut request, 1, id);
     UnaryClient::connect_for_method(authority, MEMBER_PROMOTE).await?.call(&request).await.map(drop)
 }

@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::compare::{DowntimeSettings, ProxySettings, SYSTEM_NAMES, Settings, Suite, load_names};
+use crate::compare::{BenchSuite, DowntimeSettings, ProxySettings, SYSTEM_NAMES, Settings, scenario_names};
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
-use crate::stream::{Fanout, SCENARIOS, TargetServer};
+use crate::stream::{FanoutScenario, SCENARIOS, TargetServer};
 use crate::workload::{LoadKind, WorkloadSpec};
 
 /// A command with its settings.
@@ -26,7 +26,7 @@ pub(crate) enum BenchCommand {
     /// A scenario with streams.
     Stream {
         /// The scenario.
-        scenario: Fanout,
+        scenario: FanoutScenario,
         /// The server.
         target: TargetServer,
         /// All counts are divided by this.
@@ -44,19 +44,19 @@ pub(crate) enum BenchCommand {
 
 /// Parses the command line. Help and errors exit the process.
 pub(crate) fn parse() -> Result<BenchCommand> {
-    let matches = command().get_matches();
+    let matches = cli_definition().get_matches();
     match matches.subcommand() {
-        Some(("load", matches)) => parse_load(matches),
-        Some(("stream", matches)) => parse_stream(matches),
-        Some(("compare", matches)) => parse_compare(matches).map(BenchCommand::Compare),
-        Some(("overload", matches)) => parse_overload(matches).map(BenchCommand::Compare),
+        Some(("load", matches)) => parse_load_args(matches),
+        Some(("stream", matches)) => parse_stream_args(matches),
+        Some(("compare", matches)) => parse_compare_args(matches).map(BenchCommand::Compare),
+        Some(("overload", matches)) => parse_overload_args(matches).map(BenchCommand::Compare),
         Some(("proxy", matches)) => Ok(BenchCommand::Proxy(ProxySettings {
-            systems: comma_list(matches, "systems"),
+            systems: comma_separated_values(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
             rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(1),
         })),
         Some(("swap", matches)) => Ok(BenchCommand::Swap(DowntimeSettings {
-            systems: comma_list(matches, "systems"),
+            systems: comma_separated_values(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
             disk: matches.get_one::<String>("dir").map(PathBuf::from).unwrap_or_default(),
             bytes: matches.get_one::<u64>("megabytes").copied().unwrap_or(1).saturating_mul(1_000_000),
@@ -65,7 +65,7 @@ pub(crate) fn parse() -> Result<BenchCommand> {
     }
 }
 
-fn command() -> Command {
+fn cli_definition() -> Command {
     Command::new("bench")
         .about("Load and comparison benchmarks for etcd's API")
         .subcommand_required(true)
@@ -175,10 +175,10 @@ fn scale_arg() -> Arg {
     .value_parser(value_parser!(u64).range(1..=1000))
 }
 
-fn parse_stream(matches: &ArgMatches) -> Result<BenchCommand> {
+fn parse_stream_args(matches: &ArgMatches) -> Result<BenchCommand> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
     let scenario =
-        word("scenario").and_then(|name| Fanout::from_name(&name)).context("an unknown scenario")?;
+        word("scenario").and_then(|name| FanoutScenario::from_name(&name)).context("an unknown scenario")?;
     let target = TargetServer {
         authority: word("endpoint").unwrap_or_default(),
         pid: matches.get_one::<u32>("server-pid").copied().context("--server-pid is required")?,
@@ -187,12 +187,12 @@ fn parse_stream(matches: &ArgMatches) -> Result<BenchCommand> {
     Ok(BenchCommand::Stream { scenario, target, scale, out: word("out") })
 }
 
-fn comma_list(matches: &ArgMatches, name: &str) -> Vec<String> {
+fn comma_separated_values(matches: &ArgMatches, name: &str) -> Vec<String> {
     let names = matches.get_one::<String>(name).map_or("", String::as_str);
     names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-fn parse_load(matches: &ArgMatches) -> Result<BenchCommand> {
+fn parse_load_args(matches: &ArgMatches) -> Result<BenchCommand> {
     let number = |name: &str| matches.get_one::<u64>(name).copied();
     let count = |name: &str| number(name).and_then(|value| usize::try_from(value).ok()).unwrap_or(0);
     let real = |name: &str| matches.get_one::<f64>(name).copied();
@@ -205,9 +205,9 @@ fn parse_load(matches: &ArgMatches) -> Result<BenchCommand> {
         value_bytes: count("value-size"),
         clients: count("clients"),
         seed: number("seed").unwrap_or(1),
-        endpoints: comma_list(matches, "endpoint"),
+        endpoints: comma_separated_values(matches, "endpoint"),
     };
-    check_workload(&workload)?;
+    validate_workload(&workload)?;
     let rate = real("rate");
     ensure!(
         rate.is_none_or(|rate| rate > 0.0 && rate <= 10e6),
@@ -218,7 +218,7 @@ fn parse_load(matches: &ArgMatches) -> Result<BenchCommand> {
     };
     let until = match number("total") {
         Some(calls) => EndCondition::Calls(calls),
-        None if kind.is_fill() => {
+        None if kind.is_prefill() => {
             ensure!(
                 real("duration").is_none(),
                 "a fill ends when all keys are written, so --duration has no effect"
@@ -238,7 +238,7 @@ fn parse_load(matches: &ArgMatches) -> Result<BenchCommand> {
     Ok(BenchCommand::Load { plan, prepare: !matches.get_flag("no-prepare"), out: word("out") })
 }
 
-fn check_workload(spec: &WorkloadSpec) -> Result<()> {
+fn validate_workload(spec: &WorkloadSpec) -> Result<()> {
     ensure!((2..=4096).contains(&spec.key_bytes), "--key-size must be 2 to 4096: a letter and digits");
     let digits = u32::try_from(spec.key_bytes - 1).unwrap_or(19).min(19);
     ensure!((1..=10u64.pow(digits)).contains(&spec.keys), "--key-size is too small for this number of keys");
@@ -261,7 +261,7 @@ fn compare_command() -> Command {
         .arg(flag_arg("quick", "Two seconds per measurement, one round"))
         .arg(
             text_arg("suite", "NAME", "Measure a suite instead of groups")
-                .value_parser(PossibleValuesParser::new(Suite::ALL.map(Suite::name)))
+                .value_parser(PossibleValuesParser::new(BenchSuite::ALL.map(BenchSuite::name)))
                 .conflicts_with_all(["only", "cluster", "at", "million"]),
         )
         .arg(systems_arg())
@@ -301,18 +301,18 @@ fn compare_command() -> Command {
         .arg(text_arg("label", "NAME", "Name of the result files [default: the suite, or full, quick, clusterN-full …]"))
 }
 
-fn parse_compare(matches: &ArgMatches) -> Result<Settings> {
+fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
     let quick = matches.get_flag("quick");
-    let suite = Suite::ALL.into_iter().find(|suite| word("suite").as_deref() == Some(suite.name()));
+    let suite = BenchSuite::ALL.into_iter().find(|suite| word("suite").as_deref() == Some(suite.name()));
     let seconds = match (quick, suite) {
-        (true, _) | (_, Some(Suite::Headline)) => 2.0,
-        (_, Some(Suite::Kubernetes)) => 12.0,
+        (true, _) | (_, Some(BenchSuite::Headline)) => 2.0,
+        (_, Some(BenchSuite::Kubernetes)) => 12.0,
         _ => 5.0,
     };
     let measured = matches.get_one::<f64>("duration").copied().unwrap_or(seconds);
     let media = match (matches.contains_id("media"), suite) {
-        (true, _) => comma_list(matches, "media"),
+        (true, _) => comma_separated_values(matches, "media"),
         (false, Some(_)) => vec!["disk".to_owned()],
         (false, None) => vec!["tmpfs".to_owned(), "disk".to_owned()],
     };
@@ -328,11 +328,11 @@ fn parse_compare(matches: &ArgMatches) -> Result<Settings> {
         rate: matches.get_one::<u64>("rate").copied().context("--rate has a default")?,
         loads: Vec::new(),
         size: matches.get_one::<u64>("size").copied().context("--size has a default")?,
-        systems: comma_list(matches, "systems"),
+        systems: comma_separated_values(matches, "systems"),
         media,
-        groups: comma_list(matches, "only"),
+        case_groups: comma_separated_values(matches, "only"),
         members,
-        routings: comma_list(matches, "at"),
+        routings: comma_separated_values(matches, "at"),
         kvorum: word("kvorum").map(PathBuf::from),
         disk: PathBuf::from(word("dir").unwrap_or_default()),
         rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(if quick { 1 } else { 3 }),
@@ -350,7 +350,7 @@ fn overload_command() -> Command {
         .arg(
             text_arg("only", "LOADS", "The loads to run [default: all]")
                 .value_delimiter(',')
-                .value_parser(PossibleValuesParser::new(load_names())),
+                .value_parser(PossibleValuesParser::new(scenario_names())),
         )
         .arg(seconds_arg("duration", "How long the noisy clients start calls").default_value("8"))
         .arg(
@@ -359,17 +359,17 @@ fn overload_command() -> Command {
         .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
         .arg(text_arg("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
         .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
-        .arg(text_arg("label", "NAME", "Name of the result files").default_value(Suite::Overload.name()))
+        .arg(text_arg("label", "NAME", "Name of the result files").default_value(BenchSuite::Overload.name()))
 }
 
-fn parse_overload(matches: &ArgMatches) -> Result<Settings> {
+fn parse_overload_args(matches: &ArgMatches) -> Result<Settings> {
     let word = |name: &str| matches.get_one::<String>(name).cloned();
     let measured = matches.get_one::<f64>("duration").copied().context("--duration has a default")?;
     ensure!((0.1..=600.0).contains(&measured), "--duration must be 0.1 to 600");
     Ok(Settings {
         profile: word("label").unwrap_or_default(),
-        suite: Some(Suite::Overload),
-        systems: comma_list(matches, "systems"),
+        suite: Some(BenchSuite::Overload),
+        systems: comma_separated_values(matches, "systems"),
         loads: matches.get_many("only").map(|names| names.cloned().collect()).unwrap_or_default(),
         media: vec!["disk".to_owned()],
         members: 1,
@@ -410,14 +410,14 @@ mod tests {
 
     #[test]
     fn command_definition_is_consistent() {
-        command().debug_assert();
+        cli_definition().debug_assert();
     }
 
     #[test]
-    fn end_condition_follows_workload_and_total() {
+    fn end_condition_depends_on_workload_and_total_flag() {
         let until = |args: &[&str]| {
             let matches = load_command().try_get_matches_from(args).expect("good flags");
-            match parse_load(&matches).expect("a good plan") {
+            match parse_load_args(&matches).expect("a good plan") {
                 BenchCommand::Load { plan, .. } => plan.until,
                 _ => unreachable!("the verb was load"),
             }

@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::command_line::BenchCommand;
 
 fn main() -> ExitCode {
-    match command_line::parse().and_then(start) {
+    match command_line::parse().and_then(run_until_signal) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("bench: {error:#}");
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn start(command: BenchCommand) -> Result<ExitCode> {
+fn run_until_signal(command: BenchCommand) -> Result<ExitCode> {
     // A single thread, because a second one would use the core that the server needs.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

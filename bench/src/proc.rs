@@ -13,7 +13,7 @@ const TICKS_PER_SECOND: u64 = 100;
 /// The memory of a process.
 #[expect(clippy::struct_field_names, reason = "the last word is the unit")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryUsage {
     /// Resident memory, including mapped files.
     pub(crate) rss_kib: u64,
     /// Peak resident memory.
@@ -24,7 +24,7 @@ pub(crate) struct Memory {
     pub(crate) file_kib: u64,
 }
 
-impl std::iter::Sum for Memory {
+impl std::iter::Sum for MemoryUsage {
     fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
         parts.fold(Self::default(), |sum, part| Self {
             rss_kib: sum.rss_kib + part.rss_kib,
@@ -39,18 +39,18 @@ impl std::iter::Sum for Memory {
 pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     let text =
         fs::read_to_string(format!("/proc/{pid}/stat")).context("cannot read the server's /proc/stat")?;
-    parse_stat(&text).context("cannot parse the server's /proc/stat")
+    parse_stat_cpu_time(&text).context("cannot parse the server's /proc/stat")
 }
 
 /// A reading of a process's CPU time with a resolution of nanoseconds, for operations that take less than a tick.
-pub(crate) struct CpuClock {
+pub(crate) struct CpuTimeReading {
     /// The run time of each living thread, by its id.
     threads: HashMap<u32, Duration>,
     /// See [`cpu_time`].
     tick_time: Duration,
 }
 
-impl CpuClock {
+impl CpuTimeReading {
     /// Reads the clock of `pid`.
     pub(crate) fn read(pid: u32) -> Result<Self> {
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("cannot list the server's threads")?;
@@ -69,7 +69,7 @@ impl CpuClock {
 
     /// The CPU time since `earlier`. Threads that have ended meanwhile are only part of the ticks, which therefore
     /// give a lower bound: user and system time can each be one tick too high.
-    pub(crate) fn since(&self, earlier: &Self) -> Duration {
+    pub(crate) fn cpu_time_since(&self, earlier: &Self) -> Duration {
         let before = |id| earlier.threads.get(id).copied().unwrap_or_default();
         let living: Duration = self.threads.iter().map(|(id, time)| time.saturating_sub(before(id))).sum();
         living.max(self.tick_time.saturating_sub(earlier.tick_time).saturating_sub(ticks_to_duration(2)))
@@ -84,10 +84,10 @@ pub(crate) fn bytes_read(pid: u32) -> Result<u64> {
 }
 
 /// The current memory of `pid`.
-pub(crate) fn memory(pid: u32) -> Result<Memory> {
+pub(crate) fn memory_usage(pid: u32) -> Result<MemoryUsage> {
     let text =
         fs::read_to_string(format!("/proc/{pid}/status")).context("cannot read the server's status")?;
-    Ok(parse_status(&text))
+    Ok(parse_memory_usage(&text))
 }
 
 /// Resets the peak memory of `pid` to its current memory.
@@ -105,7 +105,7 @@ fn ticks_to_duration(count: u64) -> Duration {
     Duration::from_millis(count * (1000 / TICKS_PER_SECOND))
 }
 
-fn parse_stat(text: &str) -> Option<Duration> {
+fn parse_stat_cpu_time(text: &str) -> Option<Duration> {
     // The second field is the program's name in parentheses, which can itself contain spaces and parentheses.
     let (_, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace().skip(11);
@@ -114,12 +114,12 @@ fn parse_stat(text: &str) -> Option<Duration> {
     Some(ticks_to_duration(user + system))
 }
 
-fn parse_status(text: &str) -> Memory {
+fn parse_memory_usage(text: &str) -> MemoryUsage {
     let kib = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         line.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse().ok()).unwrap_or(0)
     };
-    Memory {
+    MemoryUsage {
         rss_kib: kib("VmRSS"),
         peak_kib: kib("VmHWM"),
         anon_kib: kib("RssAnon"),
@@ -142,30 +142,30 @@ mod tests {
     #[test]
     fn stat_parses_process_name_with_parentheses() {
         let text = "4242 (a) b (c)) S 1 4242 4242 0 -1 4194560 1 2 3 4 150 50 9 9 20 0 8 0 100 1 2";
-        assert_eq!(parse_stat(text), Some(Duration::from_secs(2)));
-        assert_eq!(parse_stat("4242 (x) S 1"), None);
-        assert_eq!(parse_stat(""), None);
+        assert_eq!(parse_stat_cpu_time(text), Some(Duration::from_secs(2)));
+        assert_eq!(parse_stat_cpu_time("4242 (x) S 1"), None);
+        assert_eq!(parse_stat_cpu_time(""), None);
     }
 
     #[test]
     fn memory_is_parsed_from_proc_status() {
         let text = "Name:\tetcd\nVmHWM:\t  3000 kB\nVmRSS:\t  2000 kB\nRssAnon:\t 500 kB\nRssFile:\t 1400 kB\n\
                     RssShmem:\t 100 kB\nThreads:\t9\n";
-        let expect = Memory { rss_kib: 2000, peak_kib: 3000, anon_kib: 500, file_kib: 1500 };
-        assert_eq!(parse_status(text), expect);
-        assert_eq!(parse_status("Name:\tzombie\n"), Memory::default());
+        let expect = MemoryUsage { rss_kib: 2000, peak_kib: 3000, anon_kib: 500, file_kib: 1500 };
+        assert_eq!(parse_memory_usage(text), expect);
+        assert_eq!(parse_memory_usage("Name:\tzombie\n"), MemoryUsage::default());
     }
 
     #[test]
     fn cpu_clock_counts_new_and_ended_threads() {
         let ms = Duration::from_millis;
-        let clock = |threads: &[(u32, u64)], ticked| CpuClock {
+        let clock = |threads: &[(u32, u64)], ticked| CpuTimeReading {
             threads: threads.iter().map(|&(id, time)| (id, ms(time))).collect(),
             tick_time: ms(ticked),
         };
         let before = clock(&[(1, 100), (2, 500)], 600);
-        assert_eq!(clock(&[(1, 101), (3, 2)], 610).since(&before), ms(3));
-        assert_eq!(clock(&[(1, 101)], 900).since(&before), ms(280));
+        assert_eq!(clock(&[(1, 101), (3, 2)], 610).cpu_time_since(&before), ms(3));
+        assert_eq!(clock(&[(1, 101)], 900).cpu_time_since(&before), ms(280));
     }
 
     #[test]
@@ -179,7 +179,7 @@ mod tests {
     fn own_cpu_time_and_memory_are_readable() {
         let pid = std::process::id();
         assert!(cpu_time(pid).is_ok());
-        assert!(memory(pid).expect("it is running").rss_kib > 0);
+        assert!(memory_usage(pid).expect("it is running").rss_kib > 0);
         assert!(machine_cpu_time().is_ok());
     }
 }

@@ -103,7 +103,7 @@ impl LoadKind {
     }
 
     /// The gRPC method; `None` for workloads over HTTP/1.1.
-    pub(crate) fn method(self) -> Option<&'static str> {
+    pub(crate) fn grpc_method(self) -> Option<&'static str> {
         match self {
             Self::Put | Self::StampedPut | Self::FillEach => Some("/etcdserverpb.KV/Put"),
             Self::Get | Self::GetSerializable | Self::Range | Self::Page => Some("/etcdserverpb.KV/Range"),
@@ -122,12 +122,12 @@ impl LoadKind {
     }
 
     /// Whether the workload ends when all keys are written.
-    pub(crate) fn is_fill(self) -> bool {
+    pub(crate) fn is_prefill(self) -> bool {
         matches!(self, Self::Fill | Self::FillEach | Self::V2Fill)
     }
 
     /// The workload that must write its data first.
-    pub(crate) fn prerequisite(self) -> Option<Self> {
+    pub(crate) fn required_prefill(self) -> Option<Self> {
         match self {
             Self::Get
             | Self::GetSerializable
@@ -166,7 +166,7 @@ impl WorkloadSpec {
         (self.value_bytes + self.key_bytes + 32) * (TXN_OPS as usize) < 64 << 10
     }
 
-    fn page_keys(&self) -> u64 {
+    fn keys_per_page(&self) -> u64 {
         PAGE_KEYS.min(self.keys)
     }
 }
@@ -214,8 +214,8 @@ impl Workload {
         let mut rng = Rng(spec.seed);
         let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let pool = (0..POOL_BYTES + spec.value_bytes * 2).map(|_| {
-            let at = rng.next_below(if spec.kind.method().is_some() { 256 } else { 64 });
-            if spec.kind.method().is_some() { at as u8 } else { alphabet[at as usize] }
+            let at = rng.next_below(if spec.kind.grpc_method().is_some() { 256 } else { 64 });
+            if spec.kind.grpc_method().is_some() { at as u8 } else { alphabet[at as usize] }
         });
         let pool = pool.collect();
         let clients = vec![ClientState::default(); spec.clients];
@@ -225,7 +225,7 @@ impl Workload {
     /// Replaces `out` by the next request of `client`: a protobuf message, or the text of an HTTP request.
     ///
     /// Returns the number of operations in it; zero if there are no more requests.
-    pub(crate) fn request(&mut self, client: usize, out: &mut Vec<u8>) -> u64 {
+    pub(crate) fn encode_next_request(&mut self, client: usize, out: &mut Vec<u8>) -> u64 {
         out.clear();
         let mut operations = 1;
         match self.spec.kind {
@@ -244,29 +244,29 @@ impl Workload {
             }
             LoadKind::Get | LoadKind::GetSerializable => {
                 let at = self.rng.next_below(self.spec.keys);
-                self.set_key(b'k', at);
-                pb::put_bytes(out, 1, &self.key);
+                self.format_key(b'k', at);
+                pb::put_bytes_field(out, 1, &self.key);
                 if self.spec.kind == LoadKind::GetSerializable {
-                    pb::put_number(out, 7, 1);
+                    pb::put_varint_field(out, 7, 1);
                 }
             }
             LoadKind::Range => {
-                pb::put_bytes(out, 1, b"k");
-                pb::put_bytes(out, 2, b"l");
-                pb::put_number(out, 3, self.spec.keys);
+                pb::put_bytes_field(out, 1, b"k");
+                pb::put_bytes_field(out, 2, b"l");
+                pb::put_varint_field(out, 3, self.spec.keys);
             }
             LoadKind::Page => {
-                let (first, end) = self.random_page();
-                pb::put_bytes(out, 1, &first);
-                pb::put_bytes(out, 2, &end);
+                let (first, end) = self.random_page_range();
+                pb::put_bytes_field(out, 1, &first);
+                pb::put_bytes_field(out, 2, &end);
             }
             LoadKind::JsonPage => {
-                let (first, end) = self.random_page();
+                let (first, end) = self.random_page_range();
                 let (first, end) = (BASE64.encode(first), BASE64.encode(end));
                 let head = format!("POST /v3/kv/range HTTP/1.1\r\nHost: {}\r\n", self.host());
                 out.extend_from_slice(head.as_bytes());
                 let body = format!(r#"{{"key":"{first}","range_end":"{end}"}}"#);
-                push_body(out, "application/json", body.as_bytes());
+                append_http_body(out, "application/json", body.as_bytes());
             }
             LoadKind::V2List => {
                 let head =
@@ -280,7 +280,7 @@ impl Workload {
                     let mut put = std::mem::take(&mut self.part);
                     put.clear();
                     self.encode_put(self.next_key, &mut put);
-                    put_operation(out, 2, 2, &put);
+                    append_txn_op(out, 2, 2, &put);
                     self.part = put;
                     self.next_key += 1;
                 }
@@ -292,17 +292,17 @@ impl Workload {
             }
             LoadKind::JsonPut | LoadKind::JsonRange => {
                 let at = self.rng.next_below(self.spec.keys);
-                self.encode_json(at, out);
+                self.encode_json_request(at, out);
             }
             LoadKind::V2Put | LoadKind::V2PutTtl | LoadKind::V2Get => {
                 let at = self.rng.next_below(self.spec.keys);
-                self.encode_v2(at, out);
+                self.encode_v2_request(at, out);
             }
             LoadKind::V2Cas => self.encode_v2_cas(client, out),
             LoadKind::V2Post => self.encode_v2_form("POST /v2/keys/bench-queue", out),
             LoadKind::V2Fill => {
                 operations = (self.spec.keys - self.next_key).min(1);
-                self.encode_v2(self.next_key, out);
+                self.encode_v2_request(self.next_key, out);
                 self.next_key += operations;
             }
         }
@@ -323,7 +323,7 @@ impl Workload {
         let expected = match self.spec.kind {
             LoadKind::Get | LoadKind::GetSerializable | LoadKind::JsonRange | LoadKind::V2Get => pair,
             LoadKind::Range | LoadKind::V2List => pair * self.spec.keys as usize,
-            LoadKind::Page | LoadKind::JsonPage => pair * self.spec.page_keys() as usize,
+            LoadKind::Page | LoadKind::JsonPage => pair * self.spec.keys_per_page() as usize,
             _ => 0,
         };
         if body_bytes < expected {
@@ -337,10 +337,10 @@ impl Workload {
             return Ok(state.operations);
         }
         if matches!(self.spec.kind, LoadKind::Cas | LoadKind::Fill) {
-            let message = grpc::unframe(body).ok_or("the response is not one gRPC message")?;
+            let message = grpc::strip_length_prefix(body).ok_or("the response is not one gRPC message")?;
             let knew = std::mem::replace(&mut state.knows_version, true);
-            if pb::number_field(message, 2) != u64::from(true) {
-                state.version = read_version(message);
+            if pb::varint_field(message, 2) != u64::from(true) {
+                state.version = parse_key_version(message);
                 // The key may exist from an earlier run, so the first call only reads its version.
                 return if knew { Err("the transaction's comparison was false") } else { Ok(0) };
             }
@@ -349,7 +349,7 @@ impl Workload {
         Ok(state.operations)
     }
 
-    fn set_key(&mut self, letter: u8, mut number: u64) {
+    fn format_key(&mut self, letter: u8, mut number: u64) {
         self.key.clear();
         self.key.resize(self.spec.key_bytes, b'0');
         self.key[0] = letter;
@@ -360,13 +360,13 @@ impl Workload {
     }
 
     /// The first key and the end of a random page.
-    fn random_page(&mut self) -> (Vec<u8>, Vec<u8>) {
-        let count = self.spec.page_keys();
+    fn random_page_range(&mut self) -> (Vec<u8>, Vec<u8>) {
+        let count = self.spec.keys_per_page();
         let at = self.rng.next_below(self.spec.keys - count + 1);
-        self.set_key(b'k', at);
+        self.format_key(b'k', at);
         let first = self.key.clone();
         // The key after the last one may not fit into the digits.
-        self.set_key(b'k', at + count - 1);
+        self.format_key(b'k', at + count - 1);
         (first, [&self.key[..], b"\0"].concat())
     }
 
@@ -380,31 +380,31 @@ impl Workload {
     }
 
     fn encode_put(&mut self, number: u64, out: &mut Vec<u8>) {
-        self.set_key(b'k', number);
-        pb::put_bytes(out, 1, &self.key);
-        pb::put_bytes(out, 2, self.random_value());
+        self.format_key(b'k', number);
+        pb::put_bytes_field(out, 1, &self.key);
+        pb::put_bytes_field(out, 2, self.random_value());
     }
 
     fn encode_cas(&mut self, client: usize, out: &mut Vec<u8>) {
         let version = self.clients[client].version;
-        self.set_key(b'c', client as u64);
+        self.format_key(b'c', client as u64);
         let mut part = std::mem::take(&mut self.part);
         part.clear();
         // Result EQUAL and target VERSION are both zero, so they are omitted.
-        pb::put_bytes(&mut part, 3, &self.key);
-        pb::put_number(&mut part, 4, version);
-        pb::put_bytes(out, 1, &part);
+        pb::put_bytes_field(&mut part, 3, &self.key);
+        pb::put_varint_field(&mut part, 4, version);
+        pb::put_bytes_field(out, 1, &part);
         part.clear();
-        pb::put_bytes(&mut part, 1, &self.key);
+        pb::put_bytes_field(&mut part, 1, &self.key);
         let get = part.clone();
-        pb::put_bytes(&mut part, 2, self.random_value());
-        put_operation(out, 2, 2, &part);
-        put_operation(out, 3, 1, &get);
+        pb::put_bytes_field(&mut part, 2, self.random_value());
+        append_txn_op(out, 2, 2, &part);
+        append_txn_op(out, 3, 1, &get);
         self.part = part;
     }
 
-    fn encode_json(&mut self, number: u64, out: &mut Vec<u8>) {
-        self.set_key(b'k', number);
+    fn encode_json_request(&mut self, number: u64, out: &mut Vec<u8>) {
+        self.format_key(b'k', number);
         self.text.clear();
         self.text.push_str("{\"key\":\"");
         BASE64.encode_string(&self.key, &mut self.text);
@@ -426,11 +426,11 @@ impl Workload {
         self.text.push_str("\"}");
         let head = format_args!("POST /v3/kv/{path} HTTP/1.1\r\nHost: {}\r\n", self.host()).to_string();
         out.extend_from_slice(head.as_bytes());
-        push_body(out, "application/json", self.text.as_bytes());
+        append_http_body(out, "application/json", self.text.as_bytes());
     }
 
-    fn encode_v2(&mut self, number: u64, out: &mut Vec<u8>) {
-        self.set_key(b'k', number);
+    fn encode_v2_request(&mut self, number: u64, out: &mut Vec<u8>) {
+        self.format_key(b'k', number);
         let key = String::from_utf8_lossy(&self.key);
         if self.spec.kind == LoadKind::V2Get {
             let head = format!("GET /v2/keys/bench/{key} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host());
@@ -460,7 +460,7 @@ impl Workload {
         form.clear();
         form.extend_from_slice(b"value=");
         form.extend_from_slice(self.random_value());
-        push_body(out, "application/x-www-form-urlencoded", &form);
+        append_http_body(out, "application/x-www-form-urlencoded", &form);
         self.part = form;
     }
 }
@@ -474,23 +474,24 @@ fn parse_number_after(text: &[u8], name: &[u8]) -> Option<u64> {
 }
 
 /// Appends an operation to a transaction. `branch` is the field number in the request, `kind` that of the operation.
-fn put_operation(out: &mut Vec<u8>, branch: u32, kind: u32, request: &[u8]) {
+fn append_txn_op(out: &mut Vec<u8>, branch: u32, kind: u32, request: &[u8]) {
     let mut len = Vec::with_capacity(8);
     pb::put_varint(&mut len, request.len() as u64);
     pb::put_varint(out, (u64::from(branch) << 3) | 2);
     pb::put_varint(out, (1 + len.len() + request.len()) as u64);
-    pb::put_bytes(out, kind, request);
+    pb::put_bytes_field(out, kind, request);
 }
 
 /// The version in the response to a transaction that only read one key; zero if it does not exist.
-fn read_version(response: &[u8]) -> u64 {
-    let range =
-        pb::message_fields(response, 3).next().and_then(|operation| pb::message_fields(operation, 1).next());
-    let pair = range.and_then(|range| pb::message_fields(range, 2).next());
-    pair.map_or(0, |pair| pb::number_field(pair, 4))
+fn parse_key_version(response: &[u8]) -> u64 {
+    let range = pb::length_delimited_fields(response, 3)
+        .next()
+        .and_then(|operation| pb::length_delimited_fields(operation, 1).next());
+    let pair = range.and_then(|range| pb::length_delimited_fields(range, 2).next());
+    pair.map_or(0, |pair| pb::varint_field(pair, 4))
 }
 
-fn push_body(out: &mut Vec<u8>, kind: &str, body: &[u8]) {
+fn append_http_body(out: &mut Vec<u8>, kind: &str, body: &[u8]) {
     let mut head = String::with_capacity(80);
     // Writing to a String cannot fail.
     let _ = write!(head, "Content-Type: {kind}\r\nContent-Length: {}\r\n\r\n", body.len());
@@ -501,9 +502,9 @@ fn push_body(out: &mut Vec<u8>, kind: &str, body: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::protobuf::{message_fields, number_field};
+    use crate::wire::protobuf::{length_delimited_fields, varint_field};
 
-    fn workload(kind: LoadKind, keys: u64) -> Workload {
+    fn new_workload(kind: LoadKind, keys: u64) -> Workload {
         let endpoints = vec!["127.0.0.1:1".to_owned()];
         Workload::new(WorkloadSpec {
             kind,
@@ -520,15 +521,15 @@ mod tests {
     fn txn_response(succeeded: bool, version: u64) -> Vec<u8> {
         let wrap = |field, inner: &[u8]| {
             let mut out = Vec::new();
-            pb::put_bytes(&mut out, field, inner);
+            pb::put_bytes_field(&mut out, field, inner);
             out
         };
         let mut message = wrap(1, b"");
         if succeeded {
-            pb::put_number(&mut message, 2, 1);
+            pb::put_varint_field(&mut message, 2, 1);
         } else {
             let mut pair = wrap(1, b"key");
-            pb::put_number(&mut pair, 4, version);
+            pb::put_varint_field(&mut pair, 4, version);
             message.extend_from_slice(&wrap(3, &wrap(1, &wrap(2, &pair))));
         }
         let mut body = grpc::message_prefix(message.len() as u32).to_vec();
@@ -538,18 +539,18 @@ mod tests {
 
     #[test]
     fn fill_writes_every_key_once_and_ends() {
-        let mut fill = workload(LoadKind::Fill, 300);
+        let mut fill = new_workload(LoadKind::Fill, 300);
         let (mut out, mut keys, mut sizes) = (Vec::new(), Vec::new(), Vec::new());
         loop {
-            let operations = fill.request(0, &mut out);
+            let operations = fill.encode_next_request(0, &mut out);
             if operations == 0 {
                 break;
             }
             sizes.push(operations);
-            for operation in message_fields(&out, 2) {
-                let put = message_fields(operation, 2).next().expect("a put");
+            for operation in length_delimited_fields(&out, 2) {
+                let put = length_delimited_fields(operation, 2).next().expect("a put");
                 let [key, value] =
-                    [1, 2].map(|field| message_fields(put, field).next().expect("both are there"));
+                    [1, 2].map(|field| length_delimited_fields(put, field).next().expect("both are there"));
                 assert_eq!((key.len(), value.len()), (8, 256));
                 keys.push(key.to_vec());
             }
@@ -561,13 +562,15 @@ mod tests {
     }
 
     #[test]
-    fn page_spans_500_existing_keys() {
-        let (mut page, mut out) = (workload(LoadKind::Page, 501), Vec::new());
+    fn page_request_covers_500_existing_keys() {
+        let (mut page, mut out) = (new_workload(LoadKind::Page, 501), Vec::new());
         let mut bounds = std::collections::BTreeSet::new();
         for _ in 0..50 {
-            page.request(0, &mut out);
+            page.encode_next_request(0, &mut out);
             bounds.insert(
-                [1, 2].map(|field| message_fields(&out, field).next().expect("a bound").to_vec()).concat(),
+                [1, 2]
+                    .map(|field| length_delimited_fields(&out, field).next().expect("a bound").to_vec())
+                    .concat(),
             );
         }
         assert_eq!(Vec::from_iter(bounds), [b"k0000000k0000499\0", b"k0000001k0000500\0"]);
@@ -576,13 +579,13 @@ mod tests {
 
     #[test]
     fn cas_reads_version_once_then_tracks_it() {
-        let mut cas = workload(LoadKind::Cas, 1);
+        let mut cas = new_workload(LoadKind::Cas, 1);
         let compared = |cas: &mut Workload| {
             let mut out = Vec::new();
-            cas.request(1, &mut out);
-            let compare = message_fields(&out, 1).next().expect("one comparison").to_vec();
-            assert_eq!(message_fields(&compare, 3).next(), Some(&b"c0000001"[..]));
-            number_field(&compare, 4)
+            cas.encode_next_request(1, &mut out);
+            let compare = length_delimited_fields(&out, 1).next().expect("one comparison").to_vec();
+            assert_eq!(length_delimited_fields(&compare, 3).next(), Some(&b"c0000001"[..]));
+            varint_field(&compare, 4)
         };
         assert_eq!(compared(&mut cas), 0);
         assert_eq!(cas.check_response(1, &txn_response(false, 7), 0), Ok(0), "left over from an earlier run");
@@ -598,10 +601,10 @@ mod tests {
 
     #[test]
     fn v2_cas_tracks_modified_index() {
-        let mut cas = workload(LoadKind::V2Cas, 1);
+        let mut cas = new_workload(LoadKind::V2Cas, 1);
         let line = |cas: &mut Workload| {
             let mut out = Vec::new();
-            cas.request(1, &mut out);
+            cas.encode_next_request(1, &mut out);
             String::from_utf8_lossy(&out).lines().next().unwrap_or_default().to_owned()
         };
         assert_eq!(line(&mut cas), "PUT /v2/keys/bench-cas/1 HTTP/1.1");
@@ -613,8 +616,8 @@ mod tests {
 
     #[test]
     fn get_response_without_key_is_an_error() {
-        let mut get = workload(LoadKind::Get, 10);
-        get.request(0, &mut Vec::new());
+        let mut get = new_workload(LoadKind::Get, 10);
+        get.encode_next_request(0, &mut Vec::new());
         assert!(get.check_response(0, b"", 40).is_err());
         assert_eq!(get.check_response(0, b"", 264), Ok(1));
     }
@@ -622,7 +625,7 @@ mod tests {
     #[test]
     fn json_put_has_correct_length_and_value_size() {
         let mut out = Vec::new();
-        workload(LoadKind::JsonPut, 10).request(0, &mut out);
+        new_workload(LoadKind::JsonPut, 10).encode_next_request(0, &mut out);
         let text = String::from_utf8(out).expect("text");
         let (head, body) = text.split_once("\r\n\r\n").expect("a head");
         assert!(head.contains(&format!("Content-Length: {}", body.len())));

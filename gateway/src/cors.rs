@@ -70,7 +70,7 @@ impl CorsConfig {
             (Some(site), _) if site == "same-origin" => false,
             // Whoever controls the network can forge the page of an http origin, also with this host and port.
             (None, Some(origin)) => {
-                origin.as_bytes().strip_prefix(b"https://") != Some(host(request).as_bytes())
+                origin.as_bytes().strip_prefix(b"https://") != Some(request_host(request).as_bytes())
             }
             (Some(_), Some(_)) => true,
             // With `none`, the user has typed the address.
@@ -97,7 +97,7 @@ impl CorsConfig {
     /// The error text if the request uses a host name that is not allowed.
     pub(crate) fn check_host<B>(&self, request: &Request<B>) -> Option<String> {
         let AllowList::Only(hosts) = &self.hosts else { return None };
-        let host = without_port(host(request));
+        let host = without_port(request_host(request));
         (!hosts.contains(host)).then(|| unknown_host_text(host))
     }
 
@@ -150,12 +150,12 @@ pub(crate) fn is_same_origin<B>(request: &Request<B>) -> bool {
         Some(site) => site == "same-origin",
         None => header(ORIGIN)
             .and_then(|origin| origin.split_once("://"))
-            .is_some_and(|(_, own)| own == host(request)),
+            .is_some_and(|(_, own)| own == request_host(request)),
     }
 }
 
 /// The host and port to which the request is addressed.
-fn host<B>(request: &Request<B>) -> &str {
+fn request_host<B>(request: &Request<B>) -> &str {
     let authority = request.uri().authority().map(http::uri::Authority::as_str);
     let header = || request.headers().get(HOST).and_then(|host| host.to_str().ok());
     authority.or_else(header).unwrap_or_default()
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_own_pages_and_named_origins_may_use_a_certificate() {
+    fn only_same_or_listed_origin_may_use_client_certificate() {
         let cors = CorsConfig::new(Vec::new(), vec!["*".to_owned(), "https://app".to_owned()]);
         for (site, origin, is_refused) in [
             (None, None, false),

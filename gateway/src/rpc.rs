@@ -22,7 +22,7 @@ macro_rules! calls {
             }
 
             /// Its service and method.
-            pub(crate) fn names(self) -> (&'static str, &'static str) {
+            pub(crate) fn service_and_method(self) -> (&'static str, &'static str) {
                 match self {
                     $(Self::$name => ($service, $method),)*
                 }
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn rpc_lookup_by_path_and_index_is_consistent() {
         for (number, rpc) in Rpc::ALL.iter().copied().enumerate() {
-            let (service, method) = rpc.names();
+            let (service, method) = rpc.service_and_method();
             assert_eq!(Rpc::from_grpc_path(&format!("/{service}/{method}")), Some(rpc));
             assert_eq!(rpc as usize, number);
             for path in rpc.json_paths() {

@@ -207,7 +207,7 @@ impl Gateway {
                 tokio::select! {
                     biased;
                     () = connection => {}
-                    () = cut.wait_begun() => {}
+                    () = cut.wait_for_shutdown() => {}
                 }
             };
             match workers.next() {
@@ -324,7 +324,7 @@ impl Gateway {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let session = shutdown.token().run_until_cancelled(handshake).await.flatten();
+        let session = shutdown.cancellation_token().run_until_cancelled(handshake).await.flatten();
         let Some(Session { stream, peer_name }) = session else { return };
         let revoked = tls.wait_revoked(&stream);
         let has_certificate = stream.get_ref().1.peer_certificates().is_some();
@@ -346,8 +346,12 @@ impl Gateway {
             return Some(BytesMut::new());
         };
         // Boxed, so that later connections do not need memory for it.
-        let admitted =
-            Box::pin(shutdown.token().run_until_cancelled(startup::admit(stream, is_ready))).await??;
+        let admitted = Box::pin(
+            shutdown
+                .cancellation_token()
+                .run_until_cancelled(startup::hold_until_ready_or_probe(stream, is_ready)),
+        )
+        .await??;
         self.server.http1().keep_alive(!admitted.is_probe);
         Some(admitted.received)
     }
@@ -359,7 +363,7 @@ impl Gateway {
     {
         let Some(received) = self.wait_until_ready(&mut stream, &shutdown).await else { return };
         let limits = self.shared.limits;
-        let account = self.shared.scheduler.open_account(connection.address);
+        let account = self.shared.scheduler.open_memory_account(connection.address);
         let activity = Arc::new(ConnectionActivity::new(Arc::clone(&self.shared.call_limit), account));
         connection.activity = Some(Arc::clone(&activity));
         let requests_shutdown = shutdown.clone();
@@ -384,7 +388,7 @@ impl Gateway {
                 } else {
                     dispatch(&shared, request, &connection, &shutdown).await
                 };
-                response.body_mut().count_sent(&shared, &scheduled);
+                response.body_mut().charge_response_to_request(&shared, &scheduled);
                 response.body_mut().attach_call_guard(call);
                 Ok::<_, Infallible>(response)
             })
@@ -419,7 +423,7 @@ impl Gateway {
                     self.shared.metrics.limits.evicted.increment(1);
                     debug!("closing a connection that does not receive its responses, because others need the memory");
                 }
-                () = shutdown.wait_begun(), if !is_draining => {
+                () = shutdown.wait_for_shutdown(), if !is_draining => {
                     is_draining = true;
                     serving.as_mut().graceful_shutdown();
                     continue;
@@ -446,7 +450,7 @@ async fn starts_without_tls(stream: &TcpStream, shutdown: &Shutdown) -> bool {
     // After any failure, the byte is still zero.
     drop(
         shutdown
-            .token()
+            .cancellation_token()
             .run_until_cancelled(tokio::time::timeout(SILENCE_MAX, stream.peek(&mut first)))
             .await,
     );
@@ -515,7 +519,7 @@ async fn dispatch_traced(
         return dispatch(shared, request, connection, shutdown).await;
     };
     let response = trace.run(dispatch(shared, request, connection, shutdown)).await;
-    trace.status(response.status().as_u16());
+    trace.set_http_status(response.status().as_u16());
     response
 }
 
@@ -566,7 +570,7 @@ fn dispatch<'a>(
         let response = if is_grpc {
             grpc::error_response(&RpcError::new(Code::ResourceExhausted, TEXT))
         } else {
-            text::error(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, TEXT)
+            text::error_response(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, TEXT)
         };
         return respond_after_body(shared, request, response);
     }

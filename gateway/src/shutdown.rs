@@ -11,7 +11,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 /// Whether the shutdown has begun. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shutdown {
-    token: CancellationToken,
+    cancellation_token: CancellationToken,
     // The same state, but cheaper to read.
     begun: Arc<AtomicBool>,
 }
@@ -21,18 +21,18 @@ impl Shutdown {
     pub(crate) fn begin(&self) {
         self.begun.store(true, Ordering::Release);
         // Wakes the waiting tasks, which then see the stored value.
-        self.token.cancel();
+        self.cancellation_token.cancel();
     }
 
     /// A token that is canceled when the shutdown begins.
-    pub(crate) fn token(&self) -> &CancellationToken {
-        &self.token
+    pub(crate) fn cancellation_token(&self) -> &CancellationToken {
+        &self.cancellation_token
     }
 
     /// A cheap way to wait for tasks that are polled often, and mostly for other reasons.
     pub(crate) fn signal(&self) -> ShutdownSignal {
-        let begins = Box::pin(self.token.clone().cancelled_owned());
-        ShutdownSignal { begins, wait_begun: Arc::clone(&self.begun), waker: None }
+        let begins = Box::pin(self.cancellation_token.clone().cancelled_owned());
+        ShutdownSignal { begins, wait_for_shutdown: Arc::clone(&self.begun), waker: None }
     }
 }
 
@@ -40,20 +40,20 @@ impl Shutdown {
 #[derive(Debug)]
 pub(crate) struct ShutdownSignal {
     begins: Pin<Box<WaitForCancellationFutureOwned>>,
-    wait_begun: Arc<AtomicBool>,
+    wait_for_shutdown: Arc<AtomicBool>,
     /// The waker that is called when the shutdown begins.
     waker: Option<Waker>,
 }
 
 impl ShutdownSignal {
     /// Waits until the shutdown has begun.
-    pub(crate) async fn wait_begun(&mut self) {
+    pub(crate) async fn wait_for_shutdown(&mut self) {
         poll_fn(|cx| self.poll(cx)).await;
     }
 
     /// Ready when the shutdown has begun.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.wait_begun.load(Ordering::Acquire) {
+        if self.wait_for_shutdown.load(Ordering::Acquire) {
             return Poll::Ready(());
         }
         if self.waker.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {

@@ -261,8 +261,8 @@ impl ResponseWriter {
             return;
         }
         let (answers, bytes) = mem::take(&mut self.uncounted);
-        self.shared.metrics.count_sent(self.shared.metrics.for_rpc(self.rpc), answers, bytes);
-        self.request.iter().for_each(|request| request.count_sent(bytes as usize));
+        self.shared.metrics.count_sent_responses(self.shared.metrics.for_rpc(self.rpc), answers, bytes);
+        self.request.iter().for_each(|request| request.add_sent_bytes(bytes as usize));
         self.chunks_bytes = 0;
         self.flush_count += 1;
         // The pending output is empty, or this would not be polled. Its memory is reused for later responses.
@@ -284,7 +284,7 @@ pub(crate) struct StreamBody {
     /// Some data has been sent.
     begun: bool,
     shutdown: Option<ShutdownSignal>,
-    counter: CallCounter,
+    counter: CallMetricsGuard,
     /// Marks the request as in progress while it exists.
     guard: Option<activity::CallGuard>,
 }
@@ -297,7 +297,7 @@ impl std::fmt::Debug for StreamBody {
 
 /// When the head of a response is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HeaderTiming {
+pub(crate) enum ResponseHeaderTiming {
     /// As soon as the call has started.
     Immediately,
     /// With the first response, so that the head can report an error that occurs before it.
@@ -311,7 +311,7 @@ impl StreamBody {
         shutdown: &Shutdown,
         begin: impl FnOnce(StreamCall) -> CallFuture,
     ) -> Self {
-        let counter = CallCounter::start(&call.shared, call.rpc);
+        let counter = CallMetricsGuard::start(&call.shared, call.rpc);
         let pending_output = Arc::clone(&call.responses.pending_output);
         let charge = call.responses.charge.new_on_same_account(0);
         let json = matches!(call.responses.format, ResponseFormat::Json(_));
@@ -338,9 +338,9 @@ impl StreamBody {
 
     /// Runs the call until the head of its response can be sent. Fails if the call failed before its first response, so
     /// that the head can report the error.
-    pub(crate) async fn start(&mut self, head: HeaderTiming) -> Result<(), RpcError> {
+    pub(crate) async fn start(&mut self, head: ResponseHeaderTiming) -> Result<(), RpcError> {
         poll_fn(|cx| match self.poll_output(cx) {
-            Poll::Pending if head == HeaderTiming::Immediately => Poll::Ready(()),
+            Poll::Pending if head == ResponseHeaderTiming::Immediately => Poll::Ready(()),
             poll => poll,
         })
         .await;
@@ -403,22 +403,22 @@ impl StreamBody {
 }
 
 /// Counts a call when it ends. A call that is dropped counts as canceled.
-struct CallCounter {
+struct CallMetricsGuard {
     shared: Arc<GatewayState>,
     rpc: Rpc,
     code: usize,
 }
 
-impl CallCounter {
+impl CallMetricsGuard {
     fn start(shared: &Arc<GatewayState>, rpc: Rpc) -> Self {
-        shared.metrics.for_rpc(rpc).count_started();
+        shared.metrics.for_rpc(rpc).count_started_call();
         Self { shared: Arc::clone(shared), rpc, code: Code::Canceled as usize }
     }
 }
 
-impl Drop for CallCounter {
+impl Drop for CallMetricsGuard {
     fn drop(&mut self) {
-        self.shared.metrics.for_rpc(self.rpc).count_handled(self.code);
+        self.shared.metrics.for_rpc(self.rpc).count_handled_call(self.code);
     }
 }
 

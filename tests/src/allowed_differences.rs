@@ -38,7 +38,7 @@ impl AllowedDifference {
     fn covers(&self, difference: Difference<'_>) -> bool {
         text::pattern_matches(&self.part, difference.part)
             && text::pattern_matches(&self.request, difference.request)
-            && text::pair_matches((&self.etcd, &self.ours), (difference.etcd, difference.ours))
+            && text::both_patterns_match((&self.etcd, &self.ours), (difference.etcd, difference.ours))
     }
 }
 
@@ -67,7 +67,7 @@ fn parse(document: &str, heading: &str) -> anyhow::Result<Vec<AllowedDifference>
 }
 
 /// The first row that covers a difference.
-pub fn find(rows: &[AllowedDifference], difference: Difference<'_>) -> Option<usize> {
+pub fn find_matching_row(rows: &[AllowedDifference], difference: Difference<'_>) -> Option<usize> {
     rows.iter().position(|row| row.covers(difference))
 }
 
@@ -101,10 +101,13 @@ mod tests {
             | a | `*: POST /v3/*` | `status` | `412` | `400` | newer |\n";
         let rows = parse(document, "## Allowed differences").expect("well-formed");
         let difference = |request, part, etcd, ours| Difference { request, part, etcd, ours };
-        assert_eq!(find(&rows, difference("s: POST /v3/kv/put", "status", "412", "400")), Some(0));
-        assert_eq!(find(&rows, difference("s: POST /v3/kv/put", "status", "412", "500")), None);
-        assert_eq!(find(&rows, difference("s: POST /v3/kv/put", "body", "412", "400")), None);
-        assert_eq!(find(&rows, difference("s: GET /v2/keys", "status", "412", "400")), None);
+        assert_eq!(
+            find_matching_row(&rows, difference("s: POST /v3/kv/put", "status", "412", "400")),
+            Some(0)
+        );
+        assert_eq!(find_matching_row(&rows, difference("s: POST /v3/kv/put", "status", "412", "500")), None);
+        assert_eq!(find_matching_row(&rows, difference("s: POST /v3/kv/put", "body", "412", "400")), None);
+        assert_eq!(find_matching_row(&rows, difference("s: GET /v2/keys", "status", "412", "400")), None);
         let heading = "## Allowed differences";
         assert!(parse("# nothing", heading).is_err());
         assert!(parse(&document.replace(" newer ", " "), heading).is_err(), "a reason is needed");

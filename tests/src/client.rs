@@ -35,7 +35,7 @@ pub fn runtime() -> &'static Runtime {
 }
 
 /// A channel to `address` that connects on first use. `timeout` is the timeout for connecting and for each response.
-pub fn channel(address: SocketAddr, timeout: Duration) -> anyhow::Result<Channel> {
+pub fn lazy_channel(address: SocketAddr, timeout: Duration) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).context("an address")?;
     let _inside = RUNTIME.enter();
     Ok(endpoint.timeout(timeout).connect_timeout(timeout).connect_lazy())
@@ -75,14 +75,14 @@ impl Client {
     }
 
     /// Grants a lease with a TTL in seconds; returns its id.
-    pub fn grant(&self, seconds: i64) -> anyhow::Result<i64> {
+    pub fn grant_lease(&self, seconds: i64) -> anyhow::Result<i64> {
         let request = LeaseGrantRequest { ttl: seconds, id: 0 };
         let call = async { LeaseClient::new(self.channel.clone()).lease_grant(request).await };
         Ok(RUNTIME.block_on(call)?.into_inner().id)
     }
 
     /// Revokes a lease.
-    pub fn revoke(&self, id: i64) -> anyhow::Result<()> {
+    pub fn revoke_lease(&self, id: i64) -> anyhow::Result<()> {
         RUNTIME.block_on(LeaseClient::new(self.channel.clone()).lease_revoke(LeaseRevokeRequest { id }))?;
         Ok(())
     }
@@ -126,16 +126,16 @@ impl Client {
 
     /// Linearizable read of a value.
     pub fn get(&self, key: &str) -> anyhow::Result<Option<String>> {
-        self.read(key, false)
+        self.get_value(key, false)
     }
 
     /// Serializable read: the value that this member has.
-    pub fn get_local(&self, key: &str) -> anyhow::Result<Option<String>> {
-        self.read(key, true)
+    pub fn get_serializable(&self, key: &str) -> anyhow::Result<Option<String>> {
+        self.get_value(key, true)
     }
 
     /// Linearizable read of all keys that start with `prefix`.
-    pub fn list(&self, prefix: &str) -> anyhow::Result<RangeResponse> {
+    pub fn get_prefix(&self, prefix: &str) -> anyhow::Result<RangeResponse> {
         let mut end = prefix.as_bytes().to_vec();
         *end.last_mut().context("a prefix")? += 1;
         let request =
@@ -150,7 +150,7 @@ impl Client {
     }
 
     /// The id of the member.
-    pub fn id(&self) -> anyhow::Result<u64> {
+    pub fn member_id(&self) -> anyhow::Result<u64> {
         Ok(self.status()?.header.context("an answer without a header")?.member_id)
     }
 
@@ -178,7 +178,7 @@ impl Client {
         Ok(())
     }
 
-    fn read(&self, key: &str, serializable: bool) -> anyhow::Result<Option<String>> {
+    fn get_value(&self, key: &str, serializable: bool) -> anyhow::Result<Option<String>> {
         let request = RangeRequest { key: key.to_owned().into(), serializable, ..RangeRequest::default() };
         let reply = RUNTIME.block_on(KvClient::new(self.channel.clone()).range(request))?.into_inner();
         Ok(first_value(&reply))

@@ -31,7 +31,7 @@ const JSON_NUMBERS: [(&str, &str); 8] = [
 
 impl ComparableResponse {
     /// Adds a part. Values of repeated headers are joined.
-    pub fn add(&mut self, part: &str, value: &str) {
+    pub fn add_part(&mut self, part: &str, value: &str) {
         self.parts
             .entry(part.to_owned())
             .and_modify(|before| {
@@ -52,14 +52,14 @@ impl ComparableResponse {
     }
 
     /// Replaces every occurrence of a text in one part.
-    pub fn mask(&mut self, part: &str, text: &str, blank: &str) {
+    pub fn mask_text(&mut self, part: &str, text: &str, blank: &str) {
         if let Some(value) = self.parts.get_mut(part).filter(|_| !text.is_empty()) {
             *value = value.replace(text, blank);
         }
     }
 
     /// Rewrites a part, if it exists.
-    pub fn rewrite(&mut self, part: &str, rewrite: impl FnOnce(&str) -> String) {
+    pub fn rewrite_part(&mut self, part: &str, rewrite: impl FnOnce(&str) -> String) {
         if let Some(value) = self.parts.get_mut(part) {
             *value = rewrite(value);
         }
@@ -209,7 +209,7 @@ mod tests {
 
     fn normalised_part(part: &str, value: &str) -> String {
         let mut answer = ComparableResponse::default();
-        answer.add(part, value);
+        answer.add_part(part, value);
         answer.normalise((23790, 23800));
         answer.part(part).to_owned()
     }
@@ -238,7 +238,7 @@ mod tests {
     fn content_length_is_masked_only_if_correct() {
         let mut answer = ComparableResponse::default();
         for (part, value) in [("body", "abc"), ("body length", "3"), ("header content-length", "3")] {
-            answer.add(part, value);
+            answer.add_part(part, value);
         }
         let mut wrong = answer.clone();
         wrong.parts.insert("header content-length".to_owned(), "4".to_owned());

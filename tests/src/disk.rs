@@ -9,11 +9,11 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 /// A mounted file system.
-pub struct Disk {
+pub struct TmpfsDisk {
     dir: PathBuf,
 }
 
-impl Disk {
+impl TmpfsDisk {
     /// Mounts a file system of this size.
     pub fn mount(dir: &Path, bytes: u64) -> anyhow::Result<Self> {
         fs::create_dir_all(dir)?;
@@ -41,7 +41,7 @@ impl Disk {
     }
 
     /// Frees the space again.
-    pub fn free_space(&self) -> anyhow::Result<()> {
+    pub fn remove_filler(&self) -> anyhow::Result<()> {
         Ok(fs::remove_file(self.filler_path())?)
     }
 
@@ -50,7 +50,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for TmpfsDisk {
     fn drop(&mut self) {
         let mut umount = Command::new("umount");
         // If the test failed, the process may still use it: a lazy unmount removes it when the process exits.

@@ -37,7 +37,7 @@ pub struct Reply {
 }
 
 /// Finds a method by its short name: `KV/Put` for `/etcdserverpb.KV/Put`.
-pub fn method(name: &str) -> Option<MethodDescriptor> {
+pub fn method_by_name(name: &str) -> Option<MethodDescriptor> {
     let (service, method) = name.split_once('/')?;
     let service = POOL.services().find(|known| known.name() == service)?;
     service.methods().find(|known| known.name() == method)
@@ -82,13 +82,13 @@ pub fn call(
 ) -> anyhow::Result<Reply> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("a runtime")?;
     runtime.block_on(async {
-        tokio::time::timeout(timeout, exchange(address, path, metadata, message))
+        tokio::time::timeout(timeout, connect_and_call(address, path, metadata, message))
             .await
             .with_context(|| format!("no answer within {timeout:?}"))?
     })
 }
 
-async fn exchange(
+async fn connect_and_call(
     address: SocketAddr,
     path: &str,
     metadata: &[(String, String)],
@@ -128,7 +128,7 @@ impl Connection {
         for (name, value) in metadata {
             request = request.header(name, value);
         }
-        let request = request.body(Full::new(frame(message)?)).context("build the request")?;
+        let request = request.body(Full::new(frame_message(message)?)).context("build the request")?;
         let response = self.sender.send_request(request).await.context("send the request")?;
         let mut reply = Reply {
             http_status: response.status().as_u16(),
@@ -137,7 +137,7 @@ impl Connection {
         };
         let body = response.into_body().collect().await.context("read the answer")?;
         reply.trailers = body.trailers().map(header_pairs).unwrap_or_default();
-        reply.messages = unframe(body.to_bytes())?;
+        reply.messages = split_message_frames(body.to_bytes())?;
         Ok(reply)
     }
 }
@@ -204,7 +204,7 @@ impl Stream {
     /// Sends a message.
     pub async fn send(&self, message: &[u8]) -> anyhow::Result<()> {
         let sender = self.sender.as_ref().context("the stream is open for sending")?;
-        sender.send(frame(message)?).await.context("the call has ended")
+        sender.send(frame_message(message)?).await.context("the call has ended")
     }
 
     /// Ends the request: no more messages follow.
@@ -245,7 +245,7 @@ impl Stream {
     }
 }
 
-pub(crate) fn frame(message: &[u8]) -> anyhow::Result<Bytes> {
+pub(crate) fn frame_message(message: &[u8]) -> anyhow::Result<Bytes> {
     let length = u32::try_from(message.len()).context("a message under 4 GiB")?;
     let mut framed = BytesMut::with_capacity(message.len().saturating_add(5));
     framed.put_u8(0);
@@ -254,7 +254,7 @@ pub(crate) fn frame(message: &[u8]) -> anyhow::Result<Bytes> {
     Ok(framed.freeze())
 }
 
-pub(crate) fn unframe(mut body: Bytes) -> anyhow::Result<Vec<Option<Bytes>>> {
+pub(crate) fn split_message_frames(mut body: Bytes) -> anyhow::Result<Vec<Option<Bytes>>> {
     let mut messages = Vec::new();
     while !body.is_empty() {
         ensure!(body.len() >= 5, "a frame that ends early");
@@ -279,13 +279,13 @@ mod tests {
 
     #[test]
     fn messages_round_trip_through_json() {
-        let method = method("KV/Put").expect("it exists");
+        let method = method_by_name("KV/Put").expect("it exists");
         assert_eq!(method_path(&method), "/etcdserverpb.KV/Put");
         let bytes = encode(method.input(), r#"{"key": "Zm9v", "prevKv": true}"#).expect("well-formed");
         assert_eq!(bytes, b"\x0a\x03foo\x20\x01");
         assert_eq!(decode(method.input(), &bytes).expect("valid"), r#"{"key":"Zm9v","prev_kv":true}"#);
-        let framed = frame(&bytes).expect("small");
-        assert_eq!(unframe(framed).expect("whole"), [Some(Bytes::from(bytes))]);
-        assert!(unframe(Bytes::from_static(b"\0\0\0\0\x02x")).is_err());
+        let framed = frame_message(&bytes).expect("small");
+        assert_eq!(split_message_frames(framed).expect("whole"), [Some(Bytes::from(bytes))]);
+        assert!(split_message_frames(Bytes::from_static(b"\0\0\0\0\x02x")).is_err());
     }
 }

@@ -46,7 +46,12 @@ impl Reply {
 
 /// A request like curl's: with `Host`, a length, and for a body the content type of forms, unless `headers` contains
 /// another.
-pub fn request(method: &str, target: &str, headers: &[(String, String)], body: Option<&[u8]>) -> Vec<u8> {
+pub fn encode_request(
+    method: &str,
+    target: &str,
+    headers: &[(String, String)],
+    body: Option<&[u8]>,
+) -> Vec<u8> {
     let mut head = format!("{method} {target} HTTP/1.1\r\n");
     let mut add = |name: &str, value: &str| {
         for part in [name, ": ", value, "\r\n"] {
@@ -74,7 +79,7 @@ pub fn request(method: &str, target: &str, headers: &[(String, String)], body: O
 }
 
 /// Sends `bytes` on a new connection and reads one response.
-pub fn exchange(address: SocketAddr, bytes: &[u8], timeout: Duration) -> io::Result<Reply> {
+pub fn send_on_new_connection(address: SocketAddr, bytes: &[u8], timeout: Duration) -> io::Result<Reply> {
     let mut stream = connect(address, timeout)?;
     // A server may respond and close before it has read an unwanted body, so a write error is not a failure yet.
     let written = stream.write_all(bytes);
@@ -100,7 +105,7 @@ impl Connection {
     }
 
     /// Sends `bytes` and reads one response.
-    pub fn request(&mut self, bytes: &[u8]) -> io::Result<Reply> {
+    pub fn send_request(&mut self, bytes: &[u8]) -> io::Result<Reply> {
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
             None => BufReader::new(connect(self.address, self.timeout)?),
@@ -315,27 +320,31 @@ fn invalid_data_error(what: &'static str) -> io::Error {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> io::Result<Reply> {
+    fn parse_reply_text(text: &str) -> io::Result<Reply> {
         read_reply(&mut text.as_bytes(), false)
     }
 
     #[test]
     fn body_is_read_with_every_framing() {
-        let reply = read("HTTP/1.1 200 OK\r\nX-A: b\r\nContent-Length: 2\r\n\r\nhi").expect("well-formed");
+        let reply = parse_reply_text("HTTP/1.1 200 OK\r\nX-A: b\r\nContent-Length: 2\r\n\r\nhi")
+            .expect("well-formed");
         assert_eq!((reply.status, reply.body_text().as_str(), reply.header("x-a")), (200, "hi", Some("b")));
-        let reply = read(
+        let reply = parse_reply_text(
             "HTTP/1.1 400 No\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n1\r\n!\r\n0\r\nT: u\r\n\r\n",
         );
         let reply = reply.expect("well-formed");
         assert_eq!((reply.body_text().as_str(), reply.trailers.len()), ("hi!", 1));
-        let reply = read("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\nrest").expect("well-formed");
+        let reply = parse_reply_text("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\nrest")
+            .expect("well-formed");
         assert_eq!(reply.body_text(), "rest");
     }
 
     #[test]
     fn truncated_body_is_an_error() {
-        assert!(read("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nhi").is_err());
-        assert!(read("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhi\r\n").is_err());
-        assert!(read("").is_err());
+        assert!(parse_reply_text("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nhi").is_err());
+        assert!(
+            parse_reply_text("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nhi\r\n").is_err()
+        );
+        assert!(parse_reply_text("").is_err());
     }
 }

@@ -24,7 +24,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
-use crate::grpc::{frame, unframe};
+use crate::grpc::{frame_message, split_message_frames};
 
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
@@ -39,7 +39,7 @@ pub struct Connection {
 
 /// A gRPC call whose response is not read yet. Dropping it cancels the call.
 #[derive(Debug)]
-pub struct Call {
+pub struct PendingCall {
     response: JoinHandle<hyper::Result<Response<Incoming>>>,
     /// The withheld end of the request.
     rest: Option<(mpsc::Sender<Bytes>, Bytes)>,
@@ -73,24 +73,35 @@ impl Connection {
     }
 
     /// Calls a method of the service `KV`. On a runtime with one thread, calls are sent in the order of their starts.
-    pub fn start(&self, method: &str, request: &impl Message) -> Call {
-        Call { response: self.send(method, Body::new(Full::new(grpc_frame(request)))), rest: None }
+    pub fn start_kv_call(&self, method: &str, request: &impl Message) -> PendingCall {
+        PendingCall {
+            response: self.spawn_request(method, Body::new(Full::new(grpc_frame(request)))),
+            rest: None,
+        }
     }
 
     /// Starts `count` equal calls, and withholds the last byte of each request until its response is read.
-    pub fn start_incomplete_calls(&self, method: &str, request: &impl Message, count: usize) -> Vec<Call> {
+    pub fn start_incomplete_calls(
+        &self,
+        method: &str,
+        request: &impl Message,
+        count: usize,
+    ) -> Vec<PendingCall> {
         let mut most = grpc_frame(request);
         let last = most.split_off(most.len() - 1);
         let start = |_| {
             let (sender, rest) = mpsc::channel(1);
             let chunks = tokio_stream::once(most.clone()).chain(ReceiverStream::new(rest));
             let body = StreamBody::new(chunks.map(|chunk| Ok::<_, Status>(Frame::data(chunk))));
-            Call { response: self.send(method, Body::new(body)), rest: Some((sender, last.clone())) }
+            PendingCall {
+                response: self.spawn_request(method, Body::new(body)),
+                rest: Some((sender, last.clone())),
+            }
         };
         (0..count).map(start).collect()
     }
 
-    fn send(&self, method: &str, body: Body) -> JoinHandle<hyper::Result<Response<Incoming>>> {
+    fn spawn_request(&self, method: &str, body: Body) -> JoinHandle<hyper::Result<Response<Incoming>>> {
         let request = Request::post(format!("/etcdserverpb.KV/{method}"))
             .header("content-type", "application/grpc")
             .header("te", "trailers");
@@ -117,7 +128,7 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
-impl Call {
+impl PendingCall {
     /// Whether the headers of the response have arrived, or the call has failed.
     pub fn is_answered(&self) -> bool {
         self.response.is_finished()
@@ -135,9 +146,9 @@ impl Call {
             drop(sender.try_send(last));
         }
         let (head, mut body) =
-            (&mut self.response).await.map_err(unknown_status)?.map_err(unknown_status)?.into_parts();
+            (&mut self.response).await.map_err(to_unknown_status)?.map_err(to_unknown_status)?.into_parts();
         let (mut status, mut bytes) = (Status::from_header_map(&head.headers), BytesMut::new());
-        while let Some(frame) = body.frame().await.transpose().map_err(unknown_status)? {
+        while let Some(frame) = body.frame().await.transpose().map_err(to_unknown_status)? {
             bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| &data[..]));
             status = frame.trailers_ref().and_then(Status::from_header_map).or(status);
             if !pause.is_zero() {
@@ -145,27 +156,27 @@ impl Call {
                 tokio::time::sleep(pause).await;
             }
         }
-        let status = status.ok_or_else(|| unknown_status("the response has no status"))?;
+        let status = status.ok_or_else(|| to_unknown_status("the response has no status"))?;
         if status.code() != Code::Ok {
             return Err(status);
         }
         let decode = |message: Option<Bytes>| {
-            M::decode(message.ok_or_else(|| unknown_status("compressed"))?).map_err(unknown_status)
+            M::decode(message.ok_or_else(|| to_unknown_status("compressed"))?).map_err(to_unknown_status)
         };
-        unframe(bytes.freeze()).map_err(unknown_status)?.into_iter().map(decode).collect()
+        split_message_frames(bytes.freeze()).map_err(to_unknown_status)?.into_iter().map(decode).collect()
     }
 }
 
-impl Drop for Call {
+impl Drop for PendingCall {
     fn drop(&mut self) {
         self.response.abort();
     }
 }
 
 fn grpc_frame(message: &impl Message) -> Bytes {
-    frame(&message.encode_to_vec()).expect("a request below 4 GiB")
+    frame_message(&message.encode_to_vec()).expect("a request below 4 GiB")
 }
 
-fn unknown_status(error: impl std::fmt::Debug) -> Status {
+fn to_unknown_status(error: impl std::fmt::Debug) -> Status {
     Status::unknown(format!("{error:?}"))
 }

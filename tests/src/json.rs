@@ -16,40 +16,42 @@ pub fn base64(text: &str) -> String {
 }
 
 /// Sends a request to `/v3/<path>` without waiting. Dropping the result is how a client gives up.
-pub fn send(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<LineStream> {
-    Ok(LineStream::open(address, &request(path, body), TIMEOUT)?)
+pub fn start_v3_call(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<LineStream> {
+    Ok(LineStream::open(address, &encode_v3_request(path, body), TIMEOUT)?)
 }
 
 /// Calls `/v3/<path>`, and fails unless it succeeds.
-pub fn call(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Value> {
-    call_with_timeout(address, path, body, TIMEOUT)
+pub fn call_v3(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Value> {
+    call_v3_with_timeout(address, path, body, TIMEOUT)
 }
 
-/// Like [`call`], and gives up after `timeout`.
-pub fn call_with_timeout(
+/// Like [`call_v3`], and gives up after `timeout`.
+pub fn call_v3_with_timeout(
     address: SocketAddr,
     path: &str,
     body: &Value,
     timeout: Duration,
 ) -> anyhow::Result<Value> {
-    let reply = http1::exchange(address, &request(path, body), timeout)?;
+    let reply = http1::send_on_new_connection(address, &encode_v3_request(path, body), timeout)?;
     ensure!(reply.status == 200, "{path}: {}", reply.body_text());
     Ok(serde_json::from_slice(&reply.body)?)
 }
 
 /// The sum of the series of a metric whose labels contain `label`. Fails if there is none.
-pub fn metric(address: SocketAddr, name: &str, label: &str) -> anyhow::Result<f64> {
-    metric_at_path(address, "/metrics", name, label)
+pub fn metric_sum(address: SocketAddr, name: &str, label: &str) -> anyhow::Result<f64> {
+    metric_sum_at_path(address, "/metrics", name, label)
 }
 
-/// Like [`metric`], on another page.
-pub(crate) fn metric_at_path(
+/// Like [`metric_sum`], on another page.
+pub(crate) fn metric_sum_at_path(
     address: SocketAddr,
     path: &str,
     name: &str,
     label: &str,
 ) -> anyhow::Result<f64> {
-    let text = http1::exchange(address, &http1::request("GET", path, &[], None), TIMEOUT)?.body_text();
+    let text =
+        http1::send_on_new_connection(address, &http1::encode_request("GET", path, &[], None), TIMEOUT)?
+            .body_text();
     let series = text.lines().filter_map(|line| line.rsplit_once(' '));
     let series =
         series.filter(|(series, _)| series.split('{').next() == Some(name) && series.contains(label));
@@ -57,6 +59,6 @@ pub(crate) fn metric_at_path(
     sum.with_context(|| format!("there is no {name} with {label:?}"))
 }
 
-fn request(path: &str, body: &Value) -> Vec<u8> {
-    http1::request("POST", &format!("/v3/{path}"), &[], Some(body.to_string().as_bytes()))
+fn encode_v3_request(path: &str, body: &Value) -> Vec<u8> {
+    http1::encode_request("POST", &format!("/v3/{path}"), &[], Some(body.to_string().as_bytes()))
 }

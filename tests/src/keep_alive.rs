@@ -13,7 +13,7 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::Transport;
-use crate::client::{channel, runtime};
+use crate::client::{lazy_channel, runtime};
 use crate::wait::TIMEOUT;
 
 /// The maximum number of requests that are not sent, and of answers that are not taken.
@@ -29,15 +29,15 @@ const JSON_REPETITIONS: usize = 3;
 
 /// The stream. Dropping it ends the call.
 #[derive(Debug)]
-pub struct KeepAlives {
+pub struct KeepAliveStream {
     requests: mpsc::Sender<LeaseKeepAliveRequest>,
     answers: std::sync::mpsc::Receiver<(i64, i64)>,
 }
 
-impl KeepAlives {
+impl KeepAliveStream {
     /// Opens the stream in the background.
     pub fn open(address: SocketAddr) -> anyhow::Result<Self> {
-        let mut client = LeaseClient::new(channel(address, Duration::from_hours(1))?);
+        let mut client = LeaseClient::new(lazy_channel(address, Duration::from_hours(1))?);
         let ((requests, requested), (answer, answers)) =
             (mpsc::channel(QUEUE_MAX), std::sync::mpsc::sync_channel(QUEUE_MAX));
         runtime().spawn(async move {
@@ -52,7 +52,7 @@ impl KeepAlives {
 
     /// Like etcd's client, this one opens another stream when one ends, but stays with one that is silent.
     pub fn open_reconnecting(address: SocketAddr) -> anyhow::Result<Self> {
-        let channel = channel(address, Duration::from_hours(1))?;
+        let channel = lazy_channel(address, Duration::from_hours(1))?;
         let ((requests, mut requested), (answer, answers)) =
             (mpsc::channel(QUEUE_MAX), std::sync::mpsc::sync_channel(QUEUE_MAX));
         runtime().spawn(async move {
@@ -97,7 +97,11 @@ impl KeepAlives {
             (mpsc::channel(QUEUE_MAX), std::sync::mpsc::sync_channel(QUEUE_MAX));
         let (started, mut calls) = mpsc::channel(QUEUE_MAX);
         runtime().spawn(async move {
-            while started.send(tokio::spawn(renew_in_json(address, requested.recv().await?))).await.is_ok() {}
+            while started
+                .send(tokio::spawn(keep_alive_via_json_api(address, requested.recv().await?)))
+                .await
+                .is_ok()
+            {}
             Some(())
         });
         runtime().spawn(async move {
@@ -118,7 +122,7 @@ impl KeepAlives {
     }
 }
 
-async fn renew_in_json(address: SocketAddr, request: LeaseKeepAliveRequest) -> (i64, i64) {
+async fn keep_alive_via_json_api(address: SocketAddr, request: LeaseKeepAliveRequest) -> (i64, i64) {
     let (mut timeout, mut count) = (JSON_TIMEOUT, 1);
     loop {
         let attempt = |_| {

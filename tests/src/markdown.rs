@@ -16,11 +16,11 @@ pub fn table_after(document: &str, heading: &str) -> Option<Table> {
     if !header.starts_with('|') {
         return None;
     }
-    let rows = lines.skip(1).take_while(|line| line.starts_with('|')).map(cells).collect();
+    let rows = lines.skip(1).take_while(|line| line.starts_with('|')).map(split_cells).collect();
     Some(Table { rows })
 }
 
-fn cells(line: &str) -> Vec<String> {
+fn split_cells(line: &str) -> Vec<String> {
     let inner = line.trim().trim_start_matches('|');
     let inner = inner.strip_suffix('|').unwrap_or(inner);
     let hidden = inner.replace("\\|", "\u{1}");
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_read_cell_by_cell() {
+    fn markdown_table_is_parsed_into_cells() {
         let text = "# A\n\n| x | y |\n|---|---|\n\n## B\nwords\n\n| a | b |\n|---|---|\n| 1 | `p\\|q` |\n| 2 |  |\n\nend\n";
         let table = table_after(text, "## B").expect("it is there");
         assert_eq!(table.rows, [["1", "`p|q`"], ["2", ""]]);

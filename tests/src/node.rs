@@ -27,14 +27,14 @@ pub enum ServerKind {
 
 /// The etcd versions that Kvorum is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Release {
+pub enum EtcdRelease {
     /// 3.4.23, from Debian 12.
     V3_4,
     /// 3.5.16, from Debian 13.
     V3_5,
 }
 
-impl Release {
+impl EtcdRelease {
     /// Both versions.
     pub const ALL: [Self; 2] = [Self::V3_4, Self::V3_5];
 
@@ -59,14 +59,14 @@ impl Release {
 
 /// A server program on this machine.
 #[derive(Clone, Debug)]
-pub struct Program {
+pub struct ServerBinary {
     /// Its path.
     pub path: PathBuf,
     /// Whether it is Kvorum or etcd.
     pub flavor: ServerKind,
 }
 
-impl Program {
+impl ServerBinary {
     /// The Kvorum binary: `KVORUM_BINARY` if set, otherwise the one that cargo built next to the tests.
     pub fn kvorum() -> anyhow::Result<Self> {
         let path = if let Some(path) = env::var_os("KVORUM_BINARY") {
@@ -91,10 +91,10 @@ impl Program {
     }
 
     /// This version of etcd.
-    pub fn etcd_release(release: Release) -> anyhow::Result<Self> {
+    pub fn etcd_release(release: EtcdRelease) -> anyhow::Result<Self> {
         match release {
-            Release::V3_4 => Self::etcd(),
-            Release::V3_5 => Ok(Self { path: release.program("etcd")?, flavor: ServerKind::Etcd }),
+            EtcdRelease::V3_4 => Self::etcd(),
+            EtcdRelease::V3_5 => Ok(Self { path: release.program("etcd")?, flavor: ServerKind::Etcd }),
         }
     }
 
@@ -131,7 +131,7 @@ pub fn cache_dir() -> anyhow::Result<PathBuf> {
 /// A server with a temporary directory and two ports. Dropping it kills the process and deletes the directory. If the
 /// test has panicked, the log is printed first.
 #[derive(Debug)]
-pub struct Node {
+pub struct StandaloneServer {
     /// The port for clients.
     pub client_port: u16,
     /// The port for other members.
@@ -143,10 +143,10 @@ pub struct Node {
     _dir: TempDir,
 }
 
-impl Node {
+impl StandaloneServer {
     /// Creates a server without starting it. `flags` gets its client port and its peer port.
     pub fn new(
-        program: &Program,
+        program: &ServerBinary,
         name: &str,
         flags: impl FnOnce(u16, u16) -> Vec<String>,
     ) -> anyhow::Result<Self> {
@@ -157,7 +157,7 @@ impl Node {
     }
 
     /// Starts a single member with plain HTTP, and waits until it is ready. `flags` are added to the usual ones.
-    pub fn start(program: &Program, flags: &[&str]) -> anyhow::Result<Self> {
+    pub fn start(program: &ServerBinary, flags: &[&str]) -> anyhow::Result<Self> {
         let mut last = None;
         for _ in 0..STARTS_MAX {
             let mut node = Self::new(program, "default", |client_port, peer_port| {
@@ -207,7 +207,7 @@ impl Node {
     }
 }
 
-impl Deref for Node {
+impl Deref for StandaloneServer {
     type Target = Process;
 
     fn deref(&self) -> &Process {
@@ -215,16 +215,16 @@ impl Deref for Node {
     }
 }
 
-impl DerefMut for Node {
+impl DerefMut for StandaloneServer {
     fn deref_mut(&mut self) -> &mut Process {
         &mut self.process
     }
 }
 
-impl Drop for Node {
+impl Drop for StandaloneServer {
     fn drop(&mut self) {
         if thread::panicking() {
-            eprintln!("the log of {} ({:?}) ends with:\n{}", self.name, self.flavor(), self.log_tail());
+            eprintln!("the log of {} ({:?}) ends with:\n{}", self.name, self.server_kind(), self.log_tail());
         }
     }
 }

@@ -20,13 +20,13 @@ const BLOCK_PORTS: u16 = 16;
 /// Maximum number of ports and blocks that are tried.
 const TRIES_MAX: usize = 1000;
 
-struct PortClaims {
+struct ReservedPorts {
     /// An abstract socket for each block. Only one process can bind its name, and the kernel releases it at the exit.
     locks: Vec<UnixListener>,
     unused: Range<u16>,
 }
 
-static CLAIMS: Mutex<PortClaims> = Mutex::new(PortClaims { locks: Vec::new(), unused: 0..0 });
+static CLAIMS: Mutex<ReservedPorts> = Mutex::new(ReservedPorts { locks: Vec::new(), unused: 0..0 });
 
 /// A port on loopback that no other test uses.
 pub fn free_port() -> io::Result<u16> {

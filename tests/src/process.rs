@@ -13,33 +13,33 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::http1;
-use crate::node::{Program, ServerKind};
+use crate::node::{ServerBinary, ServerKind};
 use crate::wait::{TIMEOUT, until};
 
-/// A Kvorum or etcd process. [`crate::Node`] and [`crate::cluster::Member`] add ports and flags to it.
+/// A Kvorum or etcd process. [`crate::StandaloneServer`] and [`crate::cluster::Member`] add ports and flags to it.
 #[derive(Debug)]
 pub struct Process {
     /// `--name`.
     pub name: String,
     /// The program for its next start.
-    pub program: Program,
+    pub program: ServerBinary,
     dir: PathBuf,
     child: Option<Child>,
 }
 
 impl Process {
     /// Creates a process without starting it. All its files are in `dir`.
-    pub(crate) fn new(name: &str, program: Program, dir: PathBuf) -> Self {
+    pub(crate) fn new(name: &str, program: ServerBinary, dir: PathBuf) -> Self {
         Self { name: name.to_owned(), program, dir, child: None }
     }
 
     /// Uses another program from the next start on.
-    pub fn set_program(&mut self, program: &Program) {
+    pub fn set_program(&mut self, program: &ServerBinary) {
         self.program = program.clone();
     }
 
     /// Whether it is Kvorum or etcd.
-    pub fn flavor(&self) -> ServerKind {
+    pub fn server_kind(&self) -> ServerKind {
         self.program.flavor
     }
 
@@ -201,7 +201,11 @@ impl Drop for Process {
 /// Whether the server at this address reports that it is healthy, and knows the cluster version.
 pub(crate) fn is_healthy(address: SocketAddr) -> bool {
     let get = |target: &str| -> io::Result<http1::Reply> {
-        http1::exchange(address, &http1::request("GET", target, &[], None), Duration::from_secs(2))
+        http1::send_on_new_connection(
+            address,
+            &http1::encode_request("GET", target, &[], None),
+            Duration::from_secs(2),
+        )
     };
     let healthy = get("/health").is_ok_and(|reply| reply.status == 200);
     healthy && get("/version").is_ok_and(|reply| !reply.body_text().contains("not_decided"))

@@ -6,29 +6,29 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::node::Program;
+use crate::node::ServerBinary;
 use crate::wait::{TIMEOUT, until};
 
 /// The command, with the command line and the working directory of the process `etcd`.
-pub fn command(etcd: Option<u32>, scratch: &Path) -> anyhow::Result<Command> {
+pub fn rehearsal_command_for_etcd(etcd: Option<u32>, scratch: &Path) -> anyhow::Result<Command> {
     let process = format!("/proc/{}", etcd.context("etcd does not run")?);
     let words = fs::read_to_string(format!("{process}/cmdline"))?;
-    let mut command = bare_command(scratch)?;
+    let mut command = bare_rehearsal_command(scratch)?;
     command.args(words.split_terminator('\0')).current_dir(format!("{process}/cwd"));
     Ok(command)
 }
 
 /// The command, with nothing but its scratch directory.
-pub fn bare_command(scratch: &Path) -> anyhow::Result<Command> {
+pub fn bare_rehearsal_command(scratch: &Path) -> anyhow::Result<Command> {
     fs::create_dir_all(scratch)?;
-    let mut command = Command::new(Program::kvorum()?.path);
+    let mut command = Command::new(ServerBinary::kvorum()?.path);
     command.env_clear().stdin(Stdio::null()).arg("rehearse").arg("--scratch-dir").arg(scratch);
     Ok(command)
 }
 
 /// Runs the command, and returns its report. It must end with `status`, and its lines must contain `expected`, in which
 /// one space stands for several.
-pub fn expect_report(command: &mut Command, status: i32, expected: &[&str]) -> anyhow::Result<String> {
+pub fn run_and_check_report(command: &mut Command, status: i32, expected: &[&str]) -> anyhow::Result<String> {
     let output = command.output()?;
     let (report, progress) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
     ensure!(
@@ -45,15 +45,15 @@ pub fn expect_report(command: &mut Command, status: i32, expected: &[&str]) -> a
 
 /// The copy, started by the command in a report. It is killed when this is dropped.
 #[derive(Debug)]
-pub struct TrialServer {
+pub struct RehearsalServer {
     child: Child,
     report: String,
 }
 
-impl TrialServer {
+impl RehearsalServer {
     /// Starts the copy in a shell with these variables.
     pub fn start(report: &str, variables: &[(&str, &str)]) -> anyhow::Result<Self> {
-        let mut shell = shell_command(&format!("exec {}", line_after(report, "To try the copy")?));
+        let mut shell = shell_command(&format!("exec {}", line_after_marker(report, "To try the copy")?));
         let child = shell.envs(variables.iter().copied()).stderr(Stdio::null()).spawn()?;
         Ok(Self { child, report: report.to_owned() })
     }
@@ -65,29 +65,29 @@ impl TrialServer {
     }
 
     /// Repeats the report's command that reads from the copy, with `more` at its end, until it succeeds.
-    pub fn read(&self, more: &str) -> anyhow::Result<String> {
-        let line = format!("{} {more}", line_after(&self.report, "To read from it")?);
+    pub fn run_read_command(&self, more: &str) -> anyhow::Result<String> {
+        let line = format!("{} {more}", line_after_marker(&self.report, "To read from it")?);
         let output =
             until(TIMEOUT, || shell_command(&line).output().ok().filter(|output| output.status.success()));
         Ok(String::from_utf8(output.with_context(|| format!("`{line}` fails:\n{}", self.report))?.stdout)?)
     }
 
     /// Stops the copy, and deletes it by the report's command.
-    pub fn delete(self) -> anyhow::Result<()> {
-        let line = line_after(&self.report, "Delete it")?.to_owned();
+    pub fn stop_and_delete(self) -> anyhow::Result<()> {
+        let line = line_after_marker(&self.report, "Delete it")?.to_owned();
         drop(self);
         ensure!(shell_command(&line).status()?.success(), "`{line}` fails");
         Ok(())
     }
 }
 
-impl Drop for TrialServer {
+impl Drop for RehearsalServer {
     fn drop(&mut self) {
         drop((self.child.kill(), self.child.wait()));
     }
 }
 
-fn line_after<'a>(report: &'a str, text: &str) -> anyhow::Result<&'a str> {
+fn line_after_marker<'a>(report: &'a str, text: &str) -> anyhow::Result<&'a str> {
     report
         .lines()
         .skip_while(|line| !line.contains(text))

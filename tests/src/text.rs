@@ -38,7 +38,7 @@ pub fn unescape(text: &str) -> anyhow::Result<Vec<u8>> {
 
 /// Replaces `${repeat:TEXT:TIMES}` by TEXT, repeated TIMES times. A colon or closing brace in TEXT is written as
 /// `\x3a`, `\x7d`.
-pub fn expand_repeats(text: &str) -> anyhow::Result<String> {
+pub fn expand_repeat_macros(text: &str) -> anyhow::Result<String> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("${") {
@@ -56,8 +56,8 @@ pub fn expand_repeats(text: &str) -> anyhow::Result<String> {
     Ok(expanded)
 }
 
-/// Replaces each `${NAME}` by its value, which can differ between servers. Other notations are left for [`expand_repeats`].
-pub fn substitute(text: &str, values: &BTreeMap<impl AsRef<str>, String>) -> String {
+/// Replaces each `${NAME}` by its value, which can differ between servers. Other notations are left for [`expand_repeat_macros`].
+pub fn substitute_variables(text: &str, values: &BTreeMap<impl AsRef<str>, String>) -> String {
     let mut text = text.to_owned();
     for (name, value) in values {
         text = text.replace(&format!("${{{}}}", name.as_ref()), value);
@@ -66,7 +66,7 @@ pub fn substitute(text: &str, values: &BTreeMap<impl AsRef<str>, String>) -> Str
 }
 
 /// Replaces every `b"text"` by its base64 string `"dGV4dA=="`, so that JSON bodies are readable.
-pub fn encode_bytes(text: &str) -> anyhow::Result<String> {
+pub fn base64_encode_byte_literals(text: &str) -> anyhow::Result<String> {
     let mut encoded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("b\"") {
@@ -99,18 +99,18 @@ const SEPARATOR: char = '\u{1}';
 
 /// Whether both texts match their patterns. `*` matches anything. `<A>` (one capital letter) also matches anything,
 /// but the same text wherever the letter is used, in both patterns.
-pub fn pair_matches(patterns: (&str, &str), texts: (&str, &str)) -> bool {
+pub fn both_patterns_match(patterns: (&str, &str), texts: (&str, &str)) -> bool {
     let pattern = format!("{}{SEPARATOR}{}", patterns.0, patterns.1);
     let text = format!("{}{SEPARATOR}{}", texts.0, texts.1);
-    matches(&pattern, &text, &BTreeMap::new())
+    matches_with_bindings(&pattern, &text, &BTreeMap::new())
 }
 
 /// Whether the text matches the pattern.
 pub fn pattern_matches(pattern: &str, text: &str) -> bool {
-    matches(pattern, text, &BTreeMap::new())
+    matches_with_bindings(pattern, text, &BTreeMap::new())
 }
 
-fn matches<'a>(pattern: &'a str, text: &'a str, bound: &BTreeMap<char, &'a str>) -> bool {
+fn matches_with_bindings<'a>(pattern: &'a str, text: &'a str, bound: &BTreeMap<char, &'a str>) -> bool {
     let literal = pattern.find(['*', '<']).unwrap_or(pattern.len());
     let (head, tail) = pattern.split_at(literal);
     let Some(text) = text.strip_prefix(head) else { return false };
@@ -118,7 +118,7 @@ fn matches<'a>(pattern: &'a str, text: &'a str, bound: &BTreeMap<char, &'a str>)
         return text.is_empty();
     }
     if let Some(rest) = tail.strip_prefix('*') {
-        return split_points(text).any(|(_, after)| matches(rest, after, bound));
+        return wildcard_splits(text).any(|(_, after)| matches_with_bindings(rest, after, bound));
     }
     let mut chars = tail.chars();
     let (Some('<'), Some(name @ 'A'..='Z'), Some('>')) = (chars.next(), chars.next(), chars.next()) else {
@@ -126,22 +126,22 @@ fn matches<'a>(pattern: &'a str, text: &'a str, bound: &BTreeMap<char, &'a str>)
         return text.strip_prefix('<').zip(tail.strip_prefix('<')).is_some_and(|(t, p)| {
             let next = p.find(['*', '<']).unwrap_or(p.len());
             let (head, rest) = p.split_at(next);
-            t.strip_prefix(head).is_some_and(|t| matches(rest, t, bound))
+            t.strip_prefix(head).is_some_and(|t| matches_with_bindings(rest, t, bound))
         });
     };
     let rest = chars.as_str();
     if let Some(value) = bound.get(&name) {
-        return text.strip_prefix(value).is_some_and(|after| matches(rest, after, bound));
+        return text.strip_prefix(value).is_some_and(|after| matches_with_bindings(rest, after, bound));
     }
-    split_points(text).any(|(value, after)| {
+    wildcard_splits(text).any(|(value, after)| {
         let mut bound = bound.clone();
         bound.insert(name, value);
-        matches(rest, after, &bound)
+        matches_with_bindings(rest, after, &bound)
     })
 }
 
 /// All positions where `text` can be split, up to the border of a pair.
-fn split_points(text: &str) -> impl Iterator<Item = (&str, &str)> {
+fn wildcard_splits(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let end = text.find(SEPARATOR).unwrap_or(text.len());
     text.char_indices()
         .map(|(at, _)| at)
@@ -158,11 +158,13 @@ mod tests {
     fn escapes_repeats_and_base64_are_expanded() {
         assert_eq!(unescape(r"a\x00\n\\").expect("well-formed"), b"a\0\n\\");
         assert!(unescape(r"\q").is_err() && unescape(r"\x0").is_err() && unescape("\\").is_err());
-        assert_eq!(expand_repeats("a${repeat:xy:3}b").expect("well-formed"), "axyxyxyb");
-        assert_eq!(expand_repeats(r"${repeat:{\x3a\x7d:2}").expect("well-formed"), "{:}{:}");
-        assert!(expand_repeats("${repeat:x:99999999999}").is_err() && expand_repeats("${x}").is_err());
+        assert_eq!(expand_repeat_macros("a${repeat:xy:3}b").expect("well-formed"), "axyxyxyb");
+        assert_eq!(expand_repeat_macros(r"${repeat:{\x3a\x7d:2}").expect("well-formed"), "{:}{:}");
+        assert!(
+            expand_repeat_macros("${repeat:x:99999999999}").is_err() && expand_repeat_macros("${x}").is_err()
+        );
         assert_eq!(
-            encode_bytes(r#"{"key": b"foo", "v": b"\""}"#).expect("well-formed"),
+            base64_encode_byte_literals(r#"{"key": b"foo", "v": b"\""}"#).expect("well-formed"),
             r#"{"key": "Zm9v", "v": "Ig=="}"#
         );
     }
@@ -179,8 +181,14 @@ mod tests {
         );
         assert!(pattern_matches("<date> x", "<date> x") && !pattern_matches("<date>", "<time>"));
         let patterns = ("{\"error\":<A>,\"code\":<B>}", "{\"code\":<B>,\"error\":<A>}");
-        assert!(pair_matches(patterns, ("{\"error\":\"x\",\"code\":3}", "{\"code\":3,\"error\":\"x\"}")));
-        assert!(!pair_matches(patterns, ("{\"error\":\"x\",\"code\":3}", "{\"code\":4,\"error\":\"x\"}")));
-        assert!(!pair_matches(("*", "b"), ("a", "c")));
+        assert!(both_patterns_match(
+            patterns,
+            ("{\"error\":\"x\",\"code\":3}", "{\"code\":3,\"error\":\"x\"}")
+        ));
+        assert!(!both_patterns_match(
+            patterns,
+            ("{\"error\":\"x\",\"code\":3}", "{\"code\":4,\"error\":\"x\"}")
+        ));
+        assert!(!both_patterns_match(("*", "b"), ("a", "c")));
     }
 }

@@ -48,7 +48,7 @@ struct JsonClient {
 impl Transport {
     /// gRPC. `timeout` applies to the beginning of each response.
     pub fn grpc(address: SocketAddr, timeout: Duration) -> anyhow::Result<Self> {
-        Ok(Self(Protocol::Grpc(client::channel(address, timeout)?)))
+        Ok(Self(Protocol::Grpc(client::lazy_channel(address, timeout)?)))
     }
 
     /// The same with JSON.
@@ -123,7 +123,7 @@ async fn forward_json_as_grpc(
     messages: &mpsc::Sender<Frame<Bytes>>,
 ) -> anyhow::Result<()> {
     let message =
-        |json: String| anyhow::Ok(Frame::data(grpc::frame(&grpc::encode(method.output(), &json)?)?));
+        |json: String| anyhow::Ok(Frame::data(grpc::frame_message(&grpc::encode(method.output(), &json)?)?));
     if !method.is_server_streaming() {
         let bytes = body.collect().await?.to_bytes();
         return Ok(messages.send(message(String::from_utf8(bytes.into())?)?).await?);

@@ -44,7 +44,7 @@ impl V2Client {
     }
 
     /// Switches to the next member.
-    pub fn next_member(&mut self) {
+    pub fn switch_to_next_member(&mut self) {
         self.connection = None;
         self.current = self.current.wrapping_add(1);
     }
@@ -54,10 +54,10 @@ impl V2Client {
     pub fn request(&mut self, method: &str, path: &str, form: &[(&str, &str)]) -> anyhow::Result<V2Response> {
         let body = form.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
         let body = (method == "PUT" || method == "POST").then_some(body.as_bytes());
-        let request = http1::request(method, &format!("/v2/keys{path}"), &[], body);
-        let reply = self.exchange(&request);
+        let request = http1::encode_request(method, &format!("/v2/keys{path}"), &[], body);
+        let reply = self.send_raw_request(&request);
         if reply.is_err() {
-            self.next_member();
+            self.switch_to_next_member();
         }
         parse_response(&reply.with_context(|| format!("{method} {path}"))?)
     }
@@ -76,7 +76,7 @@ impl V2Client {
             match self.request(method, path, form) {
                 Ok(response) if response.status < 500 => return Ok(response),
                 Ok(response) => {
-                    self.next_member();
+                    self.switch_to_next_member();
                     last = Some(anyhow::anyhow!("{response:?}"));
                 }
                 Err(error) => last = Some(error),
@@ -87,12 +87,12 @@ impl V2Client {
         Err(last.context("it was never asked")?)
     }
 
-    fn exchange(&mut self, request: &[u8]) -> anyhow::Result<Reply> {
+    fn send_raw_request(&mut self, request: &[u8]) -> anyhow::Result<Reply> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect()?,
         };
-        let reply = connection.request(request)?;
+        let reply = connection.send_request(request)?;
         self.connection = Some(connection);
         Ok(reply)
     }

@@ -4,7 +4,7 @@ use crate::workload::{LoadKind, WorkloadSpec};
 
 /// Where the clients of a cluster connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ClientTarget {
+pub(super) enum ClientRouting {
     /// All to the leader, or to the single server.
     Leader,
     /// Distributed over all members, like etcd's client. A single client uses a follower.
@@ -23,7 +23,7 @@ pub(super) struct LoadCase {
     /// Size of a value in bytes.
     pub(super) value_bytes: usize,
     /// Where the clients connect; `None` for single servers.
-    pub(super) routing: Option<ClientTarget>,
+    pub(super) routing: Option<ClientRouting>,
 }
 
 impl LoadCase {
@@ -33,7 +33,7 @@ impl LoadCase {
     }
 
     /// A measurement of a cluster.
-    pub(super) const fn for_cluster(kind: LoadKind, clients: usize, routing: ClientTarget) -> Self {
+    pub(super) const fn for_cluster(kind: LoadKind, clients: usize, routing: ClientRouting) -> Self {
         Self { routing: Some(routing), ..Self::new(kind, clients) }
     }
 
@@ -47,9 +47,9 @@ impl LoadCase {
     pub(super) fn label(&self) -> String {
         let routing = match (self.routing, self.clients) {
             (None, _) => "",
-            (Some(ClientTarget::Leader), _) => " at the leader",
-            (Some(ClientTarget::Spread), 1) => " at a follower",
-            (Some(ClientTarget::Spread), _) => " spread",
+            (Some(ClientRouting::Leader), _) => " at the leader",
+            (Some(ClientRouting::Spread), 1) => " at a follower",
+            (Some(ClientRouting::Spread), _) => " spread",
         };
         let plural = if self.clients == 1 { "" } else { "s" };
         format!("{}, {} client{plural}{routing}", self.kind.name(), self.clients)
@@ -57,7 +57,7 @@ impl LoadCase {
 }
 
 /// Measurements that share a data directory.
-pub(super) struct CaseGroup {
+pub(super) struct LoadCaseGroup {
     /// The name on the command line.
     pub(super) name: &'static str,
     /// Reads of prepared keys come first.
@@ -68,8 +68,8 @@ pub(super) struct CaseGroup {
 pub(super) const MILLION: &str = "million";
 
 /// All other groups.
-pub(super) const GROUPS: [CaseGroup; 5] = [
-    CaseGroup {
+pub(super) const GROUPS: [LoadCaseGroup; 5] = [
+    LoadCaseGroup {
         name: "put",
         cases: &[
             LoadCase::new(LoadKind::Put, 1),
@@ -79,7 +79,7 @@ pub(super) const GROUPS: [CaseGroup; 5] = [
             LoadCase::new(LoadKind::Put, 1000),
         ],
     },
-    CaseGroup {
+    LoadCaseGroup {
         name: "read",
         cases: &[
             LoadCase::new(LoadKind::Get, 64),
@@ -89,13 +89,13 @@ pub(super) const GROUPS: [CaseGroup; 5] = [
             LoadCase::new(LoadKind::Range, 4),
         ],
     },
-    CaseGroup { name: "txn", cases: &[LoadCase::new(LoadKind::Cas, 64)] },
-    CaseGroup {
+    LoadCaseGroup { name: "txn", cases: &[LoadCase::new(LoadKind::Cas, 64)] },
+    LoadCaseGroup {
         name: "json",
         cases: &[LoadCase::new(LoadKind::JsonRange, 64), LoadCase::new(LoadKind::JsonPut, 64)],
     },
     // v2 keeps everything in memory, and etcd copies it into each snapshot. A thousand keys is a typical number.
-    CaseGroup {
+    LoadCaseGroup {
         name: "v2",
         cases: &[
             LoadCase { keys: 1000, ..LoadCase::new(LoadKind::V2Get, 64) },
@@ -110,29 +110,29 @@ pub(super) const GROUPS: [CaseGroup; 5] = [
 pub(super) const JOIN: &str = "join";
 
 /// All other groups of clusters.
-pub(super) const CLUSTER_GROUPS: [CaseGroup; 2] = [
-    CaseGroup {
+pub(super) const CLUSTER_GROUPS: [LoadCaseGroup; 2] = [
+    LoadCaseGroup {
         name: "put",
         cases: &[
-            LoadCase::for_cluster(LoadKind::Put, 1, ClientTarget::Leader),
-            LoadCase::for_cluster(LoadKind::Put, 1, ClientTarget::Spread),
-            LoadCase::for_cluster(LoadKind::Put, 64, ClientTarget::Leader),
-            LoadCase::for_cluster(LoadKind::Put, 64, ClientTarget::Spread),
-            LoadCase::for_cluster(LoadKind::Put, 1000, ClientTarget::Leader),
-            LoadCase::for_cluster(LoadKind::Put, 1000, ClientTarget::Spread),
+            LoadCase::for_cluster(LoadKind::Put, 1, ClientRouting::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 1, ClientRouting::Spread),
+            LoadCase::for_cluster(LoadKind::Put, 64, ClientRouting::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 64, ClientRouting::Spread),
+            LoadCase::for_cluster(LoadKind::Put, 1000, ClientRouting::Leader),
+            LoadCase::for_cluster(LoadKind::Put, 1000, ClientRouting::Spread),
         ],
     },
-    CaseGroup {
+    LoadCaseGroup {
         name: "read",
         cases: &[
-            LoadCase::for_cluster(LoadKind::Get, 64, ClientTarget::Leader),
-            LoadCase::for_cluster(LoadKind::Get, 64, ClientTarget::Spread),
+            LoadCase::for_cluster(LoadKind::Get, 64, ClientRouting::Leader),
+            LoadCase::for_cluster(LoadKind::Get, 64, ClientRouting::Spread),
         ],
     },
 ];
 
 /// The order of `count` systems in round `turn`, so that each is first equally often.
-pub(super) fn system_order(count: usize, turn: usize) -> impl Iterator<Item = usize> {
+pub(super) fn rotated_system_order(count: usize, turn: usize) -> impl Iterator<Item = usize> {
     (0..count).map(move |at| (at + turn) % count)
 }
 
@@ -142,9 +142,9 @@ mod tests {
 
     #[test]
     fn every_system_goes_first_equally_often() {
-        let orders: Vec<Vec<usize>> = (0..3).map(|turn| system_order(3, turn).collect()).collect();
+        let orders: Vec<Vec<usize>> = (0..3).map(|turn| rotated_system_order(3, turn).collect()).collect();
         assert_eq!(orders, [[0, 1, 2], [1, 2, 0], [2, 0, 1]]);
-        assert_eq!(system_order(0, 5).count(), 0);
+        assert_eq!(rotated_system_order(0, 5).count(), 0);
     }
 
     #[test]

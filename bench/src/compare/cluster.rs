@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use tokio::time::sleep;
 
-use super::cases::{ClientTarget, LoadCase};
+use super::cases::{ClientRouting, LoadCase};
 use super::certificates::Certificates;
-use super::server::{InitialCluster, MemberConfig, Server};
+use super::server::{InitialCluster, MemberConfig, ServerProcess};
 use super::systems::ServerProgram;
 use crate::call::{self, MemberStatus};
 use crate::load::{self, CONNECTIONS, EndCondition, LoadPlan, LoadReport};
-use crate::proc::Memory;
+use crate::proc::MemoryUsage;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running cluster.
 pub(super) struct Cluster {
-    servers: Vec<Server>,
+    servers: Vec<ServerProcess>,
 }
 
 /// The leader of a cluster.
@@ -36,7 +36,7 @@ impl Cluster {
     /// Starts `count` members of `system` in `dir`, and waits until all are ready.
     pub(super) async fn start(system: &ServerProgram, dir: &Path, count: usize) -> Result<Self> {
         if count == 1 {
-            return Ok(Self { servers: vec![Server::start(system, dir).await?] });
+            return Ok(Self { servers: vec![ServerProcess::start(system, dir).await?] });
         }
         Self::start_with_certificates(system, dir, count, None).await
     }
@@ -56,7 +56,7 @@ impl Cluster {
         let initial_cluster = InitialCluster::new(&configs);
         let servers = configs
             .iter()
-            .map(|config| Server::launch(system, config, &initial_cluster))
+            .map(|config| ServerProcess::launch(system, config, &initial_cluster))
             .collect::<Result<_>>()?;
         let mut cluster = Self { servers };
         cluster.wait_ready(system).await?;
@@ -111,17 +111,17 @@ impl Cluster {
     }
 
     /// The addresses for clients. Spread clients start with a follower, so that a single client uses a follower.
-    pub(super) fn endpoints(&self, routing: ClientTarget, leader: usize) -> Vec<String> {
+    pub(super) fn endpoints(&self, routing: ClientRouting, leader: usize) -> Vec<String> {
         let count = self.servers.len();
         let chosen = match routing {
-            ClientTarget::Leader => leader..leader + 1,
-            ClientTarget::Spread => leader + 1..leader + 1 + count,
+            ClientRouting::Leader => leader..leader + 1,
+            ClientRouting::Spread => leader + 1..leader + 1 + count,
         };
         chosen.map(|at| self.servers[at % count].client_address()).collect()
     }
 
     /// Runs one measurement. Returns its result, and the number of terms that passed meanwhile.
-    pub(super) async fn measure(
+    pub(super) async fn measure_load_case(
         &self,
         case: &LoadCase,
         seed: u64,
@@ -129,7 +129,7 @@ impl Cluster {
         measured: Duration,
     ) -> Result<(LoadReport, u64)> {
         let leader = self.leader().await?;
-        let endpoints = self.endpoints(case.routing.unwrap_or(ClientTarget::Leader), leader.index);
+        let endpoints = self.endpoints(case.routing.unwrap_or(ClientRouting::Leader), leader.index);
         let plan = LoadPlan {
             connections: CONNECTIONS.next_multiple_of(endpoints.len()),
             workload: case.workload(seed, endpoints),
@@ -143,18 +143,18 @@ impl Cluster {
     }
 
     /// All members.
-    pub(super) fn servers(&self) -> &[Server] {
+    pub(super) fn servers(&self) -> &[ServerProcess] {
         &self.servers
     }
 
     /// The process ids of all members.
     pub(super) fn pids(&self) -> Vec<u32> {
-        self.servers.iter().map(Server::pid).collect()
+        self.servers.iter().map(ServerProcess::pid).collect()
     }
 
     /// The total memory of all members.
-    pub(super) fn memory(&self) -> Result<Memory> {
-        self.servers.iter().map(Server::memory).sum()
+    pub(super) fn memory_usage(&self) -> Result<MemoryUsage> {
+        self.servers.iter().map(ServerProcess::memory_usage).sum()
     }
 }
 

@@ -32,7 +32,8 @@ pub(crate) struct DowntimeSettings {
 
 /// Measures both starts on the same data, and prints a table.
 pub(crate) async fn run(settings: &DowntimeSettings) -> Result<ExitCode> {
-    let [kvorum, etcd] = &systems::find(&settings.systems, settings.kvorum.as_deref())?[..] else {
+    let [kvorum, etcd] = &systems::find_server_programs(&settings.systems, settings.kvorum.as_deref())?[..]
+    else {
         bail!("--systems must name Kvorum, and then one etcd");
     };
     let dir = tempfile::Builder::new().prefix("kvorum-bench-").tempdir_in(&settings.disk);
@@ -58,7 +59,7 @@ pub(crate) async fn run(settings: &DowntimeSettings) -> Result<ExitCode> {
     ));
     output::print_line("| start as | until all three answer | CPU of all three |\n|---|---|---|");
     for system in [etcd, kvorum] {
-        let (pause, cpu) = restart(&mut cluster, system).await?;
+        let (pause, cpu) = measure_restart(&mut cluster, system).await?;
         for server in cluster.servers() {
             let found = UnaryClient::connect(&server.client_address()).await?.count_keys().await?;
             ensure!(found == expect, "{} has {found:?}, expected {expect:?}", system.name);
@@ -75,7 +76,7 @@ pub(crate) async fn run(settings: &DowntimeSettings) -> Result<ExitCode> {
 }
 
 /// Returns the time from the start of the processes until each has answered a linearizable read, and their CPU time.
-async fn restart(cluster: &mut Cluster, system: &ServerProgram) -> Result<(Duration, Duration)> {
+async fn measure_restart(cluster: &mut Cluster, system: &ServerProgram) -> Result<(Duration, Duration)> {
     cluster.stop().await?;
     let begin = Instant::now();
     cluster.restart(system).await?;

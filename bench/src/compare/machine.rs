@@ -22,7 +22,7 @@ pub(super) struct MachineInfo {
 }
 
 /// Reads the properties of this machine. `disk` is the directory on the real disk.
-pub(super) fn detect(disk: &Path) -> MachineInfo {
+pub(super) fn detect_machine_info(disk: &Path) -> MachineInfo {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let field = |text: &str, name: &str| {
         let line = text.lines().find(|line| line.starts_with(name))?;

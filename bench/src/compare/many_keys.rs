@@ -8,12 +8,12 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::prefill::Prefill;
-use super::server::Server;
+use super::prefill::KeyPrefill;
+use super::server::ServerProcess;
 use super::systems::ServerProgram;
 use crate::call::UnaryClient;
 use crate::load::LoadReport;
-use crate::proc::Memory;
+use crate::proc::MemoryUsage;
 use crate::wire::protobuf as pb;
 use crate::workload::LoadKind;
 
@@ -53,19 +53,19 @@ pub(super) struct ManyKeysResult {
     /// Results of writing the keys.
     pub(super) fill: LoadReport,
     /// Memory some seconds after the last write.
-    pub(super) memory: Memory,
+    pub(super) memory: MemoryUsage,
     /// Disk usage in bytes at that time.
     pub(super) disk_bytes: u64,
     /// Restart time after SIGTERM until a linearizable read finds the last key, in seconds.
     pub(super) restart_seconds: f64,
     /// Memory after that restart.
-    pub(super) memory_restarted: Memory,
+    pub(super) memory_restarted: MemoryUsage,
     /// The same restart time after SIGKILL.
     pub(super) crash_seconds: f64,
     /// Reading all keys in pages after that restart.
     pub(super) walk: PagingTimes,
     /// Memory after reading all pages.
-    pub(super) memory_walked: Memory,
+    pub(super) memory_walked: MemoryUsage,
 }
 
 /// Measures a server with `keys` keys and its data in `dir`.
@@ -76,23 +76,23 @@ pub(super) async fn measure(
     keys: u64,
     show_progress: bool,
 ) -> Result<ManyKeysResult> {
-    let mut server = Server::start(system, dir).await?;
-    let fill = fill(&server, keys, show_progress).await?;
+    let mut server = ServerProcess::start(system, dir).await?;
+    let fill = prefill_keys(&server, keys, show_progress).await?;
     sleep(SETTLE_TIME).await;
-    let memory = server.memory()?;
+    let memory = server.memory_usage()?;
     let disk_bytes = server.disk_bytes()?;
     let last = format!("k{:07}", keys - 1).into_bytes();
 
     server.stop().await?;
     let restart = server.restart(system, &last).await?;
-    let memory_restarted = server.memory()?;
+    let memory_restarted = server.memory_usage()?;
     // Overwrite some keys, so that the WAL has recent writes when the server is killed.
-    self::fill(&server, 10_000.min(keys), false).await?;
+    self::prefill_keys(&server, 10_000.min(keys), false).await?;
     server.kill()?;
     let crash = server.restart(system, &last).await?;
 
     let walk = read_all_pages(&server.client_address(), keys).await?;
-    let memory_walked = server.memory()?;
+    let memory_walked = server.memory_usage()?;
     server.stop().await?;
     Ok(ManyKeysResult {
         medium: medium.to_owned(),
@@ -109,9 +109,9 @@ pub(super) async fn measure(
     })
 }
 
-async fn fill(server: &Server, keys: u64, show_progress: bool) -> Result<LoadReport> {
+async fn prefill_keys(server: &ServerProcess, keys: u64, show_progress: bool) -> Result<LoadReport> {
     let (endpoints, server_pids) = (vec![server.client_address()], vec![server.pid()]);
-    Prefill { kind: LoadKind::Fill, keys, clients: CLIENTS, endpoints, server_pids, show_progress }
+    KeyPrefill { kind: LoadKind::Fill, keys, clients: CLIENTS, endpoints, server_pids, show_progress }
         .run()
         .await
 }
@@ -124,27 +124,28 @@ async fn read_all_pages(authority: &str, keys: u64) -> Result<PagingTimes> {
     let begin = Instant::now();
     loop {
         let mut request = Vec::new();
-        pb::put_bytes(&mut request, 1, &from);
-        pb::put_bytes(&mut request, 2, b"l");
-        pb::put_number(&mut request, 3, PAGE_KEYS);
-        pb::put_number(&mut request, 4, revision);
+        pb::put_bytes_field(&mut request, 1, &from);
+        pb::put_bytes_field(&mut request, 2, b"l");
+        pb::put_varint_field(&mut request, 3, PAGE_KEYS);
+        pb::put_varint_field(&mut request, 4, revision);
         let sent_at = Instant::now();
         let response = client.call(&request).await?;
         pages_ms.push(sent_at.elapsed().as_secs_f64() * 1000.0);
         if revision == 0 {
-            revision =
-                pb::message_fields(&response, 1).next().map_or(0, |header| pb::number_field(header, 3));
+            revision = pb::length_delimited_fields(&response, 1)
+                .next()
+                .map_or(0, |header| pb::varint_field(header, 3));
         }
         let left = keys - seen;
         ensure!(
-            pb::number_field(&response, 4) == left,
+            pb::varint_field(&response, 4) == left,
             "a page counts {} keys, not {left}",
-            pb::number_field(&response, 4)
+            pb::varint_field(&response, 4)
         );
         let (mut count, mut last) = (0, &[][..]);
-        for pair in pb::message_fields(&response, 2) {
+        for pair in pb::length_delimited_fields(&response, 2) {
             count += 1;
-            last = pb::message_fields(pair, 1).next().unwrap_or_default();
+            last = pb::length_delimited_fields(pair, 1).next().unwrap_or_default();
         }
         ensure!(count == left.min(PAGE_KEYS), "a page holds {count} keys");
         seen += count;

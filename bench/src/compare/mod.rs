@@ -7,9 +7,9 @@ mod cases;
 mod certificates;
 mod cluster;
 mod conversion_downtime;
-mod join;
 mod machine;
 mod many_keys;
+mod member_join;
 mod prefill;
 mod proxy;
 mod server;
@@ -27,24 +27,24 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use self::cluster::Cluster;
 pub(crate) use self::conversion_downtime::{DowntimeSettings, run as run_swap};
-use self::join::JoinResult;
 use self::many_keys::ManyKeysResult;
+use self::member_join::JoinMeasurement;
 pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 
-use self::cases::{CaseGroup, ClientTarget};
-pub(crate) use self::settings::{Settings, Suite};
-pub(crate) use self::suite::load_names;
+use self::cases::{ClientRouting, LoadCaseGroup};
+pub(crate) use self::settings::{BenchSuite, Settings};
+pub(crate) use self::suite::scenario_names;
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::ServerProgram;
-use self::table::{Results, Sample};
+use self::table::{ComparisonResults, LoadSample};
 use crate::load::{self};
 use crate::output;
 
 const WARM_UP: Duration = Duration::from_secs(1);
 
 fn check_settings(settings: &Settings) -> Result<()> {
-    let (groups, many) = settings.groups();
-    for name in &settings.groups {
+    let (groups, many) = settings.case_groups();
+    for name in &settings.case_groups {
         let streams = (settings.members == 1).then_some(streams::GROUP);
         let names: Vec<&str> = groups.iter().map(|group| group.name).chain([many]).chain(streams).collect();
         ensure!(names.contains(&name.as_str()), "unknown group {name}: use one of {}", names.join(", "));
@@ -61,28 +61,28 @@ fn check_settings(settings: &Settings) -> Result<()> {
 }
 
 /// An estimate in seconds, which is printed at the start.
-fn estimate_seconds(settings: &Settings) -> u64 {
-    let (groups, many) = settings.groups();
+fn estimate_run_seconds(settings: &Settings) -> u64 {
+    let (groups, many) = settings.case_groups();
     let wanted = groups.iter().filter(|group| settings.is_group_selected(group.name));
     let case = (settings.duration + WARM_UP).as_secs_f64() + 0.5;
     // Starting, filling and restarting a server takes some seconds per group.
-    let round: f64 = wanted.map(|group| 5.0 + settings.cases(group).count() as f64 * case).sum();
+    let round: f64 = wanted.map(|group| 5.0 + settings.selected_cases(group).count() as f64 * case).sum();
     let million =
         if settings.is_group_selected(many) { 20.0 + settings.million as f64 / 25_000.0 } else { 0.0 };
     let each = round * settings.rounds as f64 + million;
     let all = each * settings.systems.len() as f64 * settings.media.len() as f64;
-    all as u64 + streams::estimate_seconds(settings)
+    all as u64 + streams::estimate_run_seconds(settings)
 }
 
 /// Measures everything, prints the tables and writes the result files.
 pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
     check_settings(settings)?;
-    let systems = systems::find(&settings.systems, settings.kvorum.as_deref())?;
-    let mut results = Results {
+    let systems = systems::find_server_programs(&settings.systems, settings.kvorum.as_deref())?;
+    let mut results = ComparisonResults {
         date: time::OffsetDateTime::now_utc().date().to_string(),
         profile: settings.profile.clone(),
         suite: settings.suite,
-        machine: machine::detect(&settings.disk),
+        machine: machine::detect_machine_info(&settings.disk),
         systems: systems.iter().map(|system| (system.name.clone(), system.version.clone())).collect(),
         members: settings.members,
         rounds: settings.rounds,
@@ -94,37 +94,42 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
         broken: Vec::new(),
     };
     if let Some(suite) = settings.suite {
-        suite::measure(suite, settings, &systems, &mut results).await;
+        suite::measure_suite(suite, settings, &systems, &mut results).await;
         return write_results(settings, &results);
     }
-    let minutes = estimate_seconds(settings).div_ceil(60);
+    let minutes = estimate_run_seconds(settings).div_ceil(60);
     eprintln!("bench: comparing {}: about {minutes} minutes", settings.systems.join(", "));
     for medium in &settings.media {
-        measure_groups(settings, &systems, medium, &mut results).await;
-        let (_, many) = settings.groups();
+        measure_case_groups(settings, &systems, medium, &mut results).await;
+        let (_, many) = settings.case_groups();
         if settings.is_group_selected(many) {
             measure_many_keys(settings, &systems, medium, &mut results).await;
         }
     }
     if settings.members == 1 && settings.is_group_selected(streams::GROUP) {
-        streams::measure(settings, &systems, &mut results).await;
+        streams::measure_scenarios(settings, &systems, &mut results).await;
     }
     write_results(settings, &results)
 }
 
 /// Measures every round of every group. If a server fails in one group, it is still measured in the others.
-async fn measure_groups(settings: &Settings, systems: &[ServerProgram], medium: &str, results: &mut Results) {
+async fn measure_case_groups(
+    settings: &Settings,
+    systems: &[ServerProgram],
+    medium: &str,
+    results: &mut ComparisonResults,
+) {
     for round in 1..=settings.rounds {
         let wanted = settings
-            .groups()
+            .case_groups()
             .0
             .iter()
             .enumerate()
             .filter(|(_, group)| settings.is_group_selected(group.name));
         for (at, group) in wanted {
-            for turn in cases::system_order(systems.len(), round as usize + at) {
+            for turn in cases::rotated_system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
-                match measure_group(settings, system, medium, round, group).await {
+                match measure_case_group(settings, system, medium, round, group).await {
                     Ok(samples) => results.samples.extend(samples),
                     Err(error) => results.record_failure(medium, group.name, system, &error),
                 }
@@ -137,7 +142,7 @@ async fn measure_many_keys(
     settings: &Settings,
     systems: &[ServerProgram],
     medium: &str,
-    results: &mut Results,
+    results: &mut ComparisonResults,
 ) {
     for system in systems {
         eprintln!("bench: {medium}, {} keys, {}", settings.million, system.name);
@@ -149,7 +154,7 @@ async fn measure_many_keys(
             measure_join(settings, system, medium).await.map(|found| results.joins.push(found))
         };
         if let Err(error) = done {
-            results.record_failure(medium, settings.groups().1, system, &error);
+            results.record_failure(medium, settings.case_groups().1, system, &error);
         }
     }
 }
@@ -164,25 +169,32 @@ async fn measure_many_keys_of_system(
     many_keys::measure(system, medium, dir.path(), settings.million, show_progress).await
 }
 
-async fn measure_join(settings: &Settings, system: &ServerProgram, medium: &str) -> Result<JoinResult> {
+async fn measure_join(settings: &Settings, system: &ServerProgram, medium: &str) -> Result<JoinMeasurement> {
     let dir = settings.temp_dir(medium)?;
     let show_progress = std::io::stderr().is_terminal();
-    join::measure(system, medium, dir.path(), (settings.members, settings.million), show_progress).await
+    member_join::measure_catch_up(
+        system,
+        medium,
+        dir.path(),
+        (settings.members, settings.million),
+        show_progress,
+    )
+    .await
 }
 
-async fn measure_group(
+async fn measure_case_group(
     settings: &Settings,
     system: &ServerProgram,
     medium: &str,
     round: u64,
-    group: &CaseGroup,
-) -> Result<Vec<Sample>> {
+    group: &LoadCaseGroup,
+) -> Result<Vec<LoadSample>> {
     // Dropped last: the servers must have exited before their directory is deleted.
     let dir = settings.temp_dir(medium)?;
     let mut cluster = Cluster::start(system, dir.path(), settings.members).await?;
-    if let Some(reader) = group.cases.iter().find(|case| case.kind.prerequisite().is_some()) {
+    if let Some(reader) = group.cases.iter().find(|case| case.kind.required_prefill().is_some()) {
         let leader = cluster.leader().await?.index;
-        load::prefill_keys(&reader.workload(round, cluster.endpoints(ClientTarget::Leader, leader)), false)
+        load::prefill_keys(&reader.workload(round, cluster.endpoints(ClientRouting::Leader, leader)), false)
             .await?;
         // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
         // Without a restart, this effect of our preparation would be measured instead of the reads.
@@ -190,19 +202,19 @@ async fn measure_group(
         cluster.restart(system).await?;
     }
     let mut samples = Vec::new();
-    for case in settings.cases(group) {
+    for case in settings.selected_cases(group) {
         eprintln!("bench: {medium}, round {round}, {}, {}", system.name, case.label());
-        let (report, elections) = cluster.measure(case, round, WARM_UP, settings.duration).await?;
+        let (report, elections) = cluster.measure_load_case(case, round, WARM_UP, settings.duration).await?;
         if report.failures > 0 {
             eprintln!("bench: {} calls FAILED: {:?}", report.failures, report.failure_texts);
         }
-        samples.push(Sample {
+        samples.push(LoadSample {
             medium: medium.to_owned(),
             point: case.label(),
             system: system.name.clone(),
             round,
             report,
-            memory: cluster.memory()?,
+            memory: cluster.memory_usage()?,
             elections,
         });
     }
@@ -211,8 +223,8 @@ async fn measure_group(
 }
 
 /// Prints the tables, and writes the result files.
-fn write_results(settings: &Settings, results: &Results) -> Result<ExitCode> {
-    let markdown = results.to_markdown(suite::render);
+fn write_results(settings: &Settings, results: &ComparisonResults) -> Result<ExitCode> {
+    let markdown = results.to_markdown(suite::render_tables);
     output::print_line(&markdown);
     std::fs::create_dir_all(&settings.results).context("cannot create the folder for results")?;
     for (extension, text) in [("md", markdown), ("json", serde_json::to_string_pretty(results)? + "\n")] {

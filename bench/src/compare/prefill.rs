@@ -9,7 +9,7 @@ use crate::workload::{LoadKind, WorkloadSpec};
 const VALUE_BYTES: usize = 256;
 
 /// The keys to write.
-pub(super) struct Prefill {
+pub(super) struct KeyPrefill {
     /// How the keys are written.
     pub(super) kind: LoadKind,
     /// Number of keys.
@@ -24,7 +24,7 @@ pub(super) struct Prefill {
     pub(super) show_progress: bool,
 }
 
-impl Prefill {
+impl KeyPrefill {
     /// Writes all keys.
     pub(super) async fn run(self) -> Result<LoadReport> {
         let spec = WorkloadSpec {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::time::{sleep, timeout};
 
-use super::server::Server;
+use super::server::ServerProcess;
 use super::systems::{self, ServerProgram};
-use super::table::format_spread;
+use super::table::format_median_and_range;
 use crate::call::UnaryClient;
 use crate::load::{self, EndCondition, LoadPlan};
 use crate::output;
-use crate::stream::{Goal, Measurement, TargetServer, proxy_watch};
+use crate::stream::{Measurement, PerformanceGoal, TargetServer, proxy_watch};
 use crate::workload::{LoadKind, WorkloadSpec};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ pub(crate) struct ProxySettings {
 }
 
 #[derive(Clone, Copy)]
-enum ProxyLoad {
+enum ProxyWorkload {
     Calls,
     Watches { own_streams: bool },
 }
@@ -48,7 +48,7 @@ impl Drop for ProxyProcess {
 
 /// Prints a table with the medians.
 pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
-    let systems = systems::find(&settings.systems, settings.kvorum.as_deref())?;
+    let systems = systems::find_server_programs(&settings.systems, settings.kvorum.as_deref())?;
     let versions: Vec<&str> = systems.iter().map(|system| system.version.as_str()).collect();
     output::print_line(&format!(
         "| load | figure | {} |\n|{}",
@@ -56,9 +56,9 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
         "---|".repeat(systems.len() + 2)
     ));
     for (load, name) in [
-        (ProxyLoad::Calls, "64 clients"),
-        (ProxyLoad::Watches { own_streams: false }, "100 streams"),
-        (ProxyLoad::Watches { own_streams: true }, "10,000 streams"),
+        (ProxyWorkload::Calls, "64 clients"),
+        (ProxyWorkload::Watches { own_streams: false }, "100 streams"),
+        (ProxyWorkload::Watches { own_streams: true }, "10,000 streams"),
     ] {
         let mut runs: Vec<Vec<Vec<Measurement>>> = vec![Vec::new(); systems.len()];
         for round in 0..settings.rounds as usize {
@@ -71,7 +71,7 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
         for (row, figure) in runs[0][0].iter().enumerate() {
             let cell = |rounds: &Vec<Vec<Measurement>>| {
                 let values: Vec<f64> = rounds.iter().map(|figures| figures[row].value).collect();
-                format_spread(&values)
+                format_median_and_range(&values)
             };
             let cells: Vec<String> = runs.iter().map(cell).collect();
             output::print_line(&format!("| {name} | {} | {} |", figure.name, cells.join(" | ")));
@@ -80,9 +80,13 @@ pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn measure(proxy: &ServerProgram, member: &ServerProgram, load: ProxyLoad) -> Result<Vec<Measurement>> {
+async fn measure(
+    proxy: &ServerProgram,
+    member: &ServerProgram,
+    load: ProxyWorkload,
+) -> Result<Vec<Measurement>> {
     let dir = tempfile::tempdir_in(super::settings::TMPFS)?;
-    let member = Server::start(member, dir.path()).await?;
+    let member = ServerProcess::start(member, dir.path()).await?;
     let authority = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let mut command = std::process::Command::new(&proxy.program);
     command.args(["grpc-proxy", "start", "--endpoints", &member.client_address()]);
@@ -98,14 +102,14 @@ async fn measure(proxy: &ServerProgram, member: &ServerProgram, load: ProxyLoad)
     timeout(READY_TIMEOUT, ready).await.context("it does not start")?;
     let target = TargetServer { authority, pid: process.0.id() };
     match load {
-        ProxyLoad::Calls => measure_calls(&target).await,
-        ProxyLoad::Watches { own_streams } => {
+        ProxyWorkload::Calls => measure_unary_calls(&target).await,
+        ProxyWorkload::Watches { own_streams } => {
             proxy_watch::measure(&target, &member.client_address(), own_streams).await
         }
     }
 }
 
-async fn measure_calls(proxy: &TargetServer) -> Result<Vec<Measurement>> {
+async fn measure_unary_calls(proxy: &TargetServer) -> Result<Vec<Measurement>> {
     let mut figures = Vec::new();
     for kind in [LoadKind::Put, LoadKind::Get] {
         let endpoints = vec![proxy.authority.clone()];
@@ -125,7 +129,11 @@ async fn measure_calls(proxy: &TargetServer) -> Result<Vec<Measurement>> {
             load::run(&LoadPlan { until, server_pids: vec![proxy.pid], ..LoadPlan::new(spec) }).await?;
         ensure!(report.failures == 0, "calls have failed: {:?}", report.failure_texts);
         let cpu_us = report.server_cpu_us.context("the proxy's CPU time is not known")?;
-        figures.push(Measurement::new(&format!("proxy CPU per {}, µs", kind.name()), cpu_us, Goal::Less));
+        figures.push(Measurement::new(
+            &format!("proxy CPU per {}, µs", kind.name()),
+            cpu_us,
+            PerformanceGoal::Less,
+        ));
     }
     Ok(figures)
 }

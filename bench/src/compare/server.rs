@@ -1,6 +1,6 @@
 //! A server process with a data directory and two free ports, alone or as a member of a cluster.
 //!
-//! INVARIANT: the process is stopped with its `Server`, unless this program is killed with SIGKILL.
+//! INVARIANT: the process is stopped with its `ServerProcess`, unless this program is killed with SIGKILL.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::certificates::Certificates;
 use super::systems::ServerProgram;
 use crate::call::UnaryClient;
-use crate::proc::{self, Memory};
+use crate::proc::{self, MemoryUsage};
 
 const READY_TIMEOUT: Duration = Duration::from_mins(3);
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
@@ -87,13 +87,13 @@ impl InitialCluster {
 }
 
 /// A running server.
-pub(super) struct Server {
+pub(super) struct ServerProcess {
     child: Child,
     config: MemberConfig,
     initial_cluster: InitialCluster,
 }
 
-impl Server {
+impl ServerProcess {
     /// Starts `system` as a single server on free ports, with its data and log in `dir`, and waits until it is
     /// ready.
     pub(super) async fn start(system: &ServerProgram, dir: &Path) -> Result<Self> {
@@ -209,13 +209,13 @@ impl Server {
     }
 
     /// Its current memory.
-    pub(super) fn memory(&self) -> Result<Memory> {
-        proc::memory(self.pid())
+    pub(super) fn memory_usage(&self) -> Result<MemoryUsage> {
+        proc::memory_usage(self.pid())
     }
 
     /// The disk usage of its data, as reported by `du`.
     pub(super) fn disk_bytes(&self) -> Result<u64> {
-        used_bytes(&self.config.dir.join("data"))
+        disk_usage_bytes(&self.config.dir.join("data"))
     }
 
     /// The cluster settings of this member.
@@ -231,7 +231,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         // It may have exited already, and an error cannot be handled here.
         let _ = self.kill();
@@ -239,7 +239,7 @@ impl Drop for Server {
 }
 
 /// Waits until the background work of earlier requests has ended in all `servers`, such as the compaction of files.
-pub(super) async fn wait_until_idle(servers: &[Server]) -> Result<()> {
+pub(super) async fn wait_until_idle(servers: &[ServerProcess]) -> Result<()> {
     let cpu_time = || servers.iter().map(|server| proc::cpu_time(server.pid())).sum::<Result<Duration>>();
     let idle_cpu = IDLE_CPU * servers.len() as u32;
     let begin = Instant::now();
@@ -289,13 +289,13 @@ fn spawn(system: &ServerProgram, config: &MemberConfig, initial_cluster: &Initia
         .with_context(|| format!("cannot start {}", system.name))
 }
 
-fn used_bytes(path: &Path) -> Result<u64> {
+fn disk_usage_bytes(path: &Path) -> Result<u64> {
     let metadata = std::fs::symlink_metadata(path)?;
     // The kernel counts blocks of 512 bytes, regardless of the file system's block size.
     let mut bytes = metadata.blocks() * 512;
     if metadata.is_dir() {
         for entry in std::fs::read_dir(path)? {
-            bytes += used_bytes(&entry?.path())?;
+            bytes += disk_usage_bytes(&entry?.path())?;
         }
     }
     Ok(bytes)
@@ -308,12 +308,12 @@ mod tests {
     #[test]
     fn disk_use_counts_blocks_and_not_lengths() {
         let dir = tempfile::tempdir().expect("a folder");
-        let empty = used_bytes(dir.path()).expect("readable");
+        let empty = disk_usage_bytes(dir.path()).expect("readable");
         std::fs::create_dir(dir.path().join("inner")).expect("a folder in it");
         std::fs::write(dir.path().join("inner/file"), vec![7; 100_000]).expect("a file");
         let sparse = File::create(dir.path().join("sparse")).expect("a file");
         sparse.set_len(1 << 30).expect("a hole");
-        let used = used_bytes(dir.path()).expect("readable") - empty;
+        let used = disk_usage_bytes(dir.path()).expect("readable") - empty;
         assert!((100_000..1_000_000).contains(&used), "{used}");
     }
 }

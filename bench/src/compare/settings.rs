@@ -7,13 +7,13 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::cases::{CLUSTER_GROUPS, CaseGroup, ClientTarget, GROUPS, JOIN, LoadCase, MILLION};
+use super::cases::{CLUSTER_GROUPS, ClientRouting, GROUPS, JOIN, LoadCase, LoadCaseGroup, MILLION};
 
 pub(super) const TMPFS: &str = "/dev/shm";
 
 /// A suite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Suite {
+pub(crate) enum BenchSuite {
     /// The most common requests, each on its own.
     Headline,
     /// A mix of requests like that of Kubernetes.
@@ -24,7 +24,7 @@ pub(crate) enum Suite {
     Overload,
 }
 
-impl Suite {
+impl BenchSuite {
     /// The suites of `compare --suite`.
     pub(crate) const ALL: [Self; 3] = [Self::Headline, Self::Kubernetes, Self::Growth];
 
@@ -45,13 +45,13 @@ pub(crate) struct Settings {
     /// The name of the result files.
     pub(crate) profile: String,
     /// A suite, which is measured instead of the groups.
-    pub(crate) suite: Option<Suite>,
+    pub(crate) suite: Option<BenchSuite>,
     /// Names of the servers. The tables show the ratio of the first to the others.
     pub(crate) systems: Vec<String>,
     /// tmpfs and disk.
     pub(crate) media: Vec<String>,
     /// Names of groups; empty for all.
-    pub(crate) groups: Vec<String>,
+    pub(crate) case_groups: Vec<String>,
     /// Members per cluster; one for single servers.
     pub(crate) members: usize,
     /// Where the clients of a cluster connect: leader, spread; empty for both.
@@ -82,21 +82,21 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(super) fn is_group_selected(&self, group: &str) -> bool {
-        self.groups.is_empty() || self.groups.iter().any(|name| name == group)
+        self.case_groups.is_empty() || self.case_groups.iter().any(|name| name == group)
     }
 
     /// The groups of measurements, and the name of the one with many keys.
-    pub(super) fn groups(&self) -> (&'static [CaseGroup], &'static str) {
+    pub(super) fn case_groups(&self) -> (&'static [LoadCaseGroup], &'static str) {
         if self.members == 1 { (&GROUPS, MILLION) } else { (&CLUSTER_GROUPS, JOIN) }
     }
 
     /// The selected measurements of `group`.
-    pub(super) fn cases(&self, group: &CaseGroup) -> impl Iterator<Item = &'static LoadCase> {
+    pub(super) fn selected_cases(&self, group: &LoadCaseGroup) -> impl Iterator<Item = &'static LoadCase> {
         let wants = |routing| {
             let name = match routing {
                 None => return true,
-                Some(ClientTarget::Leader) => "leader",
-                Some(ClientTarget::Spread) => "spread",
+                Some(ClientRouting::Leader) => "leader",
+                Some(ClientRouting::Spread) => "spread",
             };
             self.routings.is_empty() || self.routings.iter().any(|wanted| wanted == name)
         };

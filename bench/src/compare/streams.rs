@@ -7,11 +7,13 @@ use std::fmt::Write as _;
 use anyhow::Result;
 
 use super::cases;
-use super::server::Server;
+use super::server::ServerProcess;
 use super::settings::Settings;
 use super::systems::ServerProgram;
-use super::table::{Results, ScenarioRun, TextTable, format_ratio, format_spread, median};
-use crate::stream::{Fanout, Measurement, SCENARIOS, TargetServer};
+use super::table::{
+    ComparisonResults, ScenarioRun, TextTable, format_median_and_range, format_ratio, median,
+};
+use crate::stream::{FanoutScenario, Measurement, SCENARIOS, TargetServer};
 
 /// The name of the scenarios in `--only`.
 pub(super) const GROUP: &str = "watch";
@@ -19,7 +21,7 @@ pub(super) const GROUP: &str = "watch";
 const SCENARIO_SECONDS: u64 = 10;
 
 /// An estimate in seconds.
-pub(super) fn estimate_seconds(settings: &Settings) -> u64 {
+pub(super) fn estimate_run_seconds(settings: &Settings) -> u64 {
     if settings.members > 1 || !settings.is_group_selected(GROUP) {
         return 0;
     }
@@ -27,11 +29,15 @@ pub(super) fn estimate_seconds(settings: &Settings) -> u64 {
 }
 
 /// Runs every round of every scenario.
-pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
+pub(super) async fn measure_scenarios(
+    settings: &Settings,
+    systems: &[ServerProgram],
+    results: &mut ComparisonResults,
+) {
     let Some(medium) = settings.media.first() else { return };
     for round in 1..=settings.rounds {
         for (at, (name, scenario)) in SCENARIOS.into_iter().enumerate() {
-            for turn in cases::system_order(systems.len(), round as usize + at) {
+            for turn in cases::rotated_system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
                 eprintln!("bench: {medium}, round {round}, {}, {name}", system.name);
                 match run(settings, system, medium, scenario).await {
@@ -55,11 +61,11 @@ async fn run(
     settings: &Settings,
     system: &ServerProgram,
     medium: &str,
-    scenario: Fanout,
+    scenario: FanoutScenario,
 ) -> Result<Vec<Measurement>> {
     // Dropped last: the server must have exited before its directory is deleted.
     let dir = settings.temp_dir(medium)?;
-    let mut server = Server::start(system, dir.path()).await?;
+    let mut server = ServerProcess::start(system, dir.path()).await?;
     let target = TargetServer { authority: server.client_address(), pid: server.pid() };
     let figures = scenario.measure(&target, settings.scale).await;
     // If the server has exited, its log explains the error better than the broken connection.
@@ -71,7 +77,7 @@ async fn run(
 }
 
 /// Appends the table, with a row per figure and a column per system.
-pub(super) fn render(results: &Results, heading: &str, out: &mut String) {
+pub(super) fn render_table(results: &ComparisonResults, heading: &str, out: &mut String) {
     let Some(first) = results.flows.first() else { return };
     let _ = writeln!(out, "## {heading}, on {}\n", first.medium);
     let systems: Vec<&str> = results
@@ -87,13 +93,18 @@ pub(super) fn render(results: &Results, heading: &str, out: &mut String) {
     }
     head.extend(["wanted".to_owned(), "reached".to_owned()]);
     let mut grid = TextTable { head, rows: Vec::new() };
-    for run in results.scenarios() {
-        add_rows(results, run, &systems, &mut grid);
+    for run in results.first_run_per_scenario() {
+        add_scenario_rows(results, run, &systems, &mut grid);
     }
     grid.render(out);
 }
 
-fn add_rows(results: &Results, first: &ScenarioRun, systems: &[&str], grid: &mut TextTable) {
+fn add_scenario_rows(
+    results: &ComparisonResults,
+    first: &ScenarioRun,
+    systems: &[&str],
+    grid: &mut TextTable,
+) {
     for (at, figure) in first.figures.iter().enumerate() {
         let rounds: Vec<Vec<f64>> = systems
             .iter()
@@ -102,7 +113,7 @@ fn add_rows(results: &Results, first: &ScenarioRun, systems: &[&str], grid: &mut
         let values: Vec<Option<f64>> =
             rounds.iter().map(|values| (!values.is_empty()).then(|| median(values))).collect();
         let mut row = vec![if at == 0 { first.title.clone() } else { String::new() }, figure.name.clone()];
-        row.extend(rounds.iter().map(|values| format_spread(values)));
+        row.extend(rounds.iter().map(|values| format_median_and_range(values)));
         let ours = values.first().copied().flatten();
         let others = values.get(1..).unwrap_or_default();
         row.extend(others.iter().map(|other| match (ours, other) {

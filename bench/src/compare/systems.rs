@@ -33,13 +33,13 @@ enum ServerKind {
 
 /// What a program reports with `--version`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Version {
+struct ServerVersion {
     flavour: ServerKind,
     text: String,
 }
 
-impl Version {
-    fn query(program: &Path) -> Result<Self> {
+impl ServerVersion {
+    fn query_from_binary(program: &Path) -> Result<Self> {
         let output = Command::new(program).arg("--version").env_clear().stdin(Stdio::null()).output();
         let output = output.with_context(|| format!("cannot start {}", program.display()))?;
         Self::parse(&String::from_utf8_lossy(&output.stdout))
@@ -56,7 +56,7 @@ impl Version {
         )
     }
 
-    fn numbers(&self) -> Vec<u64> {
+    fn numeric_components(&self) -> Vec<u64> {
         self.text.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
     }
 
@@ -64,7 +64,7 @@ impl Version {
         let quota = if self.flavour == ServerKind::Kvorum { "-1" } else { QUOTA_BYTES };
         let mut flags = vec![format!("--quota-backend-bytes={quota}")];
         // etcd 3.6 has no v2 API, and refuses the flag.
-        if self.flavour == ServerKind::Kvorum || self.numbers() < vec![3, 6] {
+        if self.flavour == ServerKind::Kvorum || self.numeric_components() < vec![3, 6] {
             flags.push("--enable-v2=true".to_owned());
         }
         flags
@@ -72,7 +72,7 @@ impl Version {
 }
 
 /// Finds the program of each entry of `--systems`, and downloads etcd if there is none.
-pub(super) fn find(entries: &[String], kvorum: Option<&Path>) -> Result<Vec<ServerProgram>> {
+pub(super) fn find_server_programs(entries: &[String], kvorum: Option<&Path>) -> Result<Vec<ServerProgram>> {
     ensure!(!entries.is_empty(), "--systems is empty");
     let mut systems: Vec<ServerProgram> = Vec::new();
     for entry in entries {
@@ -92,11 +92,11 @@ fn find_program(entry: &str, kvorum: Option<&Path>) -> Result<ServerProgram> {
         (Some((name, path)), _) if !name.is_empty() => (name, PathBuf::from(path)),
         (_, "kvorum") => (entry, kvorum_program(kvorum)?),
         (_, "etcd") => (entry, newest_etcd(&[]).map_or_else(download_etcd, Ok)?),
-        (_, "etcd34") => (entry, etcd_of_series(4)?),
-        (_, "etcd35") => (entry, etcd_of_series(5)?),
+        (_, "etcd34") => (entry, etcd_of_minor_version(4)?),
+        (_, "etcd35") => (entry, etcd_of_minor_version(5)?),
         _ => bail!("unknown system {entry}: use {SYSTEM_NAMES}"),
     };
-    let found = Version::query(&program)?;
+    let found = ServerVersion::query_from_binary(&program)?;
     let flavour = if found.flavour == ServerKind::Kvorum { "Kvorum" } else { "etcd" };
     let version = format!("{flavour} {}", found.text);
     Ok(ServerProgram { name: name.to_owned(), version, program, flags: found.server_flags() })
@@ -138,16 +138,18 @@ fn newest_etcd(series: &[u64]) -> Option<PathBuf> {
     let programs = unpacked.chain(std::env::split_paths(&path)).map(|dir| dir.join("etcd"));
     let versions = programs.filter_map(|program| {
         // Kvorum can be installed under the name etcd.
-        let version = Version::query(&program).ok().filter(|version| version.flavour == ServerKind::Etcd)?;
-        Some((version.numbers(), program))
+        let version = ServerVersion::query_from_binary(&program)
+            .ok()
+            .filter(|version| version.flavour == ServerKind::Etcd)?;
+        Some((version.numeric_components(), program))
     });
     versions.filter(|(numbers, _)| numbers.starts_with(series)).max().map(|(_, program)| program)
 }
 
-fn etcd_of_series(minor: u64) -> Result<PathBuf> {
+fn etcd_of_minor_version(minor: u64) -> Result<PathBuf> {
     let program = newest_etcd(&[3, minor]).map_or_else(download_etcd, Ok)?;
     ensure!(
-        Version::query(&program)?.numbers().starts_with(&[3, minor]),
+        ServerVersion::query_from_binary(&program)?.numeric_components().starts_with(&[3, minor]),
         "etcd 3.{minor} was not found: give its path, as in --systems kvorum,etcd=PATH"
     );
     Ok(program)
@@ -165,13 +167,13 @@ fn download_etcd() -> Result<PathBuf> {
             run_command("apt-get", &["update"], &dir)?;
             download()?;
         }
-        let package = find_by_suffix(&dir, ".deb").context("apt-get has not downloaded a package")?;
+        let package = find_file_by_suffix(&dir, ".deb").context("apt-get has not downloaded a package")?;
         run_command("dpkg-deb", &["-x", &package, "."], &dir)?;
     }
     Ok(program)
 }
 
-fn find_by_suffix(dir: &Path, ending: &str) -> Option<String> {
+fn find_file_by_suffix(dir: &Path, ending: &str) -> Option<String> {
     let names =
         std::fs::read_dir(dir).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     names.filter(|name| name.ends_with(ending)).max()
@@ -197,15 +199,16 @@ mod tests {
 
     #[test]
     fn kvorum_is_recognized_although_it_prints_an_etcd_version() {
-        let version = Version::parse("etcd Version: 3.7.1\nKvorum Version: 0.2.0\n").expect("a version");
-        assert_eq!(version, Version { flavour: ServerKind::Kvorum, text: "0.2.0".to_owned() });
-        assert_eq!(Version::parse("true (GNU coreutils) 9.1\n"), None);
+        let version =
+            ServerVersion::parse("etcd Version: 3.7.1\nKvorum Version: 0.2.0\n").expect("a version");
+        assert_eq!(version, ServerVersion { flavour: ServerKind::Kvorum, text: "0.2.0".to_owned() });
+        assert_eq!(ServerVersion::parse("true (GNU coreutils) 9.1\n"), None);
     }
 
     #[test]
     fn etcd_gets_the_v2_flag_only_before_3_6() {
         let has_v2 = |text: &str| {
-            let version = Version::parse(&format!("etcd Version: {text}\n")).expect("a version");
+            let version = ServerVersion::parse(&format!("etcd Version: {text}\n")).expect("a version");
             version.server_flags().iter().any(|flag| flag.contains("v2"))
         };
         assert_eq!(["3.4.23", "3.5.30", "3.6.0-rc.1", "3.10.0"].map(has_v2), [true, true, false, false]);

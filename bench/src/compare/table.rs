@@ -4,18 +4,18 @@ use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
 
-use super::join::JoinResult;
 use super::machine::MachineInfo;
 use super::many_keys::ManyKeysResult;
-use super::settings::{Settings, Suite};
+use super::member_join::JoinMeasurement;
+use super::settings::{BenchSuite, Settings};
 use super::systems::ServerProgram;
 use crate::load::LoadReport;
-use crate::proc::Memory;
+use crate::proc::MemoryUsage;
 use crate::stream::Measurement;
 
 /// The result of a single measurement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Sample {
+pub(super) struct LoadSample {
     /// tmpfs or disk.
     pub(super) medium: String,
     /// The name of the measurement.
@@ -27,7 +27,7 @@ pub(super) struct Sample {
     /// The result of the load generator.
     pub(super) report: LoadReport,
     /// The total memory of all servers after the measurement.
-    pub(super) memory: Memory,
+    pub(super) memory: MemoryUsage,
     /// Number of terms that passed during the measurement, that is, how many times the leader was lost.
     pub(super) elections: u64,
 }
@@ -75,13 +75,13 @@ impl ScenarioRun {
 
 /// All results of a comparison.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Results {
+pub(super) struct ComparisonResults {
     /// The date of the run in UTC.
     pub(super) date: String,
     /// The name of the profile.
     pub(super) profile: String,
     /// The suite; `None` for groups of measurements.
-    pub(super) suite: Option<Suite>,
+    pub(super) suite: Option<BenchSuite>,
     /// The machine.
     pub(super) machine: MachineInfo,
     /// Names and versions of the servers, in the order of the command line.
@@ -93,11 +93,11 @@ pub(super) struct Results {
     /// Duration of each measurement in seconds.
     pub(super) seconds: f64,
     /// All measurements of all rounds.
-    pub(super) samples: Vec<Sample>,
+    pub(super) samples: Vec<LoadSample>,
     /// Results with many keys, measured once.
     pub(super) million: Vec<ManyKeysResult>,
     /// Results of a member joining a cluster with many keys, measured once.
-    pub(super) joins: Vec<JoinResult>,
+    pub(super) joins: Vec<JoinMeasurement>,
     /// The results of all streaming scenarios.
     pub(super) flows: Vec<ScenarioRun>,
     /// Groups in which a server failed, with the error.
@@ -116,7 +116,7 @@ pub(super) fn median(values: &[f64]) -> f64 {
 }
 
 /// The median, followed by the lowest and the highest value if there are several.
-pub(super) fn format_spread(values: &[f64]) -> String {
+pub(super) fn format_median_and_range(values: &[f64]) -> String {
     let lowest = values.iter().copied().fold(f64::INFINITY, f64::min);
     let highest = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     match values {
@@ -138,7 +138,7 @@ fn ratio(ours: f64, other: f64) -> Option<f64> {
 
 /// The medians of one measurement and one system.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Row {
+struct MedianRow {
     throughput: f64,
     p50_us: f64,
     p99_us: f64,
@@ -152,9 +152,9 @@ struct Row {
     failures: u64,
 }
 
-impl Row {
-    fn from_samples(samples: &[&Sample]) -> Self {
-        let over = |value: fn(&Sample) -> f64| {
+impl MedianRow {
+    fn from_samples(samples: &[&LoadSample]) -> Self {
+        let over = |value: fn(&LoadSample) -> f64| {
             median(&samples.iter().map(|sample| value(sample)).collect::<Vec<f64>>())
         };
         Self {
@@ -219,7 +219,7 @@ impl TextTable {
     }
 }
 
-impl Results {
+impl ComparisonResults {
     /// Records and prints that `system` could not be measured in `group`.
     pub(super) fn record_failure(
         &mut self,
@@ -249,13 +249,13 @@ impl Results {
         }
         out.push('\n');
         for medium in ["tmpfs", "disk"] {
-            self.render_cases(medium, &mut out);
-            self.render_many_keys(medium, &mut out);
-            self.render_joins(medium, &mut out);
+            self.render_load_cases(medium, &mut out);
+            self.render_many_keys_table(medium, &mut out);
+            self.render_member_joins(medium, &mut out);
         }
         render_scenarios(self, &mut out);
         for sample in self.samples.iter().filter(|sample| sample.elections > 0) {
-            let Sample { medium, point, system, round, elections, .. } = sample;
+            let LoadSample { medium, point, system, round, elections, .. } = sample;
             let _ = writeln!(
                 out,
                 "**Elections**: {elections} terms in {system}, {point} on {medium}, round {round}\n"
@@ -269,7 +269,7 @@ impl Results {
     }
 
     /// The first run of each scenario, in the order in which they were measured.
-    pub(super) fn scenarios(&self) -> Vec<&ScenarioRun> {
+    pub(super) fn first_run_per_scenario(&self) -> Vec<&ScenarioRun> {
         let mut firsts: Vec<&ScenarioRun> = Vec::new();
         for run in &self.flows {
             if firsts.iter().all(|first| first.scenario != run.scenario) {
@@ -286,14 +286,14 @@ impl Results {
         figures.filter(|found| found.name == figure).map(|found| found.value).collect()
     }
 
-    fn row(&self, medium: &str, case: &str, system: &str) -> Option<Row> {
+    fn median_row(&self, medium: &str, case: &str, system: &str) -> Option<MedianRow> {
         let same =
-            |sample: &&Sample| sample.medium == medium && sample.point == case && sample.system == system;
-        let samples: Vec<&Sample> = self.samples.iter().filter(same).collect();
-        (!samples.is_empty()).then(|| Row::from_samples(&samples))
+            |sample: &&LoadSample| sample.medium == medium && sample.point == case && sample.system == system;
+        let samples: Vec<&LoadSample> = self.samples.iter().filter(same).collect();
+        (!samples.is_empty()).then(|| MedianRow::from_samples(&samples))
     }
 
-    fn render_cases(&self, medium: &str, out: &mut String) {
+    fn render_load_cases(&self, medium: &str, out: &mut String) {
         let mut labels: Vec<&str> = Vec::new();
         for sample in self.samples.iter().filter(|sample| sample.medium == medium) {
             if !labels.contains(&sample.point.as_str()) {
@@ -322,10 +322,10 @@ impl Results {
         ];
         let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
         for label in labels {
-            let found: Vec<(&str, Row)> = self
+            let found: Vec<(&str, MedianRow)> = self
                 .systems
                 .iter()
-                .filter_map(|(name, _)| Some((name.as_str(), self.row(medium, label, name)?)))
+                .filter_map(|(name, _)| Some((name.as_str(), self.median_row(medium, label, name)?)))
                 .collect();
             grid.rows.extend(found.iter().map(|(name, row)| row_cells(label, name, row)));
             if let Some(((ours, our_row), others)) = found.split_first() {
@@ -337,8 +337,8 @@ impl Results {
         grid.render(out);
     }
 
-    fn render_joins(&self, medium: &str, out: &mut String) {
-        let found: Vec<&JoinResult> = self.joins.iter().filter(|join| join.medium == medium).collect();
+    fn render_member_joins(&self, medium: &str, out: &mut String) {
+        let found: Vec<&JoinMeasurement> = self.joins.iter().filter(|join| join.medium == medium).collect();
         let Some(first) = found.first() else { return };
         let _ =
             writeln!(out, "### A member joins with {} keys of 256-byte values, on {medium}\n", first.keys);
@@ -357,7 +357,7 @@ impl Results {
             "its disk",
         ];
         let named =
-            |name: &str| found.iter().find(|join| join.system == name).map(|join| join_result_numbers(join));
+            |name: &str| found.iter().find(|join| join.system == name).map(|join| member_join_columns(join));
         let ordered: Vec<(&str, [f64; 10])> =
             self.systems.iter().filter_map(|(name, _)| Some((name.as_str(), named(name)?))).collect();
         let row = |what: &str, system: &str, numbers: Vec<String>| {
@@ -376,7 +376,7 @@ impl Results {
         grid.render(out);
     }
 
-    fn render_many_keys(&self, medium: &str, out: &mut String) {
+    fn render_many_keys_table(&self, medium: &str, out: &mut String) {
         let found: Vec<&ManyKeysResult> =
             self.million.iter().filter(|million| million.medium == medium).collect();
         let Some(first) = found.first() else { return };
@@ -409,13 +409,13 @@ impl Results {
             .collect();
         for million in &ordered {
             let mut row = vec!["keys".to_owned(), million.system.clone()];
-            row.extend(many_keys_numbers(million).map(format_number));
+            row.extend(many_keys_columns(million).map(format_number));
             grid.rows.push(row);
         }
         if let Some((ours, others)) = ordered.split_first() {
             for other in others {
                 let mut row = vec![String::new(), format!("{} / {}", ours.system, other.system)];
-                let pairs = many_keys_numbers(ours).into_iter().zip(many_keys_numbers(other));
+                let pairs = many_keys_columns(ours).into_iter().zip(many_keys_columns(other));
                 row.extend(pairs.map(|(ours, other)| format_ratio(ours, other)));
                 grid.rows.push(row);
             }
@@ -424,7 +424,7 @@ impl Results {
     }
 }
 
-fn join_result_numbers(join: &JoinResult) -> [f64; 10] {
+fn member_join_columns(join: &JoinMeasurement) -> [f64; 10] {
     let mib_of = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     [
         join.fill.throughput,
@@ -440,7 +440,7 @@ fn join_result_numbers(join: &JoinResult) -> [f64; 10] {
     ]
 }
 
-fn row_cells(label: &str, name: &str, row: &Row) -> Vec<String> {
+fn row_cells(label: &str, name: &str, row: &MedianRow) -> Vec<String> {
     vec![
         label.to_owned(),
         name.to_owned(),
@@ -458,7 +458,7 @@ fn row_cells(label: &str, name: &str, row: &Row) -> Vec<String> {
     ]
 }
 
-fn ratio_cells(name: &str, ours: &Row, other: &Row) -> Vec<String> {
+fn ratio_cells(name: &str, ours: &MedianRow, other: &MedianRow) -> Vec<String> {
     vec![
         String::new(),
         name.to_owned(),
@@ -476,7 +476,7 @@ fn ratio_cells(name: &str, ours: &Row, other: &Row) -> Vec<String> {
     ]
 }
 
-fn many_keys_numbers(million: &ManyKeysResult) -> [f64; 14] {
+fn many_keys_columns(million: &ManyKeysResult) -> [f64; 14] {
     let ManyKeysResult { fill, memory, memory_restarted, walk, .. } = million;
     [
         fill.throughput,

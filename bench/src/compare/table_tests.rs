@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::compare::suite;
-use crate::load::Latency;
-use crate::stream::Goal;
+use crate::load::LatencyPercentiles;
+use crate::stream::PerformanceGoal;
 
-fn sample(system: &str, round: u64, throughput: f64, cpu: f64) -> Sample {
+fn load_sample(system: &str, round: u64, throughput: f64, cpu: f64) -> LoadSample {
     let report = LoadReport {
         workload: "put".into(),
         clients: 64,
@@ -17,15 +17,20 @@ fn sample(system: &str, round: u64, throughput: f64, cpu: f64) -> Sample {
         operations: 100,
         calls: 100,
         throughput,
-        latency_us: Latency { p50: 500.0, p99: 2000.0, p999: 3000.0, ..Latency::default() },
+        latency_us: LatencyPercentiles {
+            p50: 500.0,
+            p99: 2000.0,
+            p999: 3000.0,
+            ..LatencyPercentiles::default()
+        },
         client_cpu_us: 2.0,
         server_cpu_us: Some(cpu),
         foreign_cpu: Some(0.25),
         failures: round,
         failure_texts: BTreeMap::new(),
     };
-    let memory = Memory { rss_kib: 2048, peak_kib: 4096, anon_kib: 1024, file_kib: 1024 };
-    Sample {
+    let memory = MemoryUsage { rss_kib: 2048, peak_kib: 4096, anon_kib: 1024, file_kib: 1024 };
+    LoadSample {
         medium: "tmpfs".into(),
         point: "put, 64 clients".into(),
         system: system.into(),
@@ -36,10 +41,10 @@ fn sample(system: &str, round: u64, throughput: f64, cpu: f64) -> Sample {
     }
 }
 
-fn results(samples: Vec<Sample>) -> Results {
+fn results_from_samples(samples: Vec<LoadSample>) -> ComparisonResults {
     let machine =
         MachineInfo { cores: 2, processor: "p".into(), memory_mib: 1, kernel: "k".into(), disk: "d".into() };
-    Results {
+    ComparisonResults {
         date: "2026-01-01".into(),
         profile: "quick".into(),
         suite: None,
@@ -69,9 +74,9 @@ fn median_handles_empty_odd_and_even_counts() {
 
 #[test]
 fn spread_shows_median_lowest_and_highest() {
-    assert_eq!(format_spread(&[120.0, 9.5, 49.0]), "49.0 (9.50–120)");
-    assert_eq!(format_spread(&[49.0]), "49.0");
-    assert_eq!(format_spread(&[]), "-");
+    assert_eq!(format_median_and_range(&[120.0, 9.5, 49.0]), "49.0 (9.50–120)");
+    assert_eq!(format_median_and_range(&[49.0]), "49.0");
+    assert_eq!(format_median_and_range(&[]), "-");
 }
 
 #[test]
@@ -85,15 +90,19 @@ fn ratio_is_undefined_for_zero_or_nan() {
 
 #[test]
 fn row_has_column_medians_and_sum_of_failures() {
-    let samples = [sample("a", 1, 10.0, 9.0), sample("a", 2, 30.0, 7.0), sample("a", 3, 20.0, 8.0)];
-    let row = Row::from_samples(&samples.iter().collect::<Vec<_>>());
+    let samples =
+        [load_sample("a", 1, 10.0, 9.0), load_sample("a", 2, 30.0, 7.0), load_sample("a", 3, 20.0, 8.0)];
+    let row = MedianRow::from_samples(&samples.iter().collect::<Vec<_>>());
     assert_eq!((row.throughput, row.cpu_us, row.rss_mib, row.failures), (20.0, 8.0, 2.0, 6));
 }
 
 #[test]
 fn report_has_aligned_rows_and_ratios() {
-    let text = results(vec![sample("etcd34", 0, 10_000.0, 50.0), sample("kvorum", 0, 30_000.0, 12.5)])
-        .to_markdown(suite::render);
+    let text = results_from_samples(vec![
+        load_sample("etcd34", 0, 10_000.0, 50.0),
+        load_sample("kvorum", 0, 30_000.0, 12.5),
+    ])
+    .to_markdown(suite::render_tables);
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).skip(2).collect();
     let expect = [
         "| put, 64 clients | kvorum          | 30000 |   0.50 |   2.00 |     3.00 |             12.5 |    2.00 |  1.00 |  4.00 |      2.00 |    25% |      0 |",
@@ -112,18 +121,18 @@ fn scenario_run(system: &str, events: f64, bytes: f64) -> ScenarioRun {
         system: system.into(),
         round: 1,
         figures: vec![
-            Measurement::new("events per CPU s", events, Goal::Times(3.0)),
-            Measurement::new("bytes", bytes, Goal::Part(2.0)),
-            Measurement::new("seconds", 1.0, Goal::Less),
+            Measurement::new("events per CPU s", events, PerformanceGoal::Times(3.0)),
+            Measurement::new("bytes", bytes, PerformanceGoal::Part(2.0)),
+            Measurement::new("seconds", 1.0, PerformanceGoal::Less),
         ],
     }
 }
 
 #[test]
 fn scenario_table_shows_goals_beside_results() {
-    let mut results = results(Vec::new());
+    let mut results = results_from_samples(Vec::new());
     results.flows = vec![scenario_run("etcd34", 100.0, 300.0), scenario_run("kvorum", 250.0, 150.0)];
-    let text = results.to_markdown(suite::render);
+    let text = results.to_markdown(suite::render_tables);
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with('|')).skip(2).collect();
     let expect = [
         "| many watches | events per CPU s |   250 |   100 | 2.50x | >= 3x  |      no |",
@@ -139,5 +148,5 @@ fn scenario_table_shows_goals_beside_results() {
 
 #[test]
 fn empty_results_render_no_table() {
-    assert!(!results(Vec::new()).to_markdown(suite::render).contains('|'));
+    assert!(!results_from_samples(Vec::new()).to_markdown(suite::render_tables).contains('|'));
 }

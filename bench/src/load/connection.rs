@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::net::TcpStream;
 
 use super::RunState;
-use super::schedule::Schedule;
+use super::schedule::FixedRateSchedule;
 use crate::wire::{CallResult, ClientIndex, UnaryCodec, WireError};
 
 const READ_BYTES: usize = 64 << 10;
@@ -20,9 +20,9 @@ const READ_BYTES: usize = 64 << 10;
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// A kernel timer. The runtime's timers have a resolution of one millisecond, which would be most of the latency.
-struct Timer(AsyncFd<OwnedFd>);
+struct HighResolutionTimer(AsyncFd<OwnedFd>);
 
-impl Timer {
+impl HighResolutionTimer {
     fn new() -> Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let fd = rustix::time::timerfd_create(TimerfdClockId::Monotonic, flags).context("no kernel timer")?;
@@ -60,7 +60,7 @@ pub(super) struct Connection<W> {
     started: Vec<Instant>,
     /// Slots without a running call.
     idle: Vec<ClientIndex>,
-    schedule: Option<(Schedule, Timer)>,
+    schedule: Option<(FixedRateSchedule, HighResolutionTimer)>,
     message: Vec<u8>,
     finished: Vec<CallResult>,
     exhausted: bool,
@@ -73,10 +73,10 @@ impl<W: UnaryCodec> Connection<W> {
         codec: W,
         first_client: usize,
         slots: usize,
-        schedule: Option<Schedule>,
+        schedule: Option<FixedRateSchedule>,
     ) -> Result<Self> {
         let schedule = match schedule {
-            Some(schedule) => Some((schedule, Timer::new()?)),
+            Some(schedule) => Some((schedule, HighResolutionTimer::new()?)),
             None => None,
         };
         Ok(Self {
@@ -95,13 +95,13 @@ impl<W: UnaryCodec> Connection<W> {
     /// Runs until the end. If the connection breaks, its running calls fail.
     pub(super) async fn drive(mut self, mut socket: TcpStream) {
         if let Err(WireError(text)) = self.run_calls(&mut socket).await {
-            let lost = self.in_flight();
+            let lost = self.calls_in_flight();
             self.run.in_flight.set(self.run.in_flight.get() - lost);
             self.run.tally.borrow_mut().add_failure(&format!("connection lost: {text}"), lost.max(1));
         }
     }
 
-    fn in_flight(&self) -> u64 {
+    fn calls_in_flight(&self) -> u64 {
         (self.started.len() - self.idle.len()) as u64
     }
 
@@ -111,7 +111,7 @@ impl<W: UnaryCodec> Connection<W> {
         loop {
             let now = Instant::now();
             self.start_due_calls(now)?;
-            let output = self.codec.output();
+            let output = self.codec.output_buffer();
             while !output.is_empty() {
                 match writer.try_write(output) {
                     Ok(written) => output.advance(written),
@@ -120,7 +120,7 @@ impl<W: UnaryCodec> Connection<W> {
                 }
             }
             let blocked = !output.is_empty();
-            if self.in_flight() == 0 && self.is_done() {
+            if self.calls_in_flight() == 0 && self.is_done() {
                 return Ok(());
             }
             input.reserve(READ_BYTES);
@@ -180,7 +180,7 @@ impl<W: UnaryCodec> Connection<W> {
                 None => now,
                 Some((schedule, _)) => {
                     // Calls that were due before the end are still executed and counted.
-                    match schedule.take_due(self.run.end.get().map_or(now, |end| end.min(now))) {
+                    match schedule.take_due_operation(self.run.end.get().map_or(now, |end| end.min(now))) {
                         Some(intended) => intended,
                         None => return Ok(()),
                     }
@@ -188,12 +188,14 @@ impl<W: UnaryCodec> Connection<W> {
             };
             let remaining = self.run.remaining.get();
             let client = self.first_client + slot;
-            if remaining == 0 || self.run.workload.borrow_mut().request(client, &mut self.message) == 0 {
+            if remaining == 0
+                || self.run.workload.borrow_mut().encode_next_request(client, &mut self.message) == 0
+            {
                 self.exhausted = true;
                 return Ok(());
             }
             self.run.remaining.set(remaining - 1);
-            self.codec.start(slot, &self.message)?;
+            self.codec.start_request(slot, &self.message)?;
             self.idle.pop();
             self.started[slot] = start;
             self.run.in_flight.set(self.run.in_flight.get() + 1);
@@ -214,7 +216,11 @@ impl<W: UnaryCodec> Connection<W> {
                 stats.add_failure(&text, 1);
                 continue;
             }
-            match workload.check_response(self.first_client + slot, self.codec.body(slot), body_bytes) {
+            match workload.check_response(
+                self.first_client + slot,
+                self.codec.response_body(slot),
+                body_bytes,
+            ) {
                 Ok(operations) => {
                     // A closed loop counts calls that end within the measured time, an open loop those that were due
                     // within it, so that calls delayed beyond the end by a pause are included.

@@ -23,8 +23,8 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use self::connection::Connection;
-use self::schedule::Schedule;
-pub(crate) use self::stats::{CallStats, Latency};
+use self::schedule::FixedRateSchedule;
+pub(crate) use self::stats::{CallStats, LatencyPercentiles};
 use crate::proc;
 use crate::wire::http1::Http1Codec;
 use crate::wire::http2::Http2Codec;
@@ -106,7 +106,7 @@ pub(crate) struct LoadReport {
     /// Operations per second.
     pub(crate) throughput: f64,
     /// Latency of calls, in microseconds.
-    pub(crate) latency_us: Latency,
+    pub(crate) latency_us: LatencyPercentiles,
     /// CPU time of this program per operation.
     pub(crate) client_cpu_us: f64,
     /// CPU time of the servers per operation.
@@ -175,10 +175,10 @@ pub(crate) async fn run(plan: &LoadPlan) -> Result<LoadReport> {
         remaining: Cell::new(limit),
         in_flight: Cell::new(0),
     });
-    LocalSet::new().run_until(drive_run(plan, &run)).await
+    LocalSet::new().run_until(drive_load(plan, &run)).await
 }
 
-async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<LoadReport> {
+async fn drive_load(plan: &LoadPlan, run: &Rc<RunState>) -> Result<LoadReport> {
     let mut tasks = JoinSet::new();
     let connections = start_connections(plan, run, &mut tasks).await?;
     let mut progress = JoinSet::new();
@@ -197,7 +197,7 @@ async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<LoadReport> {
             stop_measuring(plan, run)?
         }
         EndCondition::Calls(_) => {
-            join_connections(run, &mut tasks).await;
+            join_connection_tasks(run, &mut tasks).await;
             stop_measuring(plan, run)?
         }
         EndCondition::Stopped(stopped) => {
@@ -207,7 +207,7 @@ async fn drive_run(plan: &LoadPlan, run: &Rc<RunState>) -> Result<LoadReport> {
             stop_measuring(plan, run)?
         }
     };
-    if timeout(DRAIN_TIMEOUT, join_connections(run, &mut tasks)).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, join_connection_tasks(run, &mut tasks)).await.is_err() {
         tasks.shutdown().await;
         let text = format!("no response {} s after the end of the run", DRAIN_TIMEOUT.as_secs());
         run.tally.borrow_mut().add_failure(&text, run.in_flight.get());
@@ -230,7 +230,7 @@ fn stop_measuring(plan: &LoadPlan, run: &RunState) -> Result<CpuUsage> {
 async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, tasks: &mut JoinSet<()>) -> Result<usize> {
     let WorkloadSpec { clients, ref endpoints, kind, .. } = plan.workload;
     ensure!(!endpoints.is_empty(), "no server is given");
-    let connections = if kind.method().is_some() { plan.connections.clamp(1, clients) } else { clients };
+    let connections = if kind.grpc_method().is_some() { plan.connections.clamp(1, clients) } else { clients };
     let mut sockets = Vec::with_capacity(connections);
     // Connections are distributed over the servers, and clients keep their connection.
     for authority in endpoints.iter().cycle().take(connections) {
@@ -245,10 +245,10 @@ async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, tasks: &mut Join
         let slots = clients / connections + usize::from(at < clients % connections);
         let schedule = plan.rate.map(|rate| {
             let offset = Duration::from_secs_f64(at as f64 / rate);
-            Schedule::new(origin + offset, rate / connections as f64)
+            FixedRateSchedule::new(origin + offset, rate / connections as f64)
         });
         let shared = Rc::clone(run);
-        if let Some(method) = kind.method() {
+        if let Some(method) = kind.grpc_method() {
             let codec = Http2Codec::new(authority, method, slots, BODY_KEPT_BYTES_MAX);
             tasks.spawn_local(Connection::new(shared, codec, first_client, slots, schedule)?.drive(socket));
         } else {
@@ -260,7 +260,7 @@ async fn start_connections(plan: &LoadPlan, run: &Rc<RunState>, tasks: &mut Join
     Ok(connections)
 }
 
-async fn join_connections(run: &RunState, tasks: &mut JoinSet<()>) {
+async fn join_connection_tasks(run: &RunState, tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             run.tally.borrow_mut().add_failure(&format!("a connection's task ended: {error}"), 1);
@@ -333,7 +333,7 @@ fn build_report(
 
 /// Writes the keys that the workload `shape` reads, if any.
 pub(crate) async fn prefill_keys(workload: &WorkloadSpec, show_progress: bool) -> Result<()> {
-    let Some(kind) = workload.kind.prerequisite() else { return Ok(()) };
+    let Some(kind) = workload.kind.required_prefill() else { return Ok(()) };
     let kind =
         if kind == LoadKind::Fill && !workload.fill_txn_fits_buffer() { LoadKind::FillEach } else { kind };
     let workload =

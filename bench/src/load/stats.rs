@@ -13,7 +13,7 @@ const TEXTS_MAX: usize = 16;
 
 /// Latency percentiles in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Latency {
+pub(crate) struct LatencyPercentiles {
     /// The mean.
     pub(crate) mean: f64,
     /// Median.
@@ -28,7 +28,7 @@ pub(crate) struct Latency {
     pub(crate) max: f64,
 }
 
-impl Latency {
+impl LatencyPercentiles {
     fn from_histogram(histogram: &Histogram<u64>) -> Self {
         if histogram.is_empty() {
             return Self::default();
@@ -60,7 +60,7 @@ pub(crate) struct LastSecondStats {
     /// Successful operations.
     pub(crate) operations: u64,
     /// Their latency.
-    pub(crate) latency: Latency,
+    pub(crate) latency: LatencyPercentiles,
     /// Failures since the start.
     pub(crate) failures: u64,
 }
@@ -107,7 +107,7 @@ impl CallStats {
 
     /// Returns the counts since the last call of this function.
     pub(crate) fn take_last_second(&mut self) -> LastSecondStats {
-        let latency = Latency::from_histogram(&self.last_second);
+        let latency = LatencyPercentiles::from_histogram(&self.last_second);
         self.last_second.reset();
         LastSecondStats {
             operations: std::mem::take(&mut self.operations_second),
@@ -127,8 +127,8 @@ impl CallStats {
     }
 
     /// Latency of the measured calls.
-    pub(crate) fn latency(&self) -> Latency {
-        Latency::from_histogram(&self.total)
+    pub(crate) fn latency(&self) -> LatencyPercentiles {
+        LatencyPercentiles::from_histogram(&self.total)
     }
 
     /// The total number of failures, and the number per error text.

@@ -11,7 +11,7 @@ const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const ERROR_RESPONSE: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 9\r\n\r\nno leader";
 
 /// Responds to the requests of each connection with `responses`, then closes it.
-fn serve<A>(responses: impl Fn() -> A + Send + 'static) -> String
+fn start_fake_server<A>(responses: impl Fn() -> A + Send + 'static) -> String
 where
     A: Iterator<Item = &'static str> + Send + 'static,
 {
@@ -20,13 +20,13 @@ where
     std::thread::spawn(move || {
         for socket in listener.incoming().flatten() {
             let responses = responses();
-            std::thread::spawn(move || respond(&socket, responses));
+            std::thread::spawn(move || write_responses(&socket, responses));
         }
     });
     authority
 }
 
-fn respond(mut socket: &TcpStream, responses: impl Iterator<Item = &'static str>) -> Option<()> {
+fn write_responses(mut socket: &TcpStream, responses: impl Iterator<Item = &'static str>) -> Option<()> {
     let mut input = BufReader::new(socket);
     for response in responses {
         let (mut body, mut line) = (0, String::new());
@@ -45,7 +45,7 @@ fn respond(mut socket: &TcpStream, responses: impl Iterator<Item = &'static str>
     Some(())
 }
 
-fn plan(authority: String, until: EndCondition, rate: Option<f64>) -> LoadPlan {
+fn load_plan(authority: String, until: EndCondition, rate: Option<f64>) -> LoadPlan {
     let endpoints = vec![authority];
     let workload = WorkloadSpec {
         kind: LoadKind::V2Put,
@@ -66,8 +66,8 @@ fn run_blocking(plan: &LoadPlan) -> LoadReport {
 
 #[test]
 fn call_limit_is_met_exactly() {
-    let authority = serve(|| std::iter::repeat(OK_RESPONSE));
-    let report = run_blocking(&plan(authority, EndCondition::Calls(1000), None));
+    let authority = start_fake_server(|| std::iter::repeat(OK_RESPONSE));
+    let report = run_blocking(&load_plan(authority, EndCondition::Calls(1000), None));
     assert_eq!((report.operations, report.calls, report.failures), (1000, 1000, 0));
     assert!(report.latency_us.p50 > 0.0 && report.latency_us.max >= report.latency_us.p99);
 }
@@ -77,7 +77,7 @@ fn connections_are_spread_over_servers() {
     let counts: [Arc<AtomicU64>; 2] = [(); 2].map(|()| Arc::default());
     let endpoints = counts.each_ref().map(|count| {
         let count = Arc::clone(count);
-        serve(move || {
+        start_fake_server(move || {
             let count = Arc::clone(&count);
             std::iter::repeat_with(move || {
                 count.fetch_add(1, Ordering::Relaxed);
@@ -85,7 +85,7 @@ fn connections_are_spread_over_servers() {
             })
         })
     });
-    let mut plan = plan(String::new(), EndCondition::Calls(1000), None);
+    let mut plan = load_plan(String::new(), EndCondition::Calls(1000), None);
     plan.workload.endpoints = endpoints.to_vec();
     let report = run_blocking(&plan);
     assert_eq!((report.operations, report.failures), (1000, 0));
@@ -95,24 +95,24 @@ fn connections_are_spread_over_servers() {
 
 #[test]
 fn refused_calls_are_counted_with_their_reason() {
-    let authority = serve(|| [OK_RESPONSE, ERROR_RESPONSE].into_iter().cycle());
-    let report = run_blocking(&plan(authority, EndCondition::Calls(1000), None));
+    let authority = start_fake_server(|| [OK_RESPONSE, ERROR_RESPONSE].into_iter().cycle());
+    let report = run_blocking(&load_plan(authority, EndCondition::Calls(1000), None));
     assert_eq!(report.operations + report.failures, 1000);
     assert_eq!(report.failure_texts.keys().collect::<Vec<_>>(), ["HTTP 503: no leader"]);
 }
 
 #[test]
 fn closed_connections_end_the_run_with_failures() {
-    let authority = serve(|| std::iter::repeat_n(OK_RESPONSE, 10));
-    let report = run_blocking(&plan(authority, EndCondition::Calls(1000), None));
+    let authority = start_fake_server(|| std::iter::repeat_n(OK_RESPONSE, 10));
+    let report = run_blocking(&load_plan(authority, EndCondition::Calls(1000), None));
     assert_eq!((report.operations, report.failures), (40, 4));
 }
 
 #[test]
 fn open_loop_keeps_rate_and_counts_every_due_call() {
-    let authority = serve(|| std::iter::repeat(OK_RESPONSE));
+    let authority = start_fake_server(|| std::iter::repeat(OK_RESPONSE));
     let until = EndCondition::Elapsed { warm_up: Duration::ZERO, measured: Duration::from_millis(200) };
-    let report = run_blocking(&plan(authority, until, Some(2000.0)));
+    let report = run_blocking(&load_plan(authority, until, Some(2000.0)));
     assert_eq!(report.failures, 0);
     let expect = report.seconds * 2000.0;
     assert!((report.operations as f64 - expect).abs() <= 8.0, "{} of {expect}", report.operations);

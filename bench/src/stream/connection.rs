@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const DELAY_NS_MAX: u64 = 120_000_000_000;
 
 /// The combined progress of all tasks in a scenario.
-pub(super) struct Progress {
+pub(super) struct ScenarioProgress {
     /// Watches that the server has created.
     pub(super) created: Cell<u64>,
     /// Received events.
@@ -37,7 +37,7 @@ pub(super) struct Progress {
     error: RefCell<Option<String>>,
 }
 
-impl Progress {
+impl ScenarioProgress {
     /// Creates an empty progress.
     pub(super) fn new() -> Rc<Self> {
         let delay_ns = Histogram::new_with_bounds(1000, DELAY_NS_MAX, 3)
@@ -53,7 +53,12 @@ impl Progress {
     }
 
     /// Waits until `done` returns true. Fails if a connection breaks, or after the time `max`.
-    pub(super) async fn wait(&self, what: &str, max: Duration, done: impl Fn(&Self) -> bool) -> Result<()> {
+    pub(super) async fn wait_until(
+        &self,
+        what: &str,
+        max: Duration,
+        done: impl Fn(&Self) -> bool,
+    ) -> Result<()> {
         let begin = Instant::now();
         while !done(self) {
             self.check_connections()?;
@@ -68,7 +73,7 @@ impl Progress {
 
     /// Waits until `count` events have arrived, and checks that there are not more.
     pub(super) async fn wait_for_events(&self, count: u64, max: Duration) -> Result<()> {
-        self.wait(&format!("{count} events"), max, |progress| progress.events.get() >= count).await?;
+        self.wait_until(&format!("{count} events"), max, |progress| progress.events.get() >= count).await?;
         ensure!(self.events.get() == count, "{} events, expected {count}", self.events.get());
         Ok(())
     }
@@ -79,7 +84,7 @@ impl Progress {
     }
 
     /// Adds the events of one message.
-    pub(super) fn add_events(&self, events: u64) {
+    pub(super) fn record_event_message(&self, events: u64) {
         self.events.set(self.events.get() + events);
         self.messages.set(self.messages.get() + 1);
     }
@@ -118,7 +123,7 @@ impl StreamConnection {
 
     async fn wait_for_settings(&mut self) -> Result<()> {
         while self.codec.streams_max().is_none() {
-            self.exchange(&mut |_| Ok(())).await.map_err(|WireError(text)| anyhow!(text))?;
+            self.flush_and_read(&mut |_| Ok(())).await.map_err(|WireError(text)| anyhow!(text))?;
         }
         Ok(())
     }
@@ -127,7 +132,7 @@ impl StreamConnection {
     pub(super) fn spawn<T: MessageHandler + 'static>(
         mut self,
         mut handler: T,
-        progress: &Rc<Progress>,
+        progress: &Rc<ScenarioProgress>,
         tasks: &mut JoinSet<()>,
     ) {
         let progress = Rc::clone(progress);
@@ -141,7 +146,7 @@ impl StreamConnection {
                         Err(WireError(format!("stream {stream} ended: {text}")))
                     }
                 };
-                if let Err(WireError(text)) = self.exchange(&mut listen).await {
+                if let Err(WireError(text)) = self.flush_and_read(&mut listen).await {
                     *progress.error.borrow_mut() = Some(text);
                     return;
                 }
@@ -150,7 +155,7 @@ impl StreamConnection {
     }
 
     /// Writes the pending output and reads once.
-    async fn exchange(
+    async fn flush_and_read(
         &mut self,
         listen: &mut impl FnMut(StreamEvent<'_>) -> Result<(), WireError>,
     ) -> Result<(), WireError> {
@@ -158,7 +163,7 @@ impl StreamConnection {
         let (mut reader, mut writer) = self.socket.split();
         self.input.reserve(READ_BYTES);
         loop {
-            let output = self.codec.output();
+            let output = self.codec.output_buffer();
             let got = if output.has_remaining() {
                 tokio::select! {
                     biased;

@@ -6,10 +6,10 @@ use anyhow::Result;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
-use super::connection::Progress;
-use super::measurement::{Goal, Measurement};
+use super::connection::ScenarioProgress;
+use super::measurement::{Measurement, PerformanceGoal};
 use super::meter::{BackgroundPuts, CpuMeter, TargetServer};
-use super::watch::{self, WatchLayout};
+use super::watch::{self, WatchDistribution};
 use crate::call::UnaryClient;
 use crate::load::LoadReport;
 
@@ -29,17 +29,17 @@ pub(crate) const EVENTS_PER_SECOND: &str = "events/s";
 pub(crate) const EVENT_P99: &str = "put to event p99 ms";
 
 /// The scenarios with their names on the command line.
-pub(crate) const SCENARIOS: [(&str, Fanout); 5] = [
-    ("watch-one", Fanout::ONE_KEY),
-    ("watch-one-streams", Fanout::ONE_KEY.with_stream_per_watch()),
-    ("watch-each", Fanout::OWN_KEYS),
-    ("watch-each-calm", Fanout::OWN_KEYS_LOW_RATE),
-    ("watch-each-streams", Fanout::OWN_KEYS.with_stream_per_watch()),
+pub(crate) const SCENARIOS: [(&str, FanoutScenario); 5] = [
+    ("watch-one", FanoutScenario::ONE_KEY),
+    ("watch-one-streams", FanoutScenario::ONE_KEY.with_stream_per_watch()),
+    ("watch-each", FanoutScenario::OWN_KEYS),
+    ("watch-each-calm", FanoutScenario::OWN_KEYS_LOW_RATE),
+    ("watch-each-streams", FanoutScenario::OWN_KEYS.with_stream_per_watch()),
 ];
 
 /// A scenario: the distribution of keys, watches and streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Fanout {
+pub(crate) struct FanoutScenario {
     /// Whether each watch has its own key; otherwise all watch the same one.
     own_keys: bool,
     /// Whether each watch has its own stream; otherwise there is one stream per connection.
@@ -47,7 +47,7 @@ pub(crate) struct Fanout {
     puts_per_second: u64,
 }
 
-impl Fanout {
+impl FanoutScenario {
     /// One key with all watches. All servers can sustain this rate on two cores.
     const ONE_KEY: Self = Self { own_keys: false, own_streams: false, puts_per_second: 50 };
     /// One key per watch.
@@ -67,7 +67,7 @@ impl Fanout {
 
     /// A description of the scenario.
     pub(crate) fn title(self, scale: u64) -> String {
-        let watches = self.layout(scale).count();
+        let watches = self.watch_layout(scale).total_watches();
         let streams = if self.own_streams { watches } else { CONNECTIONS };
         let keys = if self.own_keys { watches } else { 1 };
         let plural = if keys == 1 { "" } else { "s" };
@@ -77,12 +77,12 @@ impl Fanout {
         )
     }
 
-    fn layout(self, scale: u64) -> WatchLayout {
+    fn watch_layout(self, scale: u64) -> WatchDistribution {
         let each = (WATCHES / CONNECTIONS / scale).max(1);
         if self.own_streams {
-            WatchLayout { connections: CONNECTIONS, streams: each, watches: 1 }
+            WatchDistribution { connections: CONNECTIONS, streams: each, watches: 1 }
         } else {
-            WatchLayout { connections: CONNECTIONS, streams: 1, watches: each }
+            WatchDistribution { connections: CONNECTIONS, streams: 1, watches: each }
         }
     }
 
@@ -92,28 +92,41 @@ impl Fanout {
     }
 
     async fn measure_in_local_set(self, target: &TargetServer, scale: u64) -> Result<Vec<Measurement>> {
-        let layout = self.layout(scale);
-        let keys = if self.own_keys { layout.count() } else { 1 };
-        let fan = layout.count() / keys;
-        let (progress, mut tasks) = (Progress::new(), JoinSet::new());
-        watch::create(&target.authority, layout, keys, &progress, &mut tasks).await?;
-        put_and_drain(target, self.puts_per_second, keys, WARM_UP, fan, &progress).await?;
+        let layout = self.watch_layout(scale);
+        let keys = if self.own_keys { layout.total_watches() } else { 1 };
+        let fan = layout.total_watches() / keys;
+        let (progress, mut tasks) = (ScenarioProgress::new(), JoinSet::new());
+        watch::create_watches(&target.authority, layout, keys, &progress, &mut tasks).await?;
+        put_and_wait_for_events(target, self.puts_per_second, keys, WARM_UP, fan, &progress).await?;
 
         progress.records_delays.set(true);
         let before = (progress.events.get(), progress.messages.get());
         let meter = CpuMeter::start(target)?;
-        let puts = put_and_drain(target, self.puts_per_second, keys, DURATION, fan, &progress).await?;
+        let puts =
+            put_and_wait_for_events(target, self.puts_per_second, keys, DURATION, fan, &progress).await?;
         let used = meter.usage()?;
         let events = progress.events.get() - before.0;
         let messages = progress.messages.get() - before.1;
         let delay = progress.delay_ns.borrow();
         let mut figures = vec![
-            Measurement::new(EVENTS_PER_CPU_SECOND, used.per_server_cpu_second(events), Goal::Times(3.0)),
-            Measurement::new(EVENTS_PER_SECOND, events as f64 / used.seconds, Goal::More),
-            Measurement::new("events per message", events as f64 / messages.max(1) as f64, Goal::More),
-            Measurement::new("put to event p50 ms", delay.value_at_quantile(0.5) as f64 / 1e6, Goal::Less),
-            Measurement::new(EVENT_P99, delay.value_at_quantile(0.99) as f64 / 1e6, Goal::Less),
-            Measurement::new("put p99 ms", puts.latency_us.p99 / 1000.0, Goal::Less),
+            Measurement::new(
+                EVENTS_PER_CPU_SECOND,
+                used.per_server_cpu_second(events),
+                PerformanceGoal::Times(3.0),
+            ),
+            Measurement::new(EVENTS_PER_SECOND, events as f64 / used.seconds, PerformanceGoal::More),
+            Measurement::new(
+                "events per message",
+                events as f64 / messages.max(1) as f64,
+                PerformanceGoal::More,
+            ),
+            Measurement::new(
+                "put to event p50 ms",
+                delay.value_at_quantile(0.5) as f64 / 1e6,
+                PerformanceGoal::Less,
+            ),
+            Measurement::new(EVENT_P99, delay.value_at_quantile(0.99) as f64 / 1e6, PerformanceGoal::Less),
+            Measurement::new("put p99 ms", puts.latency_us.p99 / 1000.0, PerformanceGoal::Less),
         ];
         figures.extend(used.measurements());
         Ok(figures)
@@ -121,13 +134,13 @@ impl Fanout {
 }
 
 /// Sends puts for the time `span`, then waits until `fan` watches have received each of them.
-async fn put_and_drain(
+async fn put_and_wait_for_events(
     target: &TargetServer,
     per_second: u64,
     keys: u64,
     span: Duration,
     fan: u64,
-    progress: &Progress,
+    progress: &ScenarioProgress,
 ) -> Result<LoadReport> {
     let mut client = UnaryClient::connect(&target.authority).await?;
     let (received, before) = (progress.events.get(), client.count_keys().await?.revision);

@@ -37,9 +37,9 @@ impl HttpConnection {
     pub(crate) async fn send(&mut self, method: &str, target: &str) -> Result<CallResult> {
         let request = format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host);
         let broken = |WireError(text)| anyhow!(text);
-        self.codec.start(0, request.as_bytes()).map_err(broken)?;
-        while self.codec.output().has_remaining() {
-            self.socket.write_buf(self.codec.output()).await?;
+        self.codec.start_request(0, request.as_bytes()).map_err(broken)?;
+        while self.codec.output_buffer().has_remaining() {
+            self.socket.write_buf(self.codec.output_buffer()).await?;
         }
         let mut finished = Vec::new();
         loop {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The target for a figure.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Goal {
+pub(crate) enum PerformanceGoal {
     /// No target; lower is better.
     Less,
     /// No target; higher is better.
@@ -23,26 +23,26 @@ pub(crate) struct Measurement {
     /// The measured value.
     pub(crate) value: f64,
     /// The target.
-    pub(crate) wanted: Goal,
+    pub(crate) wanted: PerformanceGoal,
 }
 
 impl Measurement {
     /// Creates a figure.
-    pub(crate) fn new(name: &str, value: f64, wanted: Goal) -> Self {
+    pub(crate) fn new(name: &str, value: f64, wanted: PerformanceGoal) -> Self {
         Self { name: name.to_owned(), value, wanted }
     }
 
     /// Whether our `value` reaches the target, compared with the other system's value. `None` if there is no target.
-    pub(crate) fn meets_goal(value: f64, wanted: Goal, other: Option<f64>) -> Option<bool> {
+    pub(crate) fn meets_goal(value: f64, wanted: PerformanceGoal, other: Option<f64>) -> Option<bool> {
         match wanted {
-            Goal::Less | Goal::More => None,
-            Goal::Times(times) => Some(value >= times * other?),
-            Goal::Part(part) => Some(value * part <= other?),
+            PerformanceGoal::Less | PerformanceGoal::More => None,
+            PerformanceGoal::Times(times) => Some(value >= times * other?),
+            PerformanceGoal::Part(part) => Some(value * part <= other?),
         }
     }
 }
 
-impl Goal {
+impl PerformanceGoal {
     /// A short text for the target.
     pub(crate) fn text(self) -> String {
         match self {
@@ -58,14 +58,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goal_is_reached_at_its_exact_limit() {
+    fn measurement_equal_to_target_ratio_meets_goal() {
         let cases = [
-            (30.0, Goal::Times(3.0), Some(10.0), Some(true)),
-            (29.9, Goal::Times(3.0), Some(10.0), Some(false)),
-            (2.0, Goal::Part(5.0), Some(10.0), Some(true)),
-            (2.1, Goal::Part(5.0), Some(10.0), Some(false)),
-            (1.0, Goal::Times(3.0), None, None),
-            (1.0, Goal::Less, Some(2.0), None),
+            (30.0, PerformanceGoal::Times(3.0), Some(10.0), Some(true)),
+            (29.9, PerformanceGoal::Times(3.0), Some(10.0), Some(false)),
+            (2.0, PerformanceGoal::Part(5.0), Some(10.0), Some(true)),
+            (2.1, PerformanceGoal::Part(5.0), Some(10.0), Some(false)),
+            (1.0, PerformanceGoal::Times(3.0), None, None),
+            (1.0, PerformanceGoal::Less, Some(2.0), None),
         ];
         for (value, wanted, other, expect) in cases {
             assert_eq!(Measurement::meets_goal(value, wanted, other), expect, "{value} {wanted:?}");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use tokio::sync::oneshot;
 
-use super::measurement::{Goal, Measurement};
+use super::measurement::{Measurement, PerformanceGoal};
 use crate::load::{self, EndCondition, LoadPlan, LoadReport};
 use crate::proc;
 use crate::workload::{LoadKind, WorkloadSpec};
@@ -87,9 +87,9 @@ impl CpuUsage {
     /// The figures that every scenario shows.
     pub(crate) fn measurements(&self) -> [Measurement; 3] {
         [
-            Measurement::new("server CPU s", self.server_s, Goal::Less),
-            Measurement::new("generator CPU s", self.client_s, Goal::Less),
-            Measurement::new(OTHER_CPU, self.others * 100.0, Goal::Less),
+            Measurement::new("server CPU s", self.server_s, PerformanceGoal::Less),
+            Measurement::new("generator CPU s", self.client_s, PerformanceGoal::Less),
+            Measurement::new(OTHER_CPU, self.others * 100.0, PerformanceGoal::Less),
         ]
     }
 

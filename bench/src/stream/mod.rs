@@ -13,7 +13,9 @@ mod meter;
 pub(crate) mod proxy_watch;
 mod watch;
 
-pub(crate) use self::fanout::{EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, SCENARIOS};
+pub(crate) use self::fanout::{
+    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, FanoutScenario, SCENARIOS,
+};
 pub(crate) use self::http::HttpConnection;
-pub(crate) use self::measurement::{Goal, Measurement};
+pub(crate) use self::measurement::{Measurement, PerformanceGoal};
 pub(crate) use self::meter::{CpuMeter, OTHER_CPU, TargetServer};

@@ -7,10 +7,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
-use super::connection::Progress;
-use super::measurement::{Goal, Measurement};
+use super::connection::ScenarioProgress;
+use super::measurement::{Measurement, PerformanceGoal};
 use super::meter::{CpuMeter, TargetServer};
-use super::watch::{self, WatchLayout};
+use super::watch::{self, WatchDistribution};
 use crate::call::UnaryClient;
 use crate::proc;
 use crate::wire::protobuf as pb;
@@ -31,29 +31,41 @@ pub(crate) async fn measure(
 ) -> Result<Vec<Measurement>> {
     let (streams, watches) =
         if own_streams { (WATCHES / CONNECTIONS, 1) } else { (1, WATCHES / CONNECTIONS) };
-    let layout = WatchLayout { connections: CONNECTIONS, streams, watches };
+    let layout = WatchDistribution { connections: CONNECTIONS, streams, watches };
     let measuring = async {
-        let (progress, mut tasks) = (Progress::new(), JoinSet::new());
+        let (progress, mut tasks) = (ScenarioProgress::new(), JoinSet::new());
         let meter = CpuMeter::start(proxy)?;
-        watch::create(&proxy.authority, layout, 0, &progress, &mut tasks).await?;
+        watch::create_watches(&proxy.authority, layout, 0, &progress, &mut tasks).await?;
         let creation = meter.usage()?;
         let mut client = UnaryClient::connect_for_method(member, "/etcdserverpb.KV/Put").await?;
         let (meter, mut pace) = (CpuMeter::start(proxy)?, tokio::time::interval(PUT_INTERVAL));
         for number in 1..=PUTS {
             pace.tick().await;
             let mut put = Vec::new();
-            pb::put_bytes(&mut put, 1, &watch::key('l', number));
-            pb::put_bytes(&mut put, 2, &[b'v'; VALUE_BYTES]);
+            pb::put_bytes_field(&mut put, 1, &watch::numbered_key('l', number));
+            pb::put_bytes_field(&mut put, 2, &[b'v'; VALUE_BYTES]);
             client.call(&put).await?;
             // So a slow proxy cannot save time by sending several events in one message.
             progress.wait_for_events(number * WATCHES, DRAIN_TIMEOUT).await?;
         }
         let events = meter.usage()?;
         Ok(vec![
-            Measurement::new("watches at the member", watcher_count(member).await?, Goal::Less),
-            Measurement::new("CPU µs per event", events.server_s * 1e6 / (PUTS * WATCHES) as f64, Goal::Less),
-            Measurement::new("CPU µs per creation", creation.server_s * 1e6 / WATCHES as f64, Goal::Less),
-            Measurement::new("peak RSS MiB", proc::memory(proxy.pid)?.peak_kib as f64 / 1024.0, Goal::Less),
+            Measurement::new("watches at the member", watcher_count(member).await?, PerformanceGoal::Less),
+            Measurement::new(
+                "CPU µs per event",
+                events.server_s * 1e6 / (PUTS * WATCHES) as f64,
+                PerformanceGoal::Less,
+            ),
+            Measurement::new(
+                "CPU µs per creation",
+                creation.server_s * 1e6 / WATCHES as f64,
+                PerformanceGoal::Less,
+            ),
+            Measurement::new(
+                "peak RSS MiB",
+                proc::memory_usage(proxy.pid)?.peak_kib as f64 / 1024.0,
+                PerformanceGoal::Less,
+            ),
         ])
     };
     LocalSet::new().run_until(measuring).await

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tokio::task::JoinSet;
 
-use super::connection::{MessageHandler, Progress, StreamConnection};
+use super::connection::{MessageHandler, ScenarioProgress, StreamConnection};
 use crate::wire::duplex::{StreamCodec, StreamNumber};
 use crate::wire::{WireError, protobuf as pb};
 use crate::workload::monotonic_ns;
@@ -19,7 +19,7 @@ const PENDING_CREATES_MAX: usize = 1000;
 
 /// The distribution of watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct WatchLayout {
+pub(super) struct WatchDistribution {
     /// Number of connections.
     pub(super) connections: u64,
     /// Streams per connection.
@@ -28,15 +28,15 @@ pub(super) struct WatchLayout {
     pub(super) watches: u64,
 }
 
-impl WatchLayout {
+impl WatchDistribution {
     /// The total number of watches.
-    pub(super) fn count(self) -> u64 {
+    pub(super) fn total_watches(self) -> u64 {
         self.connections * self.streams * self.watches
     }
 }
 
 /// A watch and the last event that it received.
-struct Watch {
+struct WatchState {
     key: Vec<u8>,
     is_range: bool,
     last_revision: u64,
@@ -45,25 +45,25 @@ struct Watch {
 
 /// The watches of one connection.
 struct WatchReceiver {
-    progress: Rc<Progress>,
-    streams: Vec<Vec<Watch>>,
+    progress: Rc<ScenarioProgress>,
+    streams: Vec<Vec<WatchState>>,
     /// The number of requested and of created watches per stream.
     requested: Vec<usize>,
     created: Vec<usize>,
 }
 
 /// The key with this number, in the load generator's format with eight bytes.
-pub(super) fn key(letter: char, number: u64) -> Vec<u8> {
+pub(super) fn numbered_key(letter: char, number: u64) -> Vec<u8> {
     format!("{letter}{number:07}").into_bytes()
 }
 
 /// Connects, requests all watches, and waits until they are created. Watch number `n` watches key `n` modulo `keys`,
 /// or all keys from `l` to `m` if `keys` is zero.
-pub(super) async fn create(
+pub(super) async fn create_watches(
     authority: &str,
-    layout: WatchLayout,
+    layout: WatchDistribution,
     keys: u64,
-    progress: &Rc<Progress>,
+    progress: &Rc<ScenarioProgress>,
     tasks: &mut JoinSet<()>,
 ) -> Result<()> {
     let mut number = 0;
@@ -72,8 +72,10 @@ pub(super) async fn create(
             StreamConnection::connect(authority, layout.streams as usize).await.context("a connection")?;
         let mut streams = Vec::new();
         for _ in 0..layout.streams {
-            connection.codec.open(WATCH);
-            streams.push((number..number + layout.watches).map(|number| Watch::new(keys, number)).collect());
+            connection.codec.open_stream(WATCH);
+            streams.push(
+                (number..number + layout.watches).map(|number| WatchState::new(keys, number)).collect(),
+            );
             number += layout.watches;
         }
         let receiver = WatchReceiver::new(progress, streams);
@@ -82,26 +84,28 @@ pub(super) async fn create(
         tokio::task::yield_now().await;
     }
     progress
-        .wait("creating watches", CREATE_TIMEOUT, |progress| progress.created.get() >= layout.count())
+        .wait_until("creating watches", CREATE_TIMEOUT, |progress| {
+            progress.created.get() >= layout.total_watches()
+        })
         .await
 }
 
-impl Watch {
+impl WatchState {
     fn new(keys: u64, number: u64) -> Self {
         let is_range = keys == 0;
-        let key = if is_range { b"l".to_vec() } else { key('k', number % keys) };
+        let key = if is_range { b"l".to_vec() } else { numbered_key('k', number % keys) };
         Self { key, is_range, last_revision: 0, last_key: Vec::new() }
     }
 
     /// The WatchRequest that creates it.
-    fn request(&self) -> Vec<u8> {
+    fn encode_create_request(&self) -> Vec<u8> {
         let mut create = Vec::new();
-        pb::put_bytes(&mut create, 1, &self.key);
+        pb::put_bytes_field(&mut create, 1, &self.key);
         if self.is_range {
-            pb::put_bytes(&mut create, 2, b"m");
+            pb::put_bytes_field(&mut create, 2, b"m");
         }
         let mut request = Vec::new();
-        pb::put_bytes(&mut request, 1, &create);
+        pb::put_bytes_field(&mut request, 1, &create);
         request
     }
 
@@ -130,7 +134,7 @@ impl Watch {
 }
 
 impl WatchReceiver {
-    fn new(progress: &Rc<Progress>, streams: Vec<Vec<Watch>>) -> Self {
+    fn new(progress: &Rc<ScenarioProgress>, streams: Vec<Vec<WatchState>>) -> Self {
         let none = vec![0; streams.len()];
         Self { progress: Rc::clone(progress), streams, requested: none.clone(), created: none }
     }
@@ -140,13 +144,13 @@ impl MessageHandler for WatchReceiver {
     fn on_message(&mut self, stream: StreamNumber, message: &[u8]) -> Result<(), WireError> {
         let (mut id, mut created, mut canceled, mut events) = (0, false, false, 0);
         let watches = self.streams.get_mut(stream).ok_or_else(|| WireError("an unknown stream".into()))?;
-        for (field, value) in pb::Fields::new(message) {
+        for (field, value) in pb::FieldIter::new(message) {
             match (field, value) {
-                (2, pb::Value::Number(number)) => id = number as usize,
-                (3, pb::Value::Number(number)) => created = number != 0,
-                (4, pb::Value::Number(number)) => canceled = number != 0,
+                (2, pb::FieldValue::Number(number)) => id = number as usize,
+                (3, pb::FieldValue::Number(number)) => created = number != 0,
+                (4, pb::FieldValue::Number(number)) => canceled = number != 0,
                 // Fields are in order, so the id is already known.
-                (11, pb::Value::Bytes(event)) => {
+                (11, pb::FieldValue::Bytes(event)) => {
                     let watch =
                         watches.get_mut(id).ok_or_else(|| WireError(format!("an unknown watch {id}")))?;
                     self.progress.record_event(watch, event)?;
@@ -156,7 +160,7 @@ impl MessageHandler for WatchReceiver {
             }
         }
         if canceled {
-            let reason = pb::message_fields(message, 6).next().unwrap_or_default();
+            let reason = pb::length_delimited_fields(message, 6).next().unwrap_or_default();
             return Err(WireError(format!("watch {id} was canceled: {}", reason.escape_ascii())));
         }
         if created {
@@ -164,7 +168,7 @@ impl MessageHandler for WatchReceiver {
             self.progress.created.set(self.progress.created.get() + 1);
         }
         if events > 0 {
-            self.progress.add_events(events);
+            self.progress.record_event_message(events);
         }
         Ok(())
     }
@@ -173,22 +177,22 @@ impl MessageHandler for WatchReceiver {
         let counts = self.requested.iter_mut().zip(&self.created);
         for (stream, (watches, (requested, created))) in self.streams.iter().zip(counts).enumerate() {
             while *requested < watches.len() && *requested - created < PENDING_CREATES_MAX {
-                codec.send(stream, &watches[*requested].request());
+                codec.send(stream, &watches[*requested].encode_create_request());
                 *requested += 1;
             }
         }
     }
 }
 
-impl Progress {
-    fn record_event(&self, watch: &mut Watch, event: &[u8]) -> Result<(), WireError> {
-        let pair = pb::message_fields(event, 2).next().unwrap_or_default();
+impl ScenarioProgress {
+    fn record_event(&self, watch: &mut WatchState, event: &[u8]) -> Result<(), WireError> {
+        let pair = pb::length_delimited_fields(event, 2).next().unwrap_or_default();
         let (mut key, mut revision, mut value) = (&[][..], 0, &[][..]);
-        for field in pb::Fields::new(pair) {
+        for field in pb::FieldIter::new(pair) {
             match field {
-                (1, pb::Value::Bytes(bytes)) => key = bytes,
-                (3, pb::Value::Number(number)) => revision = number,
-                (5, pb::Value::Bytes(bytes)) => value = bytes,
+                (1, pb::FieldValue::Bytes(bytes)) => key = bytes,
+                (3, pb::FieldValue::Number(number)) => revision = number,
+                (5, pb::FieldValue::Bytes(bytes)) => value = bytes,
                 _ => {}
             }
         }
@@ -207,25 +211,25 @@ impl Progress {
 mod tests {
     use super::*;
 
-    fn event(key: &[u8], revision: u64) -> Vec<u8> {
+    fn encode_event_response(key: &[u8], revision: u64) -> Vec<u8> {
         let (mut pair, mut event, mut message) = (Vec::new(), Vec::new(), Vec::new());
-        pb::put_bytes(&mut pair, 1, key);
-        pb::put_number(&mut pair, 3, revision);
-        pb::put_bytes(&mut event, 2, &pair);
-        pb::put_number(&mut message, 2, 1);
-        pb::put_bytes(&mut message, 11, &event);
+        pb::put_bytes_field(&mut pair, 1, key);
+        pb::put_varint_field(&mut pair, 3, revision);
+        pb::put_bytes_field(&mut event, 2, &pair);
+        pb::put_varint_field(&mut message, 2, 1);
+        pb::put_bytes_field(&mut message, 11, &event);
         message
     }
 
     #[test]
     fn duplicate_reordered_and_foreign_events_are_refused() {
         let check = |messages: &[(&[u8], u64)]| {
-            let progress = Progress::new();
-            let streams = vec![vec![Watch::new(2, 0), Watch::new(2, 1)]];
+            let progress = ScenarioProgress::new();
+            let streams = vec![vec![WatchState::new(2, 0), WatchState::new(2, 1)]];
             let mut receiver = WatchReceiver::new(&progress, streams);
-            let received = messages
-                .iter()
-                .try_for_each(|(key, revision)| receiver.on_message(0, &event(key, *revision)));
+            let received = messages.iter().try_for_each(|(key, revision)| {
+                receiver.on_message(0, &encode_event_response(key, *revision))
+            });
             received.map(|()| progress.events.get()).map_err(|WireError(text)| text)
         };
         assert_eq!(check(&[(b"k0000001", 5), (b"k0000001", 7)]), Ok(2));

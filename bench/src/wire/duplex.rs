@@ -14,7 +14,7 @@ use bytes::{Buf as _, BufMut as _, BytesMut};
 use super::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, Frame, GOAWAY, HEADERS,
     INITIAL_WINDOW_SIZE, MAX_CONCURRENT_STREAMS, MAX_FRAME_SIZE, PING, PUSH_PROMISE, RST_STREAM, SETTINGS,
-    WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, protocol_error, write_frame_head,
+    WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, protocol_error, read_u32_be, write_frame_head,
     write_preface, write_window_update,
 };
 use super::{WireError, grpc, hpack};
@@ -37,7 +37,7 @@ pub(crate) enum StreamEvent<'a> {
 }
 
 #[derive(Default)]
-struct Stream {
+struct StreamState {
     send_window: i64,
     /// Frame payload that waits for the flow-control window.
     unsent: BytesMut,
@@ -50,8 +50,8 @@ struct Stream {
 /// One HTTP/2 connection with gRPC streams.
 pub(crate) struct StreamCodec {
     authority: String,
-    output: BytesMut,
-    streams: Vec<Stream>,
+    output_buffer: BytesMut,
+    streams: Vec<StreamState>,
     /// Streams with unsent data, in the order in which they started to wait.
     waiting: VecDeque<StreamNumber>,
     send_window: i64,
@@ -64,11 +64,11 @@ pub(crate) struct StreamCodec {
 impl StreamCodec {
     /// Creates a connection to `authority` without streams.
     pub(crate) fn new(authority: &str) -> Self {
-        let mut output = BytesMut::with_capacity(64 << 10);
-        write_preface(&mut output);
+        let mut output_buffer = BytesMut::with_capacity(64 << 10);
+        write_preface(&mut output_buffer);
         Self {
             authority: authority.to_owned(),
-            output,
+            output_buffer,
             streams: Vec::new(),
             waiting: VecDeque::new(),
             send_window: i64::from(WINDOW_BYTES_INITIAL),
@@ -85,13 +85,13 @@ impl StreamCodec {
     }
 
     /// Opens a stream for the method `path`, for example `/etcdserverpb.Watch/Watch`.
-    pub(crate) fn open(&mut self, path: &str) -> StreamNumber {
+    pub(crate) fn open_stream(&mut self, path: &str) -> StreamNumber {
         let number = self.streams.len();
         let block = header_block(&self.authority, path);
-        write_frame_head(&mut self.output, block.len(), HEADERS, END_HEADERS, stream_id(number));
-        self.output.put_slice(&block);
+        write_frame_head(&mut self.output_buffer, block.len(), HEADERS, END_HEADERS, stream_id(number));
+        self.output_buffer.put_slice(&block);
         let send_window = i64::from(self.peer_stream_window);
-        self.streams.push(Stream { send_window, ..Stream::default() });
+        self.streams.push(StreamState { send_window, ..StreamState::default() });
         number
     }
 
@@ -107,8 +107,8 @@ impl StreamCodec {
     }
 
     /// The data to send. The caller removes what it has written.
-    pub(crate) fn output(&mut self) -> &mut BytesMut {
-        &mut self.output
+    pub(crate) fn output_buffer(&mut self) -> &mut BytesMut {
+        &mut self.output_buffer
     }
 
     /// Processes received data, and calls `listen` for each message and ended stream.
@@ -137,8 +137,8 @@ impl StreamCodec {
                 if len == 0 {
                     break;
                 }
-                write_frame_head(&mut self.output, len, DATA, 0, stream_id(number));
-                self.output.put_slice(&stream.unsent[..len]);
+                write_frame_head(&mut self.output_buffer, len, DATA, 0, stream_id(number));
+                self.output_buffer.put_slice(&stream.unsent[..len]);
                 stream.unsent.advance(len);
                 stream.send_window -= len as i64;
                 self.send_window -= len as i64;
@@ -177,18 +177,18 @@ impl StreamCodec {
             }
             CONTINUATION => return Err(protocol_error("an unexpected CONTINUATION frame")),
             RST_STREAM => {
-                let code = be32(frame.payload);
+                let code = read_u32_be(frame.payload);
                 let text = format!("stream reset by the server, code {code}");
                 self.end_stream(frame.stream, Some(text), listen)?;
             }
             SETTINGS if frame.flags & ACK == 0 => self.on_settings(frame),
             PING if frame.flags & ACK == 0 => {
-                write_frame_head(&mut self.output, frame.payload.len(), PING, ACK, 0);
-                self.output.put_slice(frame.payload);
+                write_frame_head(&mut self.output_buffer, frame.payload.len(), PING, ACK, 0);
+                self.output_buffer.put_slice(frame.payload);
             }
             GOAWAY => return Err(frame.goaway_error()),
             WINDOW_UPDATE => {
-                let more = i64::from(be32(frame.payload) & WINDOW_BYTES_MAX);
+                let more = i64::from(read_u32_be(frame.payload) & WINDOW_BYTES_MAX);
                 match stream_number(frame.stream) {
                     None => self.send_window += more,
                     Some(number) => {
@@ -222,7 +222,7 @@ impl StreamCodec {
             }
         }
         self.peer_streams_max = Some(streams_max);
-        write_frame_head(&mut self.output, 0, SETTINGS, ACK, 0);
+        write_frame_head(&mut self.output_buffer, 0, SETTINGS, ACK, 0);
         self.flush();
     }
 
@@ -234,7 +234,7 @@ impl StreamCodec {
         let bytes = frame.payload.len() as u32;
         self.received_unreported += bytes;
         if self.received_unreported > REPORT_BYTES {
-            write_window_update(&mut self.output, 0, self.received_unreported);
+            write_window_update(&mut self.output_buffer, 0, self.received_unreported);
             self.received_unreported = 0;
         }
         let data = frame.unpadded_payload().ok_or_else(|| protocol_error("bad padding of a DATA frame"))?;
@@ -243,7 +243,7 @@ impl StreamCodec {
             self.streams.get_mut(number).ok_or_else(|| protocol_error("data on an unknown stream"))?;
         stream.received_unreported += bytes;
         if stream.received_unreported > REPORT_BYTES {
-            write_window_update(&mut self.output, frame.stream, stream.received_unreported);
+            write_window_update(&mut self.output_buffer, frame.stream, stream.received_unreported);
             stream.received_unreported = 0;
         }
         if stream.partial.is_empty() {
@@ -294,7 +294,7 @@ fn for_each_message(
 ) -> Result<usize, WireError> {
     let mut at = 0;
     while let Some((&[flag, a, b, c, d], rest)) = bytes[at..].split_first_chunk::<{ grpc::PREFIX_BYTES }>() {
-        let len = be32(&[a, b, c, d]) as usize;
+        let len = read_u32_be(&[a, b, c, d]) as usize;
         if flag != 0 {
             return Err(protocol_error("a compressed message"));
         }
@@ -330,7 +330,7 @@ fn header_block(authority: &str, path: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> BytesMut {
+    fn encode_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> BytesMut {
         let mut out = BytesMut::new();
         write_frame_head(&mut out, payload.len(), kind, flags, stream);
         out.put_slice(payload);
@@ -344,13 +344,13 @@ mod tests {
     fn codec_with_streams(streams: usize) -> StreamCodec {
         let mut duplex = StreamCodec::new("127.0.0.1:2379");
         for _ in 0..streams {
-            duplex.open("/etcdserverpb.Watch/Watch");
+            duplex.open_stream("/etcdserverpb.Watch/Watch");
         }
-        duplex.output.clear();
+        duplex.output_buffer.clear();
         duplex
     }
 
-    fn receive_all(duplex: &mut StreamCodec, input: &mut BytesMut) -> Result<Vec<String>, WireError> {
+    fn receive_all_events(duplex: &mut StreamCodec, input: &mut BytesMut) -> Result<Vec<String>, WireError> {
         let mut received = Vec::new();
         duplex.receive(input, &mut |what| {
             received.push(match what {
@@ -370,10 +370,10 @@ mod tests {
     fn messages_are_decoded_across_any_frame_split() {
         let body = [grpc_frame(b"one"), grpc_frame(b""), grpc_frame(b"three")].concat();
         for cut in 0..body.len() {
-            let mut input = frame(HEADERS, END_HEADERS, 3, &[0x88]);
-            input.extend_from_slice(&frame(DATA, 0, 3, &body[..cut]));
-            input.extend_from_slice(&frame(DATA, 0, 3, &body[cut..]));
-            let received = receive_all(&mut codec_with_streams(2), &mut input).expect("well formed");
+            let mut input = encode_frame(HEADERS, END_HEADERS, 3, &[0x88]);
+            input.extend_from_slice(&encode_frame(DATA, 0, 3, &body[..cut]));
+            input.extend_from_slice(&encode_frame(DATA, 0, 3, &body[cut..]));
+            let received = receive_all_events(&mut codec_with_streams(2), &mut input).expect("well formed");
             assert_eq!(received, ["1: one", "1: ", "1: three"]);
             assert!(input.is_empty());
         }
@@ -382,11 +382,11 @@ mod tests {
     #[test]
     fn stream_end_is_reported_once_with_reason() {
         let mut duplex = codec_with_streams(2);
-        let mut input = frame(RST_STREAM, 0, 3, &7u32.to_be_bytes());
-        input.extend_from_slice(&frame(RST_STREAM, 0, 3, &7u32.to_be_bytes()));
+        let mut input = encode_frame(RST_STREAM, 0, 3, &7u32.to_be_bytes());
+        input.extend_from_slice(&encode_frame(RST_STREAM, 0, 3, &7u32.to_be_bytes()));
         let trailers = b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x0bno%20leader";
-        input.extend_from_slice(&frame(HEADERS, END_HEADERS | END_STREAM, 1, trailers));
-        let received = receive_all(&mut duplex, &mut input).expect("well formed");
+        input.extend_from_slice(&encode_frame(HEADERS, END_HEADERS | END_STREAM, 1, trailers));
+        let received = receive_all_events(&mut duplex, &mut input).expect("well formed");
         assert_eq!(
             received,
             ["1 ends: stream reset by the server, code 7", "0 ends: UNAVAILABLE: no leader"]
@@ -398,26 +398,26 @@ mod tests {
         let mut duplex = codec_with_streams(2);
         let sent = |duplex: &mut StreamCodec| {
             let mut bytes = 0;
-            while let Some(frame) = Frame::parse(&duplex.output).expect("well formed") {
+            while let Some(frame) = Frame::parse(&duplex.output_buffer).expect("well formed") {
                 bytes += if frame.kind == DATA { frame.payload.len() } else { 0 };
                 let whole = frame.encoded_len();
-                duplex.output.advance(whole);
+                duplex.output_buffer.advance(whole);
             }
             bytes
         };
         duplex.send(0, &vec![7; 60_000]);
         duplex.send(1, &vec![7; 60_000]);
         assert_eq!(sent(&mut duplex), 65_535);
-        let mut input = frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
-        receive_all(&mut duplex, &mut input).expect("well formed");
+        let mut input = encode_frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
+        receive_all_events(&mut duplex, &mut input).expect("well formed");
         assert_eq!(sent(&mut duplex), 120_010 - 65_535);
         duplex.send(1, &vec![7; 20_000]);
         assert_eq!(sent(&mut duplex), 5525, "the connection's window is what is left of it");
-        let mut input = frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
-        receive_all(&mut duplex, &mut input).expect("well formed");
+        let mut input = encode_frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
+        receive_all_events(&mut duplex, &mut input).expect("well formed");
         assert_eq!(sent(&mut duplex), 5, "the stream's window is used up");
-        let mut input = frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0x86, 0xa0]);
-        receive_all(&mut duplex, &mut input).expect("well formed");
+        let mut input = encode_frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0x86, 0xa0]);
+        receive_all_events(&mut duplex, &mut input).expect("well formed");
         assert_eq!(sent(&mut duplex), 20_005 - 5530);
         assert_eq!(duplex.streams_max(), Some(usize::MAX));
     }
@@ -425,13 +425,13 @@ mod tests {
     #[test]
     fn unsupported_frames_end_the_connection() {
         let cases: [(&str, BytesMut); 4] = [
-            ("goaway", frame(GOAWAY, 0, 0, &[0; 8])),
-            ("an unknown stream", frame(DATA, 0, 5, b"")),
-            ("push", frame(PUSH_PROMISE, END_HEADERS, 2, &[0; 8])),
-            ("compressed", frame(DATA, 0, 1, b"\x01\0\0\0\0")),
+            ("goaway", encode_frame(GOAWAY, 0, 0, &[0; 8])),
+            ("an unknown stream", encode_frame(DATA, 0, 5, b"")),
+            ("push", encode_frame(PUSH_PROMISE, END_HEADERS, 2, &[0; 8])),
+            ("compressed", encode_frame(DATA, 0, 1, b"\x01\0\0\0\0")),
         ];
         for (name, mut input) in cases {
-            assert!(receive_all(&mut codec_with_streams(1), &mut input).is_err(), "{name}");
+            assert!(receive_all_events(&mut codec_with_streams(1), &mut input).is_err(), "{name}");
         }
     }
 }

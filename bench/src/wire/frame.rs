@@ -38,9 +38,9 @@ pub(super) const MAX_FRAME_SIZE: u16 = 5;
 
 /// A hash function for stream ids, which are small odd numbers: a multiplication distributes them well enough.
 #[derive(Default)]
-pub(super) struct StreamHasher(u64);
+pub(super) struct StreamIdHasher(u64);
 
-impl Hasher for StreamHasher {
+impl Hasher for StreamIdHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -69,12 +69,12 @@ impl<'a> Frame<'a> {
     pub(super) fn parse(input: &'a [u8]) -> Result<Option<Self>, WireError> {
         let Some((head, rest)) = input.split_first_chunk() else { return Ok(None) };
         let [a, b, c, kind, flags, stream @ ..]: &[u8; FRAME_HEAD_BYTES] = head;
-        let len = be32(&[0, *a, *b, *c]) as usize;
+        let len = read_u32_be(&[0, *a, *b, *c]) as usize;
         if len > FRAME_BYTES_MAX {
             return Err(protocol_error("a frame is larger than allowed: is this an HTTP/2 server?"));
         }
         let Some(payload) = rest.get(..len) else { return Ok(None) };
-        Ok(Some(Self { kind: *kind, flags: *flags, stream: be32(stream) & WINDOW_BYTES_MAX, payload }))
+        Ok(Some(Self { kind: *kind, flags: *flags, stream: read_u32_be(stream) & WINDOW_BYTES_MAX, payload }))
     }
 
     /// Its size including the header.
@@ -99,12 +99,12 @@ impl<'a> Frame<'a> {
     pub(super) fn settings(&self) -> impl Iterator<Item = (u16, u32)> + use<'a> {
         self.payload
             .chunks_exact(6)
-            .map(|setting| (u16::from_be_bytes([setting[0], setting[1]]), be32(&setting[2..])))
+            .map(|setting| (u16::from_be_bytes([setting[0], setting[1]]), read_u32_be(&setting[2..])))
     }
 
     /// The error for a GOAWAY frame.
     pub(super) fn goaway_error(&self) -> WireError {
-        let code = self.payload.get(4..).map_or(0, be32);
+        let code = self.payload.get(4..).map_or(0, read_u32_be);
         WireError(format!("the server ends the connection, GOAWAY code {code}"))
     }
 }
@@ -132,7 +132,7 @@ pub(super) fn protocol_error(text: &str) -> WireError {
 }
 
 /// The first four bytes as a number; zero when there are fewer.
-pub(super) fn be32(bytes: &[u8]) -> u32 {
+pub(super) fn read_u32_be(bytes: &[u8]) -> u32 {
     bytes.first_chunk().map_or(0, |four| u32::from_be_bytes(*four))
 }
 

@@ -13,7 +13,7 @@ pub(crate) fn message_prefix(len: u32) -> [u8; PREFIX_BYTES] {
 ///
 /// `None` if the body is not exactly one uncompressed message, for example a proxy's error page or a truncated
 /// response.
-pub(crate) fn unframe(body: &[u8]) -> Option<&[u8]> {
+pub(crate) fn strip_length_prefix(body: &[u8]) -> Option<&[u8]> {
     let (head, message) = body.split_first_chunk::<PREFIX_BYTES>()?;
     let [0, a, b, c, d] = *head else { return None };
     (u32::from_be_bytes([a, b, c, d]) as usize == message.len()).then_some(message)
@@ -50,18 +50,18 @@ mod tests {
     #[test]
     fn unframe_accepts_exactly_one_message() {
         let mut body = message_prefix(3).to_vec();
-        assert_eq!(unframe(&body), None, "a prefix without a message is accepted");
+        assert_eq!(strip_length_prefix(&body), None, "a prefix without a message is accepted");
         body.extend_from_slice(b"abc");
-        assert_eq!(unframe(&body), Some(&b"abc"[..]));
+        assert_eq!(strip_length_prefix(&body), Some(&b"abc"[..]));
         body.push(b'd');
-        assert_eq!(unframe(&body), None, "bytes after the message are accepted");
-        assert_eq!(unframe(b"\x01\0\0\0\0"), None, "compressed");
-        assert_eq!(unframe(b"\0\0\0\0\0"), Some(&b""[..]));
-        assert_eq!(unframe(b"\0\0\0"), None);
+        assert_eq!(strip_length_prefix(&body), None, "bytes after the message are accepted");
+        assert_eq!(strip_length_prefix(b"\x01\0\0\0\0"), None, "compressed");
+        assert_eq!(strip_length_prefix(b"\0\0\0\0\0"), Some(&b""[..]));
+        assert_eq!(strip_length_prefix(b"\0\0\0"), None);
     }
 
     #[test]
-    fn statuses_have_names() {
+    fn status_codes_map_to_grpc_names() {
         assert_eq!(status_name("14"), "UNAVAILABLE");
         assert_eq!(status_name("99"), "unknown status");
         assert_eq!(status_name("x"), "unknown status");

@@ -44,7 +44,7 @@ impl Http1Codec {
         }
     }
 
-    fn on_head(&mut self, head: &[u8]) -> Result<(), WireError> {
+    fn on_response_head(&mut self, head: &[u8]) -> Result<(), WireError> {
         let head = str::from_utf8(head).map_err(|_| protocol_error("a response head is not text"))?;
         let mut lines = head.split("\r\n");
         let status =
@@ -83,7 +83,11 @@ impl Http1Codec {
     }
 
     /// Processes the next part of the input; `Ok(false)` if more bytes are needed.
-    fn step(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<bool, WireError> {
+    fn parse_next_part(
+        &mut self,
+        input: &mut BytesMut,
+        finished: &mut Vec<CallResult>,
+    ) -> Result<bool, WireError> {
         match self.state {
             ParseState::Head => {
                 let Some(len) = find_bytes(input, b"\r\n\r\n") else {
@@ -93,13 +97,13 @@ impl Http1Codec {
                     return Ok(false);
                 };
                 let head = input.split_to(len + 4);
-                self.on_head(&head)?;
+                self.on_response_head(&head)?;
                 if self.state == ParseState::Body(0) {
-                    self.finish(finished);
+                    self.finish_call(finished);
                 }
             }
             ParseState::Body(want) => match self.read_body(input, want) {
-                0 => self.finish(finished),
+                0 => self.finish_call(finished),
                 left => {
                     self.state = ParseState::Body(left);
                     return Ok(false);
@@ -131,14 +135,14 @@ impl Http1Codec {
             ParseState::Trailers => {
                 let Some(line) = take_line(input) else { return Ok(false) };
                 if line.is_empty() {
-                    self.finish(finished);
+                    self.finish_call(finished);
                 }
             }
         }
         Ok(true)
     }
 
-    fn finish(&mut self, finished: &mut Vec<CallResult>) {
+    fn finish_call(&mut self, finished: &mut Vec<CallResult>) {
         let failure = (!(200..300).contains(&self.status)).then(|| {
             let body = String::from_utf8_lossy(&self.body);
             format!("HTTP {}: {}", self.status, body.chars().take(120).collect::<String>().trim())
@@ -149,7 +153,7 @@ impl Http1Codec {
 }
 
 impl UnaryCodec for Http1Codec {
-    fn start(&mut self, _slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
+    fn start_request(&mut self, _slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
         self.body.clear();
         self.body_bytes = 0;
         self.output.extend_from_slice(message);
@@ -157,15 +161,15 @@ impl UnaryCodec for Http1Codec {
     }
 
     fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<(), WireError> {
-        while !input.is_empty() && self.step(input, finished)? {}
+        while !input.is_empty() && self.parse_next_part(input, finished)? {}
         Ok(())
     }
 
-    fn body(&self, _slot: ClientIndex) -> &[u8] {
+    fn response_body(&self, _slot: ClientIndex) -> &[u8] {
         &self.body
     }
 
-    fn output(&mut self) -> &mut BytesMut {
+    fn output_buffer(&mut self) -> &mut BytesMut {
         &mut self.output
     }
 }
@@ -193,14 +197,14 @@ mod tests {
     fn assert_parses(text: &str, body: &str, failure: Option<&str>) {
         for cut in 0..text.len() {
             let mut http1 = Http1Codec::new(1024);
-            http1.start(0, b"GET / HTTP/1.1\r\n\r\n").expect("always");
+            http1.start_request(0, b"GET / HTTP/1.1\r\n\r\n").expect("always");
             let (mut input, mut finished) = (BytesMut::from(&text.as_bytes()[..cut]), Vec::new());
             http1.receive(&mut input, &mut finished).expect("well formed");
             assert!(finished.is_empty(), "{text:?} cut at {cut}");
             input.extend_from_slice(&text.as_bytes()[cut..]);
             http1.receive(&mut input, &mut finished).expect("well formed");
             assert_eq!(finished.len(), 1, "{text:?} cut at {cut}");
-            assert_eq!(http1.body(0), body.as_bytes());
+            assert_eq!(http1.response_body(0), body.as_bytes());
             assert_eq!(finished[0].failure.as_deref(), failure);
             assert!(input.is_empty());
         }

@@ -15,8 +15,8 @@ use bytes::{Buf as _, BufMut as _, BytesMut};
 use super::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, Frame, GOAWAY, HEADER_TABLE_SIZE,
     HEADERS, INITIAL_WINDOW_SIZE, MAX_CONCURRENT_STREAMS, MAX_FRAME_SIZE, PING, PUSH_PROMISE, RST_STREAM,
-    SETTINGS, StreamHasher, WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, be32, protocol_error,
-    write_frame_head, write_preface, write_window_update,
+    SETTINGS, StreamIdHasher, WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX, WINDOW_UPDATE, protocol_error,
+    read_u32_be, write_frame_head, write_preface, write_window_update,
 };
 use super::{CallResult, ClientIndex, UnaryCodec, WireError, grpc, hpack};
 
@@ -25,7 +25,7 @@ use super::{CallResult, ClientIndex, UnaryCodec, WireError, grpc, hpack};
 const LATER_BLOCK: [u8; 7] = [0x83, 0x86, 0xc2, 0xc1, 0xc0, 0xbf, 0xbe];
 
 #[derive(Default)]
-struct Call {
+struct CallState {
     body: Vec<u8>,
     body_bytes: usize,
 }
@@ -35,8 +35,8 @@ pub(crate) struct Http2Codec {
     output: BytesMut,
     first_block: Vec<u8>,
     next_stream: u32,
-    streams: HashMap<u32, ClientIndex, BuildHasherDefault<StreamHasher>>,
-    calls: Vec<Call>,
+    streams: HashMap<u32, ClientIndex, BuildHasherDefault<StreamIdHasher>>,
+    calls: Vec<CallState>,
     body_kept_max: usize,
     /// Requests that wait for the connection's window, at most one per slot.
     parked: VecDeque<(ClientIndex, Vec<u8>)>,
@@ -61,7 +61,7 @@ impl Http2Codec {
             first_block: first_header_block(authority, path),
             next_stream: 1,
             streams: HashMap::default(),
-            calls: (0..slots).map(|_| Call::default()).collect(),
+            calls: (0..slots).map(|_| CallState::default()).collect(),
             body_kept_max,
             parked: VecDeque::with_capacity(slots),
             send_window: i64::from(WINDOW_BYTES_INITIAL),
@@ -73,7 +73,7 @@ impl Http2Codec {
         }
     }
 
-    fn send(&mut self, slot: ClientIndex, message: &[u8]) {
+    fn send_request(&mut self, slot: ClientIndex, message: &[u8]) {
         let stream = self.next_stream;
         self.next_stream += 2;
         self.streams.insert(stream, slot);
@@ -98,13 +98,13 @@ impl Http2Codec {
         }
     }
 
-    fn send_queued(&mut self) {
+    fn send_queued_requests(&mut self) {
         while let Some((_, message)) = self.parked.front() {
             if self.send_window < (grpc::PREFIX_BYTES + message.len()) as i64 {
                 return;
             }
             if let Some((slot, message)) = self.parked.pop_front() {
-                self.send(slot, &message);
+                self.send_request(slot, &message);
             }
         }
     }
@@ -138,8 +138,12 @@ impl Http2Codec {
                 }
             }
             RST_STREAM => {
-                let code = be32(frame.payload);
-                self.finish(frame.stream, Some(format!("stream reset by the server, code {code}")), finished);
+                let code = read_u32_be(frame.payload);
+                self.finish_call(
+                    frame.stream,
+                    Some(format!("stream reset by the server, code {code}")),
+                    finished,
+                );
             }
             SETTINGS if frame.flags & ACK == 0 => self.on_settings(frame)?,
             PING if frame.flags & ACK == 0 => {
@@ -148,8 +152,8 @@ impl Http2Codec {
             }
             GOAWAY => return Err(frame.goaway_error()),
             WINDOW_UPDATE if frame.stream == 0 => {
-                self.send_window += i64::from(be32(frame.payload) & WINDOW_BYTES_MAX);
-                self.send_queued();
+                self.send_window += i64::from(read_u32_be(frame.payload) & WINDOW_BYTES_MAX);
+                self.send_queued_requests();
             }
             PUSH_PROMISE => return Err(protocol_error("the server sent a PUSH_PROMISE frame")),
             _ => {}
@@ -170,7 +174,7 @@ impl Http2Codec {
             call.body.extend_from_slice(data.get(..capacity).unwrap_or(data));
         }
         if frame.flags & END_STREAM != 0 {
-            self.finish(frame.stream, Some("the response has no gRPC trailers".into()), finished);
+            self.finish_call(frame.stream, Some("the response has no gRPC trailers".into()), finished);
         }
         Ok(())
     }
@@ -182,7 +186,7 @@ impl Http2Codec {
         finished: &mut Vec<CallResult>,
     ) -> Result<(), WireError> {
         if block == self.ok_trailers && !block.is_empty() {
-            self.finish(stream, None, finished);
+            self.finish_call(stream, None, finished);
             return Ok(());
         }
         let found =
@@ -198,7 +202,7 @@ impl Http2Codec {
         if failure.is_none() {
             self.ok_trailers = block.to_vec();
         }
-        self.finish(stream, failure, finished);
+        self.finish_call(stream, failure, finished);
         Ok(())
     }
 
@@ -221,7 +225,7 @@ impl Http2Codec {
         Ok(())
     }
 
-    fn finish(&mut self, stream: u32, failure: Option<String>, finished: &mut Vec<CallResult>) {
+    fn finish_call(&mut self, stream: u32, failure: Option<String>, finished: &mut Vec<CallResult>) {
         if let Some(slot) = self.streams.remove(&stream) {
             let body_bytes = self.calls.get(slot).map_or(0, |call| call.body_bytes);
             finished.push(CallResult { slot, failure, body_bytes });
@@ -230,7 +234,7 @@ impl Http2Codec {
 }
 
 impl UnaryCodec for Http2Codec {
-    fn start(&mut self, slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
+    fn start_request(&mut self, slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
         let bytes = grpc::PREFIX_BYTES + message.len();
         if bytes > self.peer_stream_window as usize {
             return Err(WireError(format!(
@@ -245,7 +249,7 @@ impl UnaryCodec for Http2Codec {
             call.body_bytes = 0;
         }
         if self.parked.is_empty() && self.send_window >= bytes as i64 {
-            self.send(slot, message);
+            self.send_request(slot, message);
         } else {
             self.parked.push_back((slot, message.to_vec()));
         }
@@ -262,16 +266,16 @@ impl UnaryCodec for Http2Codec {
         Ok(())
     }
 
-    fn body(&self, slot: ClientIndex) -> &[u8] {
+    fn response_body(&self, slot: ClientIndex) -> &[u8] {
         self.calls.get(slot).map_or(&[], |call| &call.body)
     }
 
-    fn output(&mut self) -> &mut BytesMut {
+    fn output_buffer(&mut self) -> &mut BytesMut {
         &mut self.output
     }
 }
 
-/// POST over HTTP, and five fields that are added to the server's table, in the order that `send` relies on.
+/// POST over HTTP, and five fields that are added to the server's table, in the order that `send_request` relies on.
 fn first_header_block(authority: &str, path: &str) -> Vec<u8> {
     // The indexes of `:path`, `:authority`, `content-type` and `user-agent` in the static table.
     const NAMED: u8 = 0x40;
@@ -297,7 +301,7 @@ mod tests {
 
     const OK_TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 
-    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> BytesMut {
+    fn encode_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> BytesMut {
         let mut out = BytesMut::new();
         write_frame_head(&mut out, payload.len(), kind, flags, stream);
         out.put_slice(payload);
@@ -308,8 +312,8 @@ mod tests {
         let mut found = Vec::new();
         let mut at = 0;
         while at < out.len() {
-            let len = be32(&[0, out[at], out[at + 1], out[at + 2]]) as usize;
-            found.push((out[at + 3], out[at + 4], be32(&out[at + 5..]), len));
+            let len = read_u32_be(&[0, out[at], out[at + 1], out[at + 2]]) as usize;
+            found.push((out[at + 3], out[at + 4], read_u32_be(&out[at + 5..]), len));
             at += FRAME_HEAD_BYTES + len;
         }
         found
@@ -322,11 +326,11 @@ mod tests {
     }
 
     fn response_frames(body: &[u8], stream: u32) -> BytesMut {
-        let mut input = frame(HEADERS, END_HEADERS, stream, &[0x88]);
+        let mut input = encode_frame(HEADERS, END_HEADERS, stream, &[0x88]);
         let mut data = grpc::message_prefix(body.len() as u32).to_vec();
         data.extend_from_slice(body);
-        input.extend_from_slice(&frame(DATA, 0, stream, &data));
-        input.extend_from_slice(&frame(HEADERS, END_HEADERS | END_STREAM, stream, OK_TRAILERS));
+        input.extend_from_slice(&encode_frame(DATA, 0, stream, &data));
+        input.extend_from_slice(&encode_frame(HEADERS, END_HEADERS | END_STREAM, stream, OK_TRAILERS));
         input
     }
 
@@ -335,14 +339,14 @@ mod tests {
         let whole = response_frames(b"abc", 1);
         for cut in 0..whole.len() {
             let mut http2 = codec_with_slots(1);
-            http2.start(0, b"request").expect("it fits");
+            http2.start_request(0, b"request").expect("it fits");
             let (mut input, mut finished) = (BytesMut::from(&whole[..cut]), Vec::new());
             http2.receive(&mut input, &mut finished).expect("well formed");
             assert!(finished.is_empty());
             input.extend_from_slice(&whole[cut..]);
             http2.receive(&mut input, &mut finished).expect("well formed");
             assert_eq!(finished, [CallResult { slot: 0, failure: None, body_bytes: 8 }]);
-            assert_eq!(grpc::unframe(http2.body(0)), Some(&b"abc"[..]));
+            assert_eq!(grpc::strip_length_prefix(http2.response_body(0)), Some(&b"abc"[..]));
             assert!(input.is_empty());
         }
     }
@@ -350,9 +354,9 @@ mod tests {
     #[test]
     fn nonzero_status_fails_with_its_message() {
         let mut http2 = codec_with_slots(1);
-        http2.start(0, b"").expect("it fits");
+        http2.start_request(0, b"").expect("it fits");
         let trailers = b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x0bno%20leader";
-        let mut input = frame(HEADERS, END_HEADERS | END_STREAM, 1, &trailers[..trailers.len()]);
+        let mut input = encode_frame(HEADERS, END_HEADERS | END_STREAM, 1, &trailers[..trailers.len()]);
         let mut finished = Vec::new();
         http2.receive(&mut input, &mut finished).expect("well formed");
         assert_eq!(finished[0].failure.as_deref(), Some("UNAVAILABLE: no leader"));
@@ -361,10 +365,10 @@ mod tests {
     #[test]
     fn missing_trailers_or_reset_fail_the_call() {
         let mut http2 = codec_with_slots(2);
-        http2.start(0, b"").expect("it fits");
-        http2.start(1, b"").expect("it fits");
-        let mut input = frame(DATA, END_STREAM, 1, b"<html>");
-        input.extend_from_slice(&frame(RST_STREAM, 0, 3, &7u32.to_be_bytes()));
+        http2.start_request(0, b"").expect("it fits");
+        http2.start_request(1, b"").expect("it fits");
+        let mut input = encode_frame(DATA, END_STREAM, 1, b"<html>");
+        input.extend_from_slice(&encode_frame(RST_STREAM, 0, 3, &7u32.to_be_bytes()));
         let mut finished = Vec::new();
         http2.receive(&mut input, &mut finished).expect("well formed");
         assert!(finished.iter().all(|call| call.failure.is_some()));
@@ -376,7 +380,7 @@ mod tests {
         let mut http2 = codec_with_slots(3);
         let message = vec![7u8; 30_000];
         for slot in 0..3 {
-            http2.start(slot, &message).expect("it fits");
+            http2.start_request(slot, &message).expect("it fits");
         }
         let sent = parse_frames(&http2.output);
         assert_eq!(sent.iter().filter(|frame| frame.0 == HEADERS).count(), 2);
@@ -385,7 +389,7 @@ mod tests {
         assert_eq!(data, 2 * 30_005);
         assert!(sent.iter().all(|frame| frame.3 <= FRAME_BYTES_MAX));
 
-        let mut input = frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
+        let mut input = encode_frame(WINDOW_UPDATE, 0, 0, &60_000u32.to_be_bytes());
         http2.receive(&mut input, &mut Vec::new()).expect("well formed");
         let last = parse_frames(&http2.output).pop().expect("frames were sent");
         assert_eq!((last.0, last.1, last.2), (DATA, END_STREAM, 5));
@@ -394,8 +398,8 @@ mod tests {
     #[test]
     fn settings_and_pings_are_acknowledged() {
         let mut http2 = codec_with_slots(1);
-        let mut input = frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0]);
-        input.extend_from_slice(&frame(PING, 0, 0, b"12345678"));
+        let mut input = encode_frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0]);
+        input.extend_from_slice(&encode_frame(PING, 0, 0, b"12345678"));
         http2.receive(&mut input, &mut Vec::new()).expect("well formed");
         assert_eq!(parse_frames(&http2.output), [(SETTINGS, ACK, 0, 0), (PING, ACK, 0, 8)]);
         assert_eq!(http2.peer_stream_window, 65_536);
@@ -404,9 +408,9 @@ mod tests {
     #[test]
     fn unsupported_frames_end_the_connection() {
         let cases: [(&str, BytesMut); 4] = [
-            ("goaway", frame(GOAWAY, 0, 0, &[0; 8])),
-            ("too few streams", frame(SETTINGS, 0, 0, &[0, 3, 0, 0, 0, 1])),
-            ("push", frame(PUSH_PROMISE, END_HEADERS, 2, &[0; 8])),
+            ("goaway", encode_frame(GOAWAY, 0, 0, &[0; 8])),
+            ("too few streams", encode_frame(SETTINGS, 0, 0, &[0, 3, 0, 0, 0, 1])),
+            ("push", encode_frame(PUSH_PROMISE, END_HEADERS, 2, &[0; 8])),
             ("not HTTP/2", BytesMut::from(&b"HTTP/1.1 400 Bad Request\r\n"[..])),
         ];
         for (name, mut input) in cases {

@@ -25,7 +25,7 @@ pub(crate) struct CallResult {
     pub(crate) slot: ClientIndex,
     /// `None` if the call succeeded, otherwise a readable error.
     pub(crate) failure: Option<String>,
-    /// Size of the response body in bytes. [`UnaryCodec::body`] may contain only its beginning.
+    /// Size of the response body in bytes. [`UnaryCodec::response_body`] may contain only its beginning.
     pub(crate) body_bytes: usize,
 }
 
@@ -36,14 +36,14 @@ pub(crate) struct WireError(pub(crate) String);
 /// A client connection without its socket.
 pub(crate) trait UnaryCodec {
     /// Starts a request of `slot`, which must be idle.
-    fn start(&mut self, slot: ClientIndex, message: &[u8]) -> Result<(), WireError>;
+    fn start_request(&mut self, slot: ClientIndex, message: &[u8]) -> Result<(), WireError>;
 
     /// Processes received data, and appends the finished calls.
     fn receive(&mut self, input: &mut BytesMut, finished: &mut Vec<CallResult>) -> Result<(), WireError>;
 
     /// The beginning of the last response to `slot`, as far as it was kept.
-    fn body(&self, slot: ClientIndex) -> &[u8];
+    fn response_body(&self, slot: ClientIndex) -> &[u8];
 
     /// The data to send. The caller removes what it has written.
-    fn output(&mut self) -> &mut BytesMut;
+    fn output_buffer(&mut self) -> &mut BytesMut;
 }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use telemetry::Counter;
 
-use crate::client::Client;
+use crate::client::ClientIdentity;
 use crate::scheduler::Scheduler;
 
 /// Accounts are recorded in whole steps, so that ordinary traffic rarely takes the lock that all connections share.
@@ -26,7 +26,7 @@ const STEP_BYTES: usize = 64 * 1024;
 const CHUNK_OVERHEAD_BYTES: usize = 384;
 
 /// The accounts of all connections.
-pub(crate) struct Backlog {
+pub(crate) struct MemoryBacklog {
     ledger: Mutex<AccountTable>,
     /// A copy of the ledger's steps that can be read without its lock.
     steps: AtomicUsize,
@@ -46,7 +46,7 @@ struct AccountTable {
 pub struct MemoryAccount {
     pub(crate) scheduler: Arc<Scheduler>,
     /// The client of its requests without a user.
-    pub(crate) address: Client,
+    pub(crate) address: ClientIdentity,
     pub(crate) number: u64,
     bytes: AtomicUsize,
     /// Its steps in the ledger; only used under the ledger's lock.
@@ -63,7 +63,7 @@ pub struct MemoryCharge {
     bytes: usize,
 }
 
-impl Backlog {
+impl MemoryBacklog {
     /// Creates a backlog of at most `bytes_max`, which counts the connections that it closes in `closed`.
     pub(crate) fn new(bytes_max: usize, closed: Counter) -> Self {
         let (steps, next_number) = (AtomicUsize::default(), AtomicU64::default());
@@ -71,7 +71,7 @@ impl Backlog {
     }
 
     /// What the open connections hold, in whole steps.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.steps.load(Ordering::Relaxed) * STEP_BYTES
     }
 
@@ -111,7 +111,7 @@ impl Backlog {
 }
 
 impl MemoryAccount {
-    pub(crate) fn new(scheduler: Arc<Scheduler>, address: Client) -> Arc<Self> {
+    pub(crate) fn new(scheduler: Arc<Scheduler>, address: ClientIdentity) -> Arc<Self> {
         Arc::new(Self {
             number: scheduler.backlog.next_number.fetch_add(1, Ordering::Relaxed),
             scheduler,
@@ -234,16 +234,17 @@ impl AsRef<[u8]> for ChargedChunk {
 mod tests {
     use super::*;
 
-    fn scheduler(steps_max: usize) -> Arc<Scheduler> {
+    fn scheduler_with_limit(steps_max: usize) -> Arc<Scheduler> {
         let config = crate::Config { backlog_bytes: steps_max * STEP_BYTES, ..crate::Config::default() };
         Scheduler::new(config, &telemetry::Registry::new())
     }
 
     #[test]
     fn exceeding_limit_closes_largest_account() {
-        let scheduler = scheduler(10);
-        let mut charges = [3, 5, 2]
-            .map(|steps| scheduler.open_account(None).new_charge().new_on_same_account(steps * STEP_BYTES));
+        let scheduler = scheduler_with_limit(10);
+        let mut charges = [3, 5, 2].map(|steps| {
+            scheduler.open_memory_account(None).new_charge().new_on_same_account(steps * STEP_BYTES)
+        });
         assert_eq!(charges.each_ref().map(MemoryCharge::is_closed), [false; 3]);
         charges[2].resize(3 * STEP_BYTES);
         let late = charges[1].new_on_same_account(5 * STEP_BYTES);
@@ -255,9 +256,12 @@ mod tests {
 
     #[test]
     fn chunk_is_charged_until_last_slice_drops() {
-        let scheduler = scheduler(10);
-        let part =
-            scheduler.open_account(None).new_charge().track_chunk(vec![0; 2 * STEP_BYTES].into()).slice(..1);
+        let scheduler = scheduler_with_limit(10);
+        let part = scheduler
+            .open_memory_account(None)
+            .new_charge()
+            .track_chunk(vec![0; 2 * STEP_BYTES].into())
+            .slice(..1);
         assert_eq!(scheduler.backlog.ledger.lock().steps, 2);
         drop(part);
         assert_eq!(scheduler.backlog.ledger.lock().steps, 0);
@@ -265,7 +269,10 @@ mod tests {
 
     #[test]
     fn account_survives_one_oversized_response_but_not_three() {
-        let first = scheduler(10).open_account(None).new_charge().new_on_same_account(100 * STEP_BYTES);
+        let first = scheduler_with_limit(10)
+            .open_memory_account(None)
+            .new_charge()
+            .new_on_same_account(100 * STEP_BYTES);
         assert!(!first.is_closed());
         let _more =
             [first.new_on_same_account(100 * STEP_BYTES), first.new_on_same_account(100 * STEP_BYTES)];

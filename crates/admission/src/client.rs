@@ -7,7 +7,7 @@ use std::sync::Arc;
 /// The verified user of a request if there is one, and otherwise where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub enum Client {
+pub enum ClientIdentity {
     /// A user of v3.
     User(Arc<str>),
     /// A user of v2.
@@ -18,7 +18,7 @@ pub enum Client {
     Local,
 }
 
-impl fmt::Display for Client {
+impl fmt::Display for ClientIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::User(name) => write!(f, "user {}", name.escape_debug()),
@@ -32,6 +32,6 @@ impl fmt::Display for Client {
 /// The requests of one client on one connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Flow {
-    pub(crate) client: Client,
+    pub(crate) client: ClientIdentity,
     pub(crate) connection: u64,
 }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use rustc_hash::FxHashMap;
 
-use crate::client::{Client, Flow};
+use crate::client::{ClientIdentity, Flow};
 use crate::wfq::{WfqSchedule, WfqSlot};
 
 /// A client may hold this many times what stays free. Alone, it gets three quarters.
@@ -27,9 +27,9 @@ pub(crate) struct FairQueue<W> {
     capacity: usize,
     queued_max: usize,
     total: FlowUsage,
-    clients: HashMap<Client, ClientQueue<W>>,
+    clients: HashMap<ClientIdentity, ClientQueue<W>>,
     /// The clients with waiters.
-    turns: WfqSchedule<Client>,
+    turns: WfqSchedule<ClientIdentity>,
     /// Numbers the waiters.
     counter: u64,
 }
@@ -99,7 +99,7 @@ impl<W> FairQueue<W> {
     }
 
     /// The client that holds most.
-    pub(crate) fn heaviest_client(&self) -> Option<&Client> {
+    pub(crate) fn heaviest_client(&self) -> Option<&ClientIdentity> {
         self.clients.iter().max_by_key(|(_, client)| client.load).map(|(name, _)| name)
     }
 
@@ -212,11 +212,11 @@ impl<W> FairQueue<W> {
         let result =
             change([&mut self.total, &mut client.load, &mut connection.load], &mut connection.waiters);
         let next = connection.waiters.first_key_value().map(|(_, waiter)| waiter.amount);
-        client.turns.set_next_amount(&mut connection.turn, &flow.connection, next);
+        client.turns.set_next_request_size(&mut connection.turn, &flow.connection, next);
         if next.is_none() && connection.load.used == 0 {
             client.connections.remove(&flow.connection);
         }
-        self.turns.set_next_amount(
+        self.turns.set_next_request_size(
             &mut client.turn,
             &flow.client,
             client.turns.iter().next().map(|(_, amount)| *amount),

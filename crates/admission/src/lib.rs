@@ -1,6 +1,6 @@
 //! Admission control: decides when a request gets memory, a thread, or capacity for a Raft proposal.
 //!
-//! A member has one [`Scheduler`]. It has a [`Queue`] for each resource and size of request, so that a request waits only
+//! A member has one [`Scheduler`]. It has a [`QueueKind`] for each resource and size of request, so that a request waits only
 //! for others of its own size. All queues follow one rule, which `fair_queue` states. The gateway runs each call inside a
 //! [`Request`], through which it and the member ask for [`Permit`]s. Memory that exists already cannot wait: it is a
 //! [`MemoryCharge`] on the [`MemoryAccount`] of its connection.
@@ -23,8 +23,8 @@ mod usage;
 mod wfq;
 
 pub use backlog::{MemoryAccount, MemoryCharge};
-pub use client::Client;
+pub use client::ClientIdentity;
 pub use pool::{Permit, QueueFull};
 pub use request::Request;
-pub use scheduler::{Config, Queue, Scheduler, rejection_counter};
+pub use scheduler::{Config, QueueKind, Scheduler, rejection_counter};
 pub use usage::{KeyPrefix, TopUsage, Usage};

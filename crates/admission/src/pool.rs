@@ -149,7 +149,7 @@ impl PermitPool {
     ) -> Result<u64, QueueFull> {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.is_monitored, true) {
-            tokio::spawn(Arc::clone(self).monitor());
+            tokio::spawn(Arc::clone(self).monitor_stalls());
         }
         let Some(waiter) = state.queue.push(flow, amount, queued, granted) else {
             state.refused += 1;
@@ -161,7 +161,7 @@ impl PermitPool {
         Ok(waiter)
     }
 
-    async fn monitor(self: Arc<Self>) {
+    async fn monitor_stalls(self: Arc<Self>) {
         loop {
             tokio::time::sleep((self.stall_timeout / 2).clamp(MONITOR_INTERVAL_MIN, MONITOR_INTERVAL)).await;
             {
@@ -238,7 +238,7 @@ impl Permit {
 
     /// From now on, the holder depends on its client. While others wait and [`Permit::record_progress`] has not been called for
     /// the stall timeout, `on_stall` is called again and again. It must cause this permit to be dropped.
-    pub fn on_stall(&mut self, on_stall: impl Fn() + Send + Sync + 'static) {
+    pub fn set_stall_handler(&mut self, on_stall: impl Fn() + Send + Sync + 'static) {
         debug_assert!(self.record_progress.is_none(), "a permit belongs to one transfer");
         let progress =
             Arc::new(TransferProgress { last: Mutex::new(Instant::now()), on_stall: Box::new(on_stall) });
@@ -287,18 +287,18 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::*;
-    use crate::Client;
+    use crate::ClientIdentity;
 
     const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-    const FLOW: Flow = Flow { client: Client::Local, connection: 1 };
+    const FLOW: Flow = Flow { client: ClientIdentity::Local, connection: 1 };
 
-    fn pool() -> Arc<PermitPool> {
+    fn single_permit_pool() -> Arc<PermitPool> {
         PermitPool::new("test", FairQueue::new(1, 10), STALL_TIMEOUT, Histogram::noop(), Counter::noop())
     }
 
     #[tokio::test(start_paused = true)]
     async fn cancelled_waiter_releases_its_capacity() {
-        let pool = pool();
+        let pool = single_permit_pool();
         let holder = pool.try_acquire(FLOW, 1).expect("it is free");
         timeout(STALL_TIMEOUT, pool.acquire(FLOW, 1, 1)).await.expect_err("it is held");
         assert_eq!((pool.stats().used, pool.stats().length), (1, 0));
@@ -314,10 +314,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stalled_transfer_is_ended_only_if_others_wait() {
-        let pool = pool();
+        let pool = single_permit_pool();
         let holder = Arc::new(Mutex::new(pool.try_acquire(FLOW, 1)));
         let ended = Arc::clone(&holder);
-        holder.lock().as_mut().expect("it was free").on_stall(move || *ended.lock() = None);
+        holder.lock().as_mut().expect("it was free").set_stall_handler(move || *ended.lock() = None);
         // Reason to sleep: the clock is simulated.
         sleep(10 * STALL_TIMEOUT).await;
         let mut waiter = pin!(pool.acquire(FLOW, 1, 1));

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::backlog::{MemoryAccount, MemoryCharge};
-use crate::client::{Client, Flow};
+use crate::client::{ClientIdentity, Flow};
 use crate::pool::{Permit, QueueFull};
-use crate::scheduler::{Queue, Scheduler};
+use crate::scheduler::{QueueKind, Scheduler};
 use crate::usage::{KeyPrefix, Usage};
 
 /// The memory of a waiting request besides its message.
@@ -32,7 +32,7 @@ pub struct Request {
 
 #[derive(Default)]
 struct RequestState {
-    user: Option<Client>,
+    user: Option<ClientIdentity>,
     prefix: Option<KeyPrefix>,
     response: Option<Permit>,
     is_blocking: bool,
@@ -71,17 +71,17 @@ impl Request {
     }
 
     /// Where it comes from, as far as that tells clients apart; `None` for a Unix socket.
-    pub fn address(&self) -> Option<IpAddr> {
-        if let Client::Address(address) = self.account.address { Some(address) } else { None }
+    pub fn client_address(&self) -> Option<IpAddr> {
+        if let ClientIdentity::Address(address) = self.account.address { Some(address) } else { None }
     }
 
     /// An empty charge on the account of its connection.
-    pub fn new_charge(&self) -> MemoryCharge {
+    pub fn new_memory_charge(&self) -> MemoryCharge {
         self.account.new_charge()
     }
 
     /// Its user if one is known, and otherwise its address.
-    pub fn client(&self) -> Client {
+    pub fn client(&self) -> ClientIdentity {
         self.state.lock().user.as_ref().unwrap_or(&self.account.address).clone()
     }
 
@@ -91,29 +91,29 @@ impl Request {
     }
 
     /// Sets the user, whose credentials must have been verified.
-    pub fn set_user(&self, user: Client) {
+    pub fn set_user(&self, user: ClientIdentity) {
         self.state.lock().user = Some(user);
     }
 
     /// Sets the prefix that its usage counts for, unless it has one.
-    pub fn set_prefix(&self, prefix: KeyPrefix) {
+    pub fn set_usage_prefix(&self, prefix: KeyPrefix) {
         self.state.lock().prefix.get_or_insert(prefix);
     }
 
     /// Marks a call that waits for other clients, such as a lock. It reserves no memory, which it could keep forever.
-    pub fn set_blocking(&self) {
+    pub fn mark_long_blocking(&self) {
         self.state.lock().is_blocking = true;
     }
 
     /// Counts bytes of its body.
-    pub fn count_received(&self, bytes: usize) {
+    pub fn add_received_bytes(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.received_bytes += bytes;
         state.usage.received_bytes += bytes as u64;
     }
 
     /// Counts bytes of its responses.
-    pub fn count_sent(&self, bytes: usize) {
+    pub fn add_sent_bytes(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.usage.sent_bytes += bytes as u64;
         if state.usage.sent_bytes >= USAGE_FLUSH_BYTES {
@@ -122,12 +122,12 @@ impl Request {
     }
 
     /// `amount` of a queue's capacity, if that needs no waiting.
-    pub fn try_acquire(&self, queue: Queue, amount: usize) -> Option<Permit> {
-        self.scheduler().pool(queue).try_acquire(self.flow(), amount)
+    pub fn try_acquire_permit(&self, queue: QueueKind, amount: usize) -> Option<Permit> {
+        self.scheduler().permit_pool(queue).try_acquire(self.flow(), amount)
     }
 
     /// Waits for `amount` of a queue's capacity.
-    pub async fn acquire(&self, queue: Queue, amount: usize) -> Result<Permit, QueueFull> {
+    pub async fn acquire_permit(&self, queue: QueueKind, amount: usize) -> Result<Permit, QueueFull> {
         // The message, and its decoded or encoded form.
         self.acquire_with_held_memory(queue, amount, |received| 2 * received).await
     }
@@ -135,11 +135,11 @@ impl Request {
     /// Like [`Self::acquire`]. `held` gives the memory that the request holds while it waits, from the bytes received.
     pub async fn acquire_with_held_memory(
         &self,
-        queue: Queue,
+        queue: QueueKind,
         amount: usize,
         held: impl FnOnce(usize) -> usize,
     ) -> Result<Permit, QueueFull> {
-        if let Some(permit) = self.try_acquire(queue, amount) {
+        if let Some(permit) = self.try_acquire_permit(queue, amount) {
             return Ok(permit);
         }
         let queued = {
@@ -150,7 +150,7 @@ impl Request {
         };
         let _waiting = WaitTimer { request: self, since: Instant::now() };
         // Boxed, so that requests which do not wait need no memory for it.
-        Box::pin(self.scheduler().pool(queue).acquire(self.flow(), amount, queued)).await
+        Box::pin(self.scheduler().permit_pool(queue).acquire(self.flow(), amount, queued)).await
     }
 
     /// Runs `work` with the permit for a thread; `None` if it panicked, or the runtime is ending.
@@ -172,14 +172,14 @@ impl Request {
 
     /// Waits for memory for a response of up to `bytes`, in place of what was reserved.
     pub async fn reserve_memory(&self, bytes: usize) -> Result<(), QueueFull> {
-        self.reserve_in_queue(Queue::for_response(bytes), bytes).await
+        self.reserve_in_queue(QueueKind::for_response(bytes), bytes).await
     }
 
     /// Like [`Self::reserve_memory`], in another queue than that for its size.
-    pub async fn reserve_in_queue(&self, queue: Option<Queue>, bytes: usize) -> Result<(), QueueFull> {
+    pub async fn reserve_in_queue(&self, queue: Option<QueueKind>, bytes: usize) -> Result<(), QueueFull> {
         drop(self.take_reservation());
         if let Some(queue) = queue.filter(|_| !self.state.lock().is_blocking) {
-            let permit = self.acquire(queue, bytes).await?;
+            let permit = self.acquire_permit(queue, bytes).await?;
             self.state.lock().response = Some(permit);
         }
         Ok(())
@@ -187,11 +187,11 @@ impl Request {
 
     /// Reserves memory for a response that has been built, unless there is a reservation. False if it would have to wait.
     pub fn try_reserve_memory(&self, bytes: usize) -> bool {
-        let Some(queue) = Queue::for_response(bytes) else { return true };
+        let Some(queue) = QueueKind::for_response(bytes) else { return true };
         let flow = self.flow();
         let mut state = self.state.lock();
         if state.response.is_none() && !state.is_blocking {
-            state.response = self.scheduler().pool(queue).try_acquire(flow, bytes);
+            state.response = self.scheduler().permit_pool(queue).try_acquire(flow, bytes);
         }
         state.response.is_some() || state.is_blocking
     }
@@ -209,7 +209,7 @@ impl Request {
 impl RequestState {
     fn record_usage(&mut self, account: &MemoryAccount) {
         let client = self.user.as_ref().unwrap_or(&account.address);
-        account.scheduler.usage.record(client, self.prefix.as_ref(), std::mem::take(&mut self.usage));
+        account.scheduler.usage.record_usage(client, self.prefix.as_ref(), std::mem::take(&mut self.usage));
     }
 }
 

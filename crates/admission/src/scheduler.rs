@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use telemetry::{Buckets, Counter, Registry};
 
-use crate::backlog::{Backlog, MemoryAccount};
-use crate::client::Client;
+use crate::backlog::{MemoryAccount, MemoryBacklog};
+use crate::client::ClientIdentity;
 use crate::fair_queue::FairQueue;
 use crate::pool::PermitPool;
 use crate::usage::{TopUsage, UsageTable};
@@ -27,35 +27,35 @@ const SNAPSHOTS_MAX: usize = 8;
 /// What a request can wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Queue {
+pub enum QueueKind {
     /// Bytes of large request bodies, until they are answered.
     Uploads,
-    /// Bytes of responses, until the client has them. See [`Queue::for_response`].
+    /// Bytes of responses, until the client has them. See [`QueueKind::for_response`].
     SmallResponses,
-    /// Like [`Queue::SmallResponses`]. Any single key fits, and a page of Kubernetes.
+    /// Like [`QueueKind::SmallResponses`]. Any single key fits, and a page of Kubernetes.
     MediumResponses,
-    /// Like [`Queue::SmallResponses`]. Also the current chunks of range streams.
+    /// Like [`QueueKind::SmallResponses`]. Also the current chunks of range streams.
     LargeResponses,
-    /// Like [`Queue::SmallResponses`], up to the maximum size.
+    /// Like [`QueueKind::SmallResponses`], up to the maximum size.
     HugeResponses,
     /// Threads for work of some milliseconds.
     Reads,
     /// Threads for longer work.
     Scans,
-    /// Bytes of writes, until they have an outcome. See [`Queue::for_write`].
+    /// Bytes of writes, until they have an outcome. See [`QueueKind::for_write`].
     SmallWrites,
-    /// Like [`Queue::SmallWrites`].
+    /// Like [`QueueKind::SmallWrites`].
     LargeWrites,
     /// Snapshots that are being sent.
     Snapshots,
 }
 
-impl Queue {
+impl QueueKind {
     /// Smaller responses never wait. They are backlog.
     pub const UNQUEUED_RESPONSE_BYTES_MAX: usize = 4 << 10;
-    /// The largest of [`Queue::SmallResponses`].
+    /// The largest of [`QueueKind::SmallResponses`].
     pub const SMALL_RESPONSE_BYTES_MAX: usize = 128 << 10;
-    /// The largest of [`Queue::MediumResponses`].
+    /// The largest of [`QueueKind::MediumResponses`].
     pub const MEDIUM_RESPONSE_BYTES_MAX: usize = 2 << 20;
     const LARGE_RESPONSE_BYTES_MAX: usize = 32 << 20;
 
@@ -99,11 +99,11 @@ impl Queue {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// The capacity of [`Queue::Uploads`].
+    /// The capacity of [`QueueKind::Uploads`].
     pub upload_bytes: usize,
     /// The memory that its waiters may hold. One connection gets at most half.
     pub upload_queued_bytes: usize,
-    /// The capacity of [`Queue::HugeResponses`]. Each smaller size has half of the one above.
+    /// The capacity of [`QueueKind::HugeResponses`]. Each smaller size has half of the one above.
     pub response_bytes: usize,
     /// The limit for memory that cannot wait.
     pub backlog_bytes: usize,
@@ -131,8 +131,8 @@ pub fn rejection_counter(registry: &Registry, limit: &str) -> Counter {
 
 /// All queues of a member; see the crate's documentation.
 pub struct Scheduler {
-    pools: [Arc<PermitPool>; Queue::ALL.len()],
-    pub(crate) backlog: Backlog,
+    pools: [Arc<PermitPool>; QueueKind::ALL.len()],
+    pub(crate) backlog: MemoryBacklog,
     pub(crate) usage: UsageTable,
     registry: Registry,
 }
@@ -141,20 +141,20 @@ impl Scheduler {
     /// Creates a scheduler with its metrics in `registry`.
     pub fn new(config: Config, registry: &Registry) -> Arc<Self> {
         let threads = std::thread::available_parallelism().map_or(0, usize::from).max(THREADS_MIN);
-        let pools = Queue::ALL.map(|(queue, name)| {
+        let pools = QueueKind::ALL.map(|(queue, name)| {
             let (capacity, limit) = match queue {
-                Queue::Uploads => (config.upload_bytes, "arriving-bytes"),
-                Queue::SmallResponses => (config.response_bytes / 8, "leaving-bytes"),
-                Queue::MediumResponses => (config.response_bytes / 4, "leaving-bytes"),
-                Queue::LargeResponses => (config.response_bytes / 2, "leaving-bytes"),
-                Queue::HugeResponses => (config.response_bytes, "leaving-bytes"),
-                Queue::Reads | Queue::Scans => (threads, "calls"),
-                Queue::SmallWrites => (SMALL_WRITES_BYTES, "calls"),
-                Queue::LargeWrites => (LARGE_WRITES_BYTES, "calls"),
-                Queue::Snapshots => (SNAPSHOTS_MAX, "calls"),
+                QueueKind::Uploads => (config.upload_bytes, "arriving-bytes"),
+                QueueKind::SmallResponses => (config.response_bytes / 8, "leaving-bytes"),
+                QueueKind::MediumResponses => (config.response_bytes / 4, "leaving-bytes"),
+                QueueKind::LargeResponses => (config.response_bytes / 2, "leaving-bytes"),
+                QueueKind::HugeResponses => (config.response_bytes, "leaving-bytes"),
+                QueueKind::Reads | QueueKind::Scans => (threads, "calls"),
+                QueueKind::SmallWrites => (SMALL_WRITES_BYTES, "calls"),
+                QueueKind::LargeWrites => (LARGE_WRITES_BYTES, "calls"),
+                QueueKind::Snapshots => (SNAPSHOTS_MAX, "calls"),
             };
             let queued_max =
-                if queue == Queue::Uploads { config.upload_queued_bytes } else { QUEUED_BYTES_MAX };
+                if queue == QueueKind::Uploads { config.upload_queued_bytes } else { QUEUED_BYTES_MAX };
             let help = "How long requests have waited in a queue, without those that did not have to wait.";
             let buckets = Buckets::exponential(0.001, 4.0, 9);
             let waits = registry.histogram("kvorum_queue_wait_seconds", help, &[("queue", name)], buckets);
@@ -166,23 +166,23 @@ impl Scheduler {
                 rejection_counter(registry, limit),
             )
         });
-        let backlog = Backlog::new(config.backlog_bytes, rejection_counter(registry, "backlog-bytes"));
+        let backlog = MemoryBacklog::new(config.backlog_bytes, rejection_counter(registry, "backlog-bytes"));
         Arc::new(Self { pools, backlog, usage: UsageTable::new(), registry: registry.clone() })
     }
 
     /// The account of a new connection from `address`; `None` is a Unix socket.
-    pub fn open_account(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<MemoryAccount> {
-        MemoryAccount::new(Arc::clone(self), address.map_or(Client::Local, Client::Address))
+    pub fn open_memory_account(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<MemoryAccount> {
+        MemoryAccount::new(Arc::clone(self), address.map_or(ClientIdentity::Local, ClientIdentity::Address))
     }
 
     /// Whether the backlog of all connections has reached `1 / fraction` of its limit.
     pub fn is_backlog_above(&self, fraction: usize) -> bool {
-        self.backlog.bytes() > self.backlog.bytes_max() / fraction
+        self.backlog.used_bytes() > self.backlog.bytes_max() / fraction
     }
 
     /// The clients and key prefixes that have caused most work lately, at most `rows_max` of each.
     pub fn top_usage(&self, rows_max: usize) -> TopUsage {
-        self.usage.top(rows_max)
+        self.usage.top_usage(rows_max)
     }
 
     /// Sets the gauges. They are only kept current for a scrape.
@@ -193,17 +193,17 @@ impl Scheduler {
             let help = "The capacity of a queue: bytes, or for reads, scans and snapshots their number.";
             set("kvorum_queue_capacity", help, queue, capacity as f64);
         };
-        for ((_, name), pool) in Queue::ALL.iter().zip(&self.pools) {
+        for ((_, name), pool) in QueueKind::ALL.iter().zip(&self.pools) {
             let sample = pool.stats();
             fill(name, sample.used, sample.capacity);
             set("kvorum_queue_length", "Requests that wait in a queue.", name, sample.length as f64);
             let help = "How long the oldest request in a queue has waited.";
             set("kvorum_queue_oldest_seconds", help, name, sample.oldest.as_secs_f64());
         }
-        fill("backlog", self.backlog.bytes(), self.backlog.bytes_max());
+        fill("backlog", self.backlog.used_bytes(), self.backlog.bytes_max());
     }
 
-    pub(crate) fn pool(&self, queue: Queue) -> &Arc<PermitPool> {
+    pub(crate) fn permit_pool(&self, queue: QueueKind) -> &Arc<PermitPool> {
         &self.pools[queue as usize]
     }
 }
@@ -214,6 +214,6 @@ mod tests {
 
     #[test]
     fn queue_table_is_in_discriminant_order() {
-        assert!(Queue::ALL.iter().enumerate().all(|(number, (queue, _))| *queue as usize == number));
+        assert!(QueueKind::ALL.iter().enumerate().all(|(number, (queue, _))| *queue as usize == number));
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use crate::client::Client;
+use crate::client::ClientIdentity;
 
 /// The entries of one table. With so few, keys that are chosen to collide do no harm.
 const ENTRIES_MAX: usize = 256;
@@ -56,7 +56,7 @@ impl Usage {
             + self.read_time.as_nanos()
     }
 
-    fn add(&mut self, more: Self) {
+    fn accumulate(&mut self, more: Self) {
         self.requests += more.requests;
         self.received_bytes += more.received_bytes;
         self.sent_bytes += more.sent_bytes;
@@ -108,7 +108,7 @@ pub struct TopUsage {
     /// The time that the figures cover, up to now.
     pub period: Duration,
     /// By client.
-    pub clients: Vec<(Client, Usage)>,
+    pub clients: Vec<(ClientIdentity, Usage)>,
     /// By prefix.
     pub prefixes: Vec<(KeyPrefix, Usage)>,
 }
@@ -122,7 +122,7 @@ pub(crate) struct UsageTable {
 #[derive(Default)]
 struct PeriodUsage {
     number: u64,
-    clients: FxHashMap<Client, Usage>,
+    clients: FxHashMap<ClientIdentity, Usage>,
     prefixes: FxHashMap<KeyPrefix, Usage>,
 }
 
@@ -131,15 +131,21 @@ impl UsageTable {
         Self { began: Instant::now(), stripes: Default::default() }
     }
 
-    pub(crate) fn record(&self, client: &Client, prefix: Option<&KeyPrefix>, usage: Usage) {
-        self.record_at(self.began.elapsed(), client, prefix, usage);
+    pub(crate) fn record_usage(&self, client: &ClientIdentity, prefix: Option<&KeyPrefix>, usage: Usage) {
+        self.record_usage_at(self.began.elapsed(), client, prefix, usage);
     }
 
-    pub(crate) fn top(&self, rows_max: usize) -> TopUsage {
-        self.top_at(self.began.elapsed(), rows_max)
+    pub(crate) fn top_usage(&self, rows_max: usize) -> TopUsage {
+        self.top_usage_at(self.began.elapsed(), rows_max)
     }
 
-    fn record_at(&self, now: Duration, client: &Client, prefix: Option<&KeyPrefix>, usage: Usage) {
+    fn record_usage_at(
+        &self,
+        now: Duration,
+        client: &ClientIdentity,
+        prefix: Option<&KeyPrefix>,
+        usage: Usage,
+    ) {
         let number = now.as_secs() / PERIOD.as_secs();
         // A thread that is exiting may not have a stripe any more.
         let mut periods = self.stripes[STRIPE.try_with(|stripe| *stripe).unwrap_or_default()].lock();
@@ -147,13 +153,13 @@ impl UsageTable {
         if period.number != number {
             *period = PeriodUsage { number, ..PeriodUsage::default() };
         }
-        add(&mut period.clients, client, usage);
+        add_usage_bounded(&mut period.clients, client, usage);
         if let Some(prefix) = prefix {
-            add(&mut period.prefixes, prefix, usage);
+            add_usage_bounded(&mut period.prefixes, prefix, usage);
         }
     }
 
-    fn top_at(&self, now: Duration, rows_max: usize) -> TopUsage {
+    fn top_usage_at(&self, now: Duration, rows_max: usize) -> TopUsage {
         let first = (now.as_secs() / PERIOD.as_secs()).saturating_sub(1);
         let (mut clients, mut prefixes) = (Vec::new(), Vec::new());
         for stripe in &self.stripes {
@@ -171,9 +177,9 @@ impl UsageTable {
     }
 }
 
-fn add<K: Clone + Eq + Hash>(table: &mut FxHashMap<K, Usage>, key: &K, usage: Usage) {
+fn add_usage_bounded<K: Clone + Eq + Hash>(table: &mut FxHashMap<K, Usage>, key: &K, usage: Usage) {
     if let Some(sum) = table.get_mut(key) {
-        return sum.add(usage);
+        return sum.accumulate(usage);
     }
     if table.len() == ENTRIES_MAX {
         let mut entries: Vec<_> = table.drain().collect();
@@ -187,7 +193,7 @@ fn add<K: Clone + Eq + Hash>(table: &mut FxHashMap<K, Usage>, key: &K, usage: Us
 fn rank_by_weight<K: Eq + Hash>(entries: Vec<(K, Usage)>, rows_max: usize) -> Vec<(K, Usage)> {
     let mut sums = std::collections::HashMap::<K, Usage>::new();
     for (key, usage) in entries {
-        sums.entry(key).or_default().add(usage);
+        sums.entry(key).or_default().accumulate(usage);
     }
     let mut rows: Vec<_> = sums.into_iter().collect();
     rows.sort_unstable_by_key(|(_, usage)| std::cmp::Reverse(usage.weight()));
@@ -227,27 +233,27 @@ mod tests {
         let (table, heavy) = (UsageTable::new(), KeyPrefix::from_key(b"heavy/"));
         for number in 0..10_000_u32 {
             let light = KeyPrefix::from_key(number.to_string().as_bytes());
-            table.record_at(
+            table.record_usage_at(
                 Duration::ZERO,
-                &Client::Local,
+                &ClientIdentity::Local,
                 Some(if number % 10 == 0 { &heavy } else { &light }),
                 ONE,
             );
         }
-        let TopUsage { clients, prefixes, .. } = table.top_at(Duration::ZERO, usize::MAX);
+        let TopUsage { clients, prefixes, .. } = table.top_usage_at(Duration::ZERO, usize::MAX);
         assert_eq!(prefixes[0], (heavy, Usage { requests: 1000, ..ONE }));
         assert!(prefixes.len() <= ENTRIES_MAX);
-        assert_eq!(clients, [(Client::Local, Usage { requests: 10_000, ..ONE })]);
+        assert_eq!(clients, [(ClientIdentity::Local, Usage { requests: 10_000, ..ONE })]);
     }
 
     #[test]
     fn usage_expires_after_two_periods() {
         let table = UsageTable::new();
-        let requests = |now| table.top_at(now, 1).clients.first().map(|(_, usage)| usage.requests);
+        let requests = |now| table.top_usage_at(now, 1).clients.first().map(|(_, usage)| usage.requests);
         for number in 0..3 {
-            table.record_at(PERIOD * number, &Client::Local, None, ONE);
+            table.record_usage_at(PERIOD * number, &ClientIdentity::Local, None, ONE);
         }
         assert_eq!([2, 3, 4].map(|number| requests(PERIOD * number)), [Some(2), Some(1), None]);
-        assert_eq!(table.top_at(PERIOD * 5 / 2, 1).period, PERIOD * 3 / 2);
+        assert_eq!(table.top_usage_at(PERIOD * 5 / 2, 1).period, PERIOD * 3 / 2);
     }
 }

@@ -46,7 +46,12 @@ impl<K: Clone> WfqSchedule<K> {
     }
 
     /// Sets the size of the next request of `who`; `None` if there is none. The start of its turn stays.
-    pub(crate) fn set_next_amount(&mut self, turn: &mut Option<WfqSlot>, who: &K, amount: Option<usize>) {
+    pub(crate) fn set_next_request_size(
+        &mut self,
+        turn: &mut Option<WfqSlot>,
+        who: &K,
+        amount: Option<usize>,
+    ) {
         if turn.map(|turn| turn.amount) == amount {
             return;
         }

@@ -14,8 +14,8 @@ pub use crate::version as level;
 pub type Added = crate::AddedMember;
 #[deprecated(note = "use `GrantedLease`")]
 pub type Grant = crate::GrantedLease;
-#[deprecated(note = "use `MemberReport`")]
-pub type Report = crate::MemberReport;
+#[deprecated(note = "use `MemberVersionReport`")]
+pub type Report = crate::MemberVersionReport;
 #[deprecated(note = "use `SnapshotChunk`")]
 pub type SnapshotPiece = crate::SnapshotChunk;
 #[deprecated(note = "use `StageLatencies`")]

@@ -20,7 +20,7 @@ pub use error::{ApiError, Code};
 pub use lease::{GrantedLease, LeaseStatus};
 pub use maintenance::{Downgrade, RangeStream, SnapshotChunk, SnapshotStream};
 pub use stats::{
-    AppendRates, KeyspaceStats, Latency, MemberReport, OpCounts, PeerStats, Progress, ProgressState,
+    AppendRates, KeyspaceStats, Latency, MemberVersionReport, OpCounts, PeerStats, Progress, ProgressState,
     RaftRole, RaftStats, StageLatencies, Stats,
 };
 pub use types::{Secret, SharedEvent, WatchId, WatchSpec};
@@ -342,7 +342,7 @@ pub trait Member: Send + Sync + 'static {
     }
 
     /// The reports of this member and of those that it reaches now. Checks no permission.
-    async fn reports(&self) -> Vec<MemberReport> {
+    async fn reports(&self) -> Vec<MemberVersionReport> {
         Vec::new()
     }
 

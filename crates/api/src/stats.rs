@@ -210,7 +210,7 @@ pub struct StageLatencies {
 /// A member's version and progress. A member of version 0.1 reports neither.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct MemberReport {
+pub struct MemberVersionReport {
     /// The member.
     pub id: MemberId,
     /// Its version of Kvorum.
@@ -219,7 +219,7 @@ pub struct MemberReport {
     pub applied: Option<Index>,
 }
 
-impl MemberReport {
+impl MemberVersionReport {
     /// See the fields.
     pub fn new(id: MemberId, version: Option<String>, applied: Option<Index>) -> Self {
         Self { id, version, applied }

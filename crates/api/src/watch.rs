@@ -87,9 +87,9 @@ mod tests {
     use super::*;
 
     /// Implements the trait with the method names of earlier releases.
-    struct DeprecatedApiStream;
+    struct LegacyWatchStream;
 
-    impl WatchStream for DeprecatedApiStream {
+    impl WatchStream for LegacyWatchStream {
         fn create(&mut self, _: WatchSpec) {}
 
         fn cancel(&mut self, _: WatchId) {}
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn next_buffered_reaches_an_implementation_of_the_deprecated_method() {
-        assert_eq!(DeprecatedApiStream.next_buffered().map(|reply| reply.id), Some(WatchId(7)));
+    fn next_buffered_defaults_to_deprecated_method() {
+        assert_eq!(LegacyWatchStream.next_buffered().map(|reply| reply.id), Some(WatchId(7)));
     }
 }

@@ -28,7 +28,7 @@ pub fn content_hash(
     snapshot: &ReadSnapshot<'_>,
     pause: &mut dyn FnMut() -> bool,
 ) -> Result<Option<u32>, ReadError> {
-    let level = crate::level::decode(snapshot.get(Family::Meta, types::LEVEL_ROW)?.as_deref());
+    let level = crate::level::decode_level(snapshot.get(Family::Meta, types::LEVEL_ROW)?.as_deref());
     let lease_time =
         if level < IGNORES_LEASE_TIME_LEVEL { LeaseTtlHashing::Hashed } else { LeaseTtlHashing::Ignored };
     hash_rows(snapshot, lease_time, pause)

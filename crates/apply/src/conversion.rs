@@ -13,7 +13,7 @@ const AWAITED_PREFIX: &[u8] = b"apply/awaited/";
 /// What converted data records about its conversion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct ConversionMark {
+pub struct EtcdConversionRecord {
     /// The last entry of etcd's log that the data has.
     pub index: Index,
     /// Tells the results of different conversions apart. Version 0.2 wrote none, and awaits nobody.
@@ -22,7 +22,7 @@ pub struct ConversionMark {
     pub awaited: Vec<MemberId>,
 }
 
-impl ConversionMark {
+impl EtcdConversionRecord {
     /// The row in the family `Meta` that has `index`. Only converted data has it.
     pub const INDEX_ROW: &[u8] = b"convert/index";
 
@@ -52,7 +52,7 @@ impl ConversionMark {
     }
 
     /// Adds the rows to `batch`.
-    pub fn stage(&self, batch: &mut Batch<'_>) {
+    pub fn write_to_batch(&self, batch: &mut Batch<'_>) {
         batch.put(Family::Meta, Self::INDEX_ROW, &self.index.0.to_be_bytes());
         if let Some(id) = self.id {
             batch.put(Family::Meta, ID_ROW, &id.to_be_bytes());

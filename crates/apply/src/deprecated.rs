@@ -34,21 +34,21 @@ pub fn may_txn(permissions: &Permissions, leases: &Leases, txn: &Txn) -> Result<
 pub type Applied = crate::AppliedBatch;
 #[deprecated(note = "use `StateMachine`")]
 pub type Machine = StateMachine;
-#[deprecated(note = "use `needs_space`")]
+#[deprecated(note = "use `is_refused_under_nospace`")]
 pub fn grows(command: &Command) -> bool {
-    crate::needs_space(command)
+    crate::is_refused_under_nospace(command)
 }
 
 #[doc(hidden)]
 impl StateMachine {
-    #[deprecated(note = "use `open_with`")]
+    #[deprecated(note = "use `open_with_index_loader`")]
     pub fn open_by(
         store: Arc<Store>,
         inventory: Option<KeyIndexLoader>,
         parts_max: usize,
         read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, mvcc::OpenError>>,
     ) -> Result<Self, OpenError> {
-        Self::open_with(store, inventory, parts_max, read)
+        Self::open_with_index_loader(store, inventory, parts_max, read)
     }
 
     #[deprecated(note = "use `force_new_cluster`")]

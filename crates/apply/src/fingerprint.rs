@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use command::{BridgedWrite, CommandError, Effect, Outcome};
+use command::{CommandError, Effect, Outcome, V2BridgeWriteResult};
 use mvcc::Change;
 use parking_lot::Mutex;
 use types::v2auth::{ChangeResult, V2AuthError};
@@ -43,7 +43,7 @@ impl Fingerprint {
 
     /// The value after the data was given to a new cluster with these members, skipping `leap` revisions.
     #[must_use]
-    pub(crate) fn after_restore(self, members: &[MemberRecord], leap: Option<u64>) -> Self {
+    pub(crate) fn chain_restore(self, members: &[MemberRecord], leap: Option<u64>) -> Self {
         let mut digest = FingerprintHasher(self.0);
         digest.add_number(Self::from_members(members).0);
         digest.add_number(leap.unwrap_or(0));
@@ -52,7 +52,7 @@ impl Fingerprint {
 
     /// The value after one more entry with these outcomes and changes of v3 keys.
     #[must_use]
-    pub(crate) fn after_entry(self, entry: &Entry, outcomes: &[Outcome], changes: &[Change]) -> Self {
+    pub(crate) fn chain_entry(self, entry: &Entry, outcomes: &[Outcome], changes: &[Change]) -> Self {
         let mut digest = FingerprintHasher(self.0);
         digest.add_number(entry.index.0);
         digest.add_number(entry.term.0);
@@ -147,7 +147,7 @@ impl FingerprintHasher {
                 self.add_number(5);
                 self.add_v2_result(result);
             }
-            Effect::Bridged(BridgedWrite { prefix, result, granted, ended }) => {
+            Effect::Bridged(V2BridgeWriteResult { prefix, result, granted, ended }) => {
                 self.add_number(12);
                 self.add_bytes(prefix);
                 match result {
@@ -356,30 +356,31 @@ mod tests {
         Outcome { revision: Revision(revision), result, lacks_rows: false }
     }
 
-    fn entry(index: u64, term: u64, data: &'static [u8]) -> Entry {
+    fn log_entry(index: u64, term: u64, data: &'static [u8]) -> Entry {
         Entry { index: Index(index), term: Term(term), data: data.into(), awaited: Vec::new() }
     }
 
     #[test]
     fn fingerprint_divergence_persists() {
         let start = Fingerprint(7);
-        let good = start.after_entry(&entry(9, 2, b"data"), &[put_outcome(4)], &[]);
+        let good = start.chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(4)], &[]);
         let refused = Outcome { result: Err(CommandError::Compacted), ..put_outcome(4) };
         let others = [
-            Fingerprint(8).after_entry(&entry(9, 2, b"data"), &[put_outcome(4)], &[]),
-            start.after_entry(&entry(10, 2, b"data"), &[put_outcome(4)], &[]),
-            start.after_entry(&entry(9, 3, b"data"), &[put_outcome(4)], &[]),
-            start.after_entry(&entry(9, 2, b"dat\0"), &[put_outcome(4)], &[]),
-            start.after_entry(&entry(9, 2, b"data"), &[put_outcome(5)], &[]),
-            start.after_entry(&entry(9, 2, b"data"), &[], &[]),
-            start.after_entry(&entry(9, 2, b"data"), &[refused], &[]),
+            Fingerprint(8).chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(4)], &[]),
+            start.chain_entry(&log_entry(10, 2, b"data"), &[put_outcome(4)], &[]),
+            start.chain_entry(&log_entry(9, 3, b"data"), &[put_outcome(4)], &[]),
+            start.chain_entry(&log_entry(9, 2, b"dat\0"), &[put_outcome(4)], &[]),
+            start.chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(5)], &[]),
+            start.chain_entry(&log_entry(9, 2, b"data"), &[], &[]),
+            start.chain_entry(&log_entry(9, 2, b"data"), &[refused], &[]),
         ];
         for other in others {
             assert_ne!(good, other);
             let mut chains = (good, other);
             for index in 10..1000 {
-                let next =
-                    |chain: Fingerprint| chain.after_entry(&entry(index, 2, b""), &[put_outcome(index)], &[]);
+                let next = |chain: Fingerprint| {
+                    chain.chain_entry(&log_entry(index, 2, b""), &[put_outcome(index)], &[])
+                };
                 chains = (next(chains.0), next(chains.1));
                 assert_ne!(chains.0, chains.1, "equal again at {index}");
             }
@@ -398,7 +399,7 @@ mod tests {
         };
         let start = Fingerprint::from_members(&[member(3), member(1)]);
         assert_eq!(start, Fingerprint::from_members(&[member(1), member(3)]));
-        let next = start.after_entry(&entry(2, 2, b"abc"), &[put_outcome(2)], &[]);
+        let next = start.chain_entry(&log_entry(2, 2, b"abc"), &[put_outcome(2)], &[]);
         assert_eq!((start.0, next.0), (GOLDEN_START, GOLDEN_NEXT));
     }
 

@@ -6,7 +6,7 @@ use types::{ClusterHistory, HISTORY_LEVEL, HISTORY_ROW, HistoryId, Index};
 use crate::StateMachine;
 
 /// The history, once the cluster has given it an id.
-pub fn history(store: &Store) -> Result<Option<ClusterHistory>, StoreError> {
+pub fn load_cluster_history(store: &Store) -> Result<Option<ClusterHistory>, StoreError> {
     Ok(store.get(Family::Meta, HISTORY_ROW)?.and_then(|row| ClusterHistory::decode(&row)))
 }
 
@@ -17,8 +17,8 @@ pub(crate) fn set_history_id(
     index: Index,
     batch: &mut Batch<'_>,
 ) -> Result<(), StoreError> {
-    crate::level::raise(store, HISTORY_LEVEL, batch)?;
-    if history(store)?.is_none() {
+    crate::level::raise_cluster_level(store, HISTORY_LEVEL, batch)?;
+    if load_cluster_history(store)?.is_none() {
         batch.put(Family::Meta, HISTORY_ROW, &ClusterHistory::new(id, index, None).encode());
     }
     Ok(())

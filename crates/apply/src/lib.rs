@@ -24,8 +24,8 @@ use auth::Auth;
 use bridge::{Layout, WriteContext, WriteOutcome};
 use bytes::Bytes;
 use command::{
-    AuthoredCommand, BridgedWrite, Command, CommandError, Effect, EntryItem, GrantedLease, Outcome,
-    Revocation, decode_items,
+    Command, CommandError, CommandWithAuthor, Effect, EntryItem, GrantedLease, Outcome, Revocation,
+    V2BridgeWriteResult, decode_entry_items,
 };
 use lease::{LeaseInfo, Leases};
 use members::{Change, Members};
@@ -39,12 +39,12 @@ use v2store::V2Store;
 
 pub use authorize::{authorize, authorize_txn};
 pub use content_hash::{HASH_STEP_BYTES, content_hash};
-pub use conversion::ConversionMark;
+pub use conversion::EtcdConversionRecord;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{ApplyError, ForceNewClusterError, OpenError, RestoreClusterError};
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
-pub use history::history;
+pub use history::load_cluster_history;
 pub use level::cluster_level;
 pub use mvcc::{IndexPart, KeyIndexLoader, LoadedIndexPart};
 pub use position::{Position, PositionError};
@@ -105,12 +105,12 @@ pub struct StateMachine {
 impl StateMachine {
     /// Opens the state as of the last flushed batch.
     pub fn open(store: Arc<Store>) -> Result<Self, OpenError> {
-        Self::open_with(store, None, 1, |parts| parts.into_iter().map(IndexPart::read).collect())
+        Self::open_with_index_loader(store, None, 1, |parts| parts.into_iter().map(IndexPart::read).collect())
     }
 
     /// Like [`Self::open`], with the index of keys from an inventory, or in up to `parts_max` parts, which `read` can
     /// read with as many threads: see [`Mvcc::open_with_index_loader`].
-    pub fn open_with(
+    pub fn open_with_index_loader(
         store: Arc<Store>,
         inventory: Option<KeyIndexLoader>,
         parts_max: usize,
@@ -144,7 +144,7 @@ impl StateMachine {
             self.members.add_initial(member.clone(), &mut batch);
         }
         let fingerprint = Fingerprint::from_members(members);
-        position.stage(fingerprint, &mut batch);
+        position.write_to_batch(fingerprint, &mut batch);
         self.store.write(batch)?;
         self.position = position;
         self.fingerprint = fingerprint;
@@ -183,8 +183,8 @@ impl StateMachine {
         writer.stage(&mut batch);
         self.members.replace_all(members, &mut batch);
         batch.delete(store::Family::Meta, types::LEVEL_ROW);
-        self.fingerprint = self.fingerprint.after_restore(members, leap);
-        self.position.stage(self.fingerprint, &mut batch);
+        self.fingerprint = self.fingerprint.chain_restore(members, leap);
+        self.position.write_to_batch(self.fingerprint, &mut batch);
         self.store.write(batch)?;
         writer.publish();
         self.fingerprints.reset(self.position.index, self.fingerprint);
@@ -290,7 +290,7 @@ impl StateMachine {
         self.command_labels.clear();
         for entry in run {
             let is_full =
-                rows_bytes >= RUN_ROWS_BYTES_MAX || values_bytes + batch.bytes() >= RUN_BATCH_BYTES_MAX;
+                rows_bytes >= RUN_ROWS_BYTES_MAX || values_bytes + batch.size_bytes() >= RUN_BATCH_BYTES_MAX;
             if end.is_some_and(|end| writer.revision() >= end) || is_full || is_hash_due {
                 break;
             }
@@ -298,7 +298,7 @@ impl StateMachine {
                 return Err(ApplyError::Gap { applied: position.index, got: entry.index });
             }
             position = Position { index: entry.index, term: entry.term };
-            let commands = decode_items(entry.data.clone())
+            let commands = decode_entry_items(entry.data.clone())
                 .map_err(|source| ApplyError::Entry { index: entry.index, source })?;
             let mut rows_left = ENTRY_ROWS_BYTES_MAX;
             let changes_before = writer.changes().len();
@@ -334,13 +334,13 @@ impl StateMachine {
             rows_bytes += ENTRY_ROWS_BYTES_MAX - rows_left;
             let changes = writer.changes().get(changes_before..).unwrap_or_default();
             values_bytes += changes.iter().map(|change| change.value().len()).sum::<usize>();
-            fingerprint = fingerprint.after_entry(entry, &done, changes);
+            fingerprint = fingerprint.chain_entry(entry, &done, changes);
             fingerprints.push(fingerprint);
             outcomes.push(done);
         }
         writer.stage(&mut batch);
         self.v2.stage(&mut batch);
-        position.stage(fingerprint, &mut batch);
+        position.write_to_batch(fingerprint, &mut batch);
         self.store.write(batch)?;
         let changes = writer.publish();
         self.leases.drop_revoked();
@@ -383,12 +383,12 @@ struct CommandExecutor<'a, 'w> {
 impl<'w> CommandExecutor<'_, 'w> {
     fn apply(
         &mut self,
-        authored: AuthoredCommand,
+        authored: CommandWithAuthor,
         batch: &mut Batch<'_>,
     ) -> Result<Outcome, mvcc::WriteError> {
-        let AuthoredCommand { author, command } = authored;
+        let CommandWithAuthor { author, command } = authored;
         let result = match authorize::authorize(self.auth, self.leases, &author, &command) {
-            _ if needs_space(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => {
+            _ if is_refused_under_nospace(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => {
                 Err(CommandError::NoSpace)
             }
             Err(why) => Err(CommandError::Auth(why)),
@@ -408,7 +408,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         batch: &mut Batch<'_>,
     ) -> Result<Outcome, ApplyError> {
         match step {
-            EntryItem::RaiseLevel(level) => level::raise(store, *level, batch)?,
+            EntryItem::RaiseLevel(level) => level::raise_cluster_level(store, *level, batch)?,
             EntryItem::CheckHash => {}
             EntryItem::NameHistory(id) => history::set_history_id(store, *id, self.index, batch)?,
             _ => {
@@ -431,16 +431,16 @@ impl<'w> CommandExecutor<'_, 'w> {
             Command::Put(put) if put.lease.is_some() && !self.leases.contains(put.lease) => {
                 Err(CommandError::LeaseNotFound)
             }
-            Command::Put(put) => split_storage_error(self.writer.put(&put))?.map(Effect::Put),
+            Command::Put(put) => separate_command_error(self.writer.put(&put))?.map(Effect::Put),
             Command::DeleteRange(delete) => {
-                split_storage_error(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
+                separate_command_error(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
             }
             Command::Txn(txn) => {
                 let exists = |lease| self.leases.contains(lease);
-                split_storage_error(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
+                separate_command_error(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
             }
             Command::Compact(revision) => {
-                split_storage_error(self.writer.compact(revision))?.map(|()| Effect::Compact)
+                separate_command_error(self.writer.compact(revision))?.map(|()| Effect::Compact)
             }
             Command::V2 { write, now } => Ok(Effect::V2(self.v2.apply(&write, now, batch))),
             Command::V2Auth(change) => {
@@ -455,7 +455,7 @@ impl<'w> CommandExecutor<'_, 'w> {
                 self.expire_bridged_v2_keys(prefix, &leases, batch)?
             }
             Command::SetMember(member) => {
-                let done = self.members.apply_attributes(&member, batch);
+                let done = self.members.apply_member_attributes(&member, batch);
                 batch.delete(store::Family::Meta, &conversion::unpublished_member_key(member.id));
                 done.map(|()| Effect::SetMember).map_err(CommandError::Member)
             }
@@ -493,7 +493,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         let born = self.index;
         self.leases
             .apply_grant(id, LeaseInfo { ttl, remaining: 0, born, deadline: None }, batch)
-            .map_err(lease_error)?;
+            .map_err(from_lease_error)?;
         Ok(Effect::Granted { id, ttl, born })
     }
 
@@ -520,10 +520,10 @@ impl<'w> CommandExecutor<'_, 'w> {
         batch: &mut Batch<'_>,
     ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         let layout = Layout::new(prefix);
-        let mut context = self.bridge_context(&layout, batch);
+        let mut context = self.bridge_write_context(&layout, batch);
         let WriteOutcome { result, granted, ended } = match bridge::apply(&mut context, write, now, lease) {
             Ok(written) => written,
-            Err(bridge::ApplyError::Lease(why)) => return Ok(Err(lease_error(why))),
+            Err(bridge::ApplyError::Lease(why)) => return Ok(Err(from_lease_error(why))),
             Err(bridge::ApplyError::Keyspace(error)) => return Err(error),
         };
         let born = self.index;
@@ -534,7 +534,7 @@ impl<'w> CommandExecutor<'_, 'w> {
             deadline,
         });
         let (prefix, result) = (layout.prefix().clone(), result.map(Arc::new));
-        Ok(Ok(Effect::Bridged(BridgedWrite { prefix, result, granted, ended })))
+        Ok(Ok(Effect::Bridged(V2BridgeWriteResult { prefix, result, granted, ended })))
     }
 
     fn expire_bridged_v2_keys(
@@ -544,7 +544,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         batch: &mut Batch<'_>,
     ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         let layout = Layout::new(prefix);
-        let mut context = self.bridge_context(&layout, batch);
+        let mut context = self.bridge_write_context(&layout, batch);
         let mut revoked = Vec::new();
         for lease in leases {
             revoked.append(&mut bridge::expire(&mut context, lease.id, lease.born)?);
@@ -552,7 +552,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         Ok(if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) })
     }
 
-    fn bridge_context<'r, 'b, 's>(
+    fn bridge_write_context<'r, 'b, 's>(
         &'r mut self,
         layout: &'r Layout,
         batch: &'b mut Batch<'s>,
@@ -571,7 +571,7 @@ impl<'w> CommandExecutor<'_, 'w> {
 }
 
 /// Whether a command needs space: writes that may add a v3 version, and new leases. Deletes and compactions do not.
-pub fn needs_space(command: &Command) -> bool {
+pub fn is_refused_under_nospace(command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::GrantLease { .. } => true,
         Command::Txn(txn) => contains_put(txn),
@@ -591,7 +591,7 @@ fn contains_put(txn: &Txn) -> bool {
     })
 }
 
-fn lease_error(why: lease::LeaseError) -> CommandError {
+fn from_lease_error(why: lease::LeaseError) -> CommandError {
     match why {
         lease::LeaseError::NotFound => CommandError::LeaseNotFound,
         lease::LeaseError::Exists => CommandError::LeaseExists,
@@ -601,7 +601,7 @@ fn lease_error(why: lease::LeaseError) -> CommandError {
 }
 
 // A rejected request is an outcome. Any other error stops the member.
-fn split_storage_error<T>(
+fn separate_command_error<T>(
     result: Result<T, mvcc::WriteError>,
 ) -> Result<Result<T, CommandError>, mvcc::WriteError> {
     match result {

@@ -45,7 +45,7 @@ impl Position {
         store.get(Family::Meta, ROW)?.map(|row| decode(&row)).transpose()
     }
 
-    pub(crate) fn stage(self, fingerprint: Fingerprint, batch: &mut Batch<'_>) {
+    pub(crate) fn write_to_batch(self, fingerprint: Fingerprint, batch: &mut Batch<'_>) {
         batch.put(Family::Meta, ROW, &encode(self, fingerprint));
     }
 }

@@ -22,7 +22,7 @@ pub fn restored_data_hash(store: &Store) -> Result<u64, StoreError> {
 
 impl StateMachine {
     /// Durably moves the state to `position`, and removes all that refers to the old log. Follows [`Self::restore_cluster`].
-    pub fn rebase(self, position: Position) -> Result<(), ReadError> {
+    pub fn reset_log_position(self, position: Position) -> Result<(), ReadError> {
         let mut batch = self.store.batch();
         let own_rows = Span { lower: Some(b"apply/".to_vec()), upper: Some(b"apply0".to_vec()) };
         let mut cursor = self.store.scan(Family::Meta, &own_rows, Direction::Forward);
@@ -31,7 +31,7 @@ impl StateMachine {
             cursor.step();
         }
         cursor.finish()?;
-        self.leases.apply_rebase(position.index, &mut batch);
+        self.leases.apply_log_reset(position.index, &mut batch);
         self.store.write(batch)?;
 
         let content = hash_rows(&self.store.snapshot(), LeaseTtlHashing::Ignored, &mut || true)?;
@@ -39,7 +39,7 @@ impl StateMachine {
         let hash = 1 << 32 | u64::from(content.unwrap_or_default());
         let mut batch = self.store.batch();
         batch.put(Family::Meta, ROW, &hash.to_be_bytes());
-        position.stage(Fingerprint(hash).after_restore(&self.members.list(), None), &mut batch);
+        position.write_to_batch(Fingerprint(hash).chain_restore(&self.members.list(), None), &mut batch);
         self.store.write(batch)?;
         Ok(self.store.flush()?)
     }

@@ -160,7 +160,7 @@ impl Accounts {
     }
 
     /// The combined rights of all roles of a user.
-    pub(crate) fn rights(&self, user: &User) -> Rights {
+    pub(crate) fn merged_permissions(&self, user: &User) -> Rights {
         let permissions =
             || user.roles.iter().filter_map(|role| self.roles.get(role)).flat_map(|role| &role.permissions);
         let ranges = |without: Access| -> Ranges {

@@ -54,14 +54,14 @@ impl Auth {
 
 /// Stages a user. The store's users and roles must not be open.
 pub fn stage_user(user: UserRecord, batch: &mut Batch<'_>) {
-    let key = row::key(row::USERS, &user.name);
+    let key = row::row_key(row::USERS, &user.name);
     let row = row::encode_user(&key, &User { hash: user.hash, roles: user.roles, since: 0 });
     batch.put(Family::Meta, &key, &row);
 }
 
 /// Stages a role. The same restriction applies as for [`stage_user`].
 pub fn stage_role(role: RoleRecord, batch: &mut Batch<'_>) {
-    let key = row::key(row::ROLES, &role.name);
+    let key = row::row_key(row::ROLES, &role.name);
     let mut permissions = role.permissions;
     permissions.sort_by(|one, other| one.key.cmp(&other.key));
     batch.put(Family::Meta, &key, &row::encode_role(&key, &Role { permissions }));
@@ -69,5 +69,5 @@ pub fn stage_role(role: RoleRecord, batch: &mut Batch<'_>) {
 
 /// Stages whether authentication is enabled, and the auth revision. The same restriction applies as for [`stage_user`].
 pub fn stage_state(enabled: bool, revision: u64, batch: &mut Batch<'_>) {
-    batch.put(Family::Meta, row::STATE, &row::encode_state(enabled, revision));
+    batch.put(Family::Meta, row::STATE, &row::encode_auth_state(enabled, revision));
 }

@@ -7,11 +7,11 @@ use types::{KeyRange, RangeEnd};
 
 /// A set of keys, stored as ranges. Lookups are binary searches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ranges(Vec<Span>);
+pub struct Ranges(Vec<KeyInterval>);
 
 /// From `start` to `end`, exclusive. `None` means no end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Span {
+struct KeyInterval {
     start: Bytes,
     end: Option<Bytes>,
 }
@@ -19,9 +19,10 @@ struct Span {
 impl Ranges {
     /// The set of all keys in these ranges.
     pub fn new<'a>(ranges: impl Iterator<Item = &'a KeyRange>) -> Self {
-        let mut spans: Vec<Span> = ranges.filter(|range| !range.is_empty()).map(range_to_span).collect();
+        let mut spans: Vec<KeyInterval> =
+            ranges.filter(|range| !range.is_empty()).map(range_to_interval).collect();
         spans.sort_by(|a, b| a.start.cmp(&b.start));
-        let mut merged: Vec<Span> = Vec::with_capacity(spans.len());
+        let mut merged: Vec<KeyInterval> = Vec::with_capacity(spans.len());
         for span in spans {
             match merged.last_mut() {
                 Some(last) if last.end.as_ref().is_none_or(|end| span.start <= *end) => {
@@ -61,14 +62,14 @@ fn normalize_start_key(start: &[u8]) -> &[u8] {
     if start.is_empty() { FIRST_KEY } else { start }
 }
 
-fn range_to_span(range: &KeyRange) -> Span {
+fn range_to_interval(range: &KeyRange) -> KeyInterval {
     let start = if range.start.is_empty() { Bytes::from_static(FIRST_KEY) } else { range.start.clone() };
     let end = match &range.end {
         RangeEnd::Single => Some([&range.start[..], b"\0"].concat().into()),
         RangeEnd::Before(end) => Some(end.clone()),
         RangeEnd::Unbounded => None,
     };
-    Span { start, end }
+    KeyInterval { start, end }
 }
 
 fn max_range_end(a: Option<Bytes>, b: Option<Bytes>) -> Option<Bytes> {

@@ -49,7 +49,7 @@ impl Auth {
         let mut accounts = Accounts { revision: FIRST_REVISION, ..Accounts::default() };
         if let Some(state) = store.get(Family::Meta, row::STATE)? {
             (accounts.enabled, accounts.revision) =
-                row::decode_state(&state).ok_or_else(|| damaged(row::STATE))?;
+                row::decode_auth_state(&state).ok_or_else(|| damaged(row::STATE))?;
         }
         scan_rows(store, row::USERS, row::USERS_END, |key, row| {
             let user = row::decode_name(row::USERS, key).zip(row::decode_user(key, row));
@@ -156,7 +156,7 @@ impl Auth {
         }
         // Keep `accounts` locked until the rights are stored, so that it cannot change in between.
         let accounts = self.accounts.read();
-        let rights = Arc::new(accounts.rights(accounts.users.get(user)?));
+        let rights = Arc::new(accounts.merged_permissions(accounts.users.get(user)?));
         self.rights.write().insert(user.to_owned(), Arc::clone(&rights));
         Some(rights)
     }
@@ -226,7 +226,7 @@ impl Auth {
     ) -> Result<AuthOutcome, AuthOpError> {
         let mut done = AuthOutcome::Changed;
         match change {
-            AuthChange::Enable => return enable(accounts, batch),
+            AuthChange::Enable => return enable_auth(accounts, batch),
             AuthChange::Authenticate { user, token, revision, issued_s } => {
                 check_login(accounts, &user, revision)?;
                 return Ok(AuthOutcome::Token {
@@ -291,7 +291,7 @@ impl Auth {
 }
 
 /// Enabling authentication changes no permissions, so it does not increase the revision.
-fn enable(accounts: &mut Accounts, batch: &mut Batch<'_>) -> Result<AuthOutcome, AuthOpError> {
+fn enable_auth(accounts: &mut Accounts, batch: &mut Batch<'_>) -> Result<AuthOutcome, AuthOpError> {
     if !accounts.enabled {
         accounts.check_root_user()?;
         accounts.enabled = true;
@@ -315,11 +315,11 @@ fn check_login(accounts: &Accounts, user: &str, revision: u64) -> Result<(), Aut
 }
 
 fn stage_state(accounts: &Accounts, batch: &mut Batch<'_>) {
-    batch.put(Family::Meta, row::STATE, &row::encode_state(accounts.enabled, accounts.revision));
+    batch.put(Family::Meta, row::STATE, &row::encode_auth_state(accounts.enabled, accounts.revision));
 }
 
 fn stage_user(accounts: &Accounts, name: &str, batch: &mut Batch<'_>) {
-    let key = row::key(row::USERS, name);
+    let key = row::row_key(row::USERS, name);
     match accounts.users.get(name) {
         Some(user) => batch.put(Family::Meta, &key, &row::encode_user(&key, user)),
         None => batch.delete(Family::Meta, &key),
@@ -327,7 +327,7 @@ fn stage_user(accounts: &Accounts, name: &str, batch: &mut Batch<'_>) {
 }
 
 fn stage_role(accounts: &Accounts, name: &str, batch: &mut Batch<'_>) {
-    let key = row::key(row::ROLES, name);
+    let key = row::row_key(row::ROLES, name);
     match accounts.roles.get(name) {
         Some(role) => batch.put(Family::Meta, &key, &row::encode_role(&key, role)),
         None => batch.delete(Family::Meta, &key),

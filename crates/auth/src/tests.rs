@@ -20,7 +20,7 @@ use crate::tokens::{Method, SetUpError, SignError, Signer};
 const NOW: i64 = 1_767_225_600;
 const TTL: Duration = Duration::from_mins(10);
 
-fn pem(label: &str, der: &[u8]) -> Vec<u8> {
+fn encode_pem(label: &str, der: &[u8]) -> Vec<u8> {
     let mut text = format!("-----BEGIN {label}-----\n");
     for line in STANDARD.encode(der).as_bytes().chunks(64) {
         text.push_str(std::str::from_utf8(line).expect("ASCII"));
@@ -36,7 +36,7 @@ fn key_pair(method: Method) -> (Vec<u8>, Option<Vec<u8>>) {
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(curve, &SystemRandom::new()).expect("a key");
         let pair = EcdsaKeyPair::from_pkcs8(curve, pkcs8.as_ref()).expect("it was just made");
         let public = pair.public_key().as_der().expect("it can be encoded");
-        (pem("PRIVATE KEY", pkcs8.as_ref()), Some(pem("PUBLIC KEY", public.as_ref())))
+        (encode_pem("PRIVATE KEY", pkcs8.as_ref()), Some(encode_pem("PUBLIC KEY", public.as_ref())))
     };
     match method {
         Method::Hs256 | Method::Hs384 | Method::Hs512 => (rand_secret(), None),
@@ -47,13 +47,13 @@ fn key_pair(method: Method) -> (Vec<u8>, Option<Vec<u8>>) {
             let pkcs8 = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).expect("a key");
             let pair = Ed25519KeyPair::from_pkcs8(pkcs8.as_ref()).expect("it was just made");
             let public = pair.public_key().as_der().expect("it can be encoded");
-            (pem("PRIVATE KEY", pkcs8.as_ref()), Some(pem("PUBLIC KEY", public.as_ref())))
+            (encode_pem("PRIVATE KEY", pkcs8.as_ref()), Some(encode_pem("PUBLIC KEY", public.as_ref())))
         }
         _ => {
             let pair = RsaKeyPair::generate(KeySize::Rsa2048).expect("a key");
             let private = pair.as_der().expect("it can be encoded");
             let public = pair.public_key().as_der().expect("it can be encoded");
-            (pem("PRIVATE KEY", private.as_ref()), Some(pem("PUBLIC KEY", public.as_ref())))
+            (encode_pem("PRIVATE KEY", private.as_ref()), Some(encode_pem("PUBLIC KEY", public.as_ref())))
         }
     }
 }
@@ -69,7 +69,7 @@ const METHODS: [&str; 13] = [
     "HS512", "EdDSA",
 ];
 
-fn with_header(token: &str, head: &str) -> String {
+fn replace_jwt_header(token: &str, head: &str) -> String {
     let (_, rest) = token.split_once('.').expect("three parts");
     format!("{}.{rest}", URL_SAFE_NO_PAD.encode(head))
 }
@@ -99,10 +99,10 @@ fn jwt_of_every_method_verifies_and_forgeries_fail() {
             format!("{message}."),
             message.to_owned(),
             format!("{message}.{}", URL_SAFE_NO_PAD.encode([0; 64])),
-            with_header(&token, r#"{"alg":"none","typ":"JWT"}"#),
+            replace_jwt_header(&token, r#"{"alg":"none","typ":"JWT"}"#),
             format!("{}.{other}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none","typ":"JWT"}"#)),
-            with_header(&token, r#"{"alg":"HS256","typ":"JWT"}"#),
-            with_header(&token, r#"{"alg":"RS256","typ":"JWT" }"#),
+            replace_jwt_header(&token, r#"{"alg":"HS256","typ":"JWT"}"#),
+            replace_jwt_header(&token, r#"{"alg":"RS256","typ":"JWT" }"#),
             "a.b.c".to_owned(),
             String::new(),
         ];
@@ -136,7 +136,7 @@ fn jwt_of_every_method_verifies_and_forgeries_fail() {
     );
 }
 
-fn range(key: &'static str, end: &'static str) -> KeyRange {
+fn key_range(key: &'static str, end: &'static str) -> KeyRange {
     let key = Key::new(Bytes::from_static(key.as_bytes())).expect("not empty");
     KeyRange::from_wire(key, Bytes::from_static(end.as_bytes()))
 }
@@ -144,22 +144,26 @@ fn range(key: &'static str, end: &'static str) -> KeyRange {
 #[test]
 fn adjacent_ranges_are_merged() {
     let of = |ranges: &[KeyRange]| Ranges::new(ranges.iter());
-    let touching = of(&[range("c", "e"), range("a", "c"), range("x", "")]);
+    let touching = of(&[key_range("c", "e"), key_range("a", "c"), key_range("x", "")]);
     assert!(
-        touching.cover(&range("a", "e"))
-            && touching.cover(&range("b", "d"))
-            && touching.cover(&range("x", ""))
+        touching.cover(&key_range("a", "e"))
+            && touching.cover(&key_range("b", "d"))
+            && touching.cover(&key_range("x", ""))
     );
-    assert!(!touching.cover(&range("a", "f")) && !touching.cover(&range("x", "x\0\0")));
-    assert!(touching.cover(&range("x", "x\0")), "a single key as a range");
-    assert!(!touching.cover(&range("a", "\0")) && !touching.cover(&range("e", "")));
+    assert!(!touching.cover(&key_range("a", "f")) && !touching.cover(&key_range("x", "x\0\0")));
+    assert!(touching.cover(&key_range("x", "x\0")), "a single key as a range");
+    assert!(!touching.cover(&key_range("a", "\0")) && !touching.cover(&key_range("e", "")));
     // GHSA-xg4h-6gfc-h4m8: a range without an end is more than its first key.
-    assert!(!of(&[range("x", "")]).cover(&range("x", "\0")));
-    let open = of(&[range("m", "\0"), range("a", "b")]);
-    assert!(open.cover(&range("m", "\0")) && open.cover(&range("z", "zz")) && !open.cover(&range("a", "\0")));
-    let all = of(&[range("\0", "\0")]);
-    assert!(all.cover(&KeyRange::all()) && all.cover(&range("\0", "\0")) && all.contains(b"\0"));
-    assert!(!of(&[]).cover(&range("a", "")) && !of(&[range("b", "a")]).cover(&range("b", "")));
+    assert!(!of(&[key_range("x", "")]).cover(&key_range("x", "\0")));
+    let open = of(&[key_range("m", "\0"), key_range("a", "b")]);
+    assert!(
+        open.cover(&key_range("m", "\0"))
+            && open.cover(&key_range("z", "zz"))
+            && !open.cover(&key_range("a", "\0"))
+    );
+    let all = of(&[key_range("\0", "\0")]);
+    assert!(all.cover(&KeyRange::all()) && all.cover(&key_range("\0", "\0")) && all.contains(b"\0"));
+    assert!(!of(&[]).cover(&key_range("a", "")) && !of(&[key_range("b", "a")]).cover(&key_range("b", "")));
     // If a range has no keys, its first key counts, as in etcd.
-    assert!(touching.cover(&range("b", "a")) && !touching.cover(&range("y", "a")));
+    assert!(touching.cover(&key_range("b", "a")) && !touching.cover(&key_range("y", "a")));
 }

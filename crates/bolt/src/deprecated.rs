@@ -24,8 +24,8 @@ impl<S: ReadAt> Reader<S> {
 
 #[doc(hidden)]
 impl Writer<Sink> {
-    #[deprecated(note = "use `for_measuring`")]
+    #[deprecated(note = "use `for_layout_pass`")]
     pub fn measure() -> Self {
-        Self::for_measuring()
+        Self::for_layout_pass()
     }
 }

@@ -34,7 +34,7 @@ const PAGE_SIZES: std::ops::RangeInclusive<u64> = 1024..=65_536;
 
 /// The content of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Meta {
+pub(crate) struct MetaPage {
     pub(crate) page_bytes: u64,
     /// The root page of the tree of buckets.
     pub(crate) root: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Meta {
     pub(crate) transaction: u64,
 }
 
-impl Meta {
+impl MetaPage {
     /// Appends the meta page to `into`, after the page header.
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         let begin = into.len();
@@ -78,7 +78,7 @@ impl Meta {
 }
 
 /// The possible positions of the second meta page, if the page size is unknown.
-pub(crate) fn page_sizes() -> impl Iterator<Item = u64> {
+pub(crate) fn candidate_page_sizes() -> impl Iterator<Item = u64> {
     std::iter::successors(Some(*PAGE_SIZES.start()), |size| Some(size * 2))
         .take_while(|size| PAGE_SIZES.contains(size))
 }

@@ -3,7 +3,8 @@
 use std::io;
 
 use crate::format::{
-    BUCKET_BYTES, HEADER_BYTES, META, META_BYTES, Meta, has_magic, page_sizes, take_u16, take_u32, take_u64,
+    BUCKET_BYTES, HEADER_BYTES, META, META_BYTES, MetaPage, candidate_page_sizes, has_magic, take_u16,
+    take_u32, take_u64,
 };
 use crate::rows::{RootPage, Row, Rows};
 
@@ -62,7 +63,7 @@ pub enum BoltError {
 #[derive(Debug)]
 pub struct Reader<S> {
     pub(crate) source: S,
-    pub(crate) meta: Meta,
+    pub(crate) meta: MetaPage,
 }
 
 impl<S: ReadAt> Reader<S> {
@@ -73,7 +74,7 @@ impl<S: ReadAt> Reader<S> {
             read_meta(&source, first.page_bytes)?.meta
         } else {
             let at = |size| read_meta(&source, size).ok()?.meta.filter(|meta| meta.page_bytes == size);
-            page_sizes().find_map(at)
+            candidate_page_sizes().find_map(at)
         };
         let metas = first.meta.into_iter().chain(second);
         let Some(meta) = metas.max_by_key(|meta| meta.transaction) else {
@@ -125,7 +126,7 @@ impl<S: ReadAt> Reader<S> {
         while let Some(row) = buckets.next_row()? {
             if row.is_bucket && row.key == name {
                 let page =
-                    bucket_page(row.value).ok_or(page_error(self.meta.root, "a bucket is truncated"))?;
+                    bucket_root_page(row.value).ok_or(page_error(self.meta.root, "a bucket is truncated"))?;
                 return Rows::new(self, page).map(Some);
             }
         }
@@ -138,7 +139,7 @@ pub(crate) fn page_error(page: u64, what: &'static str) -> BoltError {
 }
 
 /// The root of the tree of a bucket.
-fn bucket_page(value: &[u8]) -> Option<RootPage> {
+fn bucket_root_page(value: &[u8]) -> Option<RootPage> {
     let (mut header, inline) = value.split_at_checked(BUCKET_BYTES)?;
     Some(match take_u64(&mut header)? {
         0 => RootPage::Inline(inline.to_vec()),
@@ -146,17 +147,17 @@ fn bucket_page(value: &[u8]) -> Option<RootPage> {
     })
 }
 
-struct MetaProbe {
-    meta: Option<Meta>,
+struct MetaPageReadResult {
+    meta: Option<MetaPage>,
     has_magic: bool,
 }
 
-fn read_meta(source: &impl ReadAt, offset: u64) -> Result<MetaProbe, BoltError> {
+fn read_meta(source: &impl ReadAt, offset: u64) -> Result<MetaPageReadResult, BoltError> {
     let mut page = [0; HEADER_BYTES + META_BYTES];
     match source.read_at(offset, &mut page) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            return Ok(MetaProbe { meta: None, has_magic: false });
+            return Ok(MetaPageReadResult { meta: None, has_magic: false });
         }
         Err(error) => return Err(error.into()),
     }
@@ -164,5 +165,5 @@ fn read_meta(source: &impl ReadAt, offset: u64) -> Result<MetaProbe, BoltError> 
     let _number = take_u64(&mut header);
     let is_meta = take_u16(&mut header) == Some(META);
     let _rest = (take_u16(&mut header), take_u32(&mut header));
-    Ok(MetaProbe { meta: Meta::decode(meta).filter(|_| is_meta), has_magic: has_magic(meta) })
+    Ok(MetaPageReadResult { meta: MetaPage::decode(meta).filter(|_| is_meta), has_magic: has_magic(meta) })
 }

@@ -48,7 +48,7 @@ struct PageCursor {
 }
 
 /// An element of a page.
-enum Element {
+enum PageElement {
     Child(u64),
     Row { key: Range<usize>, value: Range<usize>, is_bucket: bool },
 }
@@ -77,10 +77,10 @@ impl<'a, S: ReadAt> Rows<'a, S> {
                 .element(at)
                 .ok_or(page_error(level.number, "an element points outside of the page"))?
             {
-                Element::Child(child) => self.enter_page(child)?,
-                Element::Row { key, value, is_bucket } => {
+                PageElement::Child(child) => self.enter_page(child)?,
+                PageElement::Row { key, value, is_bucket } => {
                     let number = level.number;
-                    self.check_order(number, &key)?;
+                    self.check_key_order(number, &key)?;
                     let bytes = self.levels.last().map(|level| level.bytes.as_slice()).unwrap_or_default();
                     let (key, value) = bytes.get(key).zip(bytes.get(value)).unwrap_or_default();
                     return Ok(Some(Row { key, value, is_bucket }));
@@ -93,11 +93,11 @@ impl<'a, S: ReadAt> Rows<'a, S> {
     /// bucket that has no pages of its own.
     pub fn value_offset(&self) -> Option<u64> {
         let level = self.levels.last().filter(|level| level.number != 0)?;
-        let Element::Row { value, .. } = level.element(level.next.checked_sub(1)?)? else { return None };
+        let PageElement::Row { value, .. } = level.element(level.next.checked_sub(1)?)? else { return None };
         Some(level.number * self.reader.meta.page_bytes + value.start as u64)
     }
 
-    fn check_order(&mut self, number: u64, key: &Range<usize>) -> Result<(), BoltError> {
+    fn check_key_order(&mut self, number: u64, key: &Range<usize>) -> Result<(), BoltError> {
         let bytes = self.levels.last().map(|level| level.bytes.as_slice()).unwrap_or_default();
         let key = bytes.get(key.clone()).unwrap_or_default();
         if self.last.as_deref().is_some_and(|last| key <= last) {
@@ -160,12 +160,12 @@ impl<'a, S: ReadAt> Rows<'a, S> {
 }
 
 impl PageCursor {
-    fn element(&self, at: usize) -> Option<Element> {
+    fn element(&self, at: usize) -> Option<PageElement> {
         let begin = HEADER_BYTES + at * ELEMENT_BYTES;
         let mut element = self.bytes.get(begin..begin + ELEMENT_BYTES)?;
         if !self.is_leaf {
             let (_position, _length) = (take_u32(&mut element)?, take_u32(&mut element)?);
-            return Some(Element::Child(take_u64(&mut element)?));
+            return Some(PageElement::Child(take_u64(&mut element)?));
         }
         let flags = take_u32(&mut element)?;
         let [position, key, value] =
@@ -174,7 +174,7 @@ impl PageCursor {
         let key_begin = begin.checked_add(position)?;
         let key_end = key_begin.checked_add(key)?;
         let value_end = key_end.checked_add(value)?;
-        (value_end <= self.bytes.len()).then_some(Element::Row {
+        (value_end <= self.bytes.len()).then_some(PageElement::Row {
             key: key_begin..key_end,
             value: key_end..value_end,
             is_bucket: flags & IS_BUCKET != 0,

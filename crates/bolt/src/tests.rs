@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use crate::fnv::fnv1a;
 use crate::{BoltError, FileLayout, ReadAt, Reader, WriteError, Writer};
 
-type Buckets = Vec<(Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>)>;
+type BucketContents = Vec<(Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>)>;
 
-fn write_buckets<W: std::io::Write>(mut writer: Writer<W>, buckets: &Buckets) -> (W, FileLayout) {
+fn write_buckets<W: std::io::Write>(mut writer: Writer<W>, buckets: &BucketContents) -> (W, FileLayout) {
     for (name, rows) in buckets {
         writer.bucket(name).expect("in order");
         for (key, value) in rows {
@@ -19,16 +19,16 @@ fn write_buckets<W: std::io::Write>(mut writer: Writer<W>, buckets: &Buckets) ->
     writer.finish().expect("written")
 }
 
-fn encode_file(buckets: &Buckets) -> Vec<u8> {
-    let (_, measured) = write_buckets(Writer::for_measuring(), buckets);
+fn encode_file(buckets: &BucketContents) -> Vec<u8> {
+    let (_, measured) = write_buckets(Writer::for_layout_pass(), buckets);
     let (bytes, again) = write_buckets(Writer::begin(Vec::new(), measured).expect("begun"), buckets);
     assert_eq!((measured, bytes.len() as u64), (again, measured.bytes()));
     bytes
 }
 
-fn read_buckets(bytes: Vec<u8>) -> Result<Buckets, BoltError> {
+fn read_buckets(bytes: Vec<u8>) -> Result<BucketContents, BoltError> {
     let reader = Reader::open(bytes)?;
-    let mut buckets = Buckets::new();
+    let mut buckets = BucketContents::new();
     for name in reader.bucket_names()? {
         let Some(mut rows) = reader.bucket(&name)? else { continue };
         let mut read = Vec::new();
@@ -44,7 +44,7 @@ fn numbered_rows(count: u32, value_bytes: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
     (0..count).map(|number| (number.to_be_bytes().to_vec(), vec![number as u8; value_bytes])).collect()
 }
 
-fn sample_buckets() -> Buckets {
+fn sample_buckets() -> BucketContents {
     vec![
         (b"empty".to_vec(), Vec::new()),
         (b"large".to_vec(), numbered_rows(3, 20_000)),
@@ -59,21 +59,21 @@ fn sample_buckets() -> Buckets {
 
 #[test]
 fn buckets_round_trip() {
-    for buckets in [Buckets::new(), sample_buckets()] {
+    for buckets in [BucketContents::new(), sample_buckets()] {
         assert_eq!(read_buckets(encode_file(&buckets)).expect("valid"), buckets);
     }
 }
 
 #[test]
 fn writer_refuses_unsorted_or_changed_input() {
-    let mut writer = Writer::for_measuring();
+    let mut writer = Writer::for_layout_pass();
     assert!(matches!(writer.put(b"a", b""), Err(WriteError::Homeless)));
     writer.bucket(b"b").expect("the first");
     writer.put(b"b", b"").expect("the first");
     assert!(matches!(writer.put(b"a", b""), Err(WriteError::Order(_))));
     writer.bucket(b"a").expect("names are checked when a bucket ends");
     assert!(matches!(writer.finish(), Err(WriteError::Order(_))));
-    let (_, measured) = write_buckets(Writer::for_measuring(), &sample_buckets());
+    let (_, measured) = write_buckets(Writer::for_layout_pass(), &sample_buckets());
     let mut writer = Writer::begin(Vec::new(), measured).expect("begun");
     writer.bucket(b"other").expect("the first");
     assert!(matches!(writer.finish(), Err(WriteError::Changed)));
@@ -113,9 +113,9 @@ fn page_cycle_is_an_error() {
 }
 
 /// A file that counts the bytes read from it.
-struct CountingFile(Vec<u8>, Cell<u64>);
+struct ReadCountingFile(Vec<u8>, Cell<u64>);
 
-impl ReadAt for CountingFile {
+impl ReadAt for ReadCountingFile {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> std::io::Result<()> {
         self.1.set(self.1.get() + into.len() as u64);
         self.0.read_at(offset, into)
@@ -143,7 +143,7 @@ fn overlapping_pages_cause_bounded_reads() {
         bytes[meta + 72..][..8].copy_from_slice(&sum.to_le_bytes());
     }
     let length = bytes.len() as u64;
-    let reader = Reader::open(CountingFile(bytes, Cell::new(0))).expect("its meta pages are valid");
+    let reader = Reader::open(ReadCountingFile(bytes, Cell::new(0))).expect("its meta pages are valid");
     assert!(matches!(reader.bucket_names(), Err(BoltError::Page { .. })));
     assert!(reader.source.1.get() < 2 * length, "{} of {length}", reader.source.1.get());
 }
@@ -176,14 +176,14 @@ proptest! {
 }
 
 #[test]
-fn lengths_give_the_layout_of_the_values_with_little_padding() {
+fn file_laid_out_from_value_lengths_has_little_padding() {
     for value_bytes in [10, 1_400, 2_100, 4_100, 6_000, 20_000] {
         let buckets = vec![(b"rows".to_vec(), numbered_rows(2_000_000 / value_bytes as u32, value_bytes))];
-        let mut writer = Writer::for_measuring();
+        let mut writer = Writer::for_layout_pass();
         writer.bucket(b"rows").expect("the first");
         let mut row_bytes = 0;
         for (key, value) in &buckets[0].1 {
-            writer.put_length(key, value.len()).expect("in order");
+            writer.put_placeholder(key, value.len()).expect("in order");
             row_bytes += crate::format::ELEMENT_BYTES + key.len() + value.len();
         }
         let (_, measured) = writer.finish().expect("measured");

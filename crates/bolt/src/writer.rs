@@ -6,7 +6,7 @@
 use std::io::{self, Sink, Write};
 
 use crate::format::{
-    BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEADER_BYTES, IS_BUCKET, LEAF, META, Meta, PAGE_BYTES,
+    BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREELIST, HEADER_BYTES, IS_BUCKET, LEAF, META, MetaPage, PAGE_BYTES,
 };
 
 /// Padding for incomplete pages.
@@ -67,13 +67,13 @@ pub struct Writer<W> {
 
 impl Writer<Sink> {
     /// Starts the first pass.
-    pub fn for_measuring() -> Self {
+    pub fn for_layout_pass() -> Self {
         Self { sink: io::sink(), next: 2, expected: None, bucket: None, buckets: TreeBuilder::default() }
     }
 
     /// Like [`Self::put`], for a value of this length.
-    pub fn put_length(&mut self, key: &[u8], value_bytes: usize) -> Result<(), WriteError> {
-        self.put_row(key, Value { data: &[], length: value_bytes })
+    pub fn put_placeholder(&mut self, key: &[u8], value_bytes: usize) -> Result<(), WriteError> {
+        self.put_row(key, RowValue { data: &[], length: value_bytes })
     }
 }
 
@@ -82,7 +82,7 @@ impl<W: Write> Writer<W> {
     pub fn begin(mut sink: W, measured: FileLayout) -> Result<Self, WriteError> {
         for number in 0..2 {
             let mut page = page_header(number, META, 0, 0);
-            let meta = Meta {
+            let meta = MetaPage {
                 page_bytes: PAGE_BYTES,
                 root: measured.root,
                 freelist: measured.freelist,
@@ -108,7 +108,7 @@ impl<W: Write> Writer<W> {
         self.put_row(key, value.into())
     }
 
-    fn put_row(&mut self, key: &[u8], value: Value<'_>) -> Result<(), WriteError> {
+    fn put_row(&mut self, key: &[u8], value: RowValue<'_>) -> Result<(), WriteError> {
         let Some((_, tree)) = &mut self.bucket else { return Err(WriteError::Homeless) };
         tree.add_row(key, value, 0, &mut PageWriter { sink: &mut self.sink, next: &mut self.next })
     }
@@ -139,12 +139,12 @@ impl<W: Write> Writer<W> {
 
 /// The value of a row. In the first pass, its data may be left out.
 #[derive(Clone, Copy, Default)]
-struct Value<'a> {
+struct RowValue<'a> {
     data: &'a [u8],
     length: usize,
 }
 
-impl<'a> From<&'a [u8]> for Value<'a> {
+impl<'a> From<&'a [u8]> for RowValue<'a> {
     fn from(data: &'a [u8]) -> Self {
         Self { data, length: data.len() }
     }
@@ -192,7 +192,7 @@ struct TreeBuilder {
 /// An incomplete page.
 #[derive(Debug, Default)]
 struct PendingPage {
-    elements: Vec<Element>,
+    elements: Vec<PageElement>,
     keys_and_values: Vec<u8>,
     /// Their length, including values that were left out.
     data_bytes: usize,
@@ -203,7 +203,7 @@ struct PendingPage {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Element {
+struct PageElement {
     /// For a leaf the flags, for a branch the number of the child page.
     number: u64,
     key_bytes: u32,
@@ -214,7 +214,7 @@ impl TreeBuilder {
     fn add_row<W: Write>(
         &mut self,
         key: &[u8],
-        value: Value<'_>,
+        value: RowValue<'_>,
         flags: u32,
         pages: &mut PageWriter<'_, W>,
     ) -> Result<(), WriteError> {
@@ -223,14 +223,14 @@ impl TreeBuilder {
         }
         self.last.clear();
         self.last.extend_from_slice(key);
-        self.add(0, key, value, u64::from(flags), pages)
+        self.add_element(0, key, value, u64::from(flags), pages)
     }
 
-    fn add<W: Write>(
+    fn add_element<W: Write>(
         &mut self,
         depth: usize,
         key: &[u8],
-        value: Value<'_>,
+        value: RowValue<'_>,
         number: u64,
         pages: &mut PageWriter<'_, W>,
     ) -> Result<(), WriteError> {
@@ -249,7 +249,7 @@ impl TreeBuilder {
             level.first.clear();
             level.first.extend_from_slice(key);
         }
-        level.elements.push(Element { number, key_bytes, value_bytes });
+        level.elements.push(PageElement { number, key_bytes, value_bytes });
         level.keys_and_values.extend_from_slice(key);
         level.keys_and_values.extend_from_slice(value.data);
         level.data_bytes += key.len() + value.length;
@@ -261,7 +261,7 @@ impl TreeBuilder {
         let Some(level) = self.levels.get_mut(depth) else { return Ok(()) };
         let number = level.write(depth == 0, pages)?;
         let first = std::mem::take(&mut level.first);
-        self.add(depth + 1, &first, Value::default(), number, pages)
+        self.add_element(depth + 1, &first, RowValue::default(), number, pages)
     }
 
     /// Writes all incomplete pages and returns the number of the root page.
@@ -286,13 +286,13 @@ impl TreeBuilder {
 }
 
 impl PendingPage {
-    fn bytes(&self) -> usize {
+    fn encoded_len(&self) -> usize {
         HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data_bytes
     }
 
     /// Whether an element of `added` bytes belongs on the next page.
     fn is_full(&self, is_leaf: bool, added: usize) -> bool {
-        let bytes = self.bytes();
+        let bytes = self.encoded_len();
         if !is_leaf {
             // With fewer than two elements, the upper levels would not get smaller.
             return self.elements.len() >= 2 && bytes + added > PAGE_BYTES as usize;

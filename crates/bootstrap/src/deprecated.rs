@@ -7,8 +7,8 @@ use crate::{BootstrapConfig, BootstrapError, BootstrapParams, DiscoveryError, Re
 
 #[deprecated(note = "use `BootstrapParams`")]
 pub type Plan = BootstrapParams;
-#[deprecated(note = "use `ClusterSource`")]
-pub use crate::ClusterSource as Source;
+#[deprecated(note = "use `InitialClusterSource`")]
+pub use crate::InitialClusterSource as Source;
 #[deprecated(note = "use `BootstrapConfig`")]
 pub type Beginning = BootstrapConfig;
 #[deprecated(note = "use `create_or_join`")]

@@ -113,13 +113,13 @@ pub(crate) async fn register_and_wait(
     let own = member_id(&own_urls, url);
     let pairs: Vec<String> = own_urls.iter().map(|url| format!("{}={url}", params.name)).collect();
     let size = discovery.cluster_size().await?;
-    check_not_full(&discovery.registrations().await?, size, own)?;
+    check_cluster_not_full(&discovery.registrations().await?, size, own)?;
     discovery.register(own, &pairs.join(",")).await?;
     tracing::info!(member = %own, size, "registered with the discovery service; waiting for the other members");
     let mut logged = 0;
     let registrations = loop {
         let registrations = discovery.registrations().await?;
-        check_not_full(&registrations, size, own)?;
+        check_cluster_not_full(&registrations, size, own)?;
         if registrations.len() >= size {
             break registrations;
         }
@@ -133,19 +133,26 @@ pub(crate) async fn register_and_wait(
         }
         sleep(POLL_INTERVAL).await;
     };
-    let cluster = build_cluster(&registrations[..size], size)?;
+    let cluster = build_initial_cluster(&registrations[..size], size)?;
     tracing::info!(%cluster, "found all needed peers from discovery server");
     // The names are unique, so this member's own name is in the list.
     crate::new_cluster_config(params, &cluster, url)
 }
 
 /// Fails if all places are taken and none is `own`'s.
-fn check_not_full(registrations: &[Registration], size: usize, own: MemberId) -> Result<(), DiscoveryError> {
+fn check_cluster_not_full(
+    registrations: &[Registration],
+    size: usize,
+    own: MemberId,
+) -> Result<(), DiscoveryError> {
     let has_own = registrations.iter().take(size).any(|registration| registration.id() == own.to_string());
     if has_own || registrations.len() < size { Ok(()) } else { Err(DiscoveryError::Full) }
 }
 
-fn build_cluster(registrations: &[Registration], size: usize) -> Result<InitialCluster, DiscoveryError> {
+fn build_initial_cluster(
+    registrations: &[Registration],
+    size: usize,
+) -> Result<InitialCluster, DiscoveryError> {
     let pairs: Vec<&str> = registrations.iter().map(|registration| registration.value.as_str()).collect();
     let cluster = InitialCluster::parse(&pairs.join(",")).map_err(DiscoveryError::BadValue)?;
     if cluster.names().count() != size {
@@ -182,12 +189,12 @@ impl Registration {
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum V2Response {
-    Event { node: Node },
+    Event { node: V2Node },
     Error(V2Error),
 }
 
 #[derive(Deserialize)]
-struct Node {
+struct V2Node {
     #[serde(default)]
     value: String,
     #[serde(default)]
@@ -206,8 +213,8 @@ struct V2Error {
 }
 
 /// The meaning of a response.
-enum Reply {
-    Node(Node),
+enum RequestOutcome {
+    Node(V2Node),
     Exists,
     /// A temporary error.
     TemporaryError(String),
@@ -232,14 +239,14 @@ impl DiscoveryUrl {
     }
 
     async fn cluster_size(&self) -> Result<usize, DiscoveryError> {
-        let node = self.get("/_config/size").await?;
+        let node = self.get_node("/_config/size").await?;
         let size = node.value.parse().ok().filter(|size| (1..=SIZE_MAX).contains(size));
         size.ok_or(DiscoveryError::BadSize)
     }
 
     /// The registered members, in the order of registration.
     async fn registrations(&self) -> Result<Vec<Registration>, DiscoveryError> {
-        let mut registrations = self.get("").await?.nodes;
+        let mut registrations = self.get_node("").await?.nodes;
         registrations.retain(|registration| registration.id() != "_config");
         registrations.sort_by_key(|registration| registration.created_index);
         Ok(registrations)
@@ -249,30 +256,32 @@ impl DiscoveryUrl {
     async fn register(&self, own: MemberId, value: &str) -> Result<(), DiscoveryError> {
         let path = format!("{}/{own}?prevExist=false", self.path);
         let form = format!("value={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
-        let mut retry = Retry::default();
+        let mut retry = RetryBackoff::default();
         loop {
             match self.request(Method::PUT, &path, Some(form.clone())).await? {
-                Reply::Node(_) => return Ok(()),
+                RequestOutcome::Node(_) => return Ok(()),
                 // An earlier attempt succeeded, but its response was lost.
-                Reply::Exists if retry.count > 0 && self.is_registered(own, value).await? => return Ok(()),
-                Reply::Exists => return Err(DiscoveryError::DuplicateId),
-                Reply::TemporaryError(reason) => retry.wait(&self.path, &reason).await,
+                RequestOutcome::Exists if retry.count > 0 && self.is_registered(own, value).await? => {
+                    return Ok(());
+                }
+                RequestOutcome::Exists => return Err(DiscoveryError::DuplicateId),
+                RequestOutcome::TemporaryError(reason) => retry.wait(&self.path, &reason).await,
             }
         }
     }
 
     async fn is_registered(&self, own: MemberId, value: &str) -> Result<bool, DiscoveryError> {
-        Ok(self.get(&format!("/{own}")).await?.value == value)
+        Ok(self.get_node(&format!("/{own}")).await?.value == value)
     }
 
-    async fn get(&self, below: &str) -> Result<Node, DiscoveryError> {
+    async fn get_node(&self, below: &str) -> Result<V2Node, DiscoveryError> {
         let path = format!("{}{below}?quorum=true", self.path);
-        let mut retry = Retry::default();
+        let mut retry = RetryBackoff::default();
         loop {
             match self.request(Method::GET, &path, None).await? {
-                Reply::Node(node) => return Ok(node),
-                Reply::Exists => return Err(DiscoveryError::BadEndpoint),
-                Reply::TemporaryError(reason) => retry.wait(&path, &reason).await,
+                RequestOutcome::Node(node) => return Ok(node),
+                RequestOutcome::Exists => return Err(DiscoveryError::BadEndpoint),
+                RequestOutcome::TemporaryError(reason) => retry.wait(&path, &reason).await,
             }
         }
     }
@@ -282,38 +291,40 @@ impl DiscoveryUrl {
         method: Method,
         path: &str,
         form: Option<String>,
-    ) -> Result<Reply, DiscoveryError> {
+    ) -> Result<RequestOutcome, DiscoveryError> {
         match request_with_timeout(method, &self.service, path, form).await {
             Ok(answer) => parse_reply(&answer),
-            Err(reason) => Ok(Reply::TemporaryError(reason)),
+            Err(reason) => Ok(RequestOutcome::TemporaryError(reason)),
         }
     }
 }
 
-fn parse_reply(answer: &HttpResponse) -> Result<Reply, DiscoveryError> {
+fn parse_reply(answer: &HttpResponse) -> Result<RequestOutcome, DiscoveryError> {
     match serde_json::from_slice(&answer.body) {
-        Ok(V2Response::Event { node }) => Ok(Reply::Node(node)),
-        Ok(V2Response::Error(V2Error { error_code: CODE_EXISTS, .. })) => Ok(Reply::Exists),
+        Ok(V2Response::Event { node }) => Ok(RequestOutcome::Node(node)),
+        Ok(V2Response::Error(V2Error { error_code: CODE_EXISTS, .. })) => Ok(RequestOutcome::Exists),
         Ok(V2Response::Error(V2Error { error_code: code, message, cause, index })) => {
             let text = format!("{code}: {message} ({cause}) [{index}]");
             if code < CODE_TEMPORARY_MIN {
                 Err(DiscoveryError::Refused(text))
             } else {
-                Ok(Reply::TemporaryError(text))
+                Ok(RequestOutcome::TemporaryError(text))
             }
         }
-        Err(_) if answer.status >= 500 => Ok(Reply::TemporaryError(format!("status {}", answer.status))),
+        Err(_) if answer.status >= 500 => {
+            Ok(RequestOutcome::TemporaryError(format!("status {}", answer.status)))
+        }
         Err(_) => Err(DiscoveryError::BadEndpoint),
     }
 }
 
 /// Retries with increasing pauses.
 #[derive(Default)]
-struct Retry {
+struct RetryBackoff {
     count: u32,
 }
 
-impl Retry {
+impl RetryBackoff {
     async fn wait(&mut self, path: &str, reason: &str) {
         let pause = RETRY_PAUSE_MIN.saturating_mul(1 << self.count.min(5)).min(RETRY_PAUSE_MAX);
         self.count += 1;

@@ -22,12 +22,12 @@ pub async fn discovered_members(url: &str, proxy: Option<&str>) -> Result<String
     let tls = tls.map_err(|error| DiscoveryError::Tls(error.to_string()))?;
     let path = uri.path().trim_end_matches('/').to_owned();
     let service = DiscoveryService { url: uri, tls, proxy: proxy.map(parse).transpose()? };
-    let size = get(&service, &format!("{path}/_config/size")).await?;
+    let size = get_node(&service, &format!("{path}/_config/size")).await?;
     let size = size["value"].as_str().and_then(|size| size.parse::<usize>().ok());
     let size = size.filter(|size| *size > 0).ok_or(DiscoveryError::BadSize)?;
     tracing::info!(size, "waiting until all members have registered with the discovery service");
     loop {
-        let folder = get(&service, &path).await?;
+        let folder = get_node(&service, &path).await?;
         let nodes = folder["nodes"].as_array().into_iter().flatten();
         let mut members: Vec<_> = nodes
             .filter_map(|node| Some((node["createdIndex"].as_u64()?, node["value"].as_str()?)))
@@ -41,7 +41,7 @@ pub async fn discovered_members(url: &str, proxy: Option<&str>) -> Result<String
 }
 
 /// The node at `path`. Retries while the service fails.
-async fn get(service: &DiscoveryService, path: &str) -> Result<Value, DiscoveryError> {
+async fn get_node(service: &DiscoveryService, path: &str) -> Result<Value, DiscoveryError> {
     loop {
         let trouble =
             match request_with_timeout(Method::GET, service, &format!("{path}?quorum=true"), None).await {

@@ -51,7 +51,7 @@ pub struct BootstrapParams {
     /// The token from which ids are derived.
     pub token: String,
     /// Where the list of initial members comes from.
-    pub source: ClusterSource,
+    pub source: InitialClusterSource,
     /// Whether to join a running cluster instead of bootstrapping one.
     pub joins: bool,
     /// The DNS server, instead of those in `/etc/resolv.conf`. For tests.
@@ -62,7 +62,7 @@ pub struct BootstrapParams {
 
 /// Where the list of initial members comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClusterSource {
+pub enum InitialClusterSource {
     /// There is none: the member is alone.
     Alone,
     /// A flag, as `name=url,name=url`.
@@ -94,10 +94,10 @@ pub struct BootstrapConfig {
 /// Checks everything that can be checked without requests to other members.
 pub fn validate_params(params: &BootstrapParams) -> Result<(), BootstrapError> {
     match &params.source {
-        ClusterSource::Alone => single_member_cluster(params).map(drop),
-        ClusterSource::List(list) => parse_initial_cluster(params, list).map(drop),
-        ClusterSource::Discovery(_) if params.joins => Err(BootstrapError::DiscoveryJoins),
-        ClusterSource::Discovery(_) | ClusterSource::Srv { .. } => Ok(()),
+        InitialClusterSource::Alone => single_member_cluster(params).map(drop),
+        InitialClusterSource::List(list) => parse_initial_cluster(params, list).map(drop),
+        InitialClusterSource::Discovery(_) if params.joins => Err(BootstrapError::DiscoveryJoins),
+        InitialClusterSource::Discovery(_) | InitialClusterSource::Srv { .. } => Ok(()),
     }
 }
 
@@ -113,10 +113,14 @@ pub async fn create_or_join_with_proxy(
 ) -> Result<BootstrapConfig, BootstrapError> {
     validate_params(params)?;
     let cluster = match &params.source {
-        ClusterSource::Discovery(url) => return discovery::register_and_wait(params, url, proxy).await,
-        ClusterSource::Alone => single_member_cluster(params)?,
-        ClusterSource::List(list) => parse_initial_cluster(params, list)?,
-        ClusterSource::Srv { domain, suffix } => srv::look_up(params, domain, suffix).await?,
+        InitialClusterSource::Discovery(url) => {
+            return discovery::register_and_wait(params, url, proxy).await;
+        }
+        InitialClusterSource::Alone => single_member_cluster(params)?,
+        InitialClusterSource::List(list) => parse_initial_cluster(params, list)?,
+        InitialClusterSource::Srv { domain, suffix } => {
+            srv::look_up_initial_cluster(params, domain, suffix).await?
+        }
     };
     if params.joins { join::join(params, &cluster).await } else { create_cluster(params, &cluster).await }
 }
@@ -124,7 +128,7 @@ pub async fn create_or_join_with_proxy(
 /// The initial state according to the flags, for a member with data. The data directory takes precedence.
 pub fn config_from_flags(params: &BootstrapParams) -> BootstrapConfig {
     let listed = match &params.source {
-        ClusterSource::List(list) => {
+        InitialClusterSource::List(list) => {
             parse_initial_cluster(params, list).or_else(|_| single_member_cluster(params))
         }
         _ => single_member_cluster(params),
@@ -189,7 +193,7 @@ pub struct ReachablePeer {
 
 /// Asks the other members in the list for their clusters. For a member with data.
 pub async fn reachable_peers(params: &BootstrapParams) -> Vec<ReachablePeer> {
-    let ClusterSource::List(list) = &params.source else { return Vec::new() };
+    let InitialClusterSource::List(list) = &params.source else { return Vec::new() };
     let members =
         InitialCluster::parse(list).and_then(|cluster| cluster.members(&params.token)).unwrap_or_default();
     let own_urls = own_urls(params);
@@ -204,7 +208,7 @@ pub async fn reachable_peers(params: &BootstrapParams) -> Vec<ReachablePeer> {
 /// The peer URLs of this member according to the list and the advertised ones, which can be missing.
 pub fn own_urls(params: &BootstrapParams) -> Vec<String> {
     let listed = match &params.source {
-        ClusterSource::List(list) => InitialCluster::parse(list).ok(),
+        InitialClusterSource::List(list) => InitialCluster::parse(list).ok(),
         _ => None,
     };
     let listed = listed.iter().filter_map(|cluster| cluster.peer_urls(&params.name)).flatten();
@@ -214,9 +218,11 @@ pub fn own_urls(params: &BootstrapParams) -> Vec<String> {
 /// The peer URLs of the other initial members, from the list or from SRV records. Empty if they cannot be found.
 pub async fn other_peer_urls(params: &BootstrapParams) -> Vec<String> {
     let cluster = match &params.source {
-        ClusterSource::List(list) => InitialCluster::parse(list).ok(),
-        ClusterSource::Srv { domain, suffix } => srv::look_up(params, domain, suffix).await.ok(),
-        ClusterSource::Alone | ClusterSource::Discovery(_) => None,
+        InitialClusterSource::List(list) => InitialCluster::parse(list).ok(),
+        InitialClusterSource::Srv { domain, suffix } => {
+            srv::look_up_initial_cluster(params, domain, suffix).await.ok()
+        }
+        InitialClusterSource::Alone | InitialClusterSource::Discovery(_) => None,
     };
     let members = cluster.and_then(|cluster| cluster.members(&params.token).ok()).unwrap_or_default();
     members
@@ -227,7 +233,7 @@ pub async fn other_peer_urls(params: &BootstrapParams) -> Vec<String> {
 }
 
 /// The id of the one of `members` that has a peer URL of this member.
-pub async fn own_id(params: &BootstrapParams, members: &[MemberRecord]) -> Option<MemberId> {
+pub async fn find_own_member_id(params: &BootstrapParams, members: &[MemberRecord]) -> Option<MemberId> {
     let known: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
     for url in own_urls(params) {
         if let Some(same) = peer_urls::find_equivalent_url(&url, &known).await {

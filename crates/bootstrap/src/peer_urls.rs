@@ -2,11 +2,11 @@
 
 use members::{InitialCluster, MemberUrl};
 
-use crate::{BootstrapParams, ClusterSource};
+use crate::{BootstrapParams, InitialClusterSource};
 
 /// Makes the advertised URLs of `params` those in the list of initial members, where both mean the same.
 pub async fn align_own_urls(params: &mut BootstrapParams) {
-    let ClusterSource::List(list) = &params.source else { return };
+    let InitialClusterSource::List(list) = &params.source else { return };
     let Ok(cluster) = InitialCluster::parse(list) else { return };
     let listed: Vec<String> =
         cluster.peer_urls(&params.name).into_iter().flatten().map(ToString::to_string).collect();

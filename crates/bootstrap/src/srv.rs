@@ -72,15 +72,15 @@ pub enum SrvError {
 }
 
 /// The initial members from the SRV records of `domain`.
-pub(crate) async fn look_up(
+pub(crate) async fn look_up_initial_cluster(
     params: &BootstrapParams,
     domain: &str,
     suffix: &str,
 ) -> Result<InitialCluster, BootstrapError> {
-    Ok(Lookup::new(params, domain, suffix).await?.initial_cluster().await?)
+    Ok(SrvLookup::new(params, domain, suffix).await?.initial_cluster().await?)
 }
 
-struct Lookup<'a> {
+struct SrvLookup<'a> {
     params: &'a BootstrapParams,
     domain: &'a str,
     suffix: String,
@@ -89,14 +89,14 @@ struct Lookup<'a> {
     next_name: usize,
 }
 
-impl<'a> Lookup<'a> {
+impl<'a> SrvLookup<'a> {
     async fn new(params: &'a BootstrapParams, domain: &'a str, suffix: &str) -> Result<Self, SrvError> {
-        let resolver = resolver(params.name_server).map_err(SrvError::Configuration)?;
+        let resolver = build_resolver(params.name_server).map_err(SrvError::Configuration)?;
         let mut own = BTreeMap::new();
         for url in &params.peer_urls {
             let port =
                 url.address().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
-            let resolved = resolve(&resolver, url.host(), port).await;
+            let resolved = resolve_host(&resolver, url.host(), port).await;
             let resolved = resolved.map_err(|reason| SrvError::Own { url: url.to_string(), reason })?;
             own.extend(resolved.into_iter().map(|address| (address, url)));
         }
@@ -154,7 +154,7 @@ impl<'a> Lookup<'a> {
         let mut unresolved = Vec::new();
         for (target, port) in records {
             let host = target.trim_end_matches('.');
-            match resolve(&self.resolver, host, port).await {
+            match resolve_host(&self.resolver, host, port).await {
                 Ok(addresses) => pairs.push(self.member_url(&service, scheme, host, port, &addresses)?),
                 Err(reason) => {
                     tracing::warn!(host, reason, "cannot resolve the target of an SRV record");
@@ -190,7 +190,7 @@ impl<'a> Lookup<'a> {
     }
 }
 
-fn resolver(name_server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
+fn build_resolver(name_server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
     let Some(address) = name_server else { return TokioResolver::builder_tokio()?.build() };
     let mut connection = ConnectionConfig::udp();
     connection.port = address.port();
@@ -199,7 +199,7 @@ fn resolver(name_server: Option<SocketAddr>) -> Result<TokioResolver, NetError> 
     TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build()
 }
 
-async fn resolve(resolver: &TokioResolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+async fn resolve_host(resolver: &TokioResolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![(ip, port).into()]);
     }

@@ -16,10 +16,10 @@ use tokio::net::TcpListener;
 use super::*;
 
 /// Returns a status and a body for a method and a path without query.
-type Handler = Arc<dyn Fn(&Method, &str) -> (u16, String) + Send + Sync>;
+type FakeHttpHandler = Arc<dyn Fn(&Method, &str) -> (u16, String) + Send + Sync>;
 
 /// Starts an HTTP server whose responses have the cluster id `cafe`.
-async fn serve(answers: Handler) -> SocketAddr {
+async fn start_fake_server(answers: FakeHttpHandler) -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
     let address = listener.local_addr().expect("an address");
     tokio::spawn(async move {
@@ -41,14 +41,14 @@ async fn serve(answers: Handler) -> SocketAddr {
 /// Starts a fake member that reports the member list `members`.
 async fn fake_member(members: &str) -> SocketAddr {
     let members = members.to_owned();
-    serve(Arc::new(move |_, path| match path {
+    start_fake_server(Arc::new(move |_, path| match path {
         "/members" => (200, members.clone()),
         _ => (404, String::new()),
     }))
     .await
 }
 
-fn params(urls: &str, source: ClusterSource) -> BootstrapParams {
+fn bootstrap_params(urls: &str, source: InitialClusterSource) -> BootstrapParams {
     BootstrapParams {
         name: "b".to_owned(),
         peer_urls: members::parse_urls(urls.split(',')).expect("well-formed"),
@@ -72,13 +72,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 async fn assert_join_result(list: &str, members: &'static str, expect: &str) {
     let own = Arc::new(std::sync::OnceLock::<String>::new());
     let told = Arc::clone(&own);
-    let address =
-        serve(Arc::new(move |_, _| (200, members.replace('A', told.get().map_or("", String::as_str))))).await;
+    let address = start_fake_server(Arc::new(move |_, _| {
+        (200, members.replace('A', told.get().map_or("", String::as_str)))
+    }))
+    .await;
     own.set(format!("http://{address}")).expect("once");
     let list = list.replace('A', &format!("http://{address}"));
     // As in etcd, only the list counts, and not the advertised URLs.
-    let plan =
-        BootstrapParams { joins: true, ..params("http://127.0.0.1:99", ClusterSource::List(list.clone())) };
+    let plan = BootstrapParams {
+        joins: true,
+        ..bootstrap_params("http://127.0.0.1:99", InitialClusterSource::List(list.clone()))
+    };
     let records =
         parse_initial_cluster(&plan, &list).expect("a valid list").members("t").expect("different ids");
     let census = get_members(&format!("http://{address}"), None, TIMEOUT).await.expect("a response");
@@ -128,7 +132,7 @@ async fn joining_member_must_be_added_and_unstarted() {
 
 #[tokio::test]
 async fn failed_join_reports_the_error_of_each_url() {
-    let alone = BootstrapParams { joins: true, ..params(OWN_URL, ClusterSource::Alone) };
+    let alone = BootstrapParams { joins: true, ..bootstrap_params(OWN_URL, InitialClusterSource::Alone) };
     let records = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; ";
     assert_eq!(
         error_text(join::try_join_from_list(&alone, "b=http://127.0.0.1:2").await),
@@ -174,14 +178,16 @@ async fn invalid_initial_cluster_is_refused_with_a_hint() {
         ),
     ] {
         assert_eq!(
-            error_text(create_or_join(&params(urls, ClusterSource::List(list.to_owned()))).await),
+            error_text(
+                create_or_join(&bootstrap_params(urls, InitialClusterSource::List(list.to_owned()))).await
+            ),
             expect,
             "{list}"
         );
     }
     let both = BootstrapParams {
         joins: true,
-        ..params(OWN_URL, ClusterSource::Discovery("http://127.0.0.1:1/x".to_owned()))
+        ..bootstrap_params(OWN_URL, InitialClusterSource::Discovery("http://127.0.0.1:1/x".to_owned()))
     };
     assert!(
         error_text(create_or_join(&both).await)
@@ -192,7 +198,7 @@ async fn invalid_initial_cluster_is_refused_with_a_hint() {
 #[tokio::test]
 async fn member_that_has_started_cannot_bootstrap_again() {
     let list = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3";
-    let beginning = create_or_join(&params(OWN_URL, ClusterSource::List(list.to_owned())))
+    let beginning = create_or_join(&bootstrap_params(OWN_URL, InitialClusterSource::List(list.to_owned())))
         .await
         .expect("not bootstrapped yet");
     assert_eq!((beginning.members.len(), beginning.joins), (3, false));
@@ -207,17 +213,22 @@ async fn member_that_has_started_cannot_bootstrap_again() {
     .into_iter();
     let started = fake_member(&known.next().expect("two")).await;
     let list = format!("a=http://{started},b={OWN_URL}");
-    let text = error_text(create_or_join(&params(OWN_URL, ClusterSource::List(list))).await);
+    let text = error_text(create_or_join(&bootstrap_params(OWN_URL, InitialClusterSource::List(list))).await);
     let expect = format!("member {} has already been bootstrapped; ", beginning.member);
     assert!(text.starts_with(&expect), "{text}");
     let unstarted = fake_member(&known.next().expect("two")).await;
     let list = format!("a=http://{unstarted},b={OWN_URL}");
-    create_or_join(&params(OWN_URL, ClusterSource::List(list))).await.expect("never started");
+    create_or_join(&bootstrap_params(OWN_URL, InitialClusterSource::List(list)))
+        .await
+        .expect("never started");
     let foreign =
         fake_member(r#"[{"id":5,"peerURLs":["http://x:1"],"name":"a","clientURLs":["http://a:1"]}]"#).await;
     let text = error_text(
-        create_or_join(&params(OWN_URL, ClusterSource::List(format!("a=http://{foreign},b={OWN_URL}"))))
-            .await,
+        create_or_join(&bootstrap_params(
+            OWN_URL,
+            InitialClusterSource::List(format!("a=http://{foreign},b={OWN_URL}")),
+        ))
+        .await,
     );
     let expect = format!("a cluster without this member is already running at http://{foreign}: ");
     assert!(text.starts_with(&expect), "{text}");
@@ -226,8 +237,10 @@ async fn member_that_has_started_cannot_bootstrap_again() {
 #[tokio::test]
 async fn data_dir_of_another_cluster_is_detected() {
     let other = fake_member("[]").await;
-    let plan =
-        params(OWN_URL, ClusterSource::List(format!("a=http://{other},b={OWN_URL},c=http://127.0.0.1:1")));
+    let plan = bootstrap_params(
+        OWN_URL,
+        InitialClusterSource::List(format!("a=http://{other},b={OWN_URL},c=http://127.0.0.1:1")),
+    );
     let neighbours = reachable_peers(&plan).await;
     let expect = ReachablePeer {
         url: format!("http://{other}"),
@@ -238,7 +251,7 @@ async fn data_dir_of_another_cluster_is_detected() {
     let members = format!(r#"[{{"id":5,"peerURLs":["{OWN_URL}"],"name":"x","clientURLs":[]}}]"#);
     let other = fake_member(&members).await;
     let aware = super::reachable_peers(&BootstrapParams {
-        source: ClusterSource::List(format!("a=http://{other},b={OWN_URL}")),
+        source: InitialClusterSource::List(format!("a=http://{other},b={OWN_URL}")),
         ..plan
     })
     .await;
@@ -253,16 +266,19 @@ async fn data_dir_of_another_cluster_is_detected() {
 }
 
 /// Runs discovery with a service that always returns the same size, members and result of a registration.
-async fn check_discovery(size: &'static str, nodes: &'static str, put: &'static str, expect: &str) {
-    let service = serve(Arc::new(move |method, path| match (method, path) {
+async fn assert_discovery_result(size: &'static str, nodes: &'static str, put: &'static str, expect: &str) {
+    let service = start_fake_server(Arc::new(move |method, path| match (method, path) {
         (&Method::GET, "/x/_config/size") => (200, size.to_owned()),
         (&Method::GET, "/x") => (200, nodes.to_owned()),
         (&Method::PUT, _) => (200, put.to_owned()),
         _ => (404, "404 page not found".to_owned()),
     }))
     .await;
-    let begun =
-        create_or_join(&params(OWN_URL, ClusterSource::Discovery(format!("http://{service}/x")))).await;
+    let begun = create_or_join(&bootstrap_params(
+        OWN_URL,
+        InitialClusterSource::Discovery(format!("http://{service}/x")),
+    ))
+    .await;
     let said = begun
         .map_or_else(|error| error.to_string(), |beginning| format!("{} members", beginning.members.len()));
     assert!(said.starts_with(expect), "{size} {nodes}: {said}");
@@ -280,29 +296,55 @@ async fn discovery_errors_are_reported_with_their_cause() {
     const DONE: &str = r#"{"action":"create","node":{"key":"/x/1"}}"#;
     const THERE: &str = r#"{"errorCode":105,"message":"Key already exists","cause":"/x/1","index":9}"#;
     const NOTHING: &str = r#"{"errorCode":100,"message":"Key not found","cause":"/x","index":4}"#;
-    check_discovery(
+    assert_discovery_result(
         NOTHING,
         EMPTY,
         DONE,
         "failed to join discovery cluster (100: Key not found (/x) [4]); first set",
     )
     .await;
-    check_discovery(
+    assert_discovery_result(
         "nonsense",
         EMPTY,
         DONE,
         "failed to join discovery cluster (discovery: bad discovery endpoint); ",
     )
     .await;
-    check_discovery(ZERO, EMPTY, DONE, "failed to join discovery cluster (discovery: size key is bad); ")
-        .await;
-    check_discovery(BELOW, EMPTY, DONE, "failed to join discovery cluster (discovery: size key is bad); ")
-        .await;
-    check_discovery(WORD, EMPTY, DONE, "failed to join discovery cluster (discovery: size key is bad); ")
-        .await;
-    check_discovery(ONE, FULL, DONE, "failed to join discovery cluster (discovery: cluster is full); ").await;
-    check_discovery(ONE, EMPTY, THERE, "failed to join discovery cluster (discovery: found duplicate id); ")
-        .await;
+    assert_discovery_result(
+        ZERO,
+        EMPTY,
+        DONE,
+        "failed to join discovery cluster (discovery: size key is bad); ",
+    )
+    .await;
+    assert_discovery_result(
+        BELOW,
+        EMPTY,
+        DONE,
+        "failed to join discovery cluster (discovery: size key is bad); ",
+    )
+    .await;
+    assert_discovery_result(
+        WORD,
+        EMPTY,
+        DONE,
+        "failed to join discovery cluster (discovery: size key is bad); ",
+    )
+    .await;
+    assert_discovery_result(
+        ONE,
+        FULL,
+        DONE,
+        "failed to join discovery cluster (discovery: cluster is full); ",
+    )
+    .await;
+    assert_discovery_result(
+        ONE,
+        EMPTY,
+        THERE,
+        "failed to join discovery cluster (discovery: found duplicate id); ",
+    )
+    .await;
     for (url, expect) in [
         (
             "ftp://h/x",
@@ -319,8 +361,9 @@ async fn discovery_errors_are_reported_with_their_cause() {
             "failed to join discovery cluster (discovery: invalid URL \"http://h:1\": it has no path",
         ),
     ] {
-        let text =
-            error_text(create_or_join(&params(OWN_URL, ClusterSource::Discovery(url.to_owned()))).await);
+        let text = error_text(
+            create_or_join(&bootstrap_params(OWN_URL, InitialClusterSource::Discovery(url.to_owned()))).await,
+        );
         assert!(text.starts_with(expect), "{text}");
     }
 }
@@ -341,8 +384,11 @@ async fn srv_records_give_the_initial_cluster() {
         three.good.test A 127.0.0.13";
     let server = fake_dns::start((Ipv4Addr::LOCALHOST, 0), zone).expect("a port");
     let look = async |domain: &str, suffix: &str| {
-        let plan = BootstrapParams { name_server: Some(server), ..params(OWN_URL, ClusterSource::Alone) };
-        srv::look_up(&plan, domain, suffix)
+        let plan = BootstrapParams {
+            name_server: Some(server),
+            ..bootstrap_params(OWN_URL, InitialClusterSource::Alone)
+        };
+        srv::look_up_initial_cluster(&plan, domain, suffix)
             .await
             .map_or_else(|error| error.to_string(), |found| found.to_string())
     };

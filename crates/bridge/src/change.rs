@@ -10,8 +10,8 @@ use types::v2::{
 use types::{Index, KeyRange, KeyValue, LeaseId, Revision};
 
 use crate::event_hint::EventHint;
-use crate::layout::{Layout, NodePath, depth, is_descendant, parent};
-use crate::tree::{KeySource, LookupResult, Node, Tree, TreeError, expiration_and_ttl};
+use crate::layout::{Layout, NodePath, is_descendant, parent, path_depth};
+use crate::tree::{KeySource, LookupResult, Node, TreeError, V2TreeView, expiration_and_ttl};
 use crate::{GrantedLease, RevokedLease};
 
 /// Why a write failed. The member must stop, except after a lease error.
@@ -66,9 +66,9 @@ struct WritePlan {
 }
 
 /// The state as seen by the writer, including unpublished changes.
-pub(crate) struct WriterKeySource<'a, 'w>(pub(crate) &'a Writer<'w>);
+pub(crate) struct UnpublishedKeySource<'a, 'w>(pub(crate) &'a Writer<'w>);
 
-impl KeySource for WriterKeySource<'_, '_> {
+impl KeySource for UnpublishedKeySource<'_, '_> {
     type Error = WriteError;
 
     fn read_range(
@@ -93,8 +93,8 @@ pub fn apply(
     now: Timestamp,
     lease: LeaseId,
 ) -> Result<WriteOutcome, ApplyError> {
-    let source = WriterKeySource(&*context.writer);
-    let planner = WritePlanner(Tree::new(context.layout, &source, context.leases, now));
+    let source = UnpublishedKeySource(&*context.writer);
+    let planner = WritePlanner(V2TreeView::new(context.layout, &source, context.leases, now));
     let mut plan = match planner.plan(write) {
         Ok(plan) => plan,
         Err(TreeError::Refused(refusal)) => {
@@ -116,7 +116,7 @@ pub fn apply(
 
 /// Creates the marker that keeps an empty directory, since v2 directories do not vanish with their last node.
 pub(crate) fn empty_dir_marker(key: Bytes) -> KeyEdit {
-    KeyEdit { key, content: Some((Bytes::new(), LeaseId::NONE)), note: EventHint::Silent.to_note() }
+    KeyEdit { key, content: Some((Bytes::new(), LeaseId::NONE)), note: EventHint::Silent.to_change_tag() }
 }
 
 impl WriteContext<'_, '_, '_, '_> {
@@ -158,7 +158,7 @@ impl WriteContext<'_, '_, '_, '_> {
     }
 }
 
-/// A node to create: the common parameters of `set` and `create`.
+/// A node to create: the common parameters of `plan_set` and `plan_create`.
 struct NewNode<'a> {
     path: &'a Path,
     value: &'a Bytes,
@@ -174,18 +174,18 @@ struct NodeUpdate<'a> {
     refresh: bool,
 }
 
-struct WritePlanner<'a, S>(Tree<'a, S>);
+struct WritePlanner<'a, S>(V2TreeView<'a, S>);
 
 impl<S: KeySource> WritePlanner<'_, S> {
     fn plan(&self, write: &Write) -> Result<WritePlan, TreeError<S::Error>> {
         match write {
             Write::Set { path, value, dir, expiry, refresh } => {
-                self.set(&NewNode { path, value, dir: *dir, expiry: *expiry }, *refresh)
+                self.plan_set(&NewNode { path, value, dir: *dir, expiry: *expiry }, *refresh)
             }
             Write::Create { path, value, dir, expiry, in_order } => {
                 let name = in_order.then(|| format!("{:020}", self.next_revision().0));
                 let path = &name.map_or_else(|| path.clone(), |name| path.child(&name));
-                self.create(&NewNode { path, value, dir: *dir, expiry: *expiry })
+                self.plan_create(&NewNode { path, value, dir: *dir, expiry: *expiry })
             }
             Write::Update { path, value, expiry, refresh } => {
                 self.check_not_root(path)?;
@@ -194,28 +194,28 @@ impl<S: KeySource> WritePlanner<'_, S> {
                     return Err(self.0.v2_error(code::NOT_A_FILE, path.as_str()));
                 }
                 let update = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
-                Ok(self.replace(Action::Update, &update, &node))
+                Ok(self.plan_node_update(Action::Update, &update, &node))
             }
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
                 self.check_not_root(path)?;
                 let node = Node::File(self.check_condition(path, condition)?);
                 let update = NodeUpdate { path, value, expiry: *expiry, refresh: *refresh };
-                Ok(self.replace(Action::CompareAndSwap, &update, &node))
+                Ok(self.plan_node_update(Action::CompareAndSwap, &update, &node))
             }
-            Write::Delete { path, dir, recursive } => self.delete(path, *dir, *recursive),
+            Write::Delete { path, dir, recursive } => self.plan_delete(path, *dir, *recursive),
             Write::CompareAndDelete { path, condition } => {
                 let file = self.check_condition(path, condition)?;
-                self.remove(Action::CompareAndDelete, path, &Node::File(file))
+                self.plan_node_removal(Action::CompareAndDelete, path, &Node::File(file))
             }
             // Unreachable: the log contains no such write for this tree.
             Write::Expire { .. } => Err(self.0.v2_error(code::ROOT_IS_READ_ONLY, "/")),
         }
     }
 
-    fn set(&self, new: &NewNode<'_>, refresh: bool) -> Result<WritePlan, TreeError<S::Error>> {
+    fn plan_set(&self, new: &NewNode<'_>, refresh: bool) -> Result<WritePlan, TreeError<S::Error>> {
         let path = new.path;
         self.check_not_root(path)?;
-        let before = match self.0.find(path).map_err(TreeError::Failed)? {
+        let before = match self.0.find_node(path).map_err(TreeError::Failed)? {
             LookupResult::Node(Node::Directory(_)) => {
                 return Err(self.0.v2_error(code::NOT_A_FILE, path.as_str()));
             }
@@ -230,21 +230,21 @@ impl<S: KeySource> WritePlanner<'_, S> {
         };
         let value = before.as_ref().filter(|_| refresh).map_or(new.value, |file| &file.value).clone();
         let mut plan =
-            self.create_node(Action::Set, &NewNode { value: &value, ..*new }, before.as_ref(), refresh)?;
+            self.plan_new_node(Action::Set, &NewNode { value: &value, ..*new }, before.as_ref(), refresh)?;
         plan.prev_node = before.map(|file| self.0.response_node(path, &Node::File(file)));
         Ok(plan)
     }
 
-    fn create(&self, new: &NewNode<'_>) -> Result<WritePlan, TreeError<S::Error>> {
+    fn plan_create(&self, new: &NewNode<'_>) -> Result<WritePlan, TreeError<S::Error>> {
         self.check_not_root(new.path)?;
-        match self.0.find(new.path).map_err(TreeError::Failed)? {
+        match self.0.find_node(new.path).map_err(TreeError::Failed)? {
             LookupResult::Node(_) => Err(self.0.v2_error(code::KEY_EXISTS, new.path.as_str())),
-            LookupResult::Absent(_) => self.create_node(Action::Create, new, None, false),
+            LookupResult::Absent(_) => self.plan_new_node(Action::Create, new, None, false),
             LookupResult::NotDirectory(file) => Err(self.0.v2_error(code::NOT_A_DIRECTORY, file.as_str())),
         }
     }
 
-    fn delete(&self, path: &Path, dir: bool, recursive: bool) -> Result<WritePlan, TreeError<S::Error>> {
+    fn plan_delete(&self, path: &Path, dir: bool, recursive: bool) -> Result<WritePlan, TreeError<S::Error>> {
         self.check_not_root(path)?;
         let node = self.0.require_node(path)?;
         if let Node::Directory(directory) = &node {
@@ -255,11 +255,11 @@ impl<S: KeySource> WritePlanner<'_, S> {
                 return Err(self.0.v2_error(code::DIRECTORY_NOT_EMPTY, path.as_str()));
             }
         }
-        self.remove(Action::Delete, path, &node)
+        self.plan_node_removal(Action::Delete, path, &node)
     }
 
     /// Creates a node at a path that is free or holds a file. No parent may be a file.
-    fn create_node(
+    fn plan_new_node(
         &self,
         action: Action,
         new: &NewNode<'_>,
@@ -267,7 +267,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
         refresh: bool,
     ) -> Result<WritePlan, TreeError<S::Error>> {
         let path = new.path;
-        if depth(path) > PATH_DEPTH_MAX {
+        if path_depth(path) > PATH_DEPTH_MAX {
             let cause = format!("the path has more than {PATH_DEPTH_MAX} levels");
             return Err(self.0.v2_error(code::INVALID_FIELD, cause));
         }
@@ -288,7 +288,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
         let file = before.filter(|_| new.dir).map(|file| KeyEdit {
             key: file.key.clone(),
             content: None,
-            note: EventHint::Silent.to_note(),
+            note: EventHint::Silent.to_change_tag(),
         });
         Ok(WritePlan {
             action,
@@ -296,7 +296,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
             prev_node: None,
             removed: file.into_iter().collect(),
             leases: before.map(|file| file.lease).into_iter().collect(),
-            put: Some((key, value, hint.to_note())),
+            put: Some((key, value, hint.to_change_tag())),
             marker_if_emptied: None,
             expiry: new.expiry.never_if_before_2000(),
             refresh,
@@ -304,7 +304,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
     }
 
     /// Changes the expiration of an existing node, and its value unless `refresh` is set.
-    fn replace(&self, action: Action, update: &NodeUpdate<'_>, node: &Node) -> WritePlan {
+    fn plan_node_update(&self, action: Action, update: &NodeUpdate<'_>, node: &Node) -> WritePlan {
         let NodeUpdate { path, value, expiry, refresh } = *update;
         let before = self.0.response_node(path, node);
         let hint = if refresh { EventHint::Silent } else { EventHint::Node(action) };
@@ -331,7 +331,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
             prev_node: Some(before),
             removed: Vec::new(),
             leases: lease.into_iter().collect(),
-            put: Some((key, value, hint.to_note())),
+            put: Some((key, value, hint.to_change_tag())),
             marker_if_emptied: None,
             expiry,
             refresh,
@@ -339,7 +339,12 @@ impl<S: KeySource> WritePlanner<'_, S> {
     }
 
     /// Removes an existing node with its visible subtree.
-    fn remove(&self, action: Action, path: &Path, node: &Node) -> Result<WritePlan, TreeError<S::Error>> {
+    fn plan_node_removal(
+        &self,
+        action: Action,
+        path: &Path,
+        node: &Node,
+    ) -> Result<WritePlan, TreeError<S::Error>> {
         let prev_node = self.0.response_node(path, node);
         let removal = plan_removal(&self.0, action, path, node).map_err(TreeError::Failed)?;
         let response = V2Node {
@@ -403,23 +408,24 @@ pub(crate) struct RemovalPlan {
 
 /// Removes a node with its visible subtree.
 pub(crate) fn plan_removal<S: KeySource>(
-    tree: &Tree<'_, S>,
+    tree: &V2TreeView<'_, S>,
     action: Action,
     path: &Path,
     node: &Node,
 ) -> Result<RemovalPlan, S::Error> {
     let (removed, hint) = match node {
         Node::File(file) => (vec![file.clone()], EventHint::Node(action)),
-        Node::Directory(_) => (tree.descendant_keys(path)?, EventHint::Directory(action, depth(path))),
+        Node::Directory(_) => (tree.descendant_keys(path)?, EventHint::Directory(action, path_depth(path))),
     };
     let leases = removed.iter().map(|kv| kv.lease).filter(|lease| lease.is_some()).collect();
-    let edits = removed.into_iter().map(|kv| KeyEdit { key: kv.key, content: None, note: hint.to_note() });
+    let edits =
+        removed.into_iter().map(|kv| KeyEdit { key: kv.key, content: None, note: hint.to_change_tag() });
     Ok(RemovalPlan { edits: edits.collect(), leases })
 }
 
 /// The marker that the parent directory needs if removing `path` leaves it empty.
 pub(crate) fn marker_for_emptied_parent<S: KeySource>(
-    tree: &Tree<'_, S>,
+    tree: &V2TreeView<'_, S>,
     path: &Path,
 ) -> Result<Option<Bytes>, S::Error> {
     let directory = parent(path);

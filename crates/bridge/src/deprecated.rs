@@ -1,10 +1,11 @@
 //! Names of earlier releases.
 
 use bytes::Bytes;
+use mvcc::ReadError;
 use types::KeyRange;
-use types::v2::Path;
+use types::v2::{Event, Path, V2Error};
 
-use crate::Layout;
+use crate::{EventBuilder, EventHistoryChunk, Layout};
 
 #[deprecated(note = "use `WriteOutcome`")]
 pub type Written = crate::WriteOutcome;
@@ -32,5 +33,31 @@ impl Layout {
     #[deprecated(note = "use `dir_marker_key`")]
     pub fn marker(&self, path: &Path) -> Bytes {
         self.dir_marker_key(path)
+    }
+}
+
+#[doc(hidden)]
+impl EventBuilder<'_> {
+    #[deprecated(note = "use `read_history`")]
+    pub fn seek(
+        &self,
+        since: u64,
+        told: usize,
+        events_max: usize,
+        wanted: &dyn Fn(&Event) -> bool,
+    ) -> Result<Result<EventHistoryChunk, V2Error>, ReadError> {
+        self.read_history(since, told, events_max, wanted)
+    }
+
+    #[deprecated(note = "use `read_history_from_change`")]
+    pub fn seek_from(
+        &self,
+        since: u64,
+        first: u32,
+        told: usize,
+        events_max: usize,
+        wanted: &dyn Fn(&Event) -> bool,
+    ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
+        self.read_history_from_change(since, first, told, events_max, wanted)
     }
 }

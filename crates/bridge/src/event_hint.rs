@@ -32,7 +32,7 @@ const ACTIONS: [(u16, Action); 7] = [
 ];
 
 impl EventHint {
-    pub(crate) fn to_note(self) -> ChangeTag {
+    pub(crate) fn to_change_tag(self) -> ChangeTag {
         let number = |action| {
             let known = ACTIONS.iter().find(|(_, known)| *known == action);
             known.map_or(SILENT, |(number, _)| *number)
@@ -48,7 +48,7 @@ impl EventHint {
     }
 
     /// Unknown notes are silent.
-    pub(crate) fn from_note(note: ChangeTag) -> Self {
+    pub(crate) fn from_change_tag(note: ChangeTag) -> Self {
         let (number, depth) = (note.0 & SILENT, usize::from(note.0 >> DEPTH_SHIFT));
         let action = ACTIONS.iter().find(|(known, _)| *known == number).map(|(_, action)| *action);
         match action {
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn event_hint_round_trips_through_note() {
+    fn event_hint_round_trips_through_change_tag() {
         for (_, action) in ACTIONS {
             for hint in [
                 EventHint::Plain,
@@ -76,11 +76,11 @@ mod tests {
                 EventHint::Directory(action, 1),
                 EventHint::Directory(action, PATH_DEPTH_MAX),
             ] {
-                assert_eq!(EventHint::from_note(hint.to_note()), hint);
+                assert_eq!(EventHint::from_change_tag(hint.to_change_tag()), hint);
             }
         }
         assert_eq!(
-            (EventHint::Directory(Action::Delete, 2).to_note().0, EventHint::Silent.to_note().0),
+            (EventHint::Directory(Action::Delete, 2).to_change_tag().0, EventHint::Silent.to_change_tag().0),
             (36, 15)
         );
     }

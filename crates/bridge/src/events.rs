@@ -73,7 +73,7 @@ impl EventBuilder<'_> {
             for draft in
                 self.partial_events(revision, revision).into_iter().filter(|draft| wanted(&draft.event))
             {
-                events.push(Arc::new(self.finish(draft)?));
+                events.push(Arc::new(self.complete_event(draft)?));
                 if events.len() >= BATCH_EVENTS {
                     deliver(&events);
                     events.clear();
@@ -88,19 +88,19 @@ impl EventBuilder<'_> {
 
     /// Returns up to `events_max` past events for which `wanted` is true, from one part of the history that starts at
     /// index `since`, without the first `told` events at that index. Fails with error 401 if `since` is compacted.
-    pub fn seek(
+    pub fn read_history(
         &self,
         since: u64,
         told: usize,
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
     ) -> Result<Result<EventHistoryChunk, V2Error>, ReadError> {
-        Ok(self.read(since, 0, told, events_max, wanted, |_| false)?.map(|(past, _)| past))
+        Ok(self.read_history_chunk(since, 0, told, events_max, wanted, |_| false)?.map(|(past, _)| past))
     }
 
-    /// Like [`Self::seek`], at a cost that does not depend on the size of a revision. `told` counts from the change
+    /// Like [`Self::read_history`], at a cost that does not depend on the size of a revision. `told` counts from the change
     /// number `first` at `since`, and [`EventHistoryChunk::told`] from the number that is returned.
-    pub fn seek_from(
+    pub fn read_history_from_change(
         &self,
         since: u64,
         first: u32,
@@ -111,10 +111,10 @@ impl EventBuilder<'_> {
         // The changes of a v2 write share one event.
         let is_plain_delete =
             |change: &Change| change.kind() == EventKind::Delete && change.note() == ChangeTag::default();
-        self.read(since, first, told, events_max, wanted, is_plain_delete)
+        self.read_history_chunk(since, first, told, events_max, wanted, is_plain_delete)
     }
 
-    fn read(
+    fn read_history_chunk(
         &self,
         since: u64,
         first: u32,
@@ -145,7 +145,7 @@ impl EventBuilder<'_> {
                     } else if events.len() >= events_max || bytes >= SEEK_BYTES_MAX {
                         return Ok((EventHistoryChunk { events, next: at, told: number, index }, first));
                     } else {
-                        let event = self.finish(draft)?;
+                        let event = self.complete_event(draft)?;
                         bytes += event.value_bytes();
                         events.push(Arc::new(event));
                     }
@@ -186,7 +186,7 @@ impl EventBuilder<'_> {
         let mut drafts: Vec<PartialEvent<'c>> = Vec::new();
         for change in changes {
             let Some(NodePath { path, marker }) = self.layout.parse_key(change.key()) else { continue };
-            let draft = match EventHint::from_note(change.note()) {
+            let draft = match EventHint::from_change_tag(change.note()) {
                 EventHint::Silent => continue,
                 EventHint::Directory(action, depth) => {
                     let path = truncate_path(&path, depth);
@@ -203,7 +203,7 @@ impl EventBuilder<'_> {
                 EventHint::Plain
                     if marker
                         && change.kind() == EventKind::Put
-                        && self.is_implied_marker(&path, revision) =>
+                        && self.is_dir_marker_implied(&path, revision) =>
                 {
                     continue;
                 }
@@ -218,7 +218,7 @@ impl EventBuilder<'_> {
     }
 
     /// Whether the same revision also writes something into the directory, so that its marker needs no event.
-    fn is_implied_marker(&self, directory: &Path, changes: &[Change]) -> bool {
+    fn is_dir_marker_implied(&self, directory: &Path, changes: &[Change]) -> bool {
         let written = changes.iter().filter(|change| change.kind() == EventKind::Put);
         written
             .filter_map(|change| self.layout.parse_key(change.key()))
@@ -247,7 +247,7 @@ impl EventBuilder<'_> {
     }
 
     /// Adds the previous node, and the value of a change from the history.
-    fn finish(&self, draft: PartialEvent<'_>) -> Result<Event, ReadError> {
+    fn complete_event(&self, draft: PartialEvent<'_>) -> Result<Event, ReadError> {
         let PartialEvent { mut event, change, path, marker, replaces } = draft;
         if !change.is_loaded() {
             let change = self.mvcc.load_value(change)?;

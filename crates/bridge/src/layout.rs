@@ -34,12 +34,12 @@ impl Layout {
 
     /// The key of a file. The path must not be the root.
     pub fn file_key(&self, path: &Path) -> Bytes {
-        self.key(path, b"")
+        self.key_with_suffix(path, b"")
     }
 
     /// The key that marks a directory. The path must not be the root.
     pub fn dir_marker_key(&self, path: &Path) -> Bytes {
-        self.key(path, b"/")
+        self.key_with_suffix(path, b"/")
     }
 
     /// The range of all keys in a directory, including its marker.
@@ -49,7 +49,7 @@ impl Layout {
             return KeyRange { start: self.prefix.clone(), end };
         }
         // `0` is the character after the slash.
-        KeyRange { start: self.dir_marker_key(path), end: RangeEnd::Before(self.key(path, b"0")) }
+        KeyRange { start: self.dir_marker_key(path), end: RangeEnd::Before(self.key_with_suffix(path, b"0")) }
     }
 
     /// The range of the single key of a file. The path must not be the root.
@@ -75,7 +75,7 @@ impl Layout {
         Some(NodePath { path: Path::clean(parts), marker })
     }
 
-    fn key(&self, path: &Path, end: &[u8]) -> Bytes {
+    fn key_with_suffix(&self, path: &Path, end: &[u8]) -> Bytes {
         let path = path.as_str().strip_prefix('/').unwrap_or_default();
         [&self.prefix, path.as_bytes(), end].concat().into()
     }
@@ -105,7 +105,7 @@ pub(crate) fn truncate_path(path: &Path, depth: usize) -> Path {
 }
 
 /// The number of components of a path.
-pub(crate) fn depth(path: &Path) -> usize {
+pub(crate) fn path_depth(path: &Path) -> usize {
     path.components().count()
 }
 
@@ -181,7 +181,7 @@ mod tests {
         let ancestors: Vec<_> = ancestors(&path).map(|path| path.as_str().to_owned()).collect();
         assert_eq!(ancestors, ["/a", "/a/b"]);
         assert_eq!((parent(&path).as_str(), parent(&Path::clean("/a")).as_str()), ("/a/b", "/"));
-        assert_eq!((truncate_path(&path, 2).as_str(), depth(&path)), ("/a/b", 3));
+        assert_eq!((truncate_path(&path, 2).as_str(), path_depth(&path)), ("/a/b", 3));
         assert!(
             is_descendant(&path, &Path::clean("/a"))
                 && !is_descendant(&Path::clean("/ab"), &Path::clean("/a"))

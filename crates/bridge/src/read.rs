@@ -8,7 +8,7 @@ use types::v2::{Action, Event, Get, Path, Timestamp, V2Error};
 use types::{KeyRange, KeyValue, RangeQuery, Revision};
 
 use crate::layout::Layout;
-use crate::tree::{KeySource, Node, Tree, TreeError, file_node};
+use crate::tree::{KeySource, Node, TreeError, V2TreeView, file_node};
 
 /// The number of attempts if the revision is compacted or replaced while it is read.
 const TRIES_MAX: usize = 8;
@@ -71,7 +71,7 @@ pub fn get_file(
     if below.count > 0 || after != index || is_outdated {
         return Ok(None);
     }
-    Ok(Some(get_event(node, index)))
+    Ok(Some(event_for_get(node, index)))
 }
 
 /// Reads a file, or lists a directory; listings are always sorted by key. The result is consistent at one revision.
@@ -87,7 +87,7 @@ pub fn get(
     let mut tries = 1;
     loop {
         let source = PublishedKeySource::new(mvcc, bytes_max);
-        let tree = Tree::new(layout, &source, leases, now);
+        let tree = V2TreeView::new(layout, &source, leases, now);
         match get_from_tree(&tree, get) {
             Ok(_) if tree.is_outdated.get() && tries < TRIES_MAX => tries += 1,
             Ok(event) => return Ok(Ok(event)),
@@ -98,22 +98,22 @@ pub fn get(
     }
 }
 
-fn get_from_tree<S: KeySource>(tree: &Tree<'_, S>, get: &Get) -> Result<Event, TreeError<S::Error>> {
+fn get_from_tree<S: KeySource>(tree: &V2TreeView<'_, S>, get: &Get) -> Result<Event, TreeError<S::Error>> {
     let node = tree.require_node(&get.path)?;
     let mut response = tree.response_node(&get.path, &node);
     if matches!(node, Node::Directory(_)) {
-        response.nodes = tree.list(&get.path, get.recursive).map_err(TreeError::Failed)?;
+        response.nodes = tree.list_directory(&get.path, get.recursive).map_err(TreeError::Failed)?;
     }
-    Ok(get_event(response, tree.source.revision()))
+    Ok(event_for_get(response, tree.source.revision()))
 }
 
-fn get_event(node: types::v2::Node, index: Revision) -> Event {
+fn event_for_get(node: types::v2::Node, index: Revision) -> Event {
     Event { action: Action::Get, node, prev_node: None, index: index.0, refresh: false }
 }
 
 /// Whether the tree has no visible nodes.
 pub fn is_empty(layout: &Layout, mvcc: &Mvcc, leases: &Leases) -> Result<bool, ReadError> {
     let source = PublishedKeySource::new(mvcc, usize::MAX);
-    let tree = Tree::new(layout, &source, leases, Timestamp::default());
+    let tree = V2TreeView::new(layout, &source, leases, Timestamp::default());
     Ok(!tree.has_matching_node(&layout.directory_range(&Path::clean("/")), &mut |_| true)?)
 }

@@ -33,8 +33,8 @@ impl Fixture {
         let mvcc = Mvcc::open(Arc::clone(&store)).expect("open");
         let leases = Leases::open(&store).expect("open");
         let mut fixture = Self { store, mvcc, leases, layout: Layout::new(PREFIX.into()), index: Index(1) };
-        fixture.put("elsewhere", "1");
-        fixture.put("elsewhere", "2");
+        fixture.put_v3_key("elsewhere", "1");
+        fixture.put_v3_key("elsewhere", "2");
         fixture
     }
 
@@ -56,13 +56,13 @@ impl Fixture {
         done
     }
 
-    fn write(&mut self, write: &Write, now: Timestamp) -> Result<Event, V2Error> {
+    fn apply_v2_write(&mut self, write: &Write, now: Timestamp) -> Result<Event, V2Error> {
         let lease = LeaseId(1000);
         self.with_write_context(|context| apply(context, write, now, lease).expect("applied").result)
     }
 
     /// Ends the v2 leases that have expired, in order of expiration.
-    fn expire(&mut self, now: Timestamp) {
+    fn expire_leases(&mut self, now: Timestamp) {
         loop {
             let due = self.leases.list().into_iter().filter_map(|(id, info)| {
                 let at = info.deadline.filter(|at| *at <= now)?;
@@ -81,7 +81,7 @@ impl Fixture {
         self.with_write_context(|context| drop(context.apply_edits(vec![edit], &[])));
     }
 
-    fn put(&mut self, key: &str, value: &str) {
+    fn put_v3_key(&mut self, key: &str, value: &str) {
         self.write_v3_key(key.as_bytes(), Some(value));
     }
 
@@ -113,8 +113,13 @@ impl Fixture {
     fn events_since(&self, mut since: u64, events_max: usize) -> Vec<Arc<Event>> {
         let (mut all, mut first, mut told) = (Vec::new(), 0, 0);
         loop {
-            let missed =
-                self.event_builder(Timestamp(0)).seek_from(since, first, told, events_max, &|_| true);
+            let missed = self.event_builder(Timestamp(0)).read_history_from_change(
+                since,
+                first,
+                told,
+                events_max,
+                &|_| true,
+            );
             let (missed, next_first) = missed.expect("readable").expect("remembered");
             all.extend(missed.events);
             (since, first, told) = (missed.next, next_first, missed.told);
@@ -125,12 +130,12 @@ impl Fixture {
     }
 }
 
-fn set(path: &str, value: &str) -> Write {
+fn set_request(path: &str, value: &str) -> Write {
     let (path, value) = (Path::clean(path), Bytes::copy_from_slice(value.as_bytes()));
     Write::Set { path, value, dir: false, expiry: Expiry::Never, refresh: false }
 }
 
-fn delete(path: &str, dir: bool, recursive: bool) -> Write {
+fn delete_request(path: &str, dir: bool, recursive: bool) -> Write {
     Write::Delete { path: Path::clean(path), dir, recursive }
 }
 
@@ -146,7 +151,7 @@ fn old_ttl_stays_visible_until_the_write_is_published() {
         refresh: false,
     };
     let mut fixture = Fixture::new();
-    fixture.write(&until(10), NOW).expect("written");
+    fixture.apply_v2_write(&until(10), NOW).expect("written");
     let ttl = |fixture: &Fixture| fixture.get("/file", false, NOW).expect("found").node.ttl;
     let mut batch = fixture.store.batch();
     let mut writer = fixture.mvcc.begin_write();
@@ -170,7 +175,7 @@ fn old_ttl_stays_visible_until_the_write_is_published() {
 fn listing_pages_share_one_size_limit() {
     let mut fixture = Fixture::new();
     for number in 0..8 {
-        fixture.put(&format!("/reg/dir/{number}"), &"v".repeat(10_000));
+        fixture.put_v3_key(&format!("/reg/dir/{number}"), &"v".repeat(10_000));
     }
     let all = Get { path: Path::clean("/dir"), recursive: true, sorted: true };
     let list =

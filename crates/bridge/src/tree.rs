@@ -67,7 +67,7 @@ pub(crate) enum LookupResult {
 }
 
 /// The tree in the state of a source.
-pub(crate) struct Tree<'a, S> {
+pub(crate) struct V2TreeView<'a, S> {
     pub(crate) layout: &'a Layout,
     pub(crate) source: &'a S,
     pub(crate) leases: &'a Leases,
@@ -77,21 +77,21 @@ pub(crate) struct Tree<'a, S> {
     pub(crate) is_outdated: Cell<bool>,
 }
 
-impl<'a, S: KeySource> Tree<'a, S> {
+impl<'a, S: KeySource> V2TreeView<'a, S> {
     pub(crate) fn new(layout: &'a Layout, source: &'a S, leases: &'a Leases, now: Timestamp) -> Self {
         Self { layout, source, leases, now, is_outdated: Cell::new(false) }
     }
 
-    pub(crate) fn find(&self, path: &Path) -> Result<LookupResult, S::Error> {
-        if let Some(directory) = self.directory(path)? {
+    pub(crate) fn find_node(&self, path: &Path) -> Result<LookupResult, S::Error> {
+        if let Some(directory) = self.find_directory(path)? {
             return Ok(LookupResult::Node(Node::Directory(directory)));
         }
-        if let Some(file) = self.file(path)? {
+        if let Some(file) = self.find_file(path)? {
             return Ok(LookupResult::Node(Node::File(file)));
         }
         for above in ancestors(path) {
-            if self.directory(&above)?.is_none() {
-                let is_file = self.file(&above)?.is_some();
+            if self.find_directory(&above)?.is_none() {
+                let is_file = self.find_file(&above)?.is_some();
                 return Ok(if is_file {
                     LookupResult::NotDirectory(above)
                 } else {
@@ -102,9 +102,9 @@ impl<'a, S: KeySource> Tree<'a, S> {
         Ok(LookupResult::Absent(path.clone()))
     }
 
-    /// Like [`Tree::find`], but converts a failed lookup into the error for the client.
+    /// Like [`V2TreeView::find_node`], but converts a failed lookup into the error for the client.
     pub(crate) fn require_node(&self, path: &Path) -> Result<Node, TreeError<S::Error>> {
-        match self.find(path).map_err(TreeError::Failed)? {
+        match self.find_node(path).map_err(TreeError::Failed)? {
             LookupResult::Node(node) => Ok(node),
             LookupResult::Absent(absent) => Err(self.v2_error(code::KEY_NOT_FOUND, absent.as_str())),
             LookupResult::NotDirectory(file) => Err(self.v2_error(code::NOT_A_DIRECTORY, file.as_str())),
@@ -125,32 +125,32 @@ impl<'a, S: KeySource> Tree<'a, S> {
 
     fn file_node(&self, path: &Path, file: &KeyValue) -> V2Node {
         let response = file_node(path, file, self.leases, self.now);
-        self.check_lease(file.lease);
+        self.mark_outdated_if_lease_gone(file.lease);
         response
     }
 
     fn directory_node(&self, path: &Path, directory: &Directory) -> V2Node {
         let response = directory_node(path, directory, self.leases, self.now);
-        directory.marker.iter().for_each(|marker| self.check_lease(marker.lease));
+        directory.marker.iter().for_each(|marker| self.mark_outdated_if_lease_gone(marker.lease));
         response
     }
 
     /// Checks a lease after it was used: it may be dropped at any time.
-    fn check_lease(&self, lease: LeaseId) {
+    fn mark_outdated_if_lease_gone(&self, lease: LeaseId) {
         if lease.is_some() && self.leases.get_published(lease).is_none() {
             self.is_outdated.set(true);
         }
     }
 
     /// The visible children of a directory; with `recursive`, the whole visible subtree.
-    pub(crate) fn list(&self, path: &Path, recursive: bool) -> Result<Vec<V2Node>, S::Error> {
+    pub(crate) fn list_directory(&self, path: &Path, recursive: bool) -> Result<Vec<V2Node>, S::Error> {
         let mut root = ListingNode::default();
         let mut range = self.layout.directory_range(path);
         loop {
             let mut skip_to = None;
             let mut steps = 0;
-            let ended = self.walk(&range, false, &mut |place, kv| {
-                let names: Vec<&str> = components_below(&place.path, path);
+            let ended = self.visit_nodes(&range, false, &mut |place, kv| {
+                let names: Vec<&str> = relative_components(&place.path, path);
                 let Some((first, deeper)) = names.split_first() else { return ControlFlow::Continue(()) };
                 let child = root.children.entry((*first).to_owned()).or_default();
                 if recursive {
@@ -160,17 +160,17 @@ impl<'a, S: KeySource> Tree<'a, S> {
                         branch = branch.children.entry((*name).to_owned()).or_default();
                         branch.record_key(kv.create_revision, at + 1 == deeper.len() && !place.marker);
                     }
-                    branch.put(place.marker, kv);
+                    branch.set_file_or_marker(place.marker, kv);
                     return ControlFlow::Continue(());
                 }
                 let is_itself = deeper.is_empty();
                 child.record_key(kv.create_revision, is_itself && !place.marker);
                 if is_itself && !place.marker {
-                    child.put(false, kv);
+                    child.set_file_or_marker(false, kv);
                     return ControlFlow::Continue(());
                 }
                 if is_itself {
-                    child.put(true, kv);
+                    child.set_file_or_marker(true, kv);
                 }
                 // Skip the rest of this subdirectory, unless it ends within a few keys.
                 steps += 1;
@@ -193,13 +193,13 @@ impl<'a, S: KeySource> Tree<'a, S> {
     }
 
     /// The directory at a path, if there is one. Reads only its first keys.
-    fn directory(&self, path: &Path) -> Result<Option<Directory>, S::Error> {
+    fn find_directory(&self, path: &Path) -> Result<Option<Directory>, S::Error> {
         if path.is_root() {
             let has_children = self.has_matching_node(&self.layout.directory_range(path), &mut |_| true)?;
             return Ok(Some(Directory { has_children, ..Directory::default() }));
         }
         let mut found: Option<Directory> = None;
-        self.walk(&self.layout.directory_range(path), true, &mut |place, kv| {
+        self.visit_nodes(&self.layout.directory_range(path), true, &mut |place, kv| {
             let directory =
                 found.get_or_insert_with(|| Directory { since: kv.create_revision, ..Directory::default() });
             if place.marker && place.path == *path {
@@ -212,7 +212,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
         Ok(found)
     }
 
-    fn file(&self, path: &Path) -> Result<Option<KeyValue>, S::Error> {
+    fn find_file(&self, path: &Path) -> Result<Option<KeyValue>, S::Error> {
         if path.is_root() {
             return Ok(None);
         }
@@ -226,7 +226,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
         wanted: &mut dyn FnMut(&NodePath) -> bool,
     ) -> Result<bool, S::Error> {
         let mut found = false;
-        self.walk(range, true, &mut |place, _| {
+        self.visit_nodes(range, true, &mut |place, _| {
             found = wanted(&place);
             if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
@@ -236,7 +236,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
     /// The keys of all visible nodes in a directory, in order and without values. They are removed with the directory.
     pub(crate) fn descendant_keys(&self, path: &Path) -> Result<Vec<KeyValue>, S::Error> {
         let mut all = Vec::new();
-        self.walk(&self.layout.directory_range(path), true, &mut |place, kv| {
+        self.visit_nodes(&self.layout.directory_range(path), true, &mut |place, kv| {
             all.push((place, kv));
             ControlFlow::Continue(())
         })?;
@@ -256,7 +256,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
     }
 
     /// Visits the nodes of a range in the order of their keys. Returns whether the end of the range was reached.
-    fn walk(
+    fn visit_nodes(
         &self,
         range: &KeyRange,
         keys_only: bool,
@@ -276,7 +276,7 @@ impl<'a, S: KeySource> Tree<'a, S> {
                 }
             }
             match last {
-                Some(last) if !is_last => range.start = next_key(&last),
+                Some(last) if !is_last => range.start = successor_key(&last),
                 _ => return Ok(true),
             }
             limit = (limit * 16).min(PAGE_KEYS_MAX);
@@ -321,7 +321,7 @@ impl ListingNode {
         }
     }
 
-    fn put(&mut self, marker: bool, kv: KeyValue) {
+    fn set_file_or_marker(&mut self, marker: bool, kv: KeyValue) {
         if marker {
             self.marker = Some(kv);
         } else {
@@ -383,11 +383,11 @@ pub(crate) fn expiration_and_ttl(
 }
 
 /// The components of `path` after those of `above`.
-fn components_below<'a>(path: &'a Path, above: &Path) -> Vec<&'a str> {
+fn relative_components<'a>(path: &'a Path, above: &Path) -> Vec<&'a str> {
     path.components().skip(above.components().count()).collect()
 }
 
 /// The first possible key after `key`.
-fn next_key(key: &[u8]) -> Bytes {
+fn successor_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }

@@ -176,7 +176,7 @@ impl EntryCursor {
                 Some(error) => Err(error.into()),
             };
         };
-        if file.history() != self.history {
+        if file.history_id() != self.history {
             return Ok(true);
         }
         match Reader::open(&file.path) {

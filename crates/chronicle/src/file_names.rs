@@ -43,8 +43,8 @@ impl LogFile {
     }
 
     /// The history in its name.
-    pub fn history(&self) -> Option<HistoryId> {
-        split_name::<2>(&self.path, "log-", ".kvlog")?.1
+    pub fn history_id(&self) -> Option<HistoryId> {
+        parse_file_name::<2>(&self.path, "log-", ".kvlog")?.1
     }
 }
 
@@ -67,21 +67,21 @@ impl SnapshotFile {
 
     /// What the name of `path` says, if it is that of a snapshot.
     pub fn parse(path: &Path) -> Option<Self> {
-        let ([member, index, seconds], _) = split_name(path, "snapshot-", ".db")?;
+        let ([member, index, seconds], _) = parse_file_name(path, "snapshot-", ".db")?;
         let (member, index) = (MemberId(parse_hex(member)?), Index(parse_hex(index)?));
         Some(Self { index, seconds: seconds.parse().ok()?, member, path: path.to_owned() })
     }
 
     /// The history in its name.
-    pub fn history(&self) -> Option<HistoryId> {
-        split_name::<3>(&self.path, "snapshot-", ".db")?.1
+    pub fn history_id(&self) -> Option<HistoryId> {
+        parse_file_name::<3>(&self.path, "snapshot-", ".db")?.1
     }
 }
 
 /// The archive files of all histories in `folder`, sorted by their first entries.
 pub fn log_files(folder: &Path) -> io::Result<Vec<LogFile>> {
     list_files(folder, |path| {
-        let ([member, first], _) = split_name(path, "log-", ".kvlog")?;
+        let ([member, first], _) = parse_file_name(path, "log-", ".kvlog")?;
         Some(LogFile {
             first: Index(parse_hex(first)?),
             member: MemberId(parse_hex(member)?),
@@ -105,7 +105,7 @@ fn list_files<T: Ord>(folder: &Path, read: impl Fn(&Path) -> Option<T>) -> io::R
 }
 
 /// Splits a name into `N` fields, and the history that may follow them.
-fn split_name<'a, const N: usize>(
+fn parse_file_name<'a, const N: usize>(
     path: &'a Path,
     prefix: &str,
     suffix: &str,

@@ -9,7 +9,7 @@ use super::*;
 
 const CLUSTER: ClusterId = ClusterId(7);
 
-fn entry(index: u64) -> Entry {
+fn log_entry(index: u64) -> Entry {
     entry_with_term(index, 2)
 }
 
@@ -43,10 +43,10 @@ fn edit_file(folder: &Path, member: u64, first: u64, change: impl FnOnce(&mut Ve
 
 /// The indexes after `after`, or the error.
 fn read_indexes(folder: &Path, after: u64) -> Result<Vec<u64>, String> {
-    read_indexes_from(folder, after, 2)
+    read_indexes_with_term(folder, after, 2)
 }
 
-fn read_indexes_from(folder: &Path, after: u64, term: u64) -> Result<Vec<u64>, String> {
+fn read_indexes_with_term(folder: &Path, after: u64, term: u64) -> Result<Vec<u64>, String> {
     let mut walk = EntryCursor::new(folder, CLUSTER, Index(after), Term(term)).expect("the directory exists");
     let mut indexes = Vec::new();
     loop {
@@ -120,7 +120,11 @@ fn histories_before_and_after_force_new_cluster_never_mix() {
     let error = "the cluster was started with --force-new-cluster after entry ";
     let refused = read_indexes(folder, 4).expect_err("two histories");
     assert!(refused.starts_with(error), "{refused}");
-    assert_eq!(read_indexes_from(folder, 15, forced(15)), Ok((16..=30).collect()), "from a later snapshot");
+    assert_eq!(
+        read_indexes_with_term(folder, 15, forced(15)),
+        Ok((16..=30).collect()),
+        "from a later snapshot"
+    );
     // The lost history ends right where a new member begins.
     fs::remove_file(LogFile::path(folder, MemberId(1), Index(10))).expect("removed");
     write_file_with_terms(folder, 3, 21, 30, &forced);
@@ -128,13 +132,13 @@ fn histories_before_and_after_force_new_cluster_never_mix() {
         read_indexes(folder, 4),
         Err(format!("{error}20: specify a snapshot from after that, or an earlier target"))
     );
-    assert_eq!(read_indexes_from(folder, 20, forced(20)), Ok((21..=30).collect()));
+    assert_eq!(read_indexes_with_term(folder, 20, forced(20)), Ok((21..=30).collect()));
     // The new history is still shorter.
     fs::remove_file(LogFile::path(folder, MemberId(3), Index(21))).expect("removed");
     write_file_with_terms(folder, 1, 10, 12, &forced);
     let refused = read_indexes(folder, 4).expect_err("two histories");
     assert!(refused.starts_with(error), "{refused}");
-    assert_eq!(read_indexes_from(folder, 12, forced(12)), Ok(vec![]));
+    assert_eq!(read_indexes_with_term(folder, 12, forced(12)), Ok(vec![]));
 }
 
 #[test]
@@ -142,7 +146,7 @@ fn files_of_another_cluster_are_skipped() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path();
     let head = FileHeader { cluster: ClusterId(8), member: MemberId(9), first: Index(1) };
-    Writer::create(folder, head).and_then(|mut writer| writer.append(0, &[entry(1)])).expect("written");
+    Writer::create(folder, head).and_then(|mut writer| writer.append(0, &[log_entry(1)])).expect("written");
     write_file(folder, 1, 3, 4);
     fs::write(folder.join("log-1.kvlog"), "not ours").expect("written");
     assert_eq!(read_indexes(folder, 2), Ok(vec![3, 4]));

@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::error::{AttemptError, ClientError, EndpointFailure};
-use crate::token::{self, Token, TokenState};
+use crate::token::{self, SharedAuthToken, TokenState};
 
 /// The minimum time between two new tokens for the same call.
 const REAUTH_INTERVAL_MIN: Duration = Duration::from_secs(30);
@@ -42,7 +42,7 @@ pub struct Client {
     config: Arc<Config>,
     targets: Arc<[Arc<EndpointConnection>]>,
     next_index: Arc<AtomicUsize>,
-    token: Arc<Token>,
+    token: Arc<SharedAuthToken>,
 }
 
 /// The future of a call on a connection.
@@ -64,7 +64,7 @@ impl Client {
             .iter()
             .map(|endpoint| Arc::new(EndpointConnection::new(endpoint.clone())))
             .collect();
-        let token = Token::default();
+        let token = SharedAuthToken::default();
         // Ignore a token that cannot be sent in a header: members would reject it anyway.
         if let Some(signed) = config.token.as_ref().and_then(|signed| signed.parse().ok()) {
             token.set(TokenState::Valid(signed));
@@ -239,7 +239,7 @@ impl Client {
             AttemptError::Refused(status) => {
                 // Calls that wait for a lock can last longer than several tokens.
                 let is_time = retries.reauthenticated_at.is_none_or(|at| at.elapsed() > REAUTH_INTERVAL_MIN);
-                if is_time && self.renews_token_after(&status) {
+                if is_time && self.should_renew_token(&status) {
                     retries.reauthenticated_at = Some(Instant::now());
                     self.token.set(TokenState::Missing);
                     return Ok(());
@@ -255,7 +255,7 @@ impl Client {
     }
 
     /// Whether the token was refused, and a new one can be requested.
-    pub(crate) fn renews_token_after(&self, status: &Status) -> bool {
+    pub(crate) fn should_renew_token(&self, status: &Status) -> bool {
         self.config.credentials.is_some() && token::is_token_error(status)
     }
 

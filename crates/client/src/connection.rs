@@ -63,8 +63,9 @@ where
     B: hyper::body::Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
 {
     let handshake = async {
-        let stream =
-            connect(endpoint, config, Protocol::Grpc).await.map_err(|error| format!("connect: {error}"))?;
+        let stream = connect_transport(endpoint, config, Protocol::Grpc)
+            .await
+            .map_err(|error| format!("connect: {error}"))?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
@@ -104,8 +105,9 @@ async fn open(
     config: &Config,
     protocol: Protocol,
 ) -> Result<Box<dyn Transport>, String> {
-    let opening =
-        async { connect(endpoint, config, protocol).await.map_err(|error| format!("connect: {error}")) };
+    let opening = async {
+        connect_transport(endpoint, config, protocol).await.map_err(|error| format!("connect: {error}"))
+    };
     with_dial_timeout(endpoint, config, Box::pin(opening)).await
 }
 
@@ -211,7 +213,11 @@ pub(crate) async fn prefetch_dns(endpoint: &Endpoint) {
 }
 
 /// Opens the transport to an endpoint.
-async fn connect(endpoint: &Endpoint, config: &Config, protocol: Protocol) -> io::Result<Box<dyn Transport>> {
+async fn connect_transport(
+    endpoint: &Endpoint,
+    config: &Config,
+    protocol: Protocol,
+) -> io::Result<Box<dyn Transport>> {
     let socket: Box<dyn Transport> = match endpoint.address() {
         Address::Tcp(host) => {
             let socket = dial::connect(host).await?;

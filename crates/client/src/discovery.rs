@@ -97,7 +97,7 @@ mod tests {
         _etcd-client-ssl._tcp.example.test SRV 0 2380 b.example.test
         _etcd-client-old._tcp.example.test SRV 0 4001 c.example.test";
 
-    async fn check_discovery(suffix: &str, expect: Result<&[&str], &str>) {
+    async fn assert_discovery_result(suffix: &str, expect: Result<&[&str], &str>) {
         let mut udp = ConnectionConfig::udp();
         udp.port = fake_dns::start((Ipv4Addr::LOCALHOST, 0), ZONE).expect("a port").port();
         let server = NameServerConfig::new(Ipv4Addr::LOCALHOST.into(), true, vec![udp]);
@@ -117,9 +117,9 @@ mod tests {
 
     #[tokio::test]
     async fn srv_lookup_finds_endpoints_by_service_suffix() {
-        check_discovery("", Ok(&["http://a.example.test:2379", "https://b.example.test:2380"])).await;
-        check_discovery("old", Ok(&["http://c.example.test:4001"])).await;
-        check_discovery(
+        assert_discovery_result("", Ok(&["http://a.example.test:2379", "https://b.example.test:2380"])).await;
+        assert_discovery_result("old", Ok(&["http://c.example.test:4001"])).await;
+        assert_discovery_result(
             "none",
             Err("error querying DNS SRV records for _etcd-client-none._tcp.example.test"),
         )

@@ -110,7 +110,7 @@ async fn keep_alive_loop(
                 Ok(Ok(None)) => break,
                 Ok(Err(status)) => match AttemptError::from(status) {
                     // The stream keeps the token with which it was opened, and the next one gets a new one.
-                    AttemptError::Refused(status) if client.renews_token_after(&status) => break,
+                    AttemptError::Refused(status) if client.should_renew_token(&status) => break,
                     AttemptError::Refused(status) if status.code() != Code::Unavailable => {
                         return Err(ClientError::Refused(status));
                     }

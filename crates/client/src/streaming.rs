@@ -13,25 +13,25 @@ use crate::error::{AttemptError, ClientError, EndpointFailure};
 /// A request with a stream of responses.
 pub trait StreamingCall: prost::Message + Clone + 'static {
     /// The type of the responses.
-    type Answer: prost::Message + Default + 'static;
+    type Response: prost::Message + Default + 'static;
     /// The path of the gRPC method.
     const PATH: &'static str;
 }
 
 impl StreamingCall for SnapshotRequest {
-    type Answer = SnapshotResponse;
+    type Response = SnapshotResponse;
     const PATH: &'static str = "/etcdserverpb.Maintenance/Snapshot";
 }
 
 impl StreamingCall for LeaderRequest {
-    type Answer = LeaderResponse;
+    type Response = LeaderResponse;
     const PATH: &'static str = "/v3electionpb.Election/Observe";
 }
 
 /// A stream of responses from one member.
 #[derive(Debug)]
 pub struct ResponseStream<Q: StreamingCall> {
-    stream: Streaming<Q::Answer>,
+    stream: Streaming<Q::Response>,
     endpoints: String,
     call: PhantomData<Q>,
 }
@@ -52,7 +52,7 @@ impl Client {
 
 impl<Q: StreamingCall> ResponseStream<Q> {
     /// The next response, or `None` at the end of the stream.
-    pub async fn next(&mut self) -> Option<Result<Q::Answer, ClientError>> {
+    pub async fn next(&mut self) -> Option<Result<Q::Response, ClientError>> {
         match self.stream.message().await {
             Ok(Some(answer)) => Some(Ok(answer)),
             Ok(None) => None,

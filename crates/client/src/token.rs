@@ -33,13 +33,13 @@ pub(crate) enum TokenState {
 
 /// The authentication state shared by all clones of a client.
 #[derive(Debug, Default)]
-pub(crate) struct Token {
+pub(crate) struct SharedAuthToken {
     state: Mutex<TokenState>,
     /// Held while a token is requested, so that other calls wait for it.
     pub(crate) request_lock: tokio::sync::Mutex<()>,
 }
 
-impl Token {
+impl SharedAuthToken {
     pub(crate) fn state(&self) -> TokenState {
         self.state.lock().clone()
     }

@@ -139,14 +139,14 @@ async fn run(
         let followed = deliver_responses(&mut stream, &mut create, resume_after, &answers).await;
         shared.connected.store(false, Ordering::Relaxed);
         match followed {
-            StreamEnd::Done => return,
-            StreamEnd::Broken => sleep(RECONNECT_DELAY).await,
-            StreamEnd::Refused(error) => return drop(answers.send(Err(error)).await),
+            StreamEndReason::Done => return,
+            StreamEndReason::Broken => sleep(RECONNECT_DELAY).await,
+            StreamEndReason::Refused(error) => return drop(answers.send(Err(error)).await),
         }
     }
 }
 
-enum StreamEnd {
+enum StreamEndReason {
     Done,
     Broken,
     Refused(ClientError),
@@ -158,31 +158,31 @@ async fn deliver_responses(
     create: &mut WatchCreateRequest,
     resume_after: ResumePolicy,
     answers: &mpsc::Sender<Result<WatchResponse, ClientError>>,
-) -> StreamEnd {
+) -> StreamEndReason {
     loop {
         let answer = match stream.message().await {
             Ok(Some(answer)) => answer,
-            Ok(None) => return StreamEnd::Broken,
+            Ok(None) => return StreamEndReason::Broken,
             Err(status) => match AttemptError::from(status) {
                 AttemptError::Refused(status) if status.code() != Code::Unavailable => {
-                    return StreamEnd::Refused(ClientError::Refused(status));
+                    return StreamEndReason::Refused(ClientError::Refused(status));
                 }
-                _ => return StreamEnd::Broken,
+                _ => return StreamEndReason::Broken,
             },
         };
         let is_trusted = resume_after == ResumePolicy::All || answer.created || !answer.events.is_empty();
-        if let Some(next) = next_revision(create, &answer).filter(|_| is_trusted) {
+        if let Some(next) = resume_revision(create, &answer).filter(|_| is_trusted) {
             create.start_revision = next;
         }
         let (is_delivered, is_over) = (!answer.created || answer.canceled, answer.canceled);
         if is_delivered && answers.send(Ok(answer)).await.is_err() || is_over {
-            return StreamEnd::Done;
+            return StreamEndReason::Done;
         }
     }
 }
 
 /// The revision at which a new stream must start, if this response changes it.
-fn next_revision(create: &WatchCreateRequest, answer: &WatchResponse) -> Option<i64> {
+fn resume_revision(create: &WatchCreateRequest, answer: &WatchResponse) -> Option<i64> {
     let now = answer.header.as_ref().map_or(0, |header| header.revision);
     let last = answer.events.last().and_then(|event| event.kv.as_ref()).map(|pair| pair.mod_revision);
     match last {
@@ -209,17 +209,17 @@ mod tests {
         let kv = Some(KeyValue { mod_revision: 7, ..Default::default() });
         let events = vec![Event { kv, ..Default::default() }];
         let news = WatchResponse { header: header(9), events, ..Default::default() };
-        assert_eq!(next_revision(&create(3), &news), Some(8));
+        assert_eq!(resume_revision(&create(3), &news), Some(8));
         let part = WatchResponse { fragment: true, ..news };
-        assert_eq!(next_revision(&create(3), &part), None);
+        assert_eq!(resume_revision(&create(3), &part), None);
         let created = WatchResponse { header: header(9), created: true, ..Default::default() };
         assert_eq!(
-            [next_revision(&create(0), &created), next_revision(&create(3), &created)],
+            [resume_revision(&create(0), &created), resume_revision(&create(3), &created)],
             [Some(10), None]
         );
         let progress = WatchResponse { header: header(9), ..Default::default() };
         assert_eq!(
-            [next_revision(&create(3), &progress), next_revision(&create(20), &progress)],
+            [resume_revision(&create(3), &progress), resume_revision(&create(20), &progress)],
             [Some(10), None]
         );
     }

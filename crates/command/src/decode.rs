@@ -11,11 +11,11 @@ use types::{
 };
 
 use crate::record::{
-    CheckpointRow, CommandRecord, CompareRecord, CompareTargetRecord, DeleteRangeRecord, MemberRow,
-    Operation, PutRecord, QueryRecord, RangeRow, RevocationRow, TxnOpRecord, TxnOperation, TxnRecord,
-    V2Record,
+    CommandRecord, CompareRecord, CompareTargetRecord, DeleteRangeRecord, KeyRangeRecord,
+    LeaseCheckpointRecord, LeaseRevokeRecord, MemberInfoRecord, Operation, PutRecord, RangeQueryRecord,
+    TxnOpRecord, TxnOperation, TxnRecord, V2WriteRecord,
 };
-use crate::{AuthoredCommand, Checkpoint, Command, EntryItem, Revocation, auth, v2auth};
+use crate::{Checkpoint, Command, CommandWithAuthor, EntryItem, Revocation, auth, v2auth};
 
 /// Why the bytes of a log entry cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -33,22 +33,22 @@ pub enum DecodeError {
 
 /// Decodes all commands of a log entry, in order, without their authors. Values share the entry's memory.
 pub fn decode_commands(data: Bytes) -> Result<Vec<Command>, DecodeError> {
-    Ok(decode_authored(data)?.into_iter().map(|authored| authored.command).collect())
+    Ok(decode_commands_with_authors(data)?.into_iter().map(|authored| authored.command).collect())
 }
 
 /// Decodes all commands of a log entry, in order, with their authors. Fails if the entry has other [`EntryItem`]s.
-pub fn decode_authored(data: Bytes) -> Result<Vec<AuthoredCommand>, DecodeError> {
+pub fn decode_commands_with_authors(data: Bytes) -> Result<Vec<CommandWithAuthor>, DecodeError> {
     let authored = |step| match step {
         EntryItem::Command(authored) => Ok(authored),
         EntryItem::RaiseLevel(_) | EntryItem::CheckHash | EntryItem::NameHistory(_) => {
             Err(DecodeError::Unknown("operation"))
         }
     };
-    decode_items(data)?.into_iter().map(authored).collect()
+    decode_entry_items(data)?.into_iter().map(authored).collect()
 }
 
 /// Decodes everything in a log entry, in order.
-pub fn decode_items(mut data: Bytes) -> Result<Vec<EntryItem>, DecodeError> {
+pub fn decode_entry_items(mut data: Bytes) -> Result<Vec<EntryItem>, DecodeError> {
     let mut commands = Vec::new();
     while data.has_remaining() {
         let length = prost::decode_length_delimiter(&mut data)?;
@@ -60,18 +60,18 @@ pub fn decode_items(mut data: Bytes) -> Result<Vec<EntryItem>, DecodeError> {
         if record.encoded_len() != length {
             return Err(DecodeError::Unknown("field"));
         }
-        let author = author(&mut record)?;
+        let author = decode_author(&mut record)?;
         commands.push(match record.operation {
             Some(Operation::RaiseLevel(level)) if level <= LEVEL => EntryItem::RaiseLevel(level),
             Some(Operation::CheckHash(true)) => EntryItem::CheckHash,
             Some(Operation::NameHistory(id)) => EntryItem::NameHistory(types::HistoryId(id)),
-            _ => EntryItem::Command(AuthoredCommand { author, command: command(record)? }),
+            _ => EntryItem::Command(CommandWithAuthor { author, command: decode_command(record)? }),
         });
     }
     Ok(commands)
 }
 
-fn author(record: &mut CommandRecord) -> Result<Author, DecodeError> {
+fn decode_author(record: &mut CommandRecord) -> Result<Author, DecodeError> {
     let user = std::mem::take(&mut record.user);
     match (record.internal, user.is_empty()) {
         (false, true) => Ok(Author::Nobody),
@@ -81,23 +81,23 @@ fn author(record: &mut CommandRecord) -> Result<Author, DecodeError> {
     }
 }
 
-fn command(record: CommandRecord) -> Result<Command, DecodeError> {
+fn decode_command(record: CommandRecord) -> Result<Command, DecodeError> {
     Ok(match record.operation.ok_or(DecodeError::Unknown("operation"))? {
-        Operation::Put(record) => Command::Put(put(record)?),
-        Operation::DeleteRange(record) => Command::DeleteRange(delete(record)?),
-        Operation::Txn(record) => Command::Txn(txn(record)?),
+        Operation::Put(record) => Command::Put(decode_put(record)?),
+        Operation::DeleteRange(record) => Command::DeleteRange(decode_delete_range(record)?),
+        Operation::Txn(record) => Command::Txn(decode_txn(record)?),
         Operation::Compact(revision) => Command::Compact(revision),
         Operation::V2(record) => {
             let now = Timestamp(record.now);
             let (prefix, lease) = (record.prefix.clone(), LeaseId(record.lease));
-            match (prefix, v2_write(record)?) {
+            match (prefix, decode_v2_write(record)?) {
                 (None, write) => Command::V2 { write, now },
                 (Some(_), Write::Expire { .. }) => return Err(DecodeError::Unknown("bridged expiry")),
                 (Some(prefix), write) => Command::BridgedV2 { prefix, write, now, lease },
             }
         }
-        Operation::SetMember(row) => Command::SetMember(member(row)),
-        Operation::AddMember(row) => Command::AddMember(member(row)),
+        Operation::SetMember(row) => Command::SetMember(decode_member(row)),
+        Operation::AddMember(row) => Command::AddMember(decode_member(row)),
         Operation::PromoteMember(id) => Command::PromoteMember(MemberId(id)),
         Operation::RemoveMember(id) => Command::RemoveMember(MemberId(id)),
         Operation::UpdateMember(row) => {
@@ -115,7 +115,7 @@ fn command(record: CommandRecord) -> Result<Command, DecodeError> {
         Operation::GrantLease(row) => Command::GrantLease { id: LeaseId(row.id), ttl: row.ttl },
         Operation::RevokeLeases(row) => {
             let born = |number: u64| (number > 0).then_some(Index(number));
-            let lease = |row: RevocationRow| Revocation { id: LeaseId(row.id), born: born(row.born) };
+            let lease = |row: LeaseRevokeRecord| Revocation { id: LeaseId(row.id), born: born(row.born) };
             let leases = row.leases.into_iter().map(lease).collect();
             match row.prefix {
                 None => Command::RevokeLeases(leases),
@@ -123,7 +123,7 @@ fn command(record: CommandRecord) -> Result<Command, DecodeError> {
             }
         }
         Operation::CheckpointLeases(row) => {
-            let lease = |row: CheckpointRow| Checkpoint {
+            let lease = |row: LeaseCheckpointRecord| Checkpoint {
                 id: LeaseId(row.id),
                 born: Index(row.born),
                 remaining: row.remaining,
@@ -138,7 +138,7 @@ fn command(record: CommandRecord) -> Result<Command, DecodeError> {
     })
 }
 
-fn put(record: PutRecord) -> Result<Put, DecodeError> {
+fn decode_put(record: PutRecord) -> Result<Put, DecodeError> {
     Ok(Put {
         key: Key::new(record.key).ok_or(DecodeError::Unknown("empty key"))?,
         value: record.value,
@@ -149,7 +149,7 @@ fn put(record: PutRecord) -> Result<Put, DecodeError> {
     })
 }
 
-fn range(row: Option<RangeRow>) -> Result<KeyRange, DecodeError> {
+fn decode_key_range(row: Option<KeyRangeRecord>) -> Result<KeyRange, DecodeError> {
     let row = row.ok_or(DecodeError::Unknown("missing range"))?;
     let end = match row.end_kind {
         0 => RangeEnd::Single,
@@ -160,19 +160,19 @@ fn range(row: Option<RangeRow>) -> Result<KeyRange, DecodeError> {
     Ok(KeyRange { start: row.start, end })
 }
 
-fn delete(record: DeleteRangeRecord) -> Result<DeleteRange, DecodeError> {
-    Ok(DeleteRange { range: range(record.range)?, prev_kv: record.prev_kv })
+fn decode_delete_range(record: DeleteRangeRecord) -> Result<DeleteRange, DecodeError> {
+    Ok(DeleteRange { range: decode_key_range(record.range)?, prev_kv: record.prev_kv })
 }
 
-fn txn(record: TxnRecord) -> Result<Txn, DecodeError> {
+fn decode_txn(record: TxnRecord) -> Result<Txn, DecodeError> {
     Ok(Txn {
-        compare: record.compare.into_iter().map(compare).collect::<Result<_, _>>()?,
-        success: record.success.into_iter().map(op).collect::<Result<_, _>>()?,
-        failure: record.failure.into_iter().map(op).collect::<Result<_, _>>()?,
+        compare: record.compare.into_iter().map(decode_compare).collect::<Result<_, _>>()?,
+        success: record.success.into_iter().map(decode_txn_op).collect::<Result<_, _>>()?,
+        failure: record.failure.into_iter().map(decode_txn_op).collect::<Result<_, _>>()?,
     })
 }
 
-fn compare(record: CompareRecord) -> Result<Compare, DecodeError> {
+fn decode_compare(record: CompareRecord) -> Result<Compare, DecodeError> {
     let result = match record.result {
         0 => CompareResult::Equal,
         1 => CompareResult::Greater,
@@ -187,22 +187,22 @@ fn compare(record: CompareRecord) -> Result<Compare, DecodeError> {
         CompareTargetRecord::Value(value) => CompareTarget::Value(value),
         CompareTargetRecord::Lease(lease) => CompareTarget::Lease(lease),
     };
-    Ok(Compare { range: range(record.range)?, result, target })
+    Ok(Compare { range: decode_key_range(record.range)?, result, target })
 }
 
-fn op(record: TxnOpRecord) -> Result<TxnOp, DecodeError> {
+fn decode_txn_op(record: TxnOpRecord) -> Result<TxnOp, DecodeError> {
     Ok(match record.operation.ok_or(DecodeError::Unknown("transaction operation"))? {
-        TxnOperation::Range(record) => TxnOp::Range(query(record)?),
-        TxnOperation::Put(record) => TxnOp::Put(put(record)?),
-        TxnOperation::DeleteRange(record) => TxnOp::Delete(delete(record)?),
-        TxnOperation::Txn(record) => TxnOp::Txn(txn(record)?),
+        TxnOperation::Range(record) => TxnOp::Range(decode_range_query(record)?),
+        TxnOperation::Put(record) => TxnOp::Put(decode_put(record)?),
+        TxnOperation::DeleteRange(record) => TxnOp::Delete(decode_delete_range(record)?),
+        TxnOperation::Txn(record) => TxnOp::Txn(decode_txn(record)?),
     })
 }
 
-fn query(record: QueryRecord) -> Result<RangeQuery, DecodeError> {
+fn decode_range_query(record: RangeQueryRecord) -> Result<RangeQuery, DecodeError> {
     let revision = |number: u64| (number > 0).then_some(Revision(number));
     Ok(RangeQuery {
-        range: range(record.range)?,
+        range: decode_key_range(record.range)?,
         limit: record.limit,
         at: revision(record.revision),
         order: match record.order {
@@ -226,7 +226,7 @@ fn query(record: QueryRecord) -> Result<RangeQuery, DecodeError> {
     })
 }
 
-fn v2_write(record: V2Record) -> Result<Write, DecodeError> {
+fn decode_v2_write(record: V2WriteRecord) -> Result<Write, DecodeError> {
     let path = Path::clean(&record.path);
     let condition = Condition { prev_value: record.prev_value, prev_index: record.prev_index };
     let expiry = record.expires_at.map_or(Expiry::Never, |at| Expiry::At(Timestamp(at)));
@@ -246,7 +246,7 @@ fn v2_write(record: V2Record) -> Result<Write, DecodeError> {
     })
 }
 
-fn member(row: MemberRow) -> MemberRecord {
+fn decode_member(row: MemberInfoRecord) -> MemberRecord {
     MemberRecord {
         id: MemberId(row.id),
         name: row.name,

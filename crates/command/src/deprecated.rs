@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use types::Author;
 
-use crate::{AuthoredCommand, Command, DecodeError, EntryItem};
+use crate::{Command, CommandWithAuthor, DecodeError, EntryItem};
 
-#[deprecated(note = "use `AuthoredCommand`")]
-pub type Signed = AuthoredCommand;
-#[deprecated(note = "use `BridgedWrite`")]
-pub type Bridged = crate::BridgedWrite;
+#[deprecated(note = "use `CommandWithAuthor`")]
+pub type Signed = CommandWithAuthor;
+#[deprecated(note = "use `V2BridgeWriteResult`")]
+pub type Bridged = crate::V2BridgeWriteResult;
 #[deprecated(note = "use `GrantedLease`")]
 pub type Granted = crate::GrantedLease;
 #[deprecated(note = "use `EntryItem`")]
@@ -19,14 +19,14 @@ pub fn decode_run(data: Bytes) -> Result<Vec<Command>, DecodeError> {
     crate::decode_commands(data)
 }
 
-#[deprecated(note = "use `decode_authored`")]
-pub fn decode_signed(data: Bytes) -> Result<Vec<AuthoredCommand>, DecodeError> {
-    crate::decode_authored(data)
+#[deprecated(note = "use `decode_commands_with_authors`")]
+pub fn decode_signed(data: Bytes) -> Result<Vec<CommandWithAuthor>, DecodeError> {
+    crate::decode_commands_with_authors(data)
 }
 
-#[deprecated(note = "use `decode_items`")]
+#[deprecated(note = "use `decode_entry_items`")]
 pub fn decode_steps(data: Bytes) -> Result<Vec<EntryItem>, DecodeError> {
-    crate::decode_items(data)
+    crate::decode_entry_items(data)
 }
 
 #[deprecated(note = "use `CommandError`")]

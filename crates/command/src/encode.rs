@@ -9,9 +9,10 @@ use types::{
 };
 
 use crate::record::{
-    AlarmRow, CheckpointRow, CheckpointsRow, CommandRecord, CompareRecord, CompareTargetRecord,
-    DeleteRangeRecord, GrantRow, MemberRow, Operation, PutRecord, QueryRecord, RangeRow, RevocationRow,
-    RevocationsRow, TxnOpRecord, TxnOperation, TxnRecord, UpdateMemberRow, V2Record,
+    AlarmRecord, CommandRecord, CompareRecord, CompareTargetRecord, DeleteRangeRecord, KeyRangeRecord,
+    LeaseCheckpointListRecord, LeaseCheckpointRecord, LeaseGrantRecord, LeaseRevokeListRecord,
+    LeaseRevokeRecord, MemberInfoRecord, Operation, PutRecord, RangeQueryRecord, TxnOpRecord, TxnOperation,
+    TxnRecord, UpdateMemberRecord, V2WriteRecord,
 };
 use crate::{Checkpoint, Command, Revocation, auth, v2auth};
 
@@ -26,7 +27,7 @@ pub fn encode_hash_check() -> Bytes {
 }
 
 /// Encodes [`crate::EntryItem::NameHistory`], preceded by its length.
-pub fn encode_history(id: types::HistoryId) -> Bytes {
+pub fn encode_history_id(id: types::HistoryId) -> Bytes {
     encode_control_item(Operation::NameHistory(id.0))
 }
 
@@ -38,33 +39,33 @@ fn encode_control_item(operation: Operation) -> Bytes {
 pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
     let operation = match command {
         Command::Put(put) => Operation::Put(put_record(put)),
-        Command::DeleteRange(delete) => Operation::DeleteRange(delete_record(delete)),
+        Command::DeleteRange(delete) => Operation::DeleteRange(delete_range_record(delete)),
         Command::Txn(txn) => Operation::Txn(txn_record(txn)),
         Command::Compact(revision) => Operation::Compact(*revision),
-        Command::V2 { write, now } => Operation::V2(V2Record { now: now.0, ..v2_record(write) }),
-        Command::BridgedV2 { prefix, write, now, lease } => Operation::V2(V2Record {
+        Command::V2 { write, now } => Operation::V2(V2WriteRecord { now: now.0, ..v2_write_record(write) }),
+        Command::BridgedV2 { prefix, write, now, lease } => Operation::V2(V2WriteRecord {
             now: now.0,
             prefix: Some(prefix.clone()),
             lease: lease.0,
-            ..v2_record(write)
+            ..v2_write_record(write)
         }),
-        Command::SetMember(member) => Operation::SetMember(member_row(member)),
-        Command::AddMember(member) => Operation::AddMember(member_row(member)),
+        Command::SetMember(member) => Operation::SetMember(member_info_record(member)),
+        Command::AddMember(member) => Operation::AddMember(member_info_record(member)),
         Command::PromoteMember(id) => Operation::PromoteMember(id.0),
         Command::RemoveMember(id) => Operation::RemoveMember(id.0),
         Command::UpdateMember { id, peer_urls } => {
-            Operation::UpdateMember(UpdateMemberRow { id: id.0, peer_urls: peer_urls.clone() })
+            Operation::UpdateMember(UpdateMemberRecord { id: id.0, peer_urls: peer_urls.clone() })
         }
         Command::Alarm { raise, member, kind } => {
-            Operation::Alarm(AlarmRow { raise: *raise, member: member.0, kind: alarm_kind(*kind) })
+            Operation::Alarm(AlarmRecord { raise: *raise, member: member.0, kind: alarm_kind_code(*kind) })
         }
-        Command::GrantLease { id, ttl } => Operation::GrantLease(GrantRow { id: id.0, ttl: *ttl }),
-        Command::RevokeLeases(leases) => Operation::RevokeLeases(revocations_row(leases, None)),
+        Command::GrantLease { id, ttl } => Operation::GrantLease(LeaseGrantRecord { id: id.0, ttl: *ttl }),
+        Command::RevokeLeases(leases) => Operation::RevokeLeases(lease_revoke_list_record(leases, None)),
         Command::ExpireBridged { prefix, leases } => {
-            Operation::RevokeLeases(revocations_row(leases, Some(prefix.clone())))
+            Operation::RevokeLeases(lease_revoke_list_record(leases, Some(prefix.clone())))
         }
-        Command::CheckpointLeases(leases) => Operation::CheckpointLeases(CheckpointsRow {
-            leases: leases.iter().map(checkpoint_row).collect(),
+        Command::CheckpointLeases(leases) => Operation::CheckpointLeases(LeaseCheckpointListRecord {
+            leases: leases.iter().map(lease_checkpoint_record).collect(),
         }),
         Command::V2Auth(change) => Operation::V2Auth(v2auth::to_record(change)),
         Command::Auth(change) => Operation::Auth(auth::to_record(change)),
@@ -108,16 +109,16 @@ fn count_rewritten_txn_values(txn: &Txn) -> u32 {
     txn.success.iter().chain(&txn.failure).map(of).fold(0, u32::saturating_add)
 }
 
-fn revocations_row(leases: &[Revocation], prefix: Option<Bytes>) -> RevocationsRow {
-    RevocationsRow { leases: leases.iter().map(revocation_row).collect(), prefix }
+fn lease_revoke_list_record(leases: &[Revocation], prefix: Option<Bytes>) -> LeaseRevokeListRecord {
+    LeaseRevokeListRecord { leases: leases.iter().map(lease_revoke_record).collect(), prefix }
 }
 
-fn revocation_row(lease: &Revocation) -> RevocationRow {
-    RevocationRow { id: lease.id.0, born: lease.born.map_or(0, |born| born.0) }
+fn lease_revoke_record(lease: &Revocation) -> LeaseRevokeRecord {
+    LeaseRevokeRecord { id: lease.id.0, born: lease.born.map_or(0, |born| born.0) }
 }
 
-fn checkpoint_row(lease: &Checkpoint) -> CheckpointRow {
-    CheckpointRow { id: lease.id.0, born: lease.born.0, remaining: lease.remaining }
+fn lease_checkpoint_record(lease: &Checkpoint) -> LeaseCheckpointRecord {
+    LeaseCheckpointRecord { id: lease.id.0, born: lease.born.0, remaining: lease.remaining }
 }
 
 fn put_record(put: &Put) -> PutRecord {
@@ -131,17 +132,17 @@ fn put_record(put: &Put) -> PutRecord {
     }
 }
 
-fn range_row(range: &KeyRange) -> RangeRow {
+fn key_range_record(range: &KeyRange) -> KeyRangeRecord {
     let (end_kind, end) = match &range.end {
         RangeEnd::Single => (0, Bytes::new()),
         RangeEnd::Before(end) => (1, end.clone()),
         RangeEnd::Unbounded => (2, Bytes::new()),
     };
-    RangeRow { start: range.start.clone(), end_kind, end }
+    KeyRangeRecord { start: range.start.clone(), end_kind, end }
 }
 
-fn delete_record(delete: &DeleteRange) -> DeleteRangeRecord {
-    DeleteRangeRecord { range: Some(range_row(&delete.range)), prev_kv: delete.prev_kv }
+fn delete_range_record(delete: &DeleteRange) -> DeleteRangeRecord {
+    DeleteRangeRecord { range: Some(key_range_record(&delete.range)), prev_kv: delete.prev_kv }
 }
 
 fn txn_record(txn: &Txn) -> TxnRecord {
@@ -166,23 +167,23 @@ fn compare_record(compare: &Compare) -> CompareRecord {
         CompareTarget::Value(value) => CompareTargetRecord::Value(value.clone()),
         CompareTarget::Lease(lease) => CompareTargetRecord::Lease(*lease),
     };
-    CompareRecord { range: Some(range_row(&compare.range)), result, target: Some(target) }
+    CompareRecord { range: Some(key_range_record(&compare.range)), result, target: Some(target) }
 }
 
 fn op_record(op: &TxnOp) -> TxnOpRecord {
     let operation = match op {
-        TxnOp::Range(query) => TxnOperation::Range(query_record(query)),
+        TxnOp::Range(query) => TxnOperation::Range(range_query_record(query)),
         TxnOp::Put(put) => TxnOperation::Put(put_record(put)),
-        TxnOp::Delete(delete) => TxnOperation::DeleteRange(delete_record(delete)),
+        TxnOp::Delete(delete) => TxnOperation::DeleteRange(delete_range_record(delete)),
         TxnOp::Txn(txn) => TxnOperation::Txn(txn_record(txn)),
     };
     TxnOpRecord { operation: Some(operation) }
 }
 
-fn query_record(query: &RangeQuery) -> QueryRecord {
+fn range_query_record(query: &RangeQuery) -> RangeQueryRecord {
     let number = |revision: Option<Revision>| revision.map_or(0, |revision| revision.0);
-    QueryRecord {
-        range: Some(range_row(&query.range)),
+    RangeQueryRecord {
+        range: Some(key_range_record(&query.range)),
         limit: query.limit,
         revision: number(query.at),
         order: match query.order {
@@ -206,42 +207,42 @@ fn query_record(query: &RangeQuery) -> QueryRecord {
     }
 }
 
-fn v2_record(write: &Write) -> V2Record {
+fn v2_write_record(write: &Write) -> V2WriteRecord {
     let expires = |expiry: &Expiry| match expiry {
         Expiry::Never => None,
         Expiry::At(at) => Some(at.0),
     };
     let when = |condition: &Condition| (condition.prev_value.clone(), condition.prev_index);
     match write.clone() {
-        Write::Set { path, value, dir, expiry, refresh } => V2Record {
+        Write::Set { path, value, dir, expiry, refresh } => V2WriteRecord {
             kind: 1,
             path: path.as_str().to_owned(),
             value,
             dir,
             expires_at: expires(&expiry),
             refresh,
-            ..V2Record::default()
+            ..V2WriteRecord::default()
         },
-        Write::Create { path, value, dir, expiry, in_order } => V2Record {
+        Write::Create { path, value, dir, expiry, in_order } => V2WriteRecord {
             kind: 2,
             path: path.as_str().to_owned(),
             value,
             dir,
             expires_at: expires(&expiry),
             in_order,
-            ..V2Record::default()
+            ..V2WriteRecord::default()
         },
-        Write::Update { path, value, expiry, refresh } => V2Record {
+        Write::Update { path, value, expiry, refresh } => V2WriteRecord {
             kind: 3,
             path: path.as_str().to_owned(),
             value,
             expires_at: expires(&expiry),
             refresh,
-            ..V2Record::default()
+            ..V2WriteRecord::default()
         },
         Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
             let (prev_value, prev_index) = when(&condition);
-            V2Record {
+            V2WriteRecord {
                 kind: 4,
                 path: path.as_str().to_owned(),
                 value,
@@ -249,35 +250,39 @@ fn v2_record(write: &Write) -> V2Record {
                 refresh,
                 prev_value,
                 prev_index,
-                ..V2Record::default()
+                ..V2WriteRecord::default()
             }
         }
-        Write::Delete { path, dir, recursive } => {
-            V2Record { kind: 5, path: path.as_str().to_owned(), dir, recursive, ..V2Record::default() }
-        }
+        Write::Delete { path, dir, recursive } => V2WriteRecord {
+            kind: 5,
+            path: path.as_str().to_owned(),
+            dir,
+            recursive,
+            ..V2WriteRecord::default()
+        },
         Write::CompareAndDelete { path, condition } => {
             let (prev_value, prev_index) = when(&condition);
-            V2Record {
+            V2WriteRecord {
                 kind: 6,
                 path: path.as_str().to_owned(),
                 prev_value,
                 prev_index,
-                ..V2Record::default()
+                ..V2WriteRecord::default()
             }
         }
         // An expiry uses its own time instead of the command's `now`.
-        Write::Expire { now, nodes_max } => V2Record {
+        Write::Expire { now, nodes_max } => V2WriteRecord {
             kind: 7,
             expires_at: Some(now.0),
             // Absent means no limit, as in earlier versions without this field.
             nodes_max: (nodes_max != u64::MAX).then_some(nodes_max),
-            ..V2Record::default()
+            ..V2WriteRecord::default()
         },
     }
 }
 
-fn member_row(member: &MemberRecord) -> MemberRow {
-    MemberRow {
+fn member_info_record(member: &MemberRecord) -> MemberInfoRecord {
+    MemberInfoRecord {
         id: member.id.0,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
@@ -286,7 +291,7 @@ fn member_row(member: &MemberRecord) -> MemberRow {
     }
 }
 
-fn alarm_kind(kind: AlarmKind) -> u32 {
+fn alarm_kind_code(kind: AlarmKind) -> u32 {
     match kind {
         AlarmKind::NoSpace => 1,
         AlarmKind::Corrupt => 2,

@@ -18,7 +18,7 @@ impl Command {
             Self::GrantLease { .. } => "LeaseGrant",
             Self::RevokeLeases(_) | Self::ExpireBridged { .. } => "LeaseRevoke",
             Self::CheckpointLeases(_) => "LeaseCheckpoint",
-            Self::Auth(change) => auth_type(change),
+            Self::Auth(change) => auth_change_label(change),
             Self::AddMember(_)
             | Self::PromoteMember(_)
             | Self::RemoveMember(_)
@@ -40,7 +40,7 @@ fn v2_method(write: &v2::Write) -> &'static str {
     }
 }
 
-fn auth_type(change: &AuthChange) -> &'static str {
+fn auth_change_label(change: &AuthChange) -> &'static str {
     match change {
         AuthChange::Enable => "AuthEnable",
         AuthChange::Disable => "AuthDisable",

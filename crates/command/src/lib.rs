@@ -22,11 +22,11 @@ use types::v2::{self, Timestamp};
 
 use types::{AlarmKind, AuthChange, Author, DeleteRange, Index, LeaseId, MemberId, MemberRecord, Put, Txn};
 
-pub use decode::{DecodeError, decode_authored, decode_commands, decode_items};
+pub use decode::{DecodeError, decode_commands, decode_commands_with_authors, decode_entry_items};
 #[doc(hidden)]
 pub use deprecated::*;
-pub use encode::{encode_hash_check, encode_history, encode_level};
-pub use outcome::{BridgedWrite, CommandError, Effect, GrantedLease, Outcome};
+pub use encode::{encode_hash_check, encode_history_id, encode_level};
+pub use outcome::{CommandError, Effect, GrantedLease, Outcome, V2BridgeWriteResult};
 
 /// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ pub enum Command {
 
 /// A command and its author, whose permissions are checked when the command is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuthoredCommand {
+pub struct CommandWithAuthor {
     /// The author.
     pub author: Author,
     /// The command.
@@ -121,7 +121,7 @@ pub struct AuthoredCommand {
 #[non_exhaustive]
 pub enum EntryItem {
     /// A command.
-    Command(AuthoredCommand),
+    Command(CommandWithAuthor),
     /// Records that all members support this level.
     RaiseLevel(u32),
     /// Makes every member hash its stored content after this entry. Needs level 2.

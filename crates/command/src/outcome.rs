@@ -37,7 +37,7 @@ pub enum Effect {
     /// A v2 write. v2 errors are a valid result too. An expiry has one event per node.
     V2(Result<Vec<Arc<v2::Event>>, v2::V2Error>),
     /// A v2 write to the v3 keys below a prefix.
-    Bridged(BridgedWrite),
+    Bridged(V2BridgeWriteResult),
     /// A member updated its name and client URLs.
     SetMember,
     /// Members were added, promoted, removed or got new URLs. Contains all current members.
@@ -65,7 +65,7 @@ pub enum Effect {
 
 /// The result of a v2 write to v3 keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BridgedWrite {
+pub struct V2BridgeWriteResult {
     /// The prefix of the tree.
     pub prefix: Bytes,
     /// The event, or a v2 error.

@@ -33,25 +33,25 @@ pub(crate) enum Operation {
     #[prost(sint64, tag = "4")]
     Compact(i64),
     #[prost(message, tag = "5")]
-    V2(V2Record),
+    V2(V2WriteRecord),
     #[prost(message, tag = "6")]
-    SetMember(MemberRow),
+    SetMember(MemberInfoRecord),
     #[prost(message, tag = "7")]
-    AddMember(MemberRow),
+    AddMember(MemberInfoRecord),
     #[prost(fixed64, tag = "8")]
     PromoteMember(u64),
     #[prost(fixed64, tag = "9")]
     RemoveMember(u64),
     #[prost(message, tag = "10")]
-    UpdateMember(UpdateMemberRow),
+    UpdateMember(UpdateMemberRecord),
     #[prost(message, tag = "11")]
-    Alarm(AlarmRow),
+    Alarm(AlarmRecord),
     #[prost(message, tag = "12")]
-    GrantLease(GrantRow),
+    GrantLease(LeaseGrantRecord),
     #[prost(message, tag = "13")]
-    RevokeLeases(RevocationsRow),
+    RevokeLeases(LeaseRevokeListRecord),
     #[prost(message, tag = "14")]
-    CheckpointLeases(CheckpointsRow),
+    CheckpointLeases(LeaseCheckpointListRecord),
     #[prost(message, tag = "20")]
     V2Auth(V2AuthRecord),
     #[prost(message, tag = "21")]
@@ -82,7 +82,7 @@ pub(crate) struct PutRecord {
 
 /// `end_kind`: 0 single, 1 before `end`, 2 unbounded.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct RangeRow {
+pub(crate) struct KeyRangeRecord {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) start: Bytes,
     #[prost(uint32, tag = "2")]
@@ -94,7 +94,7 @@ pub(crate) struct RangeRow {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct DeleteRangeRecord {
     #[prost(message, optional, tag = "1")]
-    pub(crate) range: Option<RangeRow>,
+    pub(crate) range: Option<KeyRangeRecord>,
     #[prost(bool, tag = "2")]
     pub(crate) prev_kv: bool,
 }
@@ -113,7 +113,7 @@ pub(crate) struct TxnRecord {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CompareRecord {
     #[prost(message, optional, tag = "1")]
-    pub(crate) range: Option<RangeRow>,
+    pub(crate) range: Option<KeyRangeRecord>,
     #[prost(uint32, tag = "2")]
     pub(crate) result: u32,
     #[prost(oneof = "CompareTargetRecord", tags = "3, 4, 5, 6, 7")]
@@ -143,7 +143,7 @@ pub(crate) struct TxnOpRecord {
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum TxnOperation {
     #[prost(message, tag = "1")]
-    Range(QueryRecord),
+    Range(RangeQueryRecord),
     #[prost(message, tag = "2")]
     Put(PutRecord),
     #[prost(message, tag = "3")]
@@ -155,9 +155,9 @@ pub(crate) enum TxnOperation {
 /// `order`: 0 none, 1 ascend, 2 descend. `target`: 0 key, 1 version, 2 create, 3 mod, 4 value. Bounds and
 /// revision: 0 is absent.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct QueryRecord {
+pub(crate) struct RangeQueryRecord {
     #[prost(message, optional, tag = "1")]
-    pub(crate) range: Option<RangeRow>,
+    pub(crate) range: Option<KeyRangeRecord>,
     #[prost(uint64, tag = "2")]
     pub(crate) limit: u64,
     #[prost(uint64, tag = "3")]
@@ -184,7 +184,7 @@ pub(crate) struct QueryRecord {
 /// does not use are absent.
 #[allow(clippy::struct_excessive_bools, reason = "each is a field of the stored format")]
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct V2Record {
+pub(crate) struct V2WriteRecord {
     #[prost(uint32, tag = "1")]
     pub(crate) kind: u32,
     #[prost(string, tag = "2")]
@@ -217,7 +217,7 @@ pub(crate) struct V2Record {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct MemberRow {
+pub(crate) struct MemberInfoRecord {
     #[prost(fixed64, tag = "1")]
     pub(crate) id: u64,
     #[prost(string, tag = "2")]
@@ -231,7 +231,7 @@ pub(crate) struct MemberRow {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct UpdateMemberRow {
+pub(crate) struct UpdateMemberRecord {
     #[prost(fixed64, tag = "1")]
     pub(crate) id: u64,
     #[prost(string, repeated, tag = "2")]
@@ -240,7 +240,7 @@ pub(crate) struct UpdateMemberRow {
 
 /// `kind`: 1 no space, 2 corrupt.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct AlarmRow {
+pub(crate) struct AlarmRecord {
     #[prost(bool, tag = "1")]
     pub(crate) raise: bool,
     #[prost(fixed64, tag = "2")]
@@ -251,7 +251,7 @@ pub(crate) struct AlarmRow {
 
 /// `ttl`: in seconds.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct GrantRow {
+pub(crate) struct LeaseGrantRecord {
     #[prost(sfixed64, tag = "1")]
     pub(crate) id: i64,
     #[prost(sint64, tag = "2")]
@@ -259,9 +259,9 @@ pub(crate) struct GrantRow {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct RevocationsRow {
+pub(crate) struct LeaseRevokeListRecord {
     #[prost(message, repeated, tag = "1")]
-    pub(crate) leases: Vec<RevocationRow>,
+    pub(crate) leases: Vec<LeaseRevokeRecord>,
     /// If absent, only the keys of the leases are deleted.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub(crate) prefix: Option<Bytes>,
@@ -269,7 +269,7 @@ pub(crate) struct RevocationsRow {
 
 /// `born`: 0 means any.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct RevocationRow {
+pub(crate) struct LeaseRevokeRecord {
     #[prost(sfixed64, tag = "1")]
     pub(crate) id: i64,
     #[prost(uint64, tag = "2")]
@@ -277,14 +277,14 @@ pub(crate) struct RevocationRow {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct CheckpointsRow {
+pub(crate) struct LeaseCheckpointListRecord {
     #[prost(message, repeated, tag = "1")]
-    pub(crate) leases: Vec<CheckpointRow>,
+    pub(crate) leases: Vec<LeaseCheckpointRecord>,
 }
 
 /// `remaining`: in seconds; 0 means the full TTL.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct CheckpointRow {
+pub(crate) struct LeaseCheckpointRecord {
     #[prost(sfixed64, tag = "1")]
     pub(crate) id: i64,
     #[prost(uint64, tag = "2")]
@@ -309,23 +309,23 @@ pub(crate) struct V2AuthRecord {
     #[prost(string, repeated, tag = "5")]
     pub(crate) revoke_roles: Vec<String>,
     #[prost(message, optional, tag = "6")]
-    pub(crate) grant: Option<RightsRow>,
+    pub(crate) grant: Option<V2PermissionsRecord>,
     #[prost(message, optional, tag = "7")]
-    pub(crate) revoke: Option<RightsRow>,
+    pub(crate) revoke: Option<V2PermissionsRecord>,
     #[prost(bool, tag = "8")]
     pub(crate) listed: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct RightsRow {
+pub(crate) struct V2PermissionsRecord {
     #[prost(message, optional, tag = "1")]
-    pub(crate) read: Option<StringListRow>,
+    pub(crate) read: Option<StringListRecord>,
     #[prost(message, optional, tag = "2")]
-    pub(crate) write: Option<StringListRow>,
+    pub(crate) write: Option<StringListRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct StringListRow {
+pub(crate) struct StringListRecord {
     #[prost(string, repeated, tag = "1")]
     pub(crate) texts: Vec<String>,
 }

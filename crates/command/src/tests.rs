@@ -13,7 +13,7 @@ fn key(text: &'static str) -> Key {
     Key::new(Bytes::from_static(text.as_bytes())).expect("not empty")
 }
 
-fn put(text: &'static str) -> Put {
+fn put_request(text: &'static str) -> Put {
     Put {
         key: key(text),
         value: Bytes::from_static(b"v"),
@@ -29,7 +29,7 @@ fn joining_member() -> MemberRecord {
     MemberRecord { id: MemberId(3), name: String::new(), peer_urls, client_urls: vec![], learner: true }
 }
 
-fn checkpoint() -> Command {
+fn lease_checkpoint_command() -> Command {
     Command::CheckpointLeases(vec![Checkpoint { id: LeaseId(1), born: Index(300), remaining: 5 }])
 }
 
@@ -62,7 +62,7 @@ fn v2_writes() -> [Write; 8] {
     ]
 }
 
-fn samples() -> Vec<Command> {
+fn sample_commands() -> Vec<Command> {
     let range = KeyRange::from_wire(key("a"), Bytes::from_static(b"z"));
     let mut query = RangeQuery::new(range.clone());
     query.at = Some(Revision(7));
@@ -72,16 +72,16 @@ fn samples() -> Vec<Command> {
     let inner = Txn {
         compare: vec![compare(CompareTarget::Mod(-1))],
         success: vec![],
-        failure: vec![TxnOp::Put(put("n"))],
+        failure: vec![TxnOp::Put(put_request("n"))],
     };
     let txn = Txn {
         compare: vec![compare(CompareTarget::Value(Bytes::new())), compare(CompareTarget::Lease(3))],
-        success: vec![TxnOp::Range(query), TxnOp::Put(put("p")), TxnOp::Txn(inner)],
+        success: vec![TxnOp::Range(query), TxnOp::Put(put_request("p")), TxnOp::Txn(inner)],
         failure: vec![TxnOp::Delete(DeleteRange { range: KeyRange::all(), prev_kv: true })],
     };
     let v2 = v2_writes();
     let mut samples = vec![
-        Command::Put(put("k")),
+        Command::Put(put_request("k")),
         Command::DeleteRange(DeleteRange { range, prev_kv: false }),
         Command::Txn(txn),
         Command::Compact(-3),
@@ -103,7 +103,7 @@ fn samples() -> Vec<Command> {
             Revocation { id: LeaseId(-7), born: None },
             Revocation { id: LeaseId(7), born: Some(Index(u64::MAX)) },
         ]),
-        checkpoint(),
+        lease_checkpoint_command(),
     ];
     samples.extend(v2.iter().filter(|write| !matches!(write, Write::Expire { .. })).map(|write| {
         let (prefix, write) = (Bytes::from_static(b"/p\xff/"), write.clone());
@@ -139,7 +139,7 @@ fn v2auth_changes() -> [Change; 11] {
 }
 
 #[test]
-fn command_that_rewrites_stored_values_weighs_more() {
+fn size_estimate_grows_for_commands_that_rewrite_stored_values() {
     let put = |ignore_value| types::Put {
         key: types::Key::new(Bytes::from_static(b"k")).expect("not empty"),
         value: Bytes::new(),
@@ -174,8 +174,8 @@ fn command_that_rewrites_stored_values_weighs_more() {
 
 #[test]
 fn concatenated_encodings_decode_as_a_sequence() {
-    let joined: Vec<u8> = samples().iter().flat_map(|command| command.encode().to_vec()).collect();
-    assert_eq!(decode_commands(joined.into()).expect("decodes"), samples());
+    let joined: Vec<u8> = sample_commands().iter().flat_map(|command| command.encode().to_vec()).collect();
+    assert_eq!(decode_commands(joined.into()).expect("decodes"), sample_commands());
 }
 
 #[test]
@@ -185,10 +185,10 @@ fn author_round_trips_with_its_command() {
         Author::Member,
         Author::User(types::Identity { user: "alice".into(), revision: u64::MAX }),
     ];
-    for (command, author) in samples().into_iter().zip(authors.into_iter().cycle()) {
-        let authored = AuthoredCommand { author: author.clone(), command };
+    for (command, author) in sample_commands().into_iter().zip(authors.into_iter().cycle()) {
+        let authored = CommandWithAuthor { author: author.clone(), command };
         assert_eq!(
-            decode_authored(authored.command.encode_with_author(&author)).expect("decodes"),
+            decode_commands_with_authors(authored.command.encode_with_author(&author)).expect("decodes"),
             [authored]
         );
     }
@@ -220,7 +220,7 @@ fn auth_changes() -> Vec<AuthChange> {
 
 #[test]
 fn truncated_command_fails_to_decode() {
-    for command in samples() {
+    for command in sample_commands() {
         let bytes = command.encode();
         for cut in 1..bytes.len() {
             assert!(decode_commands(bytes.slice(..cut)).is_err(), "{command:?} cut at {cut}");
@@ -252,7 +252,7 @@ fn encodings_match_golden_bytes() {
         21, 0x0a, 19, 0x0a, 1, b'k', 0x12, 1, b'v', 0x19, 0xf9, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff,
         0x20, 1, 0x30, 1,
     ];
-    assert_eq!(Command::Put(put("k")).encode().as_ref(), expect);
+    assert_eq!(Command::Put(put_request("k")).encode().as_ref(), expect);
 
     let expect: &[u8] = &[
         25, 0x3a, 23, 0x09, 3, 0, 0, 0, 0, 0, 0, 0, 0x1a, 10, b'h', b't', b't', b'p', b':', b'/', b'/', b'c',
@@ -271,7 +271,7 @@ fn encodings_match_golden_bytes() {
     let revocation = Revocation { id: LeaseId(7), born: Some(Index(9)) };
     assert_eq!(Command::RevokeLeases(vec![revocation]).encode().as_ref(), expect);
     let expect: &[u8] = &[18, 0x72, 16, 0x0a, 14, 0x09, 1, 0, 0, 0, 0, 0, 0, 0, 0x10, 0xac, 0x02, 0x18, 10];
-    assert_eq!(checkpoint().encode().as_ref(), expect);
+    assert_eq!(lease_checkpoint_command().encode().as_ref(), expect);
 
     let expect: &[u8] = &[11, 0xa2, 1, 8, 0x08, 1, 0x12, 1, b'n', 0x1a, 1, b'h'];
     let user = Change::PutUser { name: "n".to_owned(), hash: Some("h".to_owned()), listed: false };
@@ -292,13 +292,13 @@ fn unknown_field_is_refused_at_any_depth() {
 fn control_items_keep_their_encoding_and_higher_level_is_refused() {
     let entry = [crate::encode_level(2), crate::encode_hash_check()].concat();
     assert_eq!(entry, b"\x06\xb0\x01\x02\x90\x01\x01\x06\xb8\x01\x01\x90\x01\x01");
-    let steps = crate::decode_items(entry.into()).expect("known");
+    let steps = crate::decode_entry_items(entry.into()).expect("known");
     assert_eq!(steps, [crate::EntryItem::RaiseLevel(2), crate::EntryItem::CheckHash]);
     let id = types::HistoryId(7);
-    assert_eq!(crate::encode_history(id)[..], [13, 0xc1, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0x90, 1, 1]);
+    assert_eq!(crate::encode_history_id(id)[..], [13, 0xc1, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0x90, 1, 1]);
     assert_eq!(
-        crate::decode_items(crate::encode_history(id)).expect("known"),
+        crate::decode_entry_items(crate::encode_history_id(id)).expect("known"),
         [crate::EntryItem::NameHistory(id)]
     );
-    assert!(crate::decode_items(crate::encode_level(types::LEVEL + 1)).is_err());
+    assert!(crate::decode_entry_items(crate::encode_level(types::LEVEL + 1)).is_err());
 }

@@ -3,7 +3,7 @@
 use types::v2auth::{Change, Rights, Role};
 
 use crate::DecodeError;
-use crate::record::{RightsRow, StringListRow, V2AuthRecord};
+use crate::record::{StringListRecord, V2AuthRecord, V2PermissionsRecord};
 
 pub(crate) fn to_record(change: &Change) -> V2AuthRecord {
     let of = |kind, name: &str| V2AuthRecord { kind, name: name.to_owned(), ..V2AuthRecord::default() };
@@ -22,11 +22,11 @@ pub(crate) fn to_record(change: &Change) -> V2AuthRecord {
         },
         Change::DeleteUser(name) => of(4, name),
         Change::CreateRole(role) => {
-            V2AuthRecord { grant: Some(rights_row(&role.rights)), ..of(5, &role.name) }
+            V2AuthRecord { grant: Some(permissions_to_record(&role.rights)), ..of(5, &role.name) }
         }
         Change::UpdateRole { name, grant, revoke } => V2AuthRecord {
-            grant: grant.as_ref().map(rights_row),
-            revoke: revoke.as_ref().map(rights_row),
+            grant: grant.as_ref().map(permissions_to_record),
+            revoke: revoke.as_ref().map(permissions_to_record),
             ..of(6, name)
         },
         Change::DeleteRole(name) => of(7, name),
@@ -42,11 +42,13 @@ pub(crate) fn from_record(record: V2AuthRecord) -> Result<Change, DecodeError> {
         2 => Change::CreateUser { name, hash, roles: grant_roles },
         3 => Change::UpdateUser { name, hash, grant: grant_roles, revoke: revoke_roles },
         4 => Change::DeleteUser(name),
-        5 => Change::CreateRole(Role { name, rights: grant.map(rights_from_row).unwrap_or_default() }),
+        5 => {
+            Change::CreateRole(Role { name, rights: grant.map(permissions_from_record).unwrap_or_default() })
+        }
         6 => Change::UpdateRole {
             name,
-            grant: grant.map(rights_from_row),
-            revoke: revoke.map(rights_from_row),
+            grant: grant.map(permissions_from_record),
+            revoke: revoke.map(permissions_from_record),
         },
         7 => Change::DeleteRole(name),
         8 => Change::Enable,
@@ -55,11 +57,11 @@ pub(crate) fn from_record(record: V2AuthRecord) -> Result<Change, DecodeError> {
     })
 }
 
-fn rights_row(rights: &Rights) -> RightsRow {
-    let texts = |list: &Option<Vec<String>>| list.clone().map(|texts| StringListRow { texts });
-    RightsRow { read: texts(&rights.read), write: texts(&rights.write) }
+fn permissions_to_record(rights: &Rights) -> V2PermissionsRecord {
+    let texts = |list: &Option<Vec<String>>| list.clone().map(|texts| StringListRecord { texts });
+    V2PermissionsRecord { read: texts(&rights.read), write: texts(&rights.write) }
 }
 
-fn rights_from_row(row: RightsRow) -> Rights {
+fn permissions_from_record(row: V2PermissionsRecord) -> Rights {
     Rights { read: row.read.map(|row| row.texts), write: row.write.map(|row| row.texts) }
 }

@@ -6,8 +6,8 @@ use api::{ApiError, Consistency, Header, Member};
 use bytes::Bytes;
 use types::{CompareTarget, Key, KeyValue, LeaseId, Revision, Txn};
 
-use crate::error::strip_code;
-use crate::{queue_entry, session};
+use crate::error::strip_grpc_code;
+use crate::{lock_waiter, session};
 
 /// The key that makes its owner the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,8 +39,8 @@ pub async fn campaign(
     lease: LeaseId,
     value: Bytes,
 ) -> Result<CampaignReply, ApiError> {
-    let owner = queue_entry::acquire(member, &name, lease, Some(value)).await.map_err(strip_code)?;
-    let owner = owner.ok_or_else(|| strip_code(ApiError::NotElected))?;
+    let owner = lock_waiter::acquire(member, &name, lease, Some(value)).await.map_err(strip_grpc_code)?;
+    let owner = owner.ok_or_else(|| strip_grpc_code(ApiError::NotElected))?;
     let leader =
         LeaderKey { name, key: owner.key.as_bytes().clone(), rev: owner.created, lease: owner.lease };
     Ok(CampaignReply { header: owner.entered, leader })
@@ -52,20 +52,22 @@ pub async fn proclaim(
     leader: &LeaderKey,
     value: Bytes,
 ) -> Result<Header, ApiError> {
-    let key = Key::new(leader.key.clone()).ok_or_else(|| strip_code(ApiError::EmptyKey))?;
+    let key = Key::new(leader.key.clone()).ok_or_else(|| strip_grpc_code(ApiError::EmptyKey))?;
     let txn = Txn {
-        compare: vec![queue_entry::compare_equal(&key, CompareTarget::Create(leader.rev.to_wire()))],
-        success: vec![queue_entry::put_op(&key, value, leader.lease)],
+        compare: vec![lock_waiter::compare_equal(&key, CompareTarget::Create(leader.rev.to_wire()))],
+        success: vec![lock_waiter::put_op(&key, value, leader.lease)],
         failure: Vec::new(),
     };
-    let reply = member.txn(txn, false).await.map_err(strip_code)?;
-    if reply.body.succeeded { Ok(reply.header) } else { Err(strip_code(ApiError::NotElected)) }
+    let reply = member.txn(txn, false).await.map_err(strip_grpc_code)?;
+    if reply.body.succeeded { Ok(reply.header) } else { Err(strip_grpc_code(ApiError::NotElected)) }
 }
 
 /// The key and value of the current leader. Fails with [`ApiError::NoElectedLeader`] if there is none.
 pub async fn leader(member: &Arc<dyn Member>, name: Bytes) -> Result<(Header, KeyValue), ApiError> {
-    let found =
-        member.range(session::owner_query(&name), Consistency::Linearizable).await.map_err(strip_code)?;
+    let found = member
+        .range(session::lock_owner_query(&name), Consistency::Linearizable)
+        .await
+        .map_err(strip_grpc_code)?;
     match found.body.kvs.into_iter().next() {
         Some(kv) => Ok((found.header, kv)),
         None => Err(ApiError::NoElectedLeader),
@@ -74,8 +76,8 @@ pub async fn leader(member: &Arc<dyn Member>, name: Bytes) -> Result<(Header, Ke
 
 /// Gives up the leadership. Succeeds also if it was already lost.
 pub async fn resign(member: &Arc<dyn Member>, leader: &LeaderKey) -> Result<Header, ApiError> {
-    let key = Key::new(leader.key.clone()).ok_or_else(|| strip_code(ApiError::EmptyKey))?;
-    let removal = queue_entry::conditional_delete_txn(&key, CompareTarget::Create(leader.rev.to_wire()));
-    let reply = member.txn(removal, false).await.map_err(strip_code)?;
+    let key = Key::new(leader.key.clone()).ok_or_else(|| strip_grpc_code(ApiError::EmptyKey))?;
+    let removal = lock_waiter::conditional_delete_txn(&key, CompareTarget::Create(leader.rev.to_wire()));
+    let reply = member.txn(removal, false).await.map_err(strip_grpc_code)?;
     Ok(reply.header)
 }

@@ -11,8 +11,8 @@ mod deprecated;
 mod election;
 mod error;
 mod lock;
+mod lock_waiter;
 mod observe;
-mod queue_entry;
 mod session;
 mod wait;
 

@@ -6,8 +6,8 @@ use api::{ApiError, Header, Member};
 use bytes::Bytes;
 use types::{DeleteRange, Key, KeyRange, LeaseId};
 
-use crate::error::strip_code;
-use crate::queue_entry;
+use crate::error::strip_grpc_code;
+use crate::lock_waiter;
 
 /// An acquired lock. It is held as long as its key exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,14 +22,14 @@ pub struct LockReply {
 /// Locking again with the same lease has no effect. Fails with [`ApiError::SessionExpired`] if the lease ends while
 /// waiting.
 pub async fn lock(member: &Arc<dyn Member>, name: Bytes, lease: LeaseId) -> Result<LockReply, ApiError> {
-    let owner = queue_entry::acquire(member, &name, lease, None).await.map_err(strip_code)?;
-    let owner = owner.ok_or_else(|| strip_code(ApiError::SessionExpired))?;
+    let owner = lock_waiter::acquire(member, &name, lease, None).await.map_err(strip_grpc_code)?;
+    let owner = owner.ok_or_else(|| strip_grpc_code(ApiError::SessionExpired))?;
     Ok(LockReply { header: owner.acquired, key: owner.key.as_bytes().clone() })
 }
 
 /// Releases a lock. Succeeds also if the lock is not held.
 pub async fn unlock(member: &Arc<dyn Member>, key: Bytes) -> Result<Header, ApiError> {
-    let key = Key::new(key).ok_or_else(|| strip_code(ApiError::EmptyKey))?;
+    let key = Key::new(key).ok_or_else(|| strip_grpc_code(ApiError::EmptyKey))?;
     let delete = DeleteRange { range: KeyRange::single(key), prev_kv: false };
-    Ok(member.delete_range(delete).await.map_err(strip_code)?.header)
+    Ok(member.delete_range(delete).await.map_err(strip_grpc_code)?.header)
 }

@@ -7,7 +7,7 @@ use api::{ApiError, Consistency, Header, Member, WatchBody, WatchReply, WatchStr
 use bytes::Bytes;
 use types::{Event, EventKind, KeyValue};
 
-use crate::wait::{self, ReplyKind};
+use crate::wait::{self, WatchReplyKind};
 use crate::{error, session};
 
 /// Starts to observe an election.
@@ -41,7 +41,7 @@ impl Observer {
             if let Some(leader) = self.pending.pop_front() {
                 return Ok(leader);
             }
-            self.advance().await.map_err(|_| error::strip_code(ApiError::ObserveClosed))?;
+            self.advance().await.map_err(|_| error::strip_grpc_code(ApiError::ObserveClosed))?;
         }
     }
 
@@ -61,7 +61,8 @@ impl Observer {
 
     /// Reads the current leader.
     async fn read_leader(&mut self) -> Result<(), ApiError> {
-        let found = self.member.range(session::owner_query(&self.name), Consistency::Linearizable).await?;
+        let found =
+            self.member.range(session::lock_owner_query(&self.name), Consistency::Linearizable).await?;
         let start = found.header.revision.next();
         if let Some(kv) = found.body.kvs.into_iter().next() {
             return self.watch_leader(found.header, kv, start);
@@ -85,12 +86,12 @@ impl Observer {
     /// Handles a watch reply while there is no leader.
     fn on_candidate_events(&mut self, reply: &WatchReply) -> Result<(), ApiError> {
         match wait::classify_reply(reply)? {
-            ReplyKind::NoEvents => Ok(()),
-            ReplyKind::Compacted => {
+            WatchReplyKind::NoEvents => Ok(()),
+            WatchReplyKind::Compacted => {
                 self.state = ObserveState::Unknown;
                 Ok(())
             }
-            ReplyKind::Events => match events(reply).find(|event| event.kind == EventKind::Put) {
+            WatchReplyKind::Events => match watch_events(reply).find(|event| event.kind == EventKind::Put) {
                 Some(event) => {
                     let revision = event.kv.mod_revision;
                     let header = Header { revision, ..reply.header };
@@ -104,10 +105,10 @@ impl Observer {
     /// Handles a watch reply about the leader's key.
     fn on_leader_events(&mut self, reply: &WatchReply) -> Result<(), ApiError> {
         match wait::classify_reply(reply)? {
-            ReplyKind::NoEvents => {}
-            ReplyKind::Compacted => self.state = ObserveState::Unknown,
-            ReplyKind::Events => {
-                for event in events(reply) {
+            WatchReplyKind::NoEvents => {}
+            WatchReplyKind::Compacted => self.state = ObserveState::Unknown,
+            WatchReplyKind::Events => {
+                for event in watch_events(reply) {
                     if event.kind == EventKind::Delete {
                         self.state = ObserveState::Unknown;
                         break;
@@ -120,7 +121,7 @@ impl Observer {
     }
 }
 
-fn events(reply: &WatchReply) -> impl Iterator<Item = &Event> {
+fn watch_events(reply: &WatchReply) -> impl Iterator<Item = &Event> {
     let events = match &reply.body {
         WatchBody::Events { events, .. } => events.as_ref(),
         _ => &[],

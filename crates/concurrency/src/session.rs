@@ -10,7 +10,10 @@ use types::{Key, KeyRange, LeaseId, RangeEnd, RangeQuery, SortOrder, SortTarget}
 const DEFAULT_TTL: i64 = 60;
 
 /// The lease of the caller, or a new one.
-pub(crate) async fn lease_or_grant(member: &Arc<dyn Member>, lease: LeaseId) -> Result<LeaseId, ApiError> {
+pub(crate) async fn grant_lease_if_none(
+    member: &Arc<dyn Member>,
+    lease: LeaseId,
+) -> Result<LeaseId, ApiError> {
     if lease.is_some() {
         return Ok(lease);
     }
@@ -33,7 +36,7 @@ pub(crate) fn prefix_range(name: &[u8]) -> KeyRange {
 }
 
 /// A query for the oldest key under a name, which is that of the owner.
-pub(crate) fn owner_query(name: &[u8]) -> RangeQuery {
+pub(crate) fn lock_owner_query(name: &[u8]) -> RangeQuery {
     RangeQuery {
         order: SortOrder::Ascend,
         target: SortTarget::Create,

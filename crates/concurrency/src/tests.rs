@@ -17,16 +17,16 @@ const A: LeaseId = LeaseId(0xa1);
 const B: LeaseId = LeaseId(0xb2);
 const C: LeaseId = LeaseId(-0xc3);
 
-fn name() -> Bytes {
+fn lock_name() -> Bytes {
     Bytes::from_static(b"job")
 }
 
-fn value(text: &'static str) -> Bytes {
+fn static_bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
 /// A member with three leases.
-async fn member() -> (Arc<FakeStore>, Arc<dyn Member>) {
+async fn fake_member() -> (Arc<FakeStore>, Arc<dyn Member>) {
     let fake = FakeStore::new();
     let member: Arc<dyn Member> = Arc::new(FakeMember(Arc::clone(&fake)));
     for lease in [A, B, C] {
@@ -44,7 +44,7 @@ fn spawn_lock(
     lease: LeaseId,
 ) -> tokio::task::JoinHandle<Result<crate::LockReply, ApiError>> {
     let member = Arc::clone(member);
-    spawn(async move { lock(&member, name(), lease).await })
+    spawn(async move { lock(&member, lock_name(), lease).await })
 }
 
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
@@ -53,10 +53,10 @@ async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
 
 #[tokio::test]
 async fn lock_is_granted_in_request_order() {
-    let (fake, member) = member().await;
-    let first = lock(&member, name(), A).await.expect("free");
+    let (fake, member) = fake_member().await;
+    let first = lock(&member, lock_name(), A).await.expect("free");
     assert_eq!(first.key, "job/a1");
-    assert_eq!(lock(&member, name(), A).await.expect("held by the same lease").key, first.key);
+    assert_eq!(lock(&member, lock_name(), A).await.expect("held by the same lease").key, first.key);
     let second = spawn_lock(&member, B);
     fake.wait_for_watches(1).await;
     let third = spawn_lock(&member, C);
@@ -72,15 +72,15 @@ async fn lock_is_granted_in_request_order() {
 
 #[tokio::test]
 async fn lock_without_lease_grants_one() {
-    let (_, member) = member().await;
-    assert_eq!(lock(&member, name(), LeaseId::NONE).await.expect("free").key, "job/77");
+    let (_, member) = fake_member().await;
+    assert_eq!(lock(&member, lock_name(), LeaseId::NONE).await.expect("free").key, "job/77");
     assert_eq!(lock(&member, Bytes::new(), LeaseId::NONE).await.expect("free").key, "/77");
 }
 
 #[tokio::test]
-async fn lock_errors_keep_text_and_lose_code() {
-    let (_, member) = member().await;
-    let error = lock(&member, name(), LeaseId(5)).await.expect_err("no such lease");
+async fn lock_errors_keep_message_but_have_grpc_code_unknown() {
+    let (_, member) = fake_member().await;
+    let error = lock(&member, lock_name(), LeaseId(5)).await.expect_err("no such lease");
     assert_eq!((error.text(), error.code()), ("etcdserver: requested lease not found", Code::Unknown));
     let error = unlock(&member, Bytes::new()).await.expect_err("no key");
     assert_eq!((error.text(), error.code()), ("etcdserver: key is not provided", Code::Unknown));
@@ -88,8 +88,8 @@ async fn lock_errors_keep_text_and_lose_code() {
 
 #[tokio::test]
 async fn lease_expiry_ends_lock_wait() {
-    let (fake, member) = member().await;
-    lock(&member, name(), A).await.expect("free");
+    let (fake, member) = fake_member().await;
+    lock(&member, lock_name(), A).await.expect("free");
     let waiting = spawn_lock(&member, B);
     fake.wait_for_watches(1).await;
     fake.expire_lease(B);
@@ -101,9 +101,9 @@ async fn lease_expiry_ends_lock_wait() {
 }
 
 #[tokio::test]
-async fn cancelled_waiter_withdraws_its_key() {
-    let (fake, member) = member().await;
-    lock(&member, name(), A).await.expect("free");
+async fn cancelled_waiter_deletes_its_key() {
+    let (fake, member) = fake_member().await;
+    lock(&member, lock_name(), A).await.expect("free");
     let waiting = spawn_lock(&member, B);
     fake.wait_for_watches(1).await;
     waiting.abort();
@@ -112,8 +112,8 @@ async fn cancelled_waiter_withdraws_its_key() {
 
 #[tokio::test]
 async fn cancelled_retry_keeps_earlier_call_queued() {
-    let (fake, member) = member().await;
-    lock(&member, name(), A).await.expect("free");
+    let (fake, member) = fake_member().await;
+    lock(&member, lock_name(), A).await.expect("free");
     let first = spawn_lock(&member, B);
     fake.wait_for_watches(1).await;
     let second = spawn_lock(&member, B);
@@ -131,8 +131,8 @@ async fn cancelled_retry_keeps_earlier_call_queued() {
 
 #[tokio::test]
 async fn lock_cancelled_during_write_leaves_no_key() {
-    let (fake, member) = member().await;
-    lock(&member, name(), B).await.expect("free");
+    let (fake, member) = fake_member().await;
+    lock(&member, lock_name(), B).await.expect("free");
     fake.txn_permits.forget_permits(1_000);
     let waiting = spawn_lock(&member, A);
     tokio::task::yield_now().await;
@@ -146,7 +146,7 @@ async fn lock_cancelled_during_write_leaves_no_key() {
 
 #[tokio::test]
 async fn cancelled_lock_with_implicit_lease_leaves_no_key() {
-    let (fake, member) = member().await;
+    let (fake, member) = fake_member().await;
     fake.txn_permits.forget_permits(1_000);
     let waiting = spawn_lock(&member, LeaseId::NONE);
     for _ in 0..10 {
@@ -162,7 +162,7 @@ async fn cancelled_lock_with_implicit_lease_leaves_no_key() {
 
 #[tokio::test]
 async fn retried_lock_keeps_key_of_first_call() {
-    let (fake, member) = member().await;
+    let (fake, member) = fake_member().await;
     fake.txn_permits.forget_permits(1_000);
     let first = spawn_lock(&member, A);
     tokio::task::yield_now().await;
@@ -179,16 +179,16 @@ async fn retried_lock_keeps_key_of_first_call() {
 }
 
 #[tokio::test]
-async fn cancelled_waiter_withdraws_even_after_becoming_owner() {
-    let (fake, member) = member().await;
-    lock(&member, name(), A).await.expect("free");
+async fn cancelled_waiter_deletes_its_key_even_after_becoming_owner() {
+    let (fake, member) = fake_member().await;
+    lock(&member, lock_name(), A).await.expect("free");
     for calls in 1..=2 {
         fake.txn_permits.add_permits(1_000);
         // The second time, the key is left over from a call that its member cut off.
         if calls == 2 {
-            lock(&member, name(), C).await.expect("free");
-            let key = crate::session::waiter_key(&name(), B);
-            let success = vec![crate::queue_entry::put_op(&key, Bytes::new(), B)];
+            lock(&member, lock_name(), C).await.expect("free");
+            let key = crate::session::waiter_key(&lock_name(), B);
+            let success = vec![crate::lock_waiter::put_op(&key, Bytes::new(), B)];
             let txn = types::Txn { compare: Vec::new(), success, failure: Vec::new() };
             member.txn(txn, false).await.expect("written");
         }
@@ -205,9 +205,9 @@ async fn cancelled_waiter_withdraws_even_after_becoming_owner() {
 }
 
 #[tokio::test]
-async fn late_withdrawal_spares_the_lock_of_a_repeated_call() {
-    let (fake, member) = member().await;
-    lock(&member, name(), A).await.expect("free");
+async fn late_cleanup_of_cancelled_call_keeps_lock_of_its_retry() {
+    let (fake, member) = fake_member().await;
+    lock(&member, lock_name(), A).await.expect("free");
     let first = spawn_lock(&member, B);
     fake.wait_for_watches(1).await;
     let second = spawn_lock(&member, B);
@@ -223,8 +223,8 @@ async fn late_withdrawal_spares_the_lock_of_a_repeated_call() {
 
 #[tokio::test]
 async fn lock_wait_survives_compaction() {
-    let (fake, member) = member().await;
-    let held = lock(&member, name(), A).await.expect("free");
+    let (fake, member) = fake_member().await;
+    let held = lock(&member, lock_name(), A).await.expect("free");
     let waiting = spawn_lock(&member, B);
     fake.wait_for_watches(1).await;
     member.lease_grant(LeaseId(9), 1).await.expect("granted");
@@ -235,32 +235,32 @@ async fn lock_wait_survives_compaction() {
 
 #[tokio::test]
 async fn election_has_one_leader_at_a_time() {
-    let (fake, member) = member().await;
-    assert_eq!(leader(&member, name()).await.expect_err("no leader"), ApiError::NoElectedLeader);
-    let won = campaign(&member, name(), A, value("one")).await.expect("free");
+    let (fake, member) = fake_member().await;
+    assert_eq!(leader(&member, lock_name()).await.expect_err("no leader"), ApiError::NoElectedLeader);
+    let won = campaign(&member, lock_name(), A, static_bytes("one")).await.expect("free");
     assert_eq!(won.leader.key, "job/a1");
     let theirs = Arc::clone(&member);
-    let second = spawn(async move { campaign(&theirs, name(), B, value("two")).await });
+    let second = spawn(async move { campaign(&theirs, lock_name(), B, static_bytes("two")).await });
     fake.wait_for_watches(1).await;
-    assert_eq!(leader(&member, name()).await.expect("a leader").1.value, "one");
-    proclaim(&member, &won.leader, value("still one")).await.expect("it is leader");
+    assert_eq!(leader(&member, lock_name()).await.expect("a leader").1.value, "one");
+    proclaim(&member, &won.leader, static_bytes("still one")).await.expect("it is leader");
     assert_eq!(fake.keys(), ["job/a1=still one", "job/b2=two"]);
-    let again = campaign(&member, name(), A, value("again")).await.expect("it is leader");
+    let again = campaign(&member, lock_name(), A, static_bytes("again")).await.expect("it is leader");
     assert_eq!((again.leader.rev, fake.keys()[0].as_str()), (won.leader.rev, "job/a1=again"));
     resign(&member, &won.leader).await.expect("resigned");
     resign(&member, &won.leader).await.expect("resigning twice succeeds");
     let second = with_timeout(second).await.expect("no panic").expect("free now");
-    assert_eq!(leader(&member, name()).await.expect("a leader").1.value, "two");
+    assert_eq!(leader(&member, lock_name()).await.expect("a leader").1.value, "two");
     let stale = LeaderKey { rev: won.leader.rev, ..second.leader };
-    assert_eq!(proclaim(&member, &stale, value("three")).await, Err(ApiError::NotElected));
+    assert_eq!(proclaim(&member, &stale, static_bytes("three")).await, Err(ApiError::NotElected));
 }
 
 #[tokio::test]
 async fn campaign_fails_when_its_lease_expires() {
-    let (fake, member) = member().await;
-    campaign(&member, name(), A, value("one")).await.expect("free");
+    let (fake, member) = fake_member().await;
+    campaign(&member, lock_name(), A, static_bytes("one")).await.expect("free");
     let theirs = Arc::clone(&member);
-    let second = spawn(async move { campaign(&theirs, name(), B, value("two")).await });
+    let second = spawn(async move { campaign(&theirs, lock_name(), B, static_bytes("two")).await });
     fake.wait_for_watches(1).await;
     fake.expire_lease(B);
     assert_eq!(with_timeout(second).await.expect("no panic"), Err(ApiError::NotElected));
@@ -268,17 +268,17 @@ async fn campaign_fails_when_its_lease_expires() {
 
 #[tokio::test]
 async fn observer_receives_every_leader_and_value() {
-    let (fake, member) = member().await;
-    let mut observer = observe(Arc::clone(&member), name());
+    let (fake, member) = fake_member().await;
+    let mut observer = observe(Arc::clone(&member), lock_name());
     let no_leader = tokio::time::timeout(Duration::from_millis(1), observer.next()).await;
     assert!(no_leader.is_err(), "there is no leader: {no_leader:?}");
-    let one = campaign(&member, name(), A, value("one")).await.expect("free");
+    let one = campaign(&member, lock_name(), A, static_bytes("one")).await.expect("free");
     let (header, kv) = with_timeout(observer.next()).await.expect("a leader");
-    assert_eq!((header.revision, kv.value), (kv.mod_revision, value("one")));
-    proclaim(&member, &one.leader, value("two")).await.expect("it is leader");
+    assert_eq!((header.revision, kv.value), (kv.mod_revision, static_bytes("one")));
+    proclaim(&member, &one.leader, static_bytes("two")).await.expect("it is leader");
     assert_eq!(with_timeout(observer.next()).await.expect("a leader").1.value, "two");
     let theirs = Arc::clone(&member);
-    let second = spawn(async move { campaign(&theirs, name(), B, value("three")).await });
+    let second = spawn(async move { campaign(&theirs, lock_name(), B, static_bytes("three")).await });
     fake.wait_for_keys(|keys| keys.len() == 2).await;
     resign(&member, &one.leader).await.expect("resigned");
     assert_eq!(with_timeout(observer.next()).await.expect("a leader").1.value, "three");

@@ -58,14 +58,16 @@ async fn wait_until_deleted(
     loop {
         let reply = stream.next().await?;
         *is_rewritten |= has_event(&reply, EventKind::Put);
-        if matches!(classify_reply(&reply)?, ReplyKind::Compacted) || has_event(&reply, EventKind::Delete) {
+        if matches!(classify_reply(&reply)?, WatchReplyKind::Compacted)
+            || has_event(&reply, EventKind::Delete)
+        {
             return Ok(());
         }
     }
 }
 
 /// The meaning of a watch reply for a waiting call.
-pub(crate) enum ReplyKind {
+pub(crate) enum WatchReplyKind {
     /// There are no events.
     NoEvents,
     /// There are events.
@@ -75,11 +77,11 @@ pub(crate) enum ReplyKind {
 }
 
 /// Interprets a watch reply.
-pub(crate) fn classify_reply(reply: &WatchReply) -> Result<ReplyKind, ApiError> {
+pub(crate) fn classify_reply(reply: &WatchReply) -> Result<WatchReplyKind, ApiError> {
     match &reply.body {
-        WatchBody::Created | WatchBody::Progress => Ok(ReplyKind::NoEvents),
-        WatchBody::Events { .. } => Ok(ReplyKind::Events),
-        WatchBody::Canceled { compacted: Some(_), .. } => Ok(ReplyKind::Compacted),
+        WatchBody::Created | WatchBody::Progress => Ok(WatchReplyKind::NoEvents),
+        WatchBody::Events { .. } => Ok(WatchReplyKind::Events),
+        WatchBody::Canceled { compacted: Some(_), .. } => Ok(WatchReplyKind::Compacted),
         WatchBody::Canceled { reason, .. } | WatchBody::Refused { reason } => {
             Err(ApiError::Broken(reason.clone()))
         }

@@ -25,22 +25,22 @@ pub use crate::message::PeerChannel as Lane;
 #[deprecated(note = "use `MemberChange`, `ProposalKind` and `ProposeError`")]
 pub use crate::proposal::{MemberChange as Change, ProposalKind as Kind, ProposeError as NotTaken};
 
-#[deprecated(note = "use `persist`")]
+#[deprecated(note = "use `persist_appends`")]
 pub fn write_down(
     wal: &mut Wal,
     batch: &mut Batch,
     appends: impl Iterator<Item = WalAppend>,
     install: impl FnMut(&SnapshotMeta) -> Result<(), String>,
 ) -> Result<Option<u64>, DriverError> {
-    crate::driver::wal_writer::persist(wal, batch, appends, install)
+    crate::driver::wal_writer::persist_appends(wal, batch, appends, install)
 }
 
 #[deprecated(note = "use `RaftState`")]
 pub type Standing = RaftState;
 #[deprecated(note = "use `CommittedEntry`")]
 pub type Committed<W> = crate::proposal::CommittedEntry<W>;
-#[deprecated(note = "use `ReadyReads`")]
-pub type Readable<R> = crate::proposal::ReadyReads<R>;
+#[deprecated(note = "use `ConfirmedReads`")]
+pub type Readable<R> = crate::proposal::ConfirmedReads<R>;
 #[deprecated(note = "use `SnapshotMeta`")]
 pub type SnapshotMark = SnapshotMeta;
 #[deprecated(note = "use `EntryFetch`")]
@@ -123,9 +123,9 @@ impl<W, R> Replica<W, R> {
         self.skip_commit_broadcast(later);
     }
 
-    #[deprecated(note = "use `drop_tickets`")]
+    #[deprecated(note = "use `drop_pending_requests`")]
     pub fn forget_tickets(&mut self) {
-        self.drop_tickets();
+        self.drop_pending_requests();
     }
 
     #[deprecated(note = "use `batch_threshold_bytes`")]
@@ -168,9 +168,9 @@ impl<W, R> Replica<W, R> {
         self.next_output()
     }
 
-    #[deprecated(note = "use `set_abandonment_check`")]
+    #[deprecated(note = "use `set_cancellation_predicate`")]
     pub fn withdraw_if(&mut self, is_abandoned: fn(&W) -> bool) {
-        self.set_abandonment_check(is_abandoned);
+        self.set_cancellation_predicate(is_abandoned);
     }
 
     #[deprecated(note = "use `on_entries_fetched`")]

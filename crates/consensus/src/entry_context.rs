@@ -31,7 +31,7 @@ pub(crate) struct ForwardedProposalRange {
 }
 
 impl ForwardedProposalRange {
-    fn write(self, out: &mut Vec<u8>) {
+    fn encode_into(self, out: &mut Vec<u8>) {
         out.put_u64(self.origin);
         out.put_u64(self.nonce);
         out.put_u64(self.first);
@@ -39,7 +39,7 @@ impl ForwardedProposalRange {
         out.put_u32(self.count);
     }
 
-    fn read(bytes: &mut impl Buf) -> Option<Self> {
+    fn decode(bytes: &mut impl Buf) -> Option<Self> {
         (bytes.remaining() >= RUN_BYTES).then(|| Self {
             origin: bytes.get_u64(),
             nonce: bytes.get_u64(),
@@ -54,7 +54,7 @@ impl ForwardedProposalRange {
 pub(crate) fn encode(runs: &[ForwardedProposalRange]) -> Vec<u8> {
     let mut context = Vec::with_capacity(runs.len() * RUN_BYTES);
     for run in runs {
-        run.write(&mut context);
+        run.encode_into(&mut context);
     }
     context
 }
@@ -68,24 +68,26 @@ pub(crate) fn encode_conf_change(
     let mut context = Vec::with_capacity(1 + RUN_BYTES + command.len());
     context.put_u8(u8::from(run.is_some()));
     if let Some(run) = run {
-        run.write(&mut context);
+        run.encode_into(&mut context);
     }
     context.extend_from_slice(command);
-    (context, to_raft(change))
+    (context, to_raft_conf_change(change))
 }
 
 /// Decodes an entry: its commands, the membership change that it requests, and its runs.
-pub(crate) fn read(entry: Entry) -> (Bytes, Option<MemberChange>, Vec<ForwardedProposalRange>) {
+pub(crate) fn decode_entry(entry: Entry) -> (Bytes, Option<MemberChange>, Vec<ForwardedProposalRange>) {
     let mut context = entry.context.clone();
     match entry.get_entry_type() {
         EntryType::EntryNormal => {
-            let runs = std::iter::from_fn(|| ForwardedProposalRange::read(&mut context)).collect();
+            let runs = std::iter::from_fn(|| ForwardedProposalRange::decode(&mut context)).collect();
             (entry.data, None, runs)
         }
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
             let tagged = context.has_remaining() && context.get_u8() == 1;
-            let run = if tagged { ForwardedProposalRange::read(&mut context) } else { None };
-            let change = ConfChange::parse_from_bytes(&entry.data).ok().and_then(|change| from_raft(&change));
+            let run = if tagged { ForwardedProposalRange::decode(&mut context) } else { None };
+            let change = ConfChange::parse_from_bytes(&entry.data)
+                .ok()
+                .and_then(|change| from_raft_conf_change(&change));
             (context, change, run.into_iter().collect())
         }
     }
@@ -93,7 +95,7 @@ pub(crate) fn read(entry: Entry) -> (Bytes, Option<MemberChange>, Vec<ForwardedP
 
 /// Converts the change to raft's type. The context byte distinguishes a promotion from a new voter, which raft does
 /// not.
-pub(crate) fn to_raft(change: MemberChange) -> ConfChange {
+pub(crate) fn to_raft_conf_change(change: MemberChange) -> ConfChange {
     let (kind, mark) = match change {
         MemberChange::AddVoter(_) => (ConfChangeType::AddNode, 0),
         MemberChange::AddLearner(_) => (ConfChangeType::AddLearnerNode, 0),
@@ -106,7 +108,7 @@ pub(crate) fn to_raft(change: MemberChange) -> ConfChange {
     raft
 }
 
-fn from_raft(change: &ConfChange) -> Option<MemberChange> {
+fn from_raft_conf_change(change: &ConfChange) -> Option<MemberChange> {
     let member = MemberId(change.node_id);
     (member.0 != 0).then(|| match change.get_change_type() {
         ConfChangeType::AddNode if change.context.first() == Some(&1) => MemberChange::Promote(member),

@@ -27,11 +27,11 @@ mod sync;
 
 #[doc(hidden)]
 pub use deprecated::*;
-pub use driver::wal_writer::persist;
+pub use driver::wal_writer::persist_appends;
 pub use driver::{Driver, DriverConfig, DriverError, QueueError, ReplicaHandle, Sink};
 pub use mailbox::{Closed, Mailbox};
 pub use message::{DecodeError, Envelope, PeerChannel};
-pub use proposal::{CommittedEntry, MemberChange, Proposal, ProposalKind, ProposeError, ReadyReads};
+pub use proposal::{CommittedEntry, ConfirmedReads, MemberChange, Proposal, ProposalKind, ProposeError};
 pub use replica::{Output, Replica, ReplicaConfig, WalAppend};
 pub use snapshot::{NoSnapshots, SnapshotMeta, SnapshotOffer, SnapshotSource};
 pub use status::{Membership, PeerProgress, PeerState, RaftState, ReplicaStatus, Role};

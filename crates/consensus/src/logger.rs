@@ -8,7 +8,7 @@ use slog::{Drain, KV, Key, Level, Never, OwnedKVList, Record, Serializer};
 const ID_DIGITS_MIN: usize = 15;
 
 /// Creates the logger for a member.
-pub(crate) fn logger() -> slog::Logger {
+pub(crate) fn raft_logger() -> slog::Logger {
     slog::Logger::root(TracingDrain, slog::o!())
 }
 
@@ -24,12 +24,12 @@ impl Drain for TracingDrain {
         if !self.is_enabled(record.level()) {
             return Ok(());
         }
-        let mut fields = Fields::default();
+        let mut fields = LogFields::default();
         // Writing to a string cannot fail. A value that cannot be formatted is omitted.
         let _ = record.kv().serialize(record, &mut fields);
         let _ = values.serialize(record, &mut fields);
-        let message = with_hex_ids(&format!("{}{}", fields.member, record.msg()));
-        let fields = with_hex_ids(fields.others.trim_end());
+        let message = format_ids_as_hex(&format!("{}{}", fields.member, record.msg()));
+        let fields = format_ids_as_hex(fields.others.trim_end());
         // An empty field is omitted.
         let fields = Some(fields.as_str()).filter(|fields| !fields.is_empty());
         match record.level() {
@@ -47,13 +47,13 @@ impl Drain for TracingDrain {
 }
 
 #[derive(Default)]
-struct Fields {
+struct LogFields {
     /// The id of the member, followed by a space.
     member: String,
     others: String,
 }
 
-impl Serializer for Fields {
+impl Serializer for LogFields {
     fn emit_arguments(&mut self, key: Key, value: &fmt::Arguments<'_>) -> slog::Result {
         match key {
             "raft_id" => self.member = format!("{value} "),
@@ -66,7 +66,7 @@ impl Serializer for Fields {
 }
 
 /// Formats member ids in hexadecimal, as everywhere else.
-fn with_hex_ids(text: &str) -> String {
+fn format_ids_as_hex(text: &str) -> String {
     let (mut shown, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let (before, number) = rest.split_at(start);
@@ -96,7 +96,7 @@ mod tests {
             asked.store(true, Ordering::Relaxed);
             "all of a message"
         });
-        slog::debug!(logger(), "sending"; "contents" => contents);
+        slog::debug!(raft_logger(), "sending"; "contents" => contents);
         assert!(!asked.load(Ordering::Relaxed));
     }
 
@@ -108,7 +108,7 @@ mod tests {
             ("term 12, index 3456789", "term 12, index 3456789"),
             ("", ""),
         ] {
-            assert_eq!(with_hex_ids(text), expect);
+            assert_eq!(format_ids_as_hex(text), expect);
         }
     }
 }

@@ -12,11 +12,11 @@ const SPINS_PER_POLL: u32 = 64;
 
 /// A queue from which all items are taken at once.
 pub struct Mailbox<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<MailboxState<T>>,
     not_empty: Condvar,
 }
 
-struct State<T> {
+struct MailboxState<T> {
     items: Vec<T>,
     closed: bool,
     // Whether the receiver is sleeping. Waking it costs a system call, so it is done only if necessary.
@@ -37,7 +37,7 @@ impl<T> Mailbox<T> {
     /// Creates an empty mailbox.
     pub fn new() -> Self {
         Self {
-            state: Mutex::new(State { items: Vec::new(), closed: false, asleep: false }),
+            state: Mutex::new(MailboxState { items: Vec::new(), closed: false, asleep: false }),
             not_empty: Condvar::new(),
         }
     }
@@ -72,12 +72,12 @@ impl<T> Mailbox<T> {
     /// Waits until there are items, the mailbox is closed, or the deadline has passed. Returns `false` if the mailbox
     /// is closed and empty.
     pub fn wait(&self, deadline: Option<Instant>) -> bool {
-        self.with_state_when_ready(deadline, |state| !state.closed || !state.items.is_empty())
+        self.wait_then_access_state(deadline, |state| !state.closed || !state.items.is_empty())
     }
 
     /// Like [`Mailbox::wait`], and moves all items to `items`, which must be empty.
     pub fn take(&self, items: &mut Vec<T>, deadline: Option<Instant>) -> bool {
-        self.with_state_when_ready(deadline, |state| {
+        self.wait_then_access_state(deadline, |state| {
             std::mem::swap(&mut state.items, items);
             !state.closed || !items.is_empty()
         })
@@ -114,7 +114,11 @@ impl<T> Mailbox<T> {
         true
     }
 
-    fn with_state_when_ready<A>(&self, deadline: Option<Instant>, act: impl FnOnce(&mut State<T>) -> A) -> A {
+    fn wait_then_access_state<A>(
+        &self,
+        deadline: Option<Instant>,
+        act: impl FnOnce(&mut MailboxState<T>) -> A,
+    ) -> A {
         let mut state = self.state.lock();
         while state.items.is_empty() && !state.closed {
             state.asleep = true;

@@ -28,14 +28,14 @@ pub struct Envelope {
     pub from: MemberId,
     /// The receiver.
     pub to: MemberId,
-    pub(crate) body: Body,
+    pub(crate) body: MessageBody,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Body {
+pub(crate) enum MessageBody {
     Raft(Message),
     Forward(ForwardedProposals),
-    ForwardRefused(ForwardRefused),
+    ForwardRefused(ProposalRefusal),
     SnapshotFailed { index: u64 },
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct ForwardedProposals {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ForwardRefused {
+pub(crate) struct ProposalRefusal {
     pub(crate) nonce: u64,
     pub(crate) sequences: Vec<u64>,
     pub(crate) why: ProposeError,
@@ -70,53 +70,57 @@ impl Envelope {
     /// The stream to send it on.
     pub fn channel(&self) -> PeerChannel {
         match &self.body {
-            Body::Raft(message) if message.get_msg_type() == MessageType::MsgAppend => PeerChannel::Bulk,
-            Body::Forward(_) => PeerChannel::Bulk,
-            Body::Raft(_) | Body::ForwardRefused(_) | Body::SnapshotFailed { .. } => PeerChannel::Vital,
+            MessageBody::Raft(message) if message.get_msg_type() == MessageType::MsgAppend => {
+                PeerChannel::Bulk
+            }
+            MessageBody::Forward(_) => PeerChannel::Bulk,
+            MessageBody::Raft(_) | MessageBody::ForwardRefused(_) | MessageBody::SnapshotFailed { .. } => {
+                PeerChannel::Vital
+            }
         }
     }
 
     /// A short description for logs and tests.
     pub fn describe(&self) -> String {
         match &self.body {
-            Body::Raft(message) => {
+            MessageBody::Raft(message) => {
                 let name = format!("{:?}", message.get_msg_type());
                 let name = name.trim_start_matches("Msg");
                 let entries = message.entries.len();
                 let reject = if message.reject { " rejected" } else { "" };
                 format!("{name}{reject} term={} index={} entries={entries}", message.term, message.index)
             }
-            Body::Forward(forward) => {
+            MessageBody::Forward(forward) => {
                 format!("Forward term={} proposals={}", forward.term, forward.proposals.len())
             }
-            Body::ForwardRefused(refused) => format!("ForwardRefused {:?}", refused.why),
-            Body::SnapshotFailed { index } => format!("SnapshotFailed index={index}"),
+            MessageBody::ForwardRefused(refused) => format!("ForwardRefused {:?}", refused.why),
+            MessageBody::SnapshotFailed { index } => format!("SnapshotFailed index={index}"),
         }
     }
 
     /// Whether it is an append, with or without entries.
     pub fn is_append(&self) -> bool {
-        matches!(&self.body, Body::Raft(message) if message.get_msg_type() == MessageType::MsgAppend)
+        matches!(&self.body, MessageBody::Raft(message) if message.get_msg_type() == MessageType::MsgAppend)
     }
 
     /// Whether it is a leader's heartbeat.
     pub fn is_heartbeat(&self) -> bool {
-        matches!(&self.body, Body::Raft(message) if message.get_msg_type() == MessageType::MsgHeartbeat)
+        matches!(&self.body, MessageBody::Raft(message) if message.get_msg_type() == MessageType::MsgHeartbeat)
     }
 
     /// The approximate size in bytes.
     pub fn bytes(&self) -> usize {
         const HEAD: usize = 64;
         match &self.body {
-            Body::Raft(message) => {
+            MessageBody::Raft(message) => {
                 let entries = message.entries.iter();
                 HEAD + entries.map(|entry| entry.data.len() + entry.context.len() + HEAD).sum::<usize>()
             }
-            Body::Forward(forward) => {
+            MessageBody::Forward(forward) => {
                 HEAD + forward.proposals.iter().map(|(_, data)| data.len() + HEAD).sum::<usize>()
             }
-            Body::ForwardRefused(refused) => HEAD + refused.sequences.len() * 8,
-            Body::SnapshotFailed { .. } => HEAD,
+            MessageBody::ForwardRefused(refused) => HEAD + refused.sequences.len() * 8,
+            MessageBody::SnapshotFailed { .. } => HEAD,
         }
     }
 
@@ -124,7 +128,7 @@ impl Envelope {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(self.bytes());
         match &self.body {
-            Body::Raft(message) => {
+            MessageBody::Raft(message) => {
                 out.put_u8(1);
                 let mut writer = (&mut out).writer();
                 if let Err(error) = message.write_to_writer(&mut writer) {
@@ -133,7 +137,7 @@ impl Envelope {
                     tracing::error!(%error, "a message could not be encoded");
                 }
             }
-            Body::Forward(forward) => {
+            MessageBody::Forward(forward) => {
                 out.put_u8(2);
                 out.put_u64(forward.term);
                 out.put_u64(forward.nonce);
@@ -145,7 +149,7 @@ impl Envelope {
                     out.extend_from_slice(data);
                 }
             }
-            Body::ForwardRefused(refused) => {
+            MessageBody::ForwardRefused(refused) => {
                 out.put_u8(3);
                 out.put_u64(refused.nonce);
                 out.put_u8(match refused.why {
@@ -158,7 +162,7 @@ impl Envelope {
                 out.put_u32(refused.sequences.len() as u32);
                 refused.sequences.iter().for_each(|sequence| out.put_u64(*sequence));
             }
-            Body::SnapshotFailed { index } => {
+            MessageBody::SnapshotFailed { index } => {
                 out.put_u8(4);
                 out.put_u64(*index);
             }
@@ -171,7 +175,7 @@ impl Envelope {
         let kind = bytes.try_get_u8().map_err(|_| DecodeError::Malformed)?;
         let body = match kind {
             1 => {
-                if !has_valid_lengths(&bytes) {
+                if !has_valid_field_lengths(&bytes) {
                     return Err(DecodeError::Malformed);
                 }
                 let message =
@@ -184,11 +188,11 @@ impl Envelope {
                 if (message.from, message.to) != (from.0, to.0) {
                     return Err(DecodeError::WrongAddress);
                 }
-                Some(Body::Raft(message))
+                Some(MessageBody::Raft(message))
             }
-            2 => read_forward(&mut bytes).map(Body::Forward),
-            3 => read_forward_refused(&mut bytes).map(Body::ForwardRefused),
-            4 => bytes.try_get_u64().ok().map(|index| Body::SnapshotFailed { index }),
+            2 => decode_forwarded_proposals(&mut bytes).map(MessageBody::Forward),
+            3 => decode_proposal_refusal(&mut bytes).map(MessageBody::ForwardRefused),
+            4 => bytes.try_get_u64().ok().map(|index| MessageBody::SnapshotFailed { index }),
             _ => None,
         };
         Ok(Self { from, to, body: body.ok_or(DecodeError::Malformed)? })
@@ -197,7 +201,7 @@ impl Envelope {
 
 /// Whether the length of every protobuf field is within the message. The library would otherwise allocate memory for a
 /// claimed length, up to ten megabytes, before it checks whether the data exists. It does check nested fields.
-fn has_valid_lengths(mut bytes: &[u8]) -> bool {
+fn has_valid_field_lengths(mut bytes: &[u8]) -> bool {
     while !bytes.is_empty() {
         let skipped = take_varint(&mut bytes).and_then(|tag| match tag & 7 {
             0 => take_varint(&mut bytes).map(|_| 0),
@@ -281,7 +285,7 @@ fn decode_member_change(bytes: &mut Bytes) -> Option<Option<MemberChange>> {
     }))
 }
 
-fn read_forward(bytes: &mut Bytes) -> Option<ForwardedProposals> {
+fn decode_forwarded_proposals(bytes: &mut Bytes) -> Option<ForwardedProposals> {
     let term = bytes.try_get_u64().ok()?;
     let nonce = bytes.try_get_u64().ok()?;
     let first = bytes.try_get_u64().ok()?;
@@ -300,7 +304,7 @@ fn read_forward(bytes: &mut Bytes) -> Option<ForwardedProposals> {
     bytes.is_empty().then_some(ForwardedProposals { term, nonce, first, proposals })
 }
 
-fn read_forward_refused(bytes: &mut Bytes) -> Option<ForwardRefused> {
+fn decode_proposal_refusal(bytes: &mut Bytes) -> Option<ProposalRefusal> {
     let nonce = bytes.try_get_u64().ok()?;
     let why = match bytes.try_get_u8().ok()? {
         0 => ProposeError::Overtaken,
@@ -315,7 +319,7 @@ fn read_forward_refused(bytes: &mut Bytes) -> Option<ForwardRefused> {
         return None;
     }
     let sequences = (0..count).map_while(|_| bytes.try_get_u64().ok()).collect();
-    Some(ForwardRefused { nonce, sequences, why })
+    Some(ProposalRefusal { nonce, sequences, why })
 }
 
 /// The encoding of a proposal's kind. Internal proposals are never forwarded.
@@ -342,16 +346,19 @@ mod tests {
         };
         for message in [Message::default(), heartbeat, append] {
             let bytes = message.write_to_bytes().expect("it can be encoded");
-            assert!(has_valid_lengths(&bytes), "{message:?}");
+            assert!(has_valid_field_lengths(&bytes), "{message:?}");
             // A prefix is valid only if it ends between two fields.
-            let whole = (0..bytes.len()).filter(|end| has_valid_lengths(&bytes[..*end])).count();
+            let whole = (0..bytes.len()).filter(|end| has_valid_field_lengths(&bytes[..*end])).count();
             assert!(whole <= 9, "{whole} of {} prefixes", bytes.len());
         }
         for lie in
             [&b"\x24\x3b"[..], b"\x22\x05abcd", b"\x3a\xff\xff\xff\x04", b"\x0b\x0c", b"\x08", b"\x09\0\0\0"]
         {
-            assert!(!has_valid_lengths(lie), "{lie:?}");
+            assert!(!has_valid_field_lengths(lie), "{lie:?}");
         }
-        assert!(!has_valid_lengths(&[&b"\x08"[..], &[0xff; 11]].concat()), "a number has ten bytes at most");
+        assert!(
+            !has_valid_field_lengths(&[&b"\x08"[..], &[0xff; 11]].concat()),
+            "a number has ten bytes at most"
+        );
     }
 }

@@ -91,7 +91,7 @@ pub struct CommittedEntry<W> {
 
 /// Reads that can be answered as soon as the state machine has applied `index`.
 #[derive(Debug)]
-pub struct ReadyReads<R> {
+pub struct ConfirmedReads<R> {
     /// The index to wait for.
     pub index: Index,
     /// The leader that was confirmed after the reads began, and its term.

@@ -23,7 +23,7 @@ mod threads;
 
 type TestReplica = Replica<&'static str, &'static str>;
 
-fn open(disk: &SimDisk) -> (Wal, HardState) {
+fn open_wal(disk: &SimDisk) -> (Wal, HardState) {
     let config =
         wal::Config { background: false, ..wal::Config::new(Identity { cluster: 1, member: 7, salt: 3 }) };
     let (mut wal, recovered) = Wal::open(Arc::new(disk.clone()), &config).expect("the log opens");
@@ -35,7 +35,7 @@ fn open(disk: &SimDisk) -> (Wal, HardState) {
     (wal, hard_state)
 }
 
-fn config(applied: u64) -> ReplicaConfig {
+fn replica_config(applied: u64) -> ReplicaConfig {
     ReplicaConfig {
         member: MemberId(7),
         voters: vec![MemberId(7)],
@@ -49,8 +49,8 @@ fn config(applied: u64) -> ReplicaConfig {
     }
 }
 
-fn replica(wal: &Wal, hard_state: HardState, applied: u64) -> TestReplica {
-    Replica::new(&config(applied), wal.reader(), hard_state, Arc::new(NoSnapshots))
+fn new_replica(wal: &Wal, hard_state: HardState, applied: u64) -> TestReplica {
+    Replica::new(&replica_config(applied), wal.reader(), hard_state, Arc::new(NoSnapshots))
         .expect("the replica starts")
 }
 
@@ -79,14 +79,14 @@ fn drain_outputs(replica: &mut TestReplica, wal: &mut Wal) -> Vec<String> {
             events.push(format!("read at {} {:?}", read.index, read.tickets));
         }
         if let Some(append) = output.append {
-            write(wal, &append);
+            append_to_wal(wal, &append);
             replica.report_persisted(append.number);
         }
     }
     events
 }
 
-fn write(wal: &mut Wal, append: &WalAppend) {
+fn append_to_wal(wal: &mut Wal, append: &WalAppend) {
     let mut batch = Batch::new();
     append.add_to_batch(&mut batch);
     wal.append(&mut batch, Durability::Synced).expect("the disk works");
@@ -94,8 +94,8 @@ fn write(wal: &mut Wal, append: &WalAppend) {
 
 #[test]
 fn first_leader_has_term_two_and_reads_wait_for_its_commit() {
-    let (mut wal, hard_state) = open(&SimDisk::default());
-    let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
+    let (mut wal, hard_state) = open_wal(&SimDisk::default());
+    let mut replica = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);
     replica.read(&mut vec!["r"]);
     // Its vote for itself is not on disk yet, so it does not report that it is the leader.
     assert_eq!((replica.raft_state().role, replica.raft_state().leader), (Role::Candidate, MemberId(0)));
@@ -108,8 +108,8 @@ fn first_leader_has_term_two_and_reads_wait_for_its_commit() {
 
 #[test]
 fn queued_proposals_share_one_entry() {
-    let (mut wal, hard_state) = open(&SimDisk::default());
-    let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
+    let (mut wal, hard_state) = open_wal(&SimDisk::default());
+    let mut replica = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);
     propose(&mut replica, &[("a", "1"), ("b", "2")]);
     assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []", "3@2 ab [\"1\", \"2\"]"]);
     propose(&mut replica, &[("c", "3")]);
@@ -118,8 +118,8 @@ fn queued_proposals_share_one_entry() {
 
 #[test]
 fn entry_commits_only_after_it_is_persisted() {
-    let (mut wal, hard_state) = open(&SimDisk::default());
-    let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
+    let (mut wal, hard_state) = open_wal(&SimDisk::default());
+    let mut replica = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);
     drain_outputs(&mut replica, &mut wal);
     propose(&mut replica, &[("a", "1")]);
     let first = replica.next_output().expect("work").append.expect("entries to write");
@@ -127,8 +127,8 @@ fn entry_commits_only_after_it_is_persisted() {
     let output = replica.next_output().expect("work");
     assert!(output.committed.is_empty());
     let second = output.append.expect("entries to write");
-    write(&mut wal, &first);
-    write(&mut wal, &second);
+    append_to_wal(&mut wal, &first);
+    append_to_wal(&mut wal, &second);
     replica.report_persisted(first.number);
     let committed = replica.next_output().expect("work").committed;
     assert_eq!(committed.iter().map(|entry| entry.index.0).collect::<Vec<_>>(), [3]);
@@ -138,9 +138,9 @@ fn entry_commits_only_after_it_is_persisted() {
 }
 
 #[test]
-fn reads_add_no_entries_or_ready_records() {
-    let (mut wal, hard_state) = open(&SimDisk::default());
-    let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
+fn reads_add_no_log_entries_and_do_not_accumulate_raft_readies() {
+    let (mut wal, hard_state) = open_wal(&SimDisk::default());
+    let mut replica = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);
     drain_outputs(&mut replica, &mut wal);
     let last_index = wal.last_index();
     for _ in 0..10_000 {
@@ -154,23 +154,23 @@ fn reads_add_no_entries_or_ready_records() {
 #[test]
 fn committed_entries_are_replayed_after_crash() {
     let disk = SimDisk::default();
-    let (mut wal, hard_state) = open(&disk);
-    let mut replica_before = replica(&wal, hard_state, BOOTSTRAP_INDEX);
+    let (mut wal, hard_state) = open_wal(&disk);
+    let mut replica_before = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);
     drain_outputs(&mut replica_before, &mut wal);
     propose(&mut replica_before, &[("a", "1")]);
     drain_outputs(&mut replica_before, &mut wal);
     drop((replica_before, wal));
 
-    let (mut wal, hard_state) = open(&disk.power_loss(PowerLossPolicy::All));
-    let mut replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
+    let (mut wal, hard_state) = open_wal(&disk.power_loss(PowerLossPolicy::All));
+    let mut replica = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);
     // The state machine had nothing on disk, so all entries are delivered again, without tickets.
     assert_eq!(drain_outputs(&mut replica, &mut wal), ["2@2  []", "3@2 a []", "4@3  []"]);
 }
 
 #[test]
 fn database_ahead_of_wal_is_refused() {
-    let (wal, hard_state) = open(&SimDisk::default());
-    let refused = TestReplica::new(&config(9), wal.reader(), hard_state, Arc::new(NoSnapshots));
+    let (wal, hard_state) = open_wal(&SimDisk::default());
+    let refused = TestReplica::new(&replica_config(9), wal.reader(), hard_state, Arc::new(NoSnapshots));
     assert!(matches!(refused.err(), Some(LogError::Behind { applied: 9, last: 1 })));
 }
 
@@ -190,7 +190,7 @@ impl RecordingSink {
         self.0.1.notify_all();
     }
 
-    fn wait(&self, what: &str, until: impl Fn(&SinkEvents) -> bool) {
+    fn wait_for_events(&self, what: &str, until: impl Fn(&SinkEvents) -> bool) {
         let mut events = self.0.0.lock();
         while !until(&events) {
             assert!(
@@ -211,7 +211,7 @@ impl Sink<&'static str, &'static str> for RecordingSink {
     }
     fn wake_applier(&self) {}
     fn apply_here(&self) {}
-    fn readable(&self, reads: Vec<ReadyReads<&'static str>>) {
+    fn readable(&self, reads: Vec<ConfirmedReads<&'static str>>) {
         self.record(|events| events.released.extend(reads.into_iter().flat_map(|read| read.tickets)));
     }
     fn refused(&self, _tickets: Vec<(&'static str, ProposeError)>) {}
@@ -233,8 +233,8 @@ fn start_driver_with_tick(
     disk: &SimDisk,
     tick: Duration,
 ) -> (Driver<&'static str, &'static str>, RecordingSink) {
-    let (wal, hard_state) = open(disk);
-    let replica = replica(&wal, hard_state, BOOTSTRAP_INDEX);
+    let (wal, hard_state) = open_wal(disk);
+    let replica = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);
     let sink = RecordingSink::default();
     let config = DriverConfig { tick, waiting_max: 64 };
     let driver = Driver::start(
@@ -259,32 +259,32 @@ fn step_if_needed<T: Send + 'static>(
     Ok(())
 }
 
-fn put<T: Send + 'static>(driver: &Driver<T, T>, ticket: T) -> Result<(), QueueError> {
+fn propose_put<T: Send + 'static>(driver: &Driver<T, T>, ticket: T) -> Result<(), QueueError> {
     step_if_needed(driver, driver.queue_proposal(Bytes::from_static(b"put"), ProposalKind::Normal, ticket))
 }
 
 #[test]
 fn driver_commits_reads_and_stops() {
     let (driver, sink) = start_driver(&SimDisk::default());
-    put(&driver, "write").expect("taken");
+    propose_put(&driver, "write").expect("taken");
     step_if_needed(&driver, driver.queue_read("read")).expect("taken");
-    sink.wait("the write and the read", |events| {
+    sink.wait_for_events("the write and the read", |events| {
         events.committed == ["write"] && events.released == ["read"]
     });
     driver.stop();
-    assert_eq!(put(&driver, "late").err(), Some(QueueError::Stopped));
+    assert_eq!(propose_put(&driver, "late").err(), Some(QueueError::Stopped));
 }
 
 #[test]
 fn failed_sync_stops_driver_without_committing() {
     let disk = SimDisk::default();
     let (driver, sink) = start_driver(&disk);
-    put(&driver, "before").expect("taken");
-    sink.wait("the first write", |events| events.committed == ["before"]);
+    propose_put(&driver, "before").expect("taken");
+    sink.wait_for_events("the first write", |events| events.committed == ["before"]);
     disk.fail_sync(disk.writes_and_syncs().1);
-    put(&driver, "after").expect("taken");
-    sink.wait("the failure", |events| events.failed);
-    while put(&driver, "late").err() != Some(QueueError::Stopped) {
+    propose_put(&driver, "after").expect("taken");
+    sink.wait_for_events("the failure", |events| events.failed);
+    while propose_put(&driver, "late").err() != Some(QueueError::Stopped) {
         std::thread::yield_now();
     }
     driver.stop();
@@ -304,7 +304,7 @@ fn concurrent_requests_are_answered_without_ticks() {
                         let taken = if number % 3 == 0 {
                             step_if_needed(&driver, driver.queue_read("read"))
                         } else {
-                            put(&driver, "write")
+                            propose_put(&driver, "write")
                         };
                         match taken {
                             Ok(()) => break,
@@ -317,6 +317,6 @@ fn concurrent_requests_are_answered_without_ticks() {
         }
     });
     let all = threads * each;
-    sink.wait("all of them", |events| events.committed.len() + events.released.len() == all);
+    sink.wait_for_events("all of them", |events| events.committed.len() + events.released.len() == all);
     driver.stop();
 }

@@ -16,14 +16,14 @@ const AGE_MAX: Duration = Duration::from_mins(5);
 const ENTRIES_MAX: usize = 1024;
 
 /// The latest results by key.
-pub(crate) struct Cache<K, V>(Mutex<BTreeMap<K, Arc<watch::Sender<Entry<V>>>>>);
+pub(crate) struct LookupCache<K, V>(Mutex<BTreeMap<K, Arc<watch::Sender<LookupState<V>>>>>);
 
-struct Entry<V> {
+struct LookupState<V> {
     is_running: bool,
     last: Option<(Instant, Result<V, String>)>,
 }
 
-impl<K: Ord, V: Clone + Send + Sync + 'static> Cache<K, V> {
+impl<K: Ord, V: Clone + Send + Sync + 'static> LookupCache<K, V> {
     pub(crate) const fn new() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }
@@ -34,7 +34,7 @@ impl<K: Ord, V: Clone + Send + Sync + 'static> Cache<K, V> {
         key: K,
         lookup: impl FnOnce() -> io::Result<V> + Send + 'static,
     ) -> io::Result<V> {
-        let mut entry = self.start(key, lookup)?;
+        let mut entry = self.start_lookup(key, lookup)?;
         let previous = match &entry.borrow().last {
             Some((at, Ok(value))) if at.elapsed() < AGE_MAX => Some(value.clone()),
             _ => None,
@@ -50,25 +50,25 @@ impl<K: Ord, V: Clone + Send + Sync + 'static> Cache<K, V> {
         }
     }
 
-    fn start(
+    fn start_lookup(
         &self,
         key: K,
         lookup: impl FnOnce() -> io::Result<V> + Send + 'static,
-    ) -> io::Result<watch::Receiver<Entry<V>>> {
+    ) -> io::Result<watch::Receiver<LookupState<V>>> {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {
             entries.retain(|_, entry| entry.borrow().is_running);
         }
         let entry = entries
             .entry(key)
-            .or_insert_with(|| watch::Sender::new(Entry { is_running: false, last: None }).into());
+            .or_insert_with(|| watch::Sender::new(LookupState { is_running: false, last: None }).into());
         if !entry.borrow().is_running {
             entry.send_modify(|entry| entry.is_running = true);
             let done = Arc::clone(entry);
             // Not in a runtime's pool: the end of a program would wait for it.
             let spawned = std::thread::Builder::new().name("dns-lookup".to_owned()).spawn(move || {
                 let result = lookup().map_err(|error| error.to_string());
-                done.send_replace(Entry { is_running: false, last: Some((Instant::now(), result)) });
+                done.send_replace(LookupState { is_running: false, last: Some((Instant::now(), result)) });
             });
             spawned.inspect_err(|_| entry.send_modify(|entry| entry.is_running = false))?;
         }
@@ -83,8 +83,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn slow_lookup_serves_later_callers_until_it_fails() {
-        let cache = Cache::new();
+    async fn slow_lookup_result_is_cached_until_a_lookup_fails() {
+        let cache = LookupCache::new();
         let slow = || {
             let (answer, answered) = mpsc::sync_channel::<io::Result<u8>>(1);
             (answer, move || answered.recv().map_err(io::Error::other)?)

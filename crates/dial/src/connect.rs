@@ -23,7 +23,7 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
 pub async fn connect_from(local: Option<IpAddr>, authority: &str) -> io::Result<TcpStream> {
     // This includes IPv6 addresses with a scope.
     if let Ok(address) = authority.parse::<SocketAddr>() {
-        return connect_one(local, address).await;
+        return connect_to_address(local, address).await;
     }
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "invalid socket address");
     let (host, port) = authority.rsplit_once(':').ok_or_else(invalid)?;
@@ -35,7 +35,7 @@ pub async fn connect_from(local: Option<IpAddr>, authority: &str) -> io::Result<
         .await
 }
 
-async fn connect_one(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
+async fn connect_to_address(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if let Some(local) = local.filter(|local| local.is_ipv4() == address.is_ipv4()) {
         socket.bind(SocketAddr::new(local, 0))?;
@@ -49,7 +49,7 @@ async fn happy_eyeballs(local: Option<IpAddr>, addresses: Vec<SocketAddr>) -> io
     let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
     loop {
         if let Some(address) = untried.next() {
-            attempts.spawn(connect_one(local, address));
+            attempts.spawn(connect_to_address(local, address));
         }
         let ended = tokio::select! {
             ended = attempts.join_next() => ended,

@@ -10,13 +10,13 @@ use hickory_resolver::proto::op::{DnsRequestOptions, Query};
 use hickory_resolver::proto::rr::{RData, RecordType};
 use hickory_resolver::{Hosts, NameServerPool, PoolContext, TlsConfig, system_conf};
 
-use crate::cache::Cache;
+use crate::cache::LookupCache;
 
 /// Enough for the C library to give up on two dead name servers, and ask the third.
 const PREFETCH_TIME_MAX: Duration = Duration::from_secs(12);
 
-static ADDRESSES: Cache<String, Vec<IpAddr>> = Cache::new();
-static NAMES: Cache<IpAddr, Vec<String>> = Cache::new();
+static ADDRESSES: LookupCache<String, Vec<IpAddr>> = LookupCache::new();
+static NAMES: LookupCache<IpAddr, Vec<String>> = LookupCache::new();
 
 /// The addresses of a host, in the order that the system prefers. An IPv6 address may be in brackets.
 pub async fn resolve_host(host: &str) -> io::Result<Vec<IpAddr>> {

@@ -61,12 +61,12 @@ pub fn write_with_history<W: Write>(
 }
 
 /// The layout of the file that [`write_with_history`] writes. This is much faster than writing it to a sink.
-pub fn measure(
+pub fn measure_file_layout(
     store: &Store,
     head: &SnapshotHeader,
     history: Option<types::ClusterHistory>,
 ) -> Result<bolt::FileLayout, ExportError> {
-    Ok(write_buckets(store, head, history, Writer::for_measuring(), key_bucket::measure)?.1)
+    Ok(write_buckets(store, head, history, Writer::for_layout_pass(), key_bucket::measure)?.1)
 }
 
 fn write_buckets<W: Write>(
@@ -82,7 +82,7 @@ fn write_buckets<W: Write>(
     file.bucket(buckets::CLUSTER)?;
     file.bucket(buckets::KEY)?;
     write_versions(store, &mut file)?;
-    kvorum_bucket::write(store, head, &mut file)?;
+    kvorum_bucket::write_bucket(store, head, &mut file)?;
     if let Some(history) = history {
         file.bucket(buckets::KVORUM_HISTORY)?;
         file.put(buckets::KVORUM_HISTORY, &history.encode())?;

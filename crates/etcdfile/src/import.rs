@@ -93,15 +93,15 @@ pub fn cluster_version(file: &Reader<impl ReadAt>) -> Result<String, ImportError
 }
 
 #[derive(Default)]
-pub(crate) struct Meta {
+pub(crate) struct MetaBucket {
     index: Index,
     term: Term,
     pub(crate) compacted: Option<Revision>,
 }
 
-pub(crate) fn read_meta(file: &Reader<impl ReadAt>) -> Result<Meta, ImportError> {
+pub(crate) fn read_meta(file: &Reader<impl ReadAt>) -> Result<MetaBucket, ImportError> {
     let mut rows = file.bucket(buckets::META)?.ok_or(ImportError::Missing("meta"))?;
-    let mut meta = Meta::default();
+    let mut meta = MetaBucket::default();
     while let Some(Row { key, value, .. }) = rows.next_row()? {
         let bad = || row_error("meta", key);
         let number = || value.try_into().map(u64::from_be_bytes).map_err(|_| bad());
@@ -307,7 +307,7 @@ mod tests {
     use crate::revision::{EtcdRevision, encode};
 
     /// The content of an etcd database after `etcdutl snapshot restore --bump-revision=1000 --mark-compacted`.
-    fn write<W: std::io::Write>(mut file: Writer<W>) -> (W, bolt::FileLayout) {
+    fn write_test_database<W: std::io::Write>(mut file: Writer<W>) -> (W, bolt::FileLayout) {
         let pair = mvccpb::KeyValue {
             key: "k".into(),
             value: "v".into(),
@@ -328,7 +328,7 @@ mod tests {
 
     /// A file with these changes, each with its key and, unless it is a deletion, its value. Its pages are full.
     fn file_with_changes(changes: &[(Vec<u8>, Option<Vec<u8>>)]) -> Vec<u8> {
-        fn write<W: std::io::Write>(
+        fn write_test_database<W: std::io::Write>(
             mut file: Writer<W>,
             changes: &[(Vec<u8>, Option<Vec<u8>>)],
         ) -> (W, bolt::FileLayout) {
@@ -345,12 +345,12 @@ mod tests {
             file.bucket(buckets::META).expect("written");
             file.finish().expect("written")
         }
-        let (_, measured) = write(Writer::for_measuring(), changes);
-        write(Writer::begin(Vec::new(), measured).expect("written"), changes).0
+        let (_, measured) = write_test_database(Writer::for_layout_pass(), changes);
+        write_test_database(Writer::begin(Vec::new(), measured).expect("written"), changes).0
     }
 
     #[test]
-    fn import_keeps_data_and_counts_less_than_the_file_size() {
+    fn import_keeps_data_and_db_size_stays_within_file_size() {
         let mut state = 1_u64;
         let mut random = |bytes: usize| -> Vec<u8> {
             let mut next = || {
@@ -391,8 +391,8 @@ mod tests {
 
     #[test]
     fn bumped_revision_is_imported_without_a_key() {
-        let (_, measured) = write(Writer::for_measuring());
-        let (bytes, _) = write(Writer::begin(Vec::new(), measured).expect("written"));
+        let (_, measured) = write_test_database(Writer::for_layout_pass());
+        let (bytes, _) = write_test_database(Writer::begin(Vec::new(), measured).expect("written"));
         let store = Store::open(Path::new("/raised"), &Options::in_memory()).expect("opens");
         let taken = import_etcd(&Reader::open(bytes).expect("a database"), &store).expect("imported");
         assert_eq!((taken.revision, taken.index), (Revision(1002), Index(9)));

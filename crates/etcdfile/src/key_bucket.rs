@@ -64,7 +64,7 @@ pub(crate) fn measure(store: &Store, file: &mut Writer<Sink>) -> Result<(), Expo
     }
     rows.sort_unstable();
     for (main, sub, packed) in rows {
-        file.put_length(&row_key(main, sub, packed % 2 == 1), packed as usize / 2)?;
+        file.put_placeholder(&row_key(main, sub, packed % 2 == 1), packed as usize / 2)?;
     }
     Ok(())
 }

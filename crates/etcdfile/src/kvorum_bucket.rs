@@ -20,7 +20,7 @@ const FAMILY_PREFIXES: [(u8, Family); 4] =
     [(b'd', Family::Meta), (b'm', Family::Members), (b'r', Family::Revisions), (b'v', Family::V2)];
 
 /// Writes the bucket.
-pub(crate) fn write<W: std::io::Write>(
+pub(crate) fn write_bucket<W: std::io::Write>(
     store: &Store,
     head: &SnapshotHeader,
     file: &mut Writer<W>,
@@ -30,7 +30,7 @@ pub(crate) fn write<W: std::io::Write>(
     let mut is_headed = false;
     for (letter, family) in FAMILY_PREFIXES {
         if !is_headed && *HEADER_KEY < [letter][..] {
-            file.put(HEADER_KEY, &encode(head))?;
+            file.put(HEADER_KEY, &encode_header(head))?;
             is_headed = true;
         }
         let mut cursor = snapshot.scan_bulk(family, &Span::default());
@@ -59,7 +59,7 @@ pub fn read_header(file: &Reader<impl ReadAt>) -> Result<Option<SnapshotHeader>,
     let Some(mut rows) = file.bucket(buckets::KVORUM)? else { return Ok(None) };
     while let Some(Row { key, value, .. }) = rows.next_row()? {
         if key == HEADER_KEY {
-            return decode(value).map(Some).ok_or_else(|| newer_format_error("format"));
+            return decode_header(value).map(Some).ok_or_else(|| newer_format_error("format"));
         }
     }
     Ok(None)
@@ -99,12 +99,12 @@ fn newer_format_error(what: &str) -> BoltError {
     BoltError::Io(std::io::Error::other(text))
 }
 
-fn encode(head: &SnapshotHeader) -> Vec<u8> {
+fn encode_header(head: &SnapshotHeader) -> Vec<u8> {
     let numbers = [FORMAT, head.cluster.0, head.member.0, head.id.index.0, head.id.term.0, head.revision.0];
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
-fn decode(row: &[u8]) -> Option<SnapshotHeader> {
+fn decode_header(row: &[u8]) -> Option<SnapshotHeader> {
     let (numbers, []) = row.as_chunks::<8>() else { return None };
     let numbers: Vec<u64> = numbers.iter().map(|number| u64::from_be_bytes(*number)).collect();
     let [FORMAT, cluster, member, index, term, revision] = numbers[..] else { return None };

@@ -20,7 +20,7 @@ mod revision;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use digest::{Digest, digest, storage_version};
-pub use export::{ExportError, measure, write, write_with_history};
+pub use export::{ExportError, measure_file_layout, write, write_with_history};
 pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};
 pub use import::{ImportError, ImportReport, cluster_version, consistent_index, import_etcd};
 pub use kvorum_bucket::{import_bucket, read_header, read_history};

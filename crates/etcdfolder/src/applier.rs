@@ -15,7 +15,7 @@ use types::{Alarm, AlarmKind, AuthChange, Author, Index, Permission, TxnOp};
 
 use crate::DirImportError;
 use crate::permission::is_permitted;
-use crate::version::Version;
+use crate::version::EtcdVersion;
 
 /// What etcd did with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(crate) enum EtcdOutcome {
 
 /// The appliers that a request passes.
 #[derive(Clone, Copy, Debug)]
-struct ApplierChain {
+struct AlarmAndAuthChecks {
     corrupt: bool,
     capped: bool,
     auth: bool,
@@ -37,11 +37,11 @@ struct ApplierChain {
 /// See the module documentation.
 pub(crate) struct Applier {
     alarms: BTreeSet<Alarm>,
-    chain: ApplierChain,
+    chain: AlarmAndAuthChecks,
     auth: Auth,
 }
 
-impl ApplierChain {
+impl AlarmAndAuthChecks {
     /// The chain after a start.
     fn from_alarms(alarms: &BTreeSet<Alarm>) -> Self {
         Self {
@@ -63,7 +63,7 @@ impl Applier {
         }
         store.write(batch)?;
         Ok(Self {
-            chain: ApplierChain::from_alarms(&alarms),
+            chain: AlarmAndAuthChecks::from_alarms(&alarms),
             alarms,
             auth: Auth::open(store).map_err(OpenError::Auth)?,
         })
@@ -79,12 +79,12 @@ impl Applier {
         &self.auth
     }
 
-    pub(crate) fn check_request(
+    pub(crate) fn predict_etcd_outcome(
         &self,
         machine: &StateMachine,
         command: &Command,
         author: &Author,
-        version: Version,
+        version: EtcdVersion,
     ) -> EtcdOutcome {
         let is_refused = match command {
             Command::Put(_) | Command::GrantLease { .. } => self.chain.corrupt || self.chain.capped,
@@ -116,7 +116,7 @@ impl Applier {
         store: &Store,
         command: Command,
         index: Index,
-        version: Version,
+        version: EtcdVersion,
     ) -> Result<Option<Command>, DirImportError> {
         match command {
             Command::Alarm { raise, member, kind } => {
@@ -128,20 +128,20 @@ impl Applier {
         Ok(None)
     }
 
-    fn apply_alarm(&mut self, raise: bool, alarm: Alarm, version: Version) {
+    fn apply_alarm(&mut self, raise: bool, alarm: Alarm, version: EtcdVersion) {
         let was_raised = has_alarm(&self.alarms, alarm.kind);
         if raise {
             self.alarms.insert(alarm);
         } else {
             self.alarms.remove(&alarm);
         }
-        if version >= Version::V3_6 {
-            self.chain = ApplierChain::from_alarms(&self.alarms);
+        if version >= EtcdVersion::V3_6 {
+            self.chain = AlarmAndAuthChecks::from_alarms(&self.alarms);
         } else if was_raised != has_alarm(&self.alarms, alarm.kind) {
             // The first alarm of a kind replaces the whole chain, including the check of permissions. Disarming the last
             // one brings back the normal chain, even if the other kind is still raised.
             let is = |kind| raise && alarm.kind == kind;
-            self.chain = ApplierChain {
+            self.chain = AlarmAndAuthChecks {
                 corrupt: is(AlarmKind::Corrupt),
                 capped: is(AlarmKind::NoSpace),
                 auth: !raise,
@@ -178,7 +178,10 @@ fn keeps_earlier_permission(permissions: &[Permission], new: &Permission) -> boo
 }
 
 /// Whether executing the command would change a key.
-pub(crate) fn changes_keys(machine: &StateMachine, command: &Command) -> Result<bool, DirImportError> {
+pub(crate) fn command_changes_keys(
+    machine: &StateMachine,
+    command: &Command,
+) -> Result<bool, DirImportError> {
     let leases = machine.leases();
     // It is never published.
     let mut writer = machine.mvcc().begin_write();

@@ -21,7 +21,7 @@ const LEASE_TTL_FLOOR: i64 = 75;
 /// The state at one entry of etcd's log: keys with their history, leases, users, roles, and the v2 tree with its users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Digest {
+pub struct StateDigest {
     revision: u64,
     compacted: u64,
     keys: CountAndHash,
@@ -44,7 +44,7 @@ struct Hasher {
     state: Sha256,
 }
 
-impl Digest {
+impl StateDigest {
     pub(crate) fn compute(
         machine: &StateMachine,
         auth: &Auth,

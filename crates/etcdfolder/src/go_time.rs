@@ -20,22 +20,22 @@ mod tests {
     use super::*;
 
     /// `expect` is `None` if the text is invalid, otherwise nanoseconds, with 0 for a time that is not set.
-    fn check_parse(text: &str, expect: Option<i64>) {
+    fn assert_time_parses_to(text: &str, expect: Option<i64>) {
         let found = parse(text).map(|time| time.map_or(0, |time| time.0));
         assert_eq!(found, expect, "{text}");
     }
 
     #[test]
     fn go_json_times_are_parsed() {
-        check_parse("1970-01-01T00:00:01Z", Some(1_000_000_000));
-        check_parse("2000-02-29T12:00:00.5Z", Some(951_825_600_500_000_000));
-        check_parse("2026-11-22T01:02:03.000000001+01:00", Some(1_795_305_723_000_000_001));
-        check_parse("2026-11-21T20:02:03-04:00", Some(1_795_305_723_000_000_000));
-        check_parse("0001-01-01T00:00:00Z", Some(0));
+        assert_time_parses_to("1970-01-01T00:00:01Z", Some(1_000_000_000));
+        assert_time_parses_to("2000-02-29T12:00:00.5Z", Some(951_825_600_500_000_000));
+        assert_time_parses_to("2026-11-22T01:02:03.000000001+01:00", Some(1_795_305_723_000_000_001));
+        assert_time_parses_to("2026-11-21T20:02:03-04:00", Some(1_795_305_723_000_000_000));
+        assert_time_parses_to("0001-01-01T00:00:00Z", Some(0));
         for bad in
             ["", "T", "2026-11-22", "2026-13-01T00:00:00Z", "2026-11-22T00:00:00", "2026-11-22T00:00:00+1"]
         {
-            check_parse(bad, None);
+            assert_time_parses_to(bad, None);
         }
     }
 }

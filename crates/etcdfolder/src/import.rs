@@ -15,28 +15,28 @@ use types::v2::{Get, Timestamp, Write};
 use types::{Author, Index, Term};
 use v2auth::V2Auth;
 
-use crate::applier::{Applier, EtcdOutcome, changes_keys};
+use crate::applier::{Applier, EtcdOutcome, command_changes_keys};
 use crate::data_dir::EtcdDataDir;
-use crate::digest::Digest;
+use crate::digest::StateDigest;
 use crate::log::{EtcdWal, WalError};
 use crate::messages::{Entry, InternalRequest};
-use crate::request::{self, Request, V2Effect};
+use crate::request::{self, EntryRequest, V2RequestEffect};
 use crate::summary::Membership;
 use crate::v2_users::V2AuthTree;
-use crate::version::Version;
+use crate::version::EtcdVersion;
 use crate::{DirImportError, snapshot, v2_tree};
 
 /// The open database file and its size.
-struct Database<'a>(&'a File, u64);
+struct DatabaseFile<'a>(&'a File, u64);
 
-impl<'a> Database<'a> {
+impl<'a> DatabaseFile<'a> {
     fn open(path: &std::path::Path, file: &'a File) -> Result<Reader<Self>, DirImportError> {
         let about = file.metadata().map_err(|source| DirImportError::Io { path: path.to_owned(), source })?;
         Ok(Reader::open(Self(file, about.len()))?)
     }
 }
 
-impl ReadAt for Database<'_> {
+impl ReadAt for DatabaseFile<'_> {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         self.0.read_exact_at(into, offset)
     }
@@ -48,11 +48,11 @@ impl ReadAt for Database<'_> {
 
 /// Imports `folder` into an empty store, durably. Returns the last applied position.
 pub fn import_dir(folder: &EtcdDataDir, store: &Arc<Store>) -> Result<Position, DirImportError> {
-    Import::begin(folder, store)?.finish()
+    DataDirImport::begin(folder, store)?.finish()
 }
 
-/// An import that can pause at an entry of the WAL. The store is complete only after [`Import::finish`].
-pub struct Import {
+/// An import that can pause at an entry of the WAL. The store is complete only after [`DataDirImport::finish`].
+pub struct DataDirImport {
     machine: StateMachine,
     applier: Applier,
     users: V2AuthTree,
@@ -61,17 +61,17 @@ pub struct Import {
     /// The index of the entry before the first one of `wal`.
     snapshot: u64,
     /// The oldest version of etcd that can have written the database.
-    database_version: Version,
+    database_version: EtcdVersion,
     /// The last file of the WAL, for errors.
     wal_path: PathBuf,
 }
 
-impl Import {
+impl DataDirImport {
     /// Imports the database, the v2 tree, and the entries that the database already has, into an empty store.
     pub fn begin(folder: &EtcdDataDir, store: &Arc<Store>) -> Result<Self, DirImportError> {
         let (found, wal) = snapshot::load_with_wal(folder)?;
         let (path, file) = open_database(folder, found.index)?;
-        let database = Database::open(&path, &file)?;
+        let database = DatabaseFile::open(&path, &file)?;
         let applied = etcdfile::consistent_index(&database)?.0.max(found.index);
         let last = found.index + wal.len() as u64;
         if last < applied {
@@ -79,10 +79,10 @@ impl Import {
         }
         let taken = etcdfile::import_etcd(&database, store)?;
         // The database has a term since 3.5, also while the cluster still has an older version.
-        let by_term = if taken.term == Term::default() { Version::default() } else { Version::V3_5 };
+        let by_term = if taken.term == Term::default() { EtcdVersion::default() } else { EtcdVersion::V3_5 };
         let mut users = V2AuthTree::default();
         let mut batch = store.batch();
-        v2_tree::stage(&found.json, &mut users, &mut batch)?;
+        v2_tree::stage_tree(&found.json, &mut users, &mut batch)?;
         store.write(batch)?;
         let machine = StateMachine::open(Arc::clone(store))?;
         let mut import = Self {
@@ -92,7 +92,7 @@ impl Import {
             membership: Membership::from_snapshot(&found.json)?,
             wal,
             snapshot: found.index,
-            database_version: Version::parse(&etcdfile::cluster_version(&database)?).max(by_term),
+            database_version: EtcdVersion::parse(&etcdfile::cluster_version(&database)?).max(by_term),
             wal_path: folder.segments.last().cloned().unwrap_or_default(),
         };
 
@@ -105,21 +105,21 @@ impl Import {
             position = Position { index: Index(entry.index), term: Term(entry.term) };
         }
         import.machine.bootstrap(position, &[])?;
-        if import.version() < Version::V3_5 {
+        if import.etcd_version() < EtcdVersion::V3_5 {
             import.replay_until(import.last_index_in_database()?)?;
         }
         Ok(import)
     }
 
-    /// The last entry that was applied. After [`Import::begin`], the last one that etcd's database or snapshot has.
-    pub fn position(&self) -> Position {
+    /// The last entry that was applied. After [`DataDirImport::begin`], the last one that etcd's database or snapshot has.
+    pub fn applied_position(&self) -> Position {
         self.machine.position()
     }
 
     /// Replays the WAL up to the entry `to`, or to its end if that comes first.
     pub fn replay_until(&mut self, to: Index) -> Result<(), DirImportError> {
-        while self.position().index < to
-            && let Some(entry) = self.entry_after(self.position().index)?
+        while self.applied_position().index < to
+            && let Some(entry) = self.entry_after(self.applied_position().index)?
         {
             let data = match self.apply_v2(&entry)? {
                 Some(request) => self.replay_v3(*request, Index(entry.index))?,
@@ -131,9 +131,9 @@ impl Import {
         Ok(())
     }
 
-    /// The digest of the state at [`Import::position`]. It reads all keys with their history once.
-    pub fn digest(&self) -> Result<Digest, DirImportError> {
-        Digest::compute(&self.machine, self.applier.auth(), &self.users)
+    /// The digest of the state at [`DataDirImport::applied_position`]. It reads all keys with their history once.
+    pub fn digest(&self) -> Result<StateDigest, DirImportError> {
+        StateDigest::compute(&self.machine, self.applier.auth(), &self.users)
     }
 
     /// Replays the rest of the WAL, and makes everything durable. Returns the last applied position.
@@ -142,38 +142,40 @@ impl Import {
         let store = self.machine.store();
         let auth = V2Auth::open(store)?;
         let mut batch = store.batch();
-        self.users.stage(&auth, &mut batch).map_err(DirImportError::User)?;
+        self.users.stage_users_and_roles(&auth, &mut batch).map_err(DirImportError::User)?;
         self.applier.stage_alarms(&self.machine, &mut batch);
         store.write(batch)?;
         store.flush()?;
-        Ok(self.position())
+        Ok(self.applied_position())
     }
 
     fn entry_after(&self, index: Index) -> Result<Option<Entry>, WalError> {
         self.wal.entry(usize::try_from(index.0 - self.snapshot).unwrap_or(usize::MAX))
     }
 
-    fn version(&self) -> Version {
-        self.database_version.max(self.membership.version())
+    fn etcd_version(&self) -> EtcdVersion {
+        self.database_version.max(self.membership.cluster_version())
     }
 
     /// Applies an entry to the v2 tree, which includes the members. Returns a v3 request, which does not concern it.
     fn apply_v2(&mut self, entry: &Entry) -> Result<Option<Box<InternalRequest>>, DirImportError> {
-        let request = match request::decode(entry).ok_or(DirImportError::Entry(entry.index))? {
-            Request::V3(request) => return Ok(Some(request)),
-            Request::V2(request) => request,
+        let request = match request::decode_entry(entry).ok_or(DirImportError::Entry(entry.index))? {
+            EntryRequest::V3(request) => return Ok(Some(request)),
+            EntryRequest::V2(request) => request,
         };
         let (store, v2) = (self.machine.store(), self.machine.v2());
         let mut batch = store.batch();
         match request {
-            V2Effect::Keys(write, now)
-                if self.version() >= Version::V3_5 && self.is_v2_directory_update(&write, now) => {}
-            V2Effect::Keys(write, now) => drop(v2.apply(&write, now, &mut batch)),
-            V2Effect::Users(path, request) => v2.skip_indexes(u64::from(self.users.apply(&path, &request))),
-            V2Effect::Cluster => {
+            V2RequestEffect::Keys(write, now)
+                if self.etcd_version() >= EtcdVersion::V3_5 && self.is_v2_directory_update(&write, now) => {}
+            V2RequestEffect::Keys(write, now) => drop(v2.apply(&write, now, &mut batch)),
+            V2RequestEffect::Users(path, request) => {
+                v2.skip_indexes(u64::from(self.users.apply(&path, &request)));
+            }
+            V2RequestEffect::Cluster => {
                 v2.skip_indexes(self.membership.apply(entry).ok_or(DirImportError::Entry(entry.index))?);
             }
-            V2Effect::Nothing => return Ok(None),
+            V2RequestEffect::Nothing => return Ok(None),
         }
         v2.stage(&mut batch);
         store.write(batch)?;
@@ -191,10 +193,10 @@ impl Import {
         let origin = request::RequestContext {
             cluster: self.wal.identity.cluster,
             index,
-            version: self.version(),
+            version: self.etcd_version(),
             has_peers: self.membership.len() > 1,
         };
-        let author = request::author(&request);
+        let author = request::request_author(&request);
         let born = |id| self.machine.leases().get(id).map(|terms| terms.born);
         Some((request::convert_v3(request, &origin, born)?, author))
     }
@@ -202,13 +204,13 @@ impl Import {
     /// Returns what is left for the state machine to execute.
     fn replay_v3(&mut self, request: InternalRequest, index: Index) -> Result<Bytes, DirImportError> {
         let Some((command, author)) = self.to_command(request, index) else { return Ok(Bytes::new()) };
-        let version = self.version();
-        match self.applier.check_request(&self.machine, &command, &author, version) {
+        let version = self.etcd_version();
+        match self.applier.predict_etcd_outcome(&self.machine, &command, &author, version) {
             EtcdOutcome::Executed => {
                 let rest = self.applier.apply(self.machine.store(), command, index, version)?;
                 Ok(rest.map_or_else(Bytes::new, |command| command.encode_with_author(&Author::Member)))
             }
-            EtcdOutcome::DependsOnRelease if changes_keys(&self.machine, &command)? => {
+            EtcdOutcome::DependsOnRelease if command_changes_keys(&self.machine, &command)? => {
                 let text = format!(
                     "entry {index} is a transaction without full permission, which some patch releases of etcd execute \
                      and others deny, and the files do not name the release: start that etcd once, write any key, \
@@ -224,10 +226,10 @@ impl Import {
     /// effects of later entries, up to the next change of keys. Returns the last entry whose effect it has.
     fn last_index_in_database(&self) -> Result<Index, DirImportError> {
         let machine = &self.machine;
-        let (mut index, mut last) = (self.position().index, self.position().index);
+        let (mut index, mut last) = (self.applied_position().index, self.applied_position().index);
         while let Some(entry) = self.entry_after(index)? {
             index = Index(entry.index);
-            let Some(Request::V3(request)) = request::decode(&entry) else { continue };
+            let Some(EntryRequest::V3(request)) = request::decode_entry(&entry) else { continue };
             // These are saved with their index, and hashing a password is slow.
             if request.user_add.is_some() || request.user_password.is_some() {
                 continue;
@@ -246,9 +248,9 @@ impl Import {
             };
             if has_effect {
                 last = index;
-            } else if self.applier.check_request(machine, &command, &author, self.version())
+            } else if self.applier.predict_etcd_outcome(machine, &command, &author, self.etcd_version())
                 == EtcdOutcome::Executed
-                && changes_keys(machine, &command)?
+                && command_changes_keys(machine, &command)?
             {
                 break;
             }
@@ -260,13 +262,13 @@ impl Import {
 /// The index that the database has saved, or `snapshot` if that is later.
 pub(crate) fn applied_index(folder: &EtcdDataDir, snapshot: u64) -> Result<Index, DirImportError> {
     let (path, file) = open_database(folder, snapshot)?;
-    Ok(etcdfile::consistent_index(&Database::open(&path, &file)?)?.max(Index(snapshot)))
+    Ok(etcdfile::consistent_index(&DatabaseFile::open(&path, &file)?)?.max(Index(snapshot)))
 }
 
 /// Opens the database that includes the entry `snapshot`.
 fn open_database(folder: &EtcdDataDir, snapshot: u64) -> Result<(PathBuf, File), DirImportError> {
     let (path, file) = &folder.database;
-    let database = etcdfile::consistent_index(&Database::open(path, file)?)?.0;
+    let database = etcdfile::consistent_index(&DatabaseFile::open(path, file)?)?.0;
     // In the second case, etcd received the database from another member, but stopped before putting it in place.
     let path = if database >= snapshot {
         path.clone()

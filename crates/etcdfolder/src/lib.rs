@@ -27,7 +27,7 @@ mod version;
 pub use data_dir::{DataDirError, EtcdDataDir};
 #[doc(hidden)]
 pub use deprecated::*;
-pub use digest::Digest;
+pub use digest::StateDigest;
 pub use error::DirImportError;
-pub use import::{Import, import_dir};
-pub use summary::{Summary, summarize, wal_end};
+pub use import::{DataDirImport, import_dir};
+pub use summary::{Summary, read_wal_owner_and_last_index, summarize};

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use crate::messages::{Entry, HardState, Record, SnapshotRecord, WalMetadata};
+use crate::messages::{Entry, HardState, WalMetadata, WalRecord, WalSnapshotRecord};
 use crate::snapshot::V2Snapshot;
 
 /// The maximum size of a record in bytes. By default, etcd accepts no request above 1.5 MiB.
@@ -69,7 +69,7 @@ pub(crate) struct EtcdWal {
     locations: Vec<RecordLocation>,
     pub(crate) identity: WalMetadata,
     pub(crate) hard_state: HardState,
-    pub(crate) snapshots: Vec<SnapshotRecord>,
+    pub(crate) snapshots: Vec<WalSnapshotRecord>,
 }
 
 impl EtcdWal {
@@ -118,14 +118,14 @@ impl EtcdWal {
     fn add_record(
         &mut self,
         location: RecordLocation,
-        record: Record,
+        record: WalRecord,
         after: u64,
     ) -> Result<(), &'static str> {
         let invalid = |_| "an entry is invalid";
         match record.kind {
             IDENTITY => self.identity = WalMetadata::decode(record.data).map_err(invalid)?,
             HARD_STATE => self.hard_state = HardState::decode(record.data).map_err(invalid)?,
-            SNAPSHOT => self.snapshots.push(SnapshotRecord::decode(record.data).map_err(invalid)?),
+            SNAPSHOT => self.snapshots.push(WalSnapshotRecord::decode(record.data).map_err(invalid)?),
             ENTRY => match Entry::decode(record.data).map_err(invalid)?.index.checked_sub(after + 1) {
                 None => self.locations.clear(),
                 Some(at) if at > self.locations.len() as u64 => {
@@ -154,14 +154,14 @@ impl EtcdWal {
         let mut bytes = vec![0; length as usize];
         file.read_exact_at(&mut bytes, offset)
             .map_err(|source| WalError::Io { path: path.clone(), source })?;
-        let entry = Record::decode(bytes.as_slice()).and_then(|record| Entry::decode(record.data));
+        let entry = WalRecord::decode(bytes.as_slice()).and_then(|record| Entry::decode(record.data));
         let damaged = |_| WalError::Damaged { path: path.clone(), offset, what: "the file was changed" };
         entry.map(Some).map_err(damaged)
     }
 }
 
 /// The owner of the WAL in the file `path`, and the highest index in it. etcd may be writing to it.
-pub(crate) fn read_tail(path: &Path) -> Result<(WalMetadata, u64), WalError> {
+pub(crate) fn read_metadata_and_last_index(path: &Path) -> Result<(WalMetadata, u64), WalError> {
     let failed = |source| WalError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;
     let bytes = file.metadata().map_err(failed)?.len();
@@ -196,14 +196,14 @@ impl Segment<'_> {
     fn scan(
         mut self,
         crc: &mut u32,
-        mut take: impl FnMut(RecordLocation, Record) -> Option<&'static str>,
+        mut take: impl FnMut(RecordLocation, WalRecord) -> Option<&'static str>,
     ) -> Result<(), WalError> {
         while let Some((length, padding)) = self.read_frame()? {
             let offset = self.offset + FRAME_BYTES;
             let is_there = length <= RECORD_BYTES_MAX && offset + length + padding <= self.bytes;
             let mut bytes = vec![0; if is_there { (length + padding) as usize } else { 0 }];
             self.source.read_exact(&mut bytes).map_err(|source| self.io_error(source))?;
-            let record = bytes.get(..length as usize).and_then(|bytes| Record::decode(bytes).ok());
+            let record = bytes.get(..length as usize).and_then(|bytes| WalRecord::decode(bytes).ok());
             let record = record.filter(|record| verify_crc(record, crc));
             let Some(record) = record else {
                 if !is_there {
@@ -214,7 +214,7 @@ impl Segment<'_> {
                     return Err(self.damage_error("a record is longer than what is left of the file"));
                 }
                 // The last write before a power failure may be incomplete.
-                if self.is_last && is_torn(&bytes, offset) {
+                if self.is_last && is_torn_write(&bytes, offset) {
                     return Ok(());
                 }
                 return Err(self.damage_error("a checksum does not match"));
@@ -280,7 +280,7 @@ fn sequence_number(path: &Path) -> Option<u64> {
 }
 
 /// Verifies a record and updates the chained checksum. Each file starts with the last checksum of the previous one.
-fn verify_crc(record: &Record, crc: &mut u32) -> bool {
+fn verify_crc(record: &WalRecord, crc: &mut u32) -> bool {
     if record.kind == CHECKSUM {
         let is_next = *crc == 0 || *crc == record.crc;
         *crc = record.crc;
@@ -295,7 +295,7 @@ fn verify_crc(record: &Record, crc: &mut u32) -> bool {
 }
 
 /// Whether one of its sectors was never written.
-fn is_torn(bytes: &[u8], offset: u64) -> bool {
+fn is_torn_write(bytes: &[u8], offset: u64) -> bool {
     let first = (SECTOR_BYTES - offset % SECTOR_BYTES) as usize;
     let (head, rest) = bytes.split_at(first.min(bytes.len()));
     let is_empty = |sector: &[u8]| !sector.is_empty() && sector.iter().all(|byte| *byte == 0);

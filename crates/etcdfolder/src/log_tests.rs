@@ -21,13 +21,13 @@ impl WalBuilder {
     fn new() -> Self {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let mut log = Self { folder, paths: Vec::new(), bytes: Vec::new(), crc: 0 };
-        log.record(CHECKSUM, Vec::new());
+        log.append_record(CHECKSUM, Vec::new());
         log
     }
 
-    fn record(&mut self, kind: i64, data: Vec<u8>) {
+    fn append_record(&mut self, kind: i64, data: Vec<u8>) {
         self.crc = crc32c::crc32c_append(self.crc, &data);
-        let record = Record { kind, crc: self.crc, data: data.into() }.encode_to_vec();
+        let record = WalRecord { kind, crc: self.crc, data: data.into() }.encode_to_vec();
         let padding = record.len().wrapping_neg() % 8;
         let marked = if padding > 0 { (0x80 | padding as u64) << 56 } else { 0 };
         self.bytes.extend_from_slice(&(record.len() as u64 | marked).to_le_bytes());
@@ -35,9 +35,9 @@ impl WalBuilder {
         self.bytes.resize(self.bytes.len() + padding, 0);
     }
 
-    fn entry(&mut self, index: u64, term: u64, bytes: usize) {
+    fn append_entry(&mut self, index: u64, term: u64, bytes: usize) {
         let data = vec![b'x'; bytes].into();
-        self.record(ENTRY, Entry { kind: 0, term, index, data }.encode_to_vec());
+        self.append_record(ENTRY, Entry { kind: 0, term, index, data }.encode_to_vec());
     }
 
     /// Completes the file, with preallocated space at its end, like etcd.
@@ -46,11 +46,11 @@ impl WalBuilder {
         self.bytes.resize(self.bytes.len() + 4096, 0);
         fs::write(&path, std::mem::take(&mut self.bytes)).expect("written");
         self.paths.push(path);
-        self.record(CHECKSUM, Vec::new());
+        self.append_record(CHECKSUM, Vec::new());
     }
 
     /// The terms of the entries after an index, or the error.
-    fn terms(&self, after: u64) -> Result<Vec<u64>, String> {
+    fn read_terms_after(&self, after: u64) -> Result<Vec<u64>, String> {
         let log = EtcdWal::open(&self.paths, after).map_err(|error| error.to_string())?;
         let entry = |at| log.entry(at).expect("read").expect("there").term;
         Ok((0..log.len()).map(entry).collect())
@@ -67,12 +67,12 @@ impl WalBuilder {
 fn sample_wal() -> WalBuilder {
     let mut log = WalBuilder::new();
     for index in 1..=4 {
-        log.entry(index, 1, 40);
+        log.append_entry(index, 1, 40);
     }
     log.finish_segment(0);
-    log.record(STATE, vec![8, 2]);
+    log.append_record(STATE, vec![8, 2]);
     for index in 3..=6 {
-        log.entry(index, 2, 3000);
+        log.append_entry(index, 2, 3000);
     }
     log.finish_segment(1);
     log
@@ -81,9 +81,9 @@ fn sample_wal() -> WalBuilder {
 #[test]
 fn later_entries_overwrite_earlier_ones() {
     let log = sample_wal();
-    assert_eq!(log.terms(0), Ok(vec![1, 1, 2, 2, 2, 2]));
-    assert_eq!(log.terms(3), Ok(vec![2, 2, 2]));
-    assert_eq!(log.terms(9), Ok(vec![]));
+    assert_eq!(log.read_terms_after(0), Ok(vec![1, 1, 2, 2, 2, 2]));
+    assert_eq!(log.read_terms_after(3), Ok(vec![2, 2, 2]));
+    assert_eq!(log.read_terms_after(9), Ok(vec![]));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn torn_sector_ends_the_wal() {
         let sector = (bytes.len() - 4096 - 1500) / 512 * 512;
         bytes[sector..sector + 512].fill(0);
     });
-    assert_eq!(log.terms(0), Ok(vec![1, 1, 2, 2, 2]));
+    assert_eq!(log.read_terms_after(0), Ok(vec![1, 1, 2, 2, 2]));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn truncated_last_record_ends_the_wal() {
     for cut in [4096 + 10, 4096 + 1000, 4096 + 2990] {
         let log = sample_wal();
         log.edit_file(1, |bytes| bytes.truncate(bytes.len() - cut));
-        assert_eq!(log.terms(0), Ok(vec![1, 1, 2, 2, 2]), "{cut}");
+        assert_eq!(log.read_terms_after(0), Ok(vec![1, 1, 2, 2, 2]), "{cut}");
     }
 }
 
@@ -110,7 +110,7 @@ fn damage_before_the_tail_is_an_error() {
     let check = |file: usize, change: fn(&mut Vec<u8>), expect: &str| {
         let log = sample_wal();
         log.edit_file(file, change);
-        let refused = log.terms(0).expect_err(expect);
+        let refused = log.read_terms_after(0).expect_err(expect);
         assert!(refused.contains(expect), "{refused}");
     };
     check(0, |bytes| bytes[100] ^= 1, "a checksum does not match");
@@ -123,9 +123,9 @@ fn damage_before_the_tail_is_an_error() {
 #[test]
 fn missing_entries_and_files_are_reported() {
     let mut log = sample_wal();
-    log.entry(9, 2, 1);
+    log.append_entry(9, 2, 1);
     log.finish_segment(2);
-    assert!(log.terms(0).expect_err("a gap").contains("the entries before it are missing"));
+    assert!(log.read_terms_after(0).expect_err("a gap").contains("the entries before it are missing"));
     log.paths.remove(1);
-    assert!(log.terms(0).expect_err("a file").contains("files of the log are missing before"));
+    assert!(log.read_terms_after(0).expect_err("a file").contains("files of the log are missing before"));
 }

@@ -5,7 +5,7 @@ use proto::etcdserverpb as pb;
 
 /// A record of the WAL. Entries and checksums are stored in records.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Record {
+pub(crate) struct WalRecord {
     #[prost(int64, tag = "1")]
     pub(crate) kind: i64,
     #[prost(uint32, tag = "2")]
@@ -61,7 +61,7 @@ pub(crate) struct HardState {
 
 /// The WAL's record of a snapshot.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(crate) struct SnapshotRecord {
+pub(crate) struct WalSnapshotRecord {
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
     #[prost(uint64, tag = "2")]
@@ -70,15 +70,15 @@ pub(crate) struct SnapshotRecord {
 
 /// A member publishes its name and its client URLs.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct SetAttributes {
+pub(crate) struct SetMemberAttributes {
     #[prost(uint64, tag = "1")]
     pub(crate) member: u64,
     #[prost(message, optional, tag = "2")]
-    pub(crate) attributes: Option<Attributes>,
+    pub(crate) attributes: Option<MemberAttributes>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Attributes {
+pub(crate) struct MemberAttributes {
     #[prost(string, tag = "1")]
     pub(crate) name: String,
     #[prost(string, repeated, tag = "2")]
@@ -213,5 +213,5 @@ pub(crate) struct InternalRequest {
     #[prost(message, optional, tag = "1300")]
     pub(crate) cluster_version: Option<ClusterVersion>,
     #[prost(message, optional, tag = "1301")]
-    pub(crate) member_attributes: Option<SetAttributes>,
+    pub(crate) member_attributes: Option<SetMemberAttributes>,
 }

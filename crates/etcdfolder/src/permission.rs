@@ -9,7 +9,7 @@ use command::Command;
 use lease::Leases;
 use types::{Author, LeaseId, ROOT, Txn, TxnOp};
 
-use crate::version::Version;
+use crate::version::EtcdVersion;
 
 /// Whether etcd permits the command. `None` if that depends on its patch release.
 pub(crate) fn is_permitted(
@@ -17,7 +17,7 @@ pub(crate) fn is_permitted(
     leases: &Leases,
     command: &Command,
     author: &Author,
-    version: Version,
+    version: EtcdVersion,
 ) -> Option<bool> {
     if !auth.is_enabled() {
         return Some(true);
@@ -26,7 +26,7 @@ pub(crate) fn is_permitted(
     let is_root = matches!(author, Author::User(identity) if auth.has_role(&identity.user, ROOT));
     let is_allowed = |command: &Command| authorize(auth, leases, author, command).is_ok();
     match command {
-        Command::Txn(txn) if version < Version::V3_7 && !is_allowed(command) => {
+        Command::Txn(txn) if version < EtcdVersion::V3_7 && !is_allowed(command) => {
             let checked = txn_part_checked_by_all_versions(txn);
             let is_empty =
                 checked.compare.is_empty() && checked.success.is_empty() && checked.failure.is_empty();
@@ -118,10 +118,10 @@ mod tests {
             (in_txn(RequestPut(put("w", true))), None, false),
         ] {
             let origin =
-                RequestContext { cluster: 1, index: Index(2), version: Version::V3_5, has_peers: false };
+                RequestContext { cluster: 1, index: Index(2), version: EtcdVersion::V3_5, has_peers: false };
             let command = crate::request::convert_v3(request, &origin, |_| None).expect("a command");
             let verdicts = ["", "3.5.0", "3.7.0"].map(|version| {
-                is_permitted(machine.auth(), machine.leases(), &command, &author, Version::parse(version))
+                is_permitted(machine.auth(), machine.leases(), &command, &author, EtcdVersion::parse(version))
             });
             assert_eq!(verdicts, [before_3_7, before_3_7, Some(since_3_7)], "{command:?}");
         }

@@ -15,7 +15,7 @@ use types::{
 
 use crate::messages::{Entry, InternalRequest, V2Request};
 use crate::v2_tree::to_utf8_like_go;
-use crate::version::Version;
+use crate::version::EtcdVersion;
 
 /// etcd's default of `--bcrypt-cost`.
 const BCRYPT_COST: u32 = 10;
@@ -23,8 +23,8 @@ const BCRYPT_COST: u32 = 10;
 const LEASE_TTL_MIN: i64 = 2;
 
 /// The content of an entry.
-pub(crate) enum Request {
-    V2(V2Effect),
+pub(crate) enum EntryRequest {
+    V2(V2RequestEffect),
     V3(Box<InternalRequest>),
 }
 
@@ -32,13 +32,13 @@ pub(crate) enum Request {
 pub(crate) struct RequestContext {
     pub(crate) cluster: u64,
     pub(crate) index: Index,
-    pub(crate) version: Version,
+    pub(crate) version: EtcdVersion,
     /// Whether the cluster had more than one member.
     pub(crate) has_peers: bool,
 }
 
 /// The effect of a v2 request.
-pub(crate) enum V2Effect {
+pub(crate) enum V2RequestEffect {
     /// A write to client keys.
     Keys(Write, Timestamp),
     /// A change of users or roles, with its path below `/2`.
@@ -50,35 +50,35 @@ pub(crate) enum V2Effect {
 }
 
 /// `None` if the entry cannot be decoded.
-pub(crate) fn decode(entry: &Entry) -> Option<Request> {
+pub(crate) fn decode_entry(entry: &Entry) -> Option<EntryRequest> {
     Some(match entry.kind {
-        0 if entry.data.is_empty() => Request::V2(V2Effect::Nothing),
+        0 if entry.data.is_empty() => EntryRequest::V2(V2RequestEffect::Nothing),
         0 => match InternalRequest::decode(entry.data.clone()) {
-            Ok(InternalRequest { v2: Some(request), .. }) => Request::V2(convert_v2(&request)),
+            Ok(InternalRequest { v2: Some(request), .. }) => EntryRequest::V2(convert_v2(&request)),
             Ok(request) if request.cluster_version.is_some() || request.member_attributes.is_some() => {
-                Request::V2(V2Effect::Cluster)
+                EntryRequest::V2(V2RequestEffect::Cluster)
             }
-            Ok(request) => Request::V3(Box::new(request)),
-            Err(_) => Request::V2(convert_v2(&V2Request::decode(entry.data.clone()).ok()?)),
+            Ok(request) => EntryRequest::V3(Box::new(request)),
+            Err(_) => EntryRequest::V2(convert_v2(&V2Request::decode(entry.data.clone()).ok()?)),
         },
-        1 => Request::V2(V2Effect::Cluster),
+        1 => EntryRequest::V2(V2RequestEffect::Cluster),
         _ => return None,
     })
 }
 
 /// Converts a v2 request.
-fn convert_v2(request: &V2Request) -> V2Effect {
+fn convert_v2(request: &V2Request) -> V2RequestEffect {
     let now = Timestamp(request.time);
     if request.method == "SYNC" {
-        return V2Effect::Keys(Write::Expire { now, nodes_max: u64::MAX }, now);
+        return V2RequestEffect::Keys(Write::Expire { now, nodes_max: u64::MAX }, now);
     }
     let path = to_utf8_like_go(&request.path);
     if let Some(path) = path.strip_prefix("/2") {
         // Directories have a slash at the end.
-        return V2Effect::Users(path.trim_end_matches('/').to_owned(), Box::new(request.clone()));
+        return V2RequestEffect::Users(path.trim_end_matches('/').to_owned(), Box::new(request.clone()));
     }
     let Some(path) = path.strip_prefix("/1") else {
-        return if request.method == "PUT" { V2Effect::Cluster } else { V2Effect::Nothing };
+        return if request.method == "PUT" { V2RequestEffect::Cluster } else { V2RequestEffect::Nothing };
     };
     let path = Path::clean(path);
     let value = request.value.clone();
@@ -103,13 +103,13 @@ fn convert_v2(request: &V2Request) -> V2Effect {
         ("PUT", _) => Write::CompareAndSwap { path, condition, value, expiry, refresh },
         ("DELETE", _) if condition.is_empty() => Write::Delete { path, dir, recursive },
         ("DELETE", _) => Write::CompareAndDelete { path, condition },
-        _ => return V2Effect::Nothing,
+        _ => return V2RequestEffect::Nothing,
     };
-    V2Effect::Keys(write, now)
+    V2RequestEffect::Keys(write, now)
 }
 
 /// The user who sent a v3 request.
-pub(crate) fn author(request: &InternalRequest) -> Author {
+pub(crate) fn request_author(request: &InternalRequest) -> Author {
     let header = request.header.as_ref().filter(|header| !header.user.is_empty());
     header.map_or(Author::Nobody, |header| {
         Author::User(Identity { user: header.user.clone(), revision: header.auth_revision })
@@ -133,7 +133,7 @@ pub(crate) fn convert_v3(
         let mut txn = convert_txn(request)?;
         // Before 3.7, only the member that answers the client looks at the outermost reads. The others, which are the
         // majority, execute the transaction even if such a read is denied or its revision is compacted.
-        if origin.has_peers && origin.version < Version::V3_7 {
+        if origin.has_peers && origin.version < EtcdVersion::V3_7 {
             for branch in [&mut txn.success, &mut txn.failure] {
                 branch.retain(|op| !matches!(op, TxnOp::Range(_)));
             }
@@ -235,7 +235,7 @@ fn convert_auth(request: InternalRequest, origin: &RequestContext) -> Option<Aut
 /// Since 3.5, the WAL contains the base64-encoded hash; before that, the password itself.
 fn password_hash(hashed: String, password: &str, origin: &RequestContext) -> Option<String> {
     // Since 3.5, changing a password to the empty one stores an empty hash, which nothing matches.
-    if hashed.is_empty() && (!password.is_empty() || origin.version < Version::V3_5) {
+    if hashed.is_empty() && (!password.is_empty() || origin.version < EtcdVersion::V3_5) {
         // The salt is unique, and yet copies of a directory are imported to the same state.
         let salt = (u128::from(origin.cluster) << 64 | u128::from(origin.index.0)).to_be_bytes();
         return bcrypt::hash_with_salt(password, BCRYPT_COST, salt).ok().map(|hash| hash.to_string());

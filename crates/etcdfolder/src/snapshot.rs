@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::log::EtcdWal;
-use crate::messages::{Snapshot, SnapshotFile, SnapshotMetadata, SnapshotRecord};
+use crate::messages::{Snapshot, SnapshotFile, SnapshotMetadata, WalSnapshotRecord};
 use crate::{DirImportError, EtcdDataDir};
 
 /// A snapshot, or all fields empty if there is none.
@@ -24,7 +24,7 @@ pub(crate) fn load_with_wal(folder: &EtcdDataDir) -> Result<(V2Snapshot, EtcdWal
         let bytes = fs::read(path).map_err(|source| DirImportError::Io { path: path.clone(), source })?;
         let Some(found) = decode(bytes.into()) else { continue };
         let log = EtcdWal::open_after_snapshot(&folder.segments, &found)?;
-        let record = SnapshotRecord { index: found.index, term: found.term };
+        let record = WalSnapshotRecord { index: found.index, term: found.term };
         if log.snapshots.contains(&record) && found.index <= log.hard_state.commit {
             return Ok((found, log));
         }

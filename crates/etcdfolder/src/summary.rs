@@ -13,7 +13,7 @@ use types::{ClusterId, Index, MemberId, MemberRecord, Term};
 
 use crate::import::applied_index;
 use crate::messages::{ConfChange, Entry, InternalRequest, V2Request};
-use crate::version::Version;
+use crate::version::EtcdVersion;
 use crate::{DirImportError, EtcdDataDir, snapshot, v2_tree};
 
 /// See the module documentation.
@@ -60,7 +60,7 @@ struct MemberJson {
 pub(crate) struct Membership {
     members: BTreeMap<MemberId, MemberRecord>,
     removed: BTreeSet<MemberId>,
-    version: Version,
+    cluster_version: EtcdVersion,
 }
 
 /// Reads the newest snapshot and the WAL. Of the database, it reads only its position.
@@ -98,11 +98,12 @@ pub fn summarize(folder: &EtcdDataDir) -> Result<Summary, DirImportError> {
 
 /// The cluster and the member that own the WAL in `folder`, and how far it goes. Reads only its newest file, also beside a
 /// running etcd.
-pub fn wal_end(folder: &Path) -> Result<(ClusterId, MemberId, Index), DirImportError> {
+pub fn read_wal_owner_and_last_index(folder: &Path) -> Result<(ClusterId, MemberId, Index), DirImportError> {
     let failed = |source| DirImportError::Io { path: folder.to_owned(), source };
     let files = std::fs::read_dir(folder).map_err(failed)?.flatten().map(|entry| entry.path());
     let newest = files.filter(|path| path.extension().is_some_and(|end| end == "wal")).max();
-    let (identity, last) = crate::log::read_tail(&newest.ok_or_else(|| failed(ErrorKind::NotFound.into()))?)?;
+    let (identity, last) =
+        crate::log::read_metadata_and_last_index(&newest.ok_or_else(|| failed(ErrorKind::NotFound.into()))?)?;
     Ok((ClusterId(identity.cluster), MemberId(identity.member), Index(last)))
 }
 
@@ -110,8 +111,10 @@ impl Membership {
     pub(crate) fn from_snapshot(json: &[u8]) -> Result<Self, v2_tree::TreeError> {
         let mut membership = Self::default();
         // Sorted by path, in which `raftAttributes` would come after `attributes`.
-        for (path, value) in v2_tree::internal_nodes(json)?.iter().rev() {
-            membership.put(path, value.as_bytes()).ok_or_else(|| v2_tree::TreeError::Node(path.clone()))?;
+        for (path, value) in v2_tree::membership_nodes(json)?.iter().rev() {
+            membership
+                .apply_v2_node(path, value.as_bytes())
+                .ok_or_else(|| v2_tree::TreeError::Node(path.clone()))?;
         }
         Ok(membership)
     }
@@ -121,8 +124,8 @@ impl Membership {
     }
 
     /// The cluster's version.
-    pub(crate) fn version(&self) -> Version {
-        self.version
+    pub(crate) fn cluster_version(&self) -> EtcdVersion {
+        self.cluster_version
     }
 
     /// Returns the number of v2 indexes that the change uses up in etcd. `None` if the entry cannot be decoded.
@@ -140,19 +143,19 @@ impl Membership {
                 ));
             }
             Ok(InternalRequest { cluster_version: Some(set), .. }) => {
-                return self.put("/0/version", set.version.as_bytes());
+                return self.apply_v2_node("/0/version", set.version.as_bytes());
             }
             Ok(request) => request.v2,
             Err(_) => Some(V2Request::decode(entry.data.clone()).ok()?),
         };
         match v2.filter(|request| request.method == "PUT") {
-            Some(request) => self.put(&String::from_utf8_lossy(&request.path), &request.value),
+            Some(request) => self.apply_v2_node(&String::from_utf8_lossy(&request.path), &request.value),
             None => Some(0),
         }
     }
 
     /// Takes a node of the v2 tree. `None` if it describes a member, and is not valid.
-    fn put(&mut self, path: &str, value: &[u8]) -> Option<u64> {
+    fn apply_v2_node(&mut self, path: &str, value: &[u8]) -> Option<u64> {
         let id = |hex| u64::from_str_radix(hex, 16).ok().map(MemberId);
         match path.split('/').collect::<Vec<_>>()[..] {
             ["", "0", "members", hex, "raftAttributes"] => {
@@ -163,7 +166,9 @@ impl Membership {
                 return Some(self.set_attributes(id(hex)?, json.name, json.client_urls.unwrap_or_default()));
             }
             ["", "0", "removed_members", hex] => drop(self.removed.insert(id(hex)?)),
-            ["", "0", "version"] => self.version = Version::parse(&String::from_utf8_lossy(value)),
+            ["", "0", "version"] => {
+                self.cluster_version = EtcdVersion::parse(&String::from_utf8_lossy(value));
+            }
             _ => {}
         }
         Some(1)
@@ -186,7 +191,7 @@ impl Membership {
             .any(|other| other.id != id && other.peer_urls.iter().any(|url| urls.contains(url)));
         // Since 3.6, the limit is a flag.
         let is_second_learner = json.is_learner
-            && (Version::V3_4..Version::V3_6).contains(&self.version)
+            && (EtcdVersion::V3_4..EtcdVersion::V3_6).contains(&self.cluster_version)
             && self.members.values().any(|member| member.learner);
         let is_new = change.kind != 2 && !json.is_promotion && !self.removed.contains(&id);
         match self.members.get_mut(&id) {

@@ -41,7 +41,11 @@ pub enum TreeError {
 }
 
 /// Stages the keys in `json` and collects the users. Returns the index of the last change.
-pub(crate) fn stage(json: &[u8], users: &mut V2AuthTree, batch: &mut Batch<'_>) -> Result<u64, TreeError> {
+pub(crate) fn stage_tree(
+    json: &[u8],
+    users: &mut V2AuthTree,
+    batch: &mut Batch<'_>,
+) -> Result<u64, TreeError> {
     if json.is_empty() {
         v2store::stage_index(0, batch);
         return Ok(0);
@@ -59,7 +63,7 @@ pub(crate) fn stage(json: &[u8], users: &mut V2AuthTree, batch: &mut Batch<'_>) 
 }
 
 /// The paths and values of the nodes below `/0`, where etcd keeps the members.
-pub(crate) fn internal_nodes(json: &[u8]) -> Result<BTreeMap<String, String>, TreeError> {
+pub(crate) fn membership_nodes(json: &[u8]) -> Result<BTreeMap<String, String>, TreeError> {
     let mut found = BTreeMap::new();
     let root = if json.is_empty() { None } else { serde_json::from_slice::<Tree>(json)?.root.children };
     let mut pending: Vec<_> =

@@ -16,7 +16,7 @@ pub(crate) struct V2AuthTree {
 }
 
 #[derive(Debug, Deserialize)]
-struct WireUser {
+struct UserJson {
     #[serde(default)]
     password: String,
     #[serde(default)]
@@ -24,19 +24,19 @@ struct WireUser {
 }
 
 #[derive(Debug, Deserialize)]
-struct WireRole {
+struct RoleJson {
     #[serde(default)]
-    permissions: WirePermissions,
+    permissions: PermissionsJson,
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct WirePermissions {
+struct PermissionsJson {
     #[serde(default)]
-    kv: WireRights,
+    kv: ReadWritePathsJson,
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct WireRights {
+struct ReadWritePathsJson {
     #[serde(default)]
     read: Option<Vec<String>>,
     #[serde(default)]
@@ -68,14 +68,14 @@ impl V2AuthTree {
     }
 
     /// Stages all users and roles. On failure, returns the path of the invalid one.
-    pub(crate) fn stage(&self, auth: &V2Auth, batch: &mut Batch<'_>) -> Result<(), String> {
+    pub(crate) fn stage_users_and_roles(&self, auth: &V2Auth, batch: &mut Batch<'_>) -> Result<(), String> {
         for (path, value) in &self.nodes {
             let change = if let Some(name) = path.strip_prefix("/roles/") {
-                let role: WireRole = serde_json::from_str(value).map_err(|_| path.clone())?;
-                let WireRights { read, write } = role.permissions.kv;
+                let role: RoleJson = serde_json::from_str(value).map_err(|_| path.clone())?;
+                let ReadWritePathsJson { read, write } = role.permissions.kv;
                 Change::CreateRole(Role { name: name.to_owned(), rights: Rights { read, write } })
             } else if let Some(name) = path.strip_prefix("/users/") {
-                let user: WireUser = serde_json::from_str(value).map_err(|_| path.clone())?;
+                let user: UserJson = serde_json::from_str(value).map_err(|_| path.clone())?;
                 let (name, hash) = (name.to_owned(), Some(user.password));
                 match user.roles {
                     Some(roles) => Change::CreateUser { name, hash, roles },

@@ -2,9 +2,9 @@
 
 /// A major and a minor version. The default, for an unknown one, is older than all others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Version(u32, u32);
+pub(crate) struct EtcdVersion(u32, u32);
 
-impl Version {
+impl EtcdVersion {
     pub(crate) const V3_4: Self = Self(3, 4);
     pub(crate) const V3_5: Self = Self(3, 5);
     pub(crate) const V3_6: Self = Self(3, 6);

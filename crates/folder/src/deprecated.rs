@@ -8,8 +8,8 @@ use wal::WalEnd;
 
 use crate::{ControlData, ControlFile, DataDir, DataDirError, Generation, Generations, ReadOnlyDataDir};
 
-#[deprecated(note = "use `apply::ConversionMark::INDEX_ROW`")]
-pub const CONVERTED_ROW: &[u8] = apply::ConversionMark::INDEX_ROW;
+#[deprecated(note = "use `apply::EtcdConversionRecord::INDEX_ROW`")]
+pub const CONVERTED_ROW: &[u8] = apply::EtcdConversionRecord::INDEX_ROW;
 #[deprecated(note = "use `ControlData`")]
 pub type Control = crate::ControlData;
 #[deprecated(note = "use `DataDir`")]

@@ -66,7 +66,7 @@ impl Generations {
             }
             Err(error) => return Err(io_error("read the file", &at)(error)),
         };
-        let position = decode(&text).ok_or(DataDirError::Damaged { path: at })?;
+        let position = decode_current_file(&text).ok_or(DataDirError::Damaged { path: at })?;
         Ok(Generation { path: self.snapshot_db_path(position.index), snapshot: Some(position) })
     }
 
@@ -115,7 +115,7 @@ impl Generations {
 
     /// Makes the database of the snapshot at `position` the current one, durably.
     pub fn activate(&self, position: Position) -> Result<(), DataDirError> {
-        replace_file(&self.member, CURRENT_FILE, encode(position).as_bytes())
+        replace_file(&self.member, CURRENT_FILE, encode_current_file(position).as_bytes())
     }
 
     /// The directory for the database of a snapshot up to `index`.
@@ -148,12 +148,12 @@ fn remove_matching_entries(folder: &Path, is_dead: impl Fn(&str, &Path) -> bool)
     Ok(())
 }
 
-fn encode(position: Position) -> String {
+fn encode_current_file(position: Position) -> String {
     let body = format!("{MAGIC} {} {}", position.index.0, position.term.0);
     format!("{body} {:08x}\n", crc32c::crc32c(body.as_bytes()))
 }
 
-fn decode(text: &str) -> Option<Position> {
+fn decode_current_file(text: &str) -> Option<Position> {
     let (body, sum) = text.strip_suffix('\n')?.rsplit_once(' ')?;
     let numbers = body.strip_prefix(MAGIC)?.strip_prefix(' ')?;
     let (index, term) = numbers.split_once(' ')?;
@@ -166,7 +166,7 @@ fn decode(text: &str) -> Option<Position> {
 mod tests {
     use super::*;
 
-    fn position(index: u64, term: u64) -> Position {
+    fn log_position(index: u64, term: u64) -> Position {
         Position { index: Index(index), term: Term(term) }
     }
 
@@ -194,9 +194,9 @@ mod tests {
 
         fs::create_dir_all(member.join("snap/7-3.recv")).expect("created");
         let path = generations.move_in_snapshot_db(&member.join("snap/7-3.recv"), Index(7)).expect("moved");
-        generations.activate(position(7, 3)).expect("written");
+        generations.activate(log_position(7, 3)).expect("written");
         let live = generations.remove_stale_databases().expect("cleaned");
-        assert_eq!(live, Generation { path: path.clone(), snapshot: Some(position(7, 3)) });
+        assert_eq!(live, Generation { path: path.clone(), snapshot: Some(log_position(7, 3)) });
         assert!(path.exists() && !member.join("db").exists() && member.join("wal").exists());
 
         fs::remove_file(member.join("current")).expect("removed");
@@ -209,13 +209,17 @@ mod tests {
 
     #[test]
     fn damaged_current_file_is_refused() {
-        let good = encode(position(1234, 56));
-        assert_eq!(decode(&good), Some(position(1234, 56)));
+        let good = encode_current_file(log_position(1234, 56));
+        assert_eq!(decode_current_file(&good), Some(log_position(1234, 56)));
         for at in 0..good.len() {
             let mut bad = good.clone().into_bytes();
             bad[at] ^= 1;
-            assert_eq!(String::from_utf8(bad).ok().and_then(|bad| decode(&bad)), None, "byte {at}");
+            assert_eq!(
+                String::from_utf8(bad).ok().and_then(|bad| decode_current_file(&bad)),
+                None,
+                "byte {at}"
+            );
         }
-        assert_eq!(decode(""), None);
+        assert_eq!(decode_current_file(""), None);
     }
 }

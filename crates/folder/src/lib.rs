@@ -207,7 +207,7 @@ pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDir
     create_or_check_dir(path)?;
     refuse_foreign_data(path, &member_dir(path))?;
     nested_data_dir::prepare_inner_data_dir(path)?;
-    let (member, default_log) = (member_dir(path), nested_data_dir::default_wal(path));
+    let (member, default_log) = (member_dir(path), nested_data_dir::default_wal_dir(path));
     let log = log.or(default_log.as_deref());
     create_dir(&member)?;
     let lock = take_lock(path, &member)?;
@@ -335,7 +335,7 @@ fn refuse_foreign_data(path: &Path, member: &Path) -> Result<(), DataDirError> {
         let is_empty_disk =
             ["snap", "wal"].contains(&name.as_str()) && nested_data_dir::is_unused_dir(&member.join(&name));
         let is_harmless =
-            is_empty_disk || name == LOST_AND_FOUND || name == LOCK_FILE || name == temp_format_name();
+            is_empty_disk || name == LOST_AND_FOUND || name == LOCK_FILE || name == temp_format_file_name();
         // Another process may be creating the data right now. It writes the format file before the subdirectories.
         if !is_harmless && !member.join(FORMAT_FILE).exists() {
             return Err(DataDirError::Foreign { path: path.to_owned(), entry: format!("member/{name}") });
@@ -396,7 +396,7 @@ fn read_format(path: &Path, member: &Path) -> Result<Option<u32>, DataDirError> 
     }
 }
 
-fn temp_format_name() -> String {
+fn temp_format_file_name() -> String {
     format!("{FORMAT_FILE}.tmp")
 }
 

@@ -32,7 +32,7 @@ fn inner_data_dir(data_dir: &Path) -> Option<PathBuf> {
 }
 
 /// Where the WAL is wanted if there is an inner data directory, and no `--wal-dir`.
-pub(crate) fn default_wal(data_dir: &Path) -> Option<PathBuf> {
+pub(crate) fn default_wal_dir(data_dir: &Path) -> Option<PathBuf> {
     inner_data_dir(data_dir).map(|_| data_dir.join("member/wal"))
 }
 

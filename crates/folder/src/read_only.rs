@@ -37,7 +37,11 @@ pub fn open_read_only(path: &Path) -> Result<ReadOnlyDataDir, DataDirError> {
     if read_format(path, &member_dir)?.is_none() {
         return Err(absent());
     }
-    Ok(ReadOnlyDataDir { member_dir, default_wal: crate::nested_data_dir::default_wal(path), _lock: lock })
+    Ok(ReadOnlyDataDir {
+        member_dir,
+        default_wal: crate::nested_data_dir::default_wal_dir(path),
+        _lock: lock,
+    })
 }
 
 impl ReadOnlyDataDir {
@@ -53,7 +57,7 @@ impl ReadOnlyDataDir {
 
     /// The directory of the WAL for a start with `wanted` as `--wal-dir`: that one, if the WAL was moved there.
     pub fn find_wal(&self, wanted: Option<&Path>) -> PathBuf {
-        crate::wal_dir::find(&self.member_dir, wanted.or(self.default_wal.as_deref()))
+        crate::wal_dir::find_wal_dir(&self.member_dir, wanted.or(self.default_wal.as_deref()))
     }
 
     /// Whether a WAL was completely created here.

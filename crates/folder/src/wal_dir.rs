@@ -25,7 +25,7 @@ fn converted_wal_dir(at: &Path, wanted: &Path) -> PathBuf {
 }
 
 /// Where the WAL of the directory `member` is, for a start with `wanted` as `--wal-dir`. Changes nothing.
-pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
+pub(crate) fn find_wal_dir(member: &Path, wanted: Option<&Path>) -> PathBuf {
     let at = member.join("wal");
     let has_moved = |wanted: &PathBuf| {
         let is_own_folder = !at.is_symlink() && !is_empty_dir(&at).unwrap_or(true);
@@ -42,7 +42,7 @@ pub(crate) fn find(member: &Path, wanted: Option<&Path>) -> PathBuf {
 
 /// Creates or links the directory of the WAL, and locks it.
 pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<File, DataDirError> {
-    let (at, wal_dir) = (member.join("wal"), find(member, wanted));
+    let (at, wal_dir) = (member.join("wal"), find_wal_dir(member, wanted));
     refuse_copied_data_dir(path, member, &wal_dir)?;
     let had_wal = member.join(WAL_MARKER).exists();
     if wal_dir != at {
@@ -55,7 +55,11 @@ pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<
     } else if let Some(wanted) = wanted {
         // A restore leaves a WAL, but not its marker file.
         let is_begun = had_wal || wal::read_identity(&at).is_some();
-        link(&at, &if is_begun { converted_wal_dir(&at, wanted) } else { wanted.to_owned() }, had_wal)?;
+        symlink_wal_dir(
+            &at,
+            &if is_begun { converted_wal_dir(&at, wanted) } else { wanted.to_owned() },
+            had_wal,
+        )?;
     }
     create_dir(&at)?;
     if had_wal && is_empty_dir(&at).map_err(io_error("read the directory", &at))? {
@@ -86,7 +90,7 @@ fn refuse_copied_data_dir(path: &Path, member: &Path, wal_dir: &Path) -> Result<
 }
 
 /// Makes `at` a link to the directory for a new WAL, unless it already is.
-fn link(at: &Path, wal_dir: &Path, had_wal: bool) -> Result<(), DataDirError> {
+fn symlink_wal_dir(at: &Path, wal_dir: &Path, had_wal: bool) -> Result<(), DataDirError> {
     create_dir_synced(wal_dir)?;
     let wanted = wal_dir.canonicalize().map_err(io_error("find the directory", wal_dir))?;
     if let Ok(found) = at.canonicalize() {

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::{Arg, Command};
 
 /// Moves the names of the command before its own flags. Words that make no sense are left to clap, which reports them.
-pub(crate) fn subcommands_first(root: &Command, words: Vec<OsString>) -> Vec<OsString> {
+pub(crate) fn move_subcommands_first(root: &Command, words: Vec<OsString>) -> Vec<OsString> {
     let (mut command, mut globals, mut names, mut flags) = (root, Vec::new(), Vec::new(), Vec::new());
     let mut rest = words.iter();
     while command.has_subcommands() {
@@ -57,7 +57,7 @@ fn classify_flag(root: &Command, command: &Command, flag: &str, next: &str) -> O
             .get_short()
             .is_some_and(|short| name.strip_prefix('-') == Some(short.encode_utf8(&mut [0; 4]))),
     };
-    let own = root.get_arguments().find(is_match).map(needs_value);
+    let own = root.get_arguments().find(is_match).map(flag_needs_value);
     let needs_value = own.or_else(|| needs_value_in_subcommands(command, &is_match))?;
     // Some commands have a flag with a value where others have a switch, such as `--prefix`.
     let is_switch = own.is_none()
@@ -69,23 +69,23 @@ fn classify_flag(root: &Command, command: &Command, flag: &str, next: &str) -> O
 
 /// Whether the flag needs a value in any command from `command` on that has it.
 fn needs_value_in_subcommands(command: &Command, is_match: &impl Fn(&&Arg) -> bool) -> Option<bool> {
-    let own = command.get_arguments().find(is_match).map(needs_value);
+    let own = command.get_arguments().find(is_match).map(flag_needs_value);
     command.get_subcommands().map(|inner| needs_value_in_subcommands(inner, is_match)).fold(own, Option::max)
 }
 
 /// Boolean flags can have a value, but only after `=`.
-fn needs_value(arg: &Arg) -> bool {
+fn flag_needs_value(arg: &Arg) -> bool {
     arg.get_action().takes_values() && !arg.is_require_equals_set()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command_line::command;
+    use crate::command_line::build_command;
 
     #[test]
     fn subcommands_move_before_their_flags() {
-        let root = command("etcdctl");
+        let root = build_command("etcdctl");
         for (typed, expected) in [
             ("--data-dir new snapshot restore a.db", "snapshot restore --data-dir new a.db"),
             ("--data-dir=new snap --name=n restore a.db", "snap restore --data-dir=new --name=n a.db"),
@@ -101,7 +101,7 @@ mod tests {
             ("", ""),
         ] {
             let words = typed.split_whitespace().map(OsString::from).collect();
-            let found = subcommands_first(&root, words);
+            let found = move_subcommands_first(&root, words);
             assert_eq!(found, expected.split_whitespace().map(OsString::from).collect::<Vec<_>>(), "{typed}");
         }
     }

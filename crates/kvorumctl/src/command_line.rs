@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::{ColorChoice, Command, CommandFactory as _, Parser};
 
 use crate::commands::CliCommand;
-use crate::flags::{GlobalFlags, with_go_flags};
+use crate::flags::{GlobalFlags, with_go_bool_flags};
 use crate::help::with_help;
 
 /// The command line of `kvorumctl`.
@@ -25,27 +25,28 @@ pub(crate) struct CommandLine {
 }
 
 /// The complete command line. Boolean flags accept `=true` and `=false`, as in Go.
-pub(crate) fn command(name: &str) -> Command {
+pub(crate) fn build_command(name: &str) -> Command {
     let root = CommandLine::command().name(name.to_owned()).bin_name(name.to_owned());
     let help = main_help(&root, name);
-    let root = with_go_flags(root).help_template(help);
-    if name == "kvorumctl" { root } else { root.mut_subcommands(|inner| with_examples(inner, name)) }
+    let root = with_go_bool_flags(root).help_template(help);
+    if name == "kvorumctl" { root } else { root.mut_subcommands(|inner| adapt_help_examples(inner, name)) }
 }
 
 /// Adapts the examples to the program name. Contexts only exist in `kvorumctl`.
-pub(crate) fn with_examples(command: Command, name: &str) -> Command {
+pub(crate) fn adapt_help_examples(command: Command, name: &str) -> Command {
     let named = |text: String| text.replace("kvorumctl ", &format!("{name} "));
     let command = match command.get_after_help().map(ToString::to_string) {
         Some(text) if command.get_name() != "context" => command.after_help(named(text)),
         _ => command,
     };
-    command.mut_subcommands(|inner| with_examples(inner, name))
+    command.mut_subcommands(|inner| adapt_help_examples(inner, name))
 }
 
 /// The command line for users: the help of a command omits the flags that all commands share.
-pub(crate) fn user_command(name: &str) -> Command {
+pub(crate) fn command_with_user_help(name: &str) -> Command {
     let more = format!("`{name} options` lists the flags that all commands share.");
-    let root = command(name).color(ColorChoice::Never).override_usage(format!("{name} [OPTIONS] COMMAND"));
+    let root =
+        build_command(name).color(ColorChoice::Never).override_usage(format!("{name} [OPTIONS] COMMAND"));
     let root = root.mut_args(|arg| if arg.is_global_set() { arg.hide(true) } else { arg });
     root.mut_subcommands(|inner| {
         let path = format!("{name} {}", inner.get_name());

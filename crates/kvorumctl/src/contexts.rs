@@ -22,7 +22,7 @@ pub(crate) struct Contexts {
 }
 
 /// The path of the file.
-pub(crate) fn path(environment: &BTreeMap<String, String>) -> Option<PathBuf> {
+pub(crate) fn contexts_file_path(environment: &BTreeMap<String, String>) -> Option<PathBuf> {
     let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     variable("KVORUMCTL_CONTEXTS").or_else(|| {
         let dir = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?;
@@ -55,12 +55,12 @@ impl Contexts {
         for (name, flags) in object(&file["contexts"], "\"contexts\"")? {
             let mut texts = BTreeMap::new();
             for (flag, value) in object(&flags, &format!("the context {name:?}"))? {
-                let text = flag_text(&value, &format!("{flag:?} of the context {name:?}"))?;
+                let text = flag_value_from_json(&value, &format!("{flag:?} of the context {name:?}"))?;
                 texts.extend(text.map(|text| (flag, text)));
             }
             all.insert(name, texts);
         }
-        Ok(Self { current: flag_text(&file["current"], "\"current\"")?, all })
+        Ok(Self { current: flag_value_from_json(&file["current"], "\"current\"")?, all })
     }
 
     /// Replaces the file atomically.
@@ -91,7 +91,7 @@ impl Contexts {
 }
 
 /// A value as it would be given on the command line; `None` for null.
-fn flag_text(value: &Value, what: &str) -> Result<Option<String>, String> {
+fn flag_value_from_json(value: &Value, what: &str) -> Result<Option<String>, String> {
     let invalid = || format!("{what} must be a string, a number, a boolean or a list of strings");
     Ok(Some(match value {
         Value::Null => return Ok(None),
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn edited_file_is_read_completely_or_refused() {
+    fn hand_edited_contexts_file_is_read_fully_or_refused() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("contexts.json");
         let text = "\u{feff}{\"contexts\": {\"a\":\r\n{\"endpoints\": [\"a:1\", \"b:2\"], \"insecure-transport\": false}}}";
@@ -132,7 +132,7 @@ mod tests {
     fn contexts_path_follows_environment() {
         let at = |variables: &[(&str, &str)]| {
             let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            path(&variables.collect()).map(|path| path.display().to_string())
+            contexts_file_path(&variables.collect()).map(|path| path.display().to_string())
         };
         assert_eq!(at(&[("HOME", "/h")]).as_deref(), Some("/h/.config/kvorumctl/contexts.json"));
         assert_eq!(

@@ -18,16 +18,16 @@ use crate::error::CliError;
 pub(crate) const PREFIXES: [&str; 2] = ["KVORUMCTL_", "ETCDCTL_"];
 
 /// The arguments that the variables add to the command line, right after the program name.
-pub(crate) fn args_from_variables(
+pub(crate) fn args_from_env_vars(
     command: &Command,
     matches: &ArgMatches,
     environment: &BTreeMap<String, String>,
 ) -> Result<Vec<String>, CliError> {
-    check_version(environment)?;
+    check_etcdctl_api_version(environment)?;
     let mut words = Vec::new();
     for arg in command.get_arguments() {
         let Some(flag) = arg.get_long().filter(|_| arg.is_global_set()) else { continue };
-        let Some((variable, value)) = flag_variable(flag, environment) else { continue };
+        let Some((variable, value)) = env_var_for_flag(flag, environment) else { continue };
         if global_flag_source(matches, arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
             return Err(CliError::general(format!(
                 "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag (either \
@@ -44,7 +44,7 @@ pub(crate) fn args_from_variables(
 }
 
 /// The variable for a flag, with its value.
-fn flag_variable<'e>(
+fn env_var_for_flag<'e>(
     flag: &str,
     environment: &'e BTreeMap<String, String>,
 ) -> Option<(&'e String, &'e String)> {
@@ -100,7 +100,7 @@ pub(crate) fn context_args(
     }
     // Otherwise, a command that names a cluster could change another one.
     if let Some(name) = given.get("context")
-        && let Some(variable) = endpoint_flags.iter().find_map(|flag| flag_variable(flag, environment))
+        && let Some(variable) = endpoint_flags.iter().find_map(|flag| env_var_for_flag(flag, environment))
     {
         return Err(CliError::general(format!(
             "conflicting environment variable {:?} names other endpoints than --context={name} (either unset it or leave \
@@ -108,7 +108,7 @@ pub(crate) fn context_args(
             variable.0
         )));
     }
-    let Some(path) = contexts::path(environment) else { return Ok(Vec::new()) };
+    let Some(path) = contexts::contexts_file_path(environment) else { return Ok(Vec::new()) };
     // After `sudo -u`, HOME may still be that of another user.
     let is_hidden = || File::open(&path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if named.is_none() && is_hidden() {
@@ -128,7 +128,7 @@ pub(crate) fn context_args(
 }
 
 /// Checks `ETCDCTL_API`. The client for version 2 is a separate command line.
-fn check_version(environment: &BTreeMap<String, String>) -> Result<(), CliError> {
+fn check_etcdctl_api_version(environment: &BTreeMap<String, String>) -> Result<(), CliError> {
     match environment.get("ETCDCTL_API").map(String::as_str) {
         None | Some("" | "3") => Ok(()),
         Some(other) => Err(CliError::general(format!("unsupported API version: {other}"))),

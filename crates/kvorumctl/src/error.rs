@@ -65,7 +65,7 @@ impl CliError {
     }
 
     /// Embeds the message in a sentence, in place of `{}`.
-    pub(crate) fn wrap(self, sentence: &str) -> Self {
+    pub(crate) fn wrap_message(self, sentence: &str) -> Self {
         let text = self.text.map(|text| sentence.replacen("{}", &text, 1));
         Self { text, ..self }
     }
@@ -96,7 +96,7 @@ impl From<ClientError> for CliError {
         if matches!(error, ClientError::Deadline { may_have_happened: true, .. }) {
             details.push("the request may have been executed".to_owned());
         }
-        details.extend(hint(&error, &text).map(|hint| format!("hint: {hint}")));
+        details.extend(hint_for_error(&error, &text).map(|hint| format!("hint: {hint}")));
         Self { status, text: Some(text), details }
     }
 }
@@ -144,7 +144,7 @@ fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
 }
 
 /// A hint for solving the problem.
-fn hint(error: &ClientError, text: &str) -> Option<&'static str> {
+fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
     const HINTS: [(&str, &str); 11] = [
         (NO_CLIENT_PORT, PEER_PORT_HINT),
         (

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::arg_order::subcommands_first;
-use crate::command_line::with_examples;
+use crate::arg_order::move_subcommands_first;
+use crate::command_line::adapt_help_examples;
 use crate::commands::cluster::migrate;
 use crate::commands::local::completion;
 use crate::commands::local::version;
@@ -18,11 +18,11 @@ use crate::commands::maintenance::defrag;
 use crate::commands::maintenance::hashkv;
 use crate::commands::maintenance::snapshot;
 use crate::error::{CliError, CliResult};
-use crate::flags::with_go_flags;
+use crate::flags::with_go_bool_flags;
 use crate::help::with_help;
-use crate::invocation::{Invocation, block_on, print_details_first};
+use crate::invocation::{Invocation, block_on, print_error_details_first};
 use crate::output::Output;
-use crate::usage::help_or_error;
+use crate::usage::print_help_or_fail;
 
 /// The program name that selects this tool.
 pub(crate) const NAME: &str = "etcdutl";
@@ -39,48 +39,48 @@ struct CommandLine {
     #[arg(short = 'w', long, global = true, default_value = "simple", value_name = "FORM")]
     write_out: String,
     #[command(subcommand)]
-    action: UtlCommand,
+    action: EtcdutlCommand,
 }
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-enum UtlCommand {
+enum EtcdutlCommand {
     /// Check and restore snapshots.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Print the hash of the keys in a snapshot.
-    Hashkv(hashkv::HashKv),
+    Hashkv(hashkv::HashKvArgs),
     /// Copy the data folder of a member.
-    Backup(backup::Backup),
+    Backup(backup::BackupArgs),
     /// Prepare a data folder for another version.
-    Migrate(Migrate),
+    Migrate(MigrateArgs),
     /// Return free space of a stopped member's database to the disk.
-    Defrag(Defrag),
+    Defrag(DefragArgs),
     /// Print a completion script for a shell.
-    Completion(completion::Completion),
+    Completion(completion::CompletionArgs),
     /// Print the version.
-    Version(version::Version),
+    Version(version::VersionArgs),
 }
 
 #[derive(Debug, Subcommand)]
 enum SnapshotCommand {
     /// Check a snapshot file and summarize its content.
-    Status(snapshot::status::Status),
+    Status(snapshot::status::StatusArgs),
     /// Create a member's data folder from a snapshot.
-    Restore(Box<snapshot::restore::Restore>),
+    Restore(Box<snapshot::restore::RestoreArgs>),
     /// Only prints an error, since this must be done with `etcdctl snapshot save`.
     #[command(hide = true)]
-    Save(Save),
+    Save(SaveArgs),
 }
 
 #[derive(Debug, Args)]
-struct Save {
+struct SaveArgs {
     #[arg(hide = true)]
     _args: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-struct Migrate {
+struct MigrateArgs {
     /// Data folder of a stopped member.
     #[arg(long, value_name = "FOLDER")]
     data_dir: PathBuf,
@@ -93,14 +93,14 @@ struct Migrate {
 }
 
 #[derive(Debug, Args)]
-struct Defrag {
+struct DefragArgs {
     /// Data folder of a stopped member.
     #[arg(long, value_name = "FOLDER")]
     data_dir: PathBuf,
 }
 
 /// The command line. Directories that etcdctl does not require are required here.
-fn command() -> Command {
+fn build_command() -> Command {
     let needs = |inner: Command, flags: &'static [&'static str]| {
         flags.iter().fold(inner, |inner, flag| inner.mut_arg(flag, |arg| arg.required(true)))
     };
@@ -109,26 +109,26 @@ fn command() -> Command {
         .mut_subcommand("snapshot", |inner| {
             inner.mut_subcommand("restore", |inner| needs(inner, &["data_dir"]))
         });
-    with_go_flags(root).mut_subcommands(|inner| with_examples(inner, NAME))
+    with_go_bool_flags(root).mut_subcommands(|inner| adapt_help_examples(inner, NAME))
 }
 
 /// Runs a command.
 pub(crate) fn run(invocation: &Invocation) -> CliResult {
     let more = "-w selects the output format. To talk to running members, use etcdctl.";
-    let mut root = with_help(command(), NAME, more);
-    let words = subcommands_first(&root, invocation.arguments.iter().skip(1).cloned().collect());
+    let mut root = with_help(build_command(), NAME, more);
+    let words = move_subcommands_first(&root, invocation.arguments.iter().skip(1).cloned().collect());
     let words = std::iter::once(OsString::from(NAME)).chain(words);
     let parsed =
         root.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
     let parsed = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return help_or_error::<()>(&root, &error).map(drop),
+        Err(error) => return print_help_or_fail::<()>(&root, &error).map(drop),
     };
     let output = Output::new(&parsed.write_out, false)?;
-    block_on(parsed.action.run(output)).map_err(print_details_first)
+    block_on(parsed.action.run(output)).map_err(print_error_details_first)
 }
 
-impl UtlCommand {
+impl EtcdutlCommand {
     async fn run(self, output: Output) -> CliResult {
         match self {
             Self::Snapshot(SnapshotCommand::Status(inner)) => inner.run(output).await,
@@ -138,10 +138,12 @@ impl UtlCommand {
             }
             Self::Hashkv(inner) => inner.run(output).await,
             Self::Backup(inner) => inner.run().await,
-            Self::Migrate(inner) => migrate::version::check_target(&inner.target_version, &inner.data_dir),
+            Self::Migrate(inner) => {
+                migrate::version::check_target_version(&inner.target_version, &inner.data_dir)
+            }
             Self::Defrag(inner) => defrag::run_offline(inner.data_dir).await,
-            Self::Completion(inner) => inner.run(command()),
-            Self::Version(_) => version::Version::run(NAME),
+            Self::Completion(inner) => inner.run(build_command()),
+            Self::Version(_) => version::VersionArgs::run(NAME),
         }
     }
 }

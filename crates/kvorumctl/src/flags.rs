@@ -98,7 +98,7 @@ impl GlobalFlags {
 }
 
 /// Makes boolean flags accept `=true` and `=false`, as in Go.
-pub(crate) fn with_go_flags(command: Command) -> Command {
+pub(crate) fn with_go_bool_flags(command: Command) -> Command {
     let command = command.mut_args(|arg: Arg| {
         if !matches!(arg.get_action(), ArgAction::SetTrue) {
             return arg;
@@ -114,7 +114,7 @@ pub(crate) fn with_go_flags(command: Command) -> Command {
             .value_name("BOOL")
     });
     // If a flag is repeated, the last value is used; values of list flags are collected.
-    command.infer_subcommands(true).args_override_self(true).mut_subcommands(with_go_flags)
+    command.infer_subcommands(true).args_override_self(true).mut_subcommands(with_go_bool_flags)
 }
 
 /// Parses a boolean like Go.

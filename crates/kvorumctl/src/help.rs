@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ColorChoice, Command};
 
 use crate::error::CliResult;
-use crate::output::{columns, eprint_text, print, wrap_words};
+use crate::output::{eprint_text, print, terminal_width, wrap_words};
 
 /// The maximum width of help texts, also on wider terminals.
 pub(crate) const COLUMNS_MAX: usize = 100;
@@ -25,7 +25,7 @@ pub(crate) fn with_help(command: Command, path: &str, more: &str) -> Command {
         [&[path.to_owned(), "[OPTIONS]".to_owned()], notations.as_slice()].concat().join(" ")
     };
     let explained = arguments.iter().zip(&notations).filter_map(|(argument, notation)| {
-        Some(wrap_words(&format!("  {notation}  "), &argument.get_help()?.to_string(), width()))
+        Some(wrap_words(&format!("  {notation}  "), &argument.get_help()?.to_string(), help_width()))
     });
     let explained = explained.collect::<String>();
     let explained = if explained.is_empty() { explained } else { format!("Arguments:\n{explained}\n") };
@@ -43,8 +43,8 @@ pub(crate) fn with_help(command: Command, path: &str, more: &str) -> Command {
         })
 }
 
-fn width() -> usize {
-    columns(std::env::var("COLUMNS").ok().as_deref(), io::stdout()).min(COLUMNS_MAX)
+fn help_width() -> usize {
+    terminal_width(std::env::var("COLUMNS").ok().as_deref(), io::stdout()).min(COLUMNS_MAX)
 }
 
 /// The notation of the arguments, such as `KEY [RANGE_END]`. For a list of arguments this is its value name.
@@ -62,7 +62,7 @@ fn argument_syntax(argument: &Arg) -> String {
 
 /// Prints the help if `error` contains one: on stdout if it was requested, otherwise on stderr. `None` for other
 /// errors.
-pub(crate) fn print_if_help(error: &clap::Error) -> Option<CliResult> {
+pub(crate) fn print_if_help_error(error: &clap::Error) -> Option<CliResult> {
     let text = strip_bool_values(&error.render().to_string());
     match error.kind() {
         ErrorKind::DisplayHelp => Some(print(text.as_bytes())),

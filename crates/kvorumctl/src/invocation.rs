@@ -16,7 +16,7 @@ pub struct Invocation {
 }
 
 /// etcd's tools end their output with the error, so under their names the details are printed at once.
-pub(crate) fn print_details_first(mut failure: CliError) -> CliError {
+pub(crate) fn print_error_details_first(mut failure: CliError) -> CliError {
     if etcdctl_compat::is_active() {
         for detail in std::mem::take(&mut failure.details) {
             eprint_line(&detail);

@@ -8,15 +8,15 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, FromArgMatches as _};
 
-use crate::arg_order::subcommands_first;
-use crate::command_line::{CommandLine, command, user_command};
+use crate::arg_order::move_subcommands_first;
+use crate::command_line::{CommandLine, build_command, command_with_user_help};
 use crate::environment;
 use crate::error::{CliError, CliResult, exit};
 use crate::etcdutl;
-use crate::invocation::{block_on, print_details_first};
-use crate::output::{columns, etcdctl_compat, wrap_words};
+use crate::invocation::{block_on, print_error_details_first};
+use crate::output::{etcdctl_compat, terminal_width, wrap_words};
 use crate::session::Session;
-use crate::usage::help_or_error;
+use crate::usage::print_help_or_fail;
 use crate::v2;
 
 #[doc(hidden)]
@@ -52,12 +52,12 @@ fn dispatch(invocation: Invocation) -> CliResult {
     }
     if name == NAMES[0] && invocation.arguments.get(1).is_some_and(|word| word == "--version" || word == "-V")
     {
-        return crate::commands::local::version::Version::run(name);
+        return crate::commands::local::version::VersionArgs::run(name);
     }
     if invocation.environment.get("ETCDCTL_API").is_some_and(|version| version == "2") {
         return v2::run(name, &invocation);
     }
-    let Some((parsed, given, command_path)) = parse(name, &invocation)? else { return Ok(()) };
+    let Some((parsed, given, command_path)) = parse_command_line(name, &invocation)? else { return Ok(()) };
     let done = block_on(async {
         let globals = if parsed.action.needs_cluster() {
             parsed.globals
@@ -65,40 +65,40 @@ fn dispatch(invocation: Invocation) -> CliResult {
             parsed.globals.without_connection_flags()
         };
         let session = Session::open(name, globals, invocation.environment, given).await?;
-        Box::pin(parsed.action.run(&session, command)).await
+        Box::pin(parsed.action.run(&session, build_command)).await
     });
     done.map_err(|mut failure| {
         if failure.status == exit::BAD_ARGUMENTS && failure.details.is_empty() {
             failure.details.push(format!("hint: see `{command_path} --help`"));
         }
-        print_details_first(failure)
+        print_error_details_first(failure)
     })
 }
 
 /// Parses the command line, including variables. Returns the command and its name, or `None` if only help was
 /// requested.
-fn parse(
+fn parse_command_line(
     name: &'static str,
     invocation: &Invocation,
 ) -> Result<Option<(CommandLine, ExplicitFlags, String)>, CliError> {
-    let mut root = user_command(name);
-    let words = subcommands_first(&root, invocation.arguments.iter().skip(1).cloned().collect());
+    let mut root = command_with_user_help(name);
+    let words = move_subcommands_first(&root, invocation.arguments.iter().skip(1).cloned().collect());
     let call = |more: &[String]| -> Vec<OsString> {
         let more = more.iter().map(OsString::from);
         std::iter::once(OsString::from(name)).chain(more).chain(words.iter().cloned()).collect()
     };
     let matches = match root.try_get_matches_from_mut(call(&[])) {
         Ok(matches) => matches,
-        Err(error) => return help_or_error(&root, &error),
+        Err(error) => return print_help_or_fail(&root, &error),
     };
-    let mut more = environment::args_from_variables(&root, &matches, &invocation.environment)?;
+    let mut more = environment::args_from_env_vars(&root, &matches, &invocation.environment)?;
     let given = environment::explicit_flags(&root, &matches);
     if name == NAMES[0] && !matches!(matches.subcommand_name(), Some("context" | "completion" | "man")) {
         more.extend(environment::context_args(&root, &given, &more, &invocation.environment)?);
     }
     let matches: ArgMatches = match root.try_get_matches_from_mut(call(&more)) {
         Ok(matches) => matches,
-        Err(error) => return help_or_error(&root, &error),
+        Err(error) => return print_help_or_fail(&root, &error),
     };
     let (mut command_path, mut inner) = (name.to_owned(), &matches);
     while let Some((next, deeper)) = inner.subcommand() {
@@ -106,7 +106,7 @@ fn parse(
     }
     match CommandLine::from_arg_matches(&matches) {
         Ok(parsed) => Ok(Some((parsed, given, command_path))),
-        Err(error) => help_or_error(&root, &error),
+        Err(error) => print_help_or_fail(&root, &error),
     }
 }
 
@@ -115,7 +115,7 @@ fn style_for_terminal(lines: &str) -> String {
     if !io::stderr().is_terminal() || etcdctl_compat::is_active() {
         return lines.to_owned();
     }
-    let width = columns(std::env::var("COLUMNS").ok().as_deref(), io::stderr());
+    let width = terminal_width(std::env::var("COLUMNS").ok().as_deref(), io::stderr());
     let fit = |line: &str| match line.strip_prefix("hint: ") {
         Some(words) => wrap_words("hint: ", words, width),
         None => format!("{line}\n"),

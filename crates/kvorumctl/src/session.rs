@@ -10,7 +10,7 @@ use client::{Call, Client, Config, Credentials, Endpoint, Tls, TlsFiles};
 use crate::environment;
 use crate::error::{CliError, CliResult, exit};
 use crate::flags::GlobalFlags;
-use crate::output::{Output, Printable, columns, eprint_line};
+use crate::output::{Output, Printable, eprint_line, terminal_width};
 
 /// The default timeout of short commands.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ impl Session {
         let output = Output::new(&globals.write_out, globals.hex)?;
         let discovered = discover_endpoints(&globals).await?;
         let endpoints = discovered.as_ref().unwrap_or(&globals.endpoints);
-        let config = config(&globals, endpoints.iter().map(String::as_str))?;
+        let config = client_config(&globals, endpoints.iter().map(String::as_str))?;
         if globals.debug {
             config.endpoints.iter().for_each(|endpoint| eprint_line(&format!("endpoint: {endpoint}")));
         }
@@ -79,12 +79,12 @@ impl Session {
 
     /// The width for output in columns.
     pub(crate) fn terminal_width(&self) -> usize {
-        columns(self.environment.get("COLUMNS").map(String::as_str), io::stdout())
+        terminal_width(self.environment.get("COLUMNS").map(String::as_str), io::stdout())
     }
 
     /// The path of the file with the contexts.
     pub(crate) fn contexts_path(&self) -> Option<PathBuf> {
-        crate::contexts::path(&self.environment)
+        crate::contexts::contexts_file_path(&self.environment)
     }
 
     /// Prints a result in the selected format.
@@ -94,7 +94,7 @@ impl Session {
 }
 
 /// The client configuration from the global flags.
-pub(crate) fn config<'a>(
+pub(crate) fn client_config<'a>(
     globals: &GlobalFlags,
     endpoints: impl Iterator<Item = &'a str>,
 ) -> Result<Config, CliError> {

@@ -6,11 +6,11 @@ use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::error::{CliError, exit};
-use crate::help::print_if_help;
+use crate::help::print_if_help_error;
 
 /// Prints help if it was requested; otherwise returns the error.
-pub(crate) fn help_or_error<T>(root: &Command, error: &clap::Error) -> Result<Option<T>, CliError> {
-    match print_if_help(error) {
+pub(crate) fn print_help_or_fail<T>(root: &Command, error: &clap::Error) -> Result<Option<T>, CliError> {
+    match print_if_help_error(error) {
         Some(done) => done.map(|()| None),
         None => Err(usage_error(root, error)),
     }
@@ -54,7 +54,7 @@ pub(crate) fn usage_error(root: &Command, error: &clap::Error) -> CliError {
         }
         _ => error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned(),
     };
-    let hint = match suggestions(root, error).as_slice() {
+    let hint = match suggest_alternatives(root, error).as_slice() {
         [] => format!("hint: see `{} --help`", failed_command(error).unwrap_or_else(|| name.to_owned())),
         known => format!("hint: did you mean {}?", known.join(" or ")),
     };
@@ -62,7 +62,7 @@ pub(crate) fn usage_error(root: &Command, error: &clap::Error) -> CliError {
 }
 
 /// The commands or flags that an unknown one may stand for.
-fn suggestions(root: &Command, error: &clap::Error) -> Vec<String> {
+fn suggest_alternatives(root: &Command, error: &clap::Error) -> Vec<String> {
     const SYNONYMS: [(&str, &str); 6] = [
         ("delete", "del"),
         ("rm", "del"),

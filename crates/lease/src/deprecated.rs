@@ -3,12 +3,12 @@
 use types::v2::Timestamp;
 use types::{LeaseId, Term};
 
-use crate::{BatchLimit, Checkpoint, LeaseInfo, LeaseRef, Leases, Lessor, OpenError};
+use crate::{Checkpoint, ExpiryBatchLimit, LeaseInfo, LeaseRef, Leases, Lessor, OpenError};
 
 #[deprecated(note = "use `LeaseRef`")]
 pub type Ending = LeaseRef;
-#[deprecated(note = "use `BatchLimit`")]
-pub type Portion = BatchLimit;
+#[deprecated(note = "use `ExpiryBatchLimit`")]
+pub type Portion = ExpiryBatchLimit;
 #[deprecated(note = "use `LeaseInfo`")]
 pub type Terms = LeaseInfo;
 #[deprecated(note = "use `LeaseError`")]
@@ -67,7 +67,7 @@ impl Lessor {
     pub fn due(
         &mut self,
         now_ms: u64,
-        limit: BatchLimit,
+        limit: ExpiryBatchLimit,
         keys: impl FnMut(LeaseId) -> usize,
     ) -> Vec<LeaseRef> {
         self.take_expired(now_ms, limit, keys)

@@ -59,7 +59,7 @@ pub enum RenewalResult {
 
 /// The limits of one batch of expired leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BatchLimit {
+pub struct ExpiryBatchLimit {
     /// The maximum number of leases.
     pub leases_max: usize,
     /// The maximum number of keys that end with them. A lease with more keys gets a batch of its own.
@@ -143,7 +143,7 @@ impl Lessor {
             self.clear();
             if leader_term.is_some() {
                 for (id, info) in list() {
-                    self.track(id, &info, now_ms, info.remaining_ttl());
+                    self.track_lease(id, &info, now_ms, info.remaining_ttl());
                 }
             }
         } else if self.stalled_ms > 0 && !is_lagging {
@@ -163,7 +163,7 @@ impl Lessor {
         for (id, entry) in &mut self.leases {
             if let Some(deadline) = entry.deadline {
                 let before = entry.ends_ms;
-                entry.ends_ms = deadline_ms(deadline, wall_at_zero_ms, now_ms);
+                entry.ends_ms = deadline_to_monotonic_ms(deadline, wall_at_zero_ms, now_ms);
                 // If it ends later, it is queued again when it is checked.
                 if entry.ends_ms < before {
                     self.expiries.push(Reverse((entry.ends_ms, *id, entry.born)));
@@ -180,7 +180,7 @@ impl Lessor {
     /// Adds a lease that was granted.
     pub fn on_lease_granted(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64) {
         if self.term.is_some() && self.leases.get(&id).is_none_or(|entry| entry.born < info.born) {
-            self.track(id, info, now_ms, info.ttl);
+            self.track_lease(id, info, now_ms, info.ttl);
         }
     }
 
@@ -232,7 +232,7 @@ impl Lessor {
     pub fn take_expired(
         &mut self,
         now_ms: u64,
-        limit: BatchLimit,
+        limit: ExpiryBatchLimit,
         mut keys: impl FnMut(LeaseId) -> usize,
     ) -> Vec<LeaseRef> {
         let mut due = Vec::new();
@@ -302,10 +302,10 @@ impl Lessor {
         checkpoints
     }
 
-    fn track(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64, remaining_ttl: i64) {
+    fn track_lease(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64, remaining_ttl: i64) {
         let LeaseInfo { ttl, remaining, born, deadline } = *info;
         let ends_ms = match deadline {
-            Some(deadline) => deadline_ms(deadline, self.wall_at_zero_ms, now_ms),
+            Some(deadline) => deadline_to_monotonic_ms(deadline, self.wall_at_zero_ms, now_ms),
             None => expiry_ms(now_ms, remaining_ttl),
         };
         let checkpointed = remaining > 0;
@@ -351,7 +351,7 @@ fn prune_revoked(queue: &mut ExpiryQueue, leases: &HashMap<LeaseId, TrackedLease
 }
 
 /// A deadline by the monotonic clock, rounded up, so that no lease ends too early.
-fn deadline_ms(deadline: Timestamp, wall_at_zero_ms: i64, now_ms: u64) -> u64 {
+fn deadline_to_monotonic_ms(deadline: Timestamp, wall_at_zero_ms: i64, now_ms: u64) -> u64 {
     let at_ms = (deadline.0 / NS_PER_MS).saturating_add(1).saturating_sub(wall_at_zero_ms);
     u64::try_from(at_ms).unwrap_or(0).max(now_ms)
 }

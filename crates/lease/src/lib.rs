@@ -18,5 +18,5 @@ mod tests;
 
 #[doc(hidden)]
 pub use deprecated::*;
-pub use lessor::{BatchLimit, Checkpoint, LeaseRef, Lessor, RenewalResult, STALL_MS};
+pub use lessor::{Checkpoint, ExpiryBatchLimit, LeaseRef, Lessor, RenewalResult, STALL_MS};
 pub use table::{LEASES_MAX, LeaseError, LeaseInfo, Leases, OpenError, TTL_MAX_SECONDS};

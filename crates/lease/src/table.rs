@@ -206,7 +206,7 @@ impl Leases {
     }
 
     /// Makes all leases count as granted at `born`, the beginning of a new log, and stages their rows.
-    pub fn apply_rebase(&self, born: Index, batch: &mut Batch<'_>) {
+    pub fn apply_log_reset(&self, born: Index, batch: &mut Batch<'_>) {
         for (id, lease) in self.table.write().iter_mut() {
             lease.info.born = born;
             stage_lease_row(*id, &lease.info, batch);

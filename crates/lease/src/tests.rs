@@ -8,20 +8,20 @@ use types::{Index, LeaseId, Term};
 
 use super::*;
 
-const LIMIT: BatchLimit = BatchLimit { leases_max: 100, keys_max: 100 };
+const LIMIT: ExpiryBatchLimit = ExpiryBatchLimit { leases_max: 100, keys_max: 100 };
 
 fn lease_info(ttl: i64, born: u64) -> LeaseInfo {
     LeaseInfo { ttl, remaining: 0, born: Index(born), deadline: None }
 }
 
-fn store(path: &str, options: &Options) -> Store {
+fn open_store(path: &str, options: &Options) -> Store {
     Store::open(Path::new(path), options).expect("open")
 }
 
 #[test]
 fn granted_leases_survive_restart() {
     let options = Options::in_memory();
-    let store = self::store("/leases", &options);
+    let store = self::open_store("/leases", &options);
     let leases = Leases::open(&store).expect("open");
     let mut batch = store.batch();
     for (id, ttl) in [(7, 10), (-7, 20), (i64::MAX, TTL_MAX_SECONDS), (i64::MIN, 2)] {
@@ -48,7 +48,7 @@ fn granted_leases_survive_restart() {
     assert_eq!(leases.list(), expect);
     store.flush().expect("flush");
     store.close();
-    let leases = Leases::open(&self::store("/leases", &options)).expect("open");
+    let leases = Leases::open(&self::open_store("/leases", &options)).expect("open");
     assert_eq!(leases.list(), expect);
     leases.attach_recovered_key(LeaseId(7), b"a").expect("it is there");
     let error = leases.attach_recovered_key(LeaseId(8), b"a\0").expect_err("it is not there");
@@ -60,7 +60,7 @@ fn granted_leases_survive_restart() {
 
 #[test]
 fn grant_errors_come_in_the_order_of_etcd() {
-    let store = self::store("/refused", &Options::in_memory());
+    let store = self::open_store("/refused", &Options::in_memory());
     let leases = Leases::open(&store).expect("open");
     let mut batch = store.batch();
     let mut grant = |id, ttl| leases.apply_grant(LeaseId(id), lease_info(ttl, 1), &mut batch);
@@ -85,7 +85,7 @@ fn row_checksum_detects_any_flipped_bit() {
 }
 
 /// The lessor of a leader in term 1 since 0 ms. The leases 1, 2, … have these properties and were granted at their id.
-fn lessor(every_ms: Option<u64>, leases: &[LeaseInfo]) -> Lessor {
+fn leader_lessor(every_ms: Option<u64>, leases: &[LeaseInfo]) -> Lessor {
     let mut lessor = Lessor::new(every_ms);
     let list = (1..).zip(leases).map(|(id, info)| (LeaseId(id), *info));
     lessor.tick(0, Some(Term(1)), false, || list.collect());
@@ -104,7 +104,7 @@ fn expired_ids(lessor: &mut Lessor, now_ms: u64) -> Vec<i64> {
 
 #[test]
 fn lease_expires_after_its_ttl_and_not_before() {
-    let mut lessor = self::lessor(None, &[lease_info(2, 1), lease_info(3, 2), lease_info(3, 3)]);
+    let mut lessor = self::leader_lessor(None, &[lease_info(2, 1), lease_info(3, 2), lease_info(3, 3)]);
     tick_between(&mut lessor, 0, 3000);
     assert_eq!(expired_ids(&mut lessor, 1999), [0; 0]);
     assert_eq!(expired_ids(&mut lessor, 2000), [1]);
@@ -126,7 +126,7 @@ fn lease_expires_after_its_ttl_and_not_before() {
 
 #[test]
 fn new_leader_resets_ttl_and_stall_extends_by_its_length() {
-    let mut lessor = self::lessor(None, &[lease_info(2, 1)]);
+    let mut lessor = self::leader_lessor(None, &[lease_info(2, 1)]);
     tick_between(&mut lessor, 0, 1500);
     lessor.tick(1600, None, false, Vec::new);
     assert_eq!(
@@ -150,7 +150,7 @@ fn new_leader_resets_ttl_and_stall_extends_by_its_length() {
 
 #[test]
 fn renewal_counts_from_its_arrival() {
-    let mut lessor = self::lessor(None, &[lease_info(2, 1), lease_info(2, 2)]);
+    let mut lessor = self::leader_lessor(None, &[lease_info(2, 1), lease_info(2, 2)]);
     tick_between(&mut lessor, 0, 1900);
     lessor.renewal_arrived(LeaseId(1), 1900);
     tick_between(&mut lessor, 2000, 3800);
@@ -163,9 +163,9 @@ fn renewal_counts_from_its_arrival() {
 #[test]
 fn expired_leases_are_returned_in_limited_batches() {
     let mut lessor =
-        self::lessor(None, &[lease_info(2, 1), lease_info(2, 2), lease_info(2, 3), lease_info(2, 4)]);
+        self::leader_lessor(None, &[lease_info(2, 1), lease_info(2, 2), lease_info(2, 3), lease_info(2, 4)]);
     tick_between(&mut lessor, 0, 2000);
-    let limit = BatchLimit { leases_max: 3, keys_max: 10 };
+    let limit = ExpiryBatchLimit { leases_max: 3, keys_max: 10 };
     let mut take = || {
         let keys = |id: LeaseId| if id.0 == 2 { 11 } else { 1 };
         lessor.take_expired(2000, limit, keys).iter().map(|lease| lease.id.0).collect::<Vec<_>>()
@@ -175,7 +175,7 @@ fn expired_leases_are_returned_in_limited_batches() {
 
 #[test]
 fn renewal_requires_checkpoint_reset_first() {
-    let mut lessor = self::lessor(Some(5000), &[lease_info(20, 1), lease_info(5, 2)]);
+    let mut lessor = self::leader_lessor(Some(5000), &[lease_info(20, 1), lease_info(5, 2)]);
     tick_between(&mut lessor, 0, 5000);
     assert_eq!(lessor.renew(LeaseId(1), 2000), RenewalResult::Renewed(20));
     assert_eq!(lessor.take_due_checkpoints(5000, 10), []);
@@ -191,7 +191,7 @@ fn renewal_requires_checkpoint_reset_first() {
     assert_eq!(lessor.renew(LeaseId(1), 7100), RenewalResult::Renewed(20));
     // A later leader only gives it the time that the checkpoint left.
     let left = LeaseInfo { remaining: 15, ..lease_info(20, 1) };
-    let mut lessor = self::lessor(None, &[left]);
+    let mut lessor = self::leader_lessor(None, &[left]);
     tick_between(&mut lessor, 0, 15_000);
     assert_eq!((expired_ids(&mut lessor, 14_999), expired_ids(&mut lessor, 15_000)), (vec![], vec![1]));
 }
@@ -199,7 +199,7 @@ fn renewal_requires_checkpoint_reset_first() {
 #[test]
 fn deadline_survives_restart_and_renewal_clears_it() {
     let options = Options::in_memory();
-    let store = self::store("/deadlines", &options);
+    let store = self::open_store("/deadlines", &options);
     let leases = Leases::open(&store).expect("open");
     let mut batch = store.batch();
     let info = LeaseInfo { deadline: Some(Timestamp(-5)), ..lease_info(20, 3) };
@@ -210,13 +210,13 @@ fn deadline_survives_restart_and_renewal_clears_it() {
     store.write(batch).expect("write");
     store.flush().expect("flush");
     store.close();
-    let leases = Leases::open(&self::store("/deadlines", &options)).expect("open");
+    let leases = Leases::open(&self::open_store("/deadlines", &options)).expect("open");
     assert_eq!(leases.get(LeaseId(1)), Some(info));
     assert_eq!(leases.get(LeaseId(2)), Some(self::lease_info(20, 3)));
 }
 
 /// A wall clock that shows `ms` milliseconds after some date.
-fn wall_clock(ms: i64) -> Timestamp {
+fn wall_clock_at(ms: i64) -> Timestamp {
     const WALL_MS: i64 = 1_700_000_000_000;
     Timestamp((WALL_MS + ms) * 1_000_000)
 }
@@ -224,28 +224,28 @@ fn wall_clock(ms: i64) -> Timestamp {
 #[test]
 fn deadline_follows_wall_clock_steps() {
     let mut lessor = Lessor::new(None);
-    let fixed = LeaseInfo { deadline: Some(wall_clock(30_000)), ..lease_info(30, 1) };
-    lessor.set_wall_clock(1_000, wall_clock(0));
+    let fixed = LeaseInfo { deadline: Some(wall_clock_at(30_000)), ..lease_info(30, 1) };
+    lessor.set_wall_clock(1_000, wall_clock_at(0));
     lessor.tick(1_000, Some(Term(1)), false, || vec![(LeaseId(1), fixed), (LeaseId(2), lease_info(30, 2))]);
     assert!(lessor.take_expired(1_000, LIMIT, |_| 1).is_empty());
     // The clock was slow, and is corrected. The other lease does not depend on it.
-    lessor.set_wall_clock(1_500, wall_clock(40_000));
+    lessor.set_wall_clock(1_500, wall_clock_at(40_000));
     assert_eq!(lessor.remaining_ms(LeaseId(1), 1_500), Some(0));
     assert_eq!(lessor.take_expired(1_500, LIMIT, |_| 1), [LeaseRef { id: LeaseId(1), born: Index(1) }]);
     lessor.requeue(&[LeaseRef { id: LeaseId(1), born: Index(1) }]);
     // It is set back, so the time has not come yet.
-    lessor.set_wall_clock(2_000, wall_clock(10_000));
+    lessor.set_wall_clock(2_000, wall_clock_at(10_000));
     assert!(lessor.take_expired(2_000, LIMIT, |_| 1).is_empty());
     assert_eq!(lessor.remaining_ms(LeaseId(1), 2_000), Some(20_001));
 }
 
 #[test]
-fn deadline_ignores_leader_changes_and_stalls_until_renewed() {
+fn fixed_deadline_survives_leader_change_and_stall_until_renewal() {
     let mut lessor = Lessor::new(Some(1_000));
-    let fixed = LeaseInfo { deadline: Some(wall_clock(10_000)), ..lease_info(10, 1) };
+    let fixed = LeaseInfo { deadline: Some(wall_clock_at(10_000)), ..lease_info(10, 1) };
     let all = || vec![(LeaseId(1), fixed), (LeaseId(2), lease_info(10, 2))];
     // There is a new leader at 4 s. It does not extend the deadline, whatever its clock is.
-    lessor.set_wall_clock(77_000, wall_clock(4_000));
+    lessor.set_wall_clock(77_000, wall_clock_at(4_000));
     lessor.tick(77_000, Some(Term(1)), false, all);
     assert_eq!(lessor.remaining_ms(LeaseId(1), 77_000), Some(6_001));
     assert_eq!(lessor.remaining_ms(LeaseId(2), 77_000), Some(10_000));

@@ -20,18 +20,18 @@ impl InitialCluster {
 
 #[doc(hidden)]
 impl Members {
-    #[deprecated(note = "use `validate`")]
+    #[deprecated(note = "use `validate_change`")]
     pub fn judge(&self, change: &Change) -> Result<(), MembershipError> {
-        self.validate(change)
+        self.validate_change(change)
     }
 
-    #[deprecated(note = "use `apply_attributes`")]
+    #[deprecated(note = "use `apply_member_attributes`")]
     pub fn apply_self_description(
         &self,
         member: &MemberRecord,
         batch: &mut Batch<'_>,
     ) -> Result<(), MembershipError> {
-        self.apply_attributes(member, batch)
+        self.apply_member_attributes(member, batch)
     }
 
     #[deprecated(note = "use `remove_all_except`")]

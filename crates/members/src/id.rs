@@ -13,7 +13,7 @@ pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
         hash.update(url);
     }
     hash.update(token);
-    MemberId(first_eight_bytes(hash))
+    MemberId(truncate_sha1_to_u64(hash))
 }
 
 /// Returns the id of a member that is added to a running cluster. The time replaces the token, so that adding the same
@@ -31,10 +31,10 @@ pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     for id in sorted {
         hash.update(id.0.to_be_bytes());
     }
-    ClusterId(first_eight_bytes(hash))
+    ClusterId(truncate_sha1_to_u64(hash))
 }
 
-fn first_eight_bytes(hash: Sha1) -> u64 {
+fn truncate_sha1_to_u64(hash: Sha1) -> u64 {
     let digest: [u8; 20] = hash.finalize().into();
     let (first, _) = digest.split_first_chunk::<8>().expect("a SHA-1 has twenty bytes");
     u64::from_be_bytes(*first)

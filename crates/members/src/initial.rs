@@ -88,7 +88,7 @@ impl InitialCluster {
         if !missing.is_empty() {
             let advertised: Vec<&str> = advertised.iter().map(|url| url.as_str()).collect();
             let own: Vec<&str> = own.iter().map(|url| url.as_str()).collect();
-            let difference = describe_difference(&advertised, &own);
+            let difference = describe_url_difference(&advertised, &own);
             let (missing, advertised) = (missing.join(","), advertised.join(","));
             return Err(InitialClusterError::NotAdvertised { missing, advertised, difference });
         }
@@ -151,7 +151,7 @@ impl fmt::Display for InitialCluster {
 }
 
 /// The difference between two sorted lists of URLs, in etcd's format, which includes the name that was resolved.
-fn describe_difference(advertised: &[&str], own: &[&str]) -> String {
+fn describe_url_difference(advertised: &[&str], own: &[&str]) -> String {
     let first = advertised.iter().zip(own).find(|(one, other)| one != other);
     match first {
         Some((one, other)) if advertised.len() == own.len() => {

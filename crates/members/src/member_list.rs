@@ -4,7 +4,7 @@ use parking_lot::RwLock;
 use store::{Batch, Direction, Family, Span, Store, StoreError};
 use types::{MemberId, MemberRecord, MembershipError};
 
-use crate::row::{self, Damage, Row};
+use crate::row::{self, Damage, MemberRow};
 use crate::rules::{Change, MemberList};
 
 /// The members of the cluster. Any thread can read; one thread applies changes.
@@ -41,8 +41,8 @@ impl Members {
             let row = row::decode(key, value)
                 .map_err(|damage| OpenError::Damaged { key: key.escape_ascii().to_string(), damage })?;
             match row {
-                Row::Member(record) => drop(member_list.records.insert(record.id, record)),
-                Row::Removed(id) => drop(member_list.removed.insert(id)),
+                MemberRow::Member(record) => drop(member_list.records.insert(record.id, record)),
+                MemberRow::Removed(id) => drop(member_list.removed.insert(id)),
             }
             cursor.step();
         }
@@ -101,14 +101,14 @@ impl Members {
     }
 
     /// Whether a change is allowed now. [`Members::apply_change`] checks it again, and only that result is binding.
-    pub fn validate(&self, change: &Change) -> Result<(), MembershipError> {
-        self.member_list.read().validate(change)
+    pub fn validate_change(&self, change: &Change) -> Result<(), MembershipError> {
+        self.member_list.read().validate_change(change)
     }
 
     /// Applies a change if it is allowed, and adds its rows to the batch.
     pub fn apply_change(&self, change: &Change, batch: &mut Batch<'_>) -> Result<(), MembershipError> {
         let mut member_list = self.member_list.write();
-        member_list.validate(change)?;
+        member_list.validate_change(change)?;
         match change {
             Change::Add(record) => put_member(&mut member_list, record.clone(), batch),
             Change::Promote(id) => {
@@ -124,7 +124,7 @@ impl Members {
 
     /// Updates the name and the client URLs of a member, and adds its row to the batch. The peer URLs and the learner
     /// flag in `published` are ignored, because they may be older than the last membership change.
-    pub fn apply_attributes(
+    pub fn apply_member_attributes(
         &self,
         published: &MemberRecord,
         batch: &mut Batch<'_>,
@@ -273,9 +273,9 @@ mod tests {
         assert_eq!(members.apply_change(&Change::Promote(MemberId(3)), &mut batch), Ok(()));
         // Its published attributes are older than its promotion.
         let published = MemberRecord { learner: true, ..member_record(3, "c") };
-        assert_eq!(members.apply_attributes(&published, &mut batch), Ok(()));
+        assert_eq!(members.apply_member_attributes(&published, &mut batch), Ok(()));
         assert_eq!(
-            members.apply_attributes(&member_record(2, "b"), &mut batch),
+            members.apply_member_attributes(&member_record(2, "b"), &mut batch),
             Err(MembershipError::Removed)
         );
         store.write(batch).expect("write");
@@ -294,7 +294,7 @@ mod tests {
     fn row_checksum_detects_any_flipped_bit() {
         let member = member_record(7, "seven");
         let (key, good) = (row::key(member.id), row::encode(&member));
-        assert_eq!(row::decode(&key, &good), Ok(Row::Member(member)));
+        assert_eq!(row::decode(&key, &good), Ok(MemberRow::Member(member)));
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);

@@ -8,7 +8,7 @@ const REMOVED: u8 = 0b10;
 
 /// The content of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Row {
+pub(crate) enum MemberRow {
     /// A member.
     Member(MemberRecord),
     /// A member with this id was removed, and the id must not be used again.
@@ -43,9 +43,9 @@ pub(crate) fn key(id: MemberId) -> [u8; 8] {
 /// Encodes the row of a member.
 pub(crate) fn encode(record: &MemberRecord) -> Vec<u8> {
     let mut row = vec![if record.learner { LEARNER } else { 0 }];
-    put_text(&mut row, &record.name);
-    put_texts(&mut row, &record.peer_urls);
-    put_texts(&mut row, &record.client_urls);
+    put_string(&mut row, &record.name);
+    put_strings(&mut row, &record.peer_urls);
+    put_strings(&mut row, &record.client_urls);
     append_checksum(&key(record.id), row)
 }
 
@@ -55,36 +55,36 @@ pub(crate) fn encode_removed(id: MemberId) -> Vec<u8> {
 }
 
 /// Decodes a row.
-pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Row, Damage> {
+pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<MemberRow, Damage> {
     let damage = if row.len() < CHECKSUM_BYTES { Damage::Length } else { Damage::Checksum };
     let body = strip_checksum(key, row).ok_or(damage)?;
     let id = MemberId(u64::from_be_bytes(key.try_into().map_err(|_| Damage::Key)?));
     let (flags, mut rest) = body.split_first().ok_or(Damage::Length)?;
     if *flags == REMOVED {
-        return if rest.is_empty() { Ok(Row::Removed(id)) } else { Err(Damage::Length) };
+        return if rest.is_empty() { Ok(MemberRow::Removed(id)) } else { Err(Damage::Length) };
     }
     if flags & !LEARNER != 0 {
         return Err(Damage::Flags);
     }
-    let name = take_text(&mut rest)?;
-    let peer_urls = take_texts(&mut rest)?;
-    let client_urls = take_texts(&mut rest)?;
+    let name = take_string(&mut rest)?;
+    let peer_urls = take_strings(&mut rest)?;
+    let client_urls = take_strings(&mut rest)?;
     if !rest.is_empty() {
         return Err(Damage::Length);
     }
     let learner = flags & LEARNER != 0;
-    Ok(Row::Member(MemberRecord { id, name, peer_urls, client_urls, learner }))
+    Ok(MemberRow::Member(MemberRecord { id, name, peer_urls, client_urls, learner }))
 }
 
-fn put_text(row: &mut Vec<u8>, text: &str) {
+fn put_string(row: &mut Vec<u8>, text: &str) {
     row.extend_from_slice(&(text.len() as u32).to_be_bytes());
     row.extend_from_slice(text.as_bytes());
 }
 
-fn put_texts(row: &mut Vec<u8>, texts: &[String]) {
+fn put_strings(row: &mut Vec<u8>, texts: &[String]) {
     row.extend_from_slice(&(texts.len() as u32).to_be_bytes());
     for text in texts {
-        put_text(row, text);
+        put_string(row, text);
     }
 }
 
@@ -94,15 +94,15 @@ fn take_u32(rest: &mut &[u8]) -> Result<u32, Damage> {
     Ok(u32::from_be_bytes(*number))
 }
 
-fn take_text(rest: &mut &[u8]) -> Result<String, Damage> {
+fn take_string(rest: &mut &[u8]) -> Result<String, Damage> {
     let length = take_u32(rest)? as usize;
     let (text, after) = rest.split_at_checked(length).ok_or(Damage::Length)?;
     *rest = after;
     String::from_utf8(text.to_vec()).map_err(|_| Damage::Text)
 }
 
-fn take_texts(rest: &mut &[u8]) -> Result<Vec<String>, Damage> {
+fn take_strings(rest: &mut &[u8]) -> Result<Vec<String>, Damage> {
     let count = take_u32(rest)?;
     // No memory is reserved for `count`, which may be wrong: each text must exist.
-    (0..count).map(|_| take_text(rest)).collect()
+    (0..count).map(|_| take_string(rest)).collect()
 }

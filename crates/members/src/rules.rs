@@ -35,7 +35,7 @@ pub(crate) struct MemberList {
 
 impl MemberList {
     /// Whether the change is allowed now. The order of the checks determines which error is returned.
-    pub(crate) fn validate(&self, change: &Change) -> Result<(), MembershipError> {
+    pub(crate) fn validate_change(&self, change: &Change) -> Result<(), MembershipError> {
         match change {
             Change::Add(member) => self.validate_add(member),
             Change::Promote(id) => {
@@ -112,7 +112,7 @@ mod tests {
         }
     }
 
-    fn update_change(id: u64, url: &str) -> Change {
+    fn peer_url_change(id: u64, url: &str) -> Change {
         Change::Update { id: MemberId(id), peer_urls: vec![url.to_owned()] }
     }
 
@@ -122,7 +122,7 @@ mod tests {
             (2..2 + LEARNERS_MAX as u64).map(|id| member(id, true)).collect();
         members.push(member(1, false));
         let member_list = member_list(&members, &[]);
-        let add = |learner| member_list.validate(&Change::Add(member(99, learner)));
+        let add = |learner| member_list.validate_change(&Change::Add(member(99, learner)));
         assert_eq!((add(true), add(false)), (Err(MembershipError::TooManyLearners), Ok(())));
     }
 
@@ -146,13 +146,13 @@ mod tests {
             (Change::Remove(MemberId(1)), Err(LastVoter)),
             (Change::Remove(MemberId(3)), Err(NotFound)),
             (Change::Remove(MemberId(9)), Err(Removed)),
-            (update_change(1, "http://new:2380"), Ok(())),
-            (update_change(1, "http://m1:2380"), Ok(())),
-            (update_change(1, "http://m2:2380"), Err(UrlExists)),
-            (update_change(3, "http://m2:2380"), Err(NotFound)),
-            (update_change(9, "http://new:2380"), Err(Removed)),
+            (peer_url_change(1, "http://new:2380"), Ok(())),
+            (peer_url_change(1, "http://m1:2380"), Ok(())),
+            (peer_url_change(1, "http://m2:2380"), Err(UrlExists)),
+            (peer_url_change(3, "http://m2:2380"), Err(NotFound)),
+            (peer_url_change(9, "http://new:2380"), Err(Removed)),
         ] {
-            assert_eq!(member_list.validate(&change), expect, "{change:?}");
+            assert_eq!(member_list.validate_change(&change), expect, "{change:?}");
         }
     }
 }

@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(check_strict_reconfig(&members, change, &peers), expect, "{text} {change:?}");
     }
 
-    fn add_change(learner: bool) -> Change {
+    fn add_member_change(learner: bool) -> Change {
         Change::Add(MemberRecord {
             id: MemberId(99),
             name: String::new(),
@@ -154,12 +154,12 @@ mod tests {
             ("ssssd", Ok(())),
             ("sssdd", Err(QuorumRisk::Unhealthy)),
         ] {
-            assert_quorum_check(cluster, &add_change(false), expect);
+            assert_quorum_check(cluster, &add_member_change(false), expect);
         }
-        assert_quorum_check("sn", &add_change(true), Err(QuorumRisk::Unhealthy));
-        assert_quorum_check("s", &add_change(true), Ok(()));
-        assert_quorum_check("ssd", &add_change(true), Err(QuorumRisk::Unhealthy));
-        assert_quorum_check("ssssd", &add_change(true), Ok(()));
+        assert_quorum_check("sn", &add_member_change(true), Err(QuorumRisk::Unhealthy));
+        assert_quorum_check("s", &add_member_change(true), Ok(()));
+        assert_quorum_check("ssd", &add_member_change(true), Err(QuorumRisk::Unhealthy));
+        assert_quorum_check("ssssd", &add_member_change(true), Ok(()));
     }
 
     #[test]

@@ -38,7 +38,7 @@ impl ResponseBudget {
     }
 
     /// Returns an error if it is used up.
-    pub(crate) fn check(&self) -> Result<(), ReadError> {
+    pub(crate) fn check_not_used_up(&self) -> Result<(), ReadError> {
         if self.is_used_up() { Err(ReadError::TooLarge) } else { Ok(()) }
     }
 

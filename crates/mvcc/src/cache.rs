@@ -14,7 +14,7 @@ use rustc_hash::FxHasher;
 use store::{Family, ReadSnapshot, StoreError};
 
 use crate::history::versions;
-use crate::row::{self, KeyMeta, Position, Record};
+use crate::row::{self, ChangePosition, KeyMeta, VersionRecord};
 use crate::{Mvcc, ReadError};
 
 /// The memory of an entry besides its value.
@@ -32,7 +32,7 @@ pub(crate) struct StoredVersion {
 }
 
 impl StoredVersion {
-    pub(crate) fn new(record: &Record<'_>, position: Position) -> Self {
+    pub(crate) fn new(record: &VersionRecord<'_>, position: ChangePosition) -> Self {
         Self { meta: record.meta(position), value: Bytes::copy_from_slice(record.value) }
     }
 }
@@ -40,14 +40,16 @@ impl StoredVersion {
 #[derive(Clone)]
 struct BytesWeighter;
 
-impl Weighter<Position, StoredVersion> for BytesWeighter {
-    fn weight(&self, _: &Position, stored: &StoredVersion) -> u64 {
+impl Weighter<ChangePosition, StoredVersion> for BytesWeighter {
+    fn weight(&self, _: &ChangePosition, stored: &StoredVersion) -> u64 {
         (ENTRY_BYTES + stored.value.len()) as u64
     }
 }
 
 /// The cache; see the module documentation.
-pub(crate) struct ValueCache(Cache<Position, StoredVersion, BytesWeighter, BuildHasherDefault<FxHasher>>);
+pub(crate) struct ValueCache(
+    Cache<ChangePosition, StoredVersion, BytesWeighter, BuildHasherDefault<FxHasher>>,
+);
 
 impl ValueCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
@@ -65,7 +67,7 @@ impl ValueCache {
         ))
     }
 
-    pub(crate) fn get(&self, position: Position) -> Option<StoredVersion> {
+    pub(crate) fn get(&self, position: ChangePosition) -> Option<StoredVersion> {
         self.0.get(&position)
     }
 
@@ -88,7 +90,7 @@ impl Mvcc {
         &self,
         snapshot: Option<&ReadSnapshot<'_>>,
         key: &[u8],
-        position: Position,
+        position: ChangePosition,
     ) -> Result<Option<StoredVersion>, ReadError> {
         match self.cache.get(position) {
             None => self.read_version_row(snapshot, key, position),
@@ -99,7 +101,7 @@ impl Mvcc {
     /// Like [`Self::read_version`] for many versions in any order, which is much cheaper if their keys are neighbours.
     pub(crate) fn read_versions(
         &self,
-        wanted: &[(&[u8], Position)],
+        wanted: &[(&[u8], ChangePosition)],
     ) -> Result<Vec<Option<StoredVersion>>, ReadError> {
         if wanted.len() < MULTI_READ_MIN {
             return wanted.iter().map(|(key, position)| self.read_version(None, key, *position)).collect();
@@ -108,7 +110,7 @@ impl Mvcc {
         let mut missed: Vec<_> = wanted.iter().zip(&mut found).filter(|(_, found)| found.is_none()).collect();
         if !missed.is_empty() {
             missed.sort_unstable_by_key(|((key, position), _)| (*key, Reverse(*position)));
-            versions::read::<_, ReadError>(
+            versions::read_version_rows::<_, ReadError>(
                 &self.store.snapshot(),
                 &mut missed,
                 |(wanted, _)| **wanted,
@@ -123,7 +125,11 @@ impl Mvcc {
     }
 
     /// The value of a current version, which is kept for the next read. `None` if the row does not exist.
-    pub(crate) fn current_value(&self, key: &[u8], position: Position) -> Result<Option<Bytes>, ReadError> {
+    pub(crate) fn current_value(
+        &self,
+        key: &[u8],
+        position: ChangePosition,
+    ) -> Result<Option<Bytes>, ReadError> {
         match self.cache.get(position) {
             Some(cached) => Ok(Some(cached.value)),
             None => Ok(self.read_version_row(None, key, position)?.map(|stored| self.cache.insert(stored))),
@@ -134,7 +140,7 @@ impl Mvcc {
         &self,
         snapshot: Option<&ReadSnapshot<'_>>,
         key: &[u8],
-        at: Position,
+        at: ChangePosition,
     ) -> Result<Option<StoredVersion>, ReadError> {
         let mut row_key = Vec::with_capacity(key.len() + 16);
         row::row_key(key, at, &mut row_key);
@@ -143,6 +149,6 @@ impl Mvcc {
             None => self.store.get(Family::Keys, &row_key),
         };
         let Some(record) = record? else { return Ok(None) };
-        Ok(Some(StoredVersion::new(&Record::decode(&row_key, &record)?, at)))
+        Ok(Some(StoredVersion::new(&VersionRecord::decode(&row_key, &record)?, at)))
     }
 }

@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use store::{Family, ReadSnapshot, Span, Store, StoreError};
 use types::{LeaseId, Revision};
 
-use crate::row::{self, ChangeKind, Event, Position, Record};
+use crate::row::{self, ChangeKind, ChangePosition, EventRecord, VersionRecord};
 use crate::{Damage, OpenError, read_revision_state};
 
 /// The result of the check.
@@ -36,8 +36,8 @@ pub fn check(
         Err(OpenError::Damage(damage)) => check.add_damage(damage),
     }
     let snapshot = store.snapshot();
-    let of_keys = check.read_keys(&snapshot, leased)?;
-    let of_revisions = check.read_revisions(&snapshot)?;
+    let of_keys = check.check_key_rows(&snapshot, leased)?;
+    let of_revisions = check.check_revision_rows(&snapshot)?;
     if of_keys != of_revisions && check.checked.damages.is_empty() {
         check.find_orphan_versions(&snapshot)?;
         check.find_orphan_changes(&snapshot)?;
@@ -47,13 +47,13 @@ pub fn check(
 
 /// A summary of a family: the number of changes, and a hash over them that does not depend on their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct FamilyDigest {
+struct ColumnFamilyDigest {
     rows: u64,
     hashes: u64,
 }
 
-impl FamilyDigest {
-    fn add(&mut self, key: &[u8], at: Position, kind: ChangeKind) {
+impl ColumnFamilyDigest {
+    fn add(&mut self, key: &[u8], at: ChangePosition, kind: ChangeKind) {
         // The seed is fixed, so both families have the same hash.
         let mut hasher = DefaultHasher::new();
         (key, at.main, at.sub, kind as u8).hash(&mut hasher);
@@ -76,12 +76,12 @@ impl Checker {
         }
     }
 
-    fn read_keys(
+    fn check_key_rows(
         &mut self,
         snapshot: &ReadSnapshot<'_>,
         leased: &mut dyn FnMut(LeaseId, &[u8]),
-    ) -> Result<FamilyDigest, StoreError> {
-        let mut sum = FamilyDigest::default();
+    ) -> Result<ColumnFamilyDigest, StoreError> {
+        let mut sum = ColumnFamilyDigest::default();
         let (mut prefix, mut key) = (Vec::new(), Vec::new());
         let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
@@ -113,20 +113,20 @@ impl Checker {
         row_key: &[u8],
         record: &'r [u8],
         key: &mut Vec<u8>,
-    ) -> Result<(Position, Record<'r>), Damage> {
+    ) -> Result<(ChangePosition, VersionRecord<'r>), Damage> {
         let at = row::decode_position(row_key)?;
-        row::unescape(row::user_key_prefix(row_key)?, key)?;
+        row::unescape_user_key(row::user_key_prefix(row_key)?, key)?;
         if at.revision() > self.revision {
             return Err(Damage::new("a row is newer than the current revision", Family::Keys, row_key));
         }
-        Ok((at, Record::decode(row_key, record)?))
+        Ok((at, VersionRecord::decode(row_key, record)?))
     }
 
-    fn read_revisions(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<FamilyDigest, StoreError> {
-        let mut sum = FamilyDigest::default();
+    fn check_revision_rows(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<ColumnFamilyDigest, StoreError> {
+        let mut sum = ColumnFamilyDigest::default();
         let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
-            match Event::decode(row_key, record) {
+            match EventRecord::decode(row_key, record) {
                 Ok((at, event)) => sum.add(event.key, at, event.kind),
                 Err(damage) => self.add_damage(damage),
             }
@@ -140,7 +140,7 @@ impl Checker {
     fn find_orphan_versions(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<(), StoreError> {
         let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
         while let Some((row_key, _)) = cursor.row() {
-            let change = row::decode_position(row_key).map(Position::to_row_key).unwrap_or_default();
+            let change = row::decode_position(row_key).map(ChangePosition::to_row_key).unwrap_or_default();
             if snapshot.get(Family::Revisions, &change)?.is_none() {
                 self.add_damage(Damage::new("a version whose change is missing", Family::Keys, row_key));
             }
@@ -154,16 +154,16 @@ impl Checker {
         let mut version = Vec::new();
         let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
         while let Some((row_key, record)) = cursor.row() {
-            if let Ok((at, event)) = Event::decode(row_key, record) {
+            if let Ok((at, event)) = EventRecord::decode(row_key, record) {
                 row::row_key(event.key, at, &mut version);
                 let found = snapshot.get(Family::Keys, &version)?;
-                let kind = found.as_ref().and_then(|found| Record::decode(&version, found).ok());
+                let kind = found.as_ref().and_then(|found| VersionRecord::decode(&version, found).ok());
                 match kind.map(|record| record.kind) {
                     Some(kind) if kind == event.kind => {}
                     Some(_) => {
                         self.add_damage(Damage::new("a mismatched version", Family::Revisions, row_key));
                     }
-                    None => self.add_damage(Damage::missing(Family::Keys, &version)),
+                    None => self.add_damage(Damage::missing_row(Family::Keys, &version)),
                 }
             }
             cursor.step();
@@ -219,7 +219,7 @@ mod tests {
         let checked = check(&store, 10, &mut |_, _| ()).expect("readable");
         assert_eq!(checked, CheckReport { versions: 4, keys: 1, damages: Vec::new() });
         let mut version = Vec::new();
-        row::row_key(b"a", Position::new(4, 0), &mut version);
+        row::row_key(b"a", ChangePosition::new(4, 0), &mut version);
         let record = store.get(Family::Keys, &version).expect("readable").expect("there").to_vec();
         let change = |batch: &mut store::Batch<'_>| batch.delete(Family::Keys, &version);
         let write = |change: &dyn Fn(&mut store::Batch<'_>)| {
@@ -237,7 +237,7 @@ mod tests {
         assert!(damage_messages(&store)[0].contains("the checksum of a record does not match"));
         write(&|batch| {
             batch.put(Family::Keys, &version, &record);
-            batch.delete(Family::Revisions, &Position::new(4, 0).to_row_key());
+            batch.delete(Family::Revisions, &ChangePosition::new(4, 0).to_row_key());
         });
         assert!(
             damage_messages(&store)[0].contains("a version whose change is missing"),

@@ -15,9 +15,9 @@ const RANGE_BYTES_MAX: usize = 8 << 10;
 
 /// See the module documentation.
 #[derive(Default)]
-pub(crate) struct CountCache(Mutex<VecDeque<(Revision, KeyRange, u64)>>);
+pub(crate) struct RangeCountCache(Mutex<VecDeque<(Revision, KeyRange, u64)>>);
 
-impl CountCache {
+impl RangeCountCache {
     pub(crate) fn get(&self, at: Revision, range: &KeyRange) -> Option<u64> {
         let pages = self.0.lock();
         pages.iter().find(|(revision, rest, _)| *revision == at && rest == range).map(|(.., count)| *count)

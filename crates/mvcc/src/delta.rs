@@ -8,7 +8,7 @@ use store::{Direction, Family, ReadSnapshot, Span};
 use types::{KeyRange, Revision};
 
 use crate::ReadError;
-use crate::row::{ChangeKind, Event, Position};
+use crate::row::{ChangeKind, ChangePosition, EventRecord};
 
 /// The limit for the keys in [`RangeDelta::replaced`], in bytes.
 const BYTES_MAX: usize = 16 << 20;
@@ -23,7 +23,7 @@ pub(crate) struct RangeDelta {
     changes_left: u64,
     bytes: usize,
     /// The versions that were current at `at`, and no longer are.
-    pub(crate) replaced: BTreeMap<Bytes, Position>,
+    pub(crate) replaced: BTreeMap<Bytes, ChangePosition>,
     /// How many more keys were created than deleted.
     pub(crate) growth: i64,
 }
@@ -41,7 +41,7 @@ impl RangeDelta {
     }
 
     /// Reads the changes up to `until`, all of which `snapshot` has. `None` if they are too many.
-    pub(crate) fn advance(
+    pub(crate) fn advance_to_revision(
         mut self,
         snapshot: &ReadSnapshot<'_>,
         until: Revision,
@@ -49,7 +49,8 @@ impl RangeDelta {
         if until == self.until {
             return Ok(Some(self));
         }
-        let after = |revision: Revision| Some(Position::new(revision.next().0, 0).to_row_key().to_vec());
+        let after =
+            |revision: Revision| Some(ChangePosition::new(revision.next().0, 0).to_row_key().to_vec());
         let span = Span { lower: after(self.until), upper: after(until) };
         let mut cursor = snapshot.scan(Family::Revisions, &span, Direction::Forward);
         while let Some((row_key, record)) = cursor.row() {
@@ -57,7 +58,7 @@ impl RangeDelta {
                 return Ok(None);
             }
             self.changes_left -= 1;
-            let (_, event) = Event::decode(row_key, record)?;
+            let (_, event) = EventRecord::decode(row_key, record)?;
             if self.range.contains(event.key) {
                 self.add_event(&event);
             }
@@ -68,10 +69,10 @@ impl RangeDelta {
         Ok(Some(self))
     }
 
-    fn add_event(&mut self, event: &Event<'_>) {
+    fn add_event(&mut self, event: &EventRecord<'_>) {
         self.growth +=
             i64::from(event.kind == ChangeKind::Created) - i64::from(event.kind == ChangeKind::Deleted);
-        if event.replaced != Position::default() && event.replaced.revision() <= self.at {
+        if event.replaced != ChangePosition::default() && event.replaced.revision() <= self.at {
             self.bytes += ENTRY_BYTES + event.key.len();
             self.replaced.insert(Bytes::copy_from_slice(event.key), event.replaced);
         }

@@ -23,23 +23,23 @@ impl Damage {
         Self { what, family: family.name(), row: hex }
     }
 
-    pub(crate) fn checksum(family: Family, row: &[u8]) -> Self {
+    pub(crate) fn checksum_mismatch(family: Family, row: &[u8]) -> Self {
         Self::new("the checksum of a record does not match", family, row)
     }
 
-    pub(crate) fn malformed(family: Family, row: &[u8]) -> Self {
+    pub(crate) fn malformed_row(family: Family, row: &[u8]) -> Self {
         Self::new("a row is malformed", family, row)
     }
 
-    pub(crate) fn missing(family: Family, row: &[u8]) -> Self {
+    pub(crate) fn missing_row(family: Family, row: &[u8]) -> Self {
         Self::new("a row that must exist is missing", family, row)
     }
 }
 
 /// The error of any operation that reads rows.
-pub(crate) trait RowError: From<Damage> + From<StoreError> {}
+pub(crate) trait RowReadError: From<Damage> + From<StoreError> {}
 
-impl<E: From<Damage> + From<StoreError>> RowError for E {}
+impl<E: From<Damage> + From<StoreError>> RowReadError for E {}
 
 /// Why a keyspace could not be opened.
 #[derive(Debug, thiserror::Error)]

@@ -33,7 +33,7 @@ impl Mvcc {
                 ..RangeCostEstimate::default()
             };
         }
-        if range_query::is_filtered(query) {
+        if range_query::has_revision_filter(query) {
             return RangeCostEstimate { visited: count, ..RangeCostEstimate::default() };
         }
         let pairs = if query.limit == 0 { count } else { count.min(query.limit) };
@@ -43,12 +43,12 @@ impl Mvcc {
         RangeCostEstimate {
             visited,
             pairs,
-            pair_bytes: self.sample_pair_bytes(&query.range, skipped, visited, query.keys_only),
+            pair_bytes: self.sample_average_kv_bytes(&query.range, skipped, visited, query.keys_only),
         }
     }
 
     /// The average size of `count` pairs of a range, after its first `skipped`.
-    fn sample_pair_bytes(&self, range: &KeyRange, skipped: u64, count: u64, keys_only: bool) -> usize {
+    fn sample_average_kv_bytes(&self, range: &KeyRange, skipped: u64, count: u64, keys_only: bool) -> usize {
         let samples = count.div_ceil(SAMPLES_MAX).min(SAMPLES_MAX);
         let chosen: Vec<_> = {
             let index = &self.state.read().index;

@@ -7,8 +7,8 @@ use store::{Direction, Family, Span};
 use types::{EventKind, KeyRange, KeyValue, LeaseId, RangeEnd, RangeQuery, Revision};
 
 use crate::cache::StoredVersion;
-use crate::range_query::{Arena, Entry};
-use crate::row::{ChangeKind, ChangeTag, Event, KeyMeta, Position};
+use crate::range_query::{BytesArena, RangeEntry};
+use crate::row::{ChangeKind, ChangePosition, ChangeTag, EventRecord, KeyMeta};
 use crate::{Damage, Mvcc, ReadError};
 
 /// A change of one key: one row of the history.
@@ -18,7 +18,7 @@ pub struct Change {
     pub(crate) meta: KeyMeta,
     pub(crate) value: Bytes,
     /// The position of the version that this change replaced. The default for a created key.
-    pub(crate) prev_revision: Position,
+    pub(crate) prev_revision: ChangePosition,
     pub(crate) note: ChangeTag,
     /// The previous change of the same key in the same overlay.
     pub(crate) previous: Option<usize>,
@@ -159,14 +159,14 @@ impl Mvcc {
             return Ok((chunk, 0));
         }
         let span = Span {
-            lower: Some(Position::new(from.0, first).to_row_key().to_vec()),
-            upper: Some(Position::new(until.next().0, 0).to_row_key().to_vec()),
+            lower: Some(ChangePosition::new(from.0, first).to_row_key().to_vec()),
+            upper: Some(ChangePosition::new(until.next().0, 0).to_row_key().to_vec()),
         };
         let mut cursor = view.snapshot.scan(Family::Revisions, &span, Direction::Forward);
-        let (mut arena, mut bytes) = (Arena::new(), 0);
+        let (mut arena, mut bytes) = (BytesArena::new(), 0);
         while let Some((row_key, record)) = cursor.row() {
-            let (modified, Event { kind, replaced: prev_revision, note, key }) =
-                Event::decode(row_key, record)?;
+            let (modified, EventRecord { kind, replaced: prev_revision, note, key }) =
+                EventRecord::decode(row_key, record)?;
             let (key, meta) = (arena.store(key), KeyMeta { modified, ..KeyMeta::default() });
             let change = Change { key, kind, meta, value: Bytes::new(), prev_revision, note, previous: None };
             if (chunk.list.len() >= changes_max || bytes >= bytes_max)
@@ -213,7 +213,7 @@ impl Mvcc {
                 Ok(Change { key: change.key.clone(), meta, value, ..*change })
             }
             None if change.revision() <= self.compacted_revision() => Err(ReadError::Compacted),
-            None => Err(Damage::missing(Family::Keys, &change.key).into()),
+            None => Err(Damage::missing_row(Family::Keys, &change.key).into()),
         }
     }
 
@@ -269,11 +269,11 @@ impl Mvcc {
     ) -> Result<Option<KeyValue>, ReadError> {
         match stored {
             Some(StoredVersion { meta, value }) => Ok(Some(
-                Entry { key: Bytes::copy_from_slice(&change.key), meta, value: Some(value) }.into_kv(),
+                RangeEntry { key: Bytes::copy_from_slice(&change.key), meta, value: Some(value) }.into_kv(),
             )),
             // A concurrent sweep removed the row.
             None if change.revision() <= self.compacted_revision() => Ok(None),
-            None => Err(Damage::missing(Family::Keys, &change.key).into()),
+            None => Err(Damage::missing_row(Family::Keys, &change.key).into()),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::ops::{ControlFlow, Range};
 use store::{Family, ReadSnapshot, Span, Store};
 
 use crate::history::versions;
-use crate::row::{self, ChangeKind, Event, KeyMeta, Position, Record};
+use crate::row::{self, ChangeKind, ChangePosition, EventRecord, KeyMeta, VersionRecord};
 use crate::{Damage, OpenError, Version, VersionData};
 
 /// The memory that a window should have. One that needs twice as much is read again with fewer changes.
@@ -31,7 +31,7 @@ pub fn for_each_version<B>(
             && window.bytes() < WINDOW_BYTES
             && let Some((row_key, record)) = cursor.row()
         {
-            let (position, event) = Event::decode(row_key, record)?;
+            let (position, event) = EventRecord::decode(row_key, record)?;
             window.push(position, &event);
             cursor.step();
         }
@@ -61,9 +61,9 @@ pub fn for_each_version_by_key<B>(
     let snapshot = store.snapshot();
     let (mut cursor, mut key) = (snapshot.scan_bulk(Family::Keys, &Span::default()), Vec::new());
     while let Some((row_key, record)) = cursor.row() {
-        let Record { kind, create, version, lease, value } = Record::decode(row_key, record)?;
-        let Position { main, sub } = row::decode_position(row_key)?;
-        row::unescape(row::user_key_prefix(row_key)?, &mut key)?;
+        let VersionRecord { kind, create, version, lease, value } = VersionRecord::decode(row_key, record)?;
+        let ChangePosition { main, sub } = row::decode_position(row_key)?;
+        row::unescape_user_key(row::user_key_prefix(row_key)?, &mut key)?;
         let held = (kind != ChangeKind::Deleted).then_some(VersionData { create, version, lease, value });
         if let ControlFlow::Break(found) = visit(&Version { main, sub, key: &key, held }) {
             return Ok(ControlFlow::Break(found));
@@ -83,7 +83,7 @@ struct Window {
 }
 
 struct Change {
-    position: Position,
+    position: ChangePosition,
     key: Range<usize>,
     /// The metadata and the value, once they are read. `None` for a deletion.
     content: Option<(KeyMeta, Range<usize>)>,
@@ -100,7 +100,7 @@ impl Window {
         size_of_val(self.changes.as_slice()) + self.keys.len() + self.values.len()
     }
 
-    fn push(&mut self, position: Position, event: &Event<'_>) {
+    fn push(&mut self, position: ChangePosition, event: &EventRecord<'_>) {
         let content = (event.kind != ChangeKind::Deleted).then(Default::default);
         self.changes.push(Change { position, key: append(&mut self.keys, event.key), content });
     }
@@ -113,13 +113,13 @@ impl Window {
             .filter_map(|change| Some((&keys[change.key.clone()], change.position, change.content.as_mut()?)))
             .collect();
         wanted.sort_by_key(|(key, position, _)| (*key, Reverse(*position)));
-        versions::read::<_, OpenError>(
+        versions::read_version_rows::<_, OpenError>(
             snapshot,
             &mut wanted,
             |item| (item.0, item.1),
             &mut |item, record| {
                 let (key, position, content) = item;
-                let record = record.ok_or_else(|| Damage::missing(Family::Keys, key))?;
+                let record = record.ok_or_else(|| Damage::missing_row(Family::Keys, key))?;
                 **content = (record.meta(*position), append(values, record.value));
                 Ok(if values.len() > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             },

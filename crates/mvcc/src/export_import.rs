@@ -7,7 +7,7 @@ use store::{Batch, Family, ReadSnapshot, Span, Store};
 use types::{LeaseId, Revision};
 
 use crate::OpenError;
-use crate::row::{self, ChangeKind, ChangeTag, Event, Position, Record};
+use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, VersionRecord};
 
 /// A batch is written when it has reached this size in bytes.
 const BATCH_BYTES: usize = 1 << 20;
@@ -26,13 +26,13 @@ pub struct Version<'a> {
 }
 
 impl<'a> Version<'a> {
-    pub(crate) fn record(&self) -> Record<'a> {
+    pub(crate) fn to_record(self) -> VersionRecord<'a> {
         match self.held {
             Some(VersionData { create, version, lease, value }) => {
                 let kind = if version == 1 { ChangeKind::Created } else { ChangeKind::Updated };
-                Record { kind, create, version, lease, value }
+                VersionRecord { kind, create, version, lease, value }
             }
-            None => Record { kind: ChangeKind::Deleted, create: 0, version: 0, lease: 0, value: &[] },
+            None => VersionRecord { kind: ChangeKind::Deleted, create: 0, version: 0, lease: 0, value: &[] },
         }
     }
 }
@@ -68,9 +68,9 @@ impl<'s> Importer<'s> {
 
     /// Adds the row of a version. The row of its change is added by [`Importer::finish_with_changes`], or by the caller.
     pub fn add(&mut self, version: &Version<'_>) -> Result<(), OpenError> {
-        let position = Position::new(version.main, version.sub);
+        let position = ChangePosition::new(version.main, version.sub);
         row::row_key(version.key, position, &mut self.row_key);
-        version.record().encode(&self.row_key, &mut self.record);
+        version.to_record().encode(&self.row_key, &mut self.record);
         self.batch.put(Family::Keys, &self.row_key, &self.record);
         self.bytes += self.row_key.len() + self.record.len();
         self.write_if_full(BATCH_BYTES)
@@ -94,17 +94,23 @@ impl<'s> Importer<'s> {
         let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
         let (mut prefix, mut key) = (Vec::new(), Vec::new());
         // The previous row, whose predecessor comes next, if it has one.
-        let mut newer: Option<(Position, ChangeKind)> = None;
+        let mut newer: Option<(ChangePosition, ChangeKind)> = None;
         while let Some((row_key, record)) = cursor.row() {
-            let (position, record) = (row::decode_position(row_key)?, Record::decode(row_key, record)?);
+            let (position, record) =
+                (row::decode_position(row_key)?, VersionRecord::decode(row_key, record)?);
             let is_next = row::user_key_prefix(row_key)? != prefix;
             if let Some((at, kind)) = newer.take() {
-                self.put_change(at, kind, if is_next { Position::default() } else { position }, &key)?;
+                self.put_change_row(
+                    at,
+                    kind,
+                    if is_next { ChangePosition::default() } else { position },
+                    &key,
+                )?;
             }
             if is_next {
                 prefix.clear();
                 prefix.extend_from_slice(row::user_key_prefix(row_key)?);
-                row::unescape(&prefix, &mut key)?;
+                row::unescape_user_key(&prefix, &mut key)?;
                 if record.lease != 0 {
                     leased(LeaseId(record.lease));
                 }
@@ -114,21 +120,21 @@ impl<'s> Importer<'s> {
         }
         cursor.finish()?;
         if let Some((at, kind)) = newer {
-            self.put_change(at, kind, Position::default(), &key)?;
+            self.put_change_row(at, kind, ChangePosition::default(), &key)?;
         }
         stage_revisions(revision, compacted, &mut self.batch);
         self.write_if_full(0)
     }
 
-    fn put_change(
+    fn put_change_row(
         &mut self,
-        at: Position,
+        at: ChangePosition,
         kind: ChangeKind,
-        replaced: Position,
+        replaced: ChangePosition,
         key: &[u8],
     ) -> Result<(), OpenError> {
         let row_key = at.to_row_key();
-        Event { kind, replaced, note: ChangeTag::default(), key }.encode(&row_key, &mut self.record);
+        EventRecord { kind, replaced, note: ChangeTag::default(), key }.encode(&row_key, &mut self.record);
         self.batch.put(Family::Revisions, &row_key, &self.record);
         self.bytes += row_key.len() + self.record.len();
         self.write_if_full(BATCH_BYTES)
@@ -146,7 +152,7 @@ impl<'s> Importer<'s> {
 pub(crate) fn stage_revisions(revision: Revision, compacted: Option<Revision>, batch: &mut Batch<'_>) {
     for (name, number) in [(row::META_REVISION, Some(revision)), (row::META_COMPACTED, compacted)] {
         if let Some(Revision(number)) = number {
-            batch.put(Family::Meta, name, &row::encode_numbers(name, &[number]));
+            batch.put(Family::Meta, name, &row::encode_meta_numbers(name, &[number]));
         }
     }
 }
@@ -166,14 +172,14 @@ pub struct RevisionState {
 pub fn read_revision_state(store: &Store) -> Result<RevisionState, OpenError> {
     let number = |name: &[u8]| -> Result<Option<u64>, OpenError> {
         let Some(record) = store.get(Family::Meta, name)? else { return Ok(None) };
-        let [number] = row::decode_numbers(name, &record)?;
+        let [number] = row::decode_meta_numbers(name, &record)?;
         Ok(Some(number))
     };
     let compacted = number(row::META_COMPACTED)?.map(Revision);
     let is_swept = match store.get(Family::Meta, row::META_SWEPT)? {
         None => compacted.is_none(),
         Some(record) => {
-            let [target, main, _] = row::decode_numbers(row::META_SWEPT, &record)?;
+            let [target, main, _] = row::decode_meta_numbers(row::META_SWEPT, &record)?;
             compacted.is_none_or(|compacted| target == compacted.0 && main > compacted.0)
         }
     };
@@ -188,6 +194,6 @@ pub fn stored_revision(store: &Store) -> Result<Revision, OpenError> {
 
 pub(crate) fn snapshot_revision(snapshot: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
     let Some(record) = snapshot.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
-    let [revision] = row::decode_numbers(row::META_REVISION, &record)?;
+    let [revision] = row::decode_meta_numbers(row::META_REVISION, &record)?;
     Ok(Revision(revision))
 }

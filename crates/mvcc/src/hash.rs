@@ -3,8 +3,8 @@
 use store::{Batch, Direction, Family, ReadSnapshot, Span, Store};
 use types::Revision;
 
-use crate::error::RowError;
-use crate::row::{self, ChangeKind, Position, Record};
+use crate::error::RowReadError;
+use crate::row::{self, ChangeKind, ChangePosition, VersionRecord};
 use crate::view::resolve_revision;
 use crate::{Mvcc, ReadError};
 
@@ -50,9 +50,12 @@ impl Mvcc {
                 _ if read_meta_numbers::<3, ReadError>(&view.snapshot, row::META_SWEPT)?
                     .is_some_and(|[at, ..]| at == revision.0) => {}
                 _ => {
-                    history =
-                        HistoryHash::before_compaction::<ReadError>(&self.store, &view.snapshot, revision)?
-                            .unwrap_or(history);
+                    history = HistoryHash::begin_before_compaction::<ReadError>(
+                        &self.store,
+                        &view.snapshot,
+                        revision,
+                    )?
+                    .unwrap_or(history);
                 }
             }
         }
@@ -97,7 +100,8 @@ pub fn hash_stored_keyspace(
         }
     }
     let mut hash = crc32c::crc32c_append(history.hash, &[revision, compacted].map(u64::to_be_bytes).concat());
-    let changes = Span { lower: Some(Position::new(compacted + 1, 0).to_row_key().to_vec()), upper: None };
+    let changes =
+        Span { lower: Some(ChangePosition::new(compacted + 1, 0).to_row_key().to_vec()), upper: None };
     let (mut cursor, mut unpaused) = (snapshot.scan_uncached(Family::Revisions, &changes), 0);
     while let Some((row_key, record)) = cursor.row() {
         hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, row_key), record);
@@ -142,7 +146,7 @@ impl HistoryHash {
 
     /// The hash at `target` as it was before the compaction at `target`, if that is still to be recorded. The caller
     /// knows that no sweep for `target` has begun.
-    pub(crate) fn before_compaction<E: RowError>(
+    pub(crate) fn begin_before_compaction<E: RowReadError>(
         store: &Store,
         snapshot: &ReadSnapshot<'_>,
         target: Revision,
@@ -161,14 +165,16 @@ impl HistoryHash {
     }
 
     /// Stages the finished hash, for [`Mvcc::hash_kv`] at the compacted revision.
-    pub(crate) fn stage(&self, batch: &mut Batch<'_>) {
-        let record =
-            row::encode_numbers(row::META_HASHED, &[self.revision.0, self.compacted.0, self.hash.into()]);
+    pub(crate) fn add_to_batch(&self, batch: &mut Batch<'_>) {
+        let record = row::encode_meta_numbers(
+            row::META_HASHED,
+            &[self.revision.0, self.compacted.0, self.hash.into()],
+        );
         batch.put(Family::Meta, row::META_HASHED, &record);
     }
 
     /// Reads whole keys, until at least `bytes_min` were read. Returns whether the hash is complete.
-    pub(crate) fn hash_next_keys<E: RowError>(
+    pub(crate) fn hash_next_keys<E: RowReadError>(
         &mut self,
         snapshot: &ReadSnapshot<'_>,
         bytes_min: usize,
@@ -176,7 +182,7 @@ impl HistoryHash {
         let (mut prefix, mut bytes) = (Vec::new(), 0);
         // Whether the version that was current at the compacted revision has been seen, for the key of `prefix`.
         let mut met = false;
-        let last = Position::last_in_revision(self.revision);
+        let last = ChangePosition::last_in_revision(self.revision);
         let mut cursor = snapshot.scan_uncached(Family::Keys, &Span { lower: self.next.take(), upper: None });
         while let Some((row_key, record)) = cursor.row() {
             if row::user_key_prefix(row_key)? != prefix {
@@ -191,7 +197,7 @@ impl HistoryHash {
             let position = row::decode_position(row_key)?;
             let kept = position.revision() > self.compacted || !std::mem::replace(&mut met, true);
             if kept && position <= last {
-                let kind = Record::decode(row_key, record)?.kind;
+                let kind = VersionRecord::decode(row_key, record)?.kind;
                 if kind != ChangeKind::Deleted || position.revision() >= self.deletions_from {
                     self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, row_key), record);
                 }
@@ -204,12 +210,12 @@ impl HistoryHash {
     }
 }
 
-fn read_meta_numbers<const N: usize, E: RowError>(
+fn read_meta_numbers<const N: usize, E: RowReadError>(
     snapshot: &ReadSnapshot<'_>,
     row_key: &[u8],
 ) -> Result<Option<[u64; N]>, E> {
     Ok(snapshot
         .get(Family::Meta, row_key)?
-        .map(|record| row::decode_numbers(row_key, &record))
+        .map(|record| row::decode_meta_numbers(row_key, &record))
         .transpose()?)
 }

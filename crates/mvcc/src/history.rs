@@ -14,8 +14,8 @@ use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 use self::versions::STEPS_MAX;
 use crate::budget::ResponseBudget;
 use crate::cache::{StoredVersion, ValueCache};
-use crate::range_query::{self, Entry, KeyVisitor};
-use crate::row::{self, ChangeKind, KeyMeta, Position, Record};
+use crate::range_query::{self, KeyVisitor, RangeEntry};
+use crate::row::{self, ChangeKind, ChangePosition, KeyMeta, VersionRecord};
 use crate::{Damage, Mvcc, ReadError};
 
 /// Answers a query for one key whose current version is known. Returns `None` if the row does not exist (any more).
@@ -37,7 +37,7 @@ pub(crate) fn read_single_key(
         let Some(value) = mvcc.current_value(&key, meta.modified)? else { return Ok(None) };
         Some(value)
     };
-    reply.kvs.push(Entry { key, meta, value }.into_kv());
+    reply.kvs.push(RangeEntry { key, meta, value }.into_kv());
     Ok(Some(reply))
 }
 
@@ -45,14 +45,14 @@ pub(crate) fn read_single_key(
 pub(crate) fn fetch_values(
     cache: &ValueCache,
     snapshot: &ReadSnapshot<'_>,
-    entries: &mut [&mut Entry],
+    entries: &mut [&mut RangeEntry],
     budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
     let mut missed = 0;
     for at in 0..entries.len() {
         let Some(cached) = cache.get(entries[at].meta.modified) else { continue };
         if missed < at {
-            fetch_rows(cache, snapshot, &mut entries[missed..at], budget)?;
+            fetch_uncached_values(cache, snapshot, &mut entries[missed..at], budget)?;
             if budget.is_used_up() {
                 return Ok(());
             }
@@ -64,22 +64,27 @@ pub(crate) fn fetch_values(
         }
         missed = at + 1;
     }
-    fetch_rows(cache, snapshot, &mut entries[missed..], budget)
+    fetch_uncached_values(cache, snapshot, &mut entries[missed..], budget)
 }
 
 /// Like [`fetch_values`], for values that are not in the cache.
-fn fetch_rows(
+fn fetch_uncached_values(
     cache: &ValueCache,
     snapshot: &ReadSnapshot<'_>,
-    entries: &mut [&mut Entry],
+    entries: &mut [&mut RangeEntry],
     budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
-    versions::read(snapshot, entries, |entry| (&entry.key, entry.meta.modified), &mut |entry, record| {
-        let record = record.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?;
-        entry.value = Some(cache.insert(StoredVersion::new(record, entry.meta.modified)));
-        budget.consume(record.value.len());
-        Ok(if budget.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })
+    versions::read_version_rows(
+        snapshot,
+        entries,
+        |entry| (&entry.key, entry.meta.modified),
+        &mut |entry, record| {
+            let record = record.ok_or_else(|| Damage::missing_row(Family::Keys, &entry.key))?;
+            entry.value = Some(cache.insert(StoredVersion::new(record, entry.meta.modified)));
+            budget.consume(record.value.len());
+            Ok(if budget.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        },
+    )
 }
 
 /// Visits the state of the keys in a range at the revision `at`.
@@ -91,7 +96,7 @@ pub(crate) fn scan_at_revision(
     visit: &mut KeyVisitor<'_>,
 ) -> Result<(), ReadError> {
     match direction {
-        Direction::Forward => scan_bounded(snapshot, range, at, u64::MAX, visit).map(drop),
+        Direction::Forward => scan_with_skip_limit(snapshot, range, at, u64::MAX, visit).map(drop),
         Direction::Backward => scan_backward(snapshot, range, at, visit),
     }
 }
@@ -107,7 +112,7 @@ pub(crate) fn scan_uncached(
 }
 
 /// Like [`scan_at_revision`] forward. After `absent_max` keys that do not exist at `at`, it returns the rest of the range instead.
-pub(crate) fn scan_bounded(
+pub(crate) fn scan_with_skip_limit(
     snapshot: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
@@ -161,11 +166,11 @@ fn scan_forward(
         prefix.clear();
         prefix.extend_from_slice(row::user_key_prefix(row_key)?);
         if absent_left == 0 {
-            row::unescape(&prefix, &mut key)?;
+            row::unescape_user_key(&prefix, &mut key)?;
             return Ok(Some(key.into()));
         }
         absent_left -= 1;
-        row::row_key_from_prefix(&prefix, Position::last_in_revision(at), &mut wanted);
+        row::row_key_from_prefix(&prefix, ChangePosition::last_in_revision(at), &mut wanted);
         advance_to_row(&mut cursor, &wanted);
         let Some((row_key, record)) = cursor.row() else { break };
         if !row_key.starts_with(&prefix) {
@@ -198,7 +203,7 @@ fn scan_backward(
     while let Some(row_key) = keys.key() {
         prefix.clear();
         prefix.extend_from_slice(row::user_key_prefix(row_key)?);
-        row::row_key_from_prefix(&prefix, Position::last_in_revision(at), &mut wanted);
+        row::row_key_from_prefix(&prefix, ChangePosition::last_in_revision(at), &mut wanted);
         versions.seek(&wanted);
         if let Some((row_key, record)) = versions.row()
             && row_key.starts_with(&prefix)
@@ -219,11 +224,11 @@ fn visit_row(
     key: &mut Vec<u8>,
     visit: &mut KeyVisitor<'_>,
 ) -> Result<ControlFlow<()>, ReadError> {
-    let record = Record::decode(row_key, record)?;
+    let record = VersionRecord::decode(row_key, record)?;
     if record.kind == ChangeKind::Deleted {
         return Ok(ControlFlow::Continue(()));
     }
-    row::unescape(prefix, key)?;
+    row::unescape_user_key(prefix, key)?;
     Ok(visit(key, record.meta(row::decode_position(row_key)?), Some(record.value)))
 }
 
@@ -239,7 +244,7 @@ fn row_span(range: &KeyRange) -> Span {
         }
         RangeEnd::Single => {
             let mut upper = Vec::new();
-            row::row_key(&range.start, Position::default(), &mut upper);
+            row::row_key(&range.start, ChangePosition::default(), &mut upper);
             Some(upper)
         }
     };

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use store::{Direction, Family, Span, Store, StoreError};
 use types::{LeaseId, Revision};
 
-use crate::row::{self, ChangeKind, ChangeTag, Event, Position, Record};
+use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, VersionRecord};
 use crate::{OpenError, Version, history};
 
 /// The memory for the versions of one run, in bytes: enough for 800,000 of Kubernetes.
@@ -24,7 +24,7 @@ type ReadAt<'a, E> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), E>;
 
 /// A version that is not written yet.
 struct PendingVersion {
-    position: Position,
+    position: ChangePosition,
     kind: ChangeKind,
     create: u64,
     version: u64,
@@ -80,10 +80,10 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
         if self.bytes.len() + self.pending.len() * size_of::<PendingVersion>() >= self.run_bytes_max {
             self.write_sorted_run()?;
         }
-        let Record { kind, create, version: number, lease, value } = version.record();
+        let VersionRecord { kind, create, version: number, lease, value } = version.to_record();
         let value_offset = value_offset.filter(|_| value.len() > INLINE_BYTES_MAX);
         self.pending.push(PendingVersion {
-            position: Position::new(version.main, version.sub),
+            position: ChangePosition::new(version.main, version.sub),
             kind,
             create,
             version: number,
@@ -145,7 +145,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
                     self.bytes.get(start..start + value_bytes).unwrap_or_default()
                 };
                 row::row_key(self.key(pending), position, &mut row_key);
-                Record { kind, create, version, lease, value }.encode(&row_key, &mut record);
+                VersionRecord { kind, create, version, lease, value }.encode(&row_key, &mut record);
                 rows.put(&row_key, &record)?;
             }
             Ok(())
@@ -154,13 +154,13 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
 
     /// Must be called while the store has only the versions of earlier runs.
     fn write_changes(&self, sorted: &[&PendingVersion]) -> Result<(), E> {
-        let mut changes = self.with_predecessors(sorted)?;
+        let mut changes = self.with_predecessor_positions(sorted)?;
         changes.sort_unstable_by_key(|(position, ..)| *position);
         let mut record = Vec::new();
         self.store.ingest(Family::Revisions, |rows| {
             for (position, pending, replaced) in changes {
                 let row_key = position.to_row_key();
-                let event = Event {
+                let event = EventRecord {
                     kind: pending.kind,
                     replaced,
                     note: ChangeTag::default(),
@@ -174,15 +174,15 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
     }
 
     /// Each version with its position before it, and that of the version that it replaced after it.
-    fn with_predecessors<'p>(
+    fn with_predecessor_positions<'p>(
         &self,
         sorted: &[&'p PendingVersion],
-    ) -> Result<Vec<(Position, &'p PendingVersion, Position)>, OpenError> {
+    ) -> Result<Vec<(ChangePosition, &'p PendingVersion, ChangePosition)>, OpenError> {
         let mut earlier = self.store.scan(Family::Keys, &Span::default(), Direction::Forward);
         let (mut changes, mut row_key) = (Vec::with_capacity(sorted.len()), Vec::new());
         for (at, pending) in sorted.iter().enumerate() {
             let key = self.key(pending);
-            let mut replaced = Position::default();
+            let mut replaced = ChangePosition::default();
             if let Some(older) = sorted.get(at + 1).filter(|older| self.key(older) == key) {
                 replaced = older.position;
             } else if self.runs > 0 && pending.kind != ChangeKind::Created {
@@ -206,7 +206,7 @@ fn attached_leases(store: &Store) -> Result<BTreeSet<LeaseId>, OpenError> {
     let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
     let (mut leases, mut prefix) = (BTreeSet::new(), Vec::new());
     while let Some((row_key, record)) = cursor.row() {
-        let lease = Record::decode(row_key, record)?.lease;
+        let lease = VersionRecord::decode(row_key, record)?.lease;
         if lease != 0 {
             leases.insert(LeaseId(lease));
         }

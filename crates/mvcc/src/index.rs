@@ -34,7 +34,7 @@ impl Index {
     }
 
     /// Joins indexes whose key ranges are consecutive.
-    pub(crate) fn join(parts: Vec<Self>) -> Self {
+    pub(crate) fn concat(parts: Vec<Self>) -> Self {
         let count = parts.iter().map(Self::len).sum();
         let mut leaves = Vec::new();
         for part in parts {

@@ -15,7 +15,7 @@ use types::{LeaseId, Revision};
 
 use crate::export_import::snapshot_revision;
 use crate::index::{self, Index};
-use crate::row::{self, ChangeKind, Event, Position, Record};
+use crate::row::{self, ChangeKind, ChangePosition, EventRecord, VersionRecord};
 use crate::{Mvcc, OpenError, physical_compaction};
 
 /// With more changes than this, reading the whole history is not slower than looking them up one by one.
@@ -56,14 +56,15 @@ impl KeyIndexLoader {
         {
             return Ok(None);
         }
-        let span = Span { lower: Some(Position::new(after.next().0, 0).to_row_key().to_vec()), upper: None };
+        let span =
+            Span { lower: Some(ChangePosition::new(after.next().0, 0).to_row_key().to_vec()), upper: None };
         let mut cursor = snapshot.scan_uncached(Family::Revisions, &span);
         let mut changed = Vec::new();
         while let Some((row_key, record)) = cursor.row() {
             if changed.len() == CHANGES_MAX {
                 return Ok(None);
             }
-            changed.push(Event::decode(row_key, record)?.1.key.to_vec());
+            changed.push(EventRecord::decode(row_key, record)?.1.key.to_vec());
             cursor.step();
         }
         cursor.finish()?;
@@ -86,12 +87,13 @@ impl KeyIndexLoader {
         let mut cursor = snapshot.scan(Family::Keys, &Span::default(), Direction::Forward);
         let mut newest = Vec::new();
         for key in &self.changed {
-            row::row_key(key, Position::last_in_revision(Revision(u64::MAX)), &mut newest);
+            row::row_key(key, ChangePosition::last_in_revision(Revision(u64::MAX)), &mut newest);
             cursor.seek(&newest);
             let prefix = row::user_key_prefix(&newest)?;
             let live = match cursor.row() {
                 Some((row_key, record)) if row_key.starts_with(prefix) => {
-                    let (at, record) = (row::decode_position(row_key)?, Record::decode(row_key, record)?);
+                    let (at, record) =
+                        (row::decode_position(row_key)?, VersionRecord::decode(row_key, record)?);
                     (record.kind != ChangeKind::Deleted).then(|| record.meta(at))
                 }
                 _ => None,

@@ -9,11 +9,11 @@ use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, 
 
 use crate::budget::ResponseBudget;
 use crate::cache::ValueCache;
-use crate::count_cache::CountCache;
+use crate::count_cache::RangeCountCache;
 use crate::export_import::snapshot_revision;
 use crate::index::Index;
-use crate::row::{self, ChangeKind, Record};
-use crate::view::{PublishedState, View, resolve_revision};
+use crate::row::{self, ChangeKind, VersionRecord};
+use crate::view::{KeyspaceView, PublishedState, resolve_revision};
 use crate::{
     Damage, KeyIndexLoader, OpenError, ReadError, Writer, history, key_index_cache, range_query, txn,
 };
@@ -26,7 +26,7 @@ pub struct Mvcc {
     pub(crate) store: Arc<Store>,
     pub(crate) state: RwLock<PublishedState>,
     pub(crate) cache: ValueCache,
-    pub(crate) page_counts: CountCache,
+    pub(crate) page_counts: RangeCountCache,
     /// Held by the writer.
     pub(crate) writer_lock: Mutex<()>,
     /// Held by the sweep.
@@ -82,7 +82,7 @@ impl Mvcc {
         let state = load_state(&store, inventory, parts_max, read, leased)?;
         let mvcc = Self {
             cache: ValueCache::new(store.value_cache_bytes()),
-            page_counts: CountCache::default(),
+            page_counts: RangeCountCache::default(),
             store,
             revision: AtomicU64::new(0),
             compacted_revision: AtomicU64::new(0),
@@ -91,7 +91,7 @@ impl Mvcc {
             writer_lock: Mutex::new(()),
             sweep_state: Mutex::default(),
         };
-        mvcc.publish_atomic_copies(&mvcc.state.read());
+        mvcc.update_revision_atomics(&mvcc.state.read());
         Ok(mvcc)
     }
 
@@ -170,7 +170,7 @@ impl Mvcc {
     ) -> Result<Vec<KeyValue>, ReadError> {
         let view = self.view();
         let at = resolve_revision(Some(at), view.revision, view.compacted)?;
-        range_query::first_pairs(
+        range_query::first_kvs(
             &view.at_revision(at),
             range,
             limit,
@@ -184,7 +184,7 @@ impl Mvcc {
     pub fn read_txn(&self, txn: &Txn, bytes_max: usize) -> Result<(Revision, TxnReply), ReadError> {
         debug_assert!(txn.is_read_only(), "a transaction that writes goes through the log");
         let view = self.view();
-        let reply = txn::read(&view, txn, &ResponseBudget::new(bytes_max))?;
+        let reply = txn::execute_read_only(&view, txn, &ResponseBudget::new(bytes_max))?;
         Ok((view.revision, reply))
     }
 
@@ -194,16 +194,16 @@ impl Mvcc {
     }
 
     /// A consistent view of the published state.
-    pub(crate) fn view(&self) -> View<'_> {
+    pub(crate) fn view(&self) -> KeyspaceView<'_> {
         let state = self.state.read();
         // Taken under the lock, before any sweep for a later compaction can start. So the snapshot contains every row
         // that can be read at this revision, however long the read takes.
         let snapshot = self.store.snapshot();
-        View::new(self, snapshot, &state)
+        KeyspaceView::new(self, snapshot, &state)
     }
 
     /// Updates the copies of the state's values. The caller holds the lock of the state.
-    pub(crate) fn publish_atomic_copies(&self, state: &PublishedState) {
+    pub(crate) fn update_revision_atomics(&self, state: &PublishedState) {
         debug_assert!(state.revision >= self.revision(), "the revision went back");
         debug_assert!(state.compacted.unwrap_or_default() <= state.revision, "compacted beyond the revision");
         self.revision.store(state.revision.0, Ordering::Release);
@@ -224,7 +224,7 @@ impl Mvcc {
         }
         let state = self.state.read();
         let reply = history::read_single_key(self, key, state.index.get(key), query)?;
-        let reply = reply.ok_or_else(|| Damage::missing(Family::Keys, key))?;
+        let reply = reply.ok_or_else(|| Damage::missing_row(Family::Keys, key))?;
         Ok((state.revision, reply))
     }
 }
@@ -240,7 +240,7 @@ fn load_state(
     let revision = snapshot_revision(&snapshot)?;
     let compacted = match snapshot.get(Family::Meta, row::META_COMPACTED)? {
         Some(record) => {
-            let [compacted] = row::decode_numbers(row::META_COMPACTED, &record)?;
+            let [compacted] = row::decode_meta_numbers(row::META_COMPACTED, &record)?;
             Some(Revision(compacted))
         }
         None => None,
@@ -263,7 +263,7 @@ fn load_state(
             leased(lease, &key);
         }
     }
-    Ok(PublishedState { index: Index::join(parts), revision, compacted })
+    Ok(PublishedState { index: Index::concat(parts), revision, compacted })
 }
 
 /// Splits all keys into up to `parts_max` spans of similar size. The rows of a key are never split.
@@ -293,12 +293,12 @@ fn load_index(
     while let Some((row_key, record)) = cursor.row() {
         prefix.clear();
         prefix.extend_from_slice(row::user_key_prefix(row_key)?);
-        row::unescape(&prefix, &mut key)?;
+        row::unescape_user_key(&prefix, &mut key)?;
         let position = row::decode_position(row_key)?;
         if position.revision() > revision {
             return Err(Damage::new("a row is newer than the current revision", Family::Keys, row_key).into());
         }
-        let record = Record::decode(row_key, record)?;
+        let record = VersionRecord::decode(row_key, record)?;
         if record.kind != ChangeKind::Deleted {
             index.insert(&key, &record.meta(position));
             if record.lease != 0 {

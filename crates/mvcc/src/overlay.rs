@@ -7,7 +7,7 @@ use bytes::Bytes;
 use types::{KeyRange, RangeEnd};
 
 use crate::events::Change;
-use crate::row::{ChangeKind, ChangeTag, KeyMeta, Position};
+use crate::row::{ChangeKind, ChangePosition, ChangeTag, KeyMeta};
 
 /// The newest change of a key.
 struct NewestChange {
@@ -41,7 +41,7 @@ impl Overlay {
         kind: ChangeKind,
         meta: KeyMeta,
         value: Bytes,
-        prev_revision: Position,
+        prev_revision: ChangePosition,
         note: ChangeTag,
     ) {
         let change = self.changes.len();
@@ -72,18 +72,22 @@ impl Overlay {
     }
 
     /// The newest change of a key at or before `until`. `None` means that the published state applies.
-    pub(crate) fn get(&self, key: &[u8], until: Position) -> Option<&Change> {
-        self.version(self.keys.get(key)?, until)
+    pub(crate) fn get(&self, key: &[u8], until: ChangePosition) -> Option<&Change> {
+        self.change_as_of(self.keys.get(key)?, until)
     }
 
     /// The change of a key at exactly this position.
-    pub(crate) fn get_exact(&self, key: &[u8], position: Position) -> Option<&Change> {
+    pub(crate) fn get_at_position(&self, key: &[u8], position: ChangePosition) -> Option<&Change> {
         self.get(key, position).filter(|change| change.meta.modified == position)
     }
 
     /// The keys of a range with a change at or before `until`: the newest such change, and whether the key is in the
     /// published index.
-    pub(crate) fn range(&self, range: &KeyRange, until: Position) -> impl Iterator<Item = (&Change, bool)> {
+    pub(crate) fn range(
+        &self,
+        range: &KeyRange,
+        until: ChangePosition,
+    ) -> impl Iterator<Item = (&Change, bool)> {
         let lower = Bound::Included(range.start.as_ref());
         let upper = match &range.end {
             // `BTreeMap::range` panics if the bounds are reversed, so an empty range must not be passed to it.
@@ -95,7 +99,7 @@ impl Overlay {
         let keys = self.keys.range::<[u8], _>((lower, upper));
         let is_empty = range.is_empty();
         keys.filter(move |_| !is_empty)
-            .filter_map(move |(_, newest)| Some((self.version(newest, until)?, newest.published)))
+            .filter_map(move |(_, newest)| Some((self.change_as_of(newest, until)?, newest.published)))
     }
 
     /// The newest change of every key, in key order.
@@ -103,7 +107,7 @@ impl Overlay {
         self.keys.values().filter_map(|newest| self.changes.get(newest.change))
     }
 
-    fn version(&self, newest: &NewestChange, until: Position) -> Option<&Change> {
+    fn change_as_of(&self, newest: &NewestChange, until: ChangePosition) -> Option<&Change> {
         let mut change = self.changes.get(newest.change)?;
         while change.meta.modified > until {
             change = self.changes.get(change.previous?)?;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use store::Direction;
 use types::{KeyRange, KeyValue, Revision};
 
-use crate::range_query::{Arena, Entry, KeySource};
+use crate::range_query::{BytesArena, KeySource, RangeEntry};
 use crate::view::resolve_revision;
 use crate::{Mvcc, ReadError, history};
 
@@ -51,7 +51,7 @@ impl Mvcc {
         if range.is_empty() {
             return Ok(page);
         }
-        let (mut arena, mut bytes) = (Arena::new(), 0);
+        let (mut arena, mut bytes) = (BytesArena::new(), 0);
         let mut visit = |key: &[u8], meta, value: Option<&[u8]>| {
             if page.kvs.len() >= limits.keys_max || bytes >= limits.bytes_max && !page.kvs.is_empty() {
                 page.rest = Some(KeyRange { start: Bytes::copy_from_slice(key), end: range.end.clone() });
@@ -60,11 +60,11 @@ impl Mvcc {
             let value = if limits.keys_only { &[] } else { value.unwrap_or_default() };
             bytes += key.len() + value.len() + PAIR_BYTES;
             let (key, value) = (arena.store(key), Some(arena.store(value)));
-            page.kvs.push(Entry { key, meta, value }.into_kv());
+            page.kvs.push(RangeEntry { key, meta, value }.into_kv());
             ControlFlow::Continue(())
         };
         if limits.keys_only {
-            view.at_revision(at).visit(range, Direction::Forward, &mut visit)?;
+            view.at_revision(at).visit_range(range, Direction::Forward, &mut visit)?;
         } else {
             history::scan_uncached(&view.snapshot, range, at, &mut visit)?;
         }

@@ -13,7 +13,7 @@ use store::{Batch, Direction, Family, Span, Store};
 use types::Revision;
 
 use crate::hash::HistoryHash;
-use crate::row::{self, ChangeKind, Event, Position};
+use crate::row::{self, ChangeKind, ChangePosition, EventRecord};
 use crate::{Damage, Mvcc, OpenError, PhysicalCompactionError};
 
 /// After this many deleted versions, a sweep starts a flush instead of waiting for RocksDB to do it.
@@ -43,11 +43,11 @@ pub(crate) struct PhysicalCompactionState {
 
 /// The position of the sweep.
 #[derive(Clone, Copy)]
-struct Progress {
+struct CompactionCursor {
     /// The compacted revision for which it was made.
     swept_revision: Revision,
     /// The next change to check.
-    next: Position,
+    next: ChangePosition,
 }
 
 impl Mvcc {
@@ -59,14 +59,14 @@ impl Mvcc {
         let PhysicalCompactionState { unflushed, hash } = &mut *self.sweep_state.lock();
         let swept_revision = self.state.read().compacted.unwrap_or_default();
         let before = self.read_compaction_progress()?;
-        let end = Position::new(swept_revision.next().0, 0);
-        let mut progress = Progress { swept_revision, next: before.next };
+        let end = ChangePosition::new(swept_revision.next().0, 0);
+        let mut progress = CompactionCursor { swept_revision, next: before.next };
         if before.swept_revision != swept_revision {
-            if !self.record_hash(hash, swept_revision)? {
+            if !self.step_pre_compaction_hash(hash, swept_revision)? {
                 return Ok(CompactionStepResult::default());
             }
             // Deletions at the old target were kept. They are now before the new target.
-            progress.next = progress.next.min(Position::new(before.swept_revision.0, 0));
+            progress.next = progress.next.min(ChangePosition::new(before.swept_revision.0, 0));
         }
         if progress.next >= end {
             return Ok(CompactionStepResult { done: true, ..CompactionStepResult::default() });
@@ -79,7 +79,7 @@ impl Mvcc {
         while swept.changes < keys_max
             && let Some((row_key, record)) = changes.row()
         {
-            let (position, event) = Event::decode(row_key, record)?;
+            let (position, event) = EventRecord::decode(row_key, record)?;
             // Changes before the previous position were already processed; only their deletions are checked again.
             if event.kind != ChangeKind::Created && position >= before.next {
                 removal.delete_version(event.key, event.replaced);
@@ -88,7 +88,7 @@ impl Mvcc {
                 removal.delete_version(event.key, position);
             }
             swept.changes += 1;
-            progress.next = Position::new(position.main, position.sub.saturating_add(1));
+            progress.next = ChangePosition::new(position.main, position.sub.saturating_add(1));
             changes.step();
         }
         changes.finish()?;
@@ -96,9 +96,9 @@ impl Mvcc {
             swept.done = true;
             progress.next = end;
         }
-        let Progress { swept_revision, next } = progress;
+        let CompactionCursor { swept_revision, next } = progress;
         let record =
-            row::encode_numbers(row::META_SWEPT, &[swept_revision.0, next.main, u64::from(next.sub)]);
+            row::encode_meta_numbers(row::META_SWEPT, &[swept_revision.0, next.main, u64::from(next.sub)]);
         removal.batch.put(Family::Meta, row::META_SWEPT, &record);
         drop(changes);
         swept.removed = removal.versions;
@@ -114,7 +114,7 @@ impl Mvcc {
 
     /// Takes one step to record the hash at `target`, for which the rows are needed that the sweep will delete. Returns
     /// whether the sweep may begin.
-    fn record_hash(
+    fn step_pre_compaction_hash(
         &self,
         under_way: &mut Option<HistoryHash>,
         target: Revision,
@@ -123,9 +123,11 @@ impl Mvcc {
         let hash = match under_way.take() {
             // Compactions that follow each other this quickly must not keep the sweep from ever beginning.
             Some(hash) => Some(hash).filter(|hash| hash.revision() == target),
-            None => {
-                HistoryHash::before_compaction::<PhysicalCompactionError>(&self.store, &snapshot, target)?
-            }
+            None => HistoryHash::begin_before_compaction::<PhysicalCompactionError>(
+                &self.store,
+                &snapshot,
+                target,
+            )?,
         };
         let Some(mut hash) = hash else { return Ok(true) };
         if !hash.hash_next_keys::<PhysicalCompactionError>(&snapshot, HASH_STEP_BYTES)? {
@@ -133,7 +135,7 @@ impl Mvcc {
             return Ok(false);
         }
         let mut batch = self.store.batch();
-        hash.stage(&mut batch);
+        hash.add_to_batch(&mut batch);
         self.store.write(batch)?;
         Ok(true)
     }
@@ -148,21 +150,21 @@ impl Mvcc {
         })
     }
 
-    fn read_compaction_progress(&self) -> Result<Progress, PhysicalCompactionError> {
+    fn read_compaction_progress(&self) -> Result<CompactionCursor, PhysicalCompactionError> {
         let record = self.store.get(Family::Meta, row::META_SWEPT)?;
         let [target, main, sub] = match record {
-            Some(record) => row::decode_numbers(row::META_SWEPT, &record)?,
+            Some(record) => row::decode_meta_numbers(row::META_SWEPT, &record)?,
             None => [0; 3],
         };
-        let sub = u32::try_from(sub).map_err(|_| Damage::malformed(Family::Meta, row::META_SWEPT))?;
-        Ok(Progress { swept_revision: Revision(target), next: Position::new(main, sub) })
+        let sub = u32::try_from(sub).map_err(|_| Damage::malformed_row(Family::Meta, row::META_SWEPT))?;
+        Ok(CompactionCursor { swept_revision: Revision(target), next: ChangePosition::new(main, sub) })
     }
 }
 
 /// The compacted revision of the last sweep. All changes after it still have their rows.
 pub(crate) fn physically_compacted_revision(store: &Store) -> Result<Revision, OpenError> {
     let Some(record) = store.get(Family::Meta, row::META_SWEPT)? else { return Ok(Revision::default()) };
-    let [target, ..] = row::decode_numbers::<3>(row::META_SWEPT, &record)?;
+    let [target, ..] = row::decode_meta_numbers::<3>(row::META_SWEPT, &record)?;
     Ok(Revision(target))
 }
 
@@ -175,7 +177,7 @@ struct DeleteBatch<'a> {
 
 impl DeleteBatch<'_> {
     /// Deletes the row of a version, and the row of the change that made it.
-    fn delete_version(&mut self, key: &[u8], position: Position) {
+    fn delete_version(&mut self, key: &[u8], position: ChangePosition) {
         row::row_key(key, position, &mut self.row_key);
         self.batch.delete(Family::Keys, &self.row_key);
         self.batch.delete(Family::Revisions, &position.to_row_key());

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use store::{Family, Span};
 
-use crate::row::{self, ChangeKind, Record};
+use crate::row::{self, ChangeKind, VersionRecord};
 use crate::{Mvcc, ReadError};
 
 /// The number of positions in the key range from which the sample is taken.
@@ -80,13 +80,13 @@ impl Mvcc {
             let mut cursor = snapshot.scan_uncached(Family::Keys, &span);
             for _ in 0..rows_each {
                 let Some((row_key, record)) = cursor.row() else { break };
-                row::unescape(row::user_key_prefix(row_key)?, &mut key)?;
+                row::unescape_user_key(row::user_key_prefix(row_key)?, &mut key)?;
                 let position = row::decode_position(row_key)?;
-                let kind = Record::decode(row_key, record)?.kind;
+                let kind = VersionRecord::decode(row_key, record)?.kind;
                 let current = self.state.read().index.get(&key);
                 let is_live =
                     kind != ChangeKind::Deleted && current.is_some_and(|meta| meta.modified == position);
-                let prefix = Bytes::copy_from_slice(prefix(&key));
+                let prefix = Bytes::copy_from_slice(two_segment_prefix(&key));
                 let prefix = match by_prefix.len() {
                     PREFIXES_MAX.. if !by_prefix.contains_key(&prefix) => Bytes::new(),
                     _ => prefix,
@@ -111,7 +111,7 @@ fn sort_by_size(prefixes: BTreeMap<Bytes, SpaceUsage>) -> Vec<(Bytes, SpaceUsage
 }
 
 /// The key up to and including the second slash after its first byte, or the first one if there is no second.
-fn prefix(key: &[u8]) -> &[u8] {
+fn two_segment_prefix(key: &[u8]) -> &[u8] {
     let mut slashes =
         key.iter().enumerate().skip(1).take(PREFIX_BYTES_MAX).filter(|(_, byte)| **byte == b'/');
     let first = slashes.next();
@@ -139,7 +139,7 @@ mod tests {
             ("/a", ""),
             ("", ""),
         ] {
-            assert_eq!(prefix(key.as_bytes()), expect.as_bytes(), "{key}");
+            assert_eq!(two_segment_prefix(key.as_bytes()), expect.as_bytes(), "{key}");
         }
     }
 

@@ -31,7 +31,7 @@ pub(crate) trait KeySource {
     /// The number of keys in a range.
     fn count(&self, range: &KeyRange) -> Result<u64, ReadError>;
     /// Visits the keys of a range in order.
-    fn visit(
+    fn visit_range(
         &self,
         range: &KeyRange,
         direction: Direction,
@@ -40,22 +40,22 @@ pub(crate) trait KeySource {
     /// Fetches the missing values of entries, which are in key order, until the budget is used up: at least one.
     fn fetch_missing_values(
         &self,
-        entries: &mut [&mut Entry],
+        entries: &mut [&mut RangeEntry],
         budget: &ResponseBudget,
     ) -> Result<(), ReadError>;
 }
 
 /// A key of the result.
-pub(crate) struct Entry {
+pub(crate) struct RangeEntry {
     pub(crate) key: Bytes,
     pub(crate) meta: KeyMeta,
     /// `None` until it has been fetched.
     pub(crate) value: Option<Bytes>,
 }
 
-impl Entry {
+impl RangeEntry {
     /// Its size in a response, at least.
-    fn bytes(&self) -> usize {
+    fn response_bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + PAIR_BYTES
     }
 
@@ -72,12 +72,12 @@ impl Entry {
 }
 
 /// Stores many small byte strings in few allocations. Large ones get their own.
-pub(crate) struct Arena {
+pub(crate) struct BytesArena {
     buffer: BytesMut,
     next_bytes: usize,
 }
 
-impl Arena {
+impl BytesArena {
     pub(crate) fn new() -> Self {
         Self { buffer: BytesMut::new(), next_bytes: ARENA_BYTES.0 }
     }
@@ -100,7 +100,7 @@ impl Arena {
 }
 
 /// Answers a query from a source.
-pub(crate) fn range(
+pub(crate) fn execute_range(
     source: &dyn KeySource,
     query: &RangeQuery,
     budget: &ResponseBudget,
@@ -115,21 +115,21 @@ pub(crate) fn range(
         return sorted_range(source, query, budget);
     }
     if query.limit == 0 {
-        let kvs = first_pairs(source, &query.range, usize::MAX, query.keys_only, budget)?;
+        let kvs = first_kvs(source, &query.range, usize::MAX, query.keys_only, budget)?;
         return Ok(RangeReply { more: false, count: kvs.len() as u64, kvs });
     }
     let count = source.count(&query.range)?;
-    let kvs = first_pairs(source, &query.range, query_limit(query), query.keys_only, budget)?;
+    let kvs = first_kvs(source, &query.range, query_limit(query), query.keys_only, budget)?;
     Ok(RangeReply { more: count > kvs.len() as u64, kvs, count })
 }
 
 /// Whether the result is the first keys of the range, in ascending order and without gaps.
 pub(crate) fn is_in_key_order(query: &RangeQuery) -> bool {
-    query.target == SortTarget::Key && query.order != SortOrder::Descend && !is_filtered(query)
+    query.target == SortTarget::Key && query.order != SortOrder::Descend && !has_revision_filter(query)
 }
 
 /// The first pairs of a range. Reads page by page, so that little more than the result is kept in memory.
-pub(crate) fn first_pairs(
+pub(crate) fn first_kvs(
     source: &dyn KeySource,
     range: &KeyRange,
     limit: usize,
@@ -151,14 +151,14 @@ pub(crate) fn first_pairs(
             if kvs.is_empty() {
                 // Values are fetched in the order of the keys.
                 let whole = entries.iter().take_while(|entry| keys_only || entry.value.is_some()).count();
-                kvs.extend(entries.drain(..whole).map(Entry::into_kv));
+                kvs.extend(entries.drain(..whole).map(RangeEntry::into_kv));
             }
             if !kvs.is_empty() {
                 return Ok(kvs);
             }
         }
-        budget.check()?;
-        kvs.extend(entries.into_iter().map(Entry::into_kv));
+        budget.check_not_used_up()?;
+        kvs.extend(entries.into_iter().map(RangeEntry::into_kv));
         match kvs.last() {
             Some(last) if !is_last && range.as_single().is_none() => rest.start = next_key(&last.key),
             _ => return Ok(kvs),
@@ -168,11 +168,11 @@ pub(crate) fn first_pairs(
 
 /// Passes the pairs of a range to `visit` in key order, until it breaks. Keeps few of them in memory at the same time, and
 /// holds no lock while it calls `visit`.
-pub(crate) fn for_each_pair(
+pub(crate) fn for_each_kv(
     source: &dyn KeySource,
     range: &KeyRange,
     values: bool,
-    visit: &mut dyn FnMut(&Entry) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(&RangeEntry) -> ControlFlow<()>,
 ) -> Result<(), ReadError> {
     let mut rest = range.clone();
     loop {
@@ -201,20 +201,20 @@ pub(crate) fn for_each_pair(
 }
 
 /// All keys of a range in order, without values.
-pub(crate) fn list_keys(source: &dyn KeySource, range: &KeyRange) -> Result<Vec<Entry>, ReadError> {
+pub(crate) fn list_keys(source: &dyn KeySource, range: &KeyRange) -> Result<Vec<RangeEntry>, ReadError> {
     Ok(list_page(source, range, usize::MAX, false, usize::MAX)?.entries)
 }
 
 /// Fetches the values of entries that are in key order, for a response.
 pub(crate) fn fill_values(
     source: &dyn KeySource,
-    entries: &mut [Entry],
+    entries: &mut [RangeEntry],
     budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
-    budget.consume(entries.iter().map(Entry::bytes).sum());
-    budget.check()?;
+    budget.consume(entries.iter().map(RangeEntry::response_bytes).sum());
+    budget.check_not_used_up()?;
     fetch_missing_values(source, entries, budget)?;
-    budget.check()
+    budget.check_not_used_up()
 }
 
 /// Whether a version is within the revision bounds of the query.
@@ -223,7 +223,7 @@ pub(crate) fn passes_filters(query: &RangeQuery, meta: &KeyMeta) -> bool {
 }
 
 /// Whether the query has bounds for revisions.
-pub(crate) fn is_filtered(query: &RangeQuery) -> bool {
+pub(crate) fn has_revision_filter(query: &RangeQuery) -> bool {
     query.mod_bounds.is_bounded() || query.create_bounds.is_bounded()
 }
 
@@ -233,8 +233,8 @@ fn query_limit(query: &RangeQuery) -> usize {
 
 /// Copies of keys, and of values if they are wanted and already read.
 struct RangeBuffer {
-    entries: Vec<Entry>,
-    arena: Arena,
+    entries: Vec<RangeEntry>,
+    arena: BytesArena,
     values: bool,
     /// The size of the entries in a response, at least.
     bytes: usize,
@@ -242,19 +242,19 @@ struct RangeBuffer {
 
 impl RangeBuffer {
     fn new(values: bool) -> Self {
-        Self { entries: Vec::new(), arena: Arena::new(), values, bytes: 0 }
+        Self { entries: Vec::new(), arena: BytesArena::new(), values, bytes: 0 }
     }
 
     fn push(&mut self, key: &[u8], meta: KeyMeta, value: Option<&[u8]>) {
         let key = self.arena.store(key);
         let value = if self.values { value.map(|value| self.arena.store(value)) } else { None };
-        let entry = Entry { key, meta, value };
-        self.bytes += entry.bytes();
+        let entry = RangeEntry { key, meta, value };
+        self.bytes += entry.response_bytes();
         self.entries.push(entry);
     }
 
     /// Keeps only the first `count` entries in the given order.
-    fn keep_first(&mut self, count: usize, order: impl Fn(&Entry, &Entry) -> Ordering) {
+    fn sort_and_truncate(&mut self, count: usize, order: impl Fn(&RangeEntry, &RangeEntry) -> Ordering) {
         self.entries.sort_by(order);
         self.entries.truncate(count);
         // The remaining entries would otherwise keep the allocations alive that they share with the removed ones.
@@ -262,7 +262,7 @@ impl RangeBuffer {
             entry.key = Bytes::copy_from_slice(&entry.key);
             entry.value = entry.value.as_deref().map(Bytes::copy_from_slice);
         }
-        self.bytes = self.entries.iter().map(Entry::bytes).sum();
+        self.bytes = self.entries.iter().map(RangeEntry::response_bytes).sum();
     }
 }
 
@@ -276,7 +276,7 @@ fn list_page(
     bytes_max: usize,
 ) -> Result<RangeBuffer, ReadError> {
     let mut listing = RangeBuffer::new(values);
-    source.visit(range, Direction::Forward, &mut |key, meta, value| {
+    source.visit_range(range, Direction::Forward, &mut |key, meta, value| {
         listing.push(key, meta, value);
         let has_more = listing.entries.len() < keys_max && listing.bytes < bytes_max;
         if has_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -294,9 +294,9 @@ fn sorted_range(
     // One entry more than the limit shows whether there is more.
     let enough = limit.saturating_add(1);
     let mut entries = if query.target == SortTarget::Key {
-        top_by_key(source, query, enough, budget)?
+        first_in_key_order(source, query, enough, budget)?
     } else {
-        top_by_sort_target(source, query, enough, budget)?
+        first_in_sort_order(source, query, enough, budget)?
     };
     let more = entries.len() > limit;
     entries.truncate(limit);
@@ -306,21 +306,21 @@ fn sorted_range(
         }
     }
     fill_values(source, &mut entries, budget)?;
-    let kvs = entries.into_iter().map(Entry::into_kv).collect();
+    let kvs = entries.into_iter().map(RangeEntry::into_kv).collect();
     Ok(RangeReply { kvs, more, count: source.count(&query.range)? })
 }
 
 /// The first `enough` entries in the order of their keys, ascending or descending, that pass the filters.
-fn top_by_key(
+fn first_in_key_order(
     source: &dyn KeySource,
     query: &RangeQuery,
     enough: usize,
     budget: &ResponseBudget,
-) -> Result<Vec<Entry>, ReadError> {
+) -> Result<Vec<RangeEntry>, ReadError> {
     let is_down = query.order == SortOrder::Descend;
     let direction = if is_down { Direction::Backward } else { Direction::Forward };
     let mut listing = RangeBuffer::new(false);
-    source.visit(&query.range, direction, &mut |key, meta, value| {
+    source.visit_range(&query.range, direction, &mut |key, meta, value| {
         if passes_filters(query, &meta) {
             listing.push(key, meta, value);
         }
@@ -332,21 +332,21 @@ fn top_by_key(
 
 /// The first `enough` entries in another order. Every key must be visited, but not kept. Without a direction and without
 /// filters, etcd sorts only the first `enough` keys.
-fn top_by_sort_target(
+fn first_in_sort_order(
     source: &dyn KeySource,
     query: &RangeQuery,
     enough: usize,
     budget: &ResponseBudget,
-) -> Result<Vec<Entry>, ReadError> {
+) -> Result<Vec<RangeEntry>, ReadError> {
     let by_value = query.target == SortTarget::Value;
-    let order = |left: &Entry, right: &Entry| compare(query, left, right);
+    let order = |left: &RangeEntry, right: &RangeEntry| compare_by_sort_target(query, left, right);
     let many = enough.max(PAGE_KEYS_MAX).saturating_mul(2);
     let mut listing = RangeBuffer::new(by_value);
     // Sorting costs no more than visiting if much was added since the last time.
     let mut sort_at_bytes = budget.remaining_bytes();
     let mut keys_left =
-        if query.order == SortOrder::None && !is_filtered(query) { enough } else { usize::MAX };
-    for_each_pair(source, &query.range, by_value, &mut |entry| {
+        if query.order == SortOrder::None && !has_revision_filter(query) { enough } else { usize::MAX };
+    for_each_kv(source, &query.range, by_value, &mut |entry| {
         let Some(left) = keys_left.checked_sub(1) else { return ControlFlow::Break(()) };
         keys_left = left;
         if passes_filters(query, &entry.meta) {
@@ -355,7 +355,7 @@ fn top_by_sort_target(
         if listing.entries.len() < many && listing.bytes < sort_at_bytes {
             return ControlFlow::Continue(());
         }
-        listing.keep_first(enough, order);
+        listing.sort_and_truncate(enough, order);
         sort_at_bytes = budget.remaining_bytes().saturating_add(listing.bytes);
         if listing.bytes < budget.remaining_bytes() {
             ControlFlow::Continue(())
@@ -363,12 +363,12 @@ fn top_by_sort_target(
             ControlFlow::Break(())
         }
     })?;
-    listing.keep_first(enough, order);
+    listing.sort_and_truncate(enough, order);
     if listing.bytes >= budget.remaining_bytes() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
 }
 
 /// The sort is stable, so equal entries stay in key order.
-fn compare(query: &RangeQuery, left: &Entry, right: &Entry) -> Ordering {
+fn compare_by_sort_target(query: &RangeQuery, left: &RangeEntry, right: &RangeEntry) -> Ordering {
     let ascending = match query.target {
         SortTarget::Key => left.key.cmp(&right.key),
         SortTarget::Version => left.meta.version.cmp(&right.meta.version),
@@ -382,10 +382,11 @@ fn compare(query: &RangeQuery, left: &Entry, right: &Entry) -> Ordering {
 /// Fetches the missing values in key order, whatever the order of the entries is, until the budget is used up.
 fn fetch_missing_values(
     source: &dyn KeySource,
-    entries: &mut [Entry],
+    entries: &mut [RangeEntry],
     budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
-    let mut missing: Vec<&mut Entry> = entries.iter_mut().filter(|entry| entry.value.is_none()).collect();
+    let mut missing: Vec<&mut RangeEntry> =
+        entries.iter_mut().filter(|entry| entry.value.is_none()).collect();
     if !missing.is_sorted_by(|left, right| left.key < right.key) {
         missing.sort_by(|left, right| left.key.cmp(&right.key));
     }

@@ -32,12 +32,12 @@ pub(crate) const META_HASHED: &[u8] = b"mvcc/hashed";
 
 /// The position of a change: the revision of the request (main), and the number of the change in it (sub).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Position {
+pub(crate) struct ChangePosition {
     pub(crate) main: u64,
     pub(crate) sub: u32,
 }
 
-impl Position {
+impl ChangePosition {
     pub(crate) fn new(main: u64, sub: u32) -> Self {
         Self { main, sub }
     }
@@ -108,7 +108,7 @@ const HAS_NOTE: u8 = 0x80;
 /// The metadata of the current version of a key, without its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyMeta {
-    pub(crate) modified: Position,
+    pub(crate) modified: ChangePosition,
     pub(crate) create: u64,
     pub(crate) version: u64,
     pub(crate) lease: i64,
@@ -116,7 +116,7 @@ pub(crate) struct KeyMeta {
 
 /// A decoded record of the `Keys` family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Record<'a> {
+pub(crate) struct VersionRecord<'a> {
     pub(crate) kind: ChangeKind,
     pub(crate) create: u64,
     pub(crate) version: u64,
@@ -124,8 +124,8 @@ pub(crate) struct Record<'a> {
     pub(crate) value: &'a [u8],
 }
 
-impl<'a> Record<'a> {
-    pub(crate) fn meta(&self, modified: Position) -> KeyMeta {
+impl<'a> VersionRecord<'a> {
+    pub(crate) fn meta(&self, modified: ChangePosition) -> KeyMeta {
         KeyMeta { modified, create: self.create, version: self.version, lease: self.lease }
     }
 
@@ -157,21 +157,21 @@ impl<'a> Record<'a> {
                 value,
             })
         };
-        read().ok_or_else(|| Damage::malformed(Family::Keys, row_key))
+        read().ok_or_else(|| Damage::malformed_row(Family::Keys, row_key))
     }
 }
 
 /// A record of the `Revisions` family: the change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Event<'a> {
+pub(crate) struct EventRecord<'a> {
     pub(crate) kind: ChangeKind,
     /// The position of the version that this change replaced. A created key has none.
-    pub(crate) replaced: Position,
+    pub(crate) replaced: ChangePosition,
     pub(crate) note: ChangeTag,
     pub(crate) key: &'a [u8],
 }
 
-impl<'a> Event<'a> {
+impl<'a> EventRecord<'a> {
     /// Replaces the content of `into`.
     pub(crate) fn encode(&self, row_key: &[u8], into: &mut Vec<u8>) {
         into.clear();
@@ -190,7 +190,7 @@ impl<'a> Event<'a> {
     }
 
     /// Returns the change and its position.
-    pub(crate) fn decode(row_key: &[u8], record: &'a [u8]) -> Result<(Position, Self), Damage> {
+    pub(crate) fn decode(row_key: &[u8], record: &'a [u8]) -> Result<(ChangePosition, Self), Damage> {
         let body = verified_body(Family::Revisions, row_key, record)?;
         let read = || {
             let (kind, body) = body.split_first()?;
@@ -202,20 +202,20 @@ impl<'a> Event<'a> {
             };
             let kind = ChangeKind::from_byte(kind & !HAS_NOTE)?;
             let (replaced, key) = match kind {
-                ChangeKind::Created => (Position::default(), body),
+                ChangeKind::Created => (ChangePosition::default(), body),
                 ChangeKind::Updated | ChangeKind::Deleted => {
                     let (replaced, key) = body.split_at_checked(POSITION_BYTES)?;
-                    (Position::from_row_key(replaced)?, key)
+                    (ChangePosition::from_row_key(replaced)?, key)
                 }
             };
-            Some((Position::from_row_key(row_key)?, Self { kind, replaced, note, key }))
+            Some((ChangePosition::from_row_key(row_key)?, Self { kind, replaced, note, key }))
         };
-        read().ok_or_else(|| Damage::malformed(Family::Revisions, row_key))
+        read().ok_or_else(|| Damage::malformed_row(Family::Revisions, row_key))
     }
 }
 
 /// Encodes the numbers of a row in the `Meta` family.
-pub(crate) fn encode_numbers(row_key: &[u8], numbers: &[u64]) -> Vec<u8> {
+pub(crate) fn encode_meta_numbers(row_key: &[u8], numbers: &[u64]) -> Vec<u8> {
     let mut record = vec![0; CHECKSUM_BYTES];
     for number in numbers {
         record.extend_from_slice(&number.to_be_bytes());
@@ -225,12 +225,12 @@ pub(crate) fn encode_numbers(row_key: &[u8], numbers: &[u64]) -> Vec<u8> {
 }
 
 /// Decodes the numbers of a row in the `Meta` family.
-pub(crate) fn decode_numbers<const N: usize>(row_key: &[u8], record: &[u8]) -> Result<[u64; N], Damage> {
+pub(crate) fn decode_meta_numbers<const N: usize>(row_key: &[u8], record: &[u8]) -> Result<[u64; N], Damage> {
     let body = verified_body(Family::Meta, row_key, record)?;
     let mut numbers = [0; N];
     let (chunks, rest) = body.as_chunks::<8>();
     if chunks.len() != N || !rest.is_empty() {
-        return Err(Damage::malformed(Family::Meta, row_key));
+        return Err(Damage::malformed_row(Family::Meta, row_key));
     }
     for (number, chunk) in numbers.iter_mut().zip(chunks) {
         *number = u64::from_be_bytes(*chunk);
@@ -244,20 +244,24 @@ fn fill_checksum(row_key: &[u8], record: &mut [u8]) {
 }
 
 fn verified_body<'a>(family: Family, row_key: &[u8], record: &'a [u8]) -> Result<&'a [u8], Damage> {
-    let (head, body) = record.split_first_chunk().ok_or_else(|| Damage::malformed(family, row_key))?;
-    if *head == row_checksum(row_key, body) { Ok(body) } else { Err(Damage::checksum(family, row_key)) }
+    let (head, body) = record.split_first_chunk().ok_or_else(|| Damage::malformed_row(family, row_key))?;
+    if *head == row_checksum(row_key, body) {
+        Ok(body)
+    } else {
+        Err(Damage::checksum_mismatch(family, row_key))
+    }
 }
 
 /// The lower bound of the rows of `key` and of all greater keys. Replaces the content of `into`.
 pub(crate) fn lower_bound(key: &[u8], into: &mut Vec<u8>) {
     into.clear();
-    escape(key, into);
+    escape_user_key(key, into);
 }
 
 /// The row key of `key` at `position`. Seeking to it finds the newest version at or before the position.
-pub(crate) fn row_key(key: &[u8], position: Position, into: &mut Vec<u8>) {
+pub(crate) fn row_key(key: &[u8], position: ChangePosition, into: &mut Vec<u8>) {
     into.clear();
-    escape(key, into);
+    escape_user_key(key, into);
     into.extend_from_slice(&TERMINATOR);
     push_position(position, into);
 }
@@ -267,21 +271,21 @@ pub(crate) fn user_key_prefix(row_key: &[u8]) -> Result<&[u8], Damage> {
     let prefix = row_key.len().checked_sub(POSITION_BYTES).and_then(|length| row_key.get(..length));
     prefix
         .filter(|prefix| prefix.ends_with(&TERMINATOR))
-        .ok_or_else(|| Damage::malformed(Family::Keys, row_key))
+        .ok_or_else(|| Damage::malformed_row(Family::Keys, row_key))
 }
 
 /// The position in a row key of the `Keys` family.
-pub(crate) fn decode_position(row_key: &[u8]) -> Result<Position, Damage> {
+pub(crate) fn decode_position(row_key: &[u8]) -> Result<ChangePosition, Damage> {
     let read = || {
         let (_, position) = row_key.split_last_chunk::<POSITION_BYTES>()?;
-        let position = Position::from_row_key(position)?;
-        Some(Position { main: !position.main, sub: !position.sub })
+        let position = ChangePosition::from_row_key(position)?;
+        Some(ChangePosition { main: !position.main, sub: !position.sub })
     };
-    read().ok_or_else(|| Damage::malformed(Family::Keys, row_key))
+    read().ok_or_else(|| Damage::malformed_row(Family::Keys, row_key))
 }
 
 /// Like [`row_key`], for a prefix instead of a user key.
-pub(crate) fn row_key_from_prefix(prefix: &[u8], position: Position, into: &mut Vec<u8>) {
+pub(crate) fn row_key_from_prefix(prefix: &[u8], position: ChangePosition, into: &mut Vec<u8>) {
     into.clear();
     into.extend_from_slice(prefix);
     push_position(position, into);
@@ -295,22 +299,22 @@ pub(crate) fn upper_bound(prefix: &[u8], into: &mut Vec<u8>) {
 }
 
 /// Decodes the user key of a prefix. Replaces the content of `into`.
-pub(crate) fn unescape(prefix: &[u8], into: &mut Vec<u8>) -> Result<(), Damage> {
+pub(crate) fn unescape_user_key(prefix: &[u8], into: &mut Vec<u8>) -> Result<(), Damage> {
     into.clear();
     let mut rest = prefix.strip_suffix(&TERMINATOR).unwrap_or(prefix);
-    while let Some(at) = find_zero(rest) {
+    while let Some(at) = find_zero_byte(rest) {
         let (head, tail) = rest.split_at(at);
         into.extend_from_slice(head);
         into.push(0);
-        rest = tail.strip_prefix(&ESCAPED_ZERO).ok_or_else(|| Damage::malformed(Family::Keys, prefix))?;
+        rest = tail.strip_prefix(&ESCAPED_ZERO).ok_or_else(|| Damage::malformed_row(Family::Keys, prefix))?;
     }
     into.extend_from_slice(rest);
     Ok(())
 }
 
-fn escape(key: &[u8], into: &mut Vec<u8>) {
+fn escape_user_key(key: &[u8], into: &mut Vec<u8>) {
     let mut rest = key;
-    while let Some(at) = find_zero(rest) {
+    while let Some(at) = find_zero_byte(rest) {
         let (head, tail) = rest.split_at(at);
         into.extend_from_slice(head);
         into.extend_from_slice(&ESCAPED_ZERO);
@@ -319,11 +323,11 @@ fn escape(key: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(rest);
 }
 
-fn find_zero(bytes: &[u8]) -> Option<usize> {
+fn find_zero_byte(bytes: &[u8]) -> Option<usize> {
     memchr::memchr(0, bytes)
 }
 
-fn push_position(position: Position, into: &mut Vec<u8>) {
+fn push_position(position: ChangePosition, into: &mut Vec<u8>) {
     into.extend_from_slice(&(!position.main).to_be_bytes());
     into.extend_from_slice(&(!position.sub).to_be_bytes());
 }
@@ -332,9 +336,9 @@ fn push_position(position: Position, into: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn row(key: &[u8], main: u64, sub: u32) -> Vec<u8> {
+    fn build_row_key(key: &[u8], main: u64, sub: u32) -> Vec<u8> {
         let mut row = Vec::new();
-        row_key(key, Position::new(main, sub), &mut row);
+        row_key(key, ChangePosition::new(main, sub), &mut row);
         row
     }
 
@@ -342,40 +346,43 @@ mod tests {
     fn rows_sort_by_key_and_newest_first() {
         let keys: [&[u8]; 8] = [b"\0", b"\0\0", b"\0\x01", b"\0\xff", b"a", b"a\0", b"a\0\0", b"a\x01"];
         for (smaller, greater) in keys.iter().zip(keys.iter().skip(1)) {
-            assert!(row(smaller, 1, 0) < row(greater, 9, 9), "{smaller:?} {greater:?}");
+            assert!(build_row_key(smaller, 1, 0) < build_row_key(greater, 9, 9), "{smaller:?} {greater:?}");
             let mut edge = Vec::new();
             lower_bound(greater, &mut edge);
-            assert!(row(smaller, 0, 0) < edge && edge < row(greater, u64::MAX, u32::MAX));
-            upper_bound(user_key_prefix(&row(smaller, 1, 0)).expect("well-formed"), &mut edge);
-            assert!(row(smaller, 0, 0) < edge && edge < row(greater, u64::MAX, u32::MAX));
+            assert!(build_row_key(smaller, 0, 0) < edge && edge < build_row_key(greater, u64::MAX, u32::MAX));
+            upper_bound(user_key_prefix(&build_row_key(smaller, 1, 0)).expect("well-formed"), &mut edge);
+            assert!(build_row_key(smaller, 0, 0) < edge && edge < build_row_key(greater, u64::MAX, u32::MAX));
         }
-        assert!(row(b"a", 2, 0) < row(b"a", 1, 7) && row(b"a", 1, 7) < row(b"a", 1, 6));
+        assert!(
+            build_row_key(b"a", 2, 0) < build_row_key(b"a", 1, 7)
+                && build_row_key(b"a", 1, 7) < build_row_key(b"a", 1, 6)
+        );
     }
 
     #[test]
     fn row_key_round_trips() {
         for key in [&b"a"[..], b"\0", b"a\0\0b\0", b"\xff\0\xff"] {
-            let row = row(key, 7, 3);
+            let row = build_row_key(key, 7, 3);
             let mut back = Vec::new();
-            unescape(user_key_prefix(&row).expect("well-formed"), &mut back).expect("well-formed");
+            unescape_user_key(user_key_prefix(&row).expect("well-formed"), &mut back).expect("well-formed");
             assert_eq!(back, key);
-            assert_eq!(decode_position(&row).expect("well-formed"), Position::new(7, 3));
+            assert_eq!(decode_position(&row).expect("well-formed"), ChangePosition::new(7, 3));
         }
     }
 
     #[test]
     fn event_record_round_trips() {
-        let position = Position::new(9, 1);
+        let position = ChangePosition::new(9, 1);
         for (kind, replaced) in [
-            (ChangeKind::Created, Position::default()),
-            (ChangeKind::Updated, Position::new(8, 0)),
-            (ChangeKind::Deleted, Position::new(7, 3)),
+            (ChangeKind::Created, ChangePosition::default()),
+            (ChangeKind::Updated, ChangePosition::new(8, 0)),
+            (ChangeKind::Deleted, ChangePosition::new(7, 3)),
         ] {
             for note in [ChangeTag(0), ChangeTag(0x8102)] {
-                let event = Event { kind, replaced, note, key: b"k" };
+                let event = EventRecord { kind, replaced, note, key: b"k" };
                 let mut bytes = Vec::new();
                 event.encode(&position.to_row_key(), &mut bytes);
-                let back = Event::decode(&position.to_row_key(), &bytes).expect("sealed");
+                let back = EventRecord::decode(&position.to_row_key(), &bytes).expect("sealed");
                 assert_eq!(back, (position, event));
             }
         }
@@ -383,16 +390,17 @@ mod tests {
 
     #[test]
     fn checksum_detects_wrong_key_and_flipped_bit() {
-        let record = Record { kind: ChangeKind::Updated, create: 2, version: 3, lease: -4, value: b"value" };
+        let record =
+            VersionRecord { kind: ChangeKind::Updated, create: 2, version: 3, lease: -4, value: b"value" };
         let mut bytes = Vec::new();
         record.encode(b"row", &mut bytes);
-        assert_eq!(Record::decode(b"row", &bytes).expect("sealed"), record);
-        assert!(Record::decode(b"raw", &bytes).is_err());
+        assert_eq!(VersionRecord::decode(b"row", &bytes).expect("sealed"), record);
+        assert!(VersionRecord::decode(b"raw", &bytes).is_err());
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(Record::decode(b"row", &bytes).is_err());
+            assert!(VersionRecord::decode(b"row", &bytes).is_err());
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
-        assert!(Record::decode(b"row", &bytes[..3]).is_err());
+        assert!(VersionRecord::decode(b"row", &bytes[..3]).is_err());
     }
 }

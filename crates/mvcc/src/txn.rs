@@ -14,8 +14,8 @@ use types::{
 use crate::budget::ResponseBudget;
 use crate::range_query::{self, KeySource};
 use crate::row::KeyMeta;
-use crate::view::{View, resolve_revision};
-use crate::writer::{Request, Writer};
+use crate::view::{KeyspaceView, resolve_revision};
+use crate::writer::{RequestInProgress, Writer};
 use crate::{ReadError, RequestError, WriteError};
 
 /// The selected branch of a transaction and of its nested transactions.
@@ -32,7 +32,11 @@ impl TxnPlan {
 }
 
 /// Answers a read-only transaction at the revision of the view.
-pub(crate) fn read(view: &View<'_>, txn: &Txn, budget: &ResponseBudget) -> Result<TxnReply, ReadError> {
+pub(crate) fn execute_read_only(
+    view: &KeyspaceView<'_>,
+    txn: &Txn,
+    budget: &ResponseBudget,
+) -> Result<TxnReply, ReadError> {
     let succeeded = all_compares_hold(&view.at_revision(view.revision), &txn.compare)?;
     let plan = TxnPlan { succeeded, nested: Vec::new() };
     let queries = plan.branch(txn).iter().filter_map(|op| match op {
@@ -51,26 +55,28 @@ pub(crate) fn read(view: &View<'_>, txn: &Txn, budget: &ResponseBudget) -> Resul
 }
 
 /// Evaluates the compares.
-pub(crate) fn plan(writer: &Writer<'_>, txn: &Txn) -> Result<TxnPlan, WriteError> {
+pub(crate) fn select_branches(writer: &Writer<'_>, txn: &Txn) -> Result<TxnPlan, WriteError> {
     let mut plan =
         TxnPlan { succeeded: all_compares_hold(&writer.latest_view(), &txn.compare)?, nested: Vec::new() };
     for op in plan.branch(txn) {
         if let TxnOp::Txn(nested) = op {
-            plan.nested.push(self::plan(writer, nested)?);
+            plan.nested.push(self::select_branches(writer, nested)?);
         }
     }
     Ok(plan)
 }
 
 /// Checks all puts of the selected branches, then all ranges. etcd reports errors in the same order.
-pub(crate) fn check(
+pub(crate) fn validate_ops(
     writer: &Writer<'_>,
     txn: &Txn,
     plan: &TxnPlan,
     lease_exists: &dyn Fn(LeaseId) -> bool,
 ) -> Result<(), WriteError> {
     for_each_op(txn, plan, &mut |op| match op {
-        TxnOp::Put(put) if (put.ignore_value || put.ignore_lease) && !writer.exists(put.key.as_bytes()) => {
+        TxnOp::Put(put)
+            if (put.ignore_value || put.ignore_lease) && !writer.key_exists(put.key.as_bytes()) =>
+        {
             Err(RequestError::KeyNotFound.into())
         }
         TxnOp::Put(put) if put.lease.is_some() && !lease_exists(put.lease) => {
@@ -85,9 +91,9 @@ pub(crate) fn check(
 }
 
 /// Executes the selected branches of a transaction that has been checked.
-pub(crate) fn run(
+pub(crate) fn execute(
     writer: &mut Writer<'_>,
-    request: &mut Request,
+    request: &mut RequestInProgress,
     txn: &Txn,
     plan: &TxnPlan,
 ) -> Result<TxnReply, WriteError> {
@@ -97,14 +103,15 @@ pub(crate) fn run(
     for op in branch {
         let reply = match op {
             TxnOp::Range(query) => {
-                let reply = writer.read_for_response(|writer, budget| writer.read(query, budget))?;
+                let reply =
+                    writer.read_for_response(|writer, budget| writer.range_with_budget(query, budget))?;
                 OpReply::Range(reply.unwrap_or_default())
             }
             TxnOp::Put(put) => OpReply::Put(writer.put_in_request(request, put)?),
             TxnOp::Delete(delete) => OpReply::Delete(writer.delete_in_request(request, delete)?),
             TxnOp::Txn(inner) => {
                 let plan = nested.next().expect("a plan has one entry per nested transaction");
-                OpReply::Txn(run(writer, request, inner, plan)?)
+                OpReply::Txn(execute(writer, request, inner, plan)?)
             }
         };
         // In etcd, the response of a nested transaction has an empty header.
@@ -151,11 +158,11 @@ fn compare_holds(source: &dyn KeySource, compare: &Compare) -> Result<bool, Read
         if holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     if by_value {
-        range_query::for_each_pair(source, &compare.range, true, &mut |entry| {
+        range_query::for_each_kv(source, &compare.range, true, &mut |entry| {
             visit(&entry.meta, entry.value.as_deref().unwrap_or_default())
         })?;
     } else {
-        source.visit(&compare.range, Direction::Forward, &mut |_, meta, _| visit(&meta, b""))?;
+        source.visit_range(&compare.range, Direction::Forward, &mut |_, meta, _| visit(&meta, b""))?;
     }
     Ok(verdict.unwrap_or_else(|| !by_value && compare_version(compare, &KeyMeta::default(), b"")))
 }

@@ -13,7 +13,7 @@ use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 use crate::budget::ResponseBudget;
 use crate::delta::RangeDelta;
 use crate::index::Index;
-use crate::range_query::{self, Arena, Entry, KeySource, KeyVisitor};
+use crate::range_query::{self, BytesArena, KeySource, KeyVisitor, RangeEntry};
 use crate::row::KeyMeta;
 use crate::{Damage, Mvcc, ReadError, history};
 
@@ -35,7 +35,7 @@ pub(crate) struct PublishedState {
 }
 
 /// A consistent view of the keyspace.
-pub(crate) struct View<'a> {
+pub(crate) struct KeyspaceView<'a> {
     mvcc: &'a Mvcc,
     pub(crate) snapshot: ReadSnapshot<'a>,
     /// The revision that was current when the view was created.
@@ -43,14 +43,14 @@ pub(crate) struct View<'a> {
     pub(crate) compacted: Option<Revision>,
 }
 
-impl<'a> View<'a> {
+impl<'a> KeyspaceView<'a> {
     pub(crate) fn new(mvcc: &'a Mvcc, snapshot: ReadSnapshot<'a>, state: &PublishedState) -> Self {
         Self { mvcc, snapshot, revision: state.revision, compacted: state.compacted }
     }
 
     pub(crate) fn range(&self, query: &RangeQuery, budget: &ResponseBudget) -> Result<RangeReply, ReadError> {
         let at = resolve_revision(query.at, self.revision, self.compacted)?;
-        let reply = range_query::range(&self.at_revision(at), query, budget)?;
+        let reply = range_query::execute_range(&self.at_revision(at), query, budget)?;
         if reply.more && query.at.is_some() && range_query::is_in_key_order(query) {
             self.mvcc.page_counts.insert(at, &query.range.end, &reply);
         }
@@ -79,7 +79,7 @@ pub(crate) fn resolve_revision(
 
 /// The state of a view at its own revision or an earlier one.
 pub(crate) struct RevisionView<'a> {
-    view: &'a View<'a>,
+    view: &'a KeyspaceView<'a>,
     at: Revision,
     /// The changes that the last count or visit has read, for the next page.
     delta: Cell<Option<RangeDelta>>,
@@ -106,11 +106,16 @@ impl RevisionView<'_> {
         let changes_max = live.saturating_mul(CHANGES_PER_KEY).max(CHANGES_MIN);
         let count_rows = |absent_max| {
             let mut count = 0;
-            let rest =
-                history::scan_bounded(&self.view.snapshot, range, self.at, absent_max, &mut |_, _, _| {
+            let rest = history::scan_with_skip_limit(
+                &self.view.snapshot,
+                range,
+                self.at,
+                absent_max,
+                &mut |_, _, _| {
                     count += 1;
                     ControlFlow::Continue(())
-                })?;
+                },
+            )?;
             Ok::<_, ReadError>(rest.is_none().then_some(count))
         };
         if range.as_single().is_none() {
@@ -143,7 +148,7 @@ impl RevisionView<'_> {
         }
         let (answer, current, snapshot) = (read(&state), state.revision, mvcc.store.snapshot());
         drop(state);
-        Ok(delta.advance(&snapshot, current)?.map(|delta| (answer, delta)))
+        Ok(delta.advance_to_revision(&snapshot, current)?.map(|delta| (answer, delta)))
     }
 
     /// Visits a range in ascending order, when the index is at a later revision. Returns what is left for the rows.
@@ -154,18 +159,23 @@ impl RevisionView<'_> {
     ) -> Result<Option<KeyRange>, ReadError> {
         let (age, known) = (self.revisions_behind(), self.delta.take().filter(|delta| delta.covers(&rest)));
         if known.is_none() && age > CHANGES_MIN {
-            let walked =
-                history::scan_bounded(&self.view.snapshot, &rest, self.at, age / CHANGES_PER_KEY, visit)?;
+            let walked = history::scan_with_skip_limit(
+                &self.view.snapshot,
+                &rest,
+                self.at,
+                age / CHANGES_PER_KEY,
+                visit,
+            )?;
             let Some(left) = walked else { return Ok(None) };
             rest = left;
         }
         let mut delta = known.unwrap_or_else(|| RangeDelta::new(&rest, self.at, 2 * age.max(CHANGES_MIN)));
         let mut keys_max = CHUNK_KEYS_MIN;
         loop {
-            let (mut arena, mut unchanged) = (Arena::new(), Vec::new());
+            let (mut arena, mut unchanged) = (BytesArena::new(), Vec::new());
             let mut list = |key: &[u8], meta: KeyMeta, _: Option<&[u8]>| {
                 if meta.modified.revision() <= self.at {
-                    unchanged.push(Entry { key: arena.store(key), meta, value: None });
+                    unchanged.push(RangeEntry { key: arena.store(key), meta, value: None });
                 }
                 ControlFlow::Continue(())
             };
@@ -176,7 +186,8 @@ impl RevisionView<'_> {
             };
             delta = advanced;
             let end = next.as_ref().map_or(Bound::Unbounded, |next| Bound::Excluded(&next.start));
-            let flow = self.merge(&unchanged, &delta, (Bound::Included(&rest.start), end), visit)?;
+            let flow =
+                self.visit_merged_with_delta(&unchanged, &delta, (Bound::Included(&rest.start), end), visit)?;
             let Some(next) = next.filter(|_| flow.is_continue()) else {
                 self.delta.set(Some(delta));
                 return Ok(None);
@@ -186,9 +197,9 @@ impl RevisionView<'_> {
     }
 
     /// Visits the unchanged keys and the replaced versions within `bounds`, in the order of their keys.
-    fn merge(
+    fn visit_merged_with_delta(
         &self,
-        unchanged: &[Entry],
+        unchanged: &[RangeEntry],
         delta: &RangeDelta,
         bounds: (Bound<&Bytes>, Bound<&Bytes>),
         visit: &mut KeyVisitor<'_>,
@@ -199,7 +210,7 @@ impl RevisionView<'_> {
                 replaced.next_if(|(key, _)| entry.is_none_or(|entry| **key < entry.key))
             {
                 let old = self.view.mvcc.read_version(Some(&self.view.snapshot), key, *at)?;
-                let old = old.ok_or_else(|| Damage::missing(Family::Keys, key))?;
+                let old = old.ok_or_else(|| Damage::missing_row(Family::Keys, key))?;
                 if visit(key, old.meta, Some(&old.value)).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
@@ -212,21 +223,26 @@ impl RevisionView<'_> {
     }
 
     /// Visits one chunk of the index.
-    fn visit_chunk(&self, rest: &KeyRange, direction: Direction, visit: &mut KeyVisitor<'_>) -> ChunkOutcome {
+    fn visit_chunk(
+        &self,
+        rest: &KeyRange,
+        direction: Direction,
+        visit: &mut KeyVisitor<'_>,
+    ) -> IndexChunkOutcome {
         let visited = self.read_from_index(|state| match direction {
             Direction::Forward => visit_chunk_forward(state, rest, CHUNK_KEYS_MAX, visit),
             Direction::Backward => visit_chunk_backward(state, rest, visit),
         });
         match visited {
-            Some(Some(rest)) => ChunkOutcome::Remaining(rest),
-            Some(None) => ChunkOutcome::Last,
-            None => ChunkOutcome::IndexChanged,
+            Some(Some(rest)) => IndexChunkOutcome::Remaining(rest),
+            Some(None) => IndexChunkOutcome::Last,
+            None => IndexChunkOutcome::IndexChanged,
         }
     }
 }
 
 /// The result of visiting a chunk of the index.
-enum ChunkOutcome {
+enum IndexChunkOutcome {
     /// This part of the range is left.
     Remaining(KeyRange),
     /// Nothing is left, or the visitor stopped.
@@ -251,7 +267,7 @@ impl KeySource for RevisionView<'_> {
         }
     }
 
-    fn visit(
+    fn visit_range(
         &self,
         range: &KeyRange,
         direction: Direction,
@@ -275,9 +291,9 @@ impl KeySource for RevisionView<'_> {
         let mut rest = range.clone();
         loop {
             match self.visit_chunk(&rest, direction, visit) {
-                ChunkOutcome::Remaining(left) => rest = left,
-                ChunkOutcome::Last => return Ok(()),
-                ChunkOutcome::IndexChanged => break,
+                IndexChunkOutcome::Remaining(left) => rest = left,
+                IndexChunkOutcome::Last => return Ok(()),
+                IndexChunkOutcome::IndexChanged => break,
             }
         }
         if direction == Direction::Forward {
@@ -289,7 +305,7 @@ impl KeySource for RevisionView<'_> {
 
     fn fetch_missing_values(
         &self,
-        entries: &mut [&mut Entry],
+        entries: &mut [&mut RangeEntry],
         budget: &ResponseBudget,
     ) -> Result<(), ReadError> {
         history::fetch_values(&self.view.mvcc.cache, &self.view.snapshot, entries, budget)

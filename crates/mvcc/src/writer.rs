@@ -16,8 +16,8 @@ use types::{
 use crate::budget::ResponseBudget;
 use crate::events::{Change, Changes};
 use crate::overlay::Overlay;
-use crate::range_query::{self, Entry, KeySource, KeyVisitor};
-use crate::row::{self, ChangeKind, ChangeTag, Event, KeyMeta, Position, Record};
+use crate::range_query::{self, KeySource, KeyVisitor, RangeEntry};
+use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, KeyMeta, VersionRecord};
 use crate::view::resolve_revision;
 use crate::{Damage, Mvcc, ReadError, RequestError, WriteError, history, txn};
 
@@ -69,19 +69,19 @@ pub struct LeaseMove {
 }
 
 /// A request in progress: the revision before it, and the number of changes so far.
-pub(crate) struct Request {
+pub(crate) struct RequestInProgress {
     before: Revision,
     changes: u32,
 }
 
-impl Request {
+impl RequestInProgress {
     /// The revision that the request has seen or created so far.
     pub(crate) fn revision(&self) -> Revision {
         if self.changes == 0 { self.before } else { self.before.next() }
     }
 
-    fn next_position(&mut self) -> Position {
-        let position = Position::new(self.before.next().0, self.changes);
+    fn next_position(&mut self) -> ChangePosition {
+        let position = ChangePosition::new(self.before.next().0, self.changes);
         self.changes = self.changes.checked_add(1).expect("a request makes fewer than 2^32 changes");
         position
     }
@@ -160,7 +160,7 @@ impl<'a> Writer<'a> {
         let mut request = self.begin_request();
         for key in keys {
             if let Some(meta) = self.current_meta(&key) {
-                self.remove(&mut request, key, &meta, ChangeTag::default());
+                self.push_tombstone(&mut request, key, &meta, ChangeTag::default());
             }
         }
         self.end_request(&request);
@@ -172,9 +172,9 @@ impl<'a> Writer<'a> {
         for KeyEdit { key, content, note } in edits {
             match (content, self.current_meta(&key)) {
                 (Some((value, lease)), current) => {
-                    self.write(&mut request, &key, value, lease.0, current, note);
+                    self.push_version(&mut request, &key, value, lease.0, current, note);
                 }
-                (None, Some(meta)) => self.remove(&mut request, key, &meta, note),
+                (None, Some(meta)) => self.push_tombstone(&mut request, key, &meta, note),
                 (None, None) => {}
             }
         }
@@ -197,11 +197,11 @@ impl<'a> Writer<'a> {
         txn: &Txn,
         lease_exists: &dyn Fn(LeaseId) -> bool,
     ) -> Result<TxnReply, WriteError> {
-        let plan = txn::plan(self, txn)?;
-        txn::check(self, txn, &plan, lease_exists)?;
+        let plan = txn::select_branches(self, txn)?;
+        txn::validate_ops(self, txn, &plan, lease_exists)?;
         let mut request = self.begin_request();
         let (before, moves_before) = (self.overlay.changes().len(), self.moves.len());
-        let reply = txn::run(self, &mut request, txn, &plan);
+        let reply = txn::execute(self, &mut request, txn, &plan);
         if reply.is_ok() {
             self.end_request(&request);
         } else {
@@ -215,7 +215,7 @@ impl<'a> Writer<'a> {
 
     /// Reads a range, including the unpublished changes of this writer.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeReply, WriteError> {
-        Ok(self.read(query, &ResponseBudget::unlimited())?)
+        Ok(self.range_with_budget(query, &ResponseBudget::unlimited())?)
     }
 
     /// The first pairs of a range, without counting the others.
@@ -225,7 +225,7 @@ impl<'a> Writer<'a> {
         limit: usize,
         keys_only: bool,
     ) -> Result<Vec<KeyValue>, WriteError> {
-        Ok(range_query::first_pairs(
+        Ok(range_query::first_kvs(
             &self.latest_view(),
             range,
             limit,
@@ -270,24 +270,25 @@ impl<'a> Writer<'a> {
         for change in changes {
             let KeyMeta { modified, create, version, lease } = change.meta;
             row::row_key(&change.key, modified, &mut row_key);
-            Record { kind: change.kind, create, version, lease, value: &change.value }
+            VersionRecord { kind: change.kind, create, version, lease, value: &change.value }
                 .encode(&row_key, &mut record);
             batch.put(Family::Keys, &row_key, &record);
             let row_key = modified.to_row_key();
             let Change { kind, prev_revision, note, key, .. } = change;
-            Event { kind: *kind, replaced: *prev_revision, note: *note, key }.encode(&row_key, &mut record);
+            EventRecord { kind: *kind, replaced: *prev_revision, note: *note, key }
+                .encode(&row_key, &mut record);
             batch.put(Family::Revisions, &row_key, &record);
         }
         self.staged = self.overlay.changes().len();
         if self.revision != self.base {
-            let revision = row::encode_numbers(row::META_REVISION, &[self.revision.0]);
+            let revision = row::encode_meta_numbers(row::META_REVISION, &[self.revision.0]);
             batch.put(Family::Meta, row::META_REVISION, &revision);
         }
         if let Some(previous) = self.previous {
             let previous =
-                row::encode_numbers(row::META_PREVIOUS, &[self.compacted_revision().0, previous.0]);
+                row::encode_meta_numbers(row::META_PREVIOUS, &[self.compacted_revision().0, previous.0]);
             batch.put(Family::Meta, row::META_PREVIOUS, &previous);
-            let compacted = row::encode_numbers(row::META_COMPACTED, &[self.compacted_revision().0]);
+            let compacted = row::encode_meta_numbers(row::META_COMPACTED, &[self.compacted_revision().0]);
             batch.put(Family::Meta, row::META_COMPACTED, &compacted);
         }
     }
@@ -307,21 +308,25 @@ impl<'a> Writer<'a> {
         }
         state.revision = self.revision;
         state.compacted = self.compacted_revision;
-        self.mvcc.publish_atomic_copies(&state);
+        self.mvcc.update_revision_atomics(&state);
         drop(state);
         Changes { after: self.base, until: self.revision, list: self.overlay.into_changes() }
     }
 
     /// Like [`Writer::range`], within a limit.
-    pub(crate) fn read(&self, query: &RangeQuery, budget: &ResponseBudget) -> Result<RangeReply, ReadError> {
+    pub(crate) fn range_with_budget(
+        &self,
+        query: &RangeQuery,
+        budget: &ResponseBudget,
+    ) -> Result<RangeReply, ReadError> {
         match self.resolve_revision(query.at)? {
-            None => range_query::range(&self.latest_view(), query, budget),
+            None => range_query::execute_range(&self.latest_view(), query, budget),
             // Up to the base revision, the published state is complete.
             Some(at) if at <= self.base => {
-                range_query::range(&self.mvcc.view().at_revision(at), query, budget)
+                range_query::execute_range(&self.mvcc.view().at_revision(at), query, budget)
             }
-            Some(at) => range_query::range(
-                &OverlayView { writer: self, until: Position::last_in_revision(at) },
+            Some(at) => range_query::execute_range(
+                &OverlayView { writer: self, until: ChangePosition::last_in_revision(at) },
                 query,
                 budget,
             ),
@@ -333,7 +338,7 @@ impl<'a> Writer<'a> {
         &mut self,
         read: impl FnOnce(&Self, &ResponseBudget) -> Result<T, ReadError>,
     ) -> Result<Option<T>, ReadError> {
-        match self.budget.check().and_then(|()| read(self, &self.budget)) {
+        match self.budget.check_not_used_up().and_then(|()| read(self, &self.budget)) {
             Err(ReadError::TooLarge) => {
                 self.lacks_rows = true;
                 Ok(None)
@@ -349,17 +354,17 @@ impl<'a> Writer<'a> {
 
     /// The published state with all changes of this writer.
     pub(crate) fn latest_view(&self) -> OverlayView<'_> {
-        OverlayView { writer: self, until: Position::last_in_revision(Revision(u64::MAX)) }
+        OverlayView { writer: self, until: ChangePosition::last_in_revision(Revision(u64::MAX)) }
     }
 
     /// Whether the key exists now.
-    pub(crate) fn exists(&self, key: &[u8]) -> bool {
+    pub(crate) fn key_exists(&self, key: &[u8]) -> bool {
         self.current_meta(key).is_some()
     }
 
     pub(crate) fn put_in_request(
         &mut self,
-        request: &mut Request,
+        request: &mut RequestInProgress,
         put: &Put,
     ) -> Result<PutReply, WriteError> {
         let key = put.key.as_bytes();
@@ -368,7 +373,7 @@ impl<'a> Writer<'a> {
             return Err(RequestError::KeyNotFound.into());
         }
         let replaced = current.filter(|_| put.prev_kv || put.ignore_value);
-        let mut replaced = replaced.map(|meta| Entry { key: key.clone(), meta, value: None });
+        let mut replaced = replaced.map(|meta| RangeEntry { key: key.clone(), meta, value: None });
         let value = match &mut replaced {
             Some(entry) if put.ignore_value => {
                 self.latest_view().fetch_missing_values(&mut [entry], &ResponseBudget::unlimited())?;
@@ -386,13 +391,13 @@ impl<'a> Writer<'a> {
             None => None,
         };
         let lease = current.filter(|_| put.ignore_lease).map_or(put.lease.0, |meta| meta.lease);
-        self.write(request, key, value, lease, current, ChangeTag::default());
+        self.push_version(request, key, value, lease, current, ChangeTag::default());
         Ok(PutReply { prev_kv })
     }
 
     pub(crate) fn delete_in_request(
         &mut self,
-        request: &mut Request,
+        request: &mut RequestInProgress,
         delete: &DeleteRange,
     ) -> Result<DeleteReply, WriteError> {
         let mut removed = range_query::list_keys(&self.latest_view(), &delete.range)?;
@@ -401,16 +406,17 @@ impl<'a> Writer<'a> {
         };
         let is_shown = delete.prev_kv && self.read_for_response(complete)?.is_some();
         for entry in &removed {
-            self.remove(request, entry.key.clone(), &entry.meta, ChangeTag::default());
+            self.push_tombstone(request, entry.key.clone(), &entry.meta, ChangeTag::default());
         }
         let deleted = removed.len() as u64;
-        let prev_kvs = if is_shown { removed.into_iter().map(Entry::into_kv).collect() } else { Vec::new() };
+        let prev_kvs =
+            if is_shown { removed.into_iter().map(RangeEntry::into_kv).collect() } else { Vec::new() };
         Ok(DeleteReply { deleted, prev_kvs })
     }
 
-    fn write(
+    fn push_version(
         &mut self,
-        request: &mut Request,
+        request: &mut RequestInProgress,
         key: &Bytes,
         value: Bytes,
         lease: i64,
@@ -428,7 +434,13 @@ impl<'a> Writer<'a> {
         self.overlay.push(key.clone(), kind, meta, value, replaced, note);
     }
 
-    fn remove(&mut self, request: &mut Request, key: Bytes, current: &KeyMeta, note: ChangeTag) {
+    fn push_tombstone(
+        &mut self,
+        request: &mut RequestInProgress,
+        key: Bytes,
+        current: &KeyMeta,
+        note: ChangeTag,
+    ) {
         self.record_lease_move(&key, current.lease, 0);
         let meta = KeyMeta { modified: request.next_position(), ..KeyMeta::default() };
         self.overlay.push(key, ChangeKind::Deleted, meta, Bytes::new(), current.modified, note);
@@ -441,16 +453,16 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn begin_request(&self) -> Request {
-        Request { before: self.revision, changes: 0 }
+    fn begin_request(&self) -> RequestInProgress {
+        RequestInProgress { before: self.revision, changes: 0 }
     }
 
-    fn end_request(&mut self, request: &Request) {
+    fn end_request(&mut self, request: &RequestInProgress) {
         self.revision = request.revision();
     }
 
     fn current_meta(&self, key: &[u8]) -> Option<KeyMeta> {
-        match self.overlay.get(key, Position::last_in_revision(Revision(u64::MAX))) {
+        match self.overlay.get(key, ChangePosition::last_in_revision(Revision(u64::MAX))) {
             Some(change) => (change.kind != ChangeKind::Deleted).then_some(change.meta),
             None => self.mvcc.state.read().index.get(key),
         }
@@ -460,7 +472,7 @@ impl<'a> Writer<'a> {
 /// The state that a writer sees, up to a position after the base. The published index does not change while it exists.
 pub(crate) struct OverlayView<'a> {
     writer: &'a Writer<'a>,
-    until: Position,
+    until: ChangePosition,
 }
 
 impl KeySource for OverlayView<'_> {
@@ -479,7 +491,7 @@ impl KeySource for OverlayView<'_> {
         Ok(count)
     }
 
-    fn visit(
+    fn visit_range(
         &self,
         range: &KeyRange,
         direction: Direction,
@@ -501,7 +513,7 @@ impl KeySource for OverlayView<'_> {
         }
         let mut changes = self.writer.overlay.range(range, self.until).map(|(change, _)| change).peekable();
         if direction == Direction::Backward || changes.peek().is_none() {
-            return self.visit_unmerged(range, direction, visit);
+            return self.visit_unchanged_or_descending(range, direction, visit);
         }
         let state = self.writer.mvcc.state.read();
         let mut flow = ControlFlow::Continue(());
@@ -530,19 +542,19 @@ impl KeySource for OverlayView<'_> {
 
     fn fetch_missing_values(
         &self,
-        entries: &mut [&mut Entry],
+        entries: &mut [&mut RangeEntry],
         budget: &ResponseBudget,
     ) -> Result<(), ReadError> {
         let Writer { mvcc, overlay, base, .. } = self.writer;
-        let is_published = |entry: &Entry| entry.meta.modified.revision() <= *base;
+        let is_published = |entry: &RangeEntry| entry.meta.modified.revision() <= *base;
         for run in entries.chunk_by_mut(|one, next| is_published(one) && is_published(next)) {
             if let [entry] = run {
                 let modified = entry.meta.modified;
-                let value = if let Some(change) = overlay.get_exact(&entry.key, modified) {
+                let value = if let Some(change) = overlay.get_at_position(&entry.key, modified) {
                     change.value.clone()
                 } else {
                     let stored = mvcc.read_version(None, &entry.key, modified)?;
-                    stored.ok_or_else(|| Damage::missing(Family::Keys, &entry.key))?.value
+                    stored.ok_or_else(|| Damage::missing_row(Family::Keys, &entry.key))?.value
                 };
                 budget.consume(value.len());
                 entry.value = Some(value);
@@ -559,14 +571,19 @@ impl KeySource for OverlayView<'_> {
 
 impl OverlayView<'_> {
     /// The less frequent cases: no changes in the range, or descending order.
-    fn visit_unmerged(
+    fn visit_unchanged_or_descending(
         &self,
         range: &KeyRange,
         direction: Direction,
         visit: &mut KeyVisitor<'_>,
     ) -> Result<(), ReadError> {
         if direction == Direction::Forward {
-            return self.writer.mvcc.view().at_revision(self.writer.base).visit(range, direction, visit);
+            return self
+                .writer
+                .mvcc
+                .view()
+                .at_revision(self.writer.base)
+                .visit_range(range, direction, visit);
         }
         let listed = range_query::list_keys(self, range)?;
         for entry in listed.iter().rev() {

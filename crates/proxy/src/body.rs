@@ -78,7 +78,7 @@ impl MemoryBudget {
     }
 }
 
-pub(crate) fn boxed<B>(body: B) -> Body
+pub(crate) fn into_boxed_body<B>(body: B) -> Body
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
@@ -86,7 +86,7 @@ where
 }
 
 pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
-    boxed(Full::new(bytes.into()))
+    into_boxed_body(Full::new(bytes.into()))
 }
 
 pub(crate) fn text_response(
@@ -111,7 +111,7 @@ pub(crate) fn http_error(status: StatusCode, message: &str) -> Response<Body> {
     json_response(status, &serde_json::json!({ "message": message }))
 }
 
-pub(crate) fn not_found() -> Response<Body> {
+pub(crate) fn not_found_response() -> Response<Body> {
     text_response(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "404 page not found\n")
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn grpc_error(error: &RpcError) -> Response<Body> {
 }
 
 /// Refuses a request with these headers for now, in its protocol.
-pub(crate) fn unavailable(headers: &HeaderMap, text: String) -> Response<Body> {
+pub(crate) fn unavailable_response(headers: &HeaderMap, text: String) -> Response<Body> {
     if is_grpc(headers) {
         return grpc_error(&RpcError::new(Code::Unavailable, text));
     }
@@ -158,7 +158,7 @@ pub(crate) fn unavailable(headers: &HeaderMap, text: String) -> Response<Body> {
 }
 
 /// Refuses a request with these headers for good, in its protocol.
-pub(crate) fn forbidden(headers: &HeaderMap, text: &'static str) -> Response<Body> {
+pub(crate) fn forbidden_response(headers: &HeaderMap, text: &'static str) -> Response<Body> {
     if is_grpc(headers) {
         return grpc_error(&RpcError::new(Code::PermissionDenied, text));
     }

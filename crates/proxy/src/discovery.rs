@@ -57,8 +57,8 @@ impl Endpoints {
         Self { given, srv: None, accepts_insecure: false, verifier: None, listen_address }
     }
 
-    pub(crate) async fn discover_and_check(&self) -> Result<Vec<WeightedEndpoint>, EndpointsError> {
-        let targets = self.look_up().await?;
+    pub(crate) async fn resolve_and_validate(&self) -> Result<Vec<WeightedEndpoint>, EndpointsError> {
+        let targets = self.resolve_srv_or_static().await?;
         for WeightedEndpoint { endpoint, .. } in &targets {
             if self.is_own_address(endpoint).await {
                 return Err(EndpointsError::Loop(endpoint.to_string(), self.listen_address));
@@ -67,7 +67,7 @@ impl Endpoints {
         Ok(targets)
     }
 
-    async fn look_up(&self) -> Result<Vec<WeightedEndpoint>, EndpointsError> {
+    async fn resolve_srv_or_static(&self) -> Result<Vec<WeightedEndpoint>, EndpointsError> {
         let mut targets = Vec::new();
         if let Some((domain, suffix)) = &self.srv {
             for record in client::srv_records("etcd-client", domain, suffix).await? {
@@ -101,7 +101,7 @@ impl Endpoints {
             }
             waited = Duration::ZERO;
             // A record for the proxy itself must not hide the others.
-            match self.look_up().await {
+            match self.resolve_srv_or_static().await {
                 Ok(targets) => members.set_endpoints(targets),
                 Err(error) => warn!(%error, "failed to update the endpoints; keeping the known ones"),
             }

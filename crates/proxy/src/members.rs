@@ -106,7 +106,7 @@ impl<C> Member<C> {
     }
 
     /// Its health, and whether it has failed within `time`.
-    fn rank(&self, time: Duration) -> (Health, bool) {
+    fn health_sort_key(&self, time: Duration) -> (Health, bool) {
         let state = self.state.lock();
         (state.health, state.failure.as_ref().is_some_and(|(at, _)| at.elapsed() < time))
     }
@@ -114,7 +114,7 @@ impl<C> Member<C> {
 
 pub(crate) struct Members<C> {
     list: Mutex<Vec<Arc<Member<C>>>>,
-    /// The member that [`Self::sticky_candidates`] stays with.
+    /// The member that [`Self::in_sticky_order`] stays with.
     current: Mutex<Option<Arc<Member<C>>>>,
     /// How long a member that is back is tried after the other healthy ones.
     failure_wait: Duration,
@@ -172,7 +172,7 @@ impl<C: Default> Members<C> {
 
     /// The members in the order in which to try them: by health, those without a recent failure first, then by priority,
     /// then in turn or by weight (RFC 2782).
-    pub(crate) fn candidates(&self) -> Vec<Arc<Member<C>>> {
+    pub(crate) fn in_failover_order(&self) -> Vec<Arc<Member<C>>> {
         let mut members = {
             let mut list = self.list.lock();
             let step = list.len().min(1);
@@ -181,8 +181,9 @@ impl<C: Default> Members<C> {
         };
         members.retain(|member| member.health() != Health::Loop);
         // The gateway cannot see that a member is cut off from its peers. So it never relies on one, while it has more.
-        let steady =
-            members.iter().filter(|member| member.rank(self.failure_wait) == (Health::Healthy, false));
+        let steady = members
+            .iter()
+            .filter(|member| member.health_sort_key(self.failure_wait) == (Health::Healthy, false));
         let failure_wait = if steady.count() > 1 { self.failure_wait } else { Duration::ZERO };
         members.sort_by_cached_key(|member| {
             let WeightedEndpoint { priority, weight, .. } = member.target;
@@ -192,17 +193,18 @@ impl<C: Default> Members<C> {
                 0 => u64::MAX,
                 weight => ((1.0 - rand::random::<f64>()).ln().abs() / f64::from(weight)).to_bits(),
             };
-            (member.rank(failure_wait), priority, lot)
+            (member.health_sort_key(failure_wait), priority, lot)
         });
         members
     }
 
-    /// Like [`Self::candidates`], but the first stays the same until another is healthier. A member has applied what it has
+    /// Like [`Self::in_failover_order`], but the first stays the same until another is healthier. A member has applied what it has
     /// acknowledged, so its callers read their own writes.
-    pub(crate) fn sticky_candidates(&self) -> Vec<Arc<Member<C>>> {
+    pub(crate) fn in_sticky_order(&self) -> Vec<Arc<Member<C>>> {
         let mut members = self.list.lock().clone();
         members.retain(|member| member.health() != Health::Loop);
-        members.sort_by_cached_key(|member| (member.rank(self.failure_wait), member.target.priority));
+        members
+            .sort_by_cached_key(|member| (member.health_sort_key(self.failure_wait), member.target.priority));
         let mut current = self.current.lock();
         // A member whose first probe is only slower than another's has not failed.
         let grade = |member: &Member<C>| member.health().max(Health::Unknown);
@@ -217,12 +219,12 @@ impl<C: Default> Members<C> {
     }
 
     /// Returns when `member` has failed or is no member any more, and another one is healthy.
-    pub(crate) async fn wait_failover(&self, member: &Member<C>) {
-        self.wait_failover_to_untried(member, |_| true).await;
+    pub(crate) async fn wait_for_failover(&self, member: &Member<C>) {
+        self.wait_for_untried_failover(member, |_| true).await;
     }
 
     /// Like [`Self::left`], for a request that tries each member once. It does not fail over to one that it has tried.
-    pub(crate) async fn wait_failover_to_untried(
+    pub(crate) async fn wait_for_untried_failover(
         &self,
         member: &Member<C>,
         is_untried: impl Fn(&Arc<Member<C>>) -> bool,
@@ -307,7 +309,7 @@ pub(crate) fn unreachable_message(failures: &[String]) -> String {
 mod tests {
     use super::*;
 
-    fn members(targets: &[(&str, u16, u16)]) -> Members<()> {
+    fn members_from_targets(targets: &[(&str, u16, u16)]) -> Members<()> {
         let members = Members::new(Duration::from_hours(1));
         let target = |&(host, priority, weight): &(&str, u16, u16)| WeightedEndpoint {
             endpoint: Endpoint::parse(host).expect("valid"),
@@ -319,7 +321,7 @@ mod tests {
     }
 
     fn candidate_order(members: &Members<()>) -> String {
-        members.candidates().iter().map(|member| member.endpoint().as_str()).collect()
+        members.in_failover_order().iter().map(|member| member.endpoint().as_str()).collect()
     }
 
     fn find_member(members: &Members<()>, name: &str) -> Arc<Member<()>> {
@@ -329,8 +331,8 @@ mod tests {
     }
 
     fn healthy_members() -> Members<()> {
-        let members = members(&[("a", 0, 0), ("b", 0, 0), ("c", 0, 0)]);
-        members.candidates().iter().for_each(|member| member.mark_healthy());
+        let members = members_from_targets(&[("a", 0, 0), ("b", 0, 0), ("c", 0, 0)]);
+        members.in_failover_order().iter().for_each(|member| member.mark_healthy());
         members
     }
 
@@ -354,13 +356,13 @@ mod tests {
     #[test]
     fn sticky_member_changes_only_for_healthier_one() {
         let members = healthy_members();
-        let first = || members.sticky_candidates()[0].endpoint().to_string();
+        let first = || members.in_sticky_order()[0].endpoint().to_string();
         let before = first();
-        for other in members.candidates() {
+        for other in members.in_failover_order() {
             other.mark_failed(Health::NoLeader, "an election");
         }
         assert_eq!(first(), before);
-        members.candidates().iter().for_each(|member| member.mark_healthy());
+        members.in_failover_order().iter().for_each(|member| member.mark_healthy());
         assert_eq!(first(), before);
         find_member(&members, &before).mark_unreachable("refused");
         let after = first();
@@ -375,7 +377,7 @@ mod tests {
         let (failed, untried) = (find_member(&members, "a"), find_member(&members, "b"));
         failed.mark_unreachable("refused");
         let leaves = |is_untried: &dyn Fn(&Arc<Member<()>>) -> bool| {
-            let left = std::pin::pin!(members.wait_failover_to_untried(&failed, is_untried));
+            let left = std::pin::pin!(members.wait_for_untried_failover(&failed, is_untried));
             left.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_ready()
         };
         assert!(leaves(&|other| Arc::ptr_eq(other, &untried)));
@@ -384,7 +386,7 @@ mod tests {
 
     #[test]
     fn srv_priority_outranks_weight() {
-        let members = members(&[("a", 2, 60_000), ("b", 1, 0), ("c", 1, 1)]);
+        let members = members_from_targets(&[("a", 2, 60_000), ("b", 1, 0), ("c", 1, 1)]);
         for _ in 0..10 {
             assert_eq!(candidate_order(&members), "cba");
         }

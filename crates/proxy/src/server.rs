@@ -92,7 +92,7 @@ impl AcceptedSocket {
     }
 
     /// The stream, and the client's address if it has one.
-    pub(crate) fn register(self) -> io::Result<(Box<dyn Transport>, Option<SocketAddr>)> {
+    pub(crate) fn into_async_stream(self) -> io::Result<(Box<dyn Transport>, Option<SocketAddr>)> {
         Ok(match self {
             Self::Tcp(socket) => {
                 socket.set_nodelay(true)?;
@@ -204,7 +204,7 @@ impl Server {
     ) {
         let limits = self.0.limits;
         let service = service_fn(move |request: Request<Incoming>| {
-            let response = body::unavailable(request.headers(), text.clone());
+            let response = body::unavailable_response(request.headers(), text.clone());
             let (_, unread) = request_body::split_off_unread_body(request);
             async move {
                 unread.discard(&limits).await;
@@ -264,7 +264,7 @@ impl Server {
             let (shared, tls, handler) = (Arc::clone(&shared), tls.clone(), handler.clone());
             let cors = Arc::clone(&cors);
             async move {
-                let Ok((stream, remote)) = accepted.register() else { return };
+                let Ok((stream, remote)) = accepted.into_async_stream() else { return };
                 let address = remote.map(|remote| remote.ip());
                 let Some(tls) = tls else {
                     return shared.serve_connection(stream, address, None, handler).await;
@@ -306,17 +306,17 @@ impl ServerState {
             let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
             let call = match Arc::clone(&calls).try_acquire_owned() {
                 _ if cors.as_ref().is_some_and(|cors| cors.is_cross_origin_cert_use(&request)) => {
-                    Err(body::forbidden(request.headers(), CorsConfig::CERTIFICATE_MISUSED))
+                    Err(body::forbidden_response(request.headers(), CorsConfig::CERTIFICATE_MISUSED))
                 }
                 // Boxed, so that a stream does not keep the memory that its beginning needed.
                 Ok(permit) => Ok((Box::pin(handler(request, address)), permit)),
-                Err(_) => Err(body::unavailable(request.headers(), ReadError::TooMany.to_string())),
+                Err(_) => Err(body::unavailable_response(request.headers(), ReadError::TooMany.to_string())),
             };
             let (token, limits) = (unanswered.token(), Arc::clone(&limits));
             async move {
                 let response = match call {
                     Ok((answering, permit)) => answering.await.map(|body| {
-                        body::boxed(body.map_frame(move |frame| {
+                        body::into_boxed_body(body.map_frame(move |frame| {
                             let _held_until_the_end = &permit;
                             frame
                         }))

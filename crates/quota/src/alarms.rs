@@ -42,7 +42,7 @@ impl Alarms {
         let mut cursor = store.scan(Family::Meta, &span, Direction::Forward);
         while let Some((key, row)) = cursor.row() {
             let damaged = || OpenError::Damaged { key: key.escape_ascii().to_string() };
-            raised.insert(decode(key, row).ok_or_else(damaged)?);
+            raised.insert(decode_row(key, row).ok_or_else(damaged)?);
             cursor.step();
         }
         cursor.finish()?;
@@ -69,14 +69,14 @@ impl Alarms {
         let mut raised = self.raised.write();
         if raise {
             if raised.insert(alarm) {
-                let key = key(alarm);
+                let key = row_key(alarm);
                 batch.put(Family::Meta, &key, &row_checksum(&key, &[]));
             }
             return Some(alarm);
         }
         let was_raised = raised.remove(&alarm);
         if was_raised {
-            batch.delete(Family::Meta, &key(alarm));
+            batch.delete(Family::Meta, &row_key(alarm));
         }
         was_raised.then_some(alarm)
     }
@@ -89,7 +89,7 @@ impl Alarms {
     }
 }
 
-fn key(alarm: Alarm) -> Vec<u8> {
+fn row_key(alarm: Alarm) -> Vec<u8> {
     let kind: u8 = match alarm.kind {
         AlarmKind::NoSpace => 1,
         AlarmKind::Corrupt => 2,
@@ -97,7 +97,7 @@ fn key(alarm: Alarm) -> Vec<u8> {
     [PREFIX, &alarm.member.0.to_be_bytes(), &[kind]].concat()
 }
 
-fn decode(key: &[u8], row: &[u8]) -> Option<Alarm> {
+fn decode_row(key: &[u8], row: &[u8]) -> Option<Alarm> {
     let (member, kind) = key.strip_prefix(PREFIX)?.split_first_chunk::<8>()?;
     let kind = match kind {
         [1] => AlarmKind::NoSpace,
@@ -151,13 +151,13 @@ mod tests {
 
     #[test]
     fn open_fails_and_names_damaged_row() {
-        let good = key(alarm(1, AlarmKind::NoSpace));
+        let good = row_key(alarm(1, AlarmKind::NoSpace));
         let sum = row_checksum(&good, &[]);
-        assert_eq!(decode(&good, &sum), Some(alarm(1, AlarmKind::NoSpace)));
+        assert_eq!(decode_row(&good, &sum), Some(alarm(1, AlarmKind::NoSpace)));
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&bad, &sum), None, "bit {bit}");
+            assert_eq!(decode_row(&bad, &sum), None, "bit {bit}");
         }
         let store = Store::open(Path::new("/damaged"), &Options::in_memory()).expect("open");
         let mut batch = store.batch();

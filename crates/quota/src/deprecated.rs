@@ -26,7 +26,7 @@ impl Alarms {
 
 #[doc(hidden)]
 impl Compactor {
-    #[deprecated(note = "use `check`")]
+    #[deprecated(note = "use `check_size`")]
     pub fn look(&mut self, now: Duration, revision: Revision, leads: bool) -> Option<Revision> {
         self.revision_to_compact(now, revision, leads)
     }
@@ -44,8 +44,8 @@ impl Compactor {
 
 #[doc(hidden)]
 impl QuotaMonitor {
-    #[deprecated(note = "use `check`")]
+    #[deprecated(note = "use `check_size`")]
     pub fn look(&mut self, bytes: u64) -> QuotaStatus {
-        self.check(bytes)
+        self.check_size(bytes)
     }
 }

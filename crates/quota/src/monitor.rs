@@ -54,7 +54,7 @@ impl QuotaMonitor {
     }
 
     /// Checks a size.
-    pub fn check(&mut self, bytes: u64) -> QuotaStatus {
+    pub fn check_size(&mut self, bytes: u64) -> QuotaStatus {
         let quota = self.quota_bytes;
         let reaches = |percent: u64| u128::from(bytes) * 100 >= u128::from(quota) * u128::from(percent);
         let thresholds = [Threshold::Full, Threshold::Urgent, Threshold::Warning];
@@ -97,7 +97,7 @@ mod tests {
             (100, None, true),
             (800, Some(Threshold::Warning), true),
         ] {
-            assert_eq!(monitor.check(bytes), QuotaStatus { reached, has_room }, "{bytes}");
+            assert_eq!(monitor.check_size(bytes), QuotaStatus { reached, has_room }, "{bytes}");
         }
     }
 }

@@ -34,13 +34,13 @@ impl WalArchive {
         }
         let newest: Vec<BaseSnapshot> =
             histories.into_values().filter_map(|bases| self.newest_snapshot(bases)).collect();
-        let last = newest.iter().filter(|base| !newest.iter().any(|later| base.has_successor_history(later)));
+        let last = newest.iter().filter(|base| !newest.iter().any(|later| base.is_continued_by(later)));
         let (mut choices, mut unnamed): (Vec<_>, Vec<_>) =
             last.partition(|base| base.non_provisional_history().is_some());
         // Until a cluster has an id, each member has a provisional one or none. Take the member that got furthest.
         if unnamed.len() > 1 {
             let logs = log_files(&self.folder).map_err(failed)?;
-            unnamed.sort_by_cached_key(|base| base.end_of_archive(&logs));
+            unnamed.sort_by_cached_key(|base| base.last_reachable_entry(&logs));
         }
         let furthest: BTreeMap<_, _> = unnamed.into_iter().map(|base| (base.head.cluster, base)).collect();
         choices.extend(furthest.into_values());
@@ -100,7 +100,7 @@ impl BaseSnapshot {
     }
 
     /// Whether `later` is from what this cluster became: it was forced, or has given its history an id.
-    fn has_successor_history(&self, later: &Self) -> bool {
+    fn is_continued_by(&self, later: &Self) -> bool {
         let Some(history) =
             later.non_provisional_history().filter(|_| later.head.cluster == self.head.cluster)
         else {
@@ -124,9 +124,9 @@ impl BaseSnapshot {
     }
 
     /// The last entry that a restore from this snapshot can reach.
-    fn end_of_archive(&self, logs: &[LogFile]) -> (Term, Index) {
+    fn last_reachable_entry(&self, logs: &[LogFile]) -> (Term, Index) {
         let own = (self.head.id.term, self.head.id.index);
-        let last = last_entry(logs.iter().filter(|file| file.history() == self.history_id()));
+        let last = last_entry(logs.iter().filter(|file| file.history_id() == self.history_id()));
         last.map_or(own, |(index, term)| own.max((term.unwrap_or(own.0), index)))
     }
 }

@@ -35,17 +35,17 @@ impl ReadAt for &SnapshotSource {
     }
 
     fn bytes(&self) -> u64 {
-        SnapshotSource::bytes(self) - if self.has_checksum() { CHECKSUM_BYTES } else { 0 }
+        SnapshotSource::size_bytes(self) - if self.has_checksum() { CHECKSUM_BYTES } else { 0 }
     }
 }
 
 impl SnapshotSource {
     /// Checks that the file is complete and, unless `skip` is set, that its checksum is present and correct.
-    pub(crate) fn check_bolt(&mut self, skip: bool) -> Result<(), SourceError> {
+    pub(crate) fn verify_bolt_file(&mut self, skip: bool) -> Result<(), SourceError> {
         let reader = Reader::open(&*self).map_err(|error| self.bolt_error(error))?;
         let is_ours = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))?.is_some();
         let bytes = reader.bytes();
-        if is_ours && SnapshotSource::bytes(self) > bytes + CHECKSUM_BYTES {
+        if is_ours && SnapshotSource::size_bytes(self) > bytes + CHECKSUM_BYTES {
             return Err(self.damage_error("there is extra data at its end"));
         }
         match (skip, self.has_checksum()) {
@@ -57,8 +57,8 @@ impl SnapshotSource {
     }
 
     /// Summarizes the file like etcdctl.
-    pub(crate) fn digest_bolt(&mut self) -> Result<Digest, SourceError> {
-        match self.check_bolt(false) {
+    pub(crate) fn bolt_file_digest(&mut self) -> Result<Digest, SourceError> {
+        match self.verify_bolt_file(false) {
             // Like etcdctl, also accept files without a checksum.
             Ok(()) | Err(SourceError::Unsummed(_)) => {}
             Err(error) => return Err(error),
@@ -80,7 +80,7 @@ impl SnapshotSource {
     }
 
     /// Imports the file into a new database in the directory `received`, which must not exist.
-    pub(crate) fn import_bolt(&self, received: &Path) -> Result<Origin, RestoreError> {
+    pub(crate) fn import_bolt_file(&self, received: &Path) -> Result<Origin, RestoreError> {
         let store = open_store(received)?;
         let reader = Reader::open(self).map_err(|error| self.bolt_error(error))?;
         if let Some(head) = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))? {
@@ -96,7 +96,7 @@ impl SnapshotSource {
     }
 
     fn has_checksum(&self) -> bool {
-        SnapshotSource::bytes(self) % ALIGN_BYTES == CHECKSUM_BYTES
+        SnapshotSource::size_bytes(self) % ALIGN_BYTES == CHECKSUM_BYTES
     }
 
     fn verify_checksum(&mut self) -> Result<(), SourceError> {
@@ -104,7 +104,7 @@ impl SnapshotSource {
             if source.progress.is_stopped() { SourceError::Stopped } else { source.io_error(error) }
         };
         let (mut sum, mut left) =
-            (sha2::Sha256::new(), SnapshotSource::bytes(self).saturating_sub(CHECKSUM_BYTES));
+            (sha2::Sha256::new(), SnapshotSource::size_bytes(self).saturating_sub(CHECKSUM_BYTES));
         let mut buffer = vec![0; READ_BYTES];
         io::Seek::seek(&mut self.file, io::SeekFrom::Start(0)).map_err(|error| failed(self, error))?;
         while left > 0 {

@@ -170,12 +170,12 @@ pub fn restore(
     let targets = TargetDirs::check_empty(plan)?;
     match source.format() {
         FileFormat::Archive => source.verify_archive()?,
-        FileFormat::Bolt => source.check_bolt(plan.skip_hash_check)?,
+        FileFormat::Bolt => source.verify_bolt_file(plan.skip_hash_check)?,
     }
-    create_or_clean_up(targets, plan, |received| {
+    create_data_dir_or_clean_up(targets, plan, |received| {
         let origin = match source.format() {
-            FileFormat::Archive => import_archive(source, received, plan)?,
-            FileFormat::Bolt => source.import_bolt(received)?,
+            FileFormat::Archive => import_snapshot_archive(source, received, plan)?,
+            FileFormat::Bolt => source.import_bolt_file(received)?,
         };
         archive.map_or(Ok(origin), |archive| archive.replay(received, origin, source))
     })
@@ -191,18 +191,18 @@ pub fn restore_data_dir(
 ) -> Result<RestoreReport, RestoreError> {
     let targets = TargetDirs::check_empty(plan)?;
     if from_data_dir::is_kvorum_dir(folder) {
-        return create_or_clean_up(targets, plan, |received| {
+        return create_data_dir_or_clean_up(targets, plan, |received| {
             from_data_dir::import_dir(folder, log, salvage, received)
         });
     }
     let folder = EtcdDataDir::open(folder, log)?;
-    create_or_clean_up(targets, plan, |received| {
+    create_data_dir_or_clean_up(targets, plan, |received| {
         let position = etcdfolder::import_dir(&folder, &Arc::new(open_store(received)?))?;
         Ok(Origin::Etcd(position))
     })
 }
 
-fn create_or_clean_up(
+fn create_data_dir_or_clean_up(
     targets: TargetDirs,
     plan: &RestorePlan,
     take: impl FnOnce(&Path) -> Result<Origin, RestoreError>,
@@ -258,7 +258,7 @@ fn is_missing_dir(path: &Path) -> Option<bool> {
     }
 }
 
-fn import_archive(
+fn import_snapshot_archive(
     source: &mut SnapshotSource,
     received: &Path,
     plan: &RestorePlan,
@@ -308,7 +308,7 @@ fn reset_membership(
     let restored =
         RestoreReport { origin, revision: machine.mvcc().revision(), alarms: machine.alarms().list().len() };
     let failed = |error| RestoreError::Disk { path: plan.data_dir.clone(), source: io::Error::other(error) };
-    machine.rebase(RESTORED_POSITION).map_err(failed)?;
+    machine.reset_log_position(RESTORED_POSITION).map_err(failed)?;
     Ok(restored)
 }
 

@@ -55,7 +55,7 @@ pub enum DigestError {
 pub fn digest(source: &mut SnapshotSource, place: &Path) -> Result<Digest, DigestError> {
     match source.format() {
         FileFormat::Archive => digest_archive(source, place),
-        FileFormat::Bolt => Ok(source.digest_bolt()?),
+        FileFormat::Bolt => Ok(source.bolt_file_digest()?),
     }
 }
 
@@ -80,5 +80,5 @@ fn digest_archive(source: &mut SnapshotSource, place: &Path) -> Result<Digest, D
         }
         cursor.finish()?;
     }
-    Ok(Digest { revision: mvcc::stored_revision(&store)?, rows, hash, bytes: source.bytes() })
+    Ok(Digest { revision: mvcc::stored_revision(&store)?, rows, hash, bytes: source.size_bytes() })
 }

@@ -41,14 +41,16 @@ pub fn check_data_dir(path: &Path) -> Result<(), RestoreError> {
 
 /// The member that owns the data directory, if the WAL and the database identify it. `log` is the directory of the WAL, if
 /// it is stored elsewhere.
-pub fn owning_member(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
+pub fn data_dir_owner(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
     match folder::open_read_only(path) {
-        Err(DataDirError::InUse { .. }) => retry(|| read_member(&folder::member_dir(path), log)),
-        data_dir => read_member(data_dir?.member_dir(), log),
+        Err(DataDirError::InUse { .. }) => {
+            retry_until_ok(|| read_owner_record(&folder::member_dir(path), log))
+        }
+        data_dir => read_owner_record(data_dir?.member_dir(), log),
     }
 }
 
-fn read_member(member: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
+fn read_owner_record(member: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
     let store = Store::open_read_only(&Generations::new(member.to_owned()).current()?.path, &options)?;
     let members =
@@ -58,7 +60,7 @@ fn read_member(member: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>
 }
 
 /// Returns the first success, or the last error.
-fn retry<T>(mut attempt: impl FnMut() -> Result<T, RestoreError>) -> Result<T, RestoreError> {
+fn retry_until_ok<T>(mut attempt: impl FnMut() -> Result<T, RestoreError>) -> Result<T, RestoreError> {
     (1..ATTEMPTS_MAX).find_map(|_| attempt().ok()).map_or_else(attempt, Ok)
 }
 
@@ -71,7 +73,9 @@ pub(crate) fn import_dir(
     received: &Path,
 ) -> Result<Origin, RestoreError> {
     let data_dir = match folder::open_read_only(path) {
-        Err(DataDirError::InUse { .. }) if !salvage => return retry(|| import_live_dir(path, log, received)),
+        Err(DataDirError::InUse { .. }) if !salvage => {
+            return retry_until_ok(|| import_live_dir(path, log, received));
+        }
         data_dir => data_dir?,
     };
     copy_database(&data_dir.generations().current()?.path, received)

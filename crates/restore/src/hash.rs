@@ -58,7 +58,7 @@ pub fn hash_file(
     let database = place.join("database");
     match source.format() {
         FileFormat::Archive => drop(source.unpack_archive(&database).map_err(RestoreError::from)?),
-        FileFormat::Bolt => drop(source.import_bolt(&database)?),
+        FileFormat::Bolt => drop(source.import_bolt_file(&database)?),
     }
     let store = open_store(&database).map_err(RestoreError::from)?;
     let mvcc = Mvcc::open(Arc::new(store))?;

@@ -33,7 +33,7 @@ pub use defragment::{DefragReport, defragment};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use digest::{Digest, DigestError, digest};
-pub use from_data_dir::{check_data_dir, is_kvorum_dir, owning_member};
+pub use from_data_dir::{check_data_dir, data_dir_owner, is_kvorum_dir};
 pub use hash::{FileHash, HashError, hash_file};
 pub use plan::{PlanError, RestorePlan};
 pub use rehearsal::{EtcdSnapshot, RehearsalError, RehearsalReport};

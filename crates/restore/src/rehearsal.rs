@@ -38,7 +38,7 @@ pub enum RehearsalError {
     Export(#[from] ExportError),
 }
 
-fn data_error(error: impl Into<RestoreError>) -> RehearsalError {
+fn to_rehearsal_error(error: impl Into<RestoreError>) -> RehearsalError {
     RehearsalError::Data(Box::new(error.into()))
 }
 
@@ -46,7 +46,7 @@ fn data_error(error: impl Into<RestoreError>) -> RehearsalError {
 #[derive(Debug)]
 pub struct EtcdSnapshot {
     source: SnapshotSource,
-    hash: HistoryHash,
+    history_hash: HistoryHash,
 }
 
 /// What a trial conversion has found.
@@ -74,44 +74,50 @@ pub struct RehearsalReport {
 impl EtcdSnapshot {
     /// Checks and hashes a file. `progress` cancels this, and all later work.
     pub fn open(path: &Path, progress: Progress) -> Result<Self, RehearsalError> {
-        let mut source = SnapshotSource::open(path, progress).map_err(data_error)?;
-        source.check_bolt(false).map_err(data_error)?;
+        let mut source = SnapshotSource::open(path, progress).map_err(to_rehearsal_error)?;
+        source.verify_bolt_file(false).map_err(to_rehearsal_error)?;
         if Reader::open(&source)
             .and_then(|file| etcdfile::read_header(&file))
             .is_ok_and(|head| head.is_some())
         {
             return Err(RehearsalError::NotEtcd);
         }
-        Ok(Self { hash: hash(&source, None)?, source })
+        Ok(Self { history_hash: hash_snapshot_history(&source, None)?, source })
     }
 
     /// The hash of the whole history.
-    pub fn hash(&self) -> HistoryHash {
-        self.hash
+    pub fn history_hash(&self) -> HistoryHash {
+        self.history_hash
     }
 
     /// The same for a member that has compacted up to `compacted` since.
     pub fn hash_after_compaction(&self, compacted: Option<Revision>) -> Result<HistoryHash, RehearsalError> {
-        if compacted <= self.hash.etcd.compacted { Ok(self.hash) } else { hash(&self.source, compacted) }
+        if compacted <= self.history_hash.etcd.compacted {
+            Ok(self.history_hash)
+        } else {
+            hash_snapshot_history(&self.source, compacted)
+        }
     }
 
     /// Creates the data directory of `plan`. To save space, the snapshot's file is then replaced by the export, which is
     /// removed at the end.
-    pub fn convert(self, plan: &RestorePlan) -> Result<RehearsalReport, RehearsalError> {
+    pub fn convert_to_data_dir(self, plan: &RestorePlan) -> Result<RehearsalReport, RehearsalError> {
         let Self { mut source, .. } = self;
         let (path, progress) = (source.path.clone(), source.progress.clone());
-        let failed = |source| data_error(RestoreError::Disk { path: path.clone(), source });
+        let failed = |source| to_rehearsal_error(RestoreError::Disk { path: path.clone(), source });
         let began = Instant::now();
         let plan = RestorePlan { skip_hash_check: true, ..plan.clone() };
-        let position = crate::restore(&mut source, None, &plan).map_err(data_error)?.origin.position();
+        let position =
+            crate::restore(&mut source, None, &plan).map_err(to_rehearsal_error)?.origin.position();
         let restore_time = began.elapsed();
         drop(source);
         fs::remove_file(&path).map_err(failed)?;
 
         let began = Instant::now();
-        let database = Generations::new(plan.data_dir.join("member")).current().map_err(data_error)?.path;
-        let store = Arc::new(open_store(&database).map_err(data_error)?);
-        let machine = StateMachine::open(Arc::clone(&store)).map_err(data_error)?;
+        let database =
+            Generations::new(plan.data_dir.join("member")).current().map_err(to_rehearsal_error)?.path;
+        let store = Arc::new(open_store(&database).map_err(to_rehearsal_error)?);
+        let machine = StateMachine::open(Arc::clone(&store)).map_err(to_rehearsal_error)?;
         let open_time = began.elapsed();
         let (revision, keys) = (machine.mvcc().revision(), machine.mvcc().key_count());
         drop(machine);
@@ -122,13 +128,14 @@ impl EtcdSnapshot {
 
         let id = SnapshotId { index: position.index, term: position.term };
         let head = SnapshotHeader { cluster: plan.cluster, member: plan.member, id, revision };
-        let measured = etcdfile::measure(&store, &head, None)?;
+        let measured = etcdfile::measure_file_layout(&store, &head, None)?;
         let file =
             CancellableFile { file: File::create_new(&path).map_err(failed)?, progress: progress.clone() };
         let writer = Writer::begin(BufWriter::with_capacity(WRITE_BYTES, file), measured);
         let (mut file, _) = etcdfile::write(&store, &head, writer.map_err(ExportError::from)?)?;
         file.flush().map_err(failed)?;
-        let hash = hash(&SnapshotSource::open(&path, progress).map_err(data_error)?, None)?;
+        let hash =
+            hash_snapshot_history(&SnapshotSource::open(&path, progress).map_err(to_rehearsal_error)?, None)?;
         fs::remove_file(&path).map_err(failed)?;
         Ok(RehearsalReport {
             hash,
@@ -144,9 +151,13 @@ impl EtcdSnapshot {
     }
 }
 
-fn hash(source: &SnapshotSource, compacted: Option<Revision>) -> Result<HistoryHash, RehearsalError> {
-    let file = Reader::open(source).map_err(|error| data_error(source.bolt_error(error)))?;
-    etcdfile::hash_history(&file, None, compacted).map_err(|error| data_error(source.import_error(error)))
+fn hash_snapshot_history(
+    source: &SnapshotSource,
+    compacted: Option<Revision>,
+) -> Result<HistoryHash, RehearsalError> {
+    let file = Reader::open(source).map_err(|error| to_rehearsal_error(source.bolt_error(error)))?;
+    etcdfile::hash_history(&file, None, compacted)
+        .map_err(|error| to_rehearsal_error(source.import_error(error)))
 }
 
 /// For tests: gives the newest version in the converted database another value.

@@ -101,8 +101,8 @@ impl WalArchive {
         let failed = |source| CursorError::Folder { path: self.folder.clone(), source };
         let id = history.map(|history| history.id);
         let mut found: Vec<_> =
-            log_files(&self.folder).map_err(failed)?.iter().map(LogFile::history).collect();
-        found.extend(snapshot_files(&self.folder).map_err(failed)?.iter().map(SnapshotFile::history));
+            log_files(&self.folder).map_err(failed)?.iter().map(LogFile::history_id).collect();
+        found.extend(snapshot_files(&self.folder).map_err(failed)?.iter().map(SnapshotFile::history_id));
         if !found.is_empty() && !found.contains(&id) {
             return Err(failed(io::Error::other(
                 "it has no files of the history that the snapshot is from: specify another snapshot, or leave it out",
@@ -128,7 +128,7 @@ impl WalArchive {
             RecoveryTarget::Revision(wanted) => Some(wanted),
             RecoveryTarget::End | RecoveryTarget::Time(_) => None,
         };
-        let history = snapshot_history(source)?;
+        let history = read_cluster_history(source)?;
         let mut walk = self.open_cursor(&head, history).map_err(ArchiveError::from)?;
         let (mut wall_ns, mut is_end) = (None, false);
         while end.is_none_or(|end| machine.mvcc().revision() < end) {
@@ -152,14 +152,14 @@ impl WalArchive {
             let entries: Vec<Entry> = chunk.entries.into_iter().map(entry).collect();
             machine.replay(&entries, end)?;
             if history.is_some_and(|history| history.is_provisional())
-                && let Some(named) = apply::history(machine.store())?
+                && let Some(named) = apply::load_cluster_history(machine.store())?
             {
                 walk.switch_history(named.id);
             }
         }
         if wall_ns.is_none()
             && let RecoveryTarget::Time(end) = self.goal
-            && !name_time_is_before(&source.path, end)
+            && !is_snapshot_taken_before(&source.path, end)
         {
             return Err(ArchiveError::MaybeLater(source.path.clone()).into());
         }
@@ -173,14 +173,14 @@ impl WalArchive {
 }
 
 /// Whether the name of an automatic snapshot says that it contains nothing from after this time.
-fn name_time_is_before(snapshot: &Path, end: i64) -> bool {
+fn is_snapshot_taken_before(snapshot: &Path, end: i64) -> bool {
     SnapshotFile::parse(snapshot)
         .and_then(|file| i64::try_from(file.seconds).ok())
         .is_some_and(|at| at.saturating_mul(SECOND_NS) <= end)
 }
 
 /// The history that a Kvorum snapshot records.
-fn snapshot_history(source: &SnapshotSource) -> Result<Option<ClusterHistory>, SourceError> {
+fn read_cluster_history(source: &SnapshotSource) -> Result<Option<ClusterHistory>, SourceError> {
     if source.format() != FileFormat::Bolt {
         return Ok(None);
     }

@@ -24,7 +24,7 @@ pub struct Progress {
 pub struct SnapshotSource {
     pub(crate) path: PathBuf,
     pub(crate) file: File,
-    bytes: u64,
+    size_bytes: u64,
     pub(crate) progress: Progress,
     format: FileFormat,
 }
@@ -116,12 +116,12 @@ impl SnapshotSource {
         } else {
             FileFormat::Archive
         };
-        Ok(Self { path: path.to_owned(), file, bytes: about.len(), progress, format })
+        Ok(Self { path: path.to_owned(), file, size_bytes: about.len(), progress, format })
     }
 
     /// The size in bytes.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
+    pub fn size_bytes(&self) -> u64 {
+        self.size_bytes
     }
 
     pub(crate) fn format(&self) -> FileFormat {

@@ -131,13 +131,13 @@ impl Config {
     }
 
     /// The duration of a Raft tick.
-    pub fn tick(&self) -> Duration {
+    pub fn tick_interval(&self) -> Duration {
         self.heartbeat / u32::try_from(self.heartbeat_ticks()).unwrap_or(1)
     }
 
     /// The election timeout in ticks.
     pub fn election_ticks(&self) -> usize {
-        let ticks = self.election.as_micros() / self.tick().as_micros().max(1);
+        let ticks = self.election.as_micros() / self.tick_interval().as_micros().max(1);
         usize::try_from(ticks).unwrap_or(usize::MAX).max(2)
     }
 }
@@ -146,7 +146,7 @@ impl Config {
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The part of the configuration that request handlers read.
-pub(crate) struct Settings {
+pub(crate) struct HandlerSettings {
     pub(crate) limits: Limits,
     pub(crate) v2_enabled: bool,
     pub(crate) strict_reconfiguration: bool,
@@ -160,8 +160,8 @@ pub(crate) struct Settings {
 }
 
 impl Config {
-    pub(crate) fn settings(&self) -> Settings {
-        Settings {
+    pub(crate) fn handler_settings(&self) -> HandlerSettings {
+        HandlerSettings {
             limits: self.limits,
             v2_enabled: self.v2_enabled,
             strict_reconfiguration: self.strict_reconfiguration,

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use crate::StopReason;
 use crate::auth::passwords::{BusyError, Login, Passwords};
 use crate::member::Member;
+use crate::{Config, StopReason};
 
 #[deprecated(note = "use `ForceClusterError`")]
 pub use crate::bootstrap::force_new_cluster::ForceClusterError as AloneError;
@@ -45,5 +45,13 @@ impl Passwords {
     #[deprecated(note = "use `verify_unknown_user`")]
     pub async fn verify_for_nobody(&self, login: &Login, cost: u32) -> Result<(), BusyError> {
         self.verify_unknown_user(login, cost).await
+    }
+}
+
+#[doc(hidden)]
+impl Config {
+    #[deprecated(note = "use `tick_interval`")]
+    pub fn tick(&self) -> Duration {
+        self.tick_interval()
     }
 }

@@ -13,20 +13,20 @@ use types::{ClusterId, MemberId};
 
 use crate::auth::passwords::Passwords;
 use crate::backup::snapshot::SnapshotExporter;
-use crate::config::Settings;
+use crate::config::HandlerSettings;
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::raft::applier::Applier;
-use crate::raft::job::BackgroundJob;
+use crate::raft::background_job::BackgroundJob;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::state::lock_calls::LockServiceState;
+use crate::state::lock_service::LockServiceState;
 use crate::state::replicated::ReplicatedState;
 use crate::state::status::StopReason;
-use crate::storage::databases::Databases;
+use crate::storage::databases::DatabaseGenerations;
 use crate::storage::key_index_cache;
 use crate::tasks::defragment::Defragmenter;
 use crate::tasks::{corrupt_check, restore_check};
-use crate::watch::dispatcher::WatchQueue;
+use crate::watch::dispatcher::WatchDispatcher;
 
 /// The polling interval while waiting for rare events.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -38,16 +38,16 @@ const STARTUP_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A running member of a cluster.
 pub struct Member {
     pub(crate) node: Arc<Node>,
-    pub(crate) watch_queue: Arc<WatchQueue>,
+    pub(crate) watch_queue: Arc<WatchDispatcher>,
     pub(crate) cluster: ClusterId,
     pub(crate) id: MemberId,
-    pub(crate) settings: Settings,
+    pub(crate) settings: HandlerSettings,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
     pub(crate) applier: Arc<Applier>,
     pub(crate) outgoing_snapshots: Arc<OutgoingSnapshots>,
     // `None` if the database is in memory, as in tests.
-    pub(crate) databases: Option<Arc<Databases>>,
+    pub(crate) databases: Option<Arc<DatabaseGenerations>>,
     pub(crate) exporter: SnapshotExporter,
     pub(crate) lock_calls: LockServiceState,
     pub(crate) defragmenter: Arc<Defragmenter>,
@@ -120,9 +120,9 @@ impl Member {
             while !matches!(self.node.read_index().await, Ok(Some(_))) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            if self.settings.corrupt_check_at_start && !self.node.shared.is_initial_check_done() {
+            if self.settings.corrupt_check_at_start && !self.node.shared.is_initial_corrupt_check_done() {
                 corrupt_check::initial_check(&self.node, self.id).await;
-                self.node.shared.set_initial_check_done();
+                self.node.shared.set_initial_corrupt_check_done();
             }
             // Polling is cheap enough here: a start is not a hot path.
             while !self.has_joined() {
@@ -144,8 +144,8 @@ impl Member {
     pub(crate) fn has_joined(&self) -> bool {
         let replicated = self.node.state.load();
         replicated.members.get(self.id).is_some_and(|member| !member.client_urls.is_empty())
-            && !apply::ConversionMark::is_member_unpublished(&replicated.store, self.id)
-            && (!self.settings.corrupt_check_at_start || self.node.shared.is_initial_check_done())
+            && !apply::EtcdConversionRecord::is_member_unpublished(&replicated.store, self.id)
+            && (!self.settings.corrupt_check_at_start || self.node.shared.is_initial_corrupt_check_done())
     }
 
     fn log_not_ready(&self) {
@@ -209,11 +209,11 @@ impl Member {
             // A panic was reported by its thread. The next start replays whatever the thread did not finish.
             let _ = thread.join();
         }
-        self.node.content_hashes.join();
+        self.node.content_hashes.join_hash_thread();
         self.join_backup_threads();
         let replicated = self.node.state.load_full();
         if !self.node.shared.has_failed() {
-            self.flush(&replicated);
+            self.flush_on_shutdown(&replicated);
         }
         // A defragmentation changes no data, so there is no need to wait for the end of its current step.
         replicated.store.cancel_background_work();
@@ -235,7 +235,7 @@ impl Member {
         }
     }
 
-    fn flush(&self, replicated: &ReplicatedState) {
+    fn flush_on_shutdown(&self, replicated: &ReplicatedState) {
         match replicated.store.flush() {
             Err(error) => tracing::error!(
                 error = error_chain(&error),

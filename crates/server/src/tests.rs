@@ -33,7 +33,7 @@ const MEMBER: MemberId = MemberId(0xbee);
 /// 2026-01-01, the start of the manual clock.
 const NEW_YEAR_NS: i64 = 1_767_225_600_000_000_000;
 
-fn config() -> Config {
+fn single_member_config() -> Config {
     let record = MemberRecord {
         id: MEMBER,
         name: "n".to_owned(),
@@ -92,7 +92,7 @@ impl TestDisks {
         Self { wal: SimDisk::default(), database: Options::in_memory() }
     }
 
-    async fn start(&self, config: &Config) -> Arc<Member> {
+    async fn start_member(&self, config: &Config) -> Arc<Member> {
         let store = Store::open(Path::new("/db"), &self.database).expect("opens");
         let member =
             Member::start_with_storage(config, store, None, Arc::new(self.wal.clone())).expect("starts");
@@ -105,13 +105,13 @@ async fn wait_ready(member: &Member) {
     tokio::time::timeout(Duration::from_secs(20), member.wait_ready()).await.expect("ready within 20 s");
 }
 
-fn key(text: &'static str) -> Key {
+fn static_key(text: &'static str) -> Key {
     Key::new(Bytes::from_static(text.as_bytes())).expect("not empty")
 }
 
-fn put(name: &'static str, value: impl Into<Bytes>) -> Put {
+fn put_request(name: &'static str, value: impl Into<Bytes>) -> Put {
     Put {
-        key: key(name),
+        key: static_key(name),
         value: value.into(),
         lease: LeaseId::default(),
         prev_kv: false,
@@ -132,17 +132,17 @@ async fn all_keys(member: &Member, consistency: Consistency) -> Vec<String> {
 async fn restart_keeps_both_keyspaces_and_revision() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let data_dir = folder::open(parent.path()).expect("free");
-    let member = Member::start(&config(), &data_dir).expect("starts");
+    let member = Member::start(&single_member_config(), &data_dir).expect("starts");
     wait_ready(&member).await;
-    let first = member.put(put("a", "1")).await.expect("written");
+    let first = member.put(put_request("a", "1")).await.expect("written");
     assert_eq!((first.header.revision, first.header.member), (Revision(2), MEMBER));
     let swap = Txn {
         compare: vec![Compare {
-            range: KeyRange::single(key("a")),
+            range: KeyRange::single(static_key("a")),
             result: CompareResult::Equal,
             target: CompareTarget::Mod(2),
         }],
-        success: vec![TxnOp::Put(put("a", "2")), TxnOp::Put(put("b", ""))],
+        success: vec![TxnOp::Put(put_request("a", "2")), TxnOp::Put(put_request("b", ""))],
         failure: vec![],
     };
     let swapped = member.txn(swap.clone(), false).await.expect("done").body;
@@ -157,13 +157,13 @@ async fn restart_keeps_both_keyspaces_and_revision() {
     member.stop();
     drop(member);
 
-    let member = Member::start(&config(), &data_dir).expect("starts again");
+    let member = Member::start(&single_member_config(), &data_dir).expect("starts again");
     wait_ready(&member).await;
     assert_eq!(all_keys(&member, Consistency::Linearizable).await, ["a=2@3", "b=@3"]);
     assert_eq!(member.hash_kv(None).await.expect("hashed").body, hash);
     assert_eq!(v2_value(&member, "/v2").await.as_deref(), Some("v"), "both keyspaces are restored");
     assert_eq!(
-        member.put(put("c", "3")).await.expect("written").header.revision,
+        member.put(put_request("c", "3")).await.expect("written").header.revision,
         Revision(4),
         "revisions continue"
     );
@@ -171,9 +171,9 @@ async fn restart_keeps_both_keyspaces_and_revision() {
 
 #[tokio::test]
 async fn linearizable_read_sees_acknowledged_writes() {
-    let member = TestDisks::new().start(&config()).await;
+    let member = TestDisks::new().start_member(&single_member_config()).await;
     for number in 0..200_u64 {
-        member.put(put("a", number.to_string())).await.expect("written");
+        member.put(put_request("a", number.to_string())).await.expect("written");
         assert_eq!(
             all_keys(&member, Consistency::Linearizable).await,
             [format!("a={number}@{}", number + 2)]
@@ -188,25 +188,25 @@ async fn linearizable_read_sees_acknowledged_writes() {
 
 #[tokio::test]
 async fn oversized_request_is_refused_without_effect() {
-    let mut config = config();
+    let mut config = single_member_config();
     config.limits.request_bytes_max = 1000;
-    let member = TestDisks::new().start(&config).await;
+    let member = TestDisks::new().start_member(&config).await;
     let before = member.header().revision;
-    assert_eq!(member.put(put("a", vec![0; 1000])).await.err(), Some(ApiError::RequestTooLarge));
+    assert_eq!(member.put(put_request("a", vec![0; 1000])).await.err(), Some(ApiError::RequestTooLarge));
     assert_eq!(member.header().revision, before);
-    member.put(put("a", vec![0; 900])).await.expect("it fits");
+    member.put(put_request("a", vec![0; 900])).await.expect("it fits");
 }
 
 #[tokio::test]
 async fn wal_failure_stops_member_and_keeps_acknowledged_writes() {
     let disks = TestDisks::new();
-    let member = disks.start(&config()).await;
-    member.put(put("a", "kept")).await.expect("written");
+    let member = disks.start_member(&single_member_config()).await;
+    member.put(put_request("a", "kept")).await.expect("written");
     disks.wal.fail_sync(disks.wal.writes_and_syncs().1);
-    assert_eq!(member.put(put("a", "unknown")).await.err(), Some(ApiError::Stopped), "not a timeout");
+    assert_eq!(member.put(put_request("a", "unknown")).await.err(), Some(ApiError::Stopped), "not a timeout");
     let reason = member.wait_stop_reason().await.to_string();
     assert!(reason.starts_with("cannot sync 00000001.seg in the log directory"), "{reason}");
-    assert_eq!(member.put(put("b", "late")).await.err(), Some(ApiError::Stopped));
+    assert_eq!(member.put(put_request("b", "late")).await.err(), Some(ApiError::Stopped));
     let read = RangeQuery::new(KeyRange::all());
     assert_eq!(member.range(read.clone(), Consistency::Linearizable).await.err(), Some(ApiError::Stopped));
     assert_eq!(member.range(read, Consistency::Serializable).await.err(), Some(ApiError::Stopped));
@@ -215,7 +215,7 @@ async fn wal_failure_stops_member_and_keeps_acknowledged_writes() {
     drop(member);
 
     // A failed member flushes nothing, so all of this comes from the WAL.
-    let member = TestDisks { wal: disks.wal.restart(), ..disks }.start(&config()).await;
+    let member = TestDisks { wal: disks.wal.restart(), ..disks }.start_member(&single_member_config()).await;
     let found = all_keys(&member, Consistency::Linearizable).await;
     assert!(found == ["a=kept@2"] || found == ["a=unknown@3"], "{found:?}");
 }
@@ -247,14 +247,14 @@ async fn thread_panic_stops_the_member() {
         (of_others, "applying an entry has panicked: the clock is broken"),
     ] {
         let clock = Arc::new(FaultyClock { broken: AtomicBool::new(false), fails_on });
-        let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..config() };
-        let member = TestDisks::new().start(&config).await;
-        member.put(put("a", "kept")).await.expect("written");
+        let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
+        let member = TestDisks::new().start_member(&config).await;
+        member.put(put_request("a", "kept")).await.expect("written");
         clock.broken.store(true, Ordering::SeqCst);
         // Whether this lease is granted depends on which thread fails.
         let _ = member.lease_grant(LeaseId(7), 60).await;
         assert_eq!(member.wait_stop_reason().await.to_string(), reason);
-        assert_eq!(member.put(put("a", "late")).await.err(), Some(ApiError::Stopped));
+        assert_eq!(member.put(put_request("a", "late")).await.err(), Some(ApiError::Stopped));
     }
 }
 
@@ -272,8 +272,8 @@ async fn v2_value(member: &Member, path: &str) -> Option<String> {
 #[tokio::test]
 async fn v2_node_expires_after_its_ttl() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
-    let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..config() };
-    let member = TestDisks::new().start(&config).await;
+    let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
+    let member = TestDisks::new().start_member(&config).await;
     let answer = member.v2_write(v2_set("/short", Expiry::Never), V2Ttl::Seconds(30)).await.expect("written");
     assert_eq!(answer.result.expect("done").node.ttl, 30);
     clock.advance(Duration::from_secs(29));
@@ -288,8 +288,8 @@ async fn v2_node_expires_after_its_ttl() {
 
 #[tokio::test]
 async fn metrics_have_etcd_names() {
-    let member = TestDisks::new().start(&config()).await;
-    member.put(put("a", "1")).await.expect("written");
+    let member = TestDisks::new().start_member(&single_member_config()).await;
+    member.put(put_request("a", "1")).await.expect("written");
     all_keys(&member, Consistency::Linearizable).await;
     let metrics = member.metrics();
     for line in [

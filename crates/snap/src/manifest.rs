@@ -164,7 +164,7 @@ impl Manifest {
     }
 
     /// The total size of the files, in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub fn size_bytes(&self) -> u64 {
         self.files.iter().map(FileEntry::size).sum()
     }
 

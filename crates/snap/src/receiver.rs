@@ -189,12 +189,12 @@ impl Receiver {
             let (head, tail) = bytes.split_at(taken);
             if taken == length {
                 // The usual case: a complete chunk, which is not copied.
-                self.write(chunk, head)?;
+                self.write_chunk(chunk, head)?;
             } else {
                 self.partial.extend_from_slice(head);
                 if self.partial.len() == length {
                     let whole = std::mem::take(&mut self.partial);
-                    self.write(chunk, &whole)?;
+                    self.write_chunk(chunk, &whole)?;
                     self.partial = whole;
                     self.partial.clear();
                 }
@@ -245,7 +245,7 @@ impl Receiver {
     }
 
     /// Verifies and writes a chunk of the current file.
-    fn write(&mut self, chunk: usize, bytes: &[u8]) -> Result<(), ReceiveError> {
+    fn write_chunk(&mut self, chunk: usize, bytes: &[u8]) -> Result<(), ReceiveError> {
         let entry = &self.manifest.files()[self.current];
         if !entry.chunk_matches(chunk, bytes) {
             return Err(ReceiveError::Damaged { file: entry.name().to_owned(), chunk });

@@ -87,7 +87,7 @@ fn snapshot_is_received_in_chunks_of_any_size() {
         let fixture = fixture();
         let mut receiver = fixture.receiver();
         push_requested_chunks(&fixture, &mut receiver, chunk_bytes, usize::MAX);
-        assert_eq!(receiver.received_bytes(), fixture.manifest().bytes());
+        assert_eq!(receiver.received_bytes(), fixture.manifest().size_bytes());
         fixture.assert_finishes(receiver);
     }
 }
@@ -140,8 +140,8 @@ fn bad_chunk_is_refused_and_requested_again() {
 
 #[test]
 fn damage_on_disk_fails_finish_and_is_repaired_by_retry() {
-    type Corruption = fn(&Path);
-    let corruptions: [(&str, Corruption); 4] = [
+    type CorruptFileFn = fn(&Path);
+    let corruptions: [(&str, CorruptFileFn); 4] = [
         ("chunk 1 of 000009.sst", |folder| {
             let mut bytes = fs::read(folder.join("000009.sst")).expect("exists");
             bytes[CHUNK_BYTES + 3] ^= 1;

@@ -32,10 +32,10 @@ impl Clock for SystemClock {
 
 /// Clocks for tests, which only move when told to.
 #[derive(Debug)]
-pub struct ManualClock(Mutex<ClockTimes>);
+pub struct ManualClock(Mutex<WallAndMonotonicTime>);
 
 #[derive(Clone, Copy, Debug)]
-struct ClockTimes {
+struct WallAndMonotonicTime {
     wall_ns: i64,
     now: Instant,
 }
@@ -43,7 +43,7 @@ struct ClockTimes {
 impl ManualClock {
     /// Creates clocks with the given wall time.
     pub fn new(wall_ns: i64) -> Self {
-        Self(Mutex::new(ClockTimes { wall_ns, now: Instant::now() }))
+        Self(Mutex::new(WallAndMonotonicTime { wall_ns, now: Instant::now() }))
     }
 
     /// Advances both clocks.
@@ -60,22 +60,22 @@ impl ManualClock {
         self.update(|readings| readings.wall_ns = wall_ns);
     }
 
-    fn update(&self, change: impl FnOnce(&mut ClockTimes)) {
+    fn update(&self, change: impl FnOnce(&mut WallAndMonotonicTime)) {
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn times(&self) -> ClockTimes {
+    fn current_times(&self) -> WallAndMonotonicTime {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Clock for ManualClock {
     fn wall_ns(&self) -> i64 {
-        self.times().wall_ns
+        self.current_times().wall_ns
     }
 
     fn now(&self) -> Instant {
-        self.times().now
+        self.current_times().now
     }
 }
 

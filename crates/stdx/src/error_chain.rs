@@ -21,15 +21,15 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct OuterError(io::Error);
+    struct TestErrorWithSource(io::Error);
 
-    impl std::fmt::Display for OuterError {
+    impl std::fmt::Display for TestErrorWithSource {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.write_str("cannot read a")
         }
     }
 
-    impl Error for OuterError {
+    impl Error for TestErrorWithSource {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
             Some(&self.0)
         }
@@ -37,6 +37,6 @@ mod tests {
 
     #[test]
     fn error_chain_appends_sources() {
-        assert_eq!(error_chain(&OuterError(io::Error::other("disk"))), "cannot read a: disk");
+        assert_eq!(error_chain(&TestErrorWithSource(io::Error::other("disk"))), "cannot read a: disk");
     }
 }

@@ -17,10 +17,10 @@ thread_local! {
 
 /// Wakes many tasks on one thread; see the module documentation.
 #[derive(Debug, Default)]
-pub struct LocalWaker(Mutex<State>);
+pub struct LocalWaker(Mutex<WakerQueue>);
 
 #[derive(Debug, Default)]
-struct State {
+struct WakerQueue {
     /// Limited by the number of tasks on the thread: a task registers a new waker only after it was woken.
     wakers: Vec<Waker>,
     task: Option<Waker>,
@@ -38,7 +38,7 @@ impl LocalWaker {
     pub fn install() -> impl Future<Output = ()> + use<> {
         let local = Arc::new(Self::default());
         CURRENT.set(Some(Arc::clone(&local)));
-        let guard = InstallGuard(local);
+        let guard = UninstallGuard(local);
         let mut due = Vec::new();
         poll_fn(move |context| {
             let mut state = guard.0.lock();
@@ -69,16 +69,16 @@ impl LocalWaker {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, WakerQueue> {
         // No code that holds the lock can panic in the middle of a change.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Removes the local waker when it is dropped.
-struct InstallGuard(Arc<LocalWaker>);
+struct UninstallGuard(Arc<LocalWaker>);
 
-impl Drop for InstallGuard {
+impl Drop for UninstallGuard {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         state.is_removed = true;
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_local_waker_wakes_directly() {
+    fn uninstalled_local_waker_wakes_tasks_directly() {
         let task = Arc::new(WakeCounter::default());
         let guard = LocalWaker::install();
         let local = LocalWaker::current().expect("it is installed");

@@ -56,7 +56,7 @@ impl Encoding {
         }
     }
 
-    fn invalid_error(self, line: u64) -> io::Error {
+    fn invalid_encoding_error(self, line: u64) -> io::Error {
         let text = format!("line {line} is not valid UTF-{}; save the file as UTF-8", 8 * self.unit_bytes());
         io::Error::new(io::ErrorKind::InvalidData, text)
     }
@@ -98,7 +98,7 @@ impl LineDecoder {
             return Ok(None);
         }
         self.lines += 1;
-        let mut line = encoding.decode(bytes).ok_or_else(|| encoding.invalid_error(self.lines))?;
+        let mut line = encoding.decode(bytes).ok_or_else(|| encoding.invalid_encoding_error(self.lines))?;
         if self.lines == 1 {
             self.has_lf_ends = line.ends_with('\n');
             line = line.trim_start_matches(BOM).to_owned();
@@ -143,7 +143,7 @@ impl LineDecoder {
 mod tests {
     use super::*;
 
-    fn lines(mut bytes: &[u8]) -> Vec<String> {
+    fn decode_lines(mut bytes: &[u8]) -> Vec<String> {
         let mut decoder = LineDecoder::default();
         std::iter::from_fn(|| decoder.read_line(&mut bytes).expect("valid")).collect()
     }
@@ -165,14 +165,18 @@ mod tests {
             ];
             for bytes in saved {
                 assert_eq!(decode_text(&bytes).expect("valid"), clean, "{bytes:?}");
-                assert_eq!(lines(&bytes), clean.split_inclusive('\n').collect::<Vec<_>>(), "{bytes:?}");
+                assert_eq!(
+                    decode_lines(&bytes),
+                    clean.split_inclusive('\n').collect::<Vec<_>>(),
+                    "{bytes:?}"
+                );
             }
         }
     }
 
     #[test]
     fn lone_cr_ends_a_line_in_files_but_not_in_streams() {
-        assert_eq!(lines(b"a\nb\rc\r\n"), ["a\n", "b\rc\n"]);
+        assert_eq!(decode_lines(b"a\nb\rc\r\n"), ["a\n", "b\rc\n"]);
         assert_eq!(decode_text(b"a\nb\rc\r\n").expect("valid"), "a\nb\nc\n");
     }
 

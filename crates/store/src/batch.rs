@@ -3,14 +3,14 @@
 use rocksdb::WriteBatch;
 
 use crate::flush::DeletedKeyLengths;
-use crate::quota::WrittenBytes;
+use crate::quota::WrittenRowBytes;
 use crate::{Family, Store};
 
 /// Changes that are written together. If a key is changed more than once, the last change wins.
 pub struct Batch<'a> {
     store: &'a Store,
     inner: WriteBatch,
-    pub(crate) put_bytes: WrittenBytes,
+    pub(crate) put_bytes: WrittenRowBytes,
     pub(crate) deleted: DeletedKeyLengths,
 }
 
@@ -19,13 +19,13 @@ impl<'a> Batch<'a> {
         Self {
             store,
             inner: WriteBatch::default(),
-            put_bytes: WrittenBytes::default(),
+            put_bytes: WrittenRowBytes::default(),
             deleted: DeletedKeyLengths::default(),
         }
     }
 
     /// The size in memory, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         self.inner.size_in_bytes()
     }
 
@@ -44,13 +44,13 @@ impl<'a> Batch<'a> {
 
     /// Removes a row. It does not have to exist.
     pub fn delete(&mut self, family: Family, key: &[u8]) {
-        self.deleted.add(family, key.len());
+        self.deleted.record_key_length(family, key.len());
         self.inner.delete_cf(self.store.cf_handle(family), key);
     }
 
     /// Removes all rows from `from` (inclusive) to `to` (exclusive).
     pub fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) {
-        self.deleted.add(family, from.len() + to.len());
+        self.deleted.record_key_length(family, from.len() + to.len());
         self.inner.delete_range_cf(self.store.cf_handle(family), from, to);
     }
 

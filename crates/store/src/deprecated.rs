@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use crate::{
-    Cursor, Direction, Family, MemoryUsage, Options, ReadSnapshot, ReadStats, Span, Store, StoreError, Usage,
+    Batch, Cursor, Direction, Family, MemoryUsage, Options, ReadSnapshot, ReadStats, Span, Store, StoreError,
+    Usage,
 };
 
 #[deprecated(note = "use `ReadStats`")]
@@ -120,5 +121,13 @@ impl ReadSnapshot<'_> {
         tombstones_max: u64,
     ) -> Cursor<'_> {
         self.scan_with_tombstone_limit(family, span, direction, tombstones_max)
+    }
+}
+
+#[doc(hidden)]
+impl Batch<'_> {
+    #[deprecated(note = "use `size_bytes`")]
+    pub fn bytes(&self) -> usize {
+        self.size_bytes()
     }
 }

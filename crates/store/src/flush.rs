@@ -17,14 +17,14 @@ const ROW_OVERHEAD_BYTES: u64 = 20;
 pub(crate) struct DeletedKeyLengths([usize; Family::ALL.len()]);
 
 impl DeletedKeyLengths {
-    pub(crate) fn add(&mut self, family: Family, key_bytes: usize) {
+    pub(crate) fn record_key_length(&mut self, family: Family, key_bytes: usize) {
         if let Some(longest) = self.0.get_mut(family as usize) {
             *longest = key_bytes.max(*longest);
         }
     }
 
     /// Raises the lengths in `since_open` to those of this batch.
-    pub(crate) fn record(self, since_open: &[AtomicU64; Family::ALL.len()]) {
+    pub(crate) fn merge_into_maxima(self, since_open: &[AtomicU64; Family::ALL.len()]) {
         for (longest, bytes) in since_open.iter().zip(self.0).filter(|(_, bytes)| *bytes > 0) {
             longest.fetch_max(bytes as u64, Ordering::Relaxed);
         }
@@ -34,13 +34,13 @@ impl DeletedKeyLengths {
 impl Store {
     /// Pauses RocksDB's own flushes and [`Self::start_background_flush`] while full memtables may not fit into `free_bytes`, and
     /// resumes them otherwise. During a pause the memtables outgrow their limit, so the caller must limit its writes.
-    pub fn limit_flushes(&self, free_bytes: u64) {
+    pub fn pause_flushes_if_disk_low(&self, free_bytes: u64) {
         let limit = self.options.memtables_bytes();
         let fits = self.unflushed_bytes().max(limit as u64) <= free_bytes;
         self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_MEMTABLES_BYTES });
     }
 
-    /// Whether [`Self::limit_flushes`] has paused flushes.
+    /// Whether [`Self::pause_flushes_if_disk_low`] has paused flushes.
     pub fn are_flushes_paused(&self) -> bool {
         self.budget.buffers.get_buffer_size() == PAUSED_MEMTABLES_BYTES
     }
@@ -85,9 +85,9 @@ mod tests {
     use crate::Options;
 
     #[test]
-    fn paused_flushes_write_nothing_and_size_bound_skips_deleted_rows() {
+    fn paused_flushes_write_nothing_and_flush_estimate_excludes_deleted_rows() {
         let store = Store::open(Path::new("/paused"), &Options::in_memory()).expect("opens");
-        store.limit_flushes(1 << 20);
+        store.pause_flushes_if_disk_low(1 << 20);
         // Five times the limit of the memtables.
         for row in 0..1000_u32 {
             let mut batch = store.batch();
@@ -107,7 +107,7 @@ mod tests {
         store.flush().expect("flushed");
         assert!(store.size_bytes() - store.unflushed_bytes() <= bound);
         assert!(store.are_flushes_paused());
-        store.limit_flushes(u64::MAX);
+        store.pause_flushes_if_disk_low(u64::MAX);
         assert!(!store.are_flushes_paused());
     }
 }

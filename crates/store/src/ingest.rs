@@ -5,23 +5,23 @@ use std::path::PathBuf;
 
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 
-use crate::quota::WrittenBytes;
+use crate::quota::WrittenRowBytes;
 use crate::{Family, Store, StoreError};
 
 /// A file ends at this size, like those that RocksDB writes.
 const FILE_BYTES: u64 = 64 << 20;
 
 /// Receives the rows of [`Store::ingest`].
-pub struct SortedRows<'a> {
+pub struct SortedRowWriter<'a> {
     store: &'a Store,
     family: Family,
     options: &'a rocksdb::Options,
     writer: Option<SstFileWriter<'a>>,
     paths: Vec<PathBuf>,
-    put_bytes: WrittenBytes,
+    put_bytes: WrittenRowBytes,
 }
 
-impl SortedRows<'_> {
+impl SortedRowWriter<'_> {
     /// Adds a row. Its key must be greater than the previous one.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let writer = if let Some(writer) = &mut self.writer {
@@ -49,19 +49,19 @@ impl Store {
     pub fn ingest<E: From<StoreError>>(
         &self,
         family: Family,
-        fill: impl FnOnce(&mut SortedRows<'_>) -> Result<(), E>,
+        fill: impl FnOnce(&mut SortedRowWriter<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut options = self.options.cf_options(family, &self.budget).map_err(StoreError::Write)?;
         if let Some(env) = &self.options.env {
             options.set_env(env);
         }
-        let mut rows = SortedRows {
+        let mut rows = SortedRowWriter {
             store: self,
             family,
             options: &options,
             writer: None,
             paths: Vec::new(),
-            put_bytes: WrittenBytes::default(),
+            put_bytes: WrittenRowBytes::default(),
         };
         fill(&mut rows)?;
         rows.finish_file()?;

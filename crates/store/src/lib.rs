@@ -34,7 +34,7 @@ pub use cursor::{Cursor, Direction, Span};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use family::Family;
-pub use ingest::SortedRows;
+pub use ingest::SortedRowWriter;
 pub use options::Options;
 pub use read_stats::ReadStats;
 pub use rocksdb::DBPinnableSlice as Pinned;
@@ -73,8 +73,8 @@ pub struct Store {
     write_options: WriteOptions,
     // Bytes of all batches written since the store was opened.
     written: AtomicU64,
-    put_totals: quota::WrittenTotals,
-    quota_state: Mutex<quota::QuotaState>,
+    put_totals: quota::WrittenRowByteTotals,
+    quota_state: Mutex<quota::QuotaMeasurements>,
     // For each family, the longest key that was removed since the store was opened.
     deleted_key_bytes_max: [AtomicU64; Family::ALL.len()],
     // For each family, whether RocksDB's own compactions are paused.
@@ -84,7 +84,7 @@ pub struct Store {
 }
 
 /// A function that opens the database in a directory with the given families.
-type OpenFn = fn(&rocksdb::Options, &Path, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>;
+type OpenDatabaseFn = fn(&rocksdb::Options, &Path, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>;
 
 impl Store {
     /// Opens or creates the database in `path`.
@@ -101,8 +101,8 @@ impl Store {
         })
     }
 
-    fn open_with_fn(path: &Path, options: &Options, open: OpenFn) -> Result<Self, StoreError> {
-        let budget = options.budget();
+    fn open_with_fn(path: &Path, options: &Options, open: OpenDatabaseFn) -> Result<Self, StoreError> {
+        let budget = options.memory_budget();
         let refused = |source| StoreError::Open { path: path.to_owned(), source };
         let db_options = options.db_options(&budget).map_err(refused)?;
         let descriptor = |family: &Family| {
@@ -127,7 +127,7 @@ impl Store {
             options,
             write_options,
             written: AtomicU64::new(0),
-            put_totals: quota::WrittenTotals::default(),
+            put_totals: quota::WrittenRowByteTotals::default(),
             deleted_key_bytes_max: Default::default(),
             quota_state: Mutex::default(),
             compactions_paused: Default::default(),
@@ -158,8 +158,8 @@ impl Store {
     /// If the store is the result of [`Store::read_only_view`].
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
         assert!(self.frozen.is_none(), "a frozen store is read-only");
-        batch.deleted.record(&self.deleted_key_bytes_max);
-        self.written.fetch_add(batch.bytes() as u64, Ordering::Relaxed);
+        batch.deleted.merge_into_maxima(&self.deleted_key_bytes_max);
+        self.written.fetch_add(batch.size_bytes() as u64, Ordering::Relaxed);
         let put_bytes = batch.put_bytes;
         self.db.write_opt(batch.into_inner(), &self.write_options).map_err(StoreError::Write)?;
         self.put_totals.add(put_bytes);

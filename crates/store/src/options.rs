@@ -63,7 +63,7 @@ pub(crate) struct MemoryBudget {
 }
 
 impl Options {
-    pub(crate) fn budget(&self) -> MemoryBudget {
+    pub(crate) fn memory_budget(&self) -> MemoryBudget {
         let value_cache_bytes = (self.memory_bytes / 8 * 3).min(VALUE_CACHE_BYTES_MAX);
         let mut blocks = LruCacheOptions::default();
         blocks.set_capacity(self.memory_bytes - value_cache_bytes);

@@ -30,12 +30,12 @@ const EMPTY_BYTES: u64 = 16 << 10;
 
 /// The size of rows that are set in the v3 keyspace.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WrittenBytes {
+pub(crate) struct WrittenRowBytes {
     physical: u64,
     logical: u64,
 }
 
-impl WrittenBytes {
+impl WrittenRowBytes {
     pub(crate) fn add(&mut self, family: Family, key: &[u8], value: &[u8]) {
         if QUOTA_FAMILIES.contains(&family) {
             self.physical += (key.len() + value.len()) as u64;
@@ -44,16 +44,16 @@ impl WrittenBytes {
     }
 }
 
-/// The sum of all [`WrittenBytes`] since the store was opened.
+/// The sum of all [`WrittenRowBytes`] since the store was opened.
 #[derive(Default)]
-pub(crate) struct WrittenTotals {
+pub(crate) struct WrittenRowByteTotals {
     physical: AtomicU64,
     logical: AtomicU64,
 }
 
-impl WrittenTotals {
+impl WrittenRowByteTotals {
     /// Adds rows after they have become visible.
-    pub(crate) fn add(&self, put: WrittenBytes) {
+    pub(crate) fn add(&self, put: WrittenRowBytes) {
         self.physical.fetch_add(put.physical, Ordering::Release);
         self.logical.fetch_add(put.logical, Ordering::Release);
     }
@@ -61,7 +61,7 @@ impl WrittenTotals {
 
 /// The sizes that were last measured for the quota.
 #[derive(Debug, Default)]
-pub(crate) struct QuotaState {
+pub(crate) struct QuotaMeasurements {
     physical: LastMeasuredSize,
     logical: LastMeasuredSize,
     files: [FileSizes; QUOTA_FAMILIES.len()],
@@ -152,7 +152,7 @@ mod tests {
     use crate::{Options, Span};
 
     #[test]
-    fn maintenance_and_v2_never_raise_the_db_size() {
+    fn maintenance_and_v2_writes_do_not_count_towards_db_size() {
         let store = Store::open(Path::new("/quota"), &Options::in_memory()).expect("opens");
         let change = |act: fn(&mut crate::Batch<'_>, &[u8])| {
             let mut batch = store.batch();

@@ -48,7 +48,7 @@ struct RowCounts {
 impl RowCounts {
     /// Adds a layer that is newer than all previous ones: rows that were set, and removals of older rows. A removal
     /// with no older rows below it is one whose row is already gone.
-    fn add_layer(&mut self, set: u64, removed: u64) {
+    fn add_newer_level(&mut self, set: u64, removed: u64) {
         self.live = self.live.saturating_sub(removed) + set;
         self.set += set;
     }
@@ -141,7 +141,7 @@ impl Store {
                     removed += file.num_deletions;
                 }
             }
-            rows.add_layer(set, removed);
+            rows.add_newer_level(set, removed);
         }
         let number = |property| self.int_property(family, property);
         let removed =
@@ -149,9 +149,9 @@ impl Store {
         let entries =
             number("rocksdb.num-entries-active-mem-table") + number("rocksdb.num-entries-imm-mem-tables");
         let is_known = known_bytes > 0 || files.is_empty();
-        rows.add_layer(entries.saturating_sub(removed), 0);
+        rows.add_newer_level(entries.saturating_sub(removed), 0);
         // If nothing is known about the files, all their rows count as in use.
-        rows.add_layer(0, if is_known { removed } else { 0 });
+        rows.add_newer_level(0, if is_known { removed } else { 0 });
         rows
     }
 

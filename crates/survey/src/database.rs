@@ -84,7 +84,7 @@ pub(crate) fn check_database(
             rows.insert(family.name(), checker.scan_rows(&store, family, stop)?);
         }
     }
-    let applied = checker.ok_or_record(Position::load(&store)).flatten().unwrap_or_default();
+    let applied = checker.ok_or_record_damage(Position::load(&store)).flatten().unwrap_or_default();
     if let Some(snapshot) = live.snapshot.filter(|snapshot| applied.index < snapshot.index) {
         let what = format!(
             "it ends at entry {}, but was created from a snapshot up to entry {}",
@@ -92,17 +92,17 @@ pub(crate) fn check_database(
         );
         checker.report.add_damage(Component::Database, path.clone(), None, what);
     }
-    let revision = checker.ok_or_record(mvcc::stored_revision(&store));
+    let revision = checker.ok_or_record_damage(mvcc::stored_revision(&store));
     let mut keys = 0;
     if depth == CheckDepth::Full {
         keys = checker.check_keyspace(&store);
-        stop.check()?;
-        checker.ok_or_record(V2Store::open(&store));
-        checker.ok_or_record(V2Auth::open(&store));
-        checker.ok_or_record(Auth::open(&store));
-        checker.ok_or_record(Alarms::open(&store));
+        stop.fail_if_canceled()?;
+        checker.ok_or_record_damage(V2Store::open(&store));
+        checker.ok_or_record_damage(V2Auth::open(&store));
+        checker.ok_or_record_damage(Auth::open(&store));
+        checker.ok_or_record_damage(Alarms::open(&store));
     }
-    let members = checker.ok_or_record(Members::open(&store));
+    let members = checker.ok_or_record_damage(Members::open(&store));
     if let Some(((_, owner), members)) = report.log.and_then(|log| log.owner).zip(members.as_ref()) {
         // A start explains to a removed member what to do.
         let is_known = members.contains(owner) || depth == CheckDepth::Start && members.is_removed(owner);
@@ -125,19 +125,20 @@ struct DatabaseChecker<'s> {
 impl DatabaseChecker<'_> {
     /// Reads every row of a column family, and skips damaged parts if possible.
     fn scan_rows(&mut self, store: &Store, family: Family, stop: &CancelFlag) -> Result<u64, VerifyError> {
-        let resume_keys = self.ok_or_record(store.split_points(family, RESUME_KEYS_MAX)).unwrap_or_default();
+        let resume_keys =
+            self.ok_or_record_damage(store.split_points(family, RESUME_KEYS_MAX)).unwrap_or_default();
         let (mut count, mut last) = (0, Vec::new());
         let moment = store.snapshot();
         let mut cursor = moment.scan_bulk(family, &Span::default());
         let first = cursor.key().map(<[u8]>::to_vec);
         // Iterating does not use the filters, so they are checked by reading single rows.
         for place in first.iter().chain(&resume_keys) {
-            drop(self.ok_or_record(store.get(family, place)));
+            drop(self.ok_or_record_damage(store.get(family, place)));
         }
         loop {
             while let Some(key) = cursor.key() {
                 if count % ROWS_PER_CANCEL_CHECK == 0 {
-                    stop.check()?;
+                    stop.fail_if_canceled()?;
                 }
                 last.clear();
                 last.extend_from_slice(key);
@@ -153,7 +154,7 @@ impl DatabaseChecker<'_> {
     }
 
     fn check_keyspace(&mut self, store: &Store) -> u64 {
-        let leases = self.ok_or_record(Leases::open(store));
+        let leases = self.ok_or_record_damage(Leases::open(store));
         let mut dangling: Vec<(LeaseId, String)> = Vec::new();
         let checked = mvcc::check(store, DAMAGES_MAX, &mut |lease, key| {
             let is_there = leases.as_ref().is_none_or(|leases| leases.contains(lease));
@@ -161,7 +162,7 @@ impl DatabaseChecker<'_> {
                 dangling.push((lease, key.escape_ascii().to_string()));
             }
         });
-        let checked = self.ok_or_record(checked).unwrap_or_default();
+        let checked = self.ok_or_record_damage(checked).unwrap_or_default();
         for damage in &checked.damages {
             self.report.add_damage(Component::Database, self.path.to_owned(), None, damage.to_string());
         }
@@ -172,14 +173,14 @@ impl DatabaseChecker<'_> {
         checked.keys
     }
 
-    fn ok_or_record<T, E: Error + 'static>(&mut self, result: Result<T, E>) -> Option<T> {
+    fn ok_or_record_damage<T, E: Error + 'static>(&mut self, result: Result<T, E>) -> Option<T> {
         result.map_err(|error| self.record_error(&error)).ok()
     }
 
     /// RocksDB's messages contain the file and the offset of a damaged block.
     fn record_error(&mut self, error: &(dyn Error + 'static)) {
         let text = error_chain(error);
-        let place = parse_location(&text).map(|(file, offset)| (self.path.join(file), offset));
+        let place = parse_corruption_location(&text).map(|(file, offset)| (self.path.join(file), offset));
         match place {
             // Other readers of the same block report different texts, so the text is replaced.
             Some((file, offset)) => {
@@ -192,7 +193,7 @@ impl DatabaseChecker<'_> {
 }
 
 /// `... block checksum mismatch ... in /a/b/000012.sst offset 123 size 456`
-fn parse_location(text: &str) -> Option<(String, u64)> {
+fn parse_corruption_location(text: &str) -> Option<(String, u64)> {
     let (before, after) = text.split_once(".sst offset ")?;
     let name = before.rsplit('/').next()?;
     let offset = after.split(' ').next()?.parse().ok()?;
@@ -207,7 +208,7 @@ mod tests {
     fn rocksdb_error_text_gives_file_and_offset() {
         let text = "cannot read: Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in \
                     /var/lib/kvorum/member/db/000012.sst offset 4096 size 8192";
-        assert_eq!(parse_location(text), Some(("000012.sst".to_owned(), 4096)));
-        assert_eq!(parse_location("Corruption: bad magic"), None);
+        assert_eq!(parse_corruption_location(text), Some(("000012.sst".to_owned(), 4096)));
+        assert_eq!(parse_corruption_location("Corruption: bad magic"), None);
     }
 }

@@ -52,7 +52,7 @@ impl CancelFlag {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    fn check(&self) -> Result<(), VerifyError> {
+    fn fail_if_canceled(&self) -> Result<(), VerifyError> {
         if self.0.load(Ordering::Relaxed) { Err(VerifyError::Stopped) } else { Ok(()) }
     }
 }
@@ -77,16 +77,16 @@ pub fn verify_with_wal(
     log: Option<&Path>,
     stop: &CancelFlag,
 ) -> Result<VerifyReport, VerifyError> {
-    check(path, log, CheckDepth::Full, stop)
+    verify_data_dir(path, log, CheckDepth::Full, stop)
 }
 
 /// Checks that all files of a member are there and fit together. It reads the whole WAL, and the checksums of a small
 /// database; the member itself checks what the rows mean.
 pub fn verify_before_start(path: &Path, log: Option<&Path>) -> Result<VerifyReport, VerifyError> {
-    check(path, log, CheckDepth::Start, &CancelFlag::default())
+    verify_data_dir(path, log, CheckDepth::Start, &CancelFlag::default())
 }
 
-fn check(
+fn verify_data_dir(
     path: &Path,
     log: Option<&Path>,
     depth: CheckDepth,
@@ -141,9 +141,9 @@ fn check(
     if let Some(reader) = &reader {
         let applied =
             found.database.as_ref().filter(|_| depth == CheckDepth::Start).map(|seen| seen.applied.index.0);
-        wal_check::check_entries(&mut found, reader, applied.unwrap_or(0), stop)?;
+        wal_check::check_entries_decode(&mut found, reader, applied.unwrap_or(0), stop)?;
     }
-    wal_check::check_matches_database(&mut found, reader.as_ref());
+    wal_check::check_wal_continues_database(&mut found, reader.as_ref());
     Ok(found)
 }
 

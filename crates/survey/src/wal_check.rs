@@ -40,7 +40,7 @@ pub(crate) fn check_records(
     let (inspected, end) = match wal::inspect_with_end_position(path.clone()) {
         Ok(Some(found)) => found,
         Err(error) if path.is_dir() => {
-            report.add_damage(Component::Log, wal_file(""), None, error_chain(&error));
+            report.add_damage(Component::Log, wal_file_path(""), None, error_chain(&error));
             return None;
         }
         Ok(None) | Err(_) => {
@@ -49,7 +49,7 @@ pub(crate) fn check_records(
                 "the log of this member is missing in {}: mount its disk, or name its new place with --wal-dir",
                 place.display()
             );
-            report.add_damage(Component::Log, wal_file(""), None, what);
+            report.add_damage(Component::Log, wal_file_path(""), None, what);
             return None;
         }
     };
@@ -77,9 +77,9 @@ pub(crate) fn check_records(
             }
         }
         Err(OpenError::Damaged { file, offset, why }) => {
-            report.add_damage(Component::Log, wal_file(file), Some(*offset), *why);
+            report.add_damage(Component::Log, wal_file_path(file), Some(*offset), *why);
         }
-        Err(error) => report.add_damage(Component::Log, wal_file(""), None, error_chain(error)),
+        Err(error) => report.add_damage(Component::Log, wal_file_path(""), None, error_chain(error)),
     }
     if let Some(reader) = &inspected.reader {
         (summary.first, summary.last) = (reader.first_index(), reader.last_index());
@@ -99,23 +99,23 @@ fn check_control_file(
     if identity.is_some_and(|identity| identity != control.identity) {
         let what =
             "it is not the log that member/control names: one of them is from another member or directory";
-        report.add_damage(Component::Log, wal_file("meta"), None, what);
+        report.add_damage(Component::Log, wal_file_path("meta"), None, what);
     } else if let Some(end) = end.filter(|end| *end < control.end) {
         let what = format!(
             "synced records are missing or damaged: the log reached byte {} of {}",
             control.end.offset,
             control.end.file()
         );
-        report.add_damage(Component::Log, wal_file(&end.file()), Some(end.offset.into()), what);
+        report.add_damage(Component::Log, wal_file_path(&end.file()), Some(end.offset.into()), what);
     }
 }
 
-fn wal_file(name: &str) -> PathBuf {
+fn wal_file_path(name: &str) -> PathBuf {
     Path::new("member/wal").join(name)
 }
 
 /// Decodes the entries after index `after`.
-pub(crate) fn check_entries(
+pub(crate) fn check_entries_decode(
     report: &mut VerifyReport,
     reader: &WalReader,
     after: u64,
@@ -124,16 +124,16 @@ pub(crate) fn check_entries(
     let (mut next, end) =
         (reader.first_index().max(after.saturating_add(1)), reader.last_index().saturating_add(1));
     while next < end {
-        stop.check()?;
+        stop.fail_if_canceled()?;
         let entries = match reader.entries(next, end, READ_BYTES) {
             Ok(entries) => entries,
             Err(ReadError::Damaged { index, file, offset }) => {
                 let what = format!("entry {index} cannot be read");
-                report.add_damage(Component::Log, wal_file(&file), Some(offset), what);
+                report.add_damage(Component::Log, wal_file_path(&file), Some(offset), what);
                 return Ok(());
             }
             Err(error) => {
-                report.add_damage(Component::Log, wal_file(""), None, error_chain(&error));
+                report.add_damage(Component::Log, wal_file_path(""), None, error_chain(&error));
                 return Ok(());
             }
         };
@@ -148,14 +148,14 @@ pub(crate) fn check_entries(
 /// The entry's checksum matches. If it cannot be decoded, another version has written it.
 fn check_entry_decodes(report: &mut VerifyReport, entry: Entry) {
     let index = entry.index;
-    if let Err(error) = command::decode_items(consensus::entry_commands(entry)) {
+    if let Err(error) = command::decode_entry_items(consensus::entry_commands(entry)) {
         let what = format!("entry {index} cannot be decoded: {}", error_chain(&error));
-        report.add_damage(Component::Log, wal_file(""), None, what);
+        report.add_damage(Component::Log, wal_file_path(""), None, what);
     }
 }
 
 /// Checks whether the WAL continues where the database ends.
-pub(crate) fn check_matches_database(report: &mut VerifyReport, reader: Option<&WalReader>) {
+pub(crate) fn check_wal_continues_database(report: &mut VerifyReport, reader: Option<&WalReader>) {
     let Some(database) = report.database.clone() else { return };
     let applied = database.applied.index.0;
     // A missing or damaged WAL was already reported.
@@ -184,6 +184,6 @@ pub(crate) fn check_matches_database(report: &mut VerifyReport, reader: Option<&
         })
     };
     if let Some(what) = what {
-        report.add_damage(Component::Log, wal_file(""), None, what);
+        report.add_damage(Component::Log, wal_file_path(""), None, what);
     }
 }

@@ -28,3 +28,11 @@ impl Tracer {
         self.start_request_span(name, parent)
     }
 }
+
+#[doc(hidden)]
+impl RequestSpan {
+    #[deprecated(note = "use `set_http_status`")]
+    pub fn status(&mut self, status: u16) {
+        self.set_http_status(status);
+    }
+}

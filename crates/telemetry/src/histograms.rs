@@ -14,13 +14,13 @@ use metrics_exporter_prometheus::LabelSet;
 use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
 
 use crate::registry::Buckets;
-use crate::stripes::{STRIPES, stripe};
+use crate::stripes::{STRIPES, current_thread_stripe};
 
 /// All histograms of a registry, by family name.
 #[derive(Default)]
-pub(crate) struct Histograms(BTreeMap<&'static str, Family>);
+pub(crate) struct Histograms(BTreeMap<&'static str, HistogramFamily>);
 
-struct Family {
+struct HistogramFamily {
     help: &'static str,
     buckets: Buckets,
     /// In the order of registration.
@@ -31,10 +31,10 @@ struct Family {
 struct StripedHistogram {
     bounds: Vec<f64>,
     /// Created when a thread records its first sample: most histograms are used by few threads, many by none.
-    stripes: [OnceLock<Stripe>; STRIPES],
+    stripes: [OnceLock<HistogramStripe>; STRIPES],
 }
 
-struct Stripe {
+struct HistogramStripe {
     /// The number of samples per bucket. The last bucket is for samples above all bounds.
     counts: Box<[AtomicU64]>,
     /// The bits of an `f64`.
@@ -53,7 +53,8 @@ impl Histograms {
         key: Key,
         buckets: Buckets,
     ) -> Histogram {
-        let family = self.0.entry(name).or_insert_with(|| Family { help, buckets, series: Vec::new() });
+        let family =
+            self.0.entry(name).or_insert_with(|| HistogramFamily { help, buckets, series: Vec::new() });
         let first = family.buckets;
         assert!(first == buckets, "{name} is registered with different buckets: {first:?} and {buckets:?}");
         if let Some((_, known)) = family.series.iter().find(|(known, _)| *known == key) {
@@ -109,8 +110,8 @@ impl HistogramFn for StripedHistogram {
         if value.is_nan() {
             return;
         }
-        let Some(stripe) = self.stripes.get(stripe()) else { return };
-        let stripe = stripe.get_or_init(|| Stripe {
+        let Some(stripe) = self.stripes.get(current_thread_stripe()) else { return };
+        let stripe = stripe.get_or_init(|| HistogramStripe {
             counts: (0..=self.bounds.len()).map(|_| AtomicU64::new(0)).collect(),
             sum: AtomicU64::new(0),
         });

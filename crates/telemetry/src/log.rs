@@ -15,7 +15,7 @@ use tracing_subscriber::{Registry, reload};
 
 use crate::log_format::{LineFormat, LogFormat};
 use crate::rotation::Rotation;
-use crate::sinks::Tee;
+use crate::sinks::FanOutWriter;
 
 /// The target for errors that end the process: `error!(target: telemetry::FATAL, ...)`. They are logged with
 /// `"level":"fatal"`, regardless of the log level.
@@ -25,7 +25,7 @@ pub const FATAL: &str = "fatal";
 const NOISY_TARGETS: [&str; 6] = ["h2", "hyper", "hyper_util", "tower", "tonic", "mio"];
 
 /// The outputs of this process, if they have queues.
-static QUEUED_OUTPUTS: OnceLock<Tee> = OnceLock::new();
+static QUEUED_OUTPUTS: OnceLock<FanOutWriter> = OnceLock::new();
 
 /// The minimum level of messages that are logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Default for LogSettings {
 /// A handle to the log of this process.
 pub struct Log {
     filter: reload::Handle<Targets, Registry>,
-    outputs: Tee,
+    outputs: FanOutWriter,
 }
 
 impl Log {
@@ -131,7 +131,7 @@ impl FromStr for LogLevel {
 }
 
 impl LogLevel {
-    fn filter(self) -> LevelFilter {
+    fn to_level_filter(self) -> LevelFilter {
         match self {
             Self::Debug => LevelFilter::DEBUG,
             Self::Info => LevelFilter::INFO,
@@ -147,7 +147,7 @@ pub fn init_log(settings: &LogSettings) -> Result<Log, LogError> {
     install_subscriber(
         settings.level,
         LineFormat(Some(settings.format)),
-        Tee::open(&settings.outputs, settings.rotation.as_ref())?,
+        FanOutWriter::open(&settings.outputs, settings.rotation.as_ref())?,
     )
 }
 
@@ -166,7 +166,7 @@ fn install_queued_subscriber(settings: &LogSettings, style: LineFormat) -> Resul
     let log = install_subscriber(
         settings.level,
         style,
-        Tee::open(&settings.outputs, settings.rotation.as_ref())?.with_queues(),
+        FanOutWriter::open(&settings.outputs, settings.rotation.as_ref())?.with_queues(),
     )?;
     QUEUED_OUTPUTS.get_or_init(|| log.outputs.clone());
     Ok(log)
@@ -184,7 +184,7 @@ pub fn flush_log() {
     }
 }
 
-fn install_subscriber(level: LogLevel, style: LineFormat, outputs: Tee) -> Result<Log, LogError> {
+fn install_subscriber(level: LogLevel, style: LineFormat, outputs: FanOutWriter) -> Result<Log, LogError> {
     let (log, subscriber) = build_subscriber(level, style, outputs);
     tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::SetUpAlready)?;
     Ok(log)
@@ -193,7 +193,7 @@ fn install_subscriber(level: LogLevel, style: LineFormat, outputs: Tee) -> Resul
 fn build_subscriber(
     level: LogLevel,
     style: LineFormat,
-    outputs: Tee,
+    outputs: FanOutWriter,
 ) -> (Log, impl Subscriber + Send + Sync + use<>) {
     let (filter, handle) = reload::Layer::new(target_filter(level));
     let lines = tracing_subscriber::fmt::layer().event_format(style).with_writer(outputs.clone());
@@ -201,8 +201,11 @@ fn build_subscriber(
 }
 
 fn target_filter(level: LogLevel) -> Targets {
-    let noisy = NOISY_TARGETS.map(|target| (target, level.filter().min(LevelFilter::WARN)));
-    Targets::new().with_default(level.filter()).with_targets(noisy).with_target(FATAL, LevelFilter::ERROR)
+    let noisy = NOISY_TARGETS.map(|target| (target, level.to_level_filter().min(LevelFilter::WARN)));
+    Targets::new()
+        .with_default(level.to_level_filter())
+        .with_targets(noisy)
+        .with_target(FATAL, LevelFilter::ERROR)
 }
 
 #[cfg(test)]
@@ -215,16 +218,17 @@ mod tests {
 
     use super::*;
 
-    fn capture_json(level: LogLevel, write: impl FnOnce()) -> Vec<Value> {
-        let lines = capture_text(level, LogFormat::Json, |_| write());
+    fn capture_json_log(level: LogLevel, write: impl FnOnce()) -> Vec<Value> {
+        let lines = capture_text_log(level, LogFormat::Json, |_| write());
         lines.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
     }
 
-    fn capture_text(level: LogLevel, format: LogFormat, write: impl FnOnce(&Log)) -> String {
+    fn capture_text_log(level: LogLevel, format: LogFormat, write: impl FnOnce(&Log)) -> String {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let outputs = [LogOutput::File(dir.path().join("a.log")), LogOutput::File(dir.path().join("b.log"))];
         let settings = LogSettings { level, outputs: outputs.to_vec(), format, rotation: None };
-        let outputs = Tee::open(&settings.outputs, settings.rotation.as_ref()).expect("the files open");
+        let outputs =
+            FanOutWriter::open(&settings.outputs, settings.rotation.as_ref()).expect("the files open");
         let (log, subscriber) = build_subscriber(settings.level, LineFormat(Some(settings.format)), outputs);
         tracing::subscriber::with_default(subscriber, || write(&log));
         let [a, b] =
@@ -235,7 +239,7 @@ mod tests {
 
     #[test]
     fn json_line_has_etcd_fields() {
-        let lines = capture_json(LogLevel::Info, || {
+        let lines = capture_json_log(LogLevel::Info, || {
             info!(took_ms = 3_u64, ok = true, { "member-id" } = %"8e9e", why = ?Some(1), "a \"quoted\"\nword {}", 7);
         });
         let line = &lines[0];
@@ -263,7 +267,7 @@ mod tests {
             error!(target: FATAL, "fatal");
         };
         let shown = |level| -> Vec<String> {
-            capture_json(level, write)
+            capture_json_log(level, write)
                 .iter()
                 .map(|line| line["level"].as_str().unwrap_or_default().to_owned())
                 .collect()
@@ -284,7 +288,7 @@ mod tests {
 
     #[test]
     fn console_line_has_tab_separated_columns() {
-        let text = capture_text(LogLevel::Info, LogFormat::Console, |_| {
+        let text = capture_text_log(LogLevel::Info, LogFormat::Console, |_| {
             warn!(took_ms = 3_u64, name = "a", "two\nlines");
             info!("alone");
         });
@@ -299,7 +303,7 @@ mod tests {
 
     #[test]
     fn set_level_takes_effect_at_runtime() {
-        let text = capture_text(LogLevel::Info, LogFormat::Console, |log| {
+        let text = capture_text_log(LogLevel::Info, LogFormat::Console, |log| {
             let say = || {
                 debug!("quiet");
                 info!("loud");

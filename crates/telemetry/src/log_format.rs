@@ -39,8 +39,8 @@ where
         let metadata = event.metadata();
         let now = OffsetDateTime::now_utc().format(TIMESTAMP).map_err(|_| fmt::Error)?;
         let level = level_name(metadata);
-        let caller = metadata.file().map(|file| caller(file, metadata.line().unwrap_or(0)));
-        let mut fields = Fields::default();
+        let caller = metadata.file().map(|file| format_caller(file, metadata.line().unwrap_or(0)));
+        let mut fields = EventFields::default();
         event.record(&mut fields);
         match self {
             Self::Json => write_json(&mut out, level, &now, caller.as_deref(), &fields),
@@ -71,7 +71,7 @@ where
         if metadata.target() == "raft" && *metadata.level() == Level::INFO {
             return Ok(());
         }
-        let mut fields = Fields::default();
+        let mut fields = EventFields::default();
         event.record(&mut fields);
         let (hour, minute, second) = OffsetDateTime::now_utc().to_hms();
         let mut line =
@@ -90,7 +90,7 @@ fn write_json(
     level: &str,
     now: &str,
     caller: Option<&str>,
-    fields: &Fields,
+    fields: &EventFields,
 ) -> fmt::Result {
     write!(out, "{{\"level\":\"{level}\",\"ts\":\"{now}\"")?;
     if let Some(caller) = caller {
@@ -108,7 +108,7 @@ fn write_console(
     level: &str,
     now: &str,
     caller: Option<&str>,
-    fields: &Fields,
+    fields: &EventFields,
 ) -> fmt::Result {
     write!(out, "{now}\t{level}\t")?;
     if let Some(caller) = caller {
@@ -134,7 +134,7 @@ fn level_name(metadata: &Metadata<'_>) -> &'static str {
 }
 
 /// The file name with its most specific directory: `crates/wal/src/segment.rs` becomes `wal/segment.rs`.
-fn caller(file: &str, line: u32) -> String {
+fn format_caller(file: &str, line: u32) -> String {
     let mut parts = file.rsplit('/').filter(|part| *part != "src");
     let name = parts.next().unwrap_or_default();
     match parts.next() {
@@ -149,12 +149,12 @@ fn json_string(text: &str) -> Value {
 
 /// The fields of an event, with the message separate.
 #[derive(Default)]
-struct Fields {
+struct EventFields {
     message: String,
     rest: Vec<(&'static str, Value)>,
 }
 
-impl Fields {
+impl EventFields {
     fn push(&mut self, field: &Field, value: Value) {
         if field.name() == "message" {
             self.message = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -164,7 +164,7 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.push(field, format!("{value:?}").into());
     }

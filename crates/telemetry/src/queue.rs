@@ -18,13 +18,13 @@ pub(crate) static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// The lines for one output.
 #[derive(Default)]
-pub(crate) struct Queue {
-    state: Mutex<State>,
+pub(crate) struct LogLineQueue {
+    state: Mutex<QueueState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     lines: VecDeque<Vec<u8>>,
     /// Includes the line that is being written.
     bytes: usize,
@@ -32,7 +32,7 @@ struct State {
     dropped: u64,
 }
 
-impl Queue {
+impl LogLineQueue {
     /// Starts a thread that passes the lines to `write`, for the rest of the process.
     pub(crate) fn start(write: impl Fn(&[u8]) + Send + 'static) -> io::Result<Arc<Self>> {
         let queue = Arc::new(Self::default());
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn blocked_output_drops_lines_but_not_fatal_one() {
         let (written, output) = mpsc::sync_channel(0);
-        let queue = Queue::start(move |line| written.send(line[0]).expect("read")).expect("a thread");
+        let queue = LogLineQueue::start(move |line| written.send(line[0]).expect("read")).expect("a thread");
         for number in 0..10 {
             queue.push(&vec![number; QUEUE_BYTES_MAX / 4], false);
         }

@@ -57,9 +57,9 @@ impl Buckets {
 
 /// The metrics of one member. Clones share the same metrics.
 #[derive(Clone)]
-pub struct Registry(Arc<Inner>);
+pub struct Registry(Arc<RegistryState>);
 
-struct Inner {
+struct RegistryState {
     /// Counters and gauges.
     recorder: PrometheusRecorder,
     stripes: StripedCounters,
@@ -83,7 +83,7 @@ impl Registry {
         let process = ProcessMetrics::register(&recorder);
         let (stripes, histograms, described) =
             (StripedCounters::default(), Mutex::default(), Mutex::default());
-        Self(Arc::new(Inner { recorder, stripes, process, histograms, described }))
+        Self(Arc::new(RegistryState { recorder, stripes, process, histograms, described }))
     }
 
     /// Returns the counter with this name and these labels, and creates it if necessary.
@@ -93,7 +93,7 @@ impl Registry {
         help: &'static str,
         labels: &[(&'static str, &str)],
     ) -> Counter {
-        let key = key(name, labels);
+        let key = metric_key(name, labels);
         self.0.stripes.counter(&key, || {
             if self.0.described.lock().insert(name) {
                 let help = SharedString::const_str(help);
@@ -112,7 +112,7 @@ impl Registry {
                 SharedString::const_str(help),
             );
         }
-        self.0.recorder.register_gauge(&key(name, labels), &METADATA)
+        self.0.recorder.register_gauge(&metric_key(name, labels), &METADATA)
     }
 
     /// Returns the histogram with this name and these labels, and creates it if necessary. Samples take no memory.
@@ -126,20 +126,20 @@ impl Registry {
         labels: &[(&'static str, &str)],
         buckets: Buckets,
     ) -> Histogram {
-        self.0.histograms.lock().histogram(name, help, key(name, labels), buckets)
+        self.0.histograms.lock().histogram(name, help, metric_key(name, labels), buckets)
     }
 
     /// All metrics in Prometheus text format 0.0.4.
     pub fn render(&self) -> String {
         self.0.process.update(&self.0.recorder);
-        self.0.stripes.export();
+        self.0.stripes.publish_to_registry();
         merge_families(&[self.0.recorder.handle().render(), self.0.histograms.lock().render()])
     }
 }
 
 const METADATA: Metadata<'static> = Metadata::new("kvorum", Level::INFO, None);
 
-fn key(name: &'static str, labels: &[(&'static str, &str)]) -> Key {
+fn metric_key(name: &'static str, labels: &[(&'static str, &str)]) -> Key {
     let labels: Vec<Label> =
         labels.iter().map(|(name, value)| Label::new(*name, (*value).to_owned())).collect();
     Key::from_parts(name, labels)
@@ -158,7 +158,7 @@ fn merge_families(texts: &[String]) -> String {
     }
     let mut out = String::with_capacity(texts.iter().map(String::len).sum());
     for (name, family) in families {
-        for line in family_lines(name, family) {
+        for line in sorted_family_lines(name, family) {
             out.push_str(line);
             out.push('\n');
         }
@@ -167,7 +167,7 @@ fn merge_families(texts: &[String]) -> String {
 }
 
 /// The lines of a family, in a stable order. Those of a histogram stay as they are, because buckets must be in order.
-fn family_lines<'a>(name: &str, family: &'a str) -> Vec<&'a str> {
+fn sorted_family_lines<'a>(name: &str, family: &'a str) -> Vec<&'a str> {
     let mut lines: Vec<&str> = family.lines().collect();
     let heads = lines.iter().take_while(|line| line.starts_with('#')).count();
     let histogram = lines.iter().take(heads).any(|line| line.ends_with(" histogram"));
@@ -182,7 +182,7 @@ fn family_lines<'a>(name: &str, family: &'a str) -> Vec<&'a str> {
 mod tests {
     use super::*;
 
-    fn family(registry: &Registry, name: &str) -> String {
+    fn render_family(registry: &Registry, name: &str) -> String {
         let text = registry.render();
         let of_family = |line: &&str| line.contains(&format!(" {name} ")) || line.starts_with(name);
         text.lines().filter(of_family).fold(String::new(), |all, line| all + line + "\n")
@@ -195,9 +195,9 @@ mod tests {
         registry.counter("b_total", "Counts b.", &[("type", "x\n\"")]).increment(1);
         registry.counter("b_total", "Counts b.", &[("type", "y")]).increment(3);
         registry.gauge("a", "Is a.", &[]).set(1.5);
-        assert_eq!(family(&registry, "a"), "# HELP a Is a.\n# TYPE a gauge\na 1.5\n");
+        assert_eq!(render_family(&registry, "a"), "# HELP a Is a.\n# TYPE a gauge\na 1.5\n");
         assert_eq!(
-            family(&registry, "b_total"),
+            render_family(&registry, "b_total"),
             "# HELP b_total Counts b.\n# TYPE b_total counter\nb_total{type=\"x\\n\\\"\"} 1\nb_total{type=\"y\"} 5\n"
         );
     }
@@ -207,12 +207,12 @@ mod tests {
         let registry = Registry::new();
         let buckets = Buckets::exponential(0.001, 2.0, 2);
         let histogram = registry.histogram("h_seconds", "Takes time.", &[("op", "Put")], buckets);
-        assert!(family(&registry, "h_seconds").ends_with("h_seconds_count{op=\"Put\"} 0\n"));
+        assert!(render_family(&registry, "h_seconds").ends_with("h_seconds_count{op=\"Put\"} 0\n"));
         for sample in [0.001, 0.0015, 7.0] {
             histogram.record(sample);
         }
         assert_eq!(
-            family(&registry, "h_seconds"),
+            render_family(&registry, "h_seconds"),
             "# HELP h_seconds Takes time.\n# TYPE h_seconds histogram\n\
              h_seconds_bucket{op=\"Put\",le=\"0.001\"} 1\nh_seconds_bucket{op=\"Put\",le=\"0.002\"} 2\n\
              h_seconds_bucket{op=\"Put\",le=\"+Inf\"} 3\nh_seconds_sum{op=\"Put\"} 7.0025\n\
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_buckets_match_etcd() {
+    fn latency_bucket_bounds_match_etcd() {
         let bounds = Buckets::WAIT.bounds();
         assert_eq!((bounds.len(), bounds[0], bounds[13]), (14, 0.001, 8.192));
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::log::{FATAL, LogError, LogOutput};
-use crate::queue::{DROPPED_LINES, Queue};
+use crate::queue::{DROPPED_LINES, LogLineQueue};
 use crate::rotation::{LogFile, Rotation};
 
 /// The socket of the systemd journal.
@@ -102,13 +102,13 @@ fn journal_entry(line: &[u8]) -> Vec<u8> {
 
 /// Writes to all outputs.
 #[derive(Clone)]
-pub(crate) struct Tee {
+pub(crate) struct FanOutWriter {
     sinks: Arc<[Arc<Sink>]>,
     /// One for each sink, or none if the thread that logs also writes.
-    queues: Arc<[Arc<Queue>]>,
+    queues: Arc<[Arc<LogLineQueue>]>,
 }
 
-impl Tee {
+impl FanOutWriter {
     pub(crate) fn open(outputs: &[LogOutput], rotation: Option<&Rotation>) -> Result<Self, LogError> {
         let sinks = outputs.iter().map(|output| Sink::open(output, rotation).map(Arc::new));
         Ok(Self { sinks: sinks.collect::<Result<_, _>>()?, queues: Arc::default() })
@@ -117,7 +117,7 @@ impl Tee {
     /// Gives each output a queue and a thread. If there are no threads to be had, the member will not start either.
     pub(crate) fn with_queues(self) -> Self {
         let queues =
-            self.sinks.iter().cloned().map(|sink| Queue::start(move |line| sink.write_or_drop(line)));
+            self.sinks.iter().cloned().map(|sink| LogLineQueue::start(move |line| sink.write_or_drop(line)));
         Self { queues: queues.collect::<io::Result<_>>().unwrap_or_default(), ..self }
     }
 
@@ -141,7 +141,7 @@ impl Tee {
     }
 }
 
-impl<'a> MakeWriter<'a> for Tee {
+impl<'a> MakeWriter<'a> for FanOutWriter {
     type Writer = LineWriter<'a>;
 
     fn make_writer(&'a self) -> Self::Writer {
@@ -155,7 +155,7 @@ impl<'a> MakeWriter<'a> for Tee {
 
 /// Writes the line of one event.
 pub(crate) struct LineWriter<'a> {
-    tee: &'a Tee,
+    tee: &'a FanOutWriter,
     is_fatal: bool,
 }
 

@@ -23,15 +23,15 @@ thread_local! {
 }
 
 /// The stripe of this thread, below [`STRIPES`]. Falls back to the first one while the thread terminates.
-pub(crate) fn stripe() -> usize {
+pub(crate) fn current_thread_stripe() -> usize {
     STRIPE.try_with(|stripe| *stripe).unwrap_or_default()
 }
 
-type Block = [[AtomicU64; BLOCK_COUNTERS]; STRIPES];
+type CounterBlock = [[AtomicU64; BLOCK_COUNTERS]; STRIPES];
 
 /// One counter.
 struct StripedCounter {
-    block: Arc<Block>,
+    block: Arc<CounterBlock>,
     /// The index in the block, below [`BLOCK_COUNTERS`].
     at: usize,
     /// The minimum that was set by `absolute`.
@@ -41,7 +41,7 @@ struct StripedCounter {
 }
 
 impl StripedCounter {
-    fn export(&self) {
+    fn publish_to_registry(&self) {
         let counted = self.block.iter().filter_map(|stripe| stripe.get(self.at));
         let counted: u64 = counted.map(|number| number.load(Ordering::Relaxed)).sum();
         self.exported.absolute(counted.max(self.minimum.load(Ordering::Relaxed)));
@@ -50,7 +50,7 @@ impl StripedCounter {
 
 impl CounterFn for StripedCounter {
     fn increment(&self, value: u64) {
-        if let Some(number) = self.block.get(stripe()).and_then(|stripe| stripe.get(self.at)) {
+        if let Some(number) = self.block.get(current_thread_stripe()).and_then(|stripe| stripe.get(self.at)) {
             number.fetch_add(value, Ordering::Relaxed);
         }
     }
@@ -68,7 +68,7 @@ pub(crate) struct StripedCounters(Mutex<CounterTable>);
 struct CounterTable {
     by_key: HashMap<Key, Arc<StripedCounter>>,
     /// The block with free slots.
-    block: Option<Arc<Block>>,
+    block: Option<Arc<CounterBlock>>,
 }
 
 impl StripedCounters {
@@ -91,8 +91,8 @@ impl StripedCounters {
     }
 
     /// Updates the exporter's counters.
-    pub(crate) fn export(&self) {
-        self.0.lock().by_key.values().for_each(|striped| striped.export());
+    pub(crate) fn publish_to_registry(&self) {
+        self.0.lock().by_key.values().for_each(|striped| striped.publish_to_registry());
     }
 }
 

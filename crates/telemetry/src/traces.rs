@@ -51,9 +51,9 @@ pub struct TraceError(String);
 
 /// A connection to a collector. Clones share it.
 #[derive(Clone)]
-pub struct Tracer(Arc<Inner>);
+pub struct Tracer(Arc<TracerState>);
 
-struct Inner {
+struct TracerState {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
 }
@@ -91,7 +91,7 @@ impl Tracer {
         }
         let provider = provider.build();
         let tracer = provider.tracer("kvorum");
-        Ok(Self(Arc::new(Inner { provider, tracer })))
+        Ok(Self(Arc::new(TracerState { provider, tracer })))
     }
 
     /// Starts the span of a request, or returns `None` if it is not sampled. `parent` is the `traceparent` header.
@@ -133,7 +133,7 @@ impl RequestSpan {
     }
 
     /// Records the HTTP status of the response.
-    pub fn status(&mut self, status: u16) {
+    pub fn set_http_status(&mut self, status: u16) {
         self.span.set_attribute(KeyValue::new("http.response.status_code", i64::from(status)));
     }
 }

@@ -54,8 +54,8 @@ impl Certificate {
         Some(Self {
             // As in Go, the last common name is used.
             common_name: parsed.subject().iter_common_name().last().map(attribute_text),
-            subject: format_name(parsed.subject()),
-            issuer: format_name(parsed.issuer()),
+            subject: format_distinguished_name(parsed.subject()),
+            issuer: format_distinguished_name(parsed.issuer()),
             dns_names,
             addresses,
             serial: strip_leading_zeros(parsed.raw_serial()).to_vec(),
@@ -67,7 +67,7 @@ impl Certificate {
     }
 
     /// Whether it has subject alternative names.
-    pub(crate) fn has_names(&self) -> bool {
+    pub(crate) fn has_subject_alt_names(&self) -> bool {
         !(self.dns_names.is_empty() && self.addresses.is_empty())
     }
 
@@ -83,14 +83,14 @@ impl Certificate {
                     "x509: cannot validate certificate for {wanted} because it doesn't contain any IP SANs"
                 ));
             }
-        } else if self.dns_names.iter().any(|name| name_matches(name, bare)) {
+        } else if self.dns_names.iter().any(|name| dns_name_matches_host(name, bare)) {
             return Ok(());
         }
         Err(self.host_mismatch_text(bare))
     }
 
     fn host_mismatch_text(&self, host: &str) -> String {
-        if !self.has_names() && self.common_name.is_some() {
+        if !self.has_subject_alt_names() && self.common_name.is_some() {
             return "x509: certificate relies on legacy Common Name field, use SANs instead".to_owned();
         }
         if host.parse::<IpAddr>().is_err() && self.dns_names.is_empty() && self.addresses.is_empty() {
@@ -105,7 +105,7 @@ impl Certificate {
 /// Identifies the certificate in the log: subject, serial number and issuer.
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "certificate {:?}, serial {}, issuer {:?}", self.subject, hex(&self.serial), self.issuer)
+        write!(f, "certificate {:?}, serial {}, issuer {:?}", self.subject, to_hex(&self.serial), self.issuer)
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn strip_leading_zeros(serial: &[u8]) -> &[u8] {
 }
 
 /// Formats like `%x` in Go.
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
     let mut digits = String::new();
     for byte in bytes {
         // Writing to memory cannot fail.
@@ -132,7 +132,7 @@ pub(crate) fn format_rfc3339(seconds: i64) -> String {
 }
 
 /// A distinguished name, as `O=shop, CN=ana`.
-fn format_name(name: &X509Name<'_>) -> String {
+fn format_distinguished_name(name: &X509Name<'_>) -> String {
     let pair = |attribute: &AttributeTypeAndValue<'_>| {
         let kind = attribute.attr_type();
         let kind = oid2abbrev(kind, oid_registry()).map_or_else(|_| kind.to_id_string(), str::to_owned);
@@ -154,7 +154,7 @@ fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
 }
 
 /// Whether a name in a certificate covers a host. A wildcard must be the whole first label.
-fn name_matches(pattern: &str, host: &str) -> bool {
+fn dns_name_matches_host(pattern: &str, host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     let well_formed = |name: &str| !name.is_empty() && name.split('.').all(|label| !label.is_empty());
     if !well_formed(pattern) || !well_formed(host) {
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_match_as_in_go() {
+    fn host_names_match_certificates_as_in_go() {
         for (pattern, host, expect) in [
             ("a.b", "a.b", true),
             ("A.b", "a.B.", true),
@@ -185,7 +185,7 @@ mod tests {
             ("a..b", "a..b", false),
             (".b", ".b", false),
         ] {
-            assert_eq!(name_matches(pattern, host), expect, "{pattern} {host}");
+            assert_eq!(dns_name_matches_host(pattern, host), expect, "{pattern} {host}");
         }
     }
 
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn serials_and_times_are_formatted_as_in_go() {
         assert_eq!(
-            (hex(&[0x0a, 0xff]), strip_leading_zeros(&[0, 0, 1]), hex(&[])),
+            (to_hex(&[0x0a, 0xff]), strip_leading_zeros(&[0, 0, 1]), to_hex(&[])),
             ("aff".to_owned(), &[1][..], String::new())
         );
         assert_eq!(format_rfc3339(0), "1970-01-01T00:00:00Z");

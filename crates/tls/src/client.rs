@@ -12,10 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::expiry::Expiry;
+use crate::expiry::CertExpiry;
 use crate::reload::{FileSource, Reloadable};
 use crate::revocation::{CurrentCrls, RevokedSerials};
-use crate::server::{failure_text, load_certified_key, load_roots};
+use crate::server::{handshake_failure_text, load_certified_key, load_roots};
 use crate::settings::{ClientSettings, Trust};
 use crate::verifiers::ServerVerifier;
 use crate::{TlsError, reject_reason};
@@ -46,11 +46,11 @@ impl From<ConnectError> for io::Error {
 /// The client's own certificate, and the rules for the certificates of servers.
 #[derive(Clone)]
 pub struct Client {
-    loaded: Arc<Reloadable<ClientFiles>>,
+    loaded: Arc<Reloadable<ClientConfigSource>>,
     registry: Registry,
 }
 
-struct ClientFiles {
+struct ClientConfigSource {
     settings: ClientSettings,
     crl: Option<PathBuf>,
     crls: CurrentCrls,
@@ -58,7 +58,7 @@ struct ClientFiles {
 
 struct LoadedConfig {
     config: Arc<ClientConfig>,
-    expiries: Vec<Expiry>,
+    expiries: Vec<CertExpiry>,
 }
 
 impl Client {
@@ -73,7 +73,8 @@ impl Client {
         crl: Option<PathBuf>,
         registry: &Registry,
     ) -> Result<Arc<Self>, TlsError> {
-        let loaded = Arc::new(Reloadable::new(ClientFiles { settings, crl, crls: CurrentCrls::default() })?);
+        let loaded =
+            Arc::new(Reloadable::new(ClientConfigSource { settings, crl, crls: CurrentCrls::default() })?);
         Ok(Arc::new(Self { loaded, registry: registry.clone() }))
     }
 
@@ -98,7 +99,7 @@ impl Client {
     /// once a day, unless a server uses the same certificate.
     pub fn check_expiry(&self) {
         self.update_expiry_metric();
-        self.loaded.current().expiries.iter().for_each(Expiry::warn_if_near);
+        self.loaded.current().expiries.iter().for_each(CertExpiry::warn_if_expiring);
     }
 
     /// Performs the handshake on a socket that is connected to `host`. The caller must limit the time.
@@ -114,8 +115,9 @@ impl Client {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(bare.to_owned()).map_err(|_| ConnectError::Host(host.to_owned()))?;
         let config = Arc::clone(&self.loaded.current().config);
-        let (done, reason) = reject_reason::capture(TlsConnector::from(config).connect(name, socket)).await;
-        done.map_err(|error| match failure_text(&error, reason) {
+        let (done, reason) =
+            reject_reason::capture_reject_reason(TlsConnector::from(config).connect(name, socket)).await;
+        done.map_err(|error| match handshake_failure_text(&error, reason) {
             Some(text) => ConnectError::Refused(text),
             None => ConnectError::Broken(error),
         })
@@ -128,7 +130,7 @@ impl fmt::Debug for Client {
     }
 }
 
-impl FileSource for ClientFiles {
+impl FileSource for ClientConfigSource {
     type Value = LoadedConfig;
 
     fn files(&self) -> Vec<PathBuf> {
@@ -143,7 +145,7 @@ impl FileSource for ClientFiles {
 
     fn load(&self) -> Result<LoadedConfig, TlsError> {
         let settings = &self.settings;
-        let provider = settings.protocol.provider();
+        let provider = settings.protocol.crypto_provider();
         let algorithms = provider.signature_verification_algorithms;
         let roots = if settings.trust == Trust::Blindly { None } else { Some(load_roots(&settings.trust)?) };
         let revoked = self.crl.as_deref().map(RevokedSerials::read).transpose()?;
@@ -161,7 +163,7 @@ impl FileSource for ClientFiles {
             None => builder.with_no_client_auth(),
             Some(pair) => {
                 let (own, chain) = load_certified_key(pair)?;
-                expiries.extend(Expiry::from_chain(&pair.cert, &chain));
+                expiries.extend(CertExpiry::from_chain(&pair.cert, &chain));
                 builder.with_client_cert_resolver(own)
             }
         };

@@ -14,8 +14,8 @@ use crate::{
 pub use crate::AllowedNames as Allowed;
 #[deprecated(note = "use `PortKind`")]
 pub use crate::PortKind as Side;
-#[deprecated(note = "use `GeneratedPair`")]
-pub type Made = crate::GeneratedPair;
+#[deprecated(note = "use `GeneratedCertPair`")]
+pub type Made = crate::GeneratedCertPair;
 #[deprecated(note = "use `CertRequest`")]
 pub type Order = crate::CertRequest;
 #[deprecated(note = "use `CertPair`")]

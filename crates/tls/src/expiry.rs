@@ -18,7 +18,7 @@ const WARNING_SECONDS: i64 = 30 * DAY_SECONDS;
 
 /// The expiry of a certificate.
 #[derive(Clone, Debug)]
-pub(crate) struct Expiry {
+pub(crate) struct CertExpiry {
     /// `cert` or `trusted-ca`.
     file_kind: &'static str,
     path: PathBuf,
@@ -26,7 +26,7 @@ pub(crate) struct Expiry {
     not_after: i64,
 }
 
-impl Expiry {
+impl CertExpiry {
     /// The first certificate to expire in the member's own chain.
     pub(crate) fn from_chain<'a>(
         path: &Path,
@@ -41,7 +41,7 @@ impl Expiry {
         path: &Path,
         certificates: impl IntoIterator<Item = &'a Certificate>,
     ) -> Option<Self> {
-        let now = now();
+        let now = unix_now_seconds();
         let rank = |certificate: &&Certificate| (certificate.not_after <= now, certificate.not_after);
         let first = certificates.into_iter().min_by_key(rank)?;
         Some(Self::new("trusted-ca", path, first))
@@ -60,8 +60,8 @@ impl Expiry {
     }
 
     /// Logs a warning if the certificate expires soon, or an error if it has expired.
-    pub(crate) fn warn_if_near(&self) {
-        let left = self.not_after - now();
+    pub(crate) fn warn_if_expiring(&self) {
+        let left = self.not_after - unix_now_seconds();
         let (path, subject) = (self.path.display(), &self.subject);
         if left < 0 {
             tracing::error!(%path, subject, not_after = format_rfc3339(self.not_after), "a certificate has expired");
@@ -82,7 +82,7 @@ pub fn not_after(path: &Path) -> Result<Vec<(String, i64)>, TlsError> {
     Ok(parsed.map(|certificate| (certificate.subject, certificate.not_after)).collect())
 }
 
-fn now() -> i64 {
+fn unix_now_seconds() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }

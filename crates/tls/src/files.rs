@@ -16,9 +16,9 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Identifies the state of some files. It changes when one of them is modified or replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FileStamps(Vec<Option<[i64; 6]>>);
+pub(crate) struct FileMetadataSnapshot(Vec<Option<[i64; 6]>>);
 
-impl FileStamps {
+impl FileMetadataSnapshot {
     /// Reads the metadata of the files, not their content.
     pub(crate) fn read(paths: &[PathBuf]) -> Self {
         let stamp = |path: &PathBuf| {

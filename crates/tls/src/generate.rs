@@ -45,18 +45,18 @@ pub struct CertRequest {
 #[derive(Clone, Debug)]
 pub struct CertFiles {
     /// The CA.
-    pub authority: GeneratedPair,
+    pub authority: GeneratedCertPair,
     /// For the client port.
-    pub server: GeneratedPair,
+    pub server: GeneratedCertPair,
     /// For the peer port, and for connections to it.
-    pub peer: GeneratedPair,
+    pub peer: GeneratedCertPair,
     /// For clients.
-    pub client: GeneratedPair,
+    pub client: GeneratedCertPair,
 }
 
 /// A certificate with its key.
 #[derive(Clone, Debug)]
-pub struct GeneratedPair {
+pub struct GeneratedCertPair {
     /// The files.
     pub pair: CertPair,
     /// Whether it already existed.
@@ -76,7 +76,7 @@ enum CertPurpose {
 pub fn generate_certs(request: &CertRequest) -> Result<CertFiles, TlsError> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&request.folder);
     made.map_err(|source| TlsError::Write { path: request.folder.clone(), source })?;
-    let locate = |name: &str| locate_cert_pair(&request.folder, name);
+    let locate = |name: &str| find_cert_pair_files(&request.folder, name);
     let (authority, server, peer, client) =
         (locate("ca")?, locate("server")?, locate("peer")?, locate("client")?);
     let issuer = if authority.is_old {
@@ -90,18 +90,18 @@ pub fn generate_certs(request: &CertRequest) -> Result<CertFiles, TlsError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(refused)?;
         let params = leaf_params(request, purpose).map_err(refused)?;
         let signed = params.signed_by(&key, &issuer).map_err(refused)?;
-        write_pair(&made.pair, &key, &signed.pem())?;
+        write_cert_and_key(&made.pair, &key, &signed.pem())?;
     }
     Ok(CertFiles { authority, server, peer, client })
 }
 
 /// The paths of a pair, and whether it exists. It is an error if only one of the files exists.
-fn locate_cert_pair(folder: &Path, name: &str) -> Result<GeneratedPair, TlsError> {
+fn find_cert_pair_files(folder: &Path, name: &str) -> Result<GeneratedCertPair, TlsError> {
     let pair =
         CertPair { cert: folder.join(format!("{name}.pem")), key: folder.join(format!("{name}-key.pem")) };
     match (pair.cert.exists(), pair.key.exists()) {
-        (false, false) => Ok(GeneratedPair { pair, is_old: false }),
-        (true, true) => Ok(GeneratedPair { pair, is_old: true }),
+        (false, false) => Ok(GeneratedCertPair { pair, is_old: false }),
+        (true, true) => Ok(GeneratedCertPair { pair, is_old: true }),
         (has_cert, _) => {
             let path = if has_cert { pair.key } else { pair.cert };
             let source = std::io::Error::other("this file is missing, but the other file of the pair exists");
@@ -116,7 +116,7 @@ fn create_ca(pair: &CertPair, request: &CertRequest) -> Result<Issuer<'static, K
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(refused)?;
     let params = ca_params(request);
     let certificate = params.self_signed(&key).map_err(refused)?;
-    write_pair(pair, &key, &certificate.pem())?;
+    write_cert_and_key(pair, &key, &certificate.pem())?;
     Ok(Issuer::new(params, key))
 }
 
@@ -200,7 +200,7 @@ fn key_error(pair: &CertPair) -> impl Fn(rcgen::Error) -> TlsError + Copy + '_ {
 }
 
 /// The key is written first, because a certificate without its key is useless.
-fn write_pair(pair: &CertPair, key: &KeyPair, certificate: &str) -> Result<(), TlsError> {
+fn write_cert_and_key(pair: &CertPair, key: &KeyPair, certificate: &str) -> Result<(), TlsError> {
     write_new_file(&pair.key, 0o600, &key.serialize_pem())?;
     write_new_file(&pair.cert, 0o644, certificate)
 }

@@ -13,11 +13,11 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub(crate) struct HandshakeLimit {
     slots_max: usize,
-    slots: Mutex<Slots>,
+    slots: Mutex<ActiveHandshakes>,
 }
 
 #[derive(Debug, Default)]
-struct Slots {
+struct ActiveHandshakes {
     next: u64,
     taken: BTreeMap<u64, Arc<Notify>>,
 }

@@ -42,7 +42,7 @@ pub use client::{Client, ClientStream, ConnectError};
 pub use deprecated::*;
 pub use error::TlsError;
 pub use expiry::not_after;
-pub use generate::{CertFiles, CertRequest, GeneratedPair, generate_certs};
+pub use generate::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
 pub use protocol::{Protocol, ProtocolError, Version};
 pub use self_signed::load_or_create_self_signed;
 pub use server::{Server, ServerStream, Session, with_go_error_message};

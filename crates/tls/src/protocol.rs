@@ -143,12 +143,15 @@ impl Protocol {
                 None if of_13.contains(name) => {}
                 None if UNSUPPORTED_SUITES.contains(name) => unsupported_suites.push((*name).to_owned()),
                 None => {
-                    return Err(ProtocolError::Suite { name: (*name).to_owned(), known: supported_names() });
+                    return Err(ProtocolError::Suite {
+                        name: (*name).to_owned(),
+                        known: supported_suite_names(),
+                    });
                 }
             }
         }
         if chosen.is_empty() && max == Version::Tls12 || chosen.is_empty() && !unsupported_suites.is_empty() {
-            return Err(ProtocolError::NoSuite { given: suites.join(", "), known: supported_names() });
+            return Err(ProtocolError::NoSuite { given: suites.join(", "), known: supported_suite_names() });
         }
         Ok(Self { min, max, suites: Some(chosen), unsupported_suites })
     }
@@ -159,7 +162,7 @@ impl Protocol {
     }
 
     /// The cryptography provider, restricted to the enabled suites.
-    pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
+    pub(crate) fn crypto_provider(&self) -> Arc<CryptoProvider> {
         let mut provider = aws_lc_rs::default_provider();
         if let Some(suites) = &self.suites {
             provider.cipher_suites.retain(|suite| suite.tls13().is_some() || suites.contains(&suite.suite()));
@@ -180,7 +183,7 @@ impl Protocol {
     }
 }
 
-fn supported_names() -> String {
+fn supported_suite_names() -> String {
     SUPPORTED_SUITES.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
 }
 

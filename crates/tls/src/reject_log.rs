@@ -31,7 +31,7 @@ impl RejectLog {
 
     /// Logs a rejected connection, in etcd's words.
     pub(crate) fn log(&self, remote: SocketAddr, server_name: &str, error: &str) {
-        let Some(suppressed) = self.admit_line() else { return };
+        let Some(suppressed) = self.check_rate_limit() else { return };
         let of = self.side.label();
         if suppressed == 0 {
             tracing::warn!(
@@ -47,7 +47,7 @@ impl RejectLog {
     }
 
     /// The number of lines suppressed since the last one, or `None` if this line must be suppressed too.
-    fn admit_line(&self) -> Option<u64> {
+    fn check_rate_limit(&self) -> Option<u64> {
         let mut window = self.window.lock();
         if window.began.elapsed() >= Duration::from_secs(1) {
             (window.began, window.lines) = (Instant::now(), 0);
@@ -68,11 +68,11 @@ mod tests {
     #[test]
     fn rejection_flood_is_rate_limited_and_counted() {
         let reject_log = RejectLog::new(PortKind::Client);
-        let logged = (0..1000).filter_map(|_| reject_log.admit_line()).count();
+        let logged = (0..1000).filter_map(|_| reject_log.check_rate_limit()).count();
         // On a very slow machine it may take more than a second.
         assert!((10..100).contains(&logged), "{logged}");
         reject_log.window.lock().began -= Duration::from_secs(2);
-        assert!(reject_log.admit_line().is_some_and(|suppressed| suppressed > 0));
-        assert_eq!(reject_log.admit_line(), Some(0));
+        assert!(reject_log.check_rate_limit().is_some_and(|suppressed| suppressed > 0));
+        assert_eq!(reject_log.check_rate_limit(), Some(0));
     }
 }

@@ -11,7 +11,7 @@ tokio::task_local! {
 }
 
 /// Runs a handshake. Also returns the last reason that a verifier reported during it.
-pub(crate) async fn capture<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
+pub(crate) async fn capture_reject_reason<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
     let captured = async {
         let outcome = handshake.await;
         (outcome, REASON.with(RefCell::take))
@@ -20,7 +20,7 @@ pub(crate) async fn capture<T>(handshake: impl Future<Output = T>) -> (T, Option
 }
 
 /// Reports a reason to the current handshake.
-pub(crate) fn report(reason: String) {
+pub(crate) fn report_reject_reason(reason: String) {
     // This fails if there is no handshake.
     let _ = REASON.try_with(|captured| captured.replace(Some(reason)));
 }

@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use crate::TlsError;
-use crate::files::FileStamps;
+use crate::files::FileMetadataSnapshot;
 
 /// A value that is built from files.
 pub(crate) trait FileSource: Send + Sync + 'static {
@@ -33,7 +33,7 @@ pub(crate) struct Reloadable<S: FileSource> {
 }
 
 struct ReloadState {
-    stamp: FileStamps,
+    stamp: FileMetadataSnapshot,
     last_error: Option<String>,
 }
 
@@ -42,7 +42,7 @@ impl<S: FileSource> Reloadable<S> {
     pub(crate) fn new(source: S) -> Result<Self, TlsError> {
         let files = source.files();
         // The state is recorded before the files are read, so that a change in between is detected later.
-        let stamp = FileStamps::read(&files);
+        let stamp = FileMetadataSnapshot::read(&files);
         let value = ArcSwap::from_pointee(source.load()?);
         Ok(Self { source, files, value, refresh: Mutex::new(ReloadState { stamp, last_error: None }) })
     }
@@ -60,7 +60,7 @@ impl<S: FileSource> Reloadable<S> {
     /// Like [`Self::current`], and whether the value was rebuilt by this call.
     pub(crate) fn refresh(&self) -> (Arc<S::Value>, bool) {
         let mut is_new = false;
-        let stamp = FileStamps::read(&self.files);
+        let stamp = FileMetadataSnapshot::read(&self.files);
         let mut state = self.refresh.lock();
         if state.stamp != stamp {
             match self.source.load() {

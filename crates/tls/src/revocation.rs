@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use tokio::sync::watch;
 use x509_parser::parse_x509_crl;
 
-use crate::certificate::{Certificate, hex, strip_leading_zeros};
+use crate::certificate::{Certificate, strip_leading_zeros, to_hex};
 use crate::trust::CertRejection;
 use crate::{TlsError, files};
 
@@ -49,7 +49,7 @@ impl RevokedSerials {
         else {
             return Ok(());
         };
-        let (serial, source) = (hex(&certificate.serial), &self.source);
+        let (serial, source) = (to_hex(&certificate.serial), &self.source);
         Err(CertRejection {
             kind: CertificateError::Revoked,
             message: format!("transport: certificate serial {serial} revoked by {source} ({certificate})"),

@@ -13,7 +13,7 @@ use crate::certificate::Certificate;
 /// See the module documentation. The error text is etcd's.
 pub(crate) async fn check_remote_address(certificate: &Certificate, remote: IpAddr) -> Result<(), String> {
     let remote = remote.to_canonical();
-    if !certificate.has_names() {
+    if !certificate.has_subject_alt_names() {
         return Ok(());
     }
     if certificate.addresses.contains(&remote) {

@@ -20,14 +20,14 @@ use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
 use crate::certificate::Certificate;
-use crate::expiry::Expiry;
+use crate::expiry::CertExpiry;
 use crate::handshake_limit::HandshakeLimit;
 use crate::metrics::HandshakeMetrics;
 use crate::reject_log::RejectLog;
 use crate::reload::{FileSource, Reloadable};
 use crate::revocation::{CurrentCrls, RevokedSerials};
 use crate::settings::{CertPair, ServerSettings, Trust};
-use crate::trust::Roots;
+use crate::trust::TrustedCas;
 use crate::verifiers::ClientVerifier;
 use crate::{TlsError, files, reject_reason, san_check};
 
@@ -50,19 +50,19 @@ pub struct Session<S = TcpStream> {
 
 /// The TLS configuration of a listener. Several listeners can share it.
 pub struct Server {
-    loaded: Reloadable<ServerFiles>,
+    loaded: Reloadable<ServerConfigSource>,
     handshake_limit: HandshakeLimit,
     reject_log: RejectLog,
     metrics: HandshakeMetrics,
     registry: Registry,
 }
 
-struct ServerFiles(ServerSettings, CurrentCrls);
+struct ServerConfigSource(ServerSettings, CurrentCrls);
 
 /// The values that are built from the files.
 struct LoadedConfig {
     config: Arc<ServerConfig>,
-    expiries: Vec<Expiry>,
+    expiries: Vec<CertExpiry>,
 }
 
 /// Why a handshake failed.
@@ -87,7 +87,7 @@ impl Server {
             reject_log: RejectLog::new(side),
             metrics: HandshakeMetrics::register(registry, side),
             registry: registry.clone(),
-            loaded: Reloadable::new(ServerFiles(settings, CurrentCrls::default()))?,
+            loaded: Reloadable::new(ServerConfigSource(settings, CurrentCrls::default()))?,
         };
         server.check_expiry();
         Ok(Arc::new(server))
@@ -99,7 +99,7 @@ impl Server {
         let current = self.loaded.current();
         for expiry in &current.expiries {
             expiry.update_metric(&self.registry, self.settings().side);
-            expiry.warn_if_near();
+            expiry.warn_if_expiring();
         }
     }
 
@@ -122,7 +122,7 @@ impl Server {
         // A listener for IPv6 also gets clients that use IPv4.
         let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
         let handshake = async {
-            expect_tls_record(&socket).await?;
+            check_first_bytes_are_tls(&socket).await?;
             self.handshake(socket, remote).await
         };
         self.handshake_with_limits(remote, Box::pin(handshake)).await
@@ -196,13 +196,15 @@ impl Server {
     {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await;
         let start = start.map_err(|error| {
-            failure_text(&error, None).map_or(HandshakeError::Closed, |text| refused_error("", text))
+            handshake_failure_text(&error, None)
+                .map_or(HandshakeError::Closed, |text| refused_error("", text))
         })?;
         let server_name = start.client_hello().server_name().unwrap_or_default().to_owned();
         let ready = self.current_config();
-        let (done, reason) = reject_reason::capture(start.into_stream(Arc::clone(&ready.config))).await;
+        let (done, reason) =
+            reject_reason::capture_reject_reason(start.into_stream(Arc::clone(&ready.config))).await;
         let stream = done.map_err(|error| {
-            failure_text(&error, reason)
+            handshake_failure_text(&error, reason)
                 .map_or(HandshakeError::Closed, |text| refused_error(&server_name, text))
         })?;
         let Some(rules) = &self.settings().rules else { return Ok(Session { stream, peer_name: None }) };
@@ -236,7 +238,7 @@ impl fmt::Debug for Server {
     }
 }
 
-impl FileSource for ServerFiles {
+impl FileSource for ServerConfigSource {
     type Value = LoadedConfig;
 
     fn files(&self) -> Vec<PathBuf> {
@@ -253,7 +255,7 @@ impl FileSource for ServerFiles {
 
     fn load(&self) -> Result<LoadedConfig, TlsError> {
         let settings = &self.0;
-        let provider = settings.protocol.provider();
+        let provider = settings.protocol.crypto_provider();
         let algorithms = provider.signature_verification_algorithms;
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
@@ -265,7 +267,7 @@ impl FileSource for ServerFiles {
             Some(rules) => {
                 let roots = load_roots(&rules.trust)?;
                 if let Trust::File(path) = &rules.trust {
-                    expiries.extend(Expiry::from_roots(path, roots.certificates()));
+                    expiries.extend(CertExpiry::from_roots(path, roots.certificates()));
                 }
                 builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     hints: roots.subjects(),
@@ -277,7 +279,7 @@ impl FileSource for ServerFiles {
             }
         };
         let (own, parsed) = load_certified_key(&settings.pair)?;
-        expiries.extend(Expiry::from_chain(&settings.pair.cert, &parsed));
+        expiries.extend(CertExpiry::from_chain(&settings.pair.cert, &parsed));
         let mut config = builder.with_cert_resolver(own);
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
         if settings.rules.is_some() {
@@ -290,7 +292,7 @@ impl FileSource for ServerFiles {
 }
 
 /// Checks that the connection begins with a handshake, without consuming any data.
-async fn expect_tls_record(socket: &TcpStream) -> Result<(), HandshakeError> {
+async fn check_first_bytes_are_tls(socket: &TcpStream) -> Result<(), HandshakeError> {
     let mut first = [0];
     match socket.peek(&mut first).await {
         Ok(1..) if first[0] == HANDSHAKE_RECORD_TYPE => Ok(()),
@@ -309,10 +311,10 @@ fn refused_error(server_name: &str, error: String) -> HandshakeError {
 }
 
 /// The trusted CAs. They are not used if `trust` is `Blindly`.
-pub(crate) fn load_roots(trust: &Trust) -> Result<Arc<Roots>, TlsError> {
+pub(crate) fn load_roots(trust: &Trust) -> Result<Arc<TrustedCas>, TlsError> {
     match trust {
-        Trust::File(path) => Roots::read(path).map(Arc::new),
-        Trust::System | Trust::Blindly => Roots::from_system().map(Arc::new),
+        Trust::File(path) => TrustedCas::read(path).map(Arc::new),
+        Trust::System | Trust::Blindly => TrustedCas::from_system().map(Arc::new),
     }
 }
 
@@ -336,7 +338,7 @@ pub(crate) fn load_certified_key(
 /// certificate was rejected.
 pub fn with_go_error_message(error: io::Error) -> io::Error {
     let is_of_tls = error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<rustls::Error>);
-    match failure_text(&error, None).filter(|_| is_of_tls) {
+    match handshake_failure_text(&error, None).filter(|_| is_of_tls) {
         Some(text) => io::Error::new(error.kind(), text),
         None => error,
     }
@@ -344,7 +346,7 @@ pub fn with_go_error_message(error: io::Error) -> io::Error {
 
 /// Explains why a handshake failed. `None` if the other side only closed the connection. `reason` is the reason that a
 /// verifier reported.
-pub(crate) fn failure_text(error: &io::Error, reason: Option<String>) -> Option<String> {
+pub(crate) fn handshake_failure_text(error: &io::Error, reason: Option<String>) -> Option<String> {
     if reason.is_some() {
         return reason;
     }

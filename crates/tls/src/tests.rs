@@ -52,10 +52,10 @@ impl TestCa {
         params.extended_key_usages = usages.to_vec();
         let key = KeyPair::generate().expect("a key");
         let signed = params.signed_by(&key, issuer).expect("signed");
-        self.write(name, &signed.pem(), &key)
+        self.write_cert_pair(name, &signed.pem(), &key)
     }
 
-    fn write(&self, name: &str, certificate: &str, key: &KeyPair) -> CertPair {
+    fn write_cert_pair(&self, name: &str, certificate: &str, key: &KeyPair) -> CertPair {
         let pair = self.cert_pair_paths(name);
         fs::write(&pair.cert, certificate).expect("written");
         fs::write(&pair.key, key.serialize_pem()).expect("written");
@@ -201,7 +201,7 @@ async fn chains_are_verified_as_in_go() {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().expect("a key");
     let certificate = params.self_signed(&key).expect("signed").pem();
-    let own = test_ca.write("own", &certificate, &key);
+    let own = test_ca.write_cert_pair("own", &certificate, &key);
     let (name, text) = handshake(
         test_ca.server_settings(own.clone(), Some("own.pem")),
         test_ca.client_settings(Some(own), "own.pem"),

@@ -45,8 +45,8 @@ pub(crate) struct CertRejection {
 
 /// Trusted CAs.
 #[derive(Debug)]
-pub(crate) struct Roots {
-    all: Vec<Root>,
+pub(crate) struct TrustedCas {
+    all: Vec<TrustedCa>,
     /// Where they come from, for error messages.
     source: String,
     /// Whether their names are sent to clients.
@@ -54,19 +54,19 @@ pub(crate) struct Roots {
 }
 
 #[derive(Debug)]
-struct Root {
+struct TrustedCa {
     der: CertificateDer<'static>,
     anchor: TrustAnchor<'static>,
     certificate: Certificate,
 }
 
-impl Roots {
+impl TrustedCas {
     /// Reads the CAs from a file.
     pub(crate) fn read(path: &Path) -> Result<Self, TlsError> {
         let refused = |reason: String| TlsError::Certificate { path: path.to_owned(), reason };
         let mut roots = Vec::new();
         for der in files::read_certificates(path)? {
-            roots.push(Root::new(der).map_err(refused)?);
+            roots.push(TrustedCa::new(der).map_err(refused)?);
         }
         Ok(Self { all: roots, source: path.display().to_string(), send_hints: true })
     }
@@ -75,7 +75,8 @@ impl Roots {
     pub(crate) fn from_system() -> Result<Self, TlsError> {
         let found = rustls_native_certs::load_native_certs();
         // As usual, invalid certificates are ignored.
-        let roots: Vec<Root> = found.certs.into_iter().filter_map(|der| Root::new(der).ok()).collect();
+        let roots: Vec<TrustedCa> =
+            found.certs.into_iter().filter_map(|der| TrustedCa::new(der).ok()).collect();
         if roots.is_empty() {
             let reasons: Vec<String> = found.errors.iter().map(ToString::to_string).collect();
             return Err(TlsError::SystemRoots(reasons.join("; ")));
@@ -173,7 +174,7 @@ impl Roots {
     }
 }
 
-impl Root {
+impl TrustedCa {
     fn new(der: CertificateDer<'static>) -> Result<Self, String> {
         let anchor = webpki::anchor_from_trusted_cert(&der).map_err(|error| error.to_string())?.to_owned();
         let certificate = Certificate::parse(&der)?;

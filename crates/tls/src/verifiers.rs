@@ -10,15 +10,15 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::certificate::Certificate;
-use crate::reject_reason::report;
+use crate::reject_reason::report_reject_reason;
 use crate::revocation::RevokedSerials;
 use crate::settings::AllowedNames;
-use crate::trust::{CertRejection, CertUsage, Roots};
+use crate::trust::{CertRejection, CertUsage, TrustedCas};
 
 /// Verifies client certificates.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
-    pub(crate) roots: Arc<Roots>,
+    pub(crate) roots: Arc<TrustedCas>,
     pub(crate) revoked: Option<Arc<RevokedSerials>>,
     pub(crate) allowed: AllowedNames,
     pub(crate) hints: Vec<DistinguishedName>,
@@ -29,7 +29,7 @@ pub(crate) struct ClientVerifier {
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
     /// The trusted CAs, or `None` to accept every certificate.
-    pub(crate) roots: Option<Arc<Roots>>,
+    pub(crate) roots: Option<Arc<TrustedCas>>,
     pub(crate) revoked: Option<Arc<RevokedSerials>>,
     pub(crate) allowed: AllowedNames,
     /// The name that must be in the certificate, if not the host of the connection.
@@ -134,7 +134,7 @@ fn verify_tls12_signature(
 }
 
 fn report_rejection(rejection: CertRejection) -> Error {
-    report(rejection.message);
+    report_reject_reason(rejection.message);
     Error::InvalidCertificate(rejection.kind)
 }
 

@@ -18,7 +18,7 @@ const OFFSET_SECONDS_MAX: f64 = 1.0;
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The wall clock, in milliseconds since 1970.
-pub(crate) fn wall_ms() -> i64 {
+pub(crate) fn unix_now_ms() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64)
 }
 
@@ -45,9 +45,9 @@ pub(crate) async fn run(shared: Arc<TransportState>, peer: Arc<RemotePeer>) {
 /// How far the peer's clock is ahead, at least: it was read between the request and the response.
 async fn offset_seconds(shared: &TransportState, peer: &RemotePeer) -> Option<f64> {
     peer.health().connected_since?;
-    let sent_ms = wall_ms();
+    let sent_ms = unix_now_ms();
     let response = fetch::request_peer(shared, peer, "/version", None).await.ok()?;
-    let (peer_ms, received_ms) = (response.wall_ms, wall_ms());
+    let (peer_ms, received_ms) = (response.wall_ms, unix_now_ms());
     // Only a connection whose response was read is used again.
     response.read_to_end(fetch::RESPONSE_BYTES_MAX).await.ok()?;
     let (least, most) = (peer_ms?.saturating_sub(received_ms), peer_ms?.saturating_sub(sent_ms));

@@ -19,7 +19,7 @@ use types::{ClusterId, MemberId, MemberRecord};
 use crate::frame::{FrameDecoder, FrameError};
 use crate::peer_conn::{Address, AddressError};
 use crate::peer_headers;
-use crate::pool::Pool;
+use crate::pool::ConnectionPool;
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
 
@@ -140,10 +140,10 @@ pub async fn get_url(
         dial::prefetch(address.host()).await;
     }
     let request = async {
-        let pool = Pool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
-        let mut response = Response::request(&pool, url, path, None, HeaderMap::new()).await?;
+        let pool = ConnectionPool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
+        let mut response = Response::send_request(&pool, url, path, None, HeaderMap::new()).await?;
         let (status, cluster) = (response.status.as_u16(), response.cluster);
-        let body = response.collect(RESPONSE_BYTES_MAX).await?;
+        let body = response.collect_body(RESPONSE_BYTES_MAX).await?;
         Ok(FullResponse { status, cluster, body })
     };
     timeout(time_max, request).await.unwrap_or(Err(FetchError::Silence(time_max)))
@@ -180,10 +180,12 @@ pub(crate) async fn request_peer(
 ) -> Result<Response, FetchError> {
     let mut last = FetchError::Unknown(peer.id);
     let config = &shared.config;
-    let pool = peer.pool(|| Pool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_timeout()));
+    let pool = peer.get_or_create_pool(|| {
+        ConnectionPool::new(&shared.handle, config.tls.as_deref().cloned(), config.dial_timeout())
+    });
     for url in &peer.urls() {
-        let headers = shared.headers(peer.id);
-        match Response::request(&pool, url, path, inquiry.clone(), headers).await {
+        let headers = shared.request_headers(peer.id);
+        match Response::send_request(&pool, url, path, inquiry.clone(), headers).await {
             Ok(response) => return response.error_for_status().await,
             Err(error) => last = error,
         }
@@ -211,8 +213,8 @@ pub struct Response {
 }
 
 impl Response {
-    async fn request(
-        pool: &Pool,
+    async fn send_request(
+        pool: &ConnectionPool,
         url: &str,
         path: &str,
         inquiry: Option<Bytes>,
@@ -243,7 +245,7 @@ impl Response {
         if self.status == StatusCode::OK {
             return Ok(self);
         }
-        let body = self.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
+        let body = self.collect_body(ERROR_BYTES_MAX).await.unwrap_or_default();
         let reason = String::from_utf8_lossy(&body).trim().to_owned();
         Err(FetchError::Refused { status: self.status.as_u16(), reason })
     }
@@ -254,7 +256,7 @@ impl Response {
             if let Some(chunk) = self.ready.pop_front() {
                 return Ok(Some(chunk));
             }
-            match self.next_data().await? {
+            match self.next_http_data_frame().await? {
                 Some(data) => {
                     let mut ready = Vec::new();
                     self.decoder.push(data, &mut ready)?;
@@ -268,12 +270,12 @@ impl Response {
 
     /// Reads the whole body, without frames. Fails if it is longer than `bytes_max`.
     pub async fn read_to_end(mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
-        self.collect(bytes_max).await
+        self.collect_body(bytes_max).await
     }
 
-    async fn collect(&mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
+    async fn collect_body(&mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
         let mut body = Vec::new();
-        while let Some(data) = self.next_data().await? {
+        while let Some(data) = self.next_http_data_frame().await? {
             if body.len() + data.len() > bytes_max {
                 return Err(FetchError::Long(bytes_max));
             }
@@ -282,7 +284,7 @@ impl Response {
         Ok(body.into())
     }
 
-    async fn next_data(&mut self) -> Result<Option<Bytes>, FetchError> {
+    async fn next_http_data_frame(&mut self) -> Result<Option<Bytes>, FetchError> {
         loop {
             let frame = timeout(READ_TIMEOUT, self.body.frame()).await;
             match frame.map_err(|_| FetchError::Silence(READ_TIMEOUT))? {

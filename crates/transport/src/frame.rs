@@ -88,14 +88,14 @@ impl FrameDecoder {
     pub fn push(&mut self, mut chunk: Bytes, ready: &mut Vec<Bytes>) -> Result<(), FrameError> {
         while !chunk.is_empty() {
             if self.partial.is_empty()
-                && let Some(length) = frame_bytes(&chunk)?
+                && let Some(length) = first_frame_length(&chunk)?
                 && chunk.len() >= length
             {
                 // The usual case, without copying.
                 ready.push(verify_frame(chunk.split_to(length))?);
                 continue;
             }
-            let wanted = frame_bytes(&self.partial)?.unwrap_or(HEADER_BYTES);
+            let wanted = first_frame_length(&self.partial)?.unwrap_or(HEADER_BYTES);
             let missing = wanted - self.partial.len();
             let taken = missing.min(chunk.len());
             if taken > self.partial.capacity() - self.partial.len() {
@@ -103,7 +103,7 @@ impl FrameDecoder {
             }
             self.partial.extend_from_slice(&chunk[..taken]);
             chunk.advance(taken);
-            if frame_bytes(&self.partial)?.is_some_and(|length| length == self.partial.len()) {
+            if first_frame_length(&self.partial)?.is_some_and(|length| length == self.partial.len()) {
                 ready.push(verify_frame(self.partial.split().freeze())?);
             }
         }
@@ -117,7 +117,7 @@ impl FrameDecoder {
 }
 
 /// The length of the first frame in `bytes`, including its header. `None` if the header is incomplete.
-fn frame_bytes(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
+fn first_frame_length(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
     let Some((length, _)) = bytes.split_first_chunk::<4>().filter(|_| bytes.len() >= HEADER_BYTES) else {
         return Ok(None);
     };

@@ -53,17 +53,17 @@ pub(crate) async fn handle_get(
     let is_get = request.method == Method::GET;
     match path {
         "/version" | "/members" if !is_get => method_not_allowed("GET"),
-        "/version" => version(shared, conn, request),
-        "/members" => with_cluster_id(
+        "/version" => version_response(shared, conn, request),
+        "/members" => with_cluster_id_header(
             shared,
             text_response(StatusCode::OK, JSON, members_json(shared.peer_api.members())),
         ),
         CONVERSION_PATH => {
-            let (id, awaited) = shared.peer_api.conversion().unzip();
+            let (id, awaited) = shared.peer_api.etcd_conversion_status().unzip();
             let awaited: Vec<u64> = awaited.into_iter().flatten().map(|member| member.0).collect();
             let converted = shared.peer_api.converted().map(|index| index.0);
             let json = serde_json::json!({ "converted": converted, "id": id, "awaited": awaited });
-            with_cluster_id(shared, text_response(StatusCode::OK, JSON, json.to_string()))
+            with_cluster_id_header(shared, text_response(StatusCode::OK, JSON, json.to_string()))
         }
         "/raft" if request.method != Method::POST => method_not_allowed("POST"),
         _ if path == "/raft" || path.starts_with("/raft/") => reject_etcd_peer(shared, request),
@@ -76,14 +76,14 @@ pub(crate) async fn handle_get(
                     Err(error) => return reject_response(shared, &error),
                 };
                 conn.authenticate();
-                handle_member_get(shared, member, path, request.uri.query().unwrap_or_default()).await
+                handle_authenticated_get(shared, member, path, request.uri.query().unwrap_or_default()).await
             }
         },
     }
 }
 
 /// Answers an inquiry.
-pub(crate) async fn handle_inquiry(
+pub(crate) async fn handle_peer_query(
     shared: &Arc<TransportState>,
     conn: &InboundConn,
     request: &request::Parts,
@@ -104,14 +104,18 @@ pub(crate) async fn handle_inquiry(
 
 /// An error response with the cluster id, as in etcd.
 pub(crate) fn reject_response(shared: &TransportState, error: &HandshakeError) -> Response<ResponseBody> {
-    with_cluster_id(shared, error_response(error.status(), &error.to_string()))
+    with_cluster_id_header(shared, error_response(error.status(), &error.to_string()))
 }
 
-fn version(shared: &TransportState, conn: &InboundConn, request: &request::Parts) -> Response<ResponseBody> {
+fn version_response(
+    shared: &TransportState,
+    conn: &InboundConn,
+    request: &request::Parts,
+) -> Response<ResponseBody> {
     let mut response = text_response(StatusCode::OK, JSON, shared.peer_api.version());
     if peer_headers::check(request, &shared.config, |member| shared.peer_api.is_removed(member)).is_ok() {
         conn.authenticate();
-        response.headers_mut().insert(peer_headers::TIME, crate::clock_probe::wall_ms().into());
+        response.headers_mut().insert(peer_headers::TIME, crate::clock_probe::unix_now_ms().into());
     }
     response
 }
@@ -129,10 +133,10 @@ fn reject_etcd_peer(shared: &TransportState, request: &request::Parts) -> Respon
     // Only to log the reason.
     let _ = shared.check_request(request);
     let message = if is_foreign { "cluster ID mismatch" } else { "incompatible version" };
-    with_cluster_id(shared, error_response(StatusCode::PRECONDITION_FAILED, message))
+    with_cluster_id_header(shared, error_response(StatusCode::PRECONDITION_FAILED, message))
 }
 
-async fn handle_member_get(
+async fn handle_authenticated_get(
     shared: &Arc<TransportState>,
     member: MemberId,
     path: &str,
@@ -158,7 +162,7 @@ async fn handle_member_get(
                 );
             };
             match file {
-                None => manifest(shared, member, id.to_owned()).await,
+                None => snapshot_manifest_response(shared, member, id.to_owned()).await,
                 Some(file) => {
                     let offset = numeric_query_param(query, "offset").unwrap_or(0);
                     let (shared, id, file) = (Arc::clone(shared), id.to_owned(), file.to_owned());
@@ -171,7 +175,11 @@ async fn handle_member_get(
     }
 }
 
-async fn manifest(shared: &Arc<TransportState>, member: MemberId, id: String) -> Response<ResponseBody> {
+async fn snapshot_manifest_response(
+    shared: &Arc<TransportState>,
+    member: MemberId,
+    id: String,
+) -> Response<ResponseBody> {
     let peer_api = Arc::clone(&shared.peer_api);
     match flatten_join_result(shared.handle.spawn_blocking(move || peer_api.snapshot(member, &id)).await) {
         Ok(Some(manifest)) => text_response(StatusCode::OK, "application/octet-stream", manifest),
@@ -213,7 +221,7 @@ async fn file_response(
                 drop(permit);
             };
             shared.tasks.spawn_on(task, &shared.handle);
-            typed_response("application/octet-stream", ResponseBody::Chunks(receiver))
+            response_with_content_type("application/octet-stream", ResponseBody::Chunks(receiver))
         }
         Ok(None) => not_found("no such file"),
         Err(error) => error_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
@@ -279,18 +287,21 @@ fn error_response(status: StatusCode, message: &str) -> Response<ResponseBody> {
 }
 
 fn text_response(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Response<ResponseBody> {
-    let mut response = typed_response(kind, ResponseBody::text(text));
+    let mut response = response_with_content_type(kind, ResponseBody::text(text));
     *response.status_mut() = status;
     response
 }
 
-fn typed_response(kind: &'static str, reply: ResponseBody) -> Response<ResponseBody> {
+fn response_with_content_type(kind: &'static str, reply: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(reply);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
 }
 
-fn with_cluster_id(shared: &TransportState, mut response: Response<ResponseBody>) -> Response<ResponseBody> {
+fn with_cluster_id_header(
+    shared: &TransportState,
+    mut response: Response<ResponseBody>,
+) -> Response<ResponseBody> {
     let cluster = HeaderValue::from_str(&shared.config.cluster.to_string()).expect("hexadecimal");
     response.headers_mut().insert(peer_headers::CLUSTER, cluster);
     response

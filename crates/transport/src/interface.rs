@@ -77,7 +77,7 @@ pub trait PeerApi: Send + Sync + 'static {
     }
 
     /// The id of that conversion, and the members that have not started since.
-    fn conversion(&self) -> Option<(u64, Vec<MemberId>)> {
+    fn etcd_conversion_status(&self) -> Option<(u64, Vec<MemberId>)> {
         None
     }
 

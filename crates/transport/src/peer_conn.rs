@@ -109,13 +109,13 @@ impl ByteCounters {
 pub(crate) struct PeerConn {
     socket: Box<dyn Socket>,
     /// Completes when the other side's certificate is revoked. Then reads fail.
-    revoked: Option<RevocationFuture>,
+    revoked: Option<CertRevokedFuture>,
     /// Data that was read to detect the protocol, and is not consumed yet.
     peeked: Bytes,
     counters: Arc<ByteCounters>,
 }
 
-type RevocationFuture = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+type CertRevokedFuture = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 impl PeerConn {
     /// Connects to `address` within `time_max`. `tls` is needed for https. The connection is closed if sent data is not
@@ -169,10 +169,10 @@ impl PeerConn {
         tls: Option<&Server>,
         peer_timeout: Duration,
     ) -> io::Result<Option<Self>> {
-        fn into_socket_and_revocation<S: Socket + 'static>(
+        fn split_tls_session<S: Socket + 'static>(
             tls: &Server,
             session: Session<S>,
-        ) -> (Box<dyn Socket>, Option<RevocationFuture>) {
+        ) -> (Box<dyn Socket>, Option<CertRevokedFuture>) {
             let revoked = Box::pin(tls.wait_revoked(&session.stream));
             (Box::new(session.stream), Some(revoked))
         }
@@ -182,19 +182,16 @@ impl PeerConn {
                 let socket = TcpStream::from_std(socket)?;
                 match tls {
                     None => Some((Box::new(socket), None)),
-                    Some(tls) => {
-                        tls.accept(socket).await.map(|session| into_socket_and_revocation(tls, session))
-                    }
+                    Some(tls) => tls.accept(socket).await.map(|session| split_tls_session(tls, session)),
                 }
             }
             AcceptedSocket::Unix(socket) => {
                 let (socket, remote) = (UnixStream::from_std(socket)?, (Ipv4Addr::LOCALHOST, 0).into());
                 match tls {
                     None => Some((Box::new(socket), None)),
-                    Some(tls) => tls
-                        .accept_stream(socket, remote)
-                        .await
-                        .map(|session| into_socket_and_revocation(tls, session)),
+                    Some(tls) => {
+                        tls.accept_stream(socket, remote).await.map(|session| split_tls_session(tls, session))
+                    }
                 }
             }
         };
@@ -203,7 +200,7 @@ impl PeerConn {
 
     fn new(
         socket: Box<dyn Socket>,
-        revoked: Option<RevocationFuture>,
+        revoked: Option<CertRevokedFuture>,
         peer_timeout: Duration,
     ) -> io::Result<Self> {
         let conn = Self { socket, revoked, peeked: Bytes::new(), counters: Arc::default() };
@@ -215,7 +212,9 @@ impl PeerConn {
     /// an hour, and after a network failure its retries become rare, so a new connection is faster than waiting for
     /// recovery.
     pub(crate) fn set_tcp_user_timeout(&self, peer_timeout: Duration) -> io::Result<()> {
-        self.socket.tcp().map_or(Ok(()), |tcp| SockRef::from(tcp).set_tcp_user_timeout(Some(peer_timeout)))
+        self.socket
+            .as_tcp_stream()
+            .map_or(Ok(()), |tcp| SockRef::from(tcp).set_tcp_user_timeout(Some(peer_timeout)))
     }
 
     /// The byte counters, which can outlive the connection.

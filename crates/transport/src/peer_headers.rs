@@ -146,7 +146,10 @@ pub(crate) fn check(
 }
 
 /// Fails if the sender does not support the cluster's level, so that it could not apply the log or read a snapshot.
-pub(crate) fn check_level(headers: &HeaderMap, cluster_level: u32) -> Result<(), HandshakeError> {
+pub(crate) fn check_cluster_level_supported(
+    headers: &HeaderMap,
+    cluster_level: u32,
+) -> Result<(), HandshakeError> {
     let level =
         headers.get(&LEVEL).and_then(|level| level.to_str().ok()?.parse().ok()).unwrap_or(types::FIRST_LEVEL);
     if level >= cluster_level {
@@ -172,7 +175,7 @@ pub(crate) fn check_restore_hash(
 }
 
 /// The id that the sender claims to have, for the log.
-pub(crate) fn claimed_sender(headers: &HeaderMap) -> String {
+pub(crate) fn unverified_sender_id(headers: &HeaderMap) -> String {
     headers.get(&SENDER).and_then(|id| id.to_str().ok()).unwrap_or("unknown").chars().take(16).collect()
 }
 

@@ -24,9 +24,9 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The connections. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Pool(Arc<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture + Send + Sync>);
+pub(crate) struct ConnectionPool(Arc<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture + Send + Sync>);
 
-impl Pool {
+impl ConnectionPool {
     /// Creates a pool whose connections belong to the runtime of `handle`, whichever runtime sends a request.
     pub(crate) fn new(handle: &Handle, tls: Option<tls::Client>, dial_timeout: Duration) -> Self {
         let runtime = handle.clone();
@@ -49,7 +49,7 @@ impl Pool {
     }
 }
 
-impl std::fmt::Debug for Pool {
+impl std::fmt::Debug for ConnectionPool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Pool")
     }

@@ -111,7 +111,7 @@ async fn accept_connection(shared: Arc<TransportState>, socket: AcceptedSocket, 
 
 async fn serve_connection(shared: &Arc<TransportState>, mut stream: PeerConn, conn: &Arc<InboundConn>) {
     match timeout(AUTH_TIMEOUT, stream.is_http2()).await {
-        Ok(Ok(true)) => receiver::receive(shared, stream, conn).await,
+        Ok(Ok(true)) => receiver::serve_http2_connection(shared, stream, conn).await,
         Ok(Ok(false)) => serve_http1(shared, stream, conn).await,
         Ok(Err(_)) | Err(_) => {}
     }
@@ -125,7 +125,7 @@ async fn serve_http1(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<
     let service = service_fn(|request: Request<Incoming>| async {
         let (parts, body) = request.into_parts();
         let mut response = if parts.method == Method::POST && parts.uri.path() == handlers::INQUIRY_PATH {
-            handlers::handle_inquiry(shared, conn, &parts, body).await
+            handlers::handle_peer_query(shared, conn, &parts, body).await
         } else {
             handlers::handle_get(shared, conn, &parts).await
         };

@@ -63,7 +63,12 @@ impl SendQueue {
 
     /// Moves frames to `frames`: at least one if there is one, and up to about `bytes_max` bytes. Returns whether more
     /// are left. If not, the task is woken by the next frame.
-    pub(crate) fn take(&self, frames: &mut Vec<Bytes>, bytes_max: usize, context: &Context<'_>) -> bool {
+    pub(crate) fn take_frames(
+        &self,
+        frames: &mut Vec<Bytes>,
+        bytes_max: usize,
+        context: &Context<'_>,
+    ) -> bool {
         let mut state = self.state.lock();
         let mut bytes = 0;
         while bytes < bytes_max
@@ -125,30 +130,34 @@ impl SendQueue {
 mod tests {
     use super::*;
 
-    fn frame(length: usize) -> Bytes {
+    fn frame_of_length(length: usize) -> Bytes {
         vec![1; length].into()
     }
 
-    fn take(queue: &SendQueue, bytes_max: usize) -> (usize, bool) {
+    fn take_frames(queue: &SendQueue, bytes_max: usize) -> (usize, bool) {
         let mut frames = Vec::new();
-        let more = queue.take(&mut frames, bytes_max, &Context::from_waker(Waker::noop()));
+        let more = queue.take_frames(&mut frames, bytes_max, &Context::from_waker(Waker::noop()));
         (frames.len(), more)
     }
 
     #[test]
     fn queue_drops_when_closed_or_full_and_reports_once() {
         let queue = SendQueue::new(100);
-        assert!(!queue.push(frame(1)) && queue.should_report_drop() && !queue.should_report_drop());
+        assert!(!queue.push(frame_of_length(1)) && queue.should_report_drop() && !queue.should_report_drop());
         queue.open();
-        assert!(queue.push(frame(500)), "a large one alone");
-        assert!(!queue.push(frame(1)) && queue.should_report_drop());
-        assert!(!queue.push(frame(1)) && !queue.should_report_drop(), "the same episode");
-        assert_eq!(take(&queue, 10), (1, false));
-        assert!(queue.push(frame(42)) && queue.push(frame(42)) && !queue.push(frame(0)));
-        assert_eq!((take(&queue, 10), take(&queue, 10)), ((1, true), (1, false)));
-        assert!(queue.push(frame(1)));
+        assert!(queue.push(frame_of_length(500)), "a large one alone");
+        assert!(!queue.push(frame_of_length(1)) && queue.should_report_drop());
+        assert!(!queue.push(frame_of_length(1)) && !queue.should_report_drop(), "the same episode");
+        assert_eq!(take_frames(&queue, 10), (1, false));
+        assert!(
+            queue.push(frame_of_length(42))
+                && queue.push(frame_of_length(42))
+                && !queue.push(frame_of_length(0))
+        );
+        assert_eq!((take_frames(&queue, 10), take_frames(&queue, 10)), ((1, true), (1, false)));
+        assert!(queue.push(frame_of_length(1)));
         queue.close();
-        assert!(!queue.push(frame(1)));
-        assert_eq!((take(&queue, 10), queue.dropped_frames()), ((0, false), 6));
+        assert!(!queue.push(frame_of_length(1)));
+        assert_eq!((take_frames(&queue, 10), queue.dropped_frames()), ((0, false), 6));
     }
 }

@@ -33,7 +33,11 @@ const REQUESTS_MAX: u32 = 8;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 
 /// Serves a connection until it ends.
-pub(crate) async fn receive(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<InboundConn>) {
+pub(crate) async fn serve_http2_connection(
+    shared: &Arc<TransportState>,
+    stream: PeerConn,
+    conn: &Arc<InboundConn>,
+) {
     let mut builder = server::Builder::new();
     builder
         .initial_window_size(WINDOW_BYTES)
@@ -110,7 +114,8 @@ impl Http2Receiver<'_> {
         };
         self.conn.authenticate();
         if let Ok(response) = respond.send_response(Response::new(()), false) {
-            let (serial, peer) = self.shared.register_inbound(&sender, channel, self.conn.stop.clone());
+            let (serial, peer) =
+                self.shared.register_inbound_stream(&sender, channel, self.conn.stop.clone());
             let decoder = FrameDecoder::default();
             let shared = self.shared;
             self.stream = Some(InboundStream {
@@ -177,6 +182,6 @@ impl InboundStream<'_> {
 
 impl Drop for InboundStream<'_> {
     fn drop(&mut self) {
-        self.shared.unregister_inbound(self.sender.member, self.channel, self.serial);
+        self.shared.unregister_inbound_stream(self.sender.member, self.channel, self.serial);
     }
 }

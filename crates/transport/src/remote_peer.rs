@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use types::MemberId;
 
-use crate::pool::Pool;
+use crate::pool::ConnectionPool;
 use crate::queue::SendQueue;
 use crate::{Channel, Config, PeerHealth};
 
@@ -39,7 +39,7 @@ struct ConnectionStatus {
     round_trip: Option<Duration>,
     clock_offset_seconds: f64,
     /// The connections for requests. They are dropped with the vital channel: what broke that has broken them too.
-    pool: Option<Pool>,
+    pool: Option<ConnectionPool>,
     /// The reason of the last failure, which is already logged.
     last_error: Option<String>,
 }
@@ -68,7 +68,7 @@ impl RemotePeer {
         }
     }
 
-    pub(crate) fn queue(&self, channel: Channel) -> &SendQueue {
+    pub(crate) fn send_queue(&self, channel: Channel) -> &SendQueue {
         match channel {
             Channel::Vital => &self.vital,
             Channel::Bulk => &self.bulk,
@@ -91,7 +91,7 @@ impl RemotePeer {
     }
 
     /// Adds the peer to the configured list, with these URLs.
-    pub(crate) fn configure(&self, urls: &[String]) {
+    pub(crate) fn mark_configured_with_urls(&self, urls: &[String]) {
         self.configured.store(true, Ordering::Relaxed);
         let mut known = self.urls.lock();
         if known[..] != *urls {
@@ -107,7 +107,7 @@ impl RemotePeer {
 
     /// A stream to the peer was established.
     pub(crate) fn on_stream_opened(&self, channel: Channel) {
-        self.queue(channel).open();
+        self.send_queue(channel).open();
         if channel == Channel::Vital {
             let mut status = self.status.lock();
             status.connected_since = Some(Instant::now());
@@ -127,7 +127,7 @@ impl RemotePeer {
             *status =
                 ConnectionStatus { last_error: status.last_error.take(), ..ConnectionStatus::default() };
         }
-        let queue = self.queue(channel);
+        let queue = self.send_queue(channel);
         let was_open = queue.is_open();
         queue.close();
         was_open
@@ -147,7 +147,7 @@ impl RemotePeer {
         self.status.lock().round_trip = Some(round_trip);
     }
 
-    pub(crate) fn pool(&self, create: impl FnOnce() -> Pool) -> Pool {
+    pub(crate) fn get_or_create_pool(&self, create: impl FnOnce() -> ConnectionPool) -> ConnectionPool {
         self.status.lock().pool.get_or_insert_with(create).clone()
     }
 

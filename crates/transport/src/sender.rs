@@ -82,7 +82,7 @@ async fn reconnect_loop(shared: &TransportState, peer: &RemotePeer, channel: Cha
             broke |= was_open;
             was_stable |= was_open && began.elapsed() > shared.config.backoff_min();
             refused &= matches!(failure, StreamError::Refused(_));
-            if was_open || peer.queue(channel).should_report_drop() {
+            if was_open || peer.send_queue(channel).should_report_drop() {
                 shared.inbox.unreachable(peer.id);
             }
             match failure {
@@ -171,8 +171,9 @@ impl<'a> OutboundStream<'a> {
         builder.max_send_buffer_size(SEND_BUFFER_BYTES_MAX).enable_push(false);
         let (mut requests, mut connection) = builder.handshake(conn).await.map_err(broken)?;
         let pings = connection.ping_pong().expect("called only once");
-        let (response, body) =
-            requests.send_request(stream_request(shared, peer, channel, &address), false).map_err(broken)?;
+        let (response, body) = requests
+            .send_request(build_stream_request(shared, peer, channel, &address), false)
+            .map_err(broken)?;
         let response = tokio::select! {
             response = response => response.map_err(broken)?,
             ended = &mut connection => return Err(ended.err().map_or_else(
@@ -224,7 +225,7 @@ impl<'a> OutboundStream<'a> {
                 break;
             }
         }
-        if self.peer.queue(self.channel).should_report_drop() {
+        if self.peer.send_queue(self.channel).should_report_drop() {
             self.shared.inbox.unreachable(self.peer.id);
         }
         // Responses arrive only while the connection is polled, which has just happened.
@@ -251,7 +252,7 @@ impl<'a> OutboundStream<'a> {
         if !self.has_capacity() {
             return Ok(true);
         }
-        let left = self.peer.queue(self.channel).take(&mut self.frames, BATCH_BYTES_MAX, context);
+        let left = self.peer.send_queue(self.channel).take_frames(&mut self.frames, BATCH_BYTES_MAX, context);
         let mut sent = 0;
         for frame in self.frames.drain(..) {
             sent += frame.len() as u64;
@@ -271,7 +272,7 @@ impl<'a> OutboundStream<'a> {
     }
 }
 
-fn stream_request(
+fn build_stream_request(
     shared: &TransportState,
     peer: &RemotePeer,
     channel: Channel,
@@ -285,7 +286,7 @@ fn stream_request(
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
     *request.uri_mut() = uri.parse().expect("the authority was parsed before");
-    *request.headers_mut() = shared.headers(peer.id);
+    *request.headers_mut() = shared.request_headers(peer.id);
     request
 }
 

@@ -9,30 +9,30 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 /// See the module documentation.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {
     /// The underlying TCP socket, if there is one.
-    fn tcp(&self) -> Option<&TcpStream>;
+    fn as_tcp_stream(&self) -> Option<&TcpStream>;
 }
 
 impl Socket for TcpStream {
-    fn tcp(&self) -> Option<&TcpStream> {
+    fn as_tcp_stream(&self) -> Option<&TcpStream> {
         Some(self)
     }
 }
 
 impl Socket for UnixStream {
-    fn tcp(&self) -> Option<&TcpStream> {
+    fn as_tcp_stream(&self) -> Option<&TcpStream> {
         None
     }
 }
 
 impl<S: Socket> Socket for ClientStream<S> {
-    fn tcp(&self) -> Option<&TcpStream> {
-        self.get_ref().0.tcp()
+    fn as_tcp_stream(&self) -> Option<&TcpStream> {
+        self.get_ref().0.as_tcp_stream()
     }
 }
 
 impl<S: Socket> Socket for ServerStream<S> {
-    fn tcp(&self) -> Option<&TcpStream> {
-        self.get_ref().0.tcp()
+    fn as_tcp_stream(&self) -> Option<&TcpStream> {
+        self.get_ref().0.as_tcp_stream()
     }
 }
 

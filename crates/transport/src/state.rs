@@ -31,7 +31,7 @@ pub(crate) struct TransportState {
     pub(crate) handle: Handle,
     pub(crate) peers: RwLock<RemotePeers>,
     /// The incoming streams, one per member and channel. A new one replaces the old one.
-    inbound: Mutex<BTreeMap<(MemberId, Channel), InboundHandle>>,
+    inbound: Mutex<BTreeMap<(MemberId, Channel), InboundStreamHandle>>,
     inbound_serial: AtomicU64,
     /// Rejected senders and the reason, which is logged when it changes.
     refused: Mutex<BTreeMap<String, String>>,
@@ -42,7 +42,7 @@ pub(crate) struct TransportState {
 
 type RemotePeers = BTreeMap<MemberId, Arc<RemotePeer>>;
 
-struct InboundHandle {
+struct InboundStreamHandle {
     serial: u64,
     stop: CancellationToken,
 }
@@ -73,7 +73,7 @@ impl TransportState {
         let mut remotes = self.peers.write();
         for (id, urls) in peers.iter().filter(|(id, _)| **id != self.config.member) {
             match remotes.get(id) {
-                Some(remote) => remote.configure(urls),
+                Some(remote) => remote.mark_configured_with_urls(urls),
                 None => self.add_peer(&mut remotes, *id, urls, true),
             }
         }
@@ -123,15 +123,16 @@ impl TransportState {
     }
 
     /// Registers a stream from `identity`. `stop` closes its connection. The returned number identifies it for
-    /// [`Self::unregister_inbound`].
-    pub(crate) fn register_inbound(
+    /// [`Self::unregister_inbound_stream`].
+    pub(crate) fn register_inbound_stream(
         self: &Arc<Self>,
         identity: &PeerIdentity,
         channel: Channel,
         stop: CancellationToken,
     ) -> (u64, Option<Arc<RemotePeer>>) {
         let serial = self.inbound_serial.fetch_add(1, Ordering::Relaxed);
-        let older = self.inbound.lock().insert((identity.member, channel), InboundHandle { serial, stop });
+        let older =
+            self.inbound.lock().insert((identity.member, channel), InboundStreamHandle { serial, stop });
         if let Some(older) = older {
             older.stop.cancel();
         }
@@ -152,7 +153,7 @@ impl TransportState {
     }
 
     /// Removes the stream from `member` with this number.
-    pub(crate) fn unregister_inbound(&self, member: MemberId, channel: Channel, serial: u64) {
+    pub(crate) fn unregister_inbound_stream(&self, member: MemberId, channel: Channel, serial: u64) {
         let mut inbound = self.inbound.lock();
         if inbound.get(&(member, channel)).is_some_and(|stream| stream.serial == serial) {
             inbound.remove(&(member, channel));
@@ -170,7 +171,7 @@ impl TransportState {
     }
 
     /// The headers for a request to `receiver`.
-    pub(crate) fn headers(&self, receiver: MemberId) -> http::HeaderMap {
+    pub(crate) fn request_headers(&self, receiver: MemberId) -> http::HeaderMap {
         let mut headers = peer_headers::build(&self.config, receiver);
         headers.extend(self.peer_api.restore_hash().map(|hash| (peer_headers::RESTORE_HASH, hash.into())));
         headers
@@ -179,12 +180,13 @@ impl TransportState {
     /// Verifies a request. Logs the reason if it is rejected.
     pub(crate) fn check_request(&self, request: &request::Parts) -> Result<PeerIdentity, HandshakeError> {
         let checked = peer_headers::check(request, &self.config, |member| self.peer_api.is_removed(member));
-        let level = peer_headers::check_level(&request.headers, self.peer_api.cluster_level());
+        let level =
+            peer_headers::check_cluster_level_supported(&request.headers, self.peer_api.cluster_level());
         let data =
             peer_headers::check_restore_hash(&request.headers, &self.config, self.peer_api.restore_hash());
         let checked = checked.and_then(|identity| level.and(data).map(|()| identity));
         if let Err(error) = &checked {
-            let (who, why) = (peer_headers::claimed_sender(&request.headers), error.to_string());
+            let (who, why) = (peer_headers::unverified_sender_id(&request.headers), error.to_string());
             let mut refused = self.refused.lock();
             // So many senders are not a configuration mistake, and must not flood the log.
             let is_tracked = refused.len() < REFUSED_MAX || refused.contains_key(&who);

@@ -50,11 +50,11 @@ struct RecordingInbox {
 }
 
 impl RecordingInbox {
-    fn count(&self, from: u64) -> usize {
+    fn frame_count(&self, from: u64) -> usize {
         self.frames.lock().get(&MemberId(from)).map_or(0, Vec::len)
     }
 
-    fn take(&self, from: u64) -> Vec<Bytes> {
+    fn take_frames(&self, from: u64) -> Vec<Bytes> {
         self.frames.lock().remove(&MemberId(from)).unwrap_or_default()
     }
 }
@@ -143,10 +143,10 @@ struct Node {
 
 impl Node {
     async fn start(config: Config) -> Self {
-        Self::start_at(config, "127.0.0.1:0").await
+        Self::start_on_address(config, "127.0.0.1:0").await
     }
 
-    async fn start_at(config: Config, address: &str) -> Self {
+    async fn start_on_address(config: Config, address: &str) -> Self {
         let listener = TcpListener::bind(address).await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
         let recorder = Arc::new(RecordingInbox::default());
@@ -194,7 +194,7 @@ async fn connected_pair() -> (Node, Node) {
     a.wait_connected(2).await;
     b.wait_connected(1).await;
     // There may have been several greetings.
-    let settled = || a.recorder.count(2) >= 2 && b.recorder.count(1) >= 2;
+    let settled = || a.recorder.frame_count(2) >= 2 && b.recorder.frame_count(1) >= 2;
     wait_until("greetings", settled).await;
     (a, b)
 }
@@ -239,7 +239,10 @@ async fn frames_arrive_in_order_between_three_members() {
                     .is_some_and(|frames| frame_numbers(frames).len() == 2000)
             };
             wait_until("all frames", all).await;
-            assert!(frame_numbers(&node.recorder.take(from)).into_iter().eq(0..2000), "from {from} to {to}");
+            assert!(
+                frame_numbers(&node.recorder.take_frames(from)).into_iter().eq(0..2000),
+                "from {from} to {to}"
+            );
         }
         assert!(node.recorder.calls.load(Ordering::Relaxed) < 2500, "frames come together");
         wait_until("a round trip", || node.recorder.measured.load(Ordering::Relaxed)).await;
@@ -266,10 +269,10 @@ async fn streams_reconnect_after_peer_restart() {
     wait_until("the end of the process is told", || a.recorder.gone.lock().contains(&MemberId(2))).await;
     drop(b);
     wait_until("it is told again", || a.recorder.gone.lock().len() >= 2).await;
-    let b = Node::start_at(config(2), &address).await;
+    let b = Node::start_on_address(config(2), &address).await;
     wait_until("frames arrive", || {
         a.send(2, Channel::Vital, "hello");
-        b.recorder.count(1) > 0
+        b.recorder.frame_count(1) > 0
     })
     .await;
 }
@@ -283,7 +286,7 @@ async fn moved_peer_is_reached_at_first_working_url() {
     a.transport.set_peers(vec![Peer { id: MemberId(2), urls: vec![nowhere, c.url.clone()] }]);
     wait_until("frames arrive", || {
         a.send(2, Channel::Vital, "hello");
-        c.recorder.count(1) > 0
+        c.recorder.frame_count(1) > 0
     })
     .await;
 }
@@ -317,7 +320,7 @@ async fn cluster_id_mismatch_is_rejected_and_logged_once() {
     wait_until("several attempts", tried).await;
     let refused = a.transport.get(MemberId(2), "/kvorum/fingerprint?index=7").await.expect_err("rejected");
     assert_eq!(refused.to_string(), "refused (412): request cluster ID mismatch (got abc want def)");
-    assert!(!a.is_connected(2) && a.recorder.count(2) == 0 && b.recorder.count(1) == 0);
+    assert!(!a.is_connected(2) && a.recorder.frame_count(2) == 0 && b.recorder.frame_count(1) == 0);
     let lines = String::from_utf8(lines.0.lock().clone()).expect("text");
     let count =
         |parts: &[&str]| lines.lines().filter(|line| parts.iter().all(|part| line.contains(part))).count();
@@ -412,7 +415,7 @@ async fn corrupt_frame_closes_stream_undelivered() {
     body.send_data(good, false).expect("open");
     body.send_data(bad.into(), false).expect("open");
     drop(connection.await.expect("no panic"));
-    assert_eq!(b.recorder.take(1), ["good"]);
+    assert_eq!(b.recorder.take_frames(1), ["good"]);
 }
 
 #[tokio::test]
@@ -524,10 +527,10 @@ async fn silent_peer_times_out_and_reconnects() {
     wait_until("it is given up", || !a.is_connected(2)).await;
     assert!(a.recorder.unreachable.lock().contains(&MemberId(2)));
     frozen.store(false, Ordering::Relaxed);
-    b.recorder.take(1);
+    b.recorder.take_frames(1);
     wait_until("frames arrive", || {
         a.send(2, Channel::Vital, "hello");
-        b.recorder.count(1) > 0
+        b.recorder.frame_count(1) > 0
     })
     .await;
     assert!(a.transport.peers()[0].losses > 0);

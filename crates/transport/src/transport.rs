@@ -39,7 +39,7 @@ impl Transport {
     /// Queues a frame for `to`. Never blocks: without a connection, or if the queue is full, the frame is dropped and
     /// the result is `false`.
     pub fn send(&self, to: MemberId, channel: Channel, frame: Bytes) -> bool {
-        self.shared.peers.read().get(&to).is_some_and(|remote| remote.queue(channel).push(frame))
+        self.shared.peers.read().get(&to).is_some_and(|remote| remote.send_queue(channel).push(frame))
     }
 
     /// The status of each peer.

@@ -95,7 +95,7 @@ impl KeyRange {
 mod tests {
     use super::*;
 
-    fn range(key: &'static str, end: &'static str) -> KeyRange {
+    fn range_from_strs(key: &'static str, end: &'static str) -> KeyRange {
         KeyRange::from_wire(
             Key::new(Bytes::from_static(key.as_bytes())).expect("not empty"),
             Bytes::from_static(end.as_bytes()),
@@ -104,10 +104,14 @@ mod tests {
 
     #[test]
     fn from_wire_interprets_range_end_as_etcd_does() {
-        assert!(range("a", "").contains(b"a") && !range("a", "").contains(b"ab"));
-        assert!(range("a", "c").contains(b"b") && !range("a", "c").contains(b"c"));
-        assert!(range("a", "\0").contains(b"zzz") && !range("b", "\0").contains(b"a"));
-        assert!(range("c", "a").is_empty() && range("c", "c").is_empty() && !range("c", "").is_empty());
+        assert!(range_from_strs("a", "").contains(b"a") && !range_from_strs("a", "").contains(b"ab"));
+        assert!(range_from_strs("a", "c").contains(b"b") && !range_from_strs("a", "c").contains(b"c"));
+        assert!(range_from_strs("a", "\0").contains(b"zzz") && !range_from_strs("b", "\0").contains(b"a"));
+        assert!(
+            range_from_strs("c", "a").is_empty()
+                && range_from_strs("c", "c").is_empty()
+                && !range_from_strs("c", "").is_empty()
+        );
         assert!(Key::new(Bytes::new()).is_none());
     }
 }

@@ -56,7 +56,7 @@ impl Accounts {
         Some(Role { name: name.to_owned(), rights })
     }
 
-    pub(crate) fn permits(&self, name: &str, access: &Access) -> bool {
+    pub(crate) fn permits_user(&self, name: &str, access: &Access) -> bool {
         let Some(user) = self.users.get(name) else { return false };
         let roles = || user.roles.iter().flatten();
         if name == ROOT || roles().any(|role| role == ROOT) {
@@ -111,7 +111,7 @@ impl Accounts {
                 self.update_role(name, grant.as_ref(), revoke.as_ref(), rows)?
             }
             Change::DeleteRole(name) => self.delete_role(name, rows)?,
-            Change::Enable => return self.enable(rows),
+            Change::Enable => return self.enable_auth(rows),
             Change::Disable if !self.enabled => return Err(V2AuthError::AlreadyDisabled),
             Change::Disable => {
                 self.set_enabled(false, rows);
@@ -132,7 +132,7 @@ impl Accounts {
             add_root_role(&mut roles);
         }
         let hash = hash.ok_or_else(|| V2AuthError::NoPassword(name.to_owned()))?;
-        self.ensure_dirs(rows);
+        self.mark_auth_dirs_created(rows);
         if self.users.contains_key(name) {
             return Err(V2AuthError::UserExists(name.to_owned()));
         }
@@ -172,7 +172,7 @@ impl Accounts {
         if new == old {
             return Err(V2AuthError::SameUser);
         }
-        self.ensure_dirs(rows);
+        self.mark_auth_dirs_created(rows);
         let user = User { name: name.to_owned(), roles: new.roles.clone() };
         self.put_user(name, new, rows);
         Ok(ChangeResult::User { user, created: false })
@@ -182,7 +182,7 @@ impl Accounts {
         if self.enabled && name == ROOT {
             return Err(V2AuthError::RootStays);
         }
-        self.ensure_dirs(rows);
+        self.mark_auth_dirs_created(rows);
         self.users.remove(name).ok_or_else(|| V2AuthError::NoUserToDelete(name.to_owned()))?;
         rows.remove_user(name);
         Ok(ChangeResult::Done)
@@ -194,7 +194,7 @@ impl Accounts {
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<ChangeResult, V2AuthError> {
         reject_root_role(&role.name)?;
-        self.ensure_dirs(rows);
+        self.mark_auth_dirs_created(rows);
         if self.roles.contains_key(&role.name) {
             return Err(V2AuthError::RoleExists(role.name.clone()));
         }
@@ -218,20 +218,20 @@ impl Accounts {
         if new == *old {
             return Err(V2AuthError::SameRole);
         }
-        self.ensure_dirs(rows);
+        self.mark_auth_dirs_created(rows);
         self.put_role(name, new.clone(), rows);
         Ok(ChangeResult::Role(Role { name: name.to_owned(), rights: new }))
     }
 
     fn delete_role(&mut self, name: &str, rows: &mut RowWriter<'_, '_>) -> Result<ChangeResult, V2AuthError> {
         reject_root_role(name)?;
-        self.ensure_dirs(rows);
+        self.mark_auth_dirs_created(rows);
         self.roles.remove(name).ok_or_else(|| V2AuthError::NoRoleToDelete(name.to_owned()))?;
         rows.remove_role(name);
         Ok(ChangeResult::Done)
     }
 
-    fn enable(&mut self, rows: &mut RowWriter<'_, '_>) -> Result<(ChangeResult, u64), V2AuthError> {
+    fn enable_auth(&mut self, rows: &mut RowWriter<'_, '_>) -> Result<(ChangeResult, u64), V2AuthError> {
         if self.enabled {
             return Err(V2AuthError::AlreadyEnabled);
         }
@@ -246,16 +246,16 @@ impl Accounts {
         Ok((ChangeResult::Done, 1 + u64::from(makes_guest)))
     }
 
-    fn ensure_dirs(&mut self, rows: &mut RowWriter<'_, '_>) {
+    fn mark_auth_dirs_created(&mut self, rows: &mut RowWriter<'_, '_>) {
         if !self.has_dirs {
             self.has_dirs = true;
-            rows.put_state(self.has_dirs, self.enabled);
+            rows.put_auth_flags(self.has_dirs, self.enabled);
         }
     }
 
     fn set_enabled(&mut self, enabled: bool, rows: &mut RowWriter<'_, '_>) {
         self.enabled = enabled;
-        rows.put_state(self.has_dirs, enabled);
+        rows.put_auth_flags(self.has_dirs, enabled);
     }
 
     fn put_user(&mut self, name: &str, entry: UserEntry, rows: &mut RowWriter<'_, '_>) {

@@ -67,7 +67,7 @@ pub struct ApplyResult {
 impl V2Auth {
     /// Loads all rows into memory and validates them.
     pub fn open(store: &Store) -> Result<Self, OpenError> {
-        let accounts = row::load(store)?;
+        let accounts = row::load_accounts(store)?;
         Ok(Self { enabled: AtomicBool::new(accounts.enabled), accounts: RwLock::new(accounts) })
     }
 
@@ -104,12 +104,12 @@ impl V2Auth {
     /// Whether a user is allowed to do `access`. `hash` must be the current one; the password was compared with it.
     pub fn permits_user(&self, name: &str, hash: &str, access: &Access) -> bool {
         let accounts = self.accounts.read();
-        accounts.password_hash(name).is_some_and(|now| *now == *hash) && accounts.permits(name, access)
+        accounts.password_hash(name).is_some_and(|now| *now == *hash) && accounts.permits_user(name, access)
     }
 
     /// Whether a user who was authenticated in another way is allowed to do `access`.
     pub fn permits_authenticated(&self, name: &str, access: &Access) -> bool {
-        self.accounts.read().permits(name, access)
+        self.accounts.read().permits_user(name, access)
     }
 
     /// Whether an unauthenticated caller is allowed to do `access`.

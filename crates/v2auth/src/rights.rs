@@ -12,7 +12,7 @@ pub(crate) fn full_access() -> Rights {
 
 /// Whether a pattern matches a key: either the key itself, or a prefix of it with a `*` at the end.
 pub(crate) fn matches_key(rights: &Rights, key: &str, write: bool) -> bool {
-    patterns(rights, write).iter().any(|pattern| match pattern.strip_suffix('*') {
+    read_or_write_patterns(rights, write).iter().any(|pattern| match pattern.strip_suffix('*') {
         Some(beginning) => key.starts_with(beginning),
         None => !pattern.is_empty() && key == pattern,
     })
@@ -21,7 +21,7 @@ pub(crate) fn matches_key(rights: &Rights, key: &str, write: bool) -> bool {
 /// Whether a pattern matches a key and everything below it, which requires a `*` at the end.
 pub(crate) fn matches_subtree(rights: &Rights, key: &str, write: bool) -> bool {
     let begins = |pattern: &String| pattern.strip_suffix('*').is_some_and(|begin| key.starts_with(begin));
-    patterns(rights, write).iter().any(begins)
+    read_or_write_patterns(rights, write).iter().any(begins)
 }
 
 /// Adds rights. Fails if one of them is already granted.
@@ -53,7 +53,7 @@ pub(crate) fn revoke(rights: Rights, less: Option<&Rights>) -> Rights {
     Rights { read: take(rights.read, &less.read), write: take(rights.write, &less.write) }
 }
 
-fn patterns(rights: &Rights, write: bool) -> &[String] {
+fn read_or_write_patterns(rights: &Rights, write: bool) -> &[String] {
     let list = if write { &rights.write } else { &rights.read };
     list.as_deref().unwrap_or_default()
 }

@@ -50,32 +50,32 @@ impl<'a, 's> RowWriter<'a, 's> {
         Self { batch }
     }
 
-    pub(crate) fn put_state(&mut self, has_dirs: bool, enabled: bool) {
+    pub(crate) fn put_auth_flags(&mut self, has_dirs: bool, enabled: bool) {
         let flags = if has_dirs { HAS_DIRS } else { 0 } | if enabled { ENABLED } else { 0 };
         self.put(STATE, vec![flags]);
     }
 
     pub(crate) fn put_user(&mut self, name: &str, user: &UserEntry) {
         let mut row = vec![if user.roles.is_some() { HAS_FIRST_LIST } else { 0 }];
-        put_text(&mut row, &user.hash);
-        put_list(&mut row, user.roles.as_deref());
-        self.put(key(USER, name).as_bytes(), row);
+        encode_string(&mut row, &user.hash);
+        encode_list(&mut row, user.roles.as_deref());
+        self.put(row_key(USER, name).as_bytes(), row);
     }
 
     pub(crate) fn put_role(&mut self, name: &str, rights: &Rights) {
         let flag = |list: &Option<Vec<String>>, flag: u8| if list.is_some() { flag } else { 0 };
         let mut row = vec![flag(&rights.read, HAS_FIRST_LIST) | flag(&rights.write, HAS_SECOND_LIST)];
-        put_list(&mut row, rights.read.as_deref());
-        put_list(&mut row, rights.write.as_deref());
-        self.put(key(ROLE, name).as_bytes(), row);
+        encode_list(&mut row, rights.read.as_deref());
+        encode_list(&mut row, rights.write.as_deref());
+        self.put(row_key(ROLE, name).as_bytes(), row);
     }
 
     pub(crate) fn remove_user(&mut self, name: &str) {
-        self.batch.delete(Family::Meta, key(USER, name).as_bytes());
+        self.batch.delete(Family::Meta, row_key(USER, name).as_bytes());
     }
 
     pub(crate) fn remove_role(&mut self, name: &str) {
-        self.batch.delete(Family::Meta, key(ROLE, name).as_bytes());
+        self.batch.delete(Family::Meta, row_key(ROLE, name).as_bytes());
     }
 
     fn put(&mut self, key: &[u8], row: Vec<u8>) {
@@ -84,7 +84,7 @@ impl<'a, 's> RowWriter<'a, 's> {
 }
 
 /// Loads all rows.
-pub(crate) fn load(store: &Store) -> Result<Accounts, OpenError> {
+pub(crate) fn load_accounts(store: &Store) -> Result<Accounts, OpenError> {
     let mut accounts = Accounts::default();
     let span = Span { lower: Some(BEGIN.to_vec()), upper: Some(END.to_vec()) };
     let mut cursor = store.scan(Family::Meta, &span, Direction::Forward);
@@ -101,19 +101,19 @@ fn load_row(accounts: &mut Accounts, key: &[u8], row: &[u8]) -> Result<(), Damag
     let damage = if row.len() < CHECKSUM_BYTES { Damage::Length } else { Damage::Checksum };
     let body = strip_checksum(key, row).ok_or(damage)?;
     let (flags, body) = body.split_first().ok_or(Damage::Length)?;
-    let (flags, mut rest) = (*flags, Reader(body));
+    let (flags, mut rest) = (*flags, RowReader(body));
     let text = std::str::from_utf8(key).map_err(|_| Damage::Text)?;
     if key == STATE {
-        check_flags(flags, HAS_DIRS | ENABLED)?;
+        reject_unknown_flags(flags, HAS_DIRS | ENABLED)?;
         (accounts.has_dirs, accounts.enabled) = (flags & HAS_DIRS != 0, flags & ENABLED != 0);
     } else if let Some(name) = text.strip_prefix(USER) {
-        check_flags(flags, HAS_FIRST_LIST)?;
+        reject_unknown_flags(flags, HAS_FIRST_LIST)?;
         let hash = rest.read_string()?.into();
         accounts
             .users
             .insert(name.to_owned(), UserEntry { hash, roles: rest.read_list(flags & HAS_FIRST_LIST != 0)? });
     } else if let Some(name) = text.strip_prefix(ROLE) {
-        check_flags(flags, HAS_FIRST_LIST | HAS_SECOND_LIST)?;
+        reject_unknown_flags(flags, HAS_FIRST_LIST | HAS_SECOND_LIST)?;
         let read = rest.read_list(flags & HAS_FIRST_LIST != 0)?;
         accounts
             .roles
@@ -124,34 +124,34 @@ fn load_row(accounts: &mut Accounts, key: &[u8], row: &[u8]) -> Result<(), Damag
     if rest.0.is_empty() { Ok(()) } else { Err(Damage::Length) }
 }
 
-fn check_flags(flags: u8, known: u8) -> Result<(), Damage> {
+fn reject_unknown_flags(flags: u8, known: u8) -> Result<(), Damage> {
     if flags & !known == 0 { Ok(()) } else { Err(Damage::Flags) }
 }
 
-fn key(prefix: &str, name: &str) -> String {
+fn row_key(prefix: &str, name: &str) -> String {
     format!("{prefix}{name}")
 }
 
-fn put_text(row: &mut Vec<u8>, text: &str) {
+fn encode_string(row: &mut Vec<u8>, text: &str) {
     let length = u32::try_from(text.len()).expect("a command is smaller than 4 GiB");
     row.extend_from_slice(&length.to_be_bytes());
     row.extend_from_slice(text.as_bytes());
 }
 
 /// Writes a list. A missing list takes no bytes; the flags tell it from an empty one.
-fn put_list(row: &mut Vec<u8>, list: Option<&[String]>) {
+fn encode_list(row: &mut Vec<u8>, list: Option<&[String]>) {
     let Some(list) = list else { return };
     let length = u32::try_from(list.len()).expect("a command is smaller than 4 GiB");
     row.extend_from_slice(&length.to_be_bytes());
     for text in list {
-        put_text(row, text);
+        encode_string(row, text);
     }
 }
 
 /// The rest of a row.
-struct Reader<'a>(&'a [u8]);
+struct RowReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> RowReader<'a> {
     fn read_u32(&mut self) -> Result<usize, Damage> {
         let (number, rest) = self.0.split_first_chunk::<4>().ok_or(Damage::Length)?;
         self.0 = rest;

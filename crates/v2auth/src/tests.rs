@@ -18,7 +18,7 @@ fn put_user(name: &str) -> Change {
     Change::PutUser { name: name.to_owned(), hash: Some(format!("hash of {name}")), listed: false }
 }
 
-fn grant(name: &str, role: &str) -> Change {
+fn grant_role_change(name: &str, role: &str) -> Change {
     let grant = vec![role.to_owned()];
     Change::UpdateUser { name: name.to_owned(), hash: None, grant, revoke: Vec::new() }
 }
@@ -27,7 +27,7 @@ fn create_role(name: &str, rights: Rights) -> Change {
     Change::CreateRole(Role { name: name.to_owned(), rights })
 }
 
-fn key(path: &str, write: bool, recursive: bool) -> Access {
+fn key_access(path: &str, write: bool, recursive: bool) -> Access {
     Access::Key { path: path.to_owned(), write, recursive }
 }
 
@@ -50,7 +50,7 @@ fn users_and_roles_survive_restart() {
     assert_eq!(indexes(&put_user("ann")), 1);
     assert_eq!(indexes(&Change::CreateRole(Role { name: "bare".to_owned(), ..Role::default() })), 1);
     assert_eq!(indexes(&create_role("r", rights(&["/a*"], &[]))), 1);
-    assert_eq!(indexes(&grant("ann", "r")), 1);
+    assert_eq!(indexes(&grant_role_change("ann", "r")), 1);
     assert_eq!(indexes(&Change::Enable), 2, "plus one for the role guest");
     let (users, roles) = (auth.users(), auth.roles());
     assert_eq!(
@@ -78,9 +78,9 @@ fn pattern_matches_exact_key_or_starred_prefix_only() {
     let auth = V2Auth::open(&store).expect("open");
     apply(&auth, &store, &put_user("ann"));
     apply(&auth, &store, &create_role("r", rights(&["/a", "/d/*", ""], &["/d/x"])));
-    apply(&auth, &store, &grant("ann", "r"));
+    apply(&auth, &store, &grant_role_change("ann", "r"));
     let check = |path, write, recursive, expect| {
-        let permits = auth.permits_user("ann", "hash of ann", &key(path, write, recursive));
+        let permits = auth.permits_user("ann", "hash of ann", &key_access(path, write, recursive));
         assert_eq!(permits, expect, "{path} write {write} recursive {recursive}");
     };
     check("/a", false, false, true);
@@ -94,12 +94,12 @@ fn pattern_matches_exact_key_or_starred_prefix_only() {
     check("/d/x", true, false, true);
     check("/d/x", true, true, false);
     check("/d/y", true, false, false);
-    assert!(!auth.permits_user("ann", "another hash", &key("/a", false, false)));
+    assert!(!auth.permits_user("ann", "another hash", &key_access("/a", false, false)));
     assert!(!auth.permits_user("ann", "hash of ann", &Access::Root));
-    assert!(!auth.permits_guest(&key("/a", false, false)), "the role guest does not exist");
-    apply(&auth, &store, &grant("ann", ROOT));
+    assert!(!auth.permits_guest(&key_access("/a", false, false)), "the role guest does not exist");
+    apply(&auth, &store, &grant_role_change("ann", ROOT));
     assert!(auth.permits_user("ann", "hash of ann", &Access::Root));
-    assert!(auth.permits_user("ann", "hash of ann", &key("/anything", true, true)));
+    assert!(auth.permits_user("ann", "hash of ann", &key_access("/anything", true, true)));
 }
 
 #[test]

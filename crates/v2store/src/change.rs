@@ -7,7 +7,7 @@ use types::v2::{Action, Condition, Event, Expiry, Path, Timestamp, V2Error, Writ
 
 use crate::keyspace::{Keyspace, LookupError};
 use crate::node::{Content, Node};
-use crate::response::{removal_nodes, response_node};
+use crate::response::{removal_event_nodes, response_node};
 use crate::row::RowWriter;
 
 /// A node to create: the common parameters of `set` and `create`.
@@ -26,7 +26,7 @@ impl Keyspace {
         now: Timestamp,
         rows: &mut RowWriter<'_, '_>,
     ) -> Result<Vec<Arc<Event>>, V2Error> {
-        let events = self.execute(write, now, rows)?;
+        let events = self.execute_write(write, now, rows)?;
         self.record_events(&events);
         Ok(events)
     }
@@ -48,7 +48,7 @@ impl Keyspace {
         self.record_events(&events);
     }
 
-    fn execute(
+    fn execute_write(
         &mut self,
         write: &Write,
         now: Timestamp,
@@ -69,7 +69,7 @@ impl Keyspace {
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
                 self.reject_root_path(path)?;
                 self.check_condition(path, condition)?;
-                self.replace(Action::CompareAndSwap, path, value, *expiry, *refresh, now, rows)
+                self.update_existing_node(Action::CompareAndSwap, path, value, *expiry, *refresh, now, rows)
             }
             Write::Delete { path, dir, recursive } => {
                 self.check_delete(path, *dir, *recursive)?;
@@ -79,7 +79,7 @@ impl Keyspace {
                 self.check_condition(path, condition)?;
                 self.delete(Action::CompareAndDelete, path, now, rows)
             }
-            Write::Expire { now, nodes_max } => return Ok(self.expire(*now, *nodes_max, rows)),
+            Write::Expire { now, nodes_max } => return Ok(self.expire_nodes(*now, *nodes_max, rows)),
         };
         Ok(vec![Arc::new(event)])
     }
@@ -135,10 +135,15 @@ impl Keyspace {
         if self.require_node(path)?.is_directory() && !value.is_empty() {
             return Err(self.v2_error(code::NOT_A_FILE, path.as_str()));
         }
-        Ok(self.replace(Action::Update, path, value, expiry, refresh, now, rows))
+        Ok(self.update_existing_node(Action::Update, path, value, expiry, refresh, now, rows))
     }
 
-    fn expire(&mut self, now: Timestamp, nodes_max: u64, rows: &mut RowWriter<'_, '_>) -> Vec<Arc<Event>> {
+    fn expire_nodes(
+        &mut self,
+        now: Timestamp,
+        nodes_max: u64,
+        rows: &mut RowWriter<'_, '_>,
+    ) -> Vec<Arc<Event>> {
         let mut events = Vec::new();
         while (events.len() as u64) < nodes_max
             && let Some((path, node)) = self.remove_expired(now, rows)
@@ -167,7 +172,7 @@ impl Keyspace {
 
     /// Changes the expiration of an existing node, and its value unless `refresh` is set.
     #[expect(clippy::too_many_arguments, reason = "these are the fields of the two writes that call it")]
-    fn replace(
+    fn update_existing_node(
         &mut self,
         action: Action,
         path: &Path,
@@ -179,7 +184,7 @@ impl Keyspace {
     ) -> Event {
         let index = self.next_index();
         let (mut before, mut after) = Default::default();
-        self.modify(path, rows, |node| {
+        self.modify_node(path, rows, |node| {
             before = response_node(path, node, now);
             if let Content::File(old) = &mut node.content {
                 node.modified_index = index;
@@ -205,7 +210,7 @@ impl Keyspace {
     /// The event for a node that was just removed.
     fn removal_event(&mut self, action: Action, path: Path, node: Node, now: Timestamp) -> Event {
         let index = self.advance_index();
-        let (node, before) = removal_nodes(path, node, index, now);
+        let (node, before) = removal_event_nodes(path, node, index, now);
         Event { action, node, prev_node: Some(before), index, refresh: false }
     }
 

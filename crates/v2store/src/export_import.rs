@@ -4,9 +4,9 @@ use bytes::Bytes;
 use store::{Batch, Family, Span, Store};
 use types::v2::{Path, Timestamp};
 
+use crate::event_row;
 use crate::load::{OpenError, damaged_row_error};
 use crate::node::{Content, Node};
-use crate::record;
 use crate::row::{self, RowWriter};
 
 /// Stages a node; without a value it is a directory. The indexes are those of its creation and of its last change.
@@ -28,7 +28,7 @@ pub fn for_each_node(
 ) -> Result<(), OpenError> {
     let snapshot = store.snapshot();
     let mut cursor =
-        snapshot.scan_uncached(Family::V2, &Span { lower: Some(record::END.to_vec()), upper: None });
+        snapshot.scan_uncached(Family::V2, &Span { lower: Some(event_row::END.to_vec()), upper: None });
     while let Some((key, bytes)) = cursor.row() {
         let path = row::decode_key(key).map_err(|damage| damaged_row_error(key, damage))?;
         let node = row::decode(key, bytes).map_err(|damage| damaged_row_error(key, damage))?;

@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use types::v2::{Action, Event, Node as V2Node, Watch};
 
+use crate::event_row::{self, RemovedFileValue};
 use crate::legacy_events;
 use crate::node::{Content, Node};
-use crate::record::{self, RemovedValue};
 use crate::row::RowWriter;
 
 /// The number of events kept, as in etcd. A watch that needs older events fails with error 401.
@@ -29,27 +29,27 @@ pub const HISTORY_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub(crate) struct History {
     events: VecDeque<Arc<Event>>,
-    bytes: usize,
+    memory_bytes: usize,
     /// The lowest index covered by the history; with no events, the index of the next event.
     oldest_index: u64,
     /// The rows that hold the events, in order.
-    rows: VecDeque<EventRow>,
+    rows: VecDeque<EventRowLocation>,
     /// The keyspace index up to which rows have been written.
     staged: u64,
-    /// Values of files removed with their directory since then; see [`record::RemovedValue`].
-    kept: Vec<RemovedValue>,
+    /// Values of files removed with their directory since then; see [`event_row::RemovedFileValue`].
+    kept: Vec<RemovedFileValue>,
 }
 
 /// The location of a row.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum EventRow {
+pub(crate) enum EventRowLocation {
     /// The row of a batch whose first event has this index.
     Batch(u64),
     /// A row in the old format, with the single event of this index.
     Slot(u64),
 }
 
-impl EventRow {
+impl EventRowLocation {
     fn first_index(self) -> u64 {
         match self {
             Self::Batch(first) | Self::Slot(first) => first,
@@ -58,8 +58,8 @@ impl EventRow {
 
     fn remove(self, rows: &mut RowWriter<'_, '_>) {
         match self {
-            Self::Batch(first) => rows.remove_events(&record::key(first)),
-            Self::Slot(index) => rows.remove_events(&legacy_events::key(index)),
+            Self::Batch(first) => rows.remove_events(&event_row::key(first)),
+            Self::Slot(index) => rows.remove_events(&legacy_events::row_key(index)),
         }
     }
 }
@@ -69,7 +69,7 @@ impl History {
     pub(crate) fn new(index: u64) -> Self {
         Self {
             events: VecDeque::new(),
-            bytes: 0,
+            memory_bytes: 0,
             oldest_index: 1,
             rows: VecDeque::new(),
             staged: index,
@@ -78,12 +78,12 @@ impl History {
     }
 
     /// The history of a keyspace at `index` whose earlier events are lost.
-    pub(crate) fn empty_at(index: u64) -> Self {
+    pub(crate) fn without_events_up_to_index(index: u64) -> Self {
         Self { oldest_index: index + 1, ..Self::new(index) }
     }
 
     /// Adds the events of a row loaded from disk. Rows must be added in order.
-    pub(crate) fn restore(&mut self, place: EventRow, events: impl IntoIterator<Item = Event>) {
+    pub(crate) fn restore_row(&mut self, place: EventRowLocation, events: impl IntoIterator<Item = Event>) {
         self.rows.push_back(place);
         for event in events {
             self.staged = event.index;
@@ -92,8 +92,8 @@ impl History {
     }
 
     /// The approximate memory use of the events, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes + self.events.len() * size_of::<Event>()
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes + self.events.len() * size_of::<Event>()
     }
 
     pub(crate) fn oldest_index(&self) -> u64 {
@@ -109,9 +109,9 @@ impl History {
     /// Appends an event.
     pub(crate) fn push(&mut self, event: Arc<Event>) {
         self.oldest_index = self.oldest_index.max((event.index + 1).saturating_sub(HISTORY_EVENTS_MAX));
-        self.bytes += event_bytes(&event);
+        self.memory_bytes += event_bytes(&event);
         self.events.push_back(event);
-        while self.bytes > HISTORY_BYTES_MAX
+        while self.memory_bytes > HISTORY_BYTES_MAX
             && let Some(first) = self.events.front()
         {
             self.oldest_index = self.oldest_index.max(first.index + 1);
@@ -144,26 +144,26 @@ impl History {
     }
 
     /// Keeps the values of files below a removed node, if the events that wrote them are still in the history.
-    pub(crate) fn keep_removed_values(&mut self, removed: &Node) {
+    pub(crate) fn save_removed_subtree_values(&mut self, removed: &Node) {
         let first = self.rows.front().map_or(self.staged + 1, |row| row.first_index());
-        self.keep_values_since(first, removed);
+        self.save_values_modified_since(first, removed);
     }
 
-    fn keep_values_since(&mut self, first: u64, removed: &Node) {
+    fn save_values_modified_since(&mut self, first: u64, removed: &Node) {
         for child in removed.children().into_iter().flat_map(|children| children.values()) {
             match &child.content {
                 Content::File(value) if child.modified_index >= first => {
                     self.kept.push((child.modified_index, value.clone()));
                 }
                 Content::File(_) => {}
-                Content::Directory(_) => self.keep_values_since(first, child),
+                Content::Directory(_) => self.save_values_modified_since(first, child),
             }
         }
     }
 
     /// Writes one row for all events without a row, up to the keyspace index `index`, and deletes rows whose events
     /// have all been dropped. Does nothing if there are no new events.
-    pub(crate) fn stage(&mut self, index: u64, rows: &mut RowWriter<'_, '_>) {
+    pub(crate) fn stage_event_rows(&mut self, index: u64, rows: &mut RowWriter<'_, '_>) {
         if index == self.staged {
             return;
         }
@@ -173,12 +173,12 @@ impl History {
             let first = oldest.index.max(self.staged + 1);
             let skipped = usize::try_from(first - oldest.index).expect("its index is in the history");
             let events = self.events.iter().skip(skipped).map(AsRef::as_ref);
-            rows.put_events(&record::key(first), record::encode(events, &kept));
-            self.rows.push_back(EventRow::Batch(first));
+            rows.put_events(&event_row::key(first), event_row::encode(events, &kept));
+            self.rows.push_back(EventRowLocation::Batch(first));
         }
         self.staged = index;
         // A row ends where the next one begins.
-        let end = |next: Option<&EventRow>| next.map_or(index + 1, |next| next.first_index());
+        let end = |next: Option<&EventRowLocation>| next.map_or(index + 1, |next| next.first_index());
         while let Some(row) = self.rows.front().copied()
             && end(self.rows.get(1)) <= self.oldest_index
         {
@@ -189,7 +189,7 @@ impl History {
 
     fn drop_evicted_events(&mut self) {
         while let Some(first) = self.events.front().filter(|first| first.index < self.oldest_index) {
-            self.bytes = self.bytes.saturating_sub(event_bytes(first));
+            self.memory_bytes = self.memory_bytes.saturating_sub(event_bytes(first));
             self.events.pop_front();
         }
     }
@@ -244,22 +244,22 @@ mod tests {
 
     use super::*;
 
-    fn event(action: Action, key: &str, was_directory: bool, index: u64) -> Event {
+    fn sample_event(action: Action, key: &str, was_directory: bool, index: u64) -> Event {
         let node = V2Node { key: key.to_owned(), modified_index: index, ..V2Node::default() };
         let prev_node = Some(V2Node { dir: was_directory, ..node.clone() });
         Event { action, node, prev_node, index, refresh: false }
     }
 
-    fn watch(path: &str, recursive: bool) -> Watch {
+    fn sample_watch(path: &str, recursive: bool) -> Watch {
         Watch { path: Path::clean(path), recursive, stream: false, since: None }
     }
 
     #[test]
     fn watch_matches_its_node_and_removal_of_an_ancestor() {
         let check = |path, recursive, action, key, was_directory, expect| {
-            let event = event(action, key, was_directory, 4);
+            let event = sample_event(action, key, was_directory, 4);
             assert_eq!(
-                matches_watch(&watch(path, recursive), &event),
+                matches_watch(&sample_watch(path, recursive), &event),
                 expect,
                 "{path} {recursive} {action:?} {key}"
             );
@@ -292,20 +292,20 @@ mod tests {
     fn history_keeps_the_last_thousand_events() {
         let mut history = History::new(3);
         for index in 4..=1000 {
-            history.push(Arc::new(event(Action::Set, "/a", false, index)));
+            history.push(Arc::new(sample_event(Action::Set, "/a", false, index)));
         }
         assert_eq!(history.oldest_index(), 1);
-        history.push(Arc::new(event(Action::Set, "/a", false, 1001)));
+        history.push(Arc::new(sample_event(Action::Set, "/a", false, 1001)));
         assert_eq!((history.oldest_index(), history.events.len()), (2, 998));
         for index in 1002..=1500 {
-            history.push(Arc::new(event(Action::Set, "/a", false, index)));
+            history.push(Arc::new(sample_event(Action::Set, "/a", false, index)));
         }
         assert_eq!((history.oldest_index(), history.events.len()), (501, 1000));
-        let (found, next) = history.events_since(&watch("/a", false), 700, 2);
+        let (found, next) = history.events_since(&sample_watch("/a", false), 700, 2);
         assert_eq!((found.iter().map(|event| event.index).collect::<Vec<_>>(), next), (vec![700, 701], 702));
-        let (found, next) = history.events_since(&watch("/b", true), 700, 2);
+        let (found, next) = history.events_since(&sample_watch("/b", true), 700, 2);
         assert_eq!((found.len(), next), (0, 1501));
-        let (found, next) = history.events_since(&watch("/a", true), 1600, 2);
+        let (found, next) = history.events_since(&sample_watch("/a", true), 1600, 2);
         assert_eq!((found.len(), next), (0, 1600));
     }
 
@@ -314,7 +314,7 @@ mod tests {
         let mut history = History::new(3);
         let value = bytes::Bytes::from(vec![0; HISTORY_BYTES_MAX / 4]);
         for index in 4..=20 {
-            let mut event = event(Action::Set, "/a", false, index);
+            let mut event = sample_event(Action::Set, "/a", false, index);
             event.node.value = Some(value.clone());
             history.push(Arc::new(event));
         }

@@ -39,7 +39,7 @@ impl Keyspace {
 
     /// The approximate memory use of the tree and the history, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes + self.history.bytes()
+        self.bytes + self.history.memory_bytes()
     }
 
     pub(crate) fn node_bytes(&self) -> usize {
@@ -49,7 +49,7 @@ impl Keyspace {
     /// Checks the byte counter against the tree.
     #[cfg(test)]
     pub(crate) fn assert_byte_count(&self) {
-        assert_eq!(self.bytes, self.root.subtree_bytes("") - self.root.own_bytes(""));
+        assert_eq!(self.bytes, self.root.subtree_bytes("") - self.root.bytes_without_children(""));
     }
 
     pub(crate) fn history(&self) -> &History {
@@ -66,8 +66,8 @@ impl Keyspace {
     }
 
     /// Writes rows for the new events in the history and for the index. The rows of nodes are already staged.
-    pub(crate) fn stage(&mut self, rows: &mut RowWriter<'_, '_>) {
-        self.history.stage(self.index, rows);
+    pub(crate) fn stage_history_and_index(&mut self, rows: &mut RowWriter<'_, '_>) {
+        self.history.stage_event_rows(self.index, rows);
     }
 
     pub(crate) fn index(&self) -> u64 {
@@ -96,7 +96,7 @@ impl Keyspace {
     ) -> Option<(Path, Node)> {
         self.expiries.first().filter(|(at, _)| *at <= now)?;
         let (_, path) = self.expiries.pop_first()?;
-        let node = self.unlink(&path, rows);
+        let node = self.detach_node(&path, rows);
         self.clear_subtree_expiries(&path, &node);
         Some((path, node))
     }
@@ -140,9 +140,9 @@ impl Keyspace {
         while let Some((name, prefix)) = steps.next() {
             let children = at.children_mut().expect("the caller checked that no parent is a file");
             if steps.peek().is_none() {
-                self.bytes += node.own_bytes(name);
+                self.bytes += node.bytes_without_children(name);
                 let before = children.insert(name.into(), node);
-                let gone = before.as_ref().map_or(0, |before| before.own_bytes(name));
+                let gone = before.as_ref().map_or(0, |before| before.bytes_without_children(name));
                 self.bytes = self.bytes.saturating_sub(gone);
                 if let Some(expiration) = before.and_then(|before| before.expiration) {
                     self.expiries.remove(&(expiration, path.clone()));
@@ -152,7 +152,7 @@ impl Keyspace {
             at = children.entry(name.into()).or_insert_with(|| {
                 let directory = Node::new(index, types::v2::Expiry::Never, Content::empty_directory());
                 rows.put(prefix.here, &directory);
-                self.bytes += directory.own_bytes(name);
+                self.bytes += directory.bytes_without_children(name);
                 directory
             });
         }
@@ -165,14 +165,14 @@ impl Keyspace {
     }
 
     /// Inserts a node that was loaded from disk. Returns false if its parent is missing or is not a directory.
-    pub(crate) fn restore(&mut self, path: &Path, node: Node) -> bool {
+    pub(crate) fn restore_node(&mut self, path: &Path, node: Node) -> bool {
         let mut at = &mut self.root;
         let mut steps = path_prefixes(path).peekable();
         while let Some((name, _)) = steps.next() {
             let Some(children) = at.children_mut() else { return false };
             if steps.peek().is_none() {
                 self.expiries.extend(node.expiration.map(|at| (at, path.clone())));
-                self.bytes += node.own_bytes(name);
+                self.bytes += node.bytes_without_children(name);
                 children.insert(name.into(), node);
                 return true;
             }
@@ -183,7 +183,7 @@ impl Keyspace {
     }
 
     /// Changes the node at `path`. The caller has checked that it exists.
-    pub(crate) fn modify(
+    pub(crate) fn modify_node(
         &mut self,
         path: &Path,
         rows: &mut RowWriter<'_, '_>,
@@ -193,9 +193,9 @@ impl Keyspace {
         for (name, _) in path_prefixes(path) {
             node = node.children_mut().and_then(|children| children.get_mut(name)).expect("the node exists");
         }
-        let (before, weight) = (node.expiration, node.own_bytes(""));
+        let (before, weight) = (node.expiration, node.bytes_without_children(""));
         alter(node);
-        self.bytes = (self.bytes + node.own_bytes("")).saturating_sub(weight);
+        self.bytes = (self.bytes + node.bytes_without_children("")).saturating_sub(weight);
         rows.put(path.as_str(), node);
         let after = node.expiration;
         if before != after {
@@ -208,7 +208,7 @@ impl Keyspace {
 
     /// Removes the node at `path` with its subtree. The caller has checked that it exists and is not the root.
     pub(crate) fn remove(&mut self, path: &Path, rows: &mut RowWriter<'_, '_>) -> Node {
-        let removed = self.unlink(path, rows);
+        let removed = self.detach_node(path, rows);
         if let Some(at) = removed.expiration {
             self.expiries.remove(&(at, path.clone()));
         }
@@ -216,7 +216,7 @@ impl Keyspace {
         removed
     }
 
-    fn unlink(&mut self, path: &Path, rows: &mut RowWriter<'_, '_>) -> Node {
+    fn detach_node(&mut self, path: &Path, rows: &mut RowWriter<'_, '_>) -> Node {
         let mut children = self.root.children_mut().expect("the root is a directory");
         let mut rest = path.as_str().strip_prefix('/').expect("a path begins with a slash");
         let removed = loop {
@@ -227,7 +227,7 @@ impl Keyspace {
         let removed = removed.expect("the caller checked that it exists and is not the root");
         self.bytes = self.bytes.saturating_sub(removed.subtree_bytes(rest));
         if removed.has_children() {
-            self.history.keep_removed_values(&removed);
+            self.history.save_removed_subtree_values(&removed);
             rows.remove_subtree(path.as_str());
         } else {
             rows.remove(path.as_str());

@@ -17,6 +17,7 @@
 mod change;
 #[doc(hidden)]
 mod deprecated;
+mod event_row;
 mod export_import;
 mod history;
 mod keyspace;
@@ -24,7 +25,6 @@ mod legacy_events;
 mod load;
 mod load_history;
 mod node;
-mod record;
 mod response;
 mod row;
 
@@ -156,7 +156,7 @@ impl V2Store {
 
     /// Stages the index and all events since the last call. Must be called at the end of each batch.
     pub fn stage(&self, batch: &mut Batch<'_>) {
-        self.keyspace.write().stage(&mut RowWriter::new(batch));
+        self.keyspace.write().stage_history_and_index(&mut RowWriter::new(batch));
     }
 }
 

@@ -4,9 +4,9 @@ use store::{Direction, Family, Span, Store, StoreError};
 use types::v2::{PATH_DEPTH_MAX, Path};
 
 use crate::INDEX_FIRST;
+use crate::event_row;
 use crate::keyspace::Keyspace;
 use crate::load_history;
-use crate::record;
 use crate::row::{self, Damage};
 
 /// Why the keyspace cannot be opened.
@@ -35,7 +35,7 @@ pub(crate) fn load_keyspace(store: &Store) -> Result<Keyspace, OpenError> {
         }
     };
     let mut keyspace = Keyspace::new(index);
-    let nodes = Span { lower: Some(record::END.to_vec()), upper: None };
+    let nodes = Span { lower: Some(event_row::END.to_vec()), upper: None };
     let mut cursor = store.scan(Family::V2, &nodes, Direction::Forward);
     while let Some((key, bytes)) = cursor.row() {
         load_node(&mut keyspace, key, bytes).map_err(|damage| damaged_row_error(key, damage))?;
@@ -57,7 +57,7 @@ fn load_node(keyspace: &mut Keyspace, key: &[u8], bytes: &[u8]) -> Result<(), Da
     if node.created_index > node.modified_index || node.modified_index > keyspace.index() {
         return Err(Damage::Index);
     }
-    if keyspace.restore(&path, node) { Ok(()) } else { Err(Damage::Orphan) }
+    if keyspace.restore_node(&path, node) { Ok(()) } else { Err(Damage::Orphan) }
 }
 
 pub(crate) fn damaged_row_error(key: &[u8], damage: Damage) -> OpenError {

@@ -10,31 +10,31 @@ use store::{Direction, Family, Span, Store};
 use types::v2::{Event, Path};
 
 use crate::INDEX_FIRST;
-use crate::history::{EventRow, History};
+use crate::event_row::{self, END};
+use crate::history::{EventRowLocation, History};
 use crate::keyspace::Keyspace;
 use crate::legacy_events;
 use crate::load::{OpenError, damaged_row_error};
 use crate::node::Content;
-use crate::record::{self, END};
 use crate::row::{self, Damage};
 
 /// The events as read from disk, in order.
 #[derive(Default)]
 struct StoredEvents {
-    rows: Vec<(EventRow, Vec<Event>)>,
+    rows: Vec<(EventRowLocation, Vec<Event>)>,
     kept: BTreeMap<u64, Bytes>,
 }
 
 /// Loads the history, which must end at the keyspace's index. If the database was written by a version without history,
 /// the history starts after the current index.
 pub(crate) fn load_history(store: &Store, keyspace: &Keyspace) -> Result<History, OpenError> {
-    let mut stored = read(store)?;
+    let mut stored = read_stored_events(store)?;
     // Rows of the old format are sorted by slot, not by index.
     stored.rows.sort_by_key(|(_, events)| events.first().map(|event| event.index));
     let index = keyspace.index();
     let mut history = match stored.rows.first().and_then(|(_, events)| events.first()) {
-        Some(first) if first.index > INDEX_FIRST + 1 => History::empty_at(first.index - 1),
-        None if index > INDEX_FIRST => History::empty_at(index),
+        Some(first) if first.index > INDEX_FIRST + 1 => History::without_events_up_to_index(first.index - 1),
+        None if index > INDEX_FIRST => History::without_events_up_to_index(index),
         _ => History::new(index),
     };
     let events = || stored.rows.iter().flat_map(|(_, events)| events);
@@ -44,12 +44,12 @@ pub(crate) fn load_history(store: &Store, keyspace: &Keyspace) -> Result<History
     }
     stored.fill_event_values(keyspace)?;
     for (row, events) in stored.rows {
-        history.restore(row, events);
+        history.restore_row(row, events);
     }
     Ok(history)
 }
 
-fn read(store: &Store) -> Result<StoredEvents, OpenError> {
+fn read_stored_events(store: &Store) -> Result<StoredEvents, OpenError> {
     let mut stored = StoredEvents::default();
     let rows = Span { lower: None, upper: Some(END.to_vec()) };
     let mut cursor = store.scan(Family::V2, &rows, Direction::Forward);
@@ -65,15 +65,15 @@ impl StoredEvents {
     fn add_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), Damage> {
         if key.len() == legacy_events::KEY_BYTES {
             let event = row::decode_legacy_event(key, row)?;
-            if legacy_events::key(event.index) != key {
+            if legacy_events::row_key(event.index) != key {
                 return Err(Damage::Index);
             }
-            self.rows.push((EventRow::Slot(event.index), vec![event]));
+            self.rows.push((EventRowLocation::Slot(event.index), vec![event]));
             return Ok(());
         }
         let record = row::decode_events(key, row)?;
         let first = record.events.first().ok_or(Damage::Short)?.index;
-        self.rows.push((EventRow::Batch(first), record.events));
+        self.rows.push((EventRowLocation::Batch(first), record.events));
         self.kept.extend(record.kept);
         Ok(())
     }
@@ -82,11 +82,11 @@ impl StoredEvents {
     fn fill_event_values(&mut self, keyspace: &Keyspace) -> Result<(), OpenError> {
         let mut followed: BTreeMap<String, (u64, Bytes)> = BTreeMap::new();
         for event in self.rows.iter_mut().rev().flat_map(|(_, events)| events.iter_mut().rev()) {
-            if record::results_in_file(event) && event.node.value.is_none() {
+            if event_row::node_is_file_after_event(event) && event.node.value.is_none() {
                 let next = followed.get(&event.node.key).filter(|(index, _)| *index == event.index);
                 let value = next.map(|(_, value)| value).or_else(|| self.kept.get(&event.index)).cloned();
-                let value = value.or_else(|| value_in_tree(keyspace, event));
-                let lost = || damaged_row_error(&record::key(event.index), Damage::Lost);
+                let value = value.or_else(|| event_value_from_tree(keyspace, event));
+                let lost = || damaged_row_error(&event_row::key(event.index), Damage::Lost);
                 event.node.value = Some(value.ok_or_else(lost)?);
             }
             if let Some(before) = &event.prev_node
@@ -100,7 +100,7 @@ impl StoredEvents {
 }
 
 /// The value of the event's node in the tree, if no later event changed it.
-fn value_in_tree(keyspace: &Keyspace, event: &Event) -> Option<Bytes> {
+fn event_value_from_tree(keyspace: &Keyspace, event: &Event) -> Option<Bytes> {
     let node = keyspace.find(&Path::clean(&event.node.key)).ok()?;
     match &node.content {
         Content::File(value) if node.modified_index == event.index => Some(value.clone()),

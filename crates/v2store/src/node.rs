@@ -54,15 +54,15 @@ impl Node {
     }
 
     /// The approximate memory use of the node with this name, in bytes, without its children.
-    pub(crate) fn own_bytes(&self, name: &str) -> usize {
+    pub(crate) fn bytes_without_children(&self, name: &str) -> usize {
         let value = if let Content::File(value) = &self.content { value.len() } else { 0 };
         size_of::<(Box<str>, Self)>() + name.len() + value
     }
 
-    /// Like [`Node::own_bytes`], including the whole subtree.
+    /// Like [`Node::bytes_without_children`], including the whole subtree.
     pub(crate) fn subtree_bytes(&self, name: &str) -> usize {
         let below = self.children().into_iter().flatten().map(|(name, child)| child.subtree_bytes(name));
-        self.own_bytes(name) + below.sum::<usize>()
+        self.bytes_without_children(name) + below.sum::<usize>()
     }
 
     /// Whether this is a non-empty directory.

@@ -8,7 +8,7 @@ use crate::node::{Content, Node, is_hidden};
 impl Keyspace {
     /// Reads a file or lists a directory.
     pub(crate) fn get(&self, get: &Get, now: Timestamp) -> Result<Event, V2Error> {
-        Ok(self.get_event(get, self.require_node(&get.path)?, now))
+        Ok(self.build_get_event(get, self.require_node(&get.path)?, now))
     }
 
     /// See [`crate::V2Store::get_with_byte_limit`].
@@ -20,7 +20,7 @@ impl Keyspace {
     ) -> Option<Result<Event, V2Error>> {
         match self.require_node(&get.path) {
             Ok(node) => listing_bytes(get.path.as_str().len(), node, get.recursive, bytes_max)
-                .map(|_| Ok(self.get_event(get, node, now))),
+                .map(|_| Ok(self.build_get_event(get, node, now))),
             Err(refusal) => Some(Err(refusal)),
         }
     }
@@ -32,7 +32,7 @@ impl Keyspace {
         Some(node_bytes(key_bytes, node) + listing_bytes(key_bytes, node, get.recursive, bytes_max)?)
     }
 
-    fn get_event(&self, get: &Get, node: &Node, now: Timestamp) -> Event {
+    fn build_get_event(&self, get: &Get, node: &Node, now: Timestamp) -> Event {
         let mut response = response_node(&get.path, node, now);
         response.nodes = list_children(&response.key, node, get.recursive, now);
         Event { action: Action::Get, node: response, prev_node: None, index: self.index(), refresh: false }
@@ -64,7 +64,7 @@ pub(crate) fn response_node(path: &Path, node: &Node, now: Timestamp) -> V2Node 
 }
 
 /// The two nodes of an event that removed a node at `index`: the node after the event, and the node before it.
-pub(crate) fn removal_nodes(path: Path, node: Node, index: u64, now: Timestamp) -> (V2Node, V2Node) {
+pub(crate) fn removal_event_nodes(path: Path, node: Node, index: u64, now: Timestamp) -> (V2Node, V2Node) {
     let key = String::from(path);
     let response = V2Node {
         key: key.clone(),
@@ -78,7 +78,7 @@ pub(crate) fn removal_nodes(path: Path, node: Node, index: u64, now: Timestamp) 
         Content::File(value) => Some(value),
         Content::Directory(_) => None,
     };
-    let (expiration, ttl) = (node.expiration, node.expiration.map_or(0, |at| seconds_left(at, now)));
+    let (expiration, ttl) = (node.expiration, node.expiration.map_or(0, |at| remaining_ttl_seconds(at, now)));
     let (modified_index, created_index) = (node.modified_index, node.created_index);
     let before =
         V2Node { key, value, dir, expiration, ttl, nodes: Vec::new(), modified_index, created_index };
@@ -108,7 +108,7 @@ fn response_node_for_key(key: String, node: &Node, now: Timestamp) -> V2Node {
         },
         dir: node.is_directory(),
         expiration: node.expiration,
-        ttl: node.expiration.map_or(0, |at| seconds_left(at, now)),
+        ttl: node.expiration.map_or(0, |at| remaining_ttl_seconds(at, now)),
         nodes: Vec::new(),
         modified_index: node.modified_index,
         created_index: node.created_index,
@@ -116,7 +116,7 @@ fn response_node_for_key(key: String, node: &Node, now: Timestamp) -> V2Node {
 }
 
 /// Whole seconds from `now` to `at`, rounded up: 0 if just expired, negative if expired for a second or more.
-fn seconds_left(at: Timestamp, now: Timestamp) -> i64 {
+fn remaining_ttl_seconds(at: Timestamp, now: Timestamp) -> i64 {
     const SECOND_NS: i64 = 1_000_000_000;
     // Saturates like the difference of two times in Go.
     let left_ns = at.0.saturating_sub(now.0);

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use store::{Batch, CHECKSUM_BYTES, Family, append_checksum, strip_checksum};
 use types::v2::{Event, Timestamp};
 
+use crate::event_row::{self, EventBatch};
 use crate::legacy_events;
 use crate::node::{Content, Node};
-use crate::record::{self, Record};
 
 /// The key of the index in `Family::Meta`: eight bytes, big-endian, followed by their checksum.
 pub(crate) const INDEX_KEY: &[u8] = b"v2/index";
@@ -31,7 +31,7 @@ impl<'a, 's> RowWriter<'a, 's> {
     }
 
     pub(crate) fn put(&mut self, path: &str, node: &Node) {
-        let key = key(path);
+        let key = node_row_key(path);
         let row = encode(&key, node);
         self.batch.put(Family::V2, &key, &row);
     }
@@ -46,7 +46,7 @@ impl<'a, 's> RowWriter<'a, 's> {
     /// Removes the rows of a directory and its whole subtree.
     pub(crate) fn remove_subtree(&mut self, path: &str) {
         let after = format!("{path}0");
-        self.batch.delete_range(Family::V2, &key(path), after.as_bytes());
+        self.batch.delete_range(Family::V2, &node_row_key(path), after.as_bytes());
     }
 
     /// Stores a row of events.
@@ -99,7 +99,7 @@ pub(crate) fn decode_key(key: &[u8]) -> Result<&str, Damage> {
 
 /// Decodes a node. A directory has no children yet.
 pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Node, Damage> {
-    let rest = verified_body(key, row)?;
+    let rest = verify_and_strip_checksum(key, row)?;
     let (flags, rest) = rest.split_first().ok_or(Damage::Short)?;
     if flags & !(DIRECTORY | EXPIRES) != 0 {
         return Err(Damage::Flags);
@@ -121,24 +121,24 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Node, Damage> {
 }
 
 /// Decodes a row of events.
-pub(crate) fn decode_events(key: &[u8], row: &[u8]) -> Result<Record, Damage> {
-    record::decode(record::decode_key(key)?, verified_body(key, row)?)
+pub(crate) fn decode_events(key: &[u8], row: &[u8]) -> Result<EventBatch, Damage> {
+    event_row::decode(event_row::decode_key(key)?, verify_and_strip_checksum(key, row)?)
 }
 
 /// Decodes a row of the old format.
 pub(crate) fn decode_legacy_event(key: &[u8], row: &[u8]) -> Result<Event, Damage> {
-    legacy_events::decode(verified_body(key, row)?)
+    legacy_events::decode(verify_and_strip_checksum(key, row)?)
 }
 
 /// Decodes the row of the index.
 pub(crate) fn decode_index(row: &[u8]) -> Result<u64, Damage> {
-    match take_u64(verified_body(INDEX_KEY, row)?)? {
+    match take_u64(verify_and_strip_checksum(INDEX_KEY, row)?)? {
         (index, []) => Ok(index),
         _ => Err(Damage::Short),
     }
 }
 
-fn key(path: &str) -> Vec<u8> {
+fn node_row_key(path: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(path.len() + 1);
     key.extend_from_slice(path.as_bytes());
     key.push(b'/');
@@ -162,7 +162,7 @@ fn encode(key: &[u8], node: &Node) -> Vec<u8> {
     append_checksum(key, row)
 }
 
-fn verified_body<'a>(key: &[u8], row: &'a [u8]) -> Result<&'a [u8], Damage> {
+fn verify_and_strip_checksum<'a>(key: &[u8], row: &'a [u8]) -> Result<&'a [u8], Damage> {
     let damage = if row.len() < CHECKSUM_BYTES { Damage::Short } else { Damage::Checksum };
     strip_checksum(key, row).ok_or(damage)
 }

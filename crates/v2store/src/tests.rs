@@ -97,6 +97,6 @@ impl Fixture {
     }
 }
 
-fn set(path: &str, value: &'static str, expiry: Expiry) -> Write {
+fn set_request(path: &str, value: &'static str, expiry: Expiry) -> Write {
     Write::Set { path: Path::clean(path), value: value.into(), dir: false, expiry, refresh: false }
 }

@@ -5,8 +5,8 @@
 
 use crate::error::AppendError;
 use crate::record::{
-    ENTRY_ID_RECORD_BYTES, EntryId, HardState, Kind, START_BYTES, SegmentStart, entry_bytes, entry_id_bytes,
-    hard_state_bytes, put_record, segment_start_bytes,
+    ENTRY_ID_RECORD_BYTES, EntryId, HardState, Kind, START_BYTES, SegmentStart, encode_entry_header,
+    encode_entry_id, encode_hard_state, encode_segment_start, put_record,
 };
 
 /// Space reserved before the records, for the records that only the WAL can add: the start record of a segment, and the
@@ -20,9 +20,9 @@ const MAX_BYTES: usize = 1 << 30;
 /// Entries and at most one hard state, for one write and one sync.
 pub struct Batch {
     buffer: Vec<u8>,
-    entries: Vec<EntryOffset>,
+    entry_offsets: Vec<EntryOffset>,
     last_hard_state: Option<HardState>,
-    reset: Option<EntryId>,
+    with_reset_record: Option<EntryId>,
     error: Option<BatchError>,
 }
 
@@ -51,9 +51,9 @@ impl Batch {
     pub fn new() -> Self {
         Self {
             buffer: vec![0; PREFIX_BYTES],
-            entries: Vec::new(),
+            entry_offsets: Vec::new(),
             last_hard_state: None,
-            reset: None,
+            with_reset_record: None,
             error: None,
         }
     }
@@ -63,7 +63,7 @@ impl Batch {
     /// If the entry does not follow the previous one, or the batch gets too large, `append` reports the error.
     pub fn entry(&mut self, index: u64, term: u64, kind: u8, context: &[u8], data: &[u8]) {
         let entry = EntryOffset { index, term, at: self.buffer.len() };
-        if let Some(last) = self.entries.last()
+        if let Some(last) = self.entry_offsets.last()
             && (last.index.checked_add(1) != Some(index) || term < last.term)
         {
             self.error.get_or_insert(BatchError::Gap(entry, last.index));
@@ -73,24 +73,24 @@ impl Batch {
             self.error.get_or_insert(BatchError::TooLarge);
             return;
         }
-        self.entries.push(entry);
-        let head = entry_bytes(index, term, kind, context.len() as u32);
+        self.entry_offsets.push(entry);
+        let head = encode_entry_header(index, term, kind, context.len() as u32);
         put_record(&mut self.buffer, Kind::Entry, &[&head, context, data]);
     }
 
     /// Sets the hard state. If it is set more than once, the last one applies.
     pub fn hard_state(&mut self, hard: HardState) {
         self.last_hard_state = Some(hard);
-        put_record(&mut self.buffer, Kind::Hard, &[&hard_state_bytes(&hard)]);
+        put_record(&mut self.buffer, Kind::Hard, &[&encode_hard_state(&hard)]);
     }
 
     /// Clears the batch. The buffer keeps its capacity, up to a limit.
     pub fn clear(&mut self) {
         self.buffer.truncate(PREFIX_BYTES);
         self.buffer.shrink_to(RETAINED_BYTES_MAX);
-        self.entries.clear();
+        self.entry_offsets.clear();
         self.last_hard_state = None;
-        self.reset = None;
+        self.with_reset_record = None;
         self.error = None;
     }
 
@@ -105,17 +105,17 @@ impl Batch {
     }
 
     /// A batch that empties the WAL, which continues after `entry_id`.
-    pub(crate) fn reset(entry_id: EntryId, hard: Option<HardState>) -> Self {
+    pub(crate) fn with_reset_record(entry_id: EntryId, hard: Option<HardState>) -> Self {
         let mut batch = Self::new();
-        put_record(&mut batch.buffer, Kind::Reset, &[&entry_id_bytes(entry_id)]);
-        batch.reset = Some(entry_id);
+        put_record(&mut batch.buffer, Kind::Reset, &[&encode_entry_id(entry_id)]);
+        batch.with_reset_record = Some(entry_id);
         if let Some(hard) = hard {
             batch.hard_state(hard);
         }
         batch
     }
 
-    pub(crate) fn check(&self) -> Result<(), AppendError> {
+    pub(crate) fn check_no_error(&self) -> Result<(), AppendError> {
         match self.error {
             None => Ok(()),
             Some(BatchError::Gap(entry, last)) => Err(AppendError::Gap { index: entry.index, last }),
@@ -123,8 +123,8 @@ impl Batch {
         }
     }
 
-    pub(crate) fn entries(&self) -> &[EntryOffset] {
-        &self.entries
+    pub(crate) fn entry_offsets(&self) -> &[EntryOffset] {
+        &self.entry_offsets
     }
 
     pub(crate) fn last_hard_state(&self) -> Option<HardState> {
@@ -132,7 +132,7 @@ impl Batch {
     }
 
     pub(crate) fn reset_entry_id(&self) -> Option<EntryId> {
-        self.reset
+        self.with_reset_record
     }
 
     /// Writes the records that only the WAL can add, and returns the start of the bytes to write and the bytes.
@@ -143,10 +143,10 @@ impl Batch {
     ) -> (usize, &mut [u8]) {
         let mut front = Vec::with_capacity(PREFIX_BYTES);
         if let Some(start) = start {
-            put_record(&mut front, Kind::SegmentStart, &[&segment_start_bytes(start)]);
+            put_record(&mut front, Kind::SegmentStart, &[&encode_segment_start(start)]);
         }
         if let Some(cut) = cut {
-            put_record(&mut front, Kind::Cut, &[&entry_id_bytes(cut)]);
+            put_record(&mut front, Kind::Cut, &[&encode_entry_id(cut)]);
         }
         let begin = PREFIX_BYTES - front.len();
         if let Some(prefix) = self.buffer.get_mut(begin..PREFIX_BYTES) {

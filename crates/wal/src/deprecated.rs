@@ -45,9 +45,9 @@ pub type Cut = crate::TornTail;
 
 #[doc(hidden)]
 impl WalReader {
-    #[deprecated(note = "use `size_samples`")]
+    #[deprecated(note = "use `sample_entry_byte_offsets`")]
     pub fn milestones(&self, step_bytes: u64) -> Vec<(u64, u64)> {
-        self.size_samples(step_bytes)
+        self.sample_entry_byte_offsets(step_bytes)
     }
 }
 

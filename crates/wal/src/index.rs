@@ -38,7 +38,7 @@ pub(crate) struct Segment {
 }
 
 #[derive(Default)]
-pub(crate) struct Index {
+pub(crate) struct EntryIndex {
     /// The position before the first entry.
     base_entry_id: EntryId,
     positions: VecDeque<Position>,
@@ -47,7 +47,7 @@ pub(crate) struct Index {
     segments: VecDeque<Segment>,
 }
 
-impl Index {
+impl EntryIndex {
     pub(crate) fn base_entry_id(&self) -> EntryId {
         self.base_entry_id
     }
@@ -99,7 +99,7 @@ impl Index {
     }
 
     /// Drops the entries up to and including `index`.
-    pub(crate) fn release(&mut self, index: u64) {
+    pub(crate) fn remove_entries_through(&mut self, index: u64) {
         let index = index.min(self.last_entry_id().index);
         let Some(term) = self.term(index) else { return };
         self.positions.drain(..(index - self.base_entry_id.index) as usize);
@@ -152,33 +152,33 @@ impl Index {
 mod tests {
     use super::*;
 
-    fn index_with_terms(terms: &[u64]) -> Index {
-        let mut index = Index::default();
+    fn index_with_terms(terms: &[u64]) -> EntryIndex {
+        let mut index = EntryIndex::default();
         for (at, term) in terms.iter().enumerate() {
             index.push(*term, Position::new(1, at as u32));
         }
         index
     }
 
-    fn terms(index: &Index) -> Vec<Option<u64>> {
+    fn first_seven_terms(index: &EntryIndex) -> Vec<Option<u64>> {
         (0..=6).map(|at| index.term(at)).collect()
     }
 
     #[test]
     fn terms_survive_release_truncation_and_reset() {
         let mut index = index_with_terms(&[1, 1, 2, 2, 5]);
-        assert_eq!(terms(&index), [Some(0), Some(1), Some(1), Some(2), Some(2), Some(5), None]);
-        index.release(2);
-        assert_eq!(terms(&index), [None, None, Some(1), Some(2), Some(2), Some(5), None]);
-        index.release(3);
+        assert_eq!(first_seven_terms(&index), [Some(0), Some(1), Some(1), Some(2), Some(2), Some(5), None]);
+        index.remove_entries_through(2);
+        assert_eq!(first_seven_terms(&index), [None, None, Some(1), Some(2), Some(2), Some(5), None]);
+        index.remove_entries_through(3);
         index.truncate(4);
-        assert_eq!(terms(&index), [None, None, None, Some(2), Some(2), None, None]);
+        assert_eq!(first_seven_terms(&index), [None, None, None, Some(2), Some(2), None, None]);
         assert_eq!(index.last_entry_id(), EntryId { index: 4, term: 2 });
-        index.release(9);
+        index.remove_entries_through(9);
         assert_eq!((index.first_index(), index.last_entry_id()), (5, EntryId { index: 4, term: 2 }));
         index.push(5, Position::new(1, 9));
-        assert_eq!(terms(&index)[4..], [Some(2), Some(5), None]);
+        assert_eq!(first_seven_terms(&index)[4..], [Some(2), Some(5), None]);
         index.reset(EntryId { index: 6, term: 6 });
-        assert_eq!(terms(&index)[4..], [None, None, Some(6)]);
+        assert_eq!(first_seven_terms(&index)[4..], [None, None, Some(6)]);
     }
 }

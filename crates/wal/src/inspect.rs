@@ -52,7 +52,7 @@ pub fn inspect_with_end_position(
         return Ok(None);
     }
     ids.sort_unstable();
-    let bytes = names.iter().filter(|name| segment_id(name).is_some()).map(|name| disk.bytes(name)).sum();
+    let bytes = names.iter().filter(|name| segment_id(name).is_some()).map(|name| disk.file_size(name)).sum();
     let segments = ids.len();
     let identity = if names.iter().any(|name| name == META) {
         Identity::read(&disk)
@@ -85,7 +85,7 @@ struct ReadOnlyDisk {
 }
 
 impl ReadOnlyDisk {
-    fn bytes(&self, name: &str) -> u64 {
+    fn file_size(&self, name: &str) -> u64 {
         fs::metadata(self.path.join(name)).map_or(0, |metadata| metadata.len())
     }
 }

@@ -21,8 +21,8 @@ mod error;
 mod identity;
 mod record;
 mod recover;
+mod segment_reader;
 mod synced_record_search;
-mod window;
 
 mod index;
 mod preallocate;

@@ -13,7 +13,7 @@ use crate::batch::Batch;
 use crate::disk::{Disk, DiskContext, DiskError};
 use crate::error::{AppendError, OpenError};
 use crate::identity::Identity;
-use crate::index::{Index, Position, Segment};
+use crate::index::{EntryIndex, Position, Segment};
 use crate::preallocate::{SegmentAllocator, SegmentSource, segment_name};
 use crate::reader::WalReader;
 use crate::record::{
@@ -37,7 +37,7 @@ pub struct Config {
 impl Config {
     /// Segments of 16 MiB, prepared by a thread, without an observer.
     pub fn new(identity: Identity) -> Self {
-        Self { segment_bytes: 16 << 20, identity, background: true, observer: Arc::new(NoObserver) }
+        Self { segment_bytes: 16 << 20, identity, background: true, observer: Arc::new(NoopObserver) }
     }
 }
 
@@ -79,9 +79,9 @@ pub trait Observer: Send + Sync {
     fn segment_begun(&self) {}
 }
 
-struct NoObserver;
+struct NoopObserver;
 
-impl Observer for NoObserver {}
+impl Observer for NoopObserver {}
 
 /// When an append has to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub enum Durability {
 
 /// The WAL. It has a single owner on a single thread.
 pub struct Wal {
-    index: Arc<Mutex<Index>>,
+    index: Arc<Mutex<EntryIndex>>,
     current: Segment,
     name: String,
     /// The offset of the next record.
@@ -143,12 +143,12 @@ impl Wal {
     /// Appends `batch` with one write and, if `durability` requires it, one sync. Entries at or before the last index
     /// replace the existing entry and everything after it.
     pub fn append(&mut self, batch: &mut Batch, durability: Durability) -> Result<(), AppendError> {
-        self.fail_stop(|wal| wal.try_append(batch, durability))
+        self.run_unless_failed(|wal| wal.try_append(batch, durability))
     }
 
     /// Makes everything appended so far durable.
     pub fn sync(&mut self) -> Result<(), AppendError> {
-        self.fail_stop(|wal| Ok(wal.sync_current_segment()?))
+        self.run_unless_failed(|wal| Ok(wal.sync_current_segment()?))
     }
 
     /// Durably empties the WAL, because a snapshot up to `index` and `term` has replaced its entries. The next entry is
@@ -159,8 +159,8 @@ impl Wal {
         term: u64,
         hard: Option<HardState>,
     ) -> Result<(), AppendError> {
-        let mut batch = Batch::reset(EntryId { index, term }, hard);
-        self.fail_stop(|wal| {
+        let mut batch = Batch::with_reset_record(EntryId { index, term }, hard);
+        self.run_unless_failed(|wal| {
             wal.try_append(&mut batch, Durability::Synced)?;
             wal.retire_obsolete_segments()
         })
@@ -168,8 +168,8 @@ impl Wal {
 
     /// Drops entries up to and including `index`, and frees segments that are no longer needed.
     pub fn release(&mut self, index: u64) -> Result<(), AppendError> {
-        self.fail_stop(|wal| {
-            wal.index.lock().release(index);
+        self.run_unless_failed(|wal| {
+            wal.index.lock().remove_entries_through(index);
             wal.retire_obsolete_segments()
         })
     }
@@ -196,7 +196,7 @@ impl Wal {
     }
 
     /// Runs `call` unless a disk error occurred earlier, and remembers a new disk error.
-    fn fail_stop(
+    fn run_unless_failed(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<(), AppendError>,
     ) -> Result<(), AppendError> {
@@ -209,7 +209,7 @@ impl Wal {
     }
 
     fn try_append(&mut self, batch: &mut Batch, durability: Durability) -> Result<(), AppendError> {
-        batch.check()?;
+        batch.check_no_error()?;
         let cut = self.find_truncation_point(batch)?;
         let start = self.roll_segment_if_full(batch.bytes())?;
         let (begin, bytes) = batch.prepend_control_records(start.as_ref(), cut);
@@ -225,7 +225,7 @@ impl Wal {
         if is_synced {
             self.sync_current_segment()?;
         }
-        self.index_batch(batch, cut, |at| written_at + (at - begin) as u32);
+        self.add_batch_to_index(batch, cut, |at| written_at + (at - begin) as u32);
         if is_synced {
             self.observer.durable(self.last_index());
         }
@@ -234,7 +234,7 @@ impl Wal {
 
     /// Returns where the WAL must be cut before the entries of `batch` are appended, if necessary.
     fn find_truncation_point(&self, batch: &Batch) -> Result<Option<EntryId>, AppendError> {
-        let Some(entry) = batch.entries().first() else { return Ok(None) };
+        let Some(entry) = batch.entry_offsets().first() else { return Ok(None) };
         let index = self.index.lock();
         let last = index.last_entry_id();
         let before = entry.index.wrapping_sub(1);
@@ -262,7 +262,7 @@ impl Wal {
             hard: self.hard,
             last: self.index.lock().last_entry_id(),
         };
-        let mut segment = self.segments.take()?;
+        let mut segment = self.segments.take_segment()?;
         self.preallocated
             .fetch_sub(self.current.bytes.saturating_sub(u64::from(self.tail)), Ordering::Relaxed);
         self.name = segment_name(segment.id);
@@ -273,7 +273,7 @@ impl Wal {
             segment.bytes = needed;
         }
         self.index.lock().add_segment(segment.clone());
-        self.chain = self.seed.segment(segment.id);
+        self.chain = self.seed.for_segment(segment.id);
         self.current = segment;
         self.tail = 0;
         self.synced = 0;
@@ -295,7 +295,7 @@ impl Wal {
     }
 
     /// Adds the written entries to the index. `offset` maps a position in the batch's buffer to one in the file.
-    fn index_batch(&mut self, batch: &Batch, cut: Option<EntryId>, offset: impl Fn(usize) -> u32) {
+    fn add_batch_to_index(&mut self, batch: &Batch, cut: Option<EntryId>, offset: impl Fn(usize) -> u32) {
         let mut index = self.index.lock();
         if let Some(entry_id) = batch.reset_entry_id() {
             index.reset(entry_id);
@@ -303,7 +303,7 @@ impl Wal {
         if let Some(entry_id) = cut {
             index.truncate(entry_id.index);
         }
-        for entry in batch.entries() {
+        for entry in batch.entry_offsets() {
             index.push(entry.term, Position::new(self.current.id, offset(entry.at)));
         }
         drop(index);
@@ -321,7 +321,7 @@ impl Wal {
             match obsolete {
                 Some(segment) => {
                     fail::fail_point!("before-log-deletion");
-                    self.segments.retire(segment)?;
+                    self.segments.retire_segment(segment)?;
                     fail::fail_point!("after-log-deletion");
                 }
                 None => return Ok(()),

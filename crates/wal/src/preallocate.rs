@@ -42,7 +42,7 @@ pub(crate) fn segment_id(name: &str) -> Option<u32> {
 }
 
 /// Whether a file is an old segment that is kept for reuse.
-pub(crate) fn is_spare(name: &str) -> bool {
+pub(crate) fn is_spare_segment_name(name: &str) -> bool {
     name.ends_with(SPARE_SUFFIX)
 }
 
@@ -138,7 +138,7 @@ impl SegmentAllocator {
         Ok(file)
     }
 
-    fn retire(&mut self, segment: &Segment) -> Result<(), DiskError> {
+    fn recycle_or_remove_segment(&mut self, segment: &Segment) -> Result<(), DiskError> {
         let name = segment_name(segment.id);
         // A reader that still has the file open must find its entries there.
         let unread = Arc::strong_count(&segment.file) == 1;
@@ -182,19 +182,19 @@ impl SegmentSource {
     }
 
     /// Returns the next segment, and waits if it is not ready.
-    pub(crate) fn take(&mut self) -> Result<Segment, DiskError> {
+    pub(crate) fn take_segment(&mut self) -> Result<Segment, DiskError> {
         match self {
             Self::Inline(allocator) => allocator.allocate(),
-            Self::Thread(preallocator) => preallocator.take(),
+            Self::Thread(preallocator) => preallocator.take_segment(),
         }
     }
 
     /// Returns a segment that is no longer needed. Segments must be returned from old to new.
-    pub(crate) fn retire(&mut self, segment: Segment) -> Result<(), DiskError> {
+    pub(crate) fn retire_segment(&mut self, segment: Segment) -> Result<(), DiskError> {
         match self {
-            Self::Inline(allocator) => allocator.retire(&segment),
+            Self::Inline(allocator) => allocator.recycle_or_remove_segment(&segment),
             Self::Thread(preallocator) => {
-                preallocator.retire(segment);
+                preallocator.retire_segment(segment);
                 Ok(())
             }
         }
@@ -247,7 +247,7 @@ impl Preallocator {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    fn take(&self) -> Result<Segment, DiskError> {
+    fn take_segment(&self) -> Result<Segment, DiskError> {
         let mut segments = self.shared.segments.lock();
         loop {
             if let Some(segment) = segments.ready.pop_front() {
@@ -268,7 +268,7 @@ impl Preallocator {
         }
     }
 
-    fn retire(&self, segment: Segment) {
+    fn retire_segment(&self, segment: Segment) {
         self.shared.segments.lock().retired.push_back(segment);
         self.shared.changed.notify_all();
     }
@@ -307,7 +307,7 @@ fn run_preallocator(mut allocator: SegmentAllocator, shared: &PreallocatorState)
             (retired, segments.wanted, releases)
         };
         let done = match &retired {
-            Some(segment) => allocator.retire(segment).map(|()| None),
+            Some(segment) => allocator.recycle_or_remove_segment(segment).map(|()| None),
             None if releases => allocator.remove_spare_segments(shared).map(|()| None),
             None if was_wanted => allocator.allocate().map(Some),
             None => allocator.preallocate().map(Some),
@@ -358,13 +358,13 @@ mod tests {
 
     /// A disk that can be switched to "full".
     #[derive(Clone, Default)]
-    struct FillableDisk {
+    struct DiskFullInjector {
         disk: SimDisk,
         full: Arc<AtomicBool>,
         refused: Arc<AtomicBool>,
     }
 
-    impl Disk for FillableDisk {
+    impl Disk for DiskFullInjector {
         fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
             if self.full.load(Ordering::SeqCst) {
                 self.refused.store(true, Ordering::SeqCst);
@@ -394,7 +394,7 @@ mod tests {
         }
     }
 
-    fn start_preallocator(fillable: &FillableDisk) -> Preallocator {
+    fn start_preallocator(fillable: &DiskFullInjector) -> Preallocator {
         let allocator = SegmentAllocator::new(Arc::new(fillable.clone()), 1 << 12, 1, &[])
             .expect("there is nothing to clean");
         Preallocator::start(allocator).expect("a thread starts")
@@ -402,21 +402,21 @@ mod tests {
 
     #[test]
     fn preallocation_resumes_when_disk_has_space() {
-        let fillable = FillableDisk::default();
+        let fillable = DiskFullInjector::default();
         fillable.full.store(true, Ordering::SeqCst);
         let preallocator = start_preallocator(&fillable);
         while !fillable.refused.load(Ordering::SeqCst) {
             std::thread::yield_now();
         }
         fillable.full.store(false, Ordering::SeqCst);
-        assert!(preallocator.take().is_ok());
+        assert!(preallocator.take_segment().is_ok());
     }
 
     #[test]
-    fn take_fails_when_disk_is_full() {
-        let fillable = FillableDisk::default();
+    fn taking_a_segment_fails_when_disk_is_full() {
+        let fillable = DiskFullInjector::default();
         fillable.full.store(true, Ordering::SeqCst);
-        let error = start_preallocator(&fillable).take().err().expect("there is no room");
+        let error = start_preallocator(&fillable).take_segment().err().expect("there is no room");
         assert_eq!(error.source.kind(), ErrorKind::StorageFull);
     }
 }

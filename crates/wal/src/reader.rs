@@ -12,9 +12,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::disk::{DiskContext, DiskError};
-use crate::index::{Index, Position, Segment};
+use crate::index::{EntryIndex, Position, Segment};
 use crate::preallocate::{PreallocatorState, segment_name};
-use crate::record::{CrcSeed, HEAD_BYTES, Payload, Record, claimed_size, parse};
+use crate::record::{CrcSeed, HEAD_BYTES, Payload, Record, parse, unverified_record_size};
 
 /// The minimum and maximum read-ahead of one call.
 const READ_AHEAD_BYTES: std::ops::RangeInclusive<u64> = 4096..=1 << 20;
@@ -71,14 +71,14 @@ pub enum ReadError {
 /// Reads the WAL. Cheap to clone.
 #[derive(Clone)]
 pub struct WalReader {
-    index: Arc<Mutex<Index>>,
+    index: Arc<Mutex<EntryIndex>>,
     seed: CrcSeed,
     preallocated: Arc<AtomicU64>,
     preallocator: Weak<PreallocatorState>,
 }
 
 impl WalReader {
-    pub(crate) fn new(index: Arc<Mutex<Index>>, seed: CrcSeed) -> Self {
+    pub(crate) fn new(index: Arc<Mutex<EntryIndex>>, seed: CrcSeed) -> Self {
         Self { index, seed, preallocated: Arc::default(), preallocator: Weak::new() }
     }
 
@@ -121,7 +121,7 @@ impl WalReader {
 
     /// Pairs of an index and the bytes of WAL before that entry, in order: the first entry, the last one, and one for
     /// about every `step_bytes` in between. Empty if the WAL is empty.
-    pub fn size_samples(&self, step_bytes: u64) -> Vec<(u64, u64)> {
+    pub fn sample_entry_byte_offsets(&self, step_bytes: u64) -> Vec<(u64, u64)> {
         let index = self.index.lock();
         let (first, last) = (index.first_index(), index.last_entry_id().index);
         let (mut samples, mut bytes) = (Vec::new(), 0);
@@ -159,7 +159,7 @@ impl WalReader {
             let segment =
                 segments.iter().find(|segment| segment.id == position.segment()).ok_or_else(damaged)?;
             let ahead = read_ahead(positions.get(at..).unwrap_or_default(), max_bytes.saturating_sub(used));
-            let bytes = window.record(segment, *position, ahead)?.ok_or_else(damaged)?;
+            let bytes = window.read_record(segment, *position, ahead)?.ok_or_else(damaged)?;
             used += bytes.len() as u64;
             if used > max_bytes && at > 0 {
                 break;
@@ -224,7 +224,7 @@ struct ReadBuffer {
 
 impl ReadBuffer {
     /// The bytes of the record at `position`, or `None` if there cannot be a record.
-    fn record(
+    fn read_record(
         &mut self,
         segment: &Segment,
         position: Position,
@@ -233,7 +233,8 @@ impl ReadBuffer {
         if self.slice(position, HEAD_BYTES).is_none() {
             self.load(segment, position, ahead)?;
         }
-        let Some(total) = self.slice(position, HEAD_BYTES).and_then(|head| claimed_size(&head)) else {
+        let Some(total) = self.slice(position, HEAD_BYTES).and_then(|head| unverified_record_size(&head))
+        else {
             return Ok(None);
         };
         if self.slice(position, total).is_none()

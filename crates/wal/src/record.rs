@@ -106,7 +106,7 @@ impl CrcSeed {
     }
 
     /// The initial value of a segment's chain.
-    pub(crate) fn segment(self, id: u32) -> u32 {
+    pub(crate) fn for_segment(self, id: u32) -> u32 {
         crc32c::crc32c_append(self.0, &id.to_le_bytes())
     }
 }
@@ -117,7 +117,7 @@ pub(crate) fn padded_size(payload_bytes: usize) -> usize {
 }
 
 /// The size that the head at the start of `bytes` claims, without any verification.
-pub(crate) fn claimed_size(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn unverified_record_size(bytes: &[u8]) -> Option<usize> {
     Some(padded_size(u32_at(bytes, 16)? as usize))
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn parse_unverified(bytes: &[u8], left: usize, id: u32) -> Option<Unv
 pub(crate) fn parse(bytes: &[u8], seed: CrcSeed, id: u32) -> Option<Record<'_>> {
     let UnverifiedRecord { chain, synced, length, covered } = parse_unverified(bytes, bytes.len(), id)?;
     let total = covered.end;
-    if crc32c::crc32c_append(seed.segment(id), bytes.get(covered)?) != chain {
+    if crc32c::crc32c_append(seed.for_segment(id), bytes.get(covered)?) != chain {
         return None;
     }
     Some(Record {
@@ -175,13 +175,13 @@ impl<'a> Record<'a> {
             kind if kind == Kind::SegmentStart as u8 => Payload::SegmentStart(SegmentStart {
                 previous_end: bytes.try_get_u32_le().ok()?,
                 previous_chain: bytes.try_get_u32_le().ok()?,
-                hard: take_hard_state(&mut bytes)?,
-                last: take_entry_id(&mut bytes)?,
+                hard: decode_hard_state(&mut bytes)?,
+                last: decode_entry_id(&mut bytes)?,
             }),
-            kind if kind == Kind::Entry as u8 => return take_entry(bytes).map(Payload::Entry),
-            kind if kind == Kind::Hard as u8 => Payload::Hard(take_hard_state(&mut bytes)?),
-            kind if kind == Kind::Cut as u8 => Payload::Cut(take_entry_id(&mut bytes)?),
-            kind if kind == Kind::Reset as u8 => Payload::Reset(take_entry_id(&mut bytes)?),
+            kind if kind == Kind::Entry as u8 => return decode_raw_entry(bytes).map(Payload::Entry),
+            kind if kind == Kind::Hard as u8 => Payload::Hard(decode_hard_state(&mut bytes)?),
+            kind if kind == Kind::Cut as u8 => Payload::Cut(decode_entry_id(&mut bytes)?),
+            kind if kind == Kind::Reset as u8 => Payload::Reset(decode_entry_id(&mut bytes)?),
             _ => return None,
         };
         bytes.is_empty().then_some(payload)
@@ -198,9 +198,9 @@ pub(crate) fn fill_record_headers(
     synced: u32,
     mut previous: u32,
 ) -> u32 {
-    let segment_seed = seed.segment(segment);
+    let segment_seed = seed.for_segment(segment);
     let mut rest = buffer;
-    while let Some(total) = claimed_size(rest) {
+    while let Some(total) = unverified_record_size(rest) {
         let Some((record, behind)) = rest.split_at_mut_checked(total) else { break };
         if let Some(head) = record.first_chunk_mut::<16>() {
             head[4..8].copy_from_slice(&previous.to_le_bytes());
@@ -231,16 +231,16 @@ pub(crate) fn put_record(buffer: &mut Vec<u8>, kind: Kind, parts: &[&[u8]]) {
     buffer.extend_from_slice(&[0; ALIGN][..padding]);
 }
 
-pub(crate) fn segment_start_bytes(start: &SegmentStart) -> [u8; 48] {
+pub(crate) fn encode_segment_start(start: &SegmentStart) -> [u8; 48] {
     let mut bytes = [0; 48];
     bytes[..4].copy_from_slice(&start.previous_end.to_le_bytes());
     bytes[4..8].copy_from_slice(&start.previous_chain.to_le_bytes());
-    bytes[8..32].copy_from_slice(&hard_state_bytes(&start.hard));
-    bytes[32..].copy_from_slice(&entry_id_bytes(start.last));
+    bytes[8..32].copy_from_slice(&encode_hard_state(&start.hard));
+    bytes[32..].copy_from_slice(&encode_entry_id(start.last));
     bytes
 }
 
-pub(crate) fn hard_state_bytes(hard: &HardState) -> [u8; 24] {
+pub(crate) fn encode_hard_state(hard: &HardState) -> [u8; 24] {
     let mut bytes = [0; 24];
     bytes[..8].copy_from_slice(&hard.term.to_le_bytes());
     bytes[8..16].copy_from_slice(&hard.vote.to_le_bytes());
@@ -248,14 +248,14 @@ pub(crate) fn hard_state_bytes(hard: &HardState) -> [u8; 24] {
     bytes
 }
 
-pub(crate) fn entry_id_bytes(entry_id: EntryId) -> [u8; 16] {
+pub(crate) fn encode_entry_id(entry_id: EntryId) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&entry_id.index.to_le_bytes());
     bytes[8..].copy_from_slice(&entry_id.term.to_le_bytes());
     bytes
 }
 
-pub(crate) fn entry_bytes(index: u64, term: u64, kind: u8, context_bytes: u32) -> [u8; ENTRY_BYTES] {
+pub(crate) fn encode_entry_header(index: u64, term: u64, kind: u8, context_bytes: u32) -> [u8; ENTRY_BYTES] {
     let mut bytes = [0; ENTRY_BYTES];
     bytes[..8].copy_from_slice(&index.to_le_bytes());
     bytes[8..16].copy_from_slice(&term.to_le_bytes());
@@ -268,7 +268,7 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     bytes.get(at..)?.first_chunk::<4>().map(|word| u32::from_le_bytes(*word))
 }
 
-fn take_hard_state(bytes: &mut &[u8]) -> Option<HardState> {
+fn decode_hard_state(bytes: &mut &[u8]) -> Option<HardState> {
     Some(HardState {
         term: bytes.try_get_u64_le().ok()?,
         vote: bytes.try_get_u64_le().ok()?,
@@ -276,11 +276,11 @@ fn take_hard_state(bytes: &mut &[u8]) -> Option<HardState> {
     })
 }
 
-fn take_entry_id(bytes: &mut &[u8]) -> Option<EntryId> {
+fn decode_entry_id(bytes: &mut &[u8]) -> Option<EntryId> {
     Some(EntryId { index: bytes.try_get_u64_le().ok()?, term: bytes.try_get_u64_le().ok()? })
 }
 
-fn take_entry(mut bytes: &[u8]) -> Option<RawEntry<'_>> {
+fn decode_raw_entry(mut bytes: &[u8]) -> Option<RawEntry<'_>> {
     let index = bytes.try_get_u64_le().ok()?;
     let term = bytes.try_get_u64_le().ok()?;
     let context_bytes = bytes.try_get_u32_le().ok()? as usize;
@@ -299,7 +299,7 @@ mod tests {
         for (kind, payload) in parts {
             put_record(&mut buffer, *kind, &[payload]);
         }
-        fill_record_headers(&mut buffer, seed, 7, 0, seed.segment(7));
+        fill_record_headers(&mut buffer, seed, 7, 0, seed.for_segment(7));
         (buffer, seed)
     }
 
@@ -309,8 +309,8 @@ mod tests {
         let start =
             SegmentStart { previous_end: 9, previous_chain: 8, hard, last: EntryId { index: 4, term: 5 } };
         let (bytes, seed) = encode_records(&[
-            (Kind::SegmentStart, &segment_start_bytes(&start)),
-            (Kind::Hard, &hard_state_bytes(&hard)),
+            (Kind::SegmentStart, &encode_segment_start(&start)),
+            (Kind::Hard, &encode_hard_state(&hard)),
         ]);
         let first = parse(&bytes, seed, 7).expect("just written");
         assert_eq!(first.decode(), Some(Payload::SegmentStart(start)));
@@ -322,7 +322,8 @@ mod tests {
 
     #[test]
     fn parse_rejects_any_changed_byte() {
-        let (bytes, seed) = encode_records(&[(Kind::Entry, &entry_bytes(1, 1, 0, 0)), (Kind::Entry, b"odd")]);
+        let (bytes, seed) =
+            encode_records(&[(Kind::Entry, &encode_entry_header(1, 1, 0, 0)), (Kind::Entry, b"odd")]);
         let total = parse(&bytes, seed, 7).expect("just written").total;
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
@@ -335,12 +336,12 @@ mod tests {
     // CVE-2020-15106: a length is checked against the available bytes before it is used.
     #[test]
     fn cve_2020_15106_forged_length_is_rejected() {
-        let (bytes, seed) = encode_records(&[(Kind::Entry, &entry_bytes(1, 1, 0, 0))]);
+        let (bytes, seed) = encode_records(&[(Kind::Entry, &encode_entry_header(1, 1, 0, 0))]);
         for length in [u32::MAX, 1 << 31, 1 << 24, bytes.len() as u32] {
             let mut forged = bytes.clone();
             forged[16..20].copy_from_slice(&length.to_le_bytes());
             // With a correct checksum, as far as there are bytes.
-            let sum = crc32c::crc32c_append(seed.segment(7), &forged[4..]);
+            let sum = crc32c::crc32c_append(seed.for_segment(7), &forged[4..]);
             forged[..4].copy_from_slice(&sum.to_le_bytes());
             assert!(parse(&forged, seed, 7).is_none(), "a length of {length}");
         }
@@ -361,7 +362,7 @@ mod tests {
 
     #[test]
     fn record_layout_is_stable() {
-        let (bytes, _) = encode_records(&[(Kind::Cut, &entry_id_bytes(EntryId { index: 0x0102, term: 3 }))]);
+        let (bytes, _) = encode_records(&[(Kind::Cut, &encode_entry_id(EntryId { index: 0x0102, term: 3 }))]);
         assert_eq!(bytes.len(), ENTRY_ID_RECORD_BYTES);
         assert_eq!(
             &bytes[8..],

@@ -12,15 +12,15 @@
 use crate::disk::{Disk, DiskContext, File};
 use crate::error::OpenError;
 use crate::identity::{Identity, META, META_NEW};
-use crate::index::{Index, Position, Segment};
+use crate::index::{EntryIndex, Position, Segment};
 use crate::log::{Config, WalEnd};
-use crate::preallocate::{SEGMENT_NEW, is_spare, segment_id, segment_name};
+use crate::preallocate::{SEGMENT_NEW, is_spare_segment_name, segment_id, segment_name};
 use crate::record::{
     ALIGN, CrcSeed, EntryId, HEAD_BYTES, HardState, Kind, Payload, Record, START_BYTES, SegmentStart,
-    claimed_size, fill_record_headers, has_segment_id, parse, put_record, segment_start_bytes,
+    encode_segment_start, fill_record_headers, has_segment_id, parse, put_record, unverified_record_size,
 };
+use crate::segment_reader::BufferedSegmentReader;
 use crate::synced_record_search::{has_synced_record, looks_like_synced_record};
-use crate::window::SegmentWindow;
 
 /// The first segment of a WAL is small, so that a new member starts quickly. The thread creates the large ones.
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
@@ -61,7 +61,7 @@ pub struct TornTail {
 pub(crate) struct RecoveredWal {
     pub(crate) recovered: RecoveredState,
     pub(crate) seed: CrcSeed,
-    pub(crate) index: Index,
+    pub(crate) index: EntryIndex,
     pub(crate) segment: Segment,
     pub(crate) tail: u32,
     pub(crate) chain: u32,
@@ -74,7 +74,7 @@ pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<RecoveredWal, 
     let mut names = disk.list().context("list", "the files")?;
     let created = !names.iter().any(|name| name == META);
     if created {
-        create(disk, config, &names)?;
+        create_empty_wal(disk, config, &names)?;
         names = disk.list().context("list", "the files")?;
     }
     let identity = Identity::read(disk)?;
@@ -82,18 +82,23 @@ pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<RecoveredWal, 
     ids.sort_unstable();
     let mut scan = SegmentScan::new(disk, CrcSeed::new(&identity));
     let used_count = scan.count_used_segments(&ids)?;
-    let (current, unused) = scan.read_all(&ids, used_count)?;
+    let (current, unused) = scan.replay_all_segments(&ids, used_count)?;
     for name in unused.into_iter().map(segment_name).chain([SEGMENT_NEW, META_NEW].map(str::to_owned)) {
         if names.contains(&name) {
             disk.remove(&name).context("remove", &name)?;
         }
     }
     disk.sync_dir().context("sync", "the directory")?;
-    Ok(scan.finish(current, identity, created, names.into_iter().filter(|name| is_spare(name)).collect()))
+    Ok(scan.finish(
+        current,
+        identity,
+        created,
+        names.into_iter().filter(|name| is_spare_segment_name(name)).collect(),
+    ))
 }
 
 /// Creates the first segment, and then the identity, whose existence implies that the segment exists.
-fn create(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<(), OpenError> {
+fn create_empty_wal(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<(), OpenError> {
     // An interrupted creation leaves `meta.new` behind: its directory entry is durable before that of the segment.
     // Segments without it belong to a WAL whose identity was lost.
     if names.iter().any(|name| segment_id(name).is_some()) && !names.iter().any(|name| name == META_NEW) {
@@ -112,8 +117,8 @@ fn create(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<(), Open
         hard: HardState::default(),
         last: EntryId::default(),
     };
-    put_record(&mut start, Kind::SegmentStart, &[&segment_start_bytes(&nothing)]);
-    fill_record_headers(&mut start, seed, 1, 0, seed.segment(1));
+    put_record(&mut start, Kind::SegmentStart, &[&encode_segment_start(&nothing)]);
+    fill_record_headers(&mut start, seed, 1, 0, seed.for_segment(1));
     segment.pwrite(0, &start).context("write", SEGMENT_NEW)?;
     segment.fdatasync().context("sync", SEGMENT_NEW)?;
     disk.sync_dir().context("sync", "the directory")?;
@@ -129,7 +134,7 @@ fn create(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<(), Open
 pub(crate) struct SegmentScan<'a> {
     disk: &'a dyn Disk,
     seed: CrcSeed,
-    index: Index,
+    index: EntryIndex,
     hard: HardState,
     is_first_segment: bool,
     cut: Option<TornTail>,
@@ -143,7 +148,7 @@ struct TailSegment {
 }
 
 /// The valid part of a segment.
-struct ValidExtent {
+struct ValidSegmentPrefix {
     tail: usize,
     chain: u32,
     /// The synced length that the last valid record reports.
@@ -155,7 +160,7 @@ impl<'a> SegmentScan<'a> {
         Self {
             disk,
             seed,
-            index: Index::default(),
+            index: EntryIndex::default(),
             hard: HardState::default(),
             is_first_segment: true,
             cut: None,
@@ -167,8 +172,9 @@ impl<'a> SegmentScan<'a> {
         mut self,
         identity: Identity,
         ids: &[u32],
-    ) -> (Index, Result<(RecoveredState, WalEnd), OpenError>) {
-        let read = self.count_used_segments(ids).and_then(|used_count| self.read_all(ids, used_count));
+    ) -> (EntryIndex, Result<(RecoveredState, WalEnd), OpenError>) {
+        let read =
+            self.count_used_segments(ids).and_then(|used_count| self.replay_all_segments(ids, used_count));
         match read {
             Ok((current, _)) => {
                 let found = self.finish(current, identity, false, Vec::new());
@@ -182,8 +188,8 @@ impl<'a> SegmentScan<'a> {
     fn count_used_segments(&self, ids: &[u32]) -> Result<usize, OpenError> {
         let mut used_count = ids.len();
         while let Some(id) = used_count.checked_sub(1).and_then(|at| ids.get(at)) {
-            let segment = self.open(*id)?;
-            let mut window = SegmentWindow::new(&segment);
+            let segment = self.open_segment(*id)?;
+            let mut window = BufferedSegmentReader::new(&segment);
             let first = window.read_at(0, START_BYTES).context("read", &segment_name(*id))?;
             if parse(first, self.seed, *id).is_some() {
                 break;
@@ -202,21 +208,25 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Reads the segments in use, repairs the last one, and returns it with the ids of the unused segments.
-    fn read_all(&mut self, ids: &[u32], used_count: usize) -> Result<(TailSegment, Vec<u32>), OpenError> {
+    fn replay_all_segments(
+        &mut self,
+        ids: &[u32],
+        used_count: usize,
+    ) -> Result<(TailSegment, Vec<u32>), OpenError> {
         let (used, unused) = ids.split_at(used_count.min(ids.len()));
-        let mut last: Option<(Segment, ValidExtent)> = None;
+        let mut last: Option<(Segment, ValidSegmentPrefix)> = None;
         for id in used {
-            let segment = self.open(*id)?;
-            let mut window = SegmentWindow::new(&segment);
+            let segment = self.open_segment(*id)?;
+            let mut window = BufferedSegmentReader::new(&segment);
             if let Some((previous, extent)) = &last {
                 self.check_continuity(previous.id, extent, *id, &mut window)?;
             }
-            let extent = self.read(*id, &mut window)?;
+            let extent = self.replay_segment(*id, &mut window)?;
             self.index.add_segment(segment.clone());
             last = Some((segment, extent));
         }
         match last {
-            Some((segment, extent)) => Ok((self.repair(segment, &extent)?, unused.to_vec())),
+            Some((segment, extent)) => Ok((self.repair_tail_segment(segment, &extent)?, unused.to_vec())),
             None => Err(damaged_error(1, 0, "no segment has a valid start record")),
         }
     }
@@ -225,9 +235,9 @@ impl<'a> SegmentScan<'a> {
     fn check_continuity(
         &self,
         previous: u32,
-        extent: &ValidExtent,
+        extent: &ValidSegmentPrefix,
         id: u32,
-        window: &mut SegmentWindow<'_>,
+        window: &mut BufferedSegmentReader<'_>,
     ) -> Result<(), OpenError> {
         if previous.checked_add(1) != Some(id) {
             return Err(damaged_error(previous.saturating_add(1), 0, "the segment is missing"));
@@ -248,17 +258,22 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Applies all records of the chain.
-    fn read(&mut self, id: u32, window: &mut SegmentWindow<'_>) -> Result<ValidExtent, OpenError> {
+    fn replay_segment(
+        &mut self,
+        id: u32,
+        window: &mut BufferedSegmentReader<'_>,
+    ) -> Result<ValidSegmentPrefix, OpenError> {
         let name = segment_name(id);
-        let mut extent = ValidExtent { tail: 0, chain: self.seed.segment(id), synced: 0 };
-        while let Some(total) = claimed_size(window.read_at(extent.tail, HEAD_BYTES).context("read", &name)?)
+        let mut extent = ValidSegmentPrefix { tail: 0, chain: self.seed.for_segment(id), synced: 0 };
+        while let Some(total) =
+            unverified_record_size(window.read_at(extent.tail, HEAD_BYTES).context("read", &name)?)
         {
             let bytes = window.read_at(extent.tail, total).context("read", &name)?;
             let Some(record) = parse(bytes, self.seed, id) else { break };
             if record.previous != extent.chain || record.synced as usize > extent.tail {
                 break;
             }
-            self.apply(id, extent.tail, &record)?;
+            self.apply_record(id, extent.tail, &record)?;
             extent.tail += record.total;
             extent.chain = record.chain;
             extent.synced = record.synced;
@@ -266,7 +281,7 @@ impl<'a> SegmentScan<'a> {
         Ok(extent)
     }
 
-    fn apply(&mut self, id: u32, offset: usize, record: &Record<'_>) -> Result<(), OpenError> {
+    fn apply_record(&mut self, id: u32, offset: usize, record: &Record<'_>) -> Result<(), OpenError> {
         let refuse = |why| Err(damaged_error(id, offset as u64, why));
         let last = self.index.last_entry_id();
         match record.decode() {
@@ -312,9 +327,13 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Decides whether the end of the last segment is damaged or torn, and prepares the segment for appending.
-    fn repair(&mut self, segment: Segment, extent: &ValidExtent) -> Result<TailSegment, OpenError> {
+    fn repair_tail_segment(
+        &mut self,
+        segment: Segment,
+        extent: &ValidSegmentPrefix,
+    ) -> Result<TailSegment, OpenError> {
         let name = segment_name(segment.id);
-        let mut window = SegmentWindow::new(&segment);
+        let mut window = BufferedSegmentReader::new(&segment);
         self.reject_damage_in_synced_data(segment.id, &mut window, extent.tail)?;
         if has_segment_id(window.read_at(extent.tail, HEAD_BYTES).context("read", &name)?, segment.id) {
             self.cut = Some(TornTail { file: name.clone(), offset: extent.tail as u64 });
@@ -334,7 +353,7 @@ impl<'a> SegmentScan<'a> {
     fn reject_damage_in_synced_data(
         &self,
         id: u32,
-        window: &mut SegmentWindow<'_>,
+        window: &mut BufferedSegmentReader<'_>,
         tail: usize,
     ) -> Result<(), OpenError> {
         let name = segment_name(id);
@@ -354,7 +373,7 @@ impl<'a> SegmentScan<'a> {
         Ok(())
     }
 
-    fn open(&self, id: u32) -> Result<Segment, OpenError> {
+    fn open_segment(&self, id: u32) -> Result<Segment, OpenError> {
         let name = segment_name(id);
         let file = self.disk.open(&name).context("open", &name)?;
         let length = file.len().context("read", &name)?;
@@ -386,7 +405,7 @@ impl<'a> SegmentScan<'a> {
 }
 
 /// Zeroes everything from `tail` on, page by page, skipping pages that are already zero.
-fn zero_tail(file: &dyn File, tail: usize, window: &mut SegmentWindow<'_>) -> std::io::Result<()> {
+fn zero_tail(file: &dyn File, tail: usize, window: &mut BufferedSegmentReader<'_>) -> std::io::Result<()> {
     let (mut at, end) = (tail, window.len());
     while at < end {
         let page = (at + 1).next_multiple_of(PAGE_BYTES).min(end) - at;

@@ -41,11 +41,11 @@ enum InjectedFault {
 /// The simulated disk. Clones share its state.
 #[derive(Clone)]
 pub struct SimDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 #[derive(Default)]
-struct State {
+struct DiskState {
     sector_bytes: usize,
     files: BTreeMap<u64, FileContent>,
     names: BTreeMap<String, u64>,
@@ -98,7 +98,12 @@ impl Default for SimDisk {
 impl SimDisk {
     /// An empty disk with sectors of `sector_bytes`.
     pub fn new(sector_bytes: usize) -> Self {
-        Self { state: Arc::new(Mutex::new(State { sector_bytes: sector_bytes.max(1), ..State::default() })) }
+        Self {
+            state: Arc::new(Mutex::new(DiskState {
+                sector_bytes: sector_bytes.max(1),
+                ..DiskState::default()
+            })),
+        }
     }
 
     /// The number of changes that a power loss could lose now.
@@ -138,7 +143,7 @@ impl SimDisk {
     #[must_use]
     pub fn power_loss(&self, loss: PowerLossPolicy) -> Self {
         let state = self.state.lock();
-        let mut picker = SurvivorPicker::new(loss);
+        let mut picker = ChangeSurvivalPolicy::new(loss);
         let mut names = state.durable_names.clone();
         let mut files = state.files.clone();
         for change in state.pending.iter().filter(|_| picker.next_change_survives()) {
@@ -163,7 +168,7 @@ impl SimDisk {
     /// Flips bits of the byte at `offset` of `name`, both on disk and in memory.
     pub fn damage(&self, name: &str, offset: usize, mask: u8) {
         let mut state = self.state.lock();
-        if let Some(content) = state.content(name) {
+        if let Some(content) = state.file_content_mut(name) {
             for bytes in [&mut content.cached, &mut content.durable] {
                 if let Some(byte) = bytes.get_mut(offset) {
                     *byte ^= mask;
@@ -174,24 +179,24 @@ impl SimDisk {
 
     /// The current content of a file.
     pub fn read(&self, name: &str) -> Vec<u8> {
-        self.state.lock().content(name).map(|content| content.cached.clone()).unwrap_or_default()
+        self.state.lock().file_content_mut(name).map(|content| content.cached.clone()).unwrap_or_default()
     }
 
     fn from_parts(
-        state: &State,
+        state: &DiskState,
         names: BTreeMap<String, u64>,
         durable_names: BTreeMap<String, u64>,
         files: BTreeMap<u64, FileContent>,
         pending: Vec<UnsyncedChange>,
     ) -> Self {
-        let state = State {
+        let state = DiskState {
             sector_bytes: state.sector_bytes,
             files,
             names,
             durable_names,
             pending,
             next_file: state.next_file,
-            ..State::default()
+            ..DiskState::default()
         };
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -204,7 +209,7 @@ impl SimDisk {
 impl Disk for SimDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let mut state = self.state.lock();
-        let dies = state.count_change()?;
+        let dies = state.count_change_and_check_power()?;
         let file = state.next_file;
         state.next_file += 1;
         state.files.insert(file, FileContent::default());
@@ -215,13 +220,13 @@ impl Disk for SimDisk {
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let state = self.state.lock();
-        state.check_power()?;
+        state.fail_if_powered_off()?;
         state.names.get(name).map(|file| self.file_handle(*file)).ok_or_else(|| not_found_error(name))
     }
 
     fn rename(&self, source: &str, target: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        let dies = state.count_change()?;
+        let dies = state.count_change_and_check_power()?;
         let file = state.names.remove(source).ok_or_else(|| not_found_error(source))?;
         state.names.insert(target.to_owned(), file);
         state.pending.push(UnsyncedChange::Rename {
@@ -234,7 +239,7 @@ impl Disk for SimDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        let dies = state.count_change()?;
+        let dies = state.count_change_and_check_power()?;
         let file = state.names.remove(name).ok_or_else(|| not_found_error(name))?;
         state.pending.push(UnsyncedChange::Remove { name: name.to_owned(), file });
         if dies { Err(power_off_error()) } else { Ok(()) }
@@ -242,22 +247,22 @@ impl Disk for SimDisk {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let state = self.state.lock();
-        state.check_power()?;
+        state.fail_if_powered_off()?;
         Ok(state.names.keys().cloned().collect())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        if state.count_change()? {
+        if state.count_change_and_check_power()? {
             return Err(power_off_error());
         }
-        state.persist(|change| !matches!(change, UnsyncedChange::Sector { .. }));
+        state.persist_matching_changes(|change| !matches!(change, UnsyncedChange::Sector { .. }));
         Ok(())
     }
 }
 
-impl State {
-    fn check_power(&self) -> io::Result<()> {
+impl DiskState {
+    fn fail_if_powered_off(&self) -> io::Result<()> {
         match self.fault {
             Some(InjectedFault::Power(at)) if self.changes > at => Err(power_off_error()),
             _ => Ok(()),
@@ -265,20 +270,20 @@ impl State {
     }
 
     /// Counts a modifying call, and returns whether the power fails during it.
-    fn count_change(&mut self) -> io::Result<bool> {
-        self.check_power()?;
+    fn count_change_and_check_power(&mut self) -> io::Result<bool> {
+        self.fail_if_powered_off()?;
         let dies = self.fault == Some(InjectedFault::Power(self.changes));
         self.changes += 1;
         Ok(dies)
     }
 
-    fn content(&mut self, name: &str) -> Option<&mut FileContent> {
+    fn file_content_mut(&mut self, name: &str) -> Option<&mut FileContent> {
         let file = self.names.get(name)?;
         self.files.get_mut(file)
     }
 
     /// Makes the changes durable for which `reaches` returns true, in order.
-    fn persist(&mut self, reaches: impl Fn(&UnsyncedChange) -> bool) {
+    fn persist_matching_changes(&mut self, reaches: impl Fn(&UnsyncedChange) -> bool) {
         for change in std::mem::take(&mut self.pending) {
             if reaches(&change) {
                 change.persist(&mut self.durable_names, &mut self.files);
@@ -347,7 +352,7 @@ struct SimFile {
 impl File for SimFile {
     fn pwrite(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.disk.state.lock();
-        let dies = state.count_change()?;
+        let dies = state.count_change_and_check_power()?;
         let fails = state.fault == Some(InjectedFault::Write(state.writes));
         state.writes += 1;
         let done = if fails { bytes.len() / 2 } else { bytes.len() };
@@ -357,7 +362,7 @@ impl File for SimFile {
 
     fn pread(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let state = self.disk.state.lock();
-        state.check_power()?;
+        state.fail_if_powered_off()?;
         let bytes = state.files.get(&self.file).map(|content| content.cached.as_slice()).unwrap_or_default();
         let offset = offset as usize;
         let wanted = bytes.get(offset..offset + into.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -367,7 +372,7 @@ impl File for SimFile {
 
     fn fdatasync(&self) -> io::Result<()> {
         let mut state = self.disk.state.lock();
-        if state.count_change()? {
+        if state.count_change_and_check_power()? {
             return Err(power_off_error());
         }
         let fails = state.fault == Some(InjectedFault::Sync(state.syncs));
@@ -378,25 +383,25 @@ impl File for SimFile {
             state.pending.retain(|change| !ours(change));
             return Err(io::Error::other("simulated sync failure"));
         }
-        state.persist(ours);
+        state.persist_matching_changes(ours);
         Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {
         let state = self.disk.state.lock();
-        state.check_power()?;
+        state.fail_if_powered_off()?;
         Ok(state.files.get(&self.file).map_or(0, |content| content.cached.len() as u64))
     }
 }
 
 /// Decides for each change whether it survives.
-enum SurvivorPicker {
+enum ChangeSurvivalPolicy {
     Always(bool),
     Bits(u64),
     Seed { state: u64, threshold: u64 },
 }
 
-impl SurvivorPicker {
+impl ChangeSurvivalPolicy {
     fn new(loss: PowerLossPolicy) -> Self {
         match loss {
             PowerLossPolicy::All => Self::Always(false),

@@ -33,11 +33,11 @@ pub(crate) fn looks_like_synced_record(
 /// Whether `behind`, which is everything after `tail`, contains a valid record of segment `id` that was written when
 /// more than `tail` bytes were synced.
 pub(crate) fn has_synced_record(behind: &[u8], tail: usize, seed: CrcSeed, id: u32) -> bool {
-    search(&RangeCrcs::new(behind), tail, seed, id)
+    scan_for_synced_record(&RangeCrcs::new(behind), tail, seed, id)
 }
 
-fn search(sums: &RangeCrcs<'_>, tail: usize, seed: CrcSeed, id: u32) -> bool {
-    let seed = seed.segment(id);
+fn scan_for_synced_record(sums: &RangeCrcs<'_>, tail: usize, seed: CrcSeed, id: u32) -> bool {
+    let seed = seed.for_segment(id);
     let mut at = tail.next_multiple_of(ALIGN) - tail;
     while let Some(rest) = sums.bytes.get(at..).filter(|rest| !rest.is_empty()) {
         if looks_like_synced_record(rest, (tail + at, rest.len()), tail, id)
@@ -92,14 +92,14 @@ impl<'a> RangeCrcs<'a> {
     /// The checksum of everything before `end`.
     fn prefix_crc(&self, table: &CrcTable, end: usize) -> Option<u32> {
         let block = end / CRC_BLOCK_BYTES;
-        Some(self.append(*table.prefixes.get(block)?, self.bytes.get(block * CRC_BLOCK_BYTES..end)?))
+        Some(self.extend_crc(*table.prefixes.get(block)?, self.bytes.get(block * CRC_BLOCK_BYTES..end)?))
     }
 
     fn build_table(&self) -> CrcTable {
         let mut sum = 0;
         let mut prefixes = vec![0];
         for block in self.bytes.chunks_exact(CRC_BLOCK_BYTES) {
-            sum = self.append(sum, block);
+            sum = self.extend_crc(sum, block);
             prefixes.push(sum);
         }
         let short_shifts = gf_powers(crc32c::crc32c_combine(GF_ONE, 0, 1), STRIDE);
@@ -107,7 +107,7 @@ impl<'a> RangeCrcs<'a> {
         CrcTable { prefixes, short_shifts, long_shifts }
     }
 
-    fn append(&self, sum: u32, bytes: &[u8]) -> u32 {
+    fn extend_crc(&self, sum: u32, bytes: &[u8]) -> u32 {
         self.hashed.set(self.hashed.get() + bytes.len() as u64);
         crc32c::crc32c_append(sum, bytes)
     }
@@ -132,19 +132,19 @@ fn gf_multiply(left: u32, mut right: u32) -> u32 {
 mod tests {
     use super::*;
     use crate::identity::Identity;
-    use crate::record::{HardState, Kind, fill_record_headers, hard_state_bytes, parse, put_record};
+    use crate::record::{HardState, Kind, encode_hard_state, fill_record_headers, parse, put_record};
 
     const ID: u32 = 7;
 
-    fn seed() -> CrcSeed {
+    fn sample_crc_seed() -> CrcSeed {
         CrcSeed::new(&Identity { cluster: 1, member: 2, salt: 3 })
     }
 
     /// A record that says that `synced` bytes were synced before it.
-    fn record(synced: u32, payload: &[u8]) -> Vec<u8> {
+    fn sample_record(synced: u32, payload: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         put_record(&mut bytes, Kind::Entry, &[payload]);
-        fill_record_headers(&mut bytes, seed(), ID, synced, 9);
+        fill_record_headers(&mut bytes, sample_crc_seed(), ID, synced, 9);
         bytes
     }
 
@@ -161,34 +161,34 @@ mod tests {
         // hashing.
         let bytes = forged_headers(1 << 20, 8, 1 << 19);
         let sums = RangeCrcs::new(&bytes);
-        assert!(!search(&sums, 0, seed(), ID));
+        assert!(!scan_for_synced_record(&sums, 0, sample_crc_seed(), ID));
         let hashed = sums.hashed.get();
         assert!(hashed > bytes.len() as u64, "the candidates were checked: {hashed}");
         assert!(hashed <= HASHED_PER_BYTE_MAX * bytes.len() as u64, "{hashed} for {}", bytes.len());
         // Claimed lengths as small as a segment id are possible at every position.
         let dense = [ID, 0x0101_0101].map(u32::to_le_bytes).concat().repeat(1 << 15);
         let sums = RangeCrcs::new(&dense);
-        assert!(!search(&sums, 0, seed(), ID));
+        assert!(!scan_for_synced_record(&sums, 0, sample_crc_seed(), ID));
         assert!(sums.hashed.get() <= HASHED_PER_BYTE_MAX * dense.len() as u64, "{}", sums.hashed.get());
     }
 
     #[test]
     fn synced_record_is_found_among_forged_headers() {
         let tail = 4096;
-        let hard = hard_state_bytes(&HardState { term: 1, vote: 2, commit: 3 });
+        let hard = encode_hard_state(&HardState { term: 1, vote: 2, commit: 3 });
         for (synced, found) in [(0, false), (4096, false), (4097, true), (65_536, true), (u32::MAX, false)] {
             for payload in [&hard[..], &forged_headers(8192, 4100, 5000), b""] {
                 let mut bytes = forged_headers(1 << 17, 4100, 1 << 12);
-                let whole = record(synced, payload);
+                let whole = sample_record(synced, payload);
                 bytes[80_000..80_000 + whole.len()].copy_from_slice(&whole);
                 assert_eq!(
-                    has_synced_record(&bytes, tail, seed(), ID),
+                    has_synced_record(&bytes, tail, sample_crc_seed(), ID),
                     found,
                     "{synced} of {} bytes",
                     whole.len()
                 );
                 bytes[80_001] ^= 1;
-                assert!(!has_synced_record(&bytes, tail, seed(), ID), "a changed byte");
+                assert!(!has_synced_record(&bytes, tail, sample_crc_seed(), ID), "a changed byte");
             }
         }
     }
@@ -197,7 +197,7 @@ mod tests {
     fn search_without_candidates_hashes_no_bytes() {
         for bytes in [vec![0; 100_000], vec![0xff; 99_999], Vec::new()] {
             let sums = RangeCrcs::new(&bytes);
-            assert!(!search(&sums, 0, seed(), ID));
+            assert!(!scan_for_synced_record(&sums, 0, sample_crc_seed(), ID));
             assert_eq!(sums.hashed.get(), 0);
         }
     }
@@ -222,17 +222,17 @@ mod tests {
             let mut bytes = Vec::new();
             for (what, number, length) in chunks {
                 match what {
-                    0 => bytes.extend(record(number, &vec![1; length])),
+                    0 => bytes.extend(sample_record(number, &vec![1; length])),
                     1 => bytes.extend(forged_headers(16 * length, number, number)),
                     2 => bytes.extend(vec![0; 8 * length]),
                     _ => bytes.extend(vec![number as u8; length]),
                 }
             }
             let tried = (tail.next_multiple_of(ALIGN)..bytes.len()).step_by(ALIGN).any(|at| {
-                parse(&bytes[at..], seed(), ID)
+                parse(&bytes[at..], sample_crc_seed(), ID)
                     .is_some_and(|record| (tail + 1..=at).contains(&(record.synced as usize)))
             });
-            proptest::prop_assert_eq!(has_synced_record(bytes.get(tail..).unwrap_or_default(), tail, seed(), ID), tried);
+            proptest::prop_assert_eq!(has_synced_record(bytes.get(tail..).unwrap_or_default(), tail, sample_crc_seed(), ID), tried);
         }
     }
 }

@@ -19,7 +19,7 @@ const COPIED_BYTES_MAX: usize = 32 << 10;
 const LOOKUP_BYTES: usize = 256;
 
 /// Events and their size in bytes.
-pub(crate) type Events = (Arc<[Arc<SharedEvent>]>, usize);
+pub(crate) type EventsWithSize = (Arc<[Arc<SharedEvent>]>, usize);
 
 /// Why a batch has no events for a watch.
 #[derive(Clone, Copy)]
@@ -32,7 +32,7 @@ pub(crate) enum SkipReason {
 
 /// What a watch needs of a change from the history, besides its key.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum LoadLevel {
+pub(crate) enum NeededValues {
     #[default]
     Nothing,
     Value,
@@ -51,26 +51,26 @@ enum PrevKv {
 struct BatchItem {
     change: Change,
     previous: PrevKv,
-    need: LoadLevel,
+    need: NeededValues,
     event_without_prev_kv: Option<Arc<SharedEvent>>,
     event_with_prev_kv: Option<Arc<SharedEvent>>,
 }
 
 /// A batch of changes; see the module documentation. It contains all changes of each of its revisions.
-pub(crate) struct Batch {
+pub(crate) struct ChangeBatch {
     items: Vec<BatchItem>,
-    /// The bytes of previous values that [`Batch::events`] may still look up.
+    /// The bytes of previous values that [`ChangeBatch::events`] may still look up.
     lookup_bytes_left: usize,
 }
 
-impl Batch {
+impl ChangeBatch {
     pub(crate) fn new(changes: Vec<Change>, lookup_bytes_max: usize) -> Self {
         let item = |change: Change| {
             let previous = if change.is_creation() { PrevKv::Known(None) } else { PrevKv::Unknown };
             BatchItem {
                 change,
                 previous,
-                need: LoadLevel::Nothing,
+                need: NeededValues::Nothing,
                 event_without_prev_kv: None,
                 event_with_prev_kv: None,
             }
@@ -79,16 +79,20 @@ impl Batch {
     }
 
     /// Notes what is needed of a change. Returns whether some of that is still to be loaded.
-    pub(crate) fn require_load_level(&mut self, at: u32, need: LoadLevel) -> bool {
+    pub(crate) fn mark_values_needed(&mut self, at: u32, need: NeededValues) -> bool {
         let item = &mut self.items[at as usize];
         item.need = item.need.max(need);
-        need >= LoadLevel::Value && !item.change.is_loaded()
-            || need == LoadLevel::PrevKv && item.lacks_prev_kv()
+        need >= NeededValues::Value && !item.change.is_loaded()
+            || need == NeededValues::PrevKv && item.lacks_prev_kv()
     }
 
     /// Reads what is needed, up to the end of the revision in which `bytes_max` is reached. If that is not the last one,
     /// drops the rest, and returns the revision up to which the batch is complete.
-    pub(crate) fn load(&mut self, mvcc: &Mvcc, bytes_max: usize) -> Result<Option<Revision>, ReadError> {
+    pub(crate) fn load_needed_values(
+        &mut self,
+        mvcc: &Mvcc,
+        bytes_max: usize,
+    ) -> Result<Option<Revision>, ReadError> {
         let (mut bytes, mut complete) = (0, 0);
         for items in self.items.chunk_by_mut(|one, next| one.change.revision() == next.change.revision()) {
             if complete > 0 && bytes >= bytes_max {
@@ -119,7 +123,7 @@ impl Batch {
         event_filter: EventFilter,
         from: Revision,
         mvcc: &Mvcc,
-    ) -> Result<Result<Events, SkipReason>, ReadError> {
+    ) -> Result<Result<EventsWithSize, SkipReason>, ReadError> {
         let is_wanted = |item: &BatchItem| {
             let is_kind_wanted = match item.change.kind() {
                 EventKind::Put => event_filter.wants_puts(),
@@ -187,14 +191,14 @@ impl BatchItem {
 /// Reads what is needed of the changes of one revision. Returns its size in bytes.
 fn load_revision(items: &mut [BatchItem], mvcc: &Mvcc) -> Result<usize, ReadError> {
     mvcc.load_values(
-        items.iter_mut().filter(|item| item.need >= LoadLevel::Value).map(|item| &mut item.change),
+        items.iter_mut().filter(|item| item.need >= NeededValues::Value).map(|item| &mut item.change),
     )?;
-    let lacking = items.iter_mut().filter(|item| item.need == LoadLevel::PrevKv && item.lacks_prev_kv());
+    let lacking = items.iter_mut().filter(|item| item.need == NeededValues::PrevKv && item.lacks_prev_kv());
     let (changes, targets): (Vec<_>, Vec<_>) = lacking.map(|item| (&item.change, &mut item.previous)).unzip();
     for (target, previous) in targets.into_iter().zip(mvcc.kvs_before_revision(&changes)?) {
         *target = PrevKv::Known(previous);
     }
-    let needed = items.iter().filter(|item| item.need >= LoadLevel::Value);
+    let needed = items.iter().filter(|item| item.need >= NeededValues::Value);
     Ok(needed.map(|item| item.change.key().len() + item.change.value().len() + item.prev_value_bytes()).sum())
 }
 

@@ -4,7 +4,7 @@
 use mvcc::{Change, Changes, ReadError};
 use types::Revision;
 
-use crate::batch::{Batch, Events, SkipReason};
+use crate::batch::{ChangeBatch, EventsWithSize, SkipReason};
 use crate::hub::Stream;
 use crate::outbox::PendingReply;
 use crate::watcher::{EventFilter, Watcher};
@@ -20,8 +20,8 @@ impl Hub {
         }
         self.mark_lagging(after);
         if self.synced.len() > 0 {
-            for chunk in split_changes(list, &self.limits) {
-                self.deliver(&mut Batch::new(chunk, self.limits.piece_bytes_max), None)?;
+            for chunk in split_changes_by_size(list, &self.limits) {
+                self.deliver(&mut ChangeBatch::new(chunk, self.limits.piece_bytes_max), None)?;
             }
         }
         self.synced_revision = until;
@@ -35,23 +35,27 @@ impl Hub {
 
     /// Delivers to the synced watches or, if `until` is set, to the participating cohorts, whose history was read up to
     /// there.
-    pub(crate) fn deliver(&mut self, batch: &mut Batch, until: Option<Revision>) -> Result<(), ReadError> {
+    pub(crate) fn deliver(
+        &mut self,
+        batch: &mut ChangeBatch,
+        until: Option<Revision>,
+    ) -> Result<(), ReadError> {
         let index = if until.is_some() { &self.lagging } else { &self.synced };
         for of_group in index.matching_groups(batch.keys()).chunk_by(|one, other| one.0 == other.0) {
             for (slot, from) in self.deliver_to_group(batch, of_group, until)? {
                 // The thread for the history reads their previous values, and other watches do not wait for that.
-                self.move_to_index(slot, true);
+                self.move_watcher_between_indexes(slot, true);
                 self.enter_unsynced_group(slot, from);
             }
         }
-        self.flush();
+        self.flush_pending_replies();
         Ok(())
     }
 
     /// Returns the watches whose events are too costly, each with the first revision that it needs.
     fn deliver_to_group(
         &mut self,
-        batch: &mut Batch,
+        batch: &mut ChangeBatch,
         hits: &[(u32, u32)],
         until: Option<Revision>,
     ) -> Result<Vec<(u32, Revision)>, ReadError> {
@@ -61,9 +65,9 @@ impl Hub {
         let index = if until.is_some() { lagging } else { synced };
         let first = batch.revision(first);
         // Watches with the same filters share their events.
-        let mut shared: [Option<Result<Events, SkipReason>>; EventFilter::COUNT] = Default::default();
-        let sharers = index.group_watchers(group).len();
-        for &slot in index.group_watchers(group) {
+        let mut shared: [Option<Result<EventsWithSize, SkipReason>>; EventFilter::COUNT] = Default::default();
+        let sharers = index.watchers_of_group(group).len();
+        for &slot in index.watchers_of_group(group) {
             let watcher = &mut watchers[slot as usize];
             let mut from = watcher.from;
             if until.is_some() {
@@ -77,7 +81,7 @@ impl Hub {
             let events = if from > first {
                 batch.events(hits, event_filter, from, mvcc)?
             } else {
-                match &mut shared[event_filter.index()] {
+                match &mut shared[event_filter.as_array_index()] {
                     Some(made) => made.clone(),
                     unmade => unmade.insert(batch.events(hits, event_filter, from, mvcc)?).clone(),
                 }
@@ -99,7 +103,7 @@ impl Hub {
     }
 
     /// Offers pending replies to the outboxes. Watches whose replies do not fit are blocked until there is space.
-    fn flush(&mut self) {
+    fn flush_pending_replies(&mut self) {
         let mut touched = std::mem::take(&mut self.touched);
         for at in touched.drain(..) {
             let stream = &mut self.streams[at as usize];
@@ -133,7 +137,7 @@ fn queue_reply(
     stream: &mut Stream,
     slot: u32,
     watcher: &Watcher,
-    events: Events,
+    events: EventsWithSize,
     until: Option<Revision>,
     sharers: usize,
 ) {
@@ -158,7 +162,7 @@ fn queue_reply(
 }
 
 /// Splits changes into parts of limited size, one per reply. All changes of a revision stay in one part.
-fn split_changes(mut rest: Vec<Change>, limits: &Limits) -> Vec<Vec<Change>> {
+fn split_changes_by_size(mut rest: Vec<Change>, limits: &Limits) -> Vec<Vec<Change>> {
     let mut chunks = Vec::new();
     loop {
         let (mut bytes, mut last) = (0, None);

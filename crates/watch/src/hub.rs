@@ -12,7 +12,7 @@ use types::{Revision, WatchId, WatchSpec};
 
 use crate::arena::Arena;
 use crate::id_table::WatchIdTable;
-use crate::index::{Index, long_key_bytes};
+use crate::index::{WatcherIndex, long_key_bytes};
 use crate::lagging::UnsyncedGroups;
 use crate::outbox::PendingReply;
 use crate::watcher::{NO_SLOT, Watcher};
@@ -66,18 +66,18 @@ pub(crate) struct Stream {
 impl Stream {
     /// Whether a watch starts after the revision that follows `seen`. A client that resumed it after `seen` would get events
     /// that it did not ask for, or has already received from another member.
-    pub(crate) fn starts_after(&self, seen: Revision) -> bool {
+    pub(crate) fn has_future_revision_watch(&self, seen: Revision) -> bool {
         self.latest_start > seen.next()
             || self.future_starts.last().is_some_and(|(from, _)| *from > seen.next())
     }
 
     /// A watch needs the events from this revision on.
-    pub(crate) fn record_start(&mut self, from: Revision) {
+    pub(crate) fn record_start_revision(&mut self, from: Revision) {
         self.latest_start = self.latest_start.max(from);
     }
 
     /// A watch needs the events from a revision on that lies in the future.
-    fn record_future_start(&mut self, from: Revision, slot: u32, seen: Revision) {
+    fn record_future_start_revision(&mut self, from: Revision, slot: u32, seen: Revision) {
         while self.future_starts.first().is_some_and(|(from, _)| *from <= seen) {
             self.future_starts.pop_first();
         }
@@ -92,15 +92,15 @@ pub struct Hub {
     /// The revision up to which the synced watches have received everything.
     pub(crate) synced_revision: Revision,
     pub(crate) watchers: Arena<Watcher>,
-    pub(crate) synced: Index,
-    pub(crate) lagging: Index,
+    pub(crate) synced: WatcherIndex,
+    pub(crate) lagging: WatcherIndex,
     pub(crate) cohorts: UnsyncedGroups,
     pub(crate) streams: Slab<Stream>,
     by_id: HashMap<StreamId, u32>,
     hasher: DefaultHashBuilder,
     /// Streams with pending replies.
     pub(crate) touched: Vec<u32>,
-    pub(crate) total_bytes: crate::outbox::TotalBytes,
+    pub(crate) total_bytes: crate::outbox::SharedByteCounter,
     pub(crate) wake_batch: WakeBatch,
     /// Streams ordered by the time of their next progress notification.
     pub(crate) due: BTreeSet<(Instant, u32)>,
@@ -116,8 +116,8 @@ impl Hub {
             mvcc,
             limits,
             watchers: Arena::default(),
-            synced: Index::default(),
-            lagging: Index::default(),
+            synced: WatcherIndex::default(),
+            lagging: WatcherIndex::default(),
             cohorts: UnsyncedGroups::default(),
             streams: Slab::new(),
             by_id: HashMap::new(),
@@ -227,15 +227,15 @@ impl Hub {
         let stream = &mut self.streams[at as usize];
         stream.watches.insert(slot, &self.watchers, &self.hasher);
         if from > current.next() {
-            stream.record_future_start(from, slot, self.synced_revision);
+            stream.record_future_start_revision(from, slot, self.synced_revision);
         } else {
-            stream.record_start(from);
+            stream.record_start_revision(from);
         }
         if spec.progress_notify {
             stream.progress_watches.insert(slot);
             self.schedule_progress(at, now);
         }
-        self.add_to_index(slot, &spec.range, from <= current);
+        self.add_watcher_to_index(slot, &spec.range, from <= current);
         if from <= current {
             self.enter_unsynced_group(slot, from);
         }
@@ -312,7 +312,7 @@ impl Hub {
     }
 
     /// Adds a watch to the index of synced or of lagging watches.
-    pub(crate) fn add_to_index(&mut self, slot: u32, range: &types::KeyRange, lags: bool) {
+    pub(crate) fn add_watcher_to_index(&mut self, slot: u32, range: &types::KeyRange, lags: bool) {
         let index = if lags { &mut self.lagging } else { &mut self.synced };
         let (group, group_pos) = index.insert(range, slot);
         let watcher = &mut self.watchers[slot as usize];
@@ -324,7 +324,7 @@ impl Hub {
     }
 
     /// Removes a watch from its index.
-    pub(crate) fn remove_from_index(&mut self, slot: u32) {
+    pub(crate) fn remove_watcher_from_index(&mut self, slot: u32) {
         let Watcher { group, group_pos, stream, .. } = self.watchers[slot as usize];
         let lags = self.watchers[slot as usize].is_lagging();
         let index = if lags { &mut self.lagging } else { &mut self.synced };
@@ -337,19 +337,19 @@ impl Hub {
     }
 
     /// Moves a watch to the given index.
-    pub(crate) fn move_to_index(&mut self, slot: u32, lags: bool) {
+    pub(crate) fn move_watcher_between_indexes(&mut self, slot: u32, lags: bool) {
         let watcher = &self.watchers[slot as usize];
         let index = if watcher.is_lagging() { &self.lagging } else { &self.synced };
-        let range = index.group_range(watcher.group);
-        self.remove_from_index(slot);
-        self.add_to_index(slot, &range, lags);
+        let range = index.key_range_of_group(watcher.group);
+        self.remove_watcher_from_index(slot);
+        self.add_watcher_to_index(slot, &range, lags);
     }
 
     /// Removes a watch everywhere except from the table of its stream.
     fn remove_watch(&mut self, slot: u32) {
         self.leave_unsynced_group(slot);
         self.remove_from_blocked_list(slot);
-        self.remove_from_index(slot);
+        self.remove_watcher_from_index(slot);
         let watcher = self.watchers.remove(slot as usize);
         self.streams[watcher.stream as usize].future_starts.remove(&(watcher.from, slot));
         if watcher.wants_progress() {
@@ -377,7 +377,7 @@ impl Hub {
         if self.watchers[slot as usize].is_lagging() {
             self.leave_unsynced_group(slot);
         } else {
-            self.move_to_index(slot, true);
+            self.move_watcher_between_indexes(slot, true);
         }
         let watcher = &mut self.watchers[slot as usize];
         watcher.from = from;

@@ -56,23 +56,23 @@ impl WatchGroup {
     }
 }
 
-struct KeyGroup {
+struct SingleKeyGroup {
     key: Box<[u8]>,
     members: WatchGroup,
 }
 
 /// The index; see the module documentation.
 #[derive(Default)]
-pub(crate) struct Index {
+pub(crate) struct WatcherIndex {
     table: HashTable<u32>,
-    singles: Arena<KeyGroup>,
+    singles: Arena<SingleKeyGroup>,
     ranges: IntervalTree,
     hasher: DefaultHashBuilder,
     count: usize,
     long_key_bytes: usize,
 }
 
-impl Index {
+impl WatcherIndex {
     /// The number of watches.
     pub(crate) fn len(&self) -> usize {
         self.count
@@ -96,8 +96,9 @@ impl Index {
         if let Some(&group) = table.find(hash, |group| *singles[*group as usize].key == **key) {
             return (group, singles[group as usize].members.push(slot));
         }
-        let group =
-            singles.insert(KeyGroup { key: key.as_ref().into(), members: WatchGroup::One(slot) }) as u32;
+        let group = singles
+            .insert(SingleKeyGroup { key: key.as_ref().into(), members: WatchGroup::One(slot) })
+            as u32;
         table.insert_unique(hash, group, |group| hasher.hash_one(&*singles[*group as usize].key));
         (group, 0)
     }
@@ -106,7 +107,7 @@ impl Index {
     pub(crate) fn remove(&mut self, group: u32, group_pos: u32) -> Option<u32> {
         self.count -= 1;
         if self.long_key_bytes > 0 {
-            self.long_key_bytes -= long_key_bytes(&self.group_range(group));
+            self.long_key_bytes -= long_key_bytes(&self.key_range_of_group(group));
         }
         if group & RANGE_FLAG != 0 {
             return self.ranges.remove(group & !RANGE_FLAG, group_pos);
@@ -124,18 +125,18 @@ impl Index {
     }
 
     /// The range of a group.
-    pub(crate) fn group_range(&self, group: u32) -> KeyRange {
+    pub(crate) fn key_range_of_group(&self, group: u32) -> KeyRange {
         if group & RANGE_FLAG != 0 {
-            return self.ranges.group_range(group & !RANGE_FLAG);
+            return self.ranges.key_range_of_group(group & !RANGE_FLAG);
         }
         let key = self.singles[group as usize].key.clone();
         KeyRange { start: key.into(), end: RangeEnd::Single }
     }
 
     /// The watches of a group.
-    pub(crate) fn group_watchers(&self, group: u32) -> &[u32] {
+    pub(crate) fn watchers_of_group(&self, group: u32) -> &[u32] {
         if group & RANGE_FLAG != 0 {
-            return self.ranges.group_watchers(group & !RANGE_FLAG);
+            return self.ranges.watchers_of_group(group & !RANGE_FLAG);
         }
         self.singles[group as usize].members.as_slice()
     }
@@ -144,14 +145,14 @@ impl Index {
     pub(crate) fn matching_groups<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<(u32, u32)> {
         let mut hits = Vec::new();
         for (at, key) in (0..).zip(keys) {
-            self.find(key, &mut |group| hits.push((group, at)));
+            self.for_each_group_of_key(key, &mut |group| hits.push((group, at)));
         }
         hits.sort_unstable();
         hits
     }
 
     /// Calls `visit` for each group whose range contains a key.
-    pub(crate) fn find(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
+    pub(crate) fn for_each_group_of_key(&self, key: &[u8], visit: &mut dyn FnMut(u32)) {
         if !self.table.is_empty() {
             let hash = self.hasher.hash_one(key);
             if let Some(group) = self.table.find(hash, |group| *self.singles[*group as usize].key == *key) {

@@ -73,13 +73,13 @@ impl IntervalTree {
         moved
     }
 
-    pub(crate) fn group_range(&self, group: u32) -> KeyRange {
+    pub(crate) fn key_range_of_group(&self, group: u32) -> KeyRange {
         let node = &self.nodes[group as usize];
         let end = node.end.as_ref().map_or(RangeEnd::Unbounded, |end| RangeEnd::Before(end.clone().into()));
         KeyRange { start: node.start.clone().into(), end }
     }
 
-    pub(crate) fn group_watchers(&self, group: u32) -> &[u32] {
+    pub(crate) fn watchers_of_group(&self, group: u32) -> &[u32] {
         self.nodes[group as usize].members.as_slice()
     }
 
@@ -111,7 +111,7 @@ impl IntervalTree {
     fn find_exact(&self, start: &[u8], end: Option<&[u8]>) -> Option<u32> {
         let mut at = self.root;
         while let Some(node) = self.nodes.get(at as usize) {
-            match compare((start, end), (&node.start, node.end.as_deref())) {
+            match compare_bounds((start, end), (&node.start, node.end.as_deref())) {
                 Ordering::Less => at = node.left,
                 Ordering::Greater => at = node.right,
                 Ordering::Equal => return Some(at),
@@ -122,7 +122,7 @@ impl IntervalTree {
 
     fn compare_nodes(&self, one: u32, other: u32) -> Ordering {
         let (one, other) = (&self.nodes[one as usize], &self.nodes[other as usize]);
-        compare((&one.start, one.end.as_deref()), (&other.start, other.end.as_deref()))
+        compare_bounds((&one.start, one.end.as_deref()), (&other.start, other.end.as_deref()))
     }
 
     /// Inserts a node without children into a tree. Returns the new root.
@@ -218,9 +218,9 @@ impl IntervalTree {
     }
 }
 
-type Bounds<'a> = (&'a [u8], Option<&'a [u8]>);
+type KeyBounds<'a> = (&'a [u8], Option<&'a [u8]>);
 
-fn compare(one: Bounds<'_>, other: Bounds<'_>) -> Ordering {
+fn compare_bounds(one: KeyBounds<'_>, other: KeyBounds<'_>) -> Ordering {
     one.0.cmp(other.0).then_with(|| compare_ends(one.1, other.1))
 }
 

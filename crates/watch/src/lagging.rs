@@ -13,7 +13,7 @@ use mvcc::{Mvcc, ReadError};
 use slab::Slab;
 use types::Revision;
 
-use crate::batch::{Batch, LoadLevel};
+use crate::batch::{ChangeBatch, NeededValues};
 use crate::watcher::NO_SLOT;
 use crate::{Hub, Limits};
 
@@ -42,7 +42,7 @@ pub(crate) struct UnsyncedGroups {
 struct HistoryChunk {
     from: Revision,
     until: Revision,
-    batch: Batch,
+    batch: ChangeBatch,
 }
 
 impl HistoryChunk {
@@ -51,11 +51,11 @@ impl HistoryChunk {
             mvcc.changes_without_values(from, 0, limits.piece_changes_max, limits.piece_bytes_max, |_| {
                 false
             })?;
-        Ok(Self { from, until: changes.until, batch: Batch::new(changes.list, usize::MAX) })
+        Ok(Self { from, until: changes.until, batch: ChangeBatch::new(changes.list, usize::MAX) })
     }
 
     fn read_values(mut self, mvcc: &Mvcc, limits: &Limits) -> Result<Self, ReadError> {
-        self.until = self.batch.load(mvcc, limits.piece_bytes_max)?.unwrap_or(self.until);
+        self.until = self.batch.load_needed_values(mvcc, limits.piece_bytes_max)?.unwrap_or(self.until);
         // Previous values may be missing after a compaction in between.
         if self.from < mvcc.compacted_revision() { Err(ReadError::Compacted) } else { Ok(self) }
     }
@@ -150,7 +150,7 @@ impl Hub {
             .collect();
         let next = self.synced_revision.next();
         for slot in slots {
-            self.move_to_index(slot, true);
+            self.move_watcher_between_indexes(slot, true);
             self.enter_unsynced_group(slot, self.watchers[slot as usize].from.max(next));
         }
         self.synced_revision = until;
@@ -194,16 +194,16 @@ impl Hub {
             let watcher = &self.watchers[*slot as usize];
             let cohort = self.cohorts.all.get(watcher.cohort as usize);
             match cohort.filter(|cohort| served.contains(&cohort.next)) {
-                None => LoadLevel::Nothing,
-                Some(_) if watcher.event_filter().wants_prev_kv() => LoadLevel::PrevKv,
-                Some(_) => LoadLevel::Value,
+                None => NeededValues::Nothing,
+                Some(_) if watcher.event_filter().wants_prev_kv() => NeededValues::PrevKv,
+                Some(_) => NeededValues::Value,
             }
         };
         let mut is_unloaded = false;
         for hits in self.lagging.matching_groups(chunk.batch.keys()).chunk_by(|one, other| one.0 == other.0) {
-            let need = self.lagging.group_watchers(hits[0].0).iter().map(need).max().unwrap_or_default();
+            let need = self.lagging.watchers_of_group(hits[0].0).iter().map(need).max().unwrap_or_default();
             for (_, at) in hits {
-                is_unloaded |= chunk.batch.require_load_level(*at, need);
+                is_unloaded |= chunk.batch.mark_values_needed(*at, need);
             }
         }
         is_unloaded
@@ -292,8 +292,8 @@ impl Hub {
             // The cohort may be ahead of the synced watches.
             watcher.from = until.next();
             // Progress must not be reported for less than it has received.
-            self.streams[watcher.stream as usize].record_start(until.next());
-            self.move_to_index(slot, false);
+            self.streams[watcher.stream as usize].record_start_revision(until.next());
+            self.move_watcher_between_indexes(slot, false);
         }
     }
 

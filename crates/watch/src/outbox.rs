@@ -23,7 +23,7 @@ const TOTAL_BYTES_MAX: usize = 64 << 20;
 const FAIR_SHARE_BYTES: usize = 256 << 10;
 
 /// The bytes of events that all streams hold.
-pub(crate) type TotalBytes = Arc<AtomicUsize>;
+pub(crate) type SharedByteCounter = Arc<AtomicUsize>;
 
 /// A reply on a stream.
 #[derive(Clone, Debug)]
@@ -122,15 +122,15 @@ struct MemoryUsage {
     waiting: usize,
     taken: usize,
     /// What it has added to the total.
-    counted: Option<(TotalBytes, usize)>,
+    counted: Option<(SharedByteCounter, usize)>,
 }
 
 impl MemoryUsage {
-    fn exceeds_fair_share(&self, total: &TotalBytes) -> bool {
+    fn exceeds_fair_share(&self, total: &SharedByteCounter) -> bool {
         self.waiting + self.taken >= FAIR_SHARE_BYTES && total.load(Ordering::Relaxed) >= TOTAL_BYTES_MAX
     }
 
-    fn add(&mut self, bytes: usize, total: &TotalBytes) {
+    fn add(&mut self, bytes: usize, total: &SharedByteCounter) {
         self.waiting += bytes;
         if self.waiting + self.taken >= FAIR_SHARE_BYTES {
             self.counted.get_or_insert_with(|| (Arc::clone(total), 0));
@@ -139,7 +139,7 @@ impl MemoryUsage {
     }
 
     /// The reader has sent what it took before, and takes what is waiting.
-    fn take(&mut self) {
+    fn mark_taken_by_reader(&mut self) {
         self.taken = std::mem::take(&mut self.waiting);
         self.update_total();
     }
@@ -178,7 +178,7 @@ impl Outbox {
         if let Some(end) = state.end {
             return Poll::Ready(TakeResult::Ended(end));
         }
-        state.memory.take();
+        state.memory.mark_taken_by_reader();
         if state.replies.is_empty() && !state.has_blocked {
             // An existing waker usually wakes the same task; `clone_from` is cheap then.
             match &mut state.waker {
@@ -218,7 +218,7 @@ impl Outbox {
         &self,
         pending: &mut Vec<PendingReply>,
         limits: &Limits,
-        total: &TotalBytes,
+        total: &SharedByteCounter,
     ) -> Option<Waker> {
         let mut state = self.state.lock();
         if state.end.is_some() {
@@ -284,7 +284,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// Offers replies of `bytes` until one is refused, and returns how many fitted.
-    fn fill_until_rejected(outbox: &Outbox, bytes: usize, total: &TotalBytes) -> usize {
+    fn fill_until_rejected(outbox: &Outbox, bytes: usize, total: &SharedByteCounter) -> usize {
         let reply = Reply { id: WatchId(1), revision: Revision(1), body: Body::Progress };
         let mut pending = (0..100)
             .map(|_| PendingReply { slot: 0, reply: reply.clone(), bytes, own_bytes: bytes })
@@ -293,13 +293,13 @@ mod tests {
         100 - pending.len()
     }
 
-    fn take(outbox: &Outbox) -> Poll<TakeResult> {
+    fn poll_outbox_once(outbox: &Outbox) -> Poll<TakeResult> {
         outbox.poll_take(&mut Context::from_waker(Waker::noop()), &mut VecDeque::new())
     }
 
     #[test]
     fn stalled_streams_are_limited_once_total_memory_is_exceeded() {
-        let total = TotalBytes::default();
+        let total = SharedByteCounter::default();
         let stalled: Vec<Outbox> = (0..100).map(|_| Outbox::default()).collect();
         let accepted: Vec<usize> =
             stalled.iter().map(|outbox| fill_until_rejected(outbox, MIB, &total)).collect();
@@ -307,10 +307,10 @@ mod tests {
         assert_eq!(fill_until_rejected(&Outbox::default(), 1000, &total), 100, "small events go on");
 
         // What a reader has taken counts until it comes back. Then the hub learns of the free space, also without a reply.
-        assert_eq!(take(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
+        assert_eq!(poll_outbox_once(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
         assert_eq!(fill_until_rejected(&stalled[99], MIB, &total), 0);
-        assert_eq!(take(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
-        assert_eq!(take(&stalled[99]), Poll::Pending);
+        assert_eq!(poll_outbox_once(&stalled[99]), Poll::Ready(TakeResult::Replies { room: true }));
+        assert_eq!(poll_outbox_once(&stalled[99]), Poll::Pending);
         assert_eq!(fill_until_rejected(&stalled[99], MIB, &total), 1);
         drop(stalled);
         assert_eq!(total.load(Ordering::Relaxed), 0);

@@ -29,7 +29,7 @@ impl Hub {
             let stream = &self.streams[*at as usize];
             let is_complete =
                 stream.lagging == 0 && stream.progress_requested.is_some_and(|owed| owed <= seen);
-            is_complete && !stream.starts_after(seen)
+            is_complete && !stream.has_future_revision_watch(seen)
         };
         let ready: Vec<u32> = self.progress_requests.iter().copied().filter(can_reply).collect();
         for at in ready {

@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use types::{KeyRange, RangeEnd};
 
-use crate::index::Index;
+use crate::index::WatcherIndex;
 
 fn random_key(rng: &mut StdRng) -> Vec<u8> {
     (0..=rng.random_range(0..3)).map(|_| b'a' + rng.random_range(0..6)).collect()
@@ -23,7 +23,7 @@ fn random_range(rng: &mut StdRng) -> KeyRange {
 /// The index, and a plain list with the same content.
 #[derive(Default)]
 struct IndexWithModel {
-    index: Index,
+    index: WatcherIndex,
     // The range, group and position of each watch.
     list: Vec<Option<(KeyRange, u32, u32)>>,
 }
@@ -31,7 +31,7 @@ struct IndexWithModel {
 impl IndexWithModel {
     fn insert(&mut self, range: KeyRange) {
         let (group, group_pos) = self.index.insert(&range, self.list.len() as u32);
-        assert_eq!(self.index.group_range(group), range);
+        assert_eq!(self.index.key_range_of_group(group), range);
         self.list.push(Some((range, group, group_pos)));
     }
 
@@ -44,9 +44,11 @@ impl IndexWithModel {
         }
     }
 
-    fn check(&self, key: &[u8]) {
+    fn assert_lookup_matches_model(&self, key: &[u8]) {
         let mut found = Vec::new();
-        self.index.find(key, &mut |group| found.extend_from_slice(self.index.group_watchers(group)));
+        self.index.for_each_group_of_key(key, &mut |group| {
+            found.extend_from_slice(self.index.watchers_of_group(group));
+        });
         found.sort_unstable();
         let holds =
             |entry: &Option<(KeyRange, u32, u32)>| entry.as_ref().is_some_and(|entry| entry.0.contains(key));
@@ -70,7 +72,7 @@ fn index_agrees_with_linear_search() {
                     }
                 }
                 2 if !pair.list.is_empty() => pair.remove(rng.random_range(0..pair.list.len())),
-                _ => pair.check(&random_key(rng)),
+                _ => pair.assert_lookup_matches_model(&random_key(rng)),
             }
             // Occasionally shrink the index.
             if step % 400 == 399 {
@@ -79,13 +81,13 @@ fn index_agrees_with_linear_search() {
         }
         (0..pair.list.len()).for_each(|slot| pair.remove(slot));
         assert_eq!(pair.index.len(), 0);
-        pair.check(b"a");
+        pair.assert_lookup_matches_model(b"a");
     }
 }
 
 #[test]
 fn lookup_among_100k_prefixes_is_not_linear() {
-    let mut index = Index::default();
+    let mut index = WatcherIndex::default();
     for number in 0..100_000_u32 {
         let start = format!("/registry/{number:06}/");
         let end = format!("/registry/{number:06}0");
@@ -96,7 +98,9 @@ fn lookup_among_100k_prefixes_is_not_linear() {
     for number in (0..100_000_u32).cycle().take(1_000_000) {
         let mut found = Vec::new();
         let key = format!("/registry/{number:06}/name");
-        index.find(key.as_bytes(), &mut |group| found.extend_from_slice(index.group_watchers(group)));
+        index.for_each_group_of_key(key.as_bytes(), &mut |group| {
+            found.extend_from_slice(index.watchers_of_group(group));
+        });
         assert_eq!(found, [number]);
     }
 }

@@ -40,7 +40,7 @@ impl EventFilter {
     /// The number of different values.
     pub(crate) const COUNT: usize = 8;
 
-    pub(crate) fn index(self) -> usize {
+    pub(crate) fn as_array_index(self) -> usize {
         self.0.into()
     }
 

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use admission::{Queue, Request};
+use admission::{QueueKind, Request};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
@@ -114,11 +114,11 @@ impl Body {
     }
 
     /// Counts a complete body as the response of `request`, which must be the current one.
-    pub(crate) fn count_sent(&mut self, shared: &GatewayState, request: &Request) {
+    pub(crate) fn charge_response_to_request(&mut self, shared: &GatewayState, request: &Request) {
         let Self::Complete { data: Some(data), ok_follows, .. } = self else { return };
         let (length, is_grpc) = (data.len(), *ok_follows);
-        if length <= Queue::UNQUEUED_RESPONSE_BYTES_MAX {
-            return request.count_sent(length);
+        if length <= QueueKind::UNQUEUED_RESPONSE_BYTES_MAX {
+            return request.add_sent_bytes(length);
         }
         *self = Self::from_chunk_source(
             shared,
@@ -144,11 +144,11 @@ impl Body {
     /// Keeps the request marked as in progress until the body is sent.
     pub(crate) fn attach_call_guard(&mut self, guard: activity::CallGuard) {
         match self {
-            Self::Complete { data, call, .. } if guard.is_held_until_read() => {
+            Self::Complete { data, call, .. } if guard.unread_response_keeps_call_open() => {
                 *data = data.take().map(|data| guard.count_as_backlog(data));
                 *call = Some(guard);
             }
-            Self::Large(large) if guard.is_held_until_read() => large.call = Some(guard),
+            Self::Large(large) if guard.unread_response_keeps_call_open() => large.call = Some(guard),
             Self::Complete { .. } | Self::Large(_) => {}
             Self::Streamed(streamed) => streamed.attach_call_guard(guard),
         }
@@ -203,7 +203,7 @@ impl LargeBody {
     fn next_chunk(&mut self) -> Result<Option<Bytes>, TruncatedError> {
         let Some(chunk) = self.transfer.next_chunk()? else { return Ok(None) };
         self.length = self.length.map(|length| length - chunk.len());
-        self.request.iter().for_each(|request| request.count_sent(chunk.len()));
+        self.request.iter().for_each(|request| request.add_sent_bytes(chunk.len()));
         Ok(Some(chunk))
     }
 }

@@ -1,12 +1,12 @@
 //! Encodes and parses large messages on other threads, so that the worker can serve its other connections meanwhile.
 
-use admission::{Queue, Request};
+use admission::{QueueKind, Request};
 use api::Code;
 
 use crate::status::RpcError;
 
 /// Runs `work`, on another thread if it handles at least `large_min` `bytes`.
-pub(crate) async fn run<T: Send + 'static>(
+pub(crate) async fn offload_if_large<T: Send + 'static>(
     bytes: usize,
     large_min: usize,
     work: impl FnOnce() -> T + Send + 'static,
@@ -15,7 +15,9 @@ pub(crate) async fn run<T: Send + 'static>(
     // Boxed, so that small messages do not need memory for it.
     Box::pin(async move {
         // A full queue is no reason to fail: this may be the response to a write that was executed.
-        let Ok(thread) = request.acquire(Queue::for_blocking_work(bytes), 1).await else { return Ok(work()) };
+        let Ok(thread) = request.acquire_permit(QueueKind::for_blocking_work(bytes), 1).await else {
+            return Ok(work());
+        };
         let done = request.run_blocking(thread, work).await;
         done.ok_or_else(|| RpcError::new(Code::Internal, "the message could not be converted"))
     })

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use admission::{MemoryCharge, Permit, Queue, Request};
+use admission::{MemoryCharge, Permit, QueueKind, Request};
 use bytes::Bytes;
 use hyper::body::Body as HttpBody;
 use tokio::time::{Instant, timeout_at};
@@ -45,7 +45,7 @@ pub(crate) struct BodyReceiver {
 }
 
 impl BodyReceiver {
-    /// Whether [`Self::reserve`] must be called before more is read.
+    /// Whether [`Self::reserve_memory`] must be called before more is read.
     pub(crate) fn needs_permit(&self) -> bool {
         self.received > STEP_BYTES && self.permit.is_none()
     }
@@ -55,12 +55,16 @@ impl BodyReceiver {
     }
 
     /// Waits for memory for a body of `bytes`.
-    pub(crate) async fn reserve(&mut self, shared: &GatewayState, bytes: usize) -> Result<(), BodyError> {
+    pub(crate) async fn reserve_memory(
+        &mut self,
+        shared: &GatewayState,
+        bytes: usize,
+    ) -> Result<(), BodyError> {
         let Some(request) = Request::current() else { return Ok(()) };
         // The queue counts what it has received, and what HTTP/2 lets its client send meanwhile.
         let held = bytes.min(self.received + shared.limits.stream_window_bytes as usize);
         self.backlog = None;
-        let permit = request.acquire_with_held_memory(Queue::Uploads, bytes, |_| held).await;
+        let permit = request.acquire_with_held_memory(QueueKind::Uploads, bytes, |_| held).await;
         (self.permit, self.step) = (Some(permit.map_err(|_| BodyError::TooMany)?), None);
         Ok(())
     }
@@ -87,13 +91,13 @@ impl BodyReceiver {
     pub(crate) fn finish(&mut self, bytes: usize) {
         self.backlog = None;
         self.permit.iter_mut().for_each(|permit| permit.shrink_to(bytes));
-        Request::with_current(|request| request.count_received(bytes));
+        Request::with_current(|request| request.add_received_bytes(bytes));
     }
 
     /// Turns its memory into backlog, for a call that may wait forever.
     pub(crate) fn release_permit(&mut self) {
         if let (Some(permit), Some(request)) = (self.permit.take(), Request::current()) {
-            self.backlog = Some(request.new_charge().new_on_same_account(permit.amount()));
+            self.backlog = Some(request.new_memory_charge().new_on_same_account(permit.amount()));
         }
     }
 
@@ -106,7 +110,7 @@ impl BodyReceiver {
         B: HttpBody<Data = Bytes> + Unpin + Send,
     {
         if self.permit.is_none() && self.received > 0 {
-            let charge = |request: Arc<Request>| request.new_charge();
+            let charge = |request: Arc<Request>| request.new_memory_charge();
             let backlog =
                 self.backlog.get_or_insert_with(|| Request::current().map(charge).unwrap_or_default());
             if backlog.holds_half_of_limit() {

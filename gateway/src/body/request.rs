@@ -105,7 +105,7 @@ impl RequestBody {
 
     /// Returns the body as the requests of a stream; `None` if it was taken already.
     pub(crate) fn take_stream(&mut self, connection: &Connection) -> Option<RequestStream> {
-        Some(match self.take()? {
+        Some(match self.take_incoming()? {
             RequestStream::Http(body) if self.is_http2 => {
                 RequestStream::ReadAhead(ReadAheadBody::new(body, connection.new_memory_charge()))
             }
@@ -114,7 +114,7 @@ impl RequestBody {
         })
     }
 
-    fn take(&mut self) -> Option<RequestStream> {
+    fn take_incoming(&mut self) -> Option<RequestStream> {
         self.expects_continue = false;
         self.incoming.take()
     }
@@ -131,7 +131,7 @@ impl RequestBody {
         shared: &GatewayState,
         identify: impl Fn(),
     ) -> Result<Bytes, BodyError> {
-        let Some(mut incoming) = self.take() else { return Ok(Bytes::new()) };
+        let Some(mut incoming) = self.take_incoming() else { return Ok(Bytes::new()) };
         let collected = collect(&mut incoming, bytes_max, shared, &mut self.receiver, identify).await;
         if collected.is_err() {
             self.receiver = BodyReceiver::default();
@@ -192,7 +192,7 @@ async fn collect(
         }
         if receiver.needs_permit() {
             identify();
-            receiver.reserve(shared, announced.unwrap_or(bytes_max)).await?;
+            receiver.reserve_memory(shared, announced.unwrap_or(bytes_max)).await?;
             rest.reserve(announced.unwrap_or(0).saturating_sub(rest.len()));
         }
     }

@@ -11,15 +11,15 @@ pub(crate) const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";
 
 /// A response with status 200.
-pub(crate) fn ok(content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+pub(crate) fn ok_response(content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::from_bytes(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
 /// An error in the format of Go's `http.Error`.
-pub(crate) fn error(status: StatusCode, text: &str) -> Response<Body> {
-    let mut response = ok(TEXT_PLAIN, format!("{text}\n"));
+pub(crate) fn error_response(status: StatusCode, text: &str) -> Response<Body> {
+    let mut response = ok_response(TEXT_PLAIN, format!("{text}\n"));
     *response.status_mut() = status;
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);
@@ -28,12 +28,12 @@ pub(crate) fn error(status: StatusCode, text: &str) -> Response<Body> {
 
 /// The response for an unknown path.
 pub(crate) fn not_found() -> Response<Body> {
-    error(StatusCode::NOT_FOUND, "404 page not found")
+    error_response(StatusCode::NOT_FOUND, "404 page not found")
 }
 
 /// The response for a method that the path does not support; `allowed` are the supported ones.
 pub(crate) fn method_not_allowed(allowed: &'static str) -> Response<Body> {
-    let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     response
 }

@@ -84,14 +84,14 @@ impl ResponseTransfer {
     /// Begins with the memory that the current request has reserved.
     pub(crate) fn for_current_request(shared: &GatewayState) -> Self {
         let (permit, backlog) = Request::current()
-            .map(|request| (request.take_reservation(), request.new_charge()))
+            .map(|request| (request.take_reservation(), request.new_memory_charge()))
             .unwrap_or_default();
         let state =
             TransferState { rest: None, taken_bytes: 0, permit, backlog, is_open: true, is_truncated: false };
         let state = Arc::new(Mutex::new(state));
         if let Some(permit) = &mut state.lock().permit {
             let (state, stalls) = (Arc::downgrade(&state), shared.metrics.limits.evicted.clone());
-            permit.on_stall(move || {
+            permit.set_stall_handler(move || {
                 if state.upgrade().is_some_and(|state| state.lock().abort_stalled()) {
                     stalls.increment(1);
                 }
@@ -130,7 +130,7 @@ impl ResponseTransfer {
 }
 
 impl TransferState {
-    fn bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         self.taken_bytes + self.rest.as_ref().map_or(0, |rest| rest.memory_bytes())
     }
 
@@ -141,7 +141,7 @@ impl TransferState {
 
     /// Returns what is not needed any more.
     fn release_unused_memory(&mut self) {
-        let bytes = self.bytes();
+        let bytes = self.memory_bytes();
         match &mut self.permit {
             _ if self.is_open => {}
             Some(permit) if bytes > 0 => permit.shrink_to(bytes),
@@ -152,7 +152,7 @@ impl TransferState {
 
     /// Gives up the permit, unless it is the member that takes so long. Returns whether the client loses something.
     fn abort_stalled(&mut self) -> bool {
-        if self.bytes() == 0 || self.permit.take().is_none() {
+        if self.memory_bytes() == 0 || self.permit.take().is_none() {
             return false;
         }
         self.is_truncated = self.rest.take().is_some() || self.is_open;

@@ -33,20 +33,20 @@ const PLACEHOLDER_JSON: &str = r#"{"version":"-1"}"#;
 /// What is left of a response.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkedResponse {
-    segments: VecDeque<Segment>,
+    segments: VecDeque<ResponseSegment>,
     memory_bytes: usize,
 }
 
 #[derive(Debug)]
-enum Segment {
+enum ResponseSegment {
     /// Encoded bytes, and their length at first.
     Encoded(Bytes, usize),
     /// Pairs, their format, and their number at first.
-    Pairs(std::vec::IntoIter<KeyValue>, Format, usize),
+    Pairs(std::vec::IntoIter<KeyValue>, KeyValueFormat, usize),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Format {
+enum KeyValueFormat {
     /// As the field with this number.
     Protobuf(u32),
     /// With commas between them.
@@ -59,9 +59,9 @@ impl ChunkedResponse {
         let mut chunks = Self::default();
         let mut prefix = BytesMut::new();
         grpc_frame::put_prefix(&mut prefix, length);
-        chunks.push(prefix.freeze());
+        chunks.push_encoded(prefix.freeze());
         let any: &mut dyn Any = &mut message;
-        if let Some(response) = take_response(any) {
+        if let Some(response) = take_kv_response(any) {
             chunks.push_response(response);
         } else if let Some(RangeStreamResponse { range_response: Some(range) }) = any.downcast_mut() {
             chunks.push_field_head(1, range.encoded_len());
@@ -77,7 +77,7 @@ impl ChunkedResponse {
         mut message: A,
         codec: &JsonCodec,
     ) -> Result<Result<Self, A>, RpcError> {
-        let Some(mut response) = take_response(&mut message) else { return Ok(Err(message)) };
+        let Some(mut response) = take_kv_response(&mut message) else { return Ok(Err(message)) };
         let mut lists = Vec::new();
         take_key_value_lists(&mut response, &mut lists);
         let text = match &response {
@@ -88,66 +88,67 @@ impl ChunkedResponse {
         }?;
         let (mut chunks, mut lists) = (Self::default(), lists.into_iter());
         for between in String::from_utf8_lossy(&text).split(PLACEHOLDER_JSON) {
-            chunks.push(Bytes::copy_from_slice(between.as_bytes()));
-            chunks.push_key_values(lists.next().unwrap_or_default(), Format::Json);
+            chunks.push_encoded(Bytes::copy_from_slice(between.as_bytes()));
+            chunks.push_key_values(lists.next().unwrap_or_default(), KeyValueFormat::Json);
         }
         Ok(Ok(chunks))
     }
 
     /// The length of all chunks of a new JSON response.
     pub(crate) fn json_length(&self) -> usize {
-        let length = |segment: &Segment| match segment {
-            Segment::Encoded(encoded, _) => encoded.len(),
-            Segment::Pairs(pairs, _, count) => {
+        let length = |segment: &ResponseSegment| match segment {
+            ResponseSegment::Encoded(encoded, _) => encoded.len(),
+            ResponseSegment::Pairs(pairs, _, count) => {
                 pairs.as_slice().iter().map(json_codec::key_value_length).sum::<usize>() + count - 1
             }
         };
         self.segments.iter().map(length).sum()
     }
 
-    fn push(&mut self, encoded: Bytes) {
+    fn push_encoded(&mut self, encoded: Bytes) {
         if !encoded.is_empty() {
             self.memory_bytes += encoded.len();
             let length = encoded.len();
-            self.segments.push_back(Segment::Encoded(encoded, length));
+            self.segments.push_back(ResponseSegment::Encoded(encoded, length));
         }
     }
 
-    fn push_key_values(&mut self, pairs: Vec<KeyValue>, format: Format) {
+    fn push_key_values(&mut self, pairs: Vec<KeyValue>, format: KeyValueFormat) {
         if !pairs.is_empty() {
-            self.memory_bytes += size_of_val(pairs.as_slice()) + pairs.iter().map(data_bytes).sum::<usize>();
+            self.memory_bytes +=
+                size_of_val(pairs.as_slice()) + pairs.iter().map(key_value_bytes).sum::<usize>();
             let count = pairs.len();
-            self.segments.push_back(Segment::Pairs(pairs.into_iter(), format, count));
+            self.segments.push_back(ResponseSegment::Pairs(pairs.into_iter(), format, count));
         }
     }
 
     fn push_field_head(&mut self, field: u32, length: usize) {
         let mut head = BytesMut::new();
         put_field_head(&mut head, field, length);
-        self.push(head.freeze());
+        self.push_encoded(head.freeze());
     }
 
     /// A message is the sequence of its fields, so the encodings of its parts can be joined.
     fn push_response(&mut self, response: Response) {
         match response {
             Response::ResponseRange(RangeResponse { header, kvs, more, count }) => {
-                self.push(RangeResponse { header, ..Default::default() }.encode_to_vec().into());
-                self.push_key_values(kvs, Format::Protobuf(2));
-                self.push(RangeResponse { more, count, ..Default::default() }.encode_to_vec().into());
+                self.push_encoded(RangeResponse { header, ..Default::default() }.encode_to_vec().into());
+                self.push_key_values(kvs, KeyValueFormat::Protobuf(2));
+                self.push_encoded(RangeResponse { more, count, ..Default::default() }.encode_to_vec().into());
             }
             Response::ResponsePut(mut put) => {
                 let pairs = Vec::from_iter(put.prev_kv.take());
-                self.push(put.encode_to_vec().into());
-                self.push_key_values(pairs, Format::Protobuf(2));
+                self.push_encoded(put.encode_to_vec().into());
+                self.push_key_values(pairs, KeyValueFormat::Protobuf(2));
             }
             Response::ResponseDeleteRange(mut delete) => {
                 let pairs = take(&mut delete.prev_kvs);
-                self.push(delete.encode_to_vec().into());
-                self.push_key_values(pairs, Format::Protobuf(3));
+                self.push_encoded(delete.encode_to_vec().into());
+                self.push_key_values(pairs, KeyValueFormat::Protobuf(3));
             }
             Response::ResponseTxn(mut txn) => {
                 let ops = take(&mut txn.responses);
-                self.push(txn.encode_to_vec().into());
+                self.push_encoded(txn.encode_to_vec().into());
                 for op in ops {
                     self.push_field_head(3, op.encoded_len());
                     let Some(response) = op.response else { continue };
@@ -165,17 +166,17 @@ impl ChunkedResponse {
     }
 
     /// Writes a pair that may not fit into the chunk. What is large of it becomes the next segments.
-    fn put_large_key_value(&mut self, out: &mut BytesMut, pair: KeyValue, format: Format) {
+    fn put_large_key_value(&mut self, out: &mut BytesMut, pair: KeyValue, format: KeyValueFormat) {
         const KEY: u32 = 1;
         const VALUE: u32 = 5;
         let mut parts = Self::default();
         match format {
-            Format::Json => {
-                let mut text = BytesMut::with_capacity(data_bytes(&pair) / 3 * 4 + 256);
+            KeyValueFormat::Json => {
+                let mut text = BytesMut::with_capacity(key_value_bytes(&pair) / 3 * 4 + 256);
                 json_codec::put_key_value(&mut text, &pair);
-                parts.push(text.freeze());
+                parts.push_encoded(text.freeze());
             }
-            Format::Protobuf(field) => {
+            KeyValueFormat::Protobuf(field) => {
                 put_field_head(out, field, pair.encoded_len());
                 let KeyValue { key, create_revision, mod_revision, version, value, lease } = pair;
                 let between = KeyValue { create_revision, mod_revision, version, ..Default::default() };
@@ -184,9 +185,9 @@ impl ChunkedResponse {
                 {
                     if !data.is_empty() {
                         parts.push_field_head(field, data.len());
-                        parts.push(data);
+                        parts.push_encoded(data);
                     }
-                    parts.push(after.encode_to_vec().into());
+                    parts.push_encoded(after.encode_to_vec().into());
                 }
             }
         }
@@ -214,7 +215,7 @@ impl Iterator for ChunkedResponse {
         while out.len() < CHUNK_BYTES {
             match self.segments.front_mut() {
                 None => break,
-                Some(Segment::Encoded(rest, length)) => {
+                Some(ResponseSegment::Encoded(rest, length)) => {
                     let taken = rest.len().min(CHUNK_BYTES - out.len());
                     out.put_slice(&rest[..taken]);
                     rest.advance(taken);
@@ -223,23 +224,25 @@ impl Iterator for ChunkedResponse {
                         self.segments.pop_front();
                     }
                 }
-                Some(Segment::Pairs(rest, format, count)) => {
+                Some(ResponseSegment::Pairs(rest, format, count)) => {
                     let (format, is_first) = (*format, rest.len() == *count);
                     let pair = rest.next().expect("an empty list is removed");
-                    self.memory_bytes -= data_bytes(&pair);
+                    self.memory_bytes -= key_value_bytes(&pair);
                     if rest.len() == 0 {
                         self.memory_bytes -= *count * size_of::<KeyValue>();
                         self.segments.pop_front();
                     }
-                    if matches!(format, Format::Json) && !is_first {
+                    if matches!(format, KeyValueFormat::Json) && !is_first {
                         out.put_u8(b',');
                     }
                     match format {
-                        _ if data_bytes(&pair) > PAIR_BYTES_MAX => {
+                        _ if key_value_bytes(&pair) > PAIR_BYTES_MAX => {
                             self.put_large_key_value(&mut out, pair, format);
                         }
-                        Format::Json => json_codec::put_key_value(&mut out, &pair),
-                        Format::Protobuf(field) => prost::encoding::message::encode(field, &pair, &mut out),
+                        KeyValueFormat::Json => json_codec::put_key_value(&mut out, &pair),
+                        KeyValueFormat::Protobuf(field) => {
+                            prost::encoding::message::encode(field, &pair, &mut out);
+                        }
                     }
                 }
             }
@@ -266,7 +269,7 @@ pub(crate) fn encode_frame<A: Message + 'static>(mut message: A, gzip: bool) -> 
     out.freeze()
 }
 
-fn data_bytes(pair: &KeyValue) -> usize {
+fn key_value_bytes(pair: &KeyValue) -> usize {
     pair.key.len() + pair.value.len()
 }
 
@@ -276,7 +279,7 @@ fn put_field_head(out: &mut BytesMut, field: u32, length: usize) {
 }
 
 /// Takes the content of a message, if it is a response of the KV service with pairs.
-fn take_response(message: &mut dyn Any) -> Option<Response> {
+fn take_kv_response(message: &mut dyn Any) -> Option<Response> {
     (message.downcast_mut::<RangeResponse>().map(take).map(Response::ResponseRange))
         .or_else(|| message.downcast_mut::<TxnResponse>().map(take).map(Response::ResponseTxn))
         .or_else(|| message.downcast_mut::<PutResponse>().map(take).map(Response::ResponsePut))
@@ -367,7 +370,7 @@ mod tests {
         all.concat()
     }
 
-    fn check_grpc(message: &(impl Message + Clone + std::fmt::Debug + 'static)) {
+    fn assert_grpc_chunks_match(message: &(impl Message + Clone + std::fmt::Debug + 'static)) {
         let mut whole = BytesMut::new();
         grpc_frame::put_message(&mut whole, message, false);
         assert!(
@@ -380,8 +383,11 @@ mod tests {
         assert!(reader.next().expect("it is valid") == Some(message.encode_to_vec().into()));
     }
 
-    fn check_grpc_and_json(rpc: Rpc, message: &(impl Message + Clone + std::fmt::Debug + 'static)) {
-        check_grpc(message);
+    fn assert_grpc_and_json_chunks_match(
+        rpc: Rpc,
+        message: &(impl Message + Clone + std::fmt::Debug + 'static),
+    ) {
+        assert_grpc_chunks_match(message);
         let chunks = ChunkedResponse::from_json(message.clone(), JsonCodec::for_rpc(rpc))
             .expect("it is valid")
             .expect("it has pairs");
@@ -399,12 +405,12 @@ mod tests {
         fn joined_chunks_equal_unchunked_encoding(response in arb_response()) {
             match response {
                 Response::ResponseRange(range) => {
-                    check_grpc_and_json(Rpc::Range, &range);
-                    check_grpc(&RangeStreamResponse { range_response: Some(range) });
+                    assert_grpc_and_json_chunks_match(Rpc::Range, &range);
+                    assert_grpc_chunks_match(&RangeStreamResponse { range_response: Some(range) });
                 }
-                Response::ResponsePut(put) => check_grpc_and_json(Rpc::Put, &put),
-                Response::ResponseDeleteRange(delete) => check_grpc_and_json(Rpc::DeleteRange, &delete),
-                Response::ResponseTxn(txn) => check_grpc_and_json(Rpc::Txn, &txn),
+                Response::ResponsePut(put) => assert_grpc_and_json_chunks_match(Rpc::Put, &put),
+                Response::ResponseDeleteRange(delete) => assert_grpc_and_json_chunks_match(Rpc::DeleteRange, &delete),
+                Response::ResponseTxn(txn) => assert_grpc_and_json_chunks_match(Rpc::Txn, &txn),
             }
         }
     }

@@ -43,7 +43,9 @@ impl MessageReader {
     ) -> Poll<Result<Option<Q>, RpcError>> {
         loop {
             if let Some(message) = self.reader.next()? {
-                self.shared.metrics.count_received(self.shared.metrics.for_rpc(self.rpc), message.len());
+                self.shared
+                    .metrics
+                    .count_received_message(self.shared.metrics.for_rpc(self.rpc), message.len());
                 self.charge.resize(self.reader.buffered_bytes() + message.len());
                 return Poll::Ready(decode(message).map(Some));
             }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use prost_reflect::{Kind, MessageDescriptor};
 
 /// Both spellings of the names of all `bytes` fields in a message and in those that it can contain.
-pub(crate) fn bytes_fields(message: &MessageDescriptor) -> BTreeSet<String> {
+pub(crate) fn bytes_field_names(message: &MessageDescriptor) -> BTreeSet<String> {
     let (mut names, mut seen, mut left) = (BTreeSet::new(), BTreeSet::new(), vec![message.clone()]);
     while let Some(message) = left.pop() {
         for field in message.fields() {
@@ -58,7 +58,7 @@ mod tests {
     use crate::descriptors::POOL;
 
     fn strip_line_breaks(message: &str, json: &str) -> Option<String> {
-        let fields = bytes_fields(&POOL.get_message_by_name(message).expect("a known message"));
+        let fields = bytes_field_names(&POOL.get_message_by_name(message).expect("a known message"));
         without_line_breaks(json.as_bytes(), &fields).map(|json| String::from_utf8(json).expect("text"))
     }
 

@@ -35,7 +35,7 @@ impl JsonCodec {
     }
 
     fn build(rpc: Rpc) -> Self {
-        let (service, method) = rpc.names();
+        let (service, method) = rpc.service_and_method();
         let service = POOL.get_service_by_name(service).expect("the services are built in");
         let method = service.methods().find(|known| known.name() == method).expect("a known method");
         Self {
@@ -57,7 +57,7 @@ impl JsonCodec {
     /// Parses a JSON object.
     pub(crate) fn parse(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
         self.parse_strictly(object).or_else(|error| {
-            let fields = self.bytes_fields.get_or_init(|| json_base64::bytes_fields(&self.request));
+            let fields = self.bytes_fields.get_or_init(|| json_base64::bytes_field_names(&self.request));
             self.parse_strictly(&json_base64::without_line_breaks(object, fields).ok_or(error)?)
         })
     }

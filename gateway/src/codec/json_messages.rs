@@ -83,15 +83,15 @@ impl JsonReader {
             }
             value = next.unwrap_or_default();
         }
-        Poll::Ready(value.map(|value| self.receive(&value)).transpose())
+        Poll::Ready(value.map(|value| self.decode_request(&value)).transpose())
     }
 
-    fn receive<Q: Message + Default>(&self, value: &DynamicMessage) -> Result<Q, RpcError> {
+    fn decode_request<Q: Message + Default>(&self, value: &DynamicMessage) -> Result<Q, RpcError> {
         let (bytes, bytes_max) = (value.encoded_len(), self.shared.message_bytes_max);
         if bytes > bytes_max {
             return Err(RpcError::message_too_large(bytes, bytes_max));
         }
-        self.shared.metrics.count_received(self.shared.metrics.for_rpc(self.rpc), bytes);
+        self.shared.metrics.count_received_message(self.shared.metrics.for_rpc(self.rpc), bytes);
         value.transcode_to().map_err(|error| RpcError::new(Code::InvalidArgument, error.to_string()))
     }
 
@@ -106,7 +106,8 @@ impl JsonReader {
                 }
                 Some(object) => {
                     self.charge.resize(self.objects.buffer.len() + object.len());
-                    let checked = txn_size::check_json(self.rpc, &object, self.shared.member.limits());
+                    let checked =
+                        txn_size::check_json_op_count(self.rpc, &object, self.shared.member.limits());
                     let parsed = checked.and_then(|()| self.codec.parse(&object));
                     return Poll::Ready(parsed.map(Some).map_err(|error| invalid_value(&error.text)));
                 }

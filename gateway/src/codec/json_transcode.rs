@@ -23,9 +23,9 @@ struct MessageLayouts {
 }
 
 /// The fields of a message by their numbers.
-struct MessageLayout(Vec<Option<Field>>);
+struct MessageLayout(Vec<Option<FieldLayout>>);
 
-struct Field {
+struct FieldLayout {
     /// The name, with quotes and a colon.
     name: String,
     is_list: bool,
@@ -100,7 +100,7 @@ impl MessageLayouts {
                     serde_json::to_writer((&mut *out).writer(), std::str::from_utf8(content).ok()?).ok()?;
                 }
                 ValueKind::Bytes => put_base64(out, content)?,
-                numbers => numbers.put_packed(out, content)?,
+                numbers => numbers.put_packed_numbers(out, content)?,
             }
         }
         out.extend_from_slice(if in_list { b"]}" } else { b"}" });
@@ -110,13 +110,13 @@ impl MessageLayouts {
 
 impl MessageLayout {
     fn new(message: &MessageDescriptor, numbers: &HashMap<String, usize>) -> Self {
-        let mut fields: Vec<Option<Field>> = Vec::new();
+        let mut fields: Vec<Option<FieldLayout>> = Vec::new();
         for field in message.fields() {
             let number = field.number() as usize;
             fields.resize_with(fields.len().max(number + 1), || None);
             let (name, kind) = (format!("\"{}\":", field.name()), ValueKind::from_field(&field, numbers));
             if let Some(slot) = fields.get_mut(number) {
-                *slot = kind.map(|kind| Field { name, is_list: field.is_list(), kind });
+                *slot = kind.map(|kind| FieldLayout { name, is_list: field.is_list(), kind });
             }
         }
         Self(fields)
@@ -157,7 +157,7 @@ impl ValueKind {
     }
 
     /// A list of numbers, which are encoded together.
-    fn put_packed(&self, out: &mut BytesMut, mut numbers: &[u8]) -> Option<()> {
+    fn put_packed_numbers(&self, out: &mut BytesMut, mut numbers: &[u8]) -> Option<()> {
         while !numbers.is_empty() {
             self.put_number(out, decode_varint(&mut numbers).ok()?)?;
             out.extend_from_slice(if numbers.is_empty() { b"" } else { b"," });

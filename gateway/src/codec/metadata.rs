@@ -110,7 +110,7 @@ impl Metadata {
     }
 
     /// The checks that etcd makes for every call.
-    pub(crate) fn check(&self, member: &dyn Member) -> Result<(), RpcError> {
+    pub(crate) fn check_api_version_and_leader(&self, member: &dyn Member) -> Result<(), RpcError> {
         if let Some(version) = self.api_version()
             && std::str::from_utf8(version.as_bytes()).is_err()
         {

@@ -81,11 +81,11 @@ impl ConnectionActivity {
         self.head_open.store(false, Ordering::Relaxed);
         self.unanswered.store(others == 0, Ordering::Relaxed);
         let slot = match others == 0 {
-            true => CallSlot::Uncounted,
+            true => CallLimitStatus::Uncounted,
             false if self.call_limit.has_capacity_for(others) && self.call_limit.try_acquire() => {
-                CallSlot::Counted
+                CallLimitStatus::Counted
             }
-            false => CallSlot::Denied,
+            false => CallLimitStatus::Denied,
         };
         let mut head = self.account.new_charge();
         head.resize(head_bytes.saturating_sub(UNCOUNTED_HEAD_BYTES) * HEAD_COPIES);
@@ -141,13 +141,13 @@ impl ConnectionActivity {
 #[derive(Debug)]
 pub(crate) struct CallGuard {
     activity: Arc<ConnectionActivity>,
-    slot: CallSlot,
+    slot: CallLimitStatus,
     head: MemoryCharge,
 }
 
 /// How a call counts towards the limit for all calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CallSlot {
+enum CallLimitStatus {
     /// It is not counted.
     Uncounted,
     /// It is counted.
@@ -159,7 +159,7 @@ enum CallSlot {
 impl CallGuard {
     /// Whether a response that the client does not read keeps the call open. An HTTP/1 connection has only one, and is closed
     /// if nothing is read for too long.
-    pub(crate) fn is_held_until_read(&self) -> bool {
+    pub(crate) fn unread_response_keeps_call_open(&self) -> bool {
         self.activity.http2.load(Ordering::Relaxed)
     }
 
@@ -170,13 +170,13 @@ impl CallGuard {
 
     /// Whether the call must be rejected because too many others are in progress.
     pub(crate) fn is_over_limit(&self) -> bool {
-        self.slot == CallSlot::Denied
+        self.slot == CallLimitStatus::Denied
     }
 }
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
-        if self.slot == CallSlot::Counted {
+        if self.slot == CallLimitStatus::Counted {
             self.activity.call_limit.release();
         }
         self.activity.in_flight.fetch_sub(1, Ordering::Relaxed);
@@ -260,7 +260,7 @@ impl<S> MonitoredSocket<S> {
         {
             self.line = RequestLine::Expected;
         }
-        self.match_preface(bytes);
+        self.match_http2_preface(bytes);
         self.activity.had_traffic.store(true, Ordering::Relaxed);
         self.activity.head_open.store(true, Ordering::Relaxed);
         self.line.push(bytes)
@@ -268,7 +268,7 @@ impl<S> MonitoredSocket<S> {
 
     /// A connection is HTTP/2 if it starts with the complete preface, which may arrive in chunks. Until then, the
     /// timeouts of HTTP/1 apply, so that an incomplete preface does not keep it open.
-    fn match_preface(&mut self, bytes: &[u8]) {
+    fn match_http2_preface(&mut self, bytes: &[u8]) {
         let Some(rest) = self.preface_left else { return };
         let (chunk, left) = rest.split_at(rest.len().min(bytes.len()));
         let matches = bytes.starts_with(chunk);

@@ -186,7 +186,7 @@ impl FrameFilter {
                 return FilterState::Continue;
             }
             let frame = take_bytes(rest, HEAD_BYTES + length);
-            if let Some(fixed) = fix_headers(frame) {
+            if let Some(fixed) = fix_headers_frame(frame) {
                 self.has_fixed = true;
                 out.extend(fixed);
                 continue;
@@ -206,11 +206,11 @@ fn take_bytes<'a>(rest: &mut &'a [u8], length: usize) -> &'a [u8] {
 }
 
 /// Fixes the authority and the path in a HEADERS frame; `None` if they are correct or cannot be parsed.
-fn fix_headers(frame: &[u8]) -> Option<Vec<u8>> {
+fn fix_headers_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let with_host =
         replace_field(frame, AUTHORITY, |field| Some(host_from_url_authority(&field.value)?.into()));
     let escape = |field: &HpackField| {
-        request_target::escape(field.value.as_bytes()).filter(|_| !field.is_indexed).map(Vec::from)
+        request_target::percent_encode(field.value.as_bytes()).filter(|_| !field.is_indexed).map(Vec::from)
     };
     replace_field(with_host.as_deref().unwrap_or(frame), PATH, escape).or(with_host)
 }
@@ -235,7 +235,7 @@ fn replace_field(
     let field = find_field(block, name)?;
     let value = change(&field)?;
     let mut fixed = frame[..start + field.start].to_vec();
-    put_string(&mut fixed, &value);
+    put_hpack_string(&mut fixed, &value);
     fixed.extend_from_slice(&frame[start + field.end..]);
     let length = Some(fixed.len() - HEAD_BYTES).filter(|length| *length <= FRAME_BYTES_MAX)?;
     let payload = u32::try_from(length).ok()?.to_be_bytes();
@@ -271,23 +271,23 @@ fn find_field(block: &[u8], (name, indexes): HpackName) -> Option<HpackField> {
     while let Some(&first) = block.get(at) {
         let name_bits = match first {
             0x80.. => {
-                read_integer(block, &mut at, 7)?;
+                read_hpack_integer(block, &mut at, 7)?;
                 continue;
             }
             0x40..0x80 => 6,
             0x20..0x40 => {
-                read_integer(block, &mut at, 5)?;
+                read_hpack_integer(block, &mut at, 5)?;
                 continue;
             }
             _ => 4,
         };
         // gRPC's C++ library does not use the static table for names.
-        let is_wanted = match read_integer(block, &mut at, name_bits)? {
-            0 => read_string(block, &mut at)? == (false, name),
+        let is_wanted = match read_hpack_integer(block, &mut at, name_bits)? {
+            0 => read_hpack_string(block, &mut at)? == (false, name),
             index => indexes.contains(&index),
         };
         let start = at;
-        let (coded, value) = read_string(block, &mut at)?;
+        let (coded, value) = read_hpack_string(block, &mut at)?;
         if is_wanted {
             let value = if coded { huffman_decode(value)? } else { value.to_vec() };
             let value = String::from_utf8(value).ok()?;
@@ -297,7 +297,7 @@ fn find_field(block: &[u8], (name, indexes): HpackName) -> Option<HpackField> {
     None
 }
 
-fn read_integer(block: &[u8], at: &mut usize, prefix_bits: u32) -> Option<usize> {
+fn read_hpack_integer(block: &[u8], at: &mut usize, prefix_bits: u32) -> Option<usize> {
     let mask = (1_usize << prefix_bits) - 1;
     let mut value = usize::from(*block.get(*at)?) & mask;
     *at += 1;
@@ -316,7 +316,7 @@ fn read_integer(block: &[u8], at: &mut usize, prefix_bits: u32) -> Option<usize>
 }
 
 /// Appends a string without Huffman coding.
-fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
+fn put_hpack_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(bytes.len().min(0x7f) as u8);
     if let Some(mut rest) = bytes.len().checked_sub(0x7f) {
         while rest >= 0x80 {
@@ -329,9 +329,9 @@ fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Whether a string is Huffman-coded, and its bytes.
-fn read_string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
+fn read_hpack_string<'a>(block: &'a [u8], at: &mut usize) -> Option<(bool, &'a [u8])> {
     let coded = *block.get(*at)? >= 0x80;
-    let length = read_integer(block, at, 7)?;
+    let length = read_hpack_integer(block, at, 7)?;
     let bytes = block.get(*at..at.checked_add(length)?)?;
     *at += length;
     Some((coded, bytes))
@@ -381,11 +381,11 @@ mod tests {
     /// acknowledgment, and the request.
     fn etcdctl_request() -> Vec<u8> {
         let mut bytes = PREFACE.to_vec();
-        bytes.extend(hex("000000040000000000000000040100000000"));
-        bytes.extend(hex("000077010400000001"));
-        bytes.extend(hex(HEADER_BLOCK));
-        bytes.extend(hex("000005000100000001"));
-        bytes.extend(hex("0000000000"));
+        bytes.extend(decode_hex("000000040000000000000000040100000000"));
+        bytes.extend(decode_hex("000077010400000001"));
+        bytes.extend(decode_hex(HEADER_BLOCK));
+        bytes.extend(decode_hex("000005000100000001"));
+        bytes.extend(decode_hex("0000000000"));
         bytes
     }
 
@@ -393,7 +393,7 @@ mod tests {
         8b1d75d0620d263d4c4d65647a8b9acac8b4c7602bb2caecff40027465864d833505b11f40899acac8b24d494f6a7f860befbe1006df408d\
         25062d495875996ee5b1063d5f03332e34";
 
-    fn authority(block: &[u8]) -> Option<(usize, usize, String)> {
+    fn find_authority(block: &[u8]) -> Option<(usize, usize, String)> {
         find_field(block, AUTHORITY).map(|field| (field.start, field.end, field.value))
     }
 
@@ -401,20 +401,20 @@ mod tests {
     fn path_is_escaped_unless_hpack_indexes_it() {
         let frame = |first: u8, path: &str| {
             let mut block = vec![first];
-            put_string(&mut block, path.as_bytes());
-            [&(block.len() as u32).to_be_bytes()[1..], &hex("010400000001"), &block].concat()
+            put_hpack_string(&mut block, path.as_bytes());
+            [&(block.len() as u32).to_be_bytes()[1..], &decode_hex("010400000001"), &block].concat()
         };
         for count in [1, 42, 43, 200] {
             let (raw, escaped) = (format!("/{}", "<".repeat(count)), format!("/{}", "%3C".repeat(count)));
-            let fixed = fix_headers(&frame(0x04, &raw)).expect("a path that needs escapes");
+            let fixed = fix_headers_frame(&frame(0x04, &raw)).expect("a path that needs escapes");
             assert_eq!(find_field(&fixed[HEAD_BYTES..], PATH).expect("a path").value, escaped);
             assert_eq!(fixed, frame(0x04, &escaped));
-            assert_eq!(fix_headers(&frame(0x44, &raw)), None);
+            assert_eq!(fix_headers_frame(&frame(0x44, &raw)), None);
         }
-        assert_eq!(fix_headers(&frame(0x04, &"<".repeat(FRAME_BYTES_MAX / 2))), None);
+        assert_eq!(fix_headers_frame(&frame(0x04, &"<".repeat(FRAME_BYTES_MAX / 2))), None);
     }
 
-    fn hex(text: &str) -> Vec<u8> {
+    fn decode_hex(text: &str) -> Vec<u8> {
         let digits: Vec<u8> =
             text.bytes().filter_map(|byte| char::from(byte).to_digit(16)).map(|digit| digit as u8).collect();
         digits.chunks(2).map(|pair| pair[0] * 16 + pair[1]).collect()
@@ -436,7 +436,7 @@ mod tests {
 
     #[test]
     fn url_authority_loses_scheme_and_rest_is_unchanged() {
-        let (_, _, before) = authority(&hex(HEADER_BLOCK)).expect("an authority");
+        let (_, _, before) = find_authority(&decode_hex(HEADER_BLOCK)).expect("an authority");
         assert!(before.starts_with("http://127.0.0.1:"), "{before}");
         let host = before.strip_prefix("http://").expect("a URL");
         let bytes = etcdctl_request();
@@ -447,31 +447,35 @@ mod tests {
             assert_eq!(out[..head], bytes[..head], "{size}");
             let length = u32::from_be_bytes([0, out[head], out[head + 1], out[head + 2]]) as usize;
             let block = &out[head + HEAD_BYTES..head + HEAD_BYTES + length];
-            let (start, end, after) = authority(block).expect("an authority");
+            let (start, end, after) = find_authority(block).expect("an authority");
             assert_eq!(after, host);
-            let (old_start, old_end, _) = authority(&hex(HEADER_BLOCK)).expect("an authority");
+            let (old_start, old_end, _) = find_authority(&decode_hex(HEADER_BLOCK)).expect("an authority");
             assert_eq!(
                 (&block[..start], &block[end..]),
-                (&hex(HEADER_BLOCK)[..old_start], &hex(HEADER_BLOCK)[old_end..])
+                (&decode_hex(HEADER_BLOCK)[..old_start], &decode_hex(HEADER_BLOCK)[old_end..])
             );
-            assert_eq!(out[head + HEAD_BYTES + length..], hex("0000050001000000010000000000"), "{size}");
+            assert_eq!(
+                out[head + HEAD_BYTES + length..],
+                decode_hex("0000050001000000010000000000"),
+                "{size}"
+            );
         }
     }
 
     #[test]
     fn valid_and_non_http2_traffic_passes_unchanged() {
         let mut right = PREFACE.to_vec();
-        right.extend(hex("00000004000000000000001201250000000100000000ff41"));
-        right.extend(hex("0b"));
+        right.extend(decode_hex("00000004000000000000001201250000000100000000ff41"));
+        right.extend(decode_hex("0b"));
         right.extend(b"localhost:1");
-        let cut = [PREFACE, &hex("00000f0104000000014190")].concat();
+        let cut = [PREFACE, &decode_hex("00000f0104000000014190")].concat();
         for (bytes, expect) in [
             (b"GET /v2/keys HTTP/1.1\r\n\r\n".to_vec(), FilterState::Done),
             (b"PRINT".to_vec(), FilterState::Done),
             (cut, FilterState::Continue),
-            ([PREFACE, &hex("ffffff0104000000014190")].concat(), FilterState::Done),
-            ([PREFACE, &hex("0000020104000000014190"), b"more"].concat(), FilterState::Done),
-            ([PREFACE, &hex("0000010108000000014190"), b"more"].concat(), FilterState::Done),
+            ([PREFACE, &decode_hex("ffffff0104000000014190")].concat(), FilterState::Done),
+            ([PREFACE, &decode_hex("0000020104000000014190"), b"more"].concat(), FilterState::Done),
+            ([PREFACE, &decode_hex("0000010108000000014190"), b"more"].concat(), FilterState::Done),
         ] {
             for size in [1, 9, 4096] {
                 assert_eq!(filter_in_chunks(&bytes, size), (bytes.clone(), expect), "{size}");
@@ -483,18 +487,18 @@ mod tests {
 
     #[test]
     fn scheme_is_removed_without_huffman_coding() {
-        let mut frame = hex("00001401040000000141");
+        let mut frame = decode_hex("00001401040000000141");
         frame.push(18);
         frame.extend(b"https://[::1]:2379");
-        let fixed = fix_headers(&frame).expect("an authority with a scheme");
-        assert_eq!(fixed, [&hex("00000c010400000001410a")[..], b"[::1]:2379"].concat());
-        assert_eq!(fix_headers(&fixed), None);
+        let fixed = fix_headers_frame(&frame).expect("an authority with a scheme");
+        assert_eq!(fixed, [&decode_hex("00000c010400000001410a")[..], b"[::1]:2379"].concat());
+        assert_eq!(fix_headers_frame(&fixed), None);
     }
 
     #[test]
     fn authority_with_literal_name_is_found() {
         let block = [&b"\x00\x0a:authority\x04a:1/"[..], b"\x82"].concat();
-        assert_eq!(authority(&block), Some((12, 17, "a:1/".to_owned())));
+        assert_eq!(find_authority(&block), Some((12, 17, "a:1/".to_owned())));
     }
 
     /// The client of etcd 3.5.0: https://github.com/etcd-io/etcd/issues/13192.
@@ -516,7 +520,7 @@ mod tests {
             assert_eq!(host_from_url_authority(authority), expect, "{authority}");
         }
         // `#initially=[a:1]`, Huffman-coded by Go's encoder.
-        assert_eq!(huffman_decode(&hex(HUFFMAN_SAMPLE)).as_deref(), Some(&b"#initially=[a:1]"[..]));
+        assert_eq!(huffman_decode(&decode_hex(HUFFMAN_SAMPLE)).as_deref(), Some(&b"#initially=[a:1]"[..]));
     }
 
     const HUFFMAN_SAMPLE: &str = "ffa35464987451ea0ffd8ee07ff9";

@@ -37,7 +37,7 @@ impl ReadAheadBody {
     /// Starts to receive `body` on the account of `charge`.
     pub(crate) fn new(body: Incoming, charge: MemoryCharge) -> Self {
         let queue = Arc::default();
-        let receiving = tokio::spawn(receive(body, Arc::clone(&queue), charge));
+        let receiving = tokio::spawn(read_body_into_queue(body, Arc::clone(&queue), charge));
         Self { queue, _receiving: AbortOnDropHandle::new(receiving) }
     }
 
@@ -58,7 +58,7 @@ impl ReadAheadBody {
     }
 }
 
-async fn receive(mut body: Incoming, queue: Arc<Mutex<ChunkQueue>>, charge: MemoryCharge) {
+async fn read_body_into_queue(mut body: Incoming, queue: Arc<Mutex<ChunkQueue>>, charge: MemoryCharge) {
     let mut has_ended = false;
     while !has_ended && !charge.is_closed() {
         let frame = body.frame().await;

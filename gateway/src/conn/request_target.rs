@@ -10,7 +10,7 @@ fn needs_escape(byte: u8) -> bool {
 }
 
 /// `target` with escapes; `None` if it needs none.
-pub(crate) fn escape(target: &[u8]) -> Option<BytesMut> {
+pub(crate) fn percent_encode(target: &[u8]) -> Option<BytesMut> {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     let count = target.iter().filter(|byte| needs_escape(**byte)).count();
     if count == 0 {
@@ -63,7 +63,7 @@ impl RequestLine {
             *self = Self::Past;
         }
         let (target, after) = rest.split_at(end.unwrap_or(rest.len()));
-        Some([method, &escape(target)?, after].concat().as_slice().into())
+        Some([method, &percent_encode(target)?, after].concat().as_slice().into())
     }
 }
 
@@ -71,7 +71,7 @@ impl RequestLine {
 mod tests {
     use super::*;
 
-    fn check(received: &str, expected: &str) {
+    fn assert_escaped_to(received: &str, expected: &str) {
         for size in 1..=received.len() {
             let (mut line, mut out) = (RequestLine::Expected, Vec::new());
             for chunk in received.as_bytes().chunks(size) {
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn only_request_target_is_escaped() {
-        check(
+        assert_escaped_to(
             "\r\nPUT /a`#?v={\"<>\"} HTTP/1.1\r\nETag: \"#\"\r\n\r\nPUT /\"",
             "\r\nPUT /a%60%23?v={%22%3C%3E%22} HTTP/1.1\r\nETag: \"#\"\r\n\r\nPUT /\"",
         );
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn data_outside_request_line_is_unchanged() {
         for data in ["{\"key\": \"#\"}", "value=A \"", " \"", "GET /a\n\""] {
-            check(data, data);
+            assert_escaped_to(data, data);
         }
     }
 }

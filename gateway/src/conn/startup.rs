@@ -25,7 +25,7 @@ pub(crate) struct AdmittedConnection {
 
 /// Waits until `is_ready` is true or the connection turns out to be a probe. `None` if the client has disconnected, so that
 /// its request is not executed later.
-pub(crate) async fn admit(
+pub(crate) async fn hold_until_ready_or_probe(
     stream: &mut (impl AsyncRead + Unpin),
     mut is_ready: watch::Receiver<bool>,
 ) -> Option<AdmittedConnection> {

@@ -20,7 +20,7 @@ pub(crate) struct MeasuredCall<'a> {
 
 impl<'a> MeasuredCall<'a> {
     pub(crate) fn start(shared: &'a GatewayState, rpc: Rpc, time_left: Option<Duration>) -> Self {
-        shared.metrics.for_rpc(rpc).count_started();
+        shared.metrics.for_rpc(rpc).count_started_call();
         // The client's timer started earlier than this one.
         let deadline_after = time_left.map_or(Duration::MAX, |left| left / 2).min(shared.limits.slow_after);
         Self { shared, rpc, began: Instant::now(), deadline_after, code: None }
@@ -40,7 +40,7 @@ impl Drop for MeasuredCall<'_> {
         } else {
             Code::Canceled
         };
-        metrics.count_handled(self.code.unwrap_or(left as usize));
+        metrics.count_handled_call(self.code.unwrap_or(left as usize));
         metrics.record_duration(took);
         self.shared.log_if_slow(&metrics.method, took);
     }

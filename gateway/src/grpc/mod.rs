@@ -19,7 +19,9 @@ use crate::context::{Connection, GatewayState};
 use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
-use crate::stream::{HeaderTiming, RequestReader, ResponseFormat, ResponseWriter, StreamBody, StreamCall};
+use crate::stream::{
+    RequestReader, ResponseFormat, ResponseHeaderTiming, ResponseWriter, StreamBody, StreamCall,
+};
 use crate::v3::dispatch::{BoxFuture, with_unary};
 use crate::v3::streams;
 
@@ -92,7 +94,11 @@ async fn handle_stream(
     );
     let call = StreamCall { shared: Arc::clone(shared), member, rpc, metadata, requests, responses };
     let mut streamed = StreamBody::new(call, shutdown, streams::start_call);
-    let head = if rpc.is_long_lived_stream() { HeaderTiming::Immediately } else { HeaderTiming::WithFirst };
+    let head = if rpc.is_long_lived_stream() {
+        ResponseHeaderTiming::Immediately
+    } else {
+        ResponseHeaderTiming::WithFirst
+    };
     match streamed.start(head).await {
         Ok(()) => ok_response(Body::from_stream(streamed), gzip),
         Err(error) => error_response(&error),
@@ -118,8 +124,8 @@ pub(crate) fn error_response(error: &RpcError) -> Response<Body> {
 
 fn unimplemented_response(shared: &GatewayState, path: &str) -> Response<Body> {
     let error = if let Some(metrics) = shared.metrics.for_unimplemented_rpc(path) {
-        metrics.count_started();
-        metrics.count_handled(Code::Unimplemented as usize);
+        metrics.count_started_call();
+        metrics.count_handled_call(Code::Unimplemented as usize);
         RpcError::unimplemented(path.rsplit('/').next().unwrap_or(path))
     } else {
         RpcError::new(Code::Unimplemented, unknown_method_text(path))
@@ -130,7 +136,7 @@ fn unimplemented_response(shared: &GatewayState, path: &str) -> Response<Body> {
 /// grpc-go's error messages for unknown methods.
 fn unknown_method_text(path: &str) -> String {
     match path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) {
-        Some((service, method)) if Rpc::ALL.iter().any(|rpc| rpc.names().0 == service) => {
+        Some((service, method)) if Rpc::ALL.iter().any(|rpc| rpc.service_and_method().0 == service) => {
             format!("unknown method {method} for service {service}")
         }
         Some((service, _)) => format!("unknown service {service}"),

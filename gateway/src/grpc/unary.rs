@@ -69,15 +69,16 @@ impl<'a> UnaryCall<'a> {
         if length > CHUNK_BYTES && !gzip {
             answer = match ChunkedResponse::from_grpc(answer, length) {
                 Ok(chunks) => {
-                    self.shared.metrics.count_sent(self.metrics, 1, length as u64);
+                    self.shared.metrics.count_sent_responses(self.metrics, 1, length as u64);
                     return Ok(Body::from_chunk_source(self.shared, chunks, None));
                 }
                 Err(answer) => answer,
             };
         }
         let large_min = if gzip { LARGE_GZIP_BYTES_MIN } else { LARGE_BYTES_MIN };
-        let framed = offload::run(length, large_min, move || chunked::encode_frame(answer, gzip)).await?;
-        self.shared.metrics.count_sent(self.metrics, 1, (framed.len() - PREFIX_BYTES) as u64);
+        let framed =
+            offload::offload_if_large(length, large_min, move || chunked::encode_frame(answer, gzip)).await?;
+        self.shared.metrics.count_sent_responses(self.metrics, 1, (framed.len() - PREFIX_BYTES) as u64);
         Ok(Body::grpc_message(framed))
     }
 
@@ -97,10 +98,10 @@ impl<'a> UnaryCall<'a> {
         if self.rpc.is_blocking() {
             receiver.release_permit();
         }
-        self.metadata.check(self.shared.member.as_ref())?;
-        self.shared.metrics.count_request(self.metrics, message.len(), self.metadata.api_version());
+        self.metadata.check_api_version_and_leader(self.shared.member.as_ref())?;
+        self.shared.metrics.count_unary_request(self.metrics, message.len(), self.metadata.api_version());
         if self.rpc == Rpc::Txn {
-            txn_size::check(&message, self.shared.member.limits())?;
+            txn_size::check_protobuf_op_count(&message, self.shared.member.limits())?;
         }
         let request = decode(message)?;
         let connection = self.connection;
@@ -126,7 +127,7 @@ impl<'a> UnaryCall<'a> {
                 break framed;
             }
             if receiver.needs_permit() {
-                self.reserve(receiver, reader.expected_bytes()).await?;
+                self.reserve_memory(receiver, reader.expected_bytes()).await?;
                 reader.reserve();
             }
         };
@@ -140,19 +141,19 @@ impl<'a> UnaryCall<'a> {
         if message.len() > framed.len().max(STEP_BYTES) && !receiver.has_permit() {
             // It waits in its compressed form.
             let length = std::mem::take(&mut message).len();
-            self.reserve(receiver, length).await?;
+            self.reserve_memory(receiver, length).await?;
             message = reader.decode_frame(framed)?;
         }
         receiver.finish(message.len());
         Ok(message)
     }
 
-    async fn reserve(&mut self, receiver: &mut BodyReceiver, bytes: usize) -> Result<(), RpcError> {
+    async fn reserve_memory(&mut self, receiver: &mut BodyReceiver, bytes: usize) -> Result<(), RpcError> {
         self.shared.member.identify_caller(
             &self.metadata.caller(self.connection.peer_name.as_ref(), self.connection.address),
         );
         // Boxed, so that small requests do not need memory for it.
-        Box::pin(receiver.reserve(self.shared, bytes)).await.map_err(body_error)
+        Box::pin(receiver.reserve_memory(self.shared, bytes)).await.map_err(body_error)
     }
 }
 

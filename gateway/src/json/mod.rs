@@ -33,7 +33,7 @@ use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
 use crate::stream;
-use crate::stream::{HeaderTiming, RequestReader, ResponseWriter, StreamBody};
+use crate::stream::{RequestReader, ResponseHeaderTiming, ResponseWriter, StreamBody};
 use crate::v3::dispatch::{BoxFuture, with_unary};
 use crate::v3::streams;
 
@@ -111,7 +111,7 @@ async fn handle_unary(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> 
         peer_name: request.peer_name,
         authenticated: &authenticated,
     };
-    let running: BoxFuture<'_, _> = with_unary!(rpc, handler => Box::pin(call.run(handler)), _ => return Err(RpcError::unimplemented(rpc.names().1)));
+    let running: BoxFuture<'_, _> = with_unary!(rpc, handler => Box::pin(call.run(handler)), _ => return Err(RpcError::unimplemented(rpc.service_and_method().1)));
     running.await
 }
 
@@ -143,7 +143,7 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
         rpc,
     };
     let mut streamed = StreamBody::new(call, request.shutdown, streams::start_call);
-    let mut response = match streamed.start(HeaderTiming::WithFirst).await {
+    let mut response = match streamed.start(ResponseHeaderTiming::WithFirst).await {
         Ok(()) => {
             let has_answers = streamed.has_output();
             let mut response = Response::new(Body::from_stream(streamed));
@@ -204,8 +204,8 @@ impl<'a> UnaryCall<'a> {
     {
         let codec = JsonCodec::for_rpc(self.rpc);
         let (rpc, limits, body) = (self.rpc, self.shared.member.limits(), std::mem::take(&mut self.body));
-        let parsing = offload::run(body.len(), LARGE_BYTES_MIN, move || {
-            txn_size::check_json(rpc, &body, limits)?;
+        let parsing = offload::offload_if_large(body.len(), LARGE_BYTES_MIN, move || {
+            txn_size::check_json_op_count(rpc, &body, limits)?;
             codec.decode(&body)
         });
         let request: Q = parsing.await??;
@@ -215,14 +215,14 @@ impl<'a> UnaryCall<'a> {
         let outcome = if bytes > bytes_max {
             Err(RpcError::message_too_large(bytes, bytes_max))
         } else {
-            self.shared.metrics.count_request(metrics, bytes, self.metadata.api_version());
+            self.shared.metrics.count_unary_request(metrics, bytes, self.metadata.api_version());
             let call = self.execute(handler, request);
             Metadata::with_timeout(self.metadata.time_left(), call).await
         };
         started.end(outcome.as_ref().err().map(|error| error.code));
         let mut response = outcome?;
         let bytes = response.encoded_len();
-        self.shared.metrics.count_sent(metrics, 1, bytes as u64);
+        self.shared.metrics.count_sent_responses(metrics, 1, bytes as u64);
         if bytes > CHUNK_BYTES {
             response = match ChunkedResponse::from_json(response, codec)? {
                 Ok(chunks) => {
@@ -232,7 +232,9 @@ impl<'a> UnaryCall<'a> {
                 Err(response) => response,
             };
         }
-        offload::run(bytes, LARGE_BYTES_MIN, move || codec.encode(&response)).await?.map(Body::from_bytes)
+        offload::offload_if_large(bytes, LARGE_BYTES_MIN, move || codec.encode(&response))
+            .await?
+            .map(Body::from_bytes)
     }
 
     async fn execute<Q, A, F>(
@@ -243,7 +245,7 @@ impl<'a> UnaryCall<'a> {
     where
         F: Future<Output = Result<A, RpcError>>,
     {
-        self.metadata.check(self.shared.member.as_ref())?;
+        self.metadata.check_api_version_and_leader(self.shared.member.as_ref())?;
         handler(
             self.shared
                 .member_for_caller(self.authenticated, || self.metadata.caller(self.peer_name, self.address)),

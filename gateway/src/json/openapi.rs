@@ -27,7 +27,7 @@ enum Dialect {
 
 impl Dialect {
     /// A reference to a schema.
-    fn reference(self, name: &str) -> Value {
+    fn schema_reference(self, name: &str) -> Value {
         match self {
             Self::OpenApi => json!({ "$ref": format!("#/components/schemas/{name}") }),
             Self::Swagger => json!({ "$ref": format!("#/definitions/{name}") }),
@@ -35,7 +35,7 @@ impl Dialect {
     }
 
     /// A response with this schema.
-    fn response(self, description: &str, schema: &Value) -> Value {
+    fn response_object(self, description: &str, schema: &Value) -> Value {
         match self {
             Self::OpenApi => {
                 json!({ "description": description, "content": { "application/json": { "schema": schema } } })
@@ -57,18 +57,18 @@ impl SpecBuilder {
         description.schemas.insert("Error".to_owned(), error_schema());
         let mut paths = Map::new();
         for rpc in Rpc::ALL {
-            let (service, method) = rpc.names();
+            let (service, method) = rpc.service_and_method();
             let service = POOL.get_service_by_name(service).expect("the services are built in");
             let Some(method) = service.methods().find(|known| known.name() == method) else { continue };
             for (number, path) in rpc.json_paths().iter().enumerate() {
-                let operation = description.operation(&method, number);
+                let operation = description.operation_object(&method, number);
                 paths.insert(format!("/v3{path}"), json!({ "post": operation }));
             }
         }
-        Bytes::from(description.document(&Value::Object(paths)).to_string())
+        Bytes::from(description.root_document(&Value::Object(paths)).to_string())
     }
 
-    fn document(&self, paths: &Value) -> Value {
+    fn root_document(&self, paths: &Value) -> Value {
         let info = json!({
             "title": "etcd v3 over JSON",
             "description": "Bytes are in base64, and 64-bit numbers are strings. Streams read several requests from \
@@ -94,7 +94,7 @@ impl SpecBuilder {
     }
 
     /// A call. If it has several paths, the number of the path is appended to the name.
-    fn operation(&mut self, method: &MethodDescriptor, number: usize) -> Value {
+    fn operation_object(&mut self, method: &MethodDescriptor, number: usize) -> Value {
         let service = method.parent_service().name().to_owned();
         let mut id = format!("{service}_{}", method.name());
         if number > 0 {
@@ -102,13 +102,13 @@ impl SpecBuilder {
         }
         let request = self.message_schema(&method.input());
         let mut answer = self.message_schema(&method.output());
-        let error = self.dialect.reference("Error");
+        let error = self.dialect.schema_reference("Error");
         if method.is_server_streaming() {
             answer = json!({ "type": "object", "properties": { "result": answer, "error": error } });
         }
         let responses = json!({
-            "200": self.dialect.response("The response.", &answer),
-            "default": self.dialect.response("The error.", &error),
+            "200": self.dialect.response_object("The response.", &answer),
+            "default": self.dialect.response_object("The error.", &error),
         });
         match self.dialect {
             Dialect::OpenApi => json!({
@@ -136,7 +136,7 @@ impl SpecBuilder {
             let properties: Map<String, Value> = fields.collect();
             self.schemas.insert(name.clone(), json!({ "type": "object", "properties": properties }));
         }
-        self.dialect.reference(&name)
+        self.dialect.schema_reference(&name)
     }
 
     fn enum_schema(&mut self, kind: &EnumDescriptor) -> Value {
@@ -144,7 +144,7 @@ impl SpecBuilder {
         let values: Vec<String> = kind.values().map(|value| value.name().to_owned()).collect();
         self.schemas
             .insert(name.clone(), json!({ "type": "string", "enum": values, "default": values.first() }));
-        self.dialect.reference(&name)
+        self.dialect.schema_reference(&name)
     }
 
     fn field_schema(&mut self, field: &FieldDescriptor) -> Value {

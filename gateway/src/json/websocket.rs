@@ -60,7 +60,7 @@ pub(crate) fn accept(mut request: Request<()>, path: &str, connection: &Connecti
     let is_known = headers.get(SEC_WEBSOCKET_VERSION) == Some(&PROTOCOL_VERSION);
     let proof = headers.get(SEC_WEBSOCKET_KEY).and_then(accept_key);
     let (Some(proof), Some(activity)) = (proof.filter(|_| is_known), &connection.activity) else {
-        let mut response = text::error(StatusCode::BAD_REQUEST, "Bad Request");
+        let mut response = text::error_response(StatusCode::BAD_REQUEST, "Bad Request");
         response.headers_mut().insert(SEC_WEBSOCKET_VERSION, PROTOCOL_VERSION);
         return response;
     };
@@ -149,7 +149,7 @@ async fn serve_call(
         }
     };
     if let Some(request) = admission::Request::current() {
-        response.body_mut().count_sent(shared, &request);
+        response.body_mut().charge_response_to_request(shared, &request);
     }
     let mut body = response.into_body();
     loop {
@@ -218,7 +218,7 @@ impl MessageReader {
                     let read = tokio::select! {
                         read = self.reader.read_buf(&mut self.frames.bytes) => read,
                         // A client that has not asked for anything does not delay the shutdown.
-                        () = self.shutdown.wait_begun(), if is_silent => return ControlEvent::Close(GOING_AWAY),
+                        () = self.shutdown.wait_for_shutdown(), if is_silent => return ControlEvent::Close(GOING_AWAY),
                     };
                     if !matches!(read, Ok(1..)) {
                         return ControlEvent::Disconnected;

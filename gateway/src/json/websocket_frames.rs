@@ -46,7 +46,7 @@ pub(crate) struct ProtocolError;
 pub(crate) struct FrameDecoder {
     /// Bytes that were received and not decoded yet.
     pub(crate) bytes: BytesMut,
-    payload: Option<Payload>,
+    payload: Option<PartialPayload>,
     /// The next data frame continues a message.
     in_message: bool,
     /// A message has begun to arrive, or has arrived.
@@ -55,7 +55,7 @@ pub(crate) struct FrameDecoder {
 
 /// The payload of a data frame that is arriving.
 #[derive(Debug)]
-struct Payload {
+struct PartialPayload {
     left: u64,
     mask: [u8; 4],
     is_last: bool,
@@ -123,7 +123,7 @@ impl FrameDecoder {
             }
             self.bytes.advance(head_bytes);
             self.has_message = true;
-            self.payload = Some(Payload { left: payload_bytes, mask, is_last });
+            self.payload = Some(PartialPayload { left: payload_bytes, mask, is_last });
         }
     }
 }

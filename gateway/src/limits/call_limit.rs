@@ -22,14 +22,14 @@ pub(crate) struct CallLimit {
     /// Slots that are not reserved by a stripe.
     left: AtomicI64,
     /// The reserved but unused slots of each stripe.
-    spare: [Stripe; STRIPES],
+    spare: [PaddedCounter; STRIPES],
     batch: i64,
 }
 
 /// Has a cache line of its own, which avoids false sharing.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Stripe(AtomicI64);
+struct PaddedCounter(AtomicI64);
 
 thread_local! {
     static STRIPE: usize = {
@@ -54,7 +54,7 @@ impl CallLimit {
 
     /// Takes a slot. Returns false if there is none.
     pub(crate) fn try_acquire(&self) -> bool {
-        let spare = self.stripe();
+        let spare = self.counter_for_thread();
         if spare.fetch_sub(1, Ordering::Relaxed) > 0 {
             return true;
         }
@@ -66,7 +66,7 @@ impl CallLimit {
 
     /// Returns a slot.
     pub(crate) fn release(&self) {
-        let spare = self.stripe();
+        let spare = self.counter_for_thread();
         let returned = spare.fetch_add(1, Ordering::Relaxed) >= 2 * self.batch;
         // Other threads may have used the slots in the meantime.
         let less = |places: i64| (places >= self.batch).then(|| places - self.batch);
@@ -80,7 +80,7 @@ impl CallLimit {
         self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
-    fn stripe(&self) -> &AtomicI64 {
+    fn counter_for_thread(&self) -> &AtomicI64 {
         // A thread that is exiting may not have a stripe any more.
         let at = STRIPE.try_with(|stripe| *stripe).unwrap_or_default();
         let [first, ..] = &self.spare;

@@ -16,7 +16,7 @@ const FAILURE: u64 = 3;
 const NESTED: u64 = 4;
 
 /// Checks an encoded `TxnRequest`. If it is malformed, decoding it reports that.
-pub(crate) fn check(txn: &[u8], limits: Limits) -> Result<(), RpcError> {
+pub(crate) fn check_protobuf_op_count(txn: &[u8], limits: Limits) -> Result<(), RpcError> {
     let mut left = operations_max(limits);
     if count_operations(txn, TXN_DEPTH_MAX, &mut left).is_some() {
         Ok(())
@@ -27,7 +27,7 @@ pub(crate) fn check(txn: &[u8], limits: Limits) -> Result<(), RpcError> {
 
 /// Checks the JSON form of any request. In a transaction, each operation has one or two objects, and each object a few
 /// fields. Other requests have fewer. In base64, there are no braces or commas.
-pub(crate) fn check_json(rpc: Rpc, request: &[u8], limits: Limits) -> Result<(), RpcError> {
+pub(crate) fn check_json_op_count(rpc: Rpc, request: &[u8], limits: Limits) -> Result<(), RpcError> {
     const FIELDS_MAX: usize = 8;
     let objects_max = 2 * operations_max(limits);
     let (mut objects, mut fields) = (0, 0);
@@ -110,13 +110,13 @@ mod tests {
 
     use super::*;
 
-    fn operation(request: Request) -> RequestOp {
+    fn request_op(request: Request) -> RequestOp {
         RequestOp { request: Some(request) }
     }
 
     #[test]
     fn operations_are_counted_at_every_depth() {
-        let put = operation(Request::RequestPut(PutRequest {
+        let put = request_op(Request::RequestPut(PutRequest {
             key: "k".into(),
             value: vec![18; 300].into(),
             lease: -1,
@@ -128,7 +128,7 @@ mod tests {
             failure: vec![put],
         };
         for _ in 1..10 {
-            let nested = operation(Request::RequestTxn(txn.clone()));
+            let nested = request_op(Request::RequestTxn(txn.clone()));
             txn = TxnRequest { failure: vec![nested], ..txn };
         }
         let bytes = txn.encode_to_vec();
@@ -141,17 +141,21 @@ mod tests {
     fn check_refuses_excess_operations_and_ignores_malformed() {
         let limits = Limits::default();
         let empty = |count| [0x12, 0].repeat(count);
-        assert_eq!(check(&empty(OPERATIONS_MIN), limits), Ok(()));
-        assert_eq!(check(&empty(OPERATIONS_MIN + 1), limits), Err(ApiError::TooManyOps.into()));
+        assert_eq!(check_protobuf_op_count(&empty(OPERATIONS_MIN), limits), Ok(()));
+        assert_eq!(
+            check_protobuf_op_count(&empty(OPERATIONS_MIN + 1), limits),
+            Err(ApiError::TooManyOps.into())
+        );
         for nonsense in [&[0x12][..], &[0x12, 9, 1], &[255; 20], &[7]] {
-            assert_eq!(check(nonsense, limits), Ok(()));
+            assert_eq!(check_protobuf_op_count(nonsense, limits), Ok(()));
         }
         let json = |count: usize| format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(count));
-        assert_eq!(check_json(Rpc::Txn, json(OPERATIONS_MIN).as_bytes(), limits), Ok(()));
-        let refused = check_json(Rpc::Txn, json(2 * OPERATIONS_MIN).as_bytes(), limits);
+        assert_eq!(check_json_op_count(Rpc::Txn, json(OPERATIONS_MIN).as_bytes(), limits), Ok(()));
+        let refused = check_json_op_count(Rpc::Txn, json(2 * OPERATIONS_MIN).as_bytes(), limits);
         assert_eq!(refused, Err(ApiError::TooManyOps.into()));
         let filters = format!(r#"{{"create_request":{{"filters":[{}0]}}}}"#, "0,".repeat(200_000));
-        let refused = check_json(Rpc::Watch, filters.as_bytes(), limits).expect_err("too many values");
+        let refused =
+            check_json_op_count(Rpc::Watch, filters.as_bytes(), limits).expect_err("too many values");
         assert_eq!(refused.text, "too many values in the request");
     }
 }

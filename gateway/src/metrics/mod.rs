@@ -38,8 +38,8 @@ pub(crate) struct Metrics {
     for_unimplemented_rpc: Vec<(String, CallMetrics)>,
     received_bytes: Counter,
     sent_bytes: Counter,
-    unary_versions: VersionCounters,
-    stream_versions: VersionCounters,
+    unary_versions: ApiVersionCounters,
+    stream_versions: ApiVersionCounters,
     pub(crate) health_success: Counter,
     pub(crate) health_failures: Counter,
     pub(crate) v2: V2Metrics,
@@ -54,7 +54,7 @@ pub(crate) struct HealthCheckMetrics {
 
 impl HealthCheckMetrics {
     /// Counts a check of `/livez` or `/readyz`. The metrics are looked up each time, because probes are rare.
-    pub(crate) fn count(&self, kind: &str, name: &str, is_ok: bool) {
+    pub(crate) fn count_check_result(&self, kind: &str, name: &str, is_ok: bool) {
         let status = if is_ok { "success" } else { "error" };
         let help = "The result of each kind of healthcheck.";
         let labels = [("type", kind), ("name", name)];
@@ -112,7 +112,7 @@ pub(crate) struct CallMetrics {
 
 /// Requests by the API version that clients report. Known versions have their own counters; all others share one, so
 /// that clients cannot create any number of metrics.
-struct VersionCounters {
+struct ApiVersionCounters {
     unknown: Counter,
     known: Vec<(&'static str, Counter)>,
     other: Counter,
@@ -133,7 +133,7 @@ impl Metrics {
     /// Registers all metrics.
     pub(crate) fn register(registry: &Registry, times_by_method: bool) -> Self {
         let calls = Rpc::ALL.iter().map(|rpc| {
-            let (service, method) = rpc.names();
+            let (service, method) = rpc.service_and_method();
             let known = proto::METHODS.iter().find(|known| known.service == service && known.name == method);
             let kind = known.map_or("unary", grpc_type);
             let metrics = CallMetrics::register(registry, service, method, kind);
@@ -151,8 +151,8 @@ impl Metrics {
                 "etcd_network_client_grpc_sent_bytes_total",
                 "The total number of bytes sent to grpc clients.",
             ),
-            unary_versions: VersionCounters::register(registry, "unary"),
-            stream_versions: VersionCounters::register(registry, "stream"),
+            unary_versions: ApiVersionCounters::register(registry, "unary"),
+            stream_versions: ApiVersionCounters::register(registry, "stream"),
             health_success: network(
                 "etcd_server_health_success",
                 "The total number of successful health checks",
@@ -178,24 +178,29 @@ impl Metrics {
     }
 
     /// Counts the request of a unary call. `version` is the API version that the client reports.
-    pub(crate) fn count_request(&self, call: &CallMetrics, bytes: usize, version: Option<&HeaderValue>) {
-        self.count_received(call, bytes);
+    pub(crate) fn count_unary_request(
+        &self,
+        call: &CallMetrics,
+        bytes: usize,
+        version: Option<&HeaderValue>,
+    ) {
+        self.count_received_message(call, bytes);
         self.unary_versions.counter(version).increment(1);
     }
 
     /// Counts the start of a streaming call. `version` is the API version that the client reports.
-    pub(crate) fn count_stream(&self, version: Option<&HeaderValue>) {
+    pub(crate) fn count_stream_start(&self, version: Option<&HeaderValue>) {
         self.stream_versions.counter(version).increment(1);
     }
 
     /// Counts a received message.
-    pub(crate) fn count_received(&self, call: &CallMetrics, bytes: usize) {
+    pub(crate) fn count_received_message(&self, call: &CallMetrics, bytes: usize) {
         call.received.increment(1);
         self.received_bytes.increment(bytes as u64);
     }
 
     /// Counts sent responses and their total size.
-    pub(crate) fn count_sent(&self, call: &CallMetrics, answers: u64, bytes: u64) {
+    pub(crate) fn count_sent_responses(&self, call: &CallMetrics, answers: u64, bytes: u64) {
         call.sent.increment(answers);
         self.sent_bytes.increment(bytes);
     }
@@ -237,7 +242,7 @@ impl CallMetrics {
                 "grpc_server_msg_sent_total",
                 "Total number of gRPC stream messages sent by the server.",
             ),
-            handled: CODES.iter().map(|code| handled_counter(registry, code, &labels)).collect(),
+            handled: CODES.iter().map(|code| handled_calls_counter(registry, code, &labels)).collect(),
         }
     }
 
@@ -262,26 +267,26 @@ impl CallMetrics {
         }
     }
 
-    /// Counts the start of a call. Its end is reported with [`CallMetrics::count_handled`].
-    pub(crate) fn count_started(&self) {
+    /// Counts the start of a call. Its end is reported with [`CallMetrics::count_handled_call`].
+    pub(crate) fn count_started_call(&self) {
         self.started.increment(1);
     }
 
     /// Counts the end of a call with the gRPC code of this number.
-    pub(crate) fn count_handled(&self, code: usize) {
+    pub(crate) fn count_handled_call(&self, code: usize) {
         if let Some(counter) = self.handled.get(code) {
             counter.increment(1);
         }
     }
 }
 
-fn handled_counter(registry: &Registry, code: &str, labels: &[(&'static str, &str); 3]) -> Counter {
+fn handled_calls_counter(registry: &Registry, code: &str, labels: &[(&'static str, &str); 3]) -> Counter {
     const HELP: &str = "Total number of RPCs completed on the server, regardless of success or failure.";
     let [method, service, kind] = *labels;
     registry.counter("grpc_server_handled_total", HELP, &[("grpc_code", code), method, service, kind])
 }
 
-impl VersionCounters {
+impl ApiVersionCounters {
     const KNOWN: [&'static str; 4] = ["3.4", "3.5", "3.6", "3.7"];
 
     fn register(registry: &Registry, kind: &str) -> Self {
@@ -335,7 +340,7 @@ impl V2Metrics {
     }
 
     /// Counts a valid request.
-    pub(crate) fn count_received(&self, method: &str) {
+    pub(crate) fn count_received_request(&self, method: &str) {
         if let Some(metrics) = self.for_method(method) {
             metrics.received.increment(1);
         }

@@ -18,11 +18,11 @@ const READ_METHODS: [&str; 4] = ["Range", "Txn", "Hash", "HashKV"];
 /// A log of slow requests with a rate limit.
 #[derive(Default)]
 pub(crate) struct SlowLog {
-    window: Mutex<RateWindow>,
+    window: Mutex<RateLimitWindow>,
 }
 
 #[derive(Default)]
-struct RateWindow {
+struct RateLimitWindow {
     began: Option<Instant>,
     lines: u32,
     suppressed: u64,
@@ -57,7 +57,7 @@ impl SlowLog {
             ms(apply),
             ms(rest),
             ms(log_sync_p99),
-            hint(what, took, queued, log_sync, apply)
+            delay_cause_hint(what, took, queued, log_sync, apply)
         );
     }
 
@@ -77,7 +77,13 @@ impl SlowLog {
 }
 
 /// What probably caused most of the delay, and what to do about it.
-fn hint(what: &str, took: Duration, queued: Duration, log_sync: Duration, apply: Duration) -> &'static str {
+fn delay_cause_hint(
+    what: &str,
+    took: Duration,
+    queued: Duration,
+    log_sync: Duration,
+    apply: Duration,
+) -> &'static str {
     if queued * 2 >= took {
         "it waited for other large requests: `kvorumctl top` shows the queue and who uses it"
     } else if log_sync * 2 >= took {
@@ -109,10 +115,15 @@ mod tests {
     #[test]
     fn hint_names_slowest_stage() {
         let ms = Duration::from_millis;
-        assert!(hint("Put", ms(412), ms(0), ms(398), ms(3)).starts_with("the disk with this member's log"));
-        assert!(hint("Put", ms(412), ms(0), ms(3), ms(398)).starts_with("applying took long"));
-        assert!(hint("Put", ms(412), ms(0), ms(3), ms(4)).starts_with("neither"));
-        assert!(hint("Range", ms(412), ms(398), ms(3), ms(4)).starts_with("it waited for other"));
-        assert!(hint("Range", ms(412), ms(0), ms(3), ms(4)).starts_with("it may have read many keys"));
+        assert!(
+            delay_cause_hint("Put", ms(412), ms(0), ms(398), ms(3))
+                .starts_with("the disk with this member's log")
+        );
+        assert!(delay_cause_hint("Put", ms(412), ms(0), ms(3), ms(398)).starts_with("applying took long"));
+        assert!(delay_cause_hint("Put", ms(412), ms(0), ms(3), ms(4)).starts_with("neither"));
+        assert!(delay_cause_hint("Range", ms(412), ms(398), ms(3), ms(4)).starts_with("it waited for other"));
+        assert!(
+            delay_cause_hint("Range", ms(412), ms(0), ms(3), ms(4)).starts_with("it may have read many keys")
+        );
     }
 }

@@ -49,7 +49,7 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
 const CERTIFICATE_NOT_LISTED: &str = "kvorum: the console takes a client certificate for a user only if \
                                       --ui-cert-users lists its common name; log in with a password";
 
-pub(super) fn has_path(path: &[u8]) -> bool {
+pub(super) fn is_ui_path(path: &[u8]) -> bool {
     path == b"/ui" || path.starts_with(b"/ui/")
 }
 
@@ -65,7 +65,7 @@ pub(super) fn is_console_request(path: &str, request: &Request<()>) -> bool {
     let accept = || request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let is_browser =
         || request.method() == Method::GET && accept().is_some_and(|all| all.contains("text/html"));
-    has_path(path.as_bytes()) || path == "/" && is_browser()
+    is_ui_path(path.as_bytes()) || path == "/" && is_browser()
 }
 
 pub(super) async fn handle(
@@ -92,7 +92,7 @@ pub(super) async fn handle(
         Some(path) if unlisted.is_some() && lacks_token(shared, path, &request) => {
             json::error_response(&RpcError::new(Code::Unauthenticated, CERTIFICATE_NOT_LISTED))
         }
-        Some("/v3/cluster/reports") => member_reports(shared, &request, connection)
+        Some("/v3/cluster/reports") => member_reports_response(shared, &request, connection)
             .await
             .unwrap_or_else(|error| json::error_response(&error)),
         Some(path) => {
@@ -147,7 +147,7 @@ fn serve_file(name: &str) -> Response<Body> {
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    text::ok(kind, *content)
+    text::ok_response(kind, *content)
 }
 
 /// What the console must know before a login.
@@ -158,11 +158,11 @@ fn session_info(shared: &GatewayState, connection: &Connection, unlisted: Option
         "certificate": connection.peer_name.as_deref(),
         "unlistedCertificate": unlisted,
     });
-    text::ok(text::JSON, session.to_string())
+    text::ok_response(text::JSON, session.to_string())
 }
 
 /// For everybody who may list the members.
-async fn member_reports(
+async fn member_reports_response(
     shared: &GatewayState,
     request: &Request<()>,
     connection: &Connection,
@@ -170,7 +170,7 @@ async fn member_reports(
     let caller =
         Metadata::from_json(request.headers())?.caller(connection.peer_name.as_ref(), connection.address);
     shared.authenticated_member(caller).members(Consistency::Serializable).await?;
-    let one = |report: api::MemberReport| json!({ "id": report.id.0.to_string(), "version": report.version, "applied": report.applied.map(|index| index.0) });
+    let one = |report: api::MemberVersionReport| json!({ "id": report.id.0.to_string(), "version": report.version, "applied": report.applied.map(|index| index.0) });
     let all: Value = shared.member.reports().await.into_iter().map(one).collect();
-    Ok(text::ok(text::JSON, all.to_string()))
+    Ok(text::ok_response(text::JSON, all.to_string()))
 }

@@ -19,7 +19,10 @@ const SECRET_FLAG_SUFFIXES: [&str; 3] = ["password", "discovery-user", "discover
 
 /// Returns the current values.
 pub(crate) fn handle(member: &dyn Member) -> Response<Body> {
-    text::ok("application/json; charset=utf-8", render(&ProcessStats::read(), member.raft_stats().as_ref()))
+    text::ok_response(
+        "application/json; charset=utf-8",
+        render(&ProcessStats::read(), member.raft_stats().as_ref()),
+    )
 }
 
 fn render(process: &ProcessStats, raft: Option<&RaftStats>) -> String {
@@ -48,13 +51,13 @@ fn render(process: &ProcessStats, raft: Option<&RaftStats>) -> String {
     );
     if let Some(raft) = raft {
         out.push_str(",\n\"raft.status\": ");
-        write_raft(&mut out, raft);
+        write_raft_status(&mut out, raft);
     }
     out.push_str("\n}\n");
     out
 }
 
-fn write_raft(out: &mut String, raft: &RaftStats) {
+fn write_raft_status(out: &mut String, raft: &RaftStats) {
     let RaftStats { id, term, vote, commit, leader, applied, transferee, .. } = raft;
     let role = match raft.stand {
         RaftRole::Follower => "StateFollower",

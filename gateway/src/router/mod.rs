@@ -12,7 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 
 use crate::body::Body;
 use crate::body::request::RequestBody;
-use crate::body::text::{TEXT_PLAIN, error, not_found, ok};
+use crate::body::text::{TEXT_PLAIN, error_response, not_found, ok_response};
 use crate::context::{Connection, GatewayState};
 use crate::cors::CorsConfig;
 use crate::grpc;
@@ -58,19 +58,19 @@ pub(crate) async fn handle(
         && !connection.is_monitor
         && let Some(text) = shared.cors.check_host(&request)
     {
-        return error(StatusCode::MISDIRECTED_REQUEST, &text);
+        return error_response(StatusCode::MISDIRECTED_REQUEST, &text);
     }
     if connection.has_certificate
         && shared.cors.is_cross_origin_cert_use(&request)
         && !(connection.has_console && console::is_link_to_start_page(&request))
     {
-        return error(StatusCode::FORBIDDEN, CorsConfig::CERTIFICATE_MISUSED);
+        return error_response(StatusCode::FORBIDDEN, CorsConfig::CERTIFICATE_MISUSED);
     }
     // Safe methods, including OPTIONS, change nothing, and the browser does not let the page read the response. But it
     // lets every page use a WebSocket.
     let is_safe = request.method().is_safe() && !websocket::is_upgrade_request(&request);
     if !is_safe && shared.cors.is_forbidden_origin(&request) {
-        return error(StatusCode::FORBIDDEN, FORBIDDEN_ORIGIN);
+        return error_response(StatusCode::FORBIDDEN, FORBIDDEN_ORIGIN);
     }
     let origin = shared.cors.origin(&request);
     let without_body = request.method() == Method::HEAD;
@@ -129,7 +129,7 @@ async fn route(
         // Otherwise the client might assume that the certificate authenticates it.
         if connection.peer_name.as_ref().is_some_and(|name| !name.is_empty()) && shared.member.auth_enabled()
         {
-            return error(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED);
+            return error_response(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED);
         }
         if websocket::is_upgrade_request(&request) {
             return websocket::accept(request, path, connection);
@@ -186,7 +186,7 @@ async fn route_v2(
 /// Whether the path of a request leads to the console, however it is escaped, and also after a redirect.
 pub fn is_console_path(path: &str) -> bool {
     let path: Vec<u8> = percent_decode_str(path).collect();
-    console::has_path(&path) || console::has_path(&clean_path(&path))
+    console::is_ui_path(&path) || console::is_ui_path(&clean_path(&path))
 }
 
 /// Decodes a percent-encoded path; `None` if an escape is invalid.
@@ -253,7 +253,10 @@ fn redirect(request: &Request<()>, path: &[u8]) -> Response<Body> {
             .replace('>', "&gt;")
             .replace('"', "&#34;")
             .replace('\'', "&#39;");
-        response = ok("text/html; charset=utf-8", format!("<a href=\"{shown}\">Moved Permanently</a>.\n\n"));
+        response = ok_response(
+            "text/html; charset=utf-8",
+            format!("<a href=\"{shown}\">Moved Permanently</a>.\n\n"),
+        );
     }
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
     if let Ok(location) = HeaderValue::from_str(&location) {
@@ -271,12 +274,12 @@ pub(crate) fn too_many_requests<B>(request: &Request<B>) -> Response<Body> {
     if request.uri().path().starts_with("/v3") {
         return json::error_response(&failure);
     }
-    error(StatusCode::SERVICE_UNAVAILABLE, &failure.text)
+    error_response(StatusCode::SERVICE_UNAVAILABLE, &failure.text)
 }
 
 /// Go's response to a malformed request.
 fn bad_request() -> Response<Body> {
-    let mut response = ok(TEXT_PLAIN, "400 Bad Request");
+    let mut response = ok_response(TEXT_PLAIN, "400 Bad Request");
     *response.status_mut() = StatusCode::BAD_REQUEST;
     response
 }

@@ -18,37 +18,39 @@ const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
 
 /// Answers a request whose path belongs to no API.
 pub(crate) async fn handle(shared: &GatewayState, path: &str, request: &Request<()>) -> Response<Body> {
-    let Some(endpoint) = Route::find(path) else { return text::not_found() };
-    if request.method() != Method::GET && !matches!(endpoint, Route::Metrics) {
+    let Some(endpoint) = MonitoringEndpoint::find(path) else { return text::not_found() };
+    if request.method() != Method::GET && !matches!(endpoint, MonitoringEndpoint::Metrics) {
         return text::method_not_allowed("GET");
     }
     let query = Form::from_query(request.uri());
     match endpoint {
-        Route::Metrics => {
+        MonitoringEndpoint::Metrics => {
             shared.monitored.get().unwrap_or(&shared.scheduler).update_metrics();
-            metrics(shared.member.metrics())
+            metrics_response(shared.member.metrics())
         }
-        Route::Version => version(),
-        Route::DebugVars => expvar::handle(shared.member.as_ref()),
-        Route::Health => health(shared, &query).await,
-        Route::ApiSpec(spec) => text::ok(JSON, Bytes::clone(spec)),
-        Route::Probe(probe) => probe.handle(shared, &query).await,
+        MonitoringEndpoint::Version => version_response(),
+        MonitoringEndpoint::DebugVars => expvar::handle(shared.member.as_ref()),
+        MonitoringEndpoint::Health => health_response(shared, &query).await,
+        MonitoringEndpoint::ApiSpec(spec) => text::ok_response(JSON, Bytes::clone(spec)),
+        MonitoringEndpoint::Probe(probe) => probe.handle(shared, &query).await,
     }
 }
 
 /// Answers before the member exists. The process is alive, so no liveness probe fails: a restart would only begin a long
 /// conversion or replay again. Older manifests use `/health?serializable=true` for that.
 pub(crate) fn handle_while_starting<B>(shared: &GatewayState, request: &Request<B>) -> Response<Body> {
-    match Route::find(request.uri().path()) {
-        Some(Route::Metrics) => metrics(shared.registry.render()),
-        Some(Route::Probe(Probe { kind: "livez", .. })) => text::ok(TEXT_PLAIN, "ok\n"),
-        Some(Route::Health) if is_serializable(&Form::from_query(request.uri())) => {
-            text::ok(TEXT_PLAIN, HEALTHY)
+    match MonitoringEndpoint::find(request.uri().path()) {
+        Some(MonitoringEndpoint::Metrics) => metrics_response(shared.registry.render()),
+        Some(MonitoringEndpoint::Probe(ProbeRequest { kind: "livez", .. })) => {
+            text::ok_response(TEXT_PLAIN, "ok\n")
         }
-        Some(Route::Health) => {
-            text::error(StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false","reason":"STARTING"}"#)
+        Some(MonitoringEndpoint::Health) if is_serializable(&Form::from_query(request.uri())) => {
+            text::ok_response(TEXT_PLAIN, HEALTHY)
         }
-        _ => text::error(StatusCode::SERVICE_UNAVAILABLE, "this member is starting"),
+        Some(MonitoringEndpoint::Health) => {
+            text::error_response(StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false","reason":"STARTING"}"#)
+        }
+        _ => text::error_response(StatusCode::SERVICE_UNAVAILABLE, "this member is starting"),
     }
 }
 
@@ -57,16 +59,16 @@ fn is_serializable(query: &Form) -> bool {
 }
 
 #[derive(Clone, Copy)]
-enum Route {
+enum MonitoringEndpoint {
     Metrics,
     Version,
     DebugVars,
     Health,
     ApiSpec(&'static LazyLock<Bytes>),
-    Probe(Probe),
+    Probe(ProbeRequest),
 }
 
-impl Route {
+impl MonitoringEndpoint {
     fn find(path: &str) -> Option<Self> {
         Some(match path {
             "/metrics" => Self::Metrics,
@@ -75,23 +77,23 @@ impl Route {
             "/health" => Self::Health,
             "/openapi.json" => Self::ApiSpec(&openapi::OPENAPI),
             "/swagger.json" => Self::ApiSpec(&openapi::SWAGGER),
-            _ => return Probe::find(path).map(Self::Probe),
+            _ => return ProbeRequest::find(path).map(Self::Probe),
         })
     }
 }
 
-fn metrics(body: String) -> Response<Body> {
-    text::ok("text/plain; version=0.0.4; charset=utf-8", body)
+fn metrics_response(body: String) -> Response<Body> {
+    text::ok_response("text/plain; version=0.0.4; charset=utf-8", body)
 }
 
-fn version() -> Response<Body> {
+fn version_response() -> Response<Body> {
     let (server, cluster, storage) = (api::version::SERVER, api::version::CLUSTER, api::version::STORAGE);
     let body = format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{storage}"}}"#);
-    text::ok(JSON, body)
+    text::ok_response(JSON, body)
 }
 
 /// `/health`: checks the alarms that the query does not exclude, then the member itself.
-async fn health(shared: &GatewayState, query: &Form) -> Response<Body> {
+async fn health_response(shared: &GatewayState, query: &Form) -> Response<Body> {
     let consistency =
         if is_serializable(query) { Consistency::Serializable } else { Consistency::Linearizable };
     let result = match first_active_alarm(shared.member.as_ref(), query).await {
@@ -101,14 +103,14 @@ async fn health(shared: &GatewayState, query: &Form) -> Response<Body> {
     match result {
         Ok(()) => {
             shared.metrics.health_success.increment(1);
-            text::ok(TEXT_PLAIN, HEALTHY)
+            text::ok_response(TEXT_PLAIN, HEALTHY)
         }
         Err(reason) => {
             shared.metrics.health_failures.increment(1);
             let reason = serde_json::Value::from(reason);
             let body = format!(r#"{{"health":"false","reason":{reason}}}"#);
             warn!({ "output" } = body, { "status-code" } = 503, "/health error");
-            text::error(StatusCode::SERVICE_UNAVAILABLE, &body)
+            text::error_response(StatusCode::SERVICE_UNAVAILABLE, &body)
         }
     }
 }
@@ -136,15 +138,15 @@ fn member_alarms(status: &Reply<Status>) -> impl Iterator<Item = &str> {
 
 /// A request to `/livez` or `/readyz`, or to one of their checks.
 #[derive(Clone, Copy)]
-struct Probe {
+struct ProbeRequest {
     kind: &'static str,
-    checks: &'static [Check],
+    checks: &'static [HealthCheck],
     runs_all: bool,
 }
 
 /// A check of `/livez` and `/readyz`.
 #[derive(Clone, Copy)]
-enum Check {
+enum HealthCheck {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
@@ -152,12 +154,16 @@ enum Check {
 }
 
 /// The checks of `/livez`. If one fails, the process should be restarted.
-const LIVEZ_CHECKS: &[Check] = &[Check::SerializableRead];
+const LIVEZ_CHECKS: &[HealthCheck] = &[HealthCheck::SerializableRead];
 /// The checks of `/readyz`. If one fails, clients should use another member. etcd's order is arbitrary.
-const READYZ_CHECKS: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+const READYZ_CHECKS: &[HealthCheck] = &[
+    HealthCheck::DataCorruption,
+    HealthCheck::SerializableRead,
+    HealthCheck::LinearizableRead,
+    HealthCheck::NonLearner,
+];
 
-impl Check {
+impl HealthCheck {
     fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
@@ -195,7 +201,7 @@ impl Check {
     }
 }
 
-impl Probe {
+impl ProbeRequest {
     fn find(path: &str) -> Option<Self> {
         let path = path.strip_prefix('/')?;
         let (kind, name) = path.split_once('/').map_or((path, None), |(kind, name)| (kind, Some(name)));
@@ -219,7 +225,7 @@ impl Probe {
                 continue;
             }
             let result = check.run(shared.member.as_ref()).await;
-            shared.metrics.checks.count(self.kind, name, result.is_ok());
+            shared.metrics.checks.count_check_result(self.kind, name, result.is_ok());
             let line = match result {
                 Ok(()) => format!("[+]{name} ok\n"),
                 Err(reason) => {
@@ -232,10 +238,10 @@ impl Probe {
         if failed {
             let path = format!("/{}", self.kind);
             error!({ "path" } = path, { "reason" } = lines, { "status-code" } = 503, "Health check error");
-            return text::error(StatusCode::SERVICE_UNAVAILABLE, &lines);
+            return text::error_response(StatusCode::SERVICE_UNAVAILABLE, &lines);
         }
         let shown = if query.get_first("verbose").is_some() { lines } else { String::new() };
         // The same headers as for a failure.
-        text::error(StatusCode::OK, &(shown + "ok"))
+        text::error_response(StatusCode::OK, &(shown + "ok"))
     }
 }

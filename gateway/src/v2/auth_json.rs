@@ -30,7 +30,7 @@ impl UserRequest {
     /// `None` if Go would reject the body.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
         let mut request = Self::default();
-        for (name, value) in lowercase_fields(first_value(body)?)? {
+        for (name, value) in lowercase_fields(parse_first_json_value(body)?)? {
             match name.as_str() {
                 "user" => request.user = parse_string(value)?.unwrap_or(request.user),
                 "password" => request.password = parse_string(value)?.map(Secret::new).or(request.password),
@@ -48,12 +48,14 @@ impl RoleRequest {
     /// `None` if Go would reject the body.
     pub(crate) fn parse(body: &[u8]) -> Option<Self> {
         let mut request = Self::default();
-        for (name, value) in lowercase_fields(first_value(body)?)? {
+        for (name, value) in lowercase_fields(parse_first_json_value(body)?)? {
             match name.as_str() {
                 "role" => request.role = parse_string(value)?.unwrap_or(request.role),
-                "permissions" => request.permissions = parse_rights(value)?.unwrap_or(request.permissions),
-                "grant" => request.grant = parse_rights(value)?,
-                "revoke" => request.revoke = parse_rights(value)?,
+                "permissions" => {
+                    request.permissions = parse_permissions(value)?.unwrap_or(request.permissions);
+                }
+                "grant" => request.grant = parse_permissions(value)?,
+                "revoke" => request.revoke = parse_permissions(value)?,
                 _ => {}
             }
         }
@@ -98,7 +100,7 @@ fn write_strings(out: &mut String, list: Option<&[String]>) {
 }
 
 /// The first value in a body.
-fn first_value(body: &[u8]) -> Option<Value> {
+fn parse_first_json_value(body: &[u8]) -> Option<Value> {
     serde_json::Deserializer::from_slice(body).into_iter().next()?.ok()
 }
 
@@ -137,7 +139,7 @@ fn parse_strings(value: Value) -> Option<Option<Vec<String>>> {
 
 /// Rights; `Some(None)` for `null`.
 #[expect(clippy::option_option, reason = "distinguishes invalid and missing values")]
-fn parse_rights(value: Value) -> Option<Option<Rights>> {
+fn parse_permissions(value: Value) -> Option<Option<Rights>> {
     if value.is_null() {
         return Some(None);
     }

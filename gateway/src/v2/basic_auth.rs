@@ -23,7 +23,7 @@ pub(crate) struct AccessCheck {
 impl AccessCheck {
     /// Creates the claim of a request with these headers on this connection.
     pub(crate) fn new(headers: &HeaderMap, connection: &Connection, access: Access) -> Self {
-        Self { caller: caller(headers, connection), access }
+        Self { caller: identify_caller(headers, connection), access }
     }
 
     /// Whether the access is currently allowed.
@@ -39,19 +39,19 @@ impl AccessCheck {
 
 /// Whether a request with these headers is allowed on this connection. `access` is only called if authentication is
 /// enabled.
-pub(crate) async fn permits(
+pub(crate) async fn is_request_permitted(
     shared: &GatewayState,
     headers: &HeaderMap,
     connection: &Connection,
     access: impl FnOnce() -> Access,
 ) -> Result<bool, ApiError> {
     match shared.member.v2_auth() {
-        Some(auth) if auth.is_enabled() => auth.permits(caller(headers, connection), access()).await,
+        Some(auth) if auth.is_enabled() => auth.permits(identify_caller(headers, connection), access()).await,
         _ => Ok(true),
     }
 }
 
-fn caller(headers: &HeaderMap, connection: &Connection) -> V2Caller {
+fn identify_caller(headers: &HeaderMap, connection: &Connection) -> V2Caller {
     let header = headers.get(AUTHORIZATION).map(|value| value.as_bytes().trim_ascii());
     if let Some(header) = header.filter(|header| !header.is_empty()) {
         return parse_basic(header, connection.address).unwrap_or(V2Caller::Unreadable);
@@ -84,7 +84,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, HeaderValue::from_bytes(header).expect("a header"));
             let connection = Connection { peer_name: Some("cn".into()), ..Connection::default() };
-            let shown = match caller(&headers, &connection) {
+            let shown = match identify_caller(&headers, &connection) {
                 V2Caller::Guest => "guest".to_owned(),
                 V2Caller::Password { name, password, .. } => {
                     format!("{name} {}", password.expose().escape_ascii())

@@ -4,7 +4,7 @@ use api::ApiError;
 use http::{Response, StatusCode};
 
 use crate::body::Body;
-use crate::body::text::{JSON, ok};
+use crate::body::text::{JSON, ok_response};
 use crate::v2::response::write_string;
 
 /// An error with its HTTP status.
@@ -38,7 +38,7 @@ impl HttpError {
 
 /// A response with this JSON body.
 pub(super) fn json_response(status: StatusCode, text: String) -> Response<Body> {
-    let mut response = ok(JSON, text);
+    let mut response = ok_response(JSON, text);
     *response.status_mut() = status;
     response
 }

@@ -35,7 +35,7 @@ pub(crate) async fn handle(
         return text::method_not_allowed("GET,POST,DELETE,PUT");
     }
     if *request.method() != Method::GET {
-        match basic_auth::permits(shared, request.headers(), connection, || Access::Root).await {
+        match basic_auth::is_request_permitted(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
             Ok(false) => return users::insufficient_credentials(),
             Err(error) => return HttpError::internal(&error).into_response(),
@@ -44,7 +44,7 @@ pub(crate) async fn handle(
     let rest = rest.strip_prefix('/').unwrap_or(rest);
     let (head, ()) = request.into_parts();
     let mut response = match head.method {
-        Method::GET => get(shared, rest).await.unwrap_or_else(HttpError::into_response),
+        Method::GET => list_members_or_leader(shared, rest).await.unwrap_or_else(HttpError::into_response),
         Method::POST => add(shared, &head.headers, upload).await.unwrap_or_else(HttpError::into_response),
         // Without an id, methods that need one are not allowed.
         _ if rest.is_empty() => {
@@ -76,10 +76,10 @@ pub(crate) async fn handle_machines(shared: &GatewayState, method: &Method) -> R
         |reply| reply.body.into_iter().flat_map(|member| member.client_urls).collect(),
     );
     urls.sort_unstable();
-    text::ok(TEXT_PLAIN, urls.join(", "))
+    text::ok_response(TEXT_PLAIN, urls.join(", "))
 }
 
-async fn get(shared: &GatewayState, rest: &str) -> Result<Response<Body>, HttpError> {
+async fn list_members_or_leader(shared: &GatewayState, rest: &str) -> Result<Response<Body>, HttpError> {
     if !matches!(rest, "" | "leader") {
         return Err(HttpError::new(StatusCode::NOT_FOUND, "Not found"));
     }
@@ -173,12 +173,12 @@ async fn read_peer_urls(
         })
     })?;
     let value: Value = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
-    let texts = peer_urls(value).map_err(invalid)?;
+    let texts = parse_peer_urls_field(value).map_err(invalid)?;
     parse_urls(texts.iter().map(String::as_str)).map_err(|error| invalid(error.to_string()))
 }
 
 /// The field `peerURLs`. As in Go, the case of its name is ignored, and `null` is an empty list.
-fn peer_urls(value: Value) -> Result<Vec<String>, String> {
+fn parse_peer_urls_field(value: Value) -> Result<Vec<String>, String> {
     const OBJECT: &str = r#"struct { PeerURLs []string "json:\"peerURLs\"" }"#;
     let fields = match value {
         Value::Object(fields) => fields,
@@ -248,7 +248,7 @@ mod tests {
     fn peer_urls_body_is_parsed_like_go() {
         let check = |text: &str, expect: Result<&[&str], &str>| {
             let value = serde_json::from_str(text).expect("JSON");
-            let urls = peer_urls(value);
+            let urls = parse_peer_urls_field(value);
             let urls = urls.as_deref().map(|urls| urls.iter().map(String::as_str).collect::<Vec<_>>());
             assert_eq!(urls.as_deref().map_err(|error| error.as_str()), expect, "{text}");
         };

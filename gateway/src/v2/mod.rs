@@ -28,7 +28,7 @@ use crate::shutdown::Shutdown;
 
 use basic_auth::AccessCheck;
 use form::{Form, MediaType};
-use params::{Operation, RequestError};
+use params::{KeyOperation, RequestError};
 use watch::Watcher;
 
 /// The maximum size of a JSON body. Parsed, it needs up to seventy times as much memory.
@@ -65,17 +65,19 @@ pub(crate) async fn handle_keys(
         write: !matches!(*method, Method::GET | Method::HEAD),
         recursive: params::is_recursive(&form),
     };
-    match basic_auth::permits(shared, &head.headers, connection, access).await {
+    match basic_auth::is_request_permitted(shared, &head.headers, connection, access).await {
         Ok(true) => {}
         Ok(false) => return error_response(shared, RequestError::new(110, "Insufficient credentials")),
         Err(error) => return error_response(shared, RequestError::new(300, error.text())),
     }
-    admission::Request::with_current(|request| request.set_prefix(admission::KeyPrefix::from_v2_path(key)));
+    admission::Request::with_current(|request| {
+        request.set_usage_prefix(admission::KeyPrefix::from_v2_path(key));
+    });
     let reader = || Watcher {
         shared: Arc::clone(shared),
         access: AccessCheck::new(&head.headers, connection, access()),
     };
-    execute(shared, method, operation, reader, shutdown).await
+    execute_key_operation(shared, method, operation, reader, shutdown).await
 }
 
 /// Answers a request whose path is not UTF-8. Keys are text here; etcd accepts any bytes, but returns them incorrectly.
@@ -124,34 +126,38 @@ async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> (Form, Op
 }
 
 /// `reader` is only called for watches.
-async fn execute(
+async fn execute_key_operation(
     shared: &GatewayState,
     method: &Method,
-    operation: Operation,
+    operation: KeyOperation,
     reader: impl FnOnce() -> Watcher,
     shutdown: &Shutdown,
 ) -> Response<Body> {
     let name = operation.metric_label(method);
-    shared.metrics.v2.count_received(name);
+    shared.metrics.v2.count_received_request(name);
     let measured;
     let (result, quiet) = match operation {
-        Operation::Watch(watch) => return start_watch(shared, watch, reader(), shutdown).await,
-        Operation::Get { get, quorum } => {
+        KeyOperation::Watch(watch) => return start_watch(shared, watch, reader(), shutdown).await,
+        KeyOperation::Get { get, quorum } => {
             measured = MeasuredV2Call::start(shared, name);
             let consistency = if quorum { Consistency::Linearizable } else { Consistency::Serializable };
             (shared.member.v2_get(get, consistency).await, false)
         }
-        Operation::Write { write, ttl, quiet } => {
+        KeyOperation::Write { write, ttl, quiet } => {
             measured = MeasuredV2Call::start(shared, name);
             (shared.member.v2_write(write, ttl).await, quiet)
         }
     };
-    let response = respond(shared, result, quiet).await;
+    let response = result_to_response(shared, result, quiet).await;
     measured.end(response.status());
     response
 }
 
-async fn respond(shared: &GatewayState, result: Result<V2Reply, ApiError>, quiet: bool) -> Response<Body> {
+async fn result_to_response(
+    shared: &GatewayState,
+    result: Result<V2Reply, ApiError>,
+    quiet: bool,
+) -> Response<Body> {
     let response = async { response::event_response(shared, result?, quiet).await };
     response.await.unwrap_or_else(|error| {
         // Clients repeat a request with code 300 on other members, which cannot help one that is too large.
@@ -173,7 +179,7 @@ async fn start_watch(
     let cluster = shared.member.header().cluster;
     let is_stream = watch.stream;
     match shared.member.v2_watch(watch).await {
-        Ok(Ok(watching)) => watch::respond(cluster, watching, is_stream, reader, shutdown),
+        Ok(Ok(watching)) => watch::watch_response(cluster, watching, is_stream, reader, shutdown),
         Ok(Err(error)) => response::error_response(cluster, &error),
         Err(api_error) => error_response(shared, RequestError::new(300, api_error.text())),
     }

@@ -22,7 +22,7 @@ impl RequestError {
 
 /// A valid request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub(crate) enum KeyOperation {
     /// A read; it is linearizable if `quorum` is set.
     Get { get: Get, quorum: bool },
     /// A watch.
@@ -31,7 +31,7 @@ pub(crate) enum Operation {
     Write { write: Write, ttl: V2Ttl, quiet: bool },
 }
 
-impl Operation {
+impl KeyOperation {
     /// The method's name in metrics.
     pub(crate) fn metric_label(&self, method: &Method) -> &'static str {
         match (self, method.as_str()) {
@@ -65,21 +65,21 @@ struct Params {
 }
 
 /// Parses a request for `key`.
-pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<Operation, RequestError> {
+pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<KeyOperation, RequestError> {
     let params = validate(method, form)?;
     let path = Path::clean(key);
     Ok(match method.as_str() {
-        "PUT" => write(&params, |params| put(path, params)),
-        "POST" => write(&params, |params| create(path, params, true)),
-        "DELETE" => write(&params, |params| delete(path, params)),
+        "PUT" => write_operation(&params, |params| write_for_put(path, params)),
+        "POST" => write_operation(&params, |params| write_for_create(path, params, true)),
+        "DELETE" => write_operation(&params, |params| write_for_delete(path, params)),
         method => {
             let quorum = params.quorum && method == "GET";
             if params.wait && !quorum {
                 let (recursive, stream, since) = (params.recursive, params.stream, params.wait_index);
-                return Ok(Operation::Watch(Watch { path, recursive, stream, since }));
+                return Ok(KeyOperation::Watch(Watch { path, recursive, stream, since }));
             }
             let get = Get { path, recursive: params.recursive, sorted: params.sorted };
-            Operation::Get { get, quorum }
+            KeyOperation::Get { get, quorum }
         }
     })
 }
@@ -168,11 +168,11 @@ fn parse_go_bool(text: &[u8]) -> Option<bool> {
     }
 }
 
-fn write(params: &Params, select: impl FnOnce(&Params) -> Write) -> Operation {
-    Operation::Write { write: select(params), ttl: params.ttl, quiet: params.quiet }
+fn write_operation(params: &Params, select: impl FnOnce(&Params) -> Write) -> KeyOperation {
+    KeyOperation::Write { write: select(params), ttl: params.ttl, quiet: params.quiet }
 }
 
-fn condition(params: &Params) -> Condition {
+fn compare_condition(params: &Params) -> Condition {
     Condition {
         prev_value: (!params.prev_value.is_empty()).then(|| params.prev_value.clone()),
         prev_index: (params.prev_index > 0).then_some(params.prev_index),
@@ -180,25 +180,25 @@ fn condition(params: &Params) -> Condition {
 }
 
 /// `prevExist=false` has priority over all other conditions.
-fn put(path: Path, params: &Params) -> Write {
-    let (condition, value, refresh) = (condition(params), params.value.clone(), params.refresh);
+fn write_for_put(path: Path, params: &Params) -> Write {
+    let (condition, value, refresh) = (compare_condition(params), params.value.clone(), params.refresh);
     // The member sets the expiry with its own clock.
     let expiry = Expiry::Never;
     match params.prev_exist {
-        Some(false) => create(path, params, false),
+        Some(false) => write_for_create(path, params, false),
         _ if !condition.is_empty() => Write::CompareAndSwap { path, condition, value, expiry, refresh },
         Some(true) => Write::Update { path, value, expiry, refresh },
         None => Write::Set { path, value, dir: params.dir, expiry, refresh },
     }
 }
 
-fn create(path: Path, params: &Params, in_order: bool) -> Write {
+fn write_for_create(path: Path, params: &Params, in_order: bool) -> Write {
     let (value, dir) = (params.value.clone(), params.dir);
     Write::Create { path, value, dir, expiry: Expiry::Never, in_order }
 }
 
-fn delete(path: Path, params: &Params) -> Write {
-    let condition = condition(params);
+fn write_for_delete(path: Path, params: &Params) -> Write {
+    let condition = compare_condition(params);
     if condition.is_empty() {
         Write::Delete { path, dir: params.dir, recursive: params.recursive }
     } else {

@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn parse_request(method: &str, query: &str) -> Result<Operation, RequestError> {
+fn parse_request(method: &str, query: &str) -> Result<KeyOperation, RequestError> {
     let method = Method::from_bytes(method.as_bytes()).expect("a method");
     parse(&method, "/k", &Form::parse(query.as_bytes()).0)
 }
 
 fn parse_write(method: &str, query: &str) -> Write {
     match parse_request(method, query) {
-        Ok(Operation::Write { write, .. }) => write,
+        Ok(KeyOperation::Write { write, .. }) => write,
         other => panic!("{method} {query}: {other:?}"),
     }
 }
@@ -73,7 +73,7 @@ fn refresh_requires_ttl_and_no_value() {
         Err(RequestError::new(211, "A value was provided on a refresh"))
     );
     assert_eq!(parse_request("PUT", "refresh=true&ttl="), Err(RequestError::new(212, "No TTL value set")));
-    let Ok(Operation::Write { write, ttl, .. }) = parse_request("PUT", "refresh=true&value=&ttl=5") else {
+    let Ok(KeyOperation::Write { write, ttl, .. }) = parse_request("PUT", "refresh=true&value=&ttl=5") else {
         panic!("it is well-formed")
     };
     assert_eq!(ttl, V2Ttl::Seconds(5));
@@ -86,13 +86,16 @@ fn wait_applies_only_to_get_without_quorum() {
     assert_eq!(parse_request("HEAD", "wait=true"), refused);
     assert_eq!(parse_request("PUT", "wait=true"), refused);
     let watch = |stream, since| {
-        Ok(Operation::Watch(Watch { path: Path::clean("/k"), recursive: stream, stream, since }))
+        Ok(KeyOperation::Watch(Watch { path: Path::clean("/k"), recursive: stream, stream, since }))
     };
     assert_eq!(parse_request("GET", "wait=true&waitIndex=0"), watch(false, None));
     assert_eq!(parse_request("GET", "wait=true&recursive=1&stream=1&waitIndex=7"), watch(true, Some(7)));
-    assert!(matches!(parse_request("GET", "wait=true&quorum=true"), Ok(Operation::Get { quorum: true, .. })));
+    assert!(matches!(
+        parse_request("GET", "wait=true&quorum=true"),
+        Ok(KeyOperation::Get { quorum: true, .. })
+    ));
     // HEAD is always a local read.
-    assert!(matches!(parse_request("HEAD", "quorum=true"), Ok(Operation::Get { quorum: false, .. })));
+    assert!(matches!(parse_request("HEAD", "quorum=true"), Ok(KeyOperation::Get { quorum: false, .. })));
 }
 
 #[test]

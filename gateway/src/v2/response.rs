@@ -45,17 +45,17 @@ pub(crate) async fn event_response(
     };
     let mut response = Response::new(Body::from_bytes(text));
     *response.headers_mut() = HeaderMap::with_capacity(HEADERS_CAPACITY);
-    if is_created(&event) {
+    if event_created_node(&event) {
         *response.status_mut() = StatusCode::CREATED;
     }
-    add_headers(response.headers_mut(), cluster, event.index, reply.raft_index, reply.raft_term);
+    add_success_headers(response.headers_mut(), cluster, event.index, reply.raft_index, reply.raft_term);
     Ok(response)
 }
 
 /// Encodes a directory with its children. Escapes can make it six times as large as its data.
 async fn encode_listing(shared: &GatewayState, event: Arc<Event>) -> Result<String, ApiError> {
     let (bytes, bytes_max) = (event.node.memory_bytes(), shared.limits.leaving_bytes_max);
-    let encoding = offload::run(bytes, LARGE_BYTES_MIN, move || {
+    let encoding = offload::offload_if_large(bytes, LARGE_BYTES_MIN, move || {
         Some(encode_event_with_limit(&event, false, bytes_max)).filter(|text| text.len() <= bytes_max)
     });
     encoding.await.map_err(|_| ApiError::Unsent)?.ok_or_else(|| {
@@ -65,7 +65,7 @@ async fn encode_listing(shared: &GatewayState, event: Arc<Event>) -> Result<Stri
 }
 
 /// The headers of all responses of the keyspace except errors.
-pub(crate) fn add_headers(
+pub(crate) fn add_success_headers(
     headers: &mut HeaderMap,
     cluster: ClusterId,
     index: u64,
@@ -104,7 +104,7 @@ pub(super) fn add_cluster_id(headers: &mut HeaderMap, cluster: ClusterId) {
 }
 
 /// Whether the node was created: always for `create`, and for a `set` that replaced nothing.
-fn is_created(event: &Event) -> bool {
+fn event_created_node(event: &Event) -> bool {
     match event.action {
         Action::Create => true,
         Action::Set => event.prev_node.is_none(),
@@ -115,7 +115,7 @@ fn is_created(event: &Event) -> bool {
 /// The capacity for a node's JSON besides its key and value.
 const NODE_OVERHEAD_BYTES: usize = 256;
 
-fn estimate_length(node: &Node) -> usize {
+fn estimate_node_json_length(node: &Node) -> usize {
     node.key.len() + node.value.as_ref().map_or(0, Bytes::len) + NODE_OVERHEAD_BYTES
 }
 
@@ -128,8 +128,8 @@ pub(crate) fn encode_event(event: &Event, quiet: bool) -> String {
 fn encode_event_with_limit(event: &Event, quiet: bool, bytes_max: usize) -> String {
     let mut out = String::with_capacity(
         NODE_OVERHEAD_BYTES
-            + estimate_length(&event.node)
-            + event.prev_node.as_ref().map_or(0, estimate_length),
+            + estimate_node_json_length(&event.node)
+            + event.prev_node.as_ref().map_or(0, estimate_node_json_length),
     );
     out.push_str("{\"action\":\"");
     out.push_str(event.action.as_str());
@@ -148,25 +148,25 @@ fn encode_event_with_limit(event: &Event, quiet: bool, bytes_max: usize) -> Stri
 
 /// Fields are in etcd's order, without zeros. The recursion is limited, because the depth of the tree is.
 fn write_node(out: &mut String, node: &Node, bytes_max: usize) {
-    let mut fields = JsonObject::open(out);
+    let mut fields = JsonObjectWriter::open(out);
     if !node.key.is_empty() {
-        write_string(fields.field("key"), node.key.as_bytes());
+        write_string(fields.begin_field("key"), node.key.as_bytes());
     }
     if let Some(value) = &node.value {
-        write_string(fields.field("value"), value);
+        write_string(fields.begin_field("value"), value);
     }
     if node.dir {
-        fields.field("dir").push_str("true");
+        fields.begin_field("dir").push_str("true");
     }
     if let Some(time) = node.expiration.and_then(format_timestamp) {
-        let _ = write!(fields.field("expiration"), "\"{time}\"");
+        let _ = write!(fields.begin_field("expiration"), "\"{time}\"");
     }
-    fields.number("ttl", node.ttl);
+    fields.write_nonzero_number("ttl", node.ttl);
     if !node.nodes.is_empty() {
-        write_nodes(fields.field("nodes"), &node.nodes, bytes_max);
+        write_nodes(fields.begin_field("nodes"), &node.nodes, bytes_max);
     }
-    fields.number("modifiedIndex", node.modified_index);
-    fields.number("createdIndex", node.created_index);
+    fields.write_nonzero_number("modifiedIndex", node.modified_index);
+    fields.write_nonzero_number("createdIndex", node.created_index);
     out.push('}');
 }
 
@@ -182,18 +182,18 @@ fn write_nodes(out: &mut String, nodes: &[Node], bytes_max: usize) {
 }
 
 /// Writes a JSON object.
-struct JsonObject<'a> {
+struct JsonObjectWriter<'a> {
     out: &'a mut String,
     empty: bool,
 }
 
-impl<'a> JsonObject<'a> {
+impl<'a> JsonObjectWriter<'a> {
     fn open(out: &'a mut String) -> Self {
         out.push('{');
         Self { out, empty: true }
     }
 
-    fn field(&mut self, name: &str) -> &mut String {
+    fn begin_field(&mut self, name: &str) -> &mut String {
         if !self.empty {
             self.out.push(',');
         }
@@ -204,9 +204,13 @@ impl<'a> JsonObject<'a> {
         self.out
     }
 
-    fn number<N: Copy + Default + PartialEq + std::fmt::Display>(&mut self, name: &str, number: N) {
+    fn write_nonzero_number<N: Copy + Default + PartialEq + std::fmt::Display>(
+        &mut self,
+        name: &str,
+        number: N,
+    ) {
         if number != N::default() {
-            let _ = write!(self.field(name), "{number}");
+            let _ = write!(self.begin_field(name), "{number}");
         }
     }
 }
@@ -233,10 +237,10 @@ pub(super) fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut S
 pub(crate) fn write_string(out: &mut String, text: &[u8]) {
     out.push('"');
     match std::str::from_utf8(text) {
-        Ok(text) => escape(out, text),
+        Ok(text) => escape_json(out, text),
         Err(_) => {
             for chunk in text.utf8_chunks() {
-                escape(out, chunk.valid());
+                escape_json(out, chunk.valid());
                 chunk.invalid().iter().for_each(|_| out.push_str("\\ufffd"));
             }
         }
@@ -245,7 +249,7 @@ pub(crate) fn write_string(out: &mut String, text: &[u8]) {
 }
 
 /// Most text needs no escapes, and is copied as it is.
-fn escape(out: &mut String, text: &str) {
+fn escape_json(out: &mut String, text: &str) {
     let mut plain = 0;
     for (at, byte) in text.bytes().enumerate() {
         if !NEEDS_ESCAPE[usize::from(byte)] {

@@ -13,7 +13,7 @@ use crate::v2::error::{HttpError, json_response};
 use crate::v2::{JSON_BYTES_MAX, basic_auth, response};
 
 /// The subject of a request.
-enum Resource {
+enum AuthResource {
     Enabled,
     Users,
     User(String),
@@ -39,26 +39,26 @@ pub(crate) async fn handle(
     }
     let method = request.method();
     let allowed = match subject {
-        Resource::Invalid => return bad_request("Invalid path").into_response(),
-        Resource::Users | Resource::Roles => "GET",
-        Resource::Enabled | Resource::User(_) | Resource::Role(_) => "GET,PUT,DELETE",
+        AuthResource::Invalid => return bad_request("Invalid path").into_response(),
+        AuthResource::Users | AuthResource::Roles => "GET",
+        AuthResource::Enabled | AuthResource::User(_) | AuthResource::Role(_) => "GET,PUT,DELETE",
     };
     if !allowed.split(',').any(|allowed| method == allowed) {
         return text::method_not_allowed(allowed);
     }
     // Everybody can check whether authentication is enabled.
-    let is_open = matches!(subject, Resource::Enabled) && method == Method::GET;
+    let is_open = matches!(subject, AuthResource::Enabled) && method == Method::GET;
     if !is_open {
-        match basic_auth::permits(shared, request.headers(), connection, || Access::Root).await {
+        match basic_auth::is_request_permitted(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
             Ok(false) => return insufficient_credentials(),
             Err(error) => return HttpError::internal(&error).into_response(),
         }
     }
     let done = match *method {
-        Method::GET => get(auth, &subject),
-        Method::PUT => put(shared, auth, subject, upload).await,
-        _ => remove(auth, subject).await,
+        Method::GET => handle_get(auth, &subject),
+        Method::PUT => handle_put(shared, auth, subject, upload).await,
+        _ => handle_delete(auth, subject).await,
     };
     let mut response = done.unwrap_or_else(HttpError::into_response);
     response::add_cluster_id(response.headers_mut(), shared.member.header().cluster);
@@ -70,62 +70,62 @@ pub(crate) fn insufficient_credentials() -> Response<Body> {
     HttpError::new(StatusCode::UNAUTHORIZED, "Insufficient credentials").into_response()
 }
 
-fn parse_resource(rest: &str) -> Option<Resource> {
+fn parse_resource(rest: &str) -> Option<AuthResource> {
     if rest == "enable" {
-        return Some(Resource::Enabled);
+        return Some(AuthResource::Enabled);
     }
     let mut chunks = rest.split('/');
     let (kind, name, more) = (chunks.next()?, chunks.next().unwrap_or_default(), chunks.next());
     // A trailing slash is ignored.
     let is_deeper = more.is_some_and(|more| !more.is_empty()) || chunks.next().is_some();
     Some(match (kind, name) {
-        ("users" | "roles", _) if is_deeper => Resource::Invalid,
-        ("users", "") => Resource::Users,
-        ("users", name) => Resource::User(name.to_owned()),
-        ("roles", "") => Resource::Roles,
-        ("roles", name) => Resource::Role(name.to_owned()),
+        ("users" | "roles", _) if is_deeper => AuthResource::Invalid,
+        ("users", "") => AuthResource::Users,
+        ("users", name) => AuthResource::User(name.to_owned()),
+        ("roles", "") => AuthResource::Roles,
+        ("roles", name) => AuthResource::Role(name.to_owned()),
         _ => return None,
     })
 }
 
-fn get(auth: &dyn V2Auth, subject: &Resource) -> Result<Response<Body>, HttpError> {
+fn handle_get(auth: &dyn V2Auth, subject: &AuthResource) -> Result<Response<Body>, HttpError> {
     let missing = |what: &str, name: &str| {
         HttpError::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
     };
     let mut text = String::new();
     match subject {
-        Resource::Enabled => text = format!("{{\"enabled\":{}}}", auth.is_enabled()),
-        Resource::Users => {
+        AuthResource::Enabled => text = format!("{{\"enabled\":{}}}", auth.is_enabled()),
+        AuthResource::Users => {
             text.push_str("{\"users\":");
-            write_list(&mut text, &auth.users(), |out, user| write_user_view(out, auth, user));
+            write_list(&mut text, &auth.users(), |out, user| write_user_with_existing_roles(out, auth, user));
             text.push('}');
         }
-        Resource::User(name) => {
+        AuthResource::User(name) => {
             let user = auth.user(name).ok_or_else(|| missing("User", name))?;
             // For a single user, all roles must exist. In the list of users, missing roles are omitted.
             let gone = user.roles.iter().flatten().find(|role| auth.role(role).is_none());
             if let Some(role) = gone {
                 return Err(missing("Role", role));
             }
-            write_user_view(&mut text, auth, &user);
+            write_user_with_existing_roles(&mut text, auth, &user);
         }
-        Resource::Roles => {
+        AuthResource::Roles => {
             text.push_str("{\"roles\":");
             write_list(&mut text, &auth.roles(), write_role);
             text.push('}');
         }
-        Resource::Role(name) => {
+        AuthResource::Role(name) => {
             write_role(&mut text, &auth.role(name).ok_or_else(|| missing("Role", name))?);
         }
-        Resource::Invalid => {}
+        AuthResource::Invalid => {}
     }
     Ok(json_response(StatusCode::OK, text + "\n"))
 }
 
-async fn put(
+async fn handle_put(
     shared: &GatewayState,
     auth: &dyn V2Auth,
-    subject: Resource,
+    subject: AuthResource,
     upload: &mut RequestBody,
 ) -> Result<Response<Body>, HttpError> {
     let mut read = async || {
@@ -133,16 +133,16 @@ async fn put(
         body.map_err(|_| bad_request("Invalid JSON in request body."))
     };
     let (change, password, status) = match subject {
-        Resource::User(name) => {
+        AuthResource::User(name) => {
             let request = UserRequest::parse(&read().await?)
                 .ok_or_else(|| bad_request("Invalid JSON in request body."))?;
-            let (change, password) = user_change(&name, request)?;
+            let (change, password) = change_from_user_request(&name, request)?;
             (change, password, StatusCode::OK)
         }
-        Resource::Role(name) => {
+        AuthResource::Role(name) => {
             let request = RoleRequest::parse(&read().await?)
                 .ok_or_else(|| bad_request("Invalid JSON in request body."))?;
-            let change = role_change(&name, request)?;
+            let change = change_from_role_request(&name, request)?;
             let creates = matches!(change, Change::CreateRole(_));
             (change, None, if creates { StatusCode::CREATED } else { StatusCode::OK })
         }
@@ -163,7 +163,7 @@ async fn put(
     })
 }
 
-fn user_change(name: &str, request: UserRequest) -> Result<(Change, Option<Secret>), HttpError> {
+fn change_from_user_request(name: &str, request: UserRequest) -> Result<(Change, Option<Secret>), HttpError> {
     let UserRequest { user, password, roles, grant, revoke } = request;
     if user != name {
         return Err(bad_request("User JSON name does not match the name in the URL"));
@@ -180,7 +180,7 @@ fn user_change(name: &str, request: UserRequest) -> Result<(Change, Option<Secre
     Ok((change, password))
 }
 
-fn role_change(name: &str, request: RoleRequest) -> Result<Change, HttpError> {
+fn change_from_role_request(name: &str, request: RoleRequest) -> Result<Change, HttpError> {
     let RoleRequest { role, permissions, grant, revoke } = request;
     if role != name {
         return Err(bad_request("Role JSON name does not match the name in the URL"));
@@ -196,10 +196,10 @@ fn role_change(name: &str, request: RoleRequest) -> Result<Change, HttpError> {
     Ok(Change::UpdateRole { name: role, grant, revoke })
 }
 
-async fn remove(auth: &dyn V2Auth, subject: Resource) -> Result<Response<Body>, HttpError> {
+async fn handle_delete(auth: &dyn V2Auth, subject: AuthResource) -> Result<Response<Body>, HttpError> {
     let change = match subject {
-        Resource::User(name) => Change::DeleteUser(name),
-        Resource::Role(name) => Change::DeleteRole(name),
+        AuthResource::User(name) => Change::DeleteUser(name),
+        AuthResource::Role(name) => Change::DeleteRole(name),
         _ => Change::Disable,
     };
     apply_change(auth, change, None).await?;
@@ -228,7 +228,7 @@ fn http_status(error: &V2AuthError) -> StatusCode {
 }
 
 /// Encodes a user with the permissions of those roles that exist.
-fn write_user_view(out: &mut String, auth: &dyn V2Auth, user: &User) {
+fn write_user_with_existing_roles(out: &mut String, auth: &dyn V2Auth, user: &User) {
     let roles: Vec<Role> = user.roles.iter().flatten().filter_map(|role| auth.role(role)).collect();
     write_user_with_roles(out, &user.name, &roles);
 }

@@ -51,7 +51,7 @@ impl std::fmt::Debug for WatchBody {
 }
 
 /// The response to a new watch. It ends with the watch, and at shutdown.
-pub(crate) fn respond(
+pub(crate) fn watch_response(
     cluster: ClusterId,
     watching: V2Watcher,
     is_stream: bool,
@@ -61,7 +61,7 @@ pub(crate) fn respond(
     let V2Watcher { index, raft_index, raft_term, events } = watching;
     let (shutdown, watcher) = (shutdown.signal(), Arc::new(watcher));
     let waiting = WatchBody {
-        next: Some(next(events, Arc::clone(&watcher))),
+        next: Some(next_permitted_event(events, Arc::clone(&watcher))),
         is_stream,
         is_truncated: false,
         watcher,
@@ -69,11 +69,11 @@ pub(crate) fn respond(
         guard: None,
     };
     let mut response = Response::new(Body::from_stream(waiting));
-    response::add_headers(response.headers_mut(), cluster, index, raft_index, raft_term);
+    response::add_success_headers(response.headers_mut(), cluster, index, raft_index, raft_term);
     response
 }
 
-fn next(mut events: Box<dyn V2Events>, reader: Arc<Watcher>) -> NextEventFuture {
+fn next_permitted_event(mut events: Box<dyn V2Events>, reader: Arc<Watcher>) -> NextEventFuture {
     Box::pin(async move {
         let event = events.next().await;
         let may = event.is_some() && reader.access.is_allowed(&reader.shared).await;
@@ -93,8 +93,8 @@ impl BodyStream for WatchBody {
         let Some(waiting) = &mut self.next else { return Poll::Ready(None) };
         let event = match waiting.as_mut().poll(cx) {
             Poll::Ready((event, events)) => {
-                self.next =
-                    (self.is_stream || event.is_none()).then(|| next(events, Arc::clone(&self.watcher)));
+                self.next = (self.is_stream || event.is_none())
+                    .then(|| next_permitted_event(events, Arc::clone(&self.watcher)));
                 event
             }
             Poll::Pending => ready!(self.shutdown.poll(cx).map(|()| None)),

@@ -16,7 +16,7 @@ pub(crate) async fn enable(
     member: &Arc<dyn Member>,
     _request: pb::AuthEnableRequest,
 ) -> Result<pb::AuthEnableResponse, RpcError> {
-    let (header, _) = execute(member, AuthRequest::Enable).await?;
+    let (header, _) = execute_auth_request(member, AuthRequest::Enable).await?;
     Ok(pb::AuthEnableResponse { header })
 }
 
@@ -24,7 +24,7 @@ pub(crate) async fn disable(
     member: &Arc<dyn Member>,
     _request: pb::AuthDisableRequest,
 ) -> Result<pb::AuthDisableResponse, RpcError> {
-    let (header, _) = execute(member, AuthRequest::Disable).await?;
+    let (header, _) = execute_auth_request(member, AuthRequest::Disable).await?;
     Ok(pb::AuthDisableResponse { header })
 }
 
@@ -32,7 +32,7 @@ pub(crate) async fn user_delete(
     member: &Arc<dyn Member>,
     request: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse, RpcError> {
-    let (header, _) = execute(member, AuthRequest::UserDelete { name: request.name }).await?;
+    let (header, _) = execute_auth_request(member, AuthRequest::UserDelete { name: request.name }).await?;
     Ok(pb::AuthUserDeleteResponse { header })
 }
 
@@ -52,7 +52,8 @@ pub(crate) async fn user_grant_role(
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse, RpcError> {
     let (header, _) =
-        execute(member, AuthRequest::UserGrantRole { user: request.user, role: request.role }).await?;
+        execute_auth_request(member, AuthRequest::UserGrantRole { user: request.user, role: request.role })
+            .await?;
     Ok(pb::AuthUserGrantRoleResponse { header })
 }
 
@@ -61,7 +62,8 @@ pub(crate) async fn user_revoke_role(
     request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse, RpcError> {
     let (header, _) =
-        execute(member, AuthRequest::UserRevokeRole { user: request.name, role: request.role }).await?;
+        execute_auth_request(member, AuthRequest::UserRevokeRole { user: request.name, role: request.role })
+            .await?;
     Ok(pb::AuthUserRevokeRoleResponse { header })
 }
 
@@ -69,7 +71,7 @@ pub(crate) async fn role_add(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, RpcError> {
-    let (header, _) = execute(member, AuthRequest::RoleAdd { name: request.name }).await?;
+    let (header, _) = execute_auth_request(member, AuthRequest::RoleAdd { name: request.name }).await?;
     Ok(pb::AuthRoleAddResponse { header })
 }
 
@@ -77,7 +79,7 @@ pub(crate) async fn role_delete(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse, RpcError> {
-    let (header, _) = execute(member, AuthRequest::RoleDelete { role: request.role }).await?;
+    let (header, _) = execute_auth_request(member, AuthRequest::RoleDelete { role: request.role }).await?;
     Ok(pb::AuthRoleDeleteResponse { header })
 }
 
@@ -85,7 +87,7 @@ pub(crate) async fn role_revoke_permission(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse, RpcError> {
-    let (header, _) = execute(
+    let (header, _) = execute_auth_request(
         member,
         AuthRequest::RoleRevokePermission {
             role: request.role,
@@ -101,7 +103,7 @@ pub(crate) async fn status(
     member: &Arc<dyn Member>,
     _request: pb::AuthStatusRequest,
 ) -> Result<pb::AuthStatusResponse, RpcError> {
-    let (header, reply) = execute(member, AuthRequest::Status).await?;
+    let (header, reply) = execute_auth_request(member, AuthRequest::Status).await?;
     let AuthReply::Status { enabled, revision } = reply else { return Err(unexpected_reply()) };
     Ok(pb::AuthStatusResponse { header, enabled, auth_revision: revision })
 }
@@ -111,7 +113,8 @@ pub(crate) async fn authenticate(
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, RpcError> {
     let password = Secret::new(request.password);
-    let (header, reply) = execute(member, AuthRequest::Authenticate { name: request.name, password }).await?;
+    let (header, reply) =
+        execute_auth_request(member, AuthRequest::Authenticate { name: request.name, password }).await?;
     let AuthReply::Token(token) = reply else { return Err(unexpected_reply()) };
     Ok(pb::AuthenticateResponse { header, token })
 }
@@ -133,31 +136,31 @@ pub(crate) async fn user_get(
     member: &Arc<dyn Member>,
     request: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, RpcError> {
-    let (header, reply) = execute(member, AuthRequest::UserGet { name: request.name }).await?;
-    Ok(pb::AuthUserGetResponse { header, roles: expect_names(reply)? })
+    let (header, reply) = execute_auth_request(member, AuthRequest::UserGet { name: request.name }).await?;
+    Ok(pb::AuthUserGetResponse { header, roles: names_from_reply(reply)? })
 }
 
 pub(crate) async fn user_list(
     member: &Arc<dyn Member>,
     _request: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse, RpcError> {
-    let (header, reply) = execute(member, AuthRequest::UserList).await?;
-    Ok(pb::AuthUserListResponse { header, users: expect_names(reply)? })
+    let (header, reply) = execute_auth_request(member, AuthRequest::UserList).await?;
+    Ok(pb::AuthUserListResponse { header, users: names_from_reply(reply)? })
 }
 
 pub(crate) async fn role_list(
     member: &Arc<dyn Member>,
     _request: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse, RpcError> {
-    let (header, reply) = execute(member, AuthRequest::RoleList).await?;
-    Ok(pb::AuthRoleListResponse { header, roles: expect_names(reply)? })
+    let (header, reply) = execute_auth_request(member, AuthRequest::RoleList).await?;
+    Ok(pb::AuthRoleListResponse { header, roles: names_from_reply(reply)? })
 }
 
 pub(crate) async fn role_get(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, RpcError> {
-    let (header, reply) = execute(member, AuthRequest::RoleGet { role: request.role }).await?;
+    let (header, reply) = execute_auth_request(member, AuthRequest::RoleGet { role: request.role }).await?;
     let AuthReply::Permissions(permissions) = reply else { return Err(unexpected_reply()) };
     Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(permission_to_proto).collect() })
 }
@@ -166,13 +169,13 @@ pub(crate) async fn role_grant_permission(
     member: &Arc<dyn Member>,
     request: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse, RpcError> {
-    let permission = request.perm.map(permission).transpose()?;
+    let permission = request.perm.map(permission_from_proto).transpose()?;
     let grant = AuthRequest::RoleGrantPermission { role: request.name, permission };
-    let (header, _) = execute(member, grant).await?;
+    let (header, _) = execute_auth_request(member, grant).await?;
     Ok(pb::AuthRoleGrantPermissionResponse { header })
 }
 
-async fn execute(
+async fn execute_auth_request(
     member: &Arc<dyn Member>,
     request: AuthRequest,
 ) -> Result<(Option<pb::ResponseHeader>, AuthReply), RpcError> {
@@ -188,7 +191,7 @@ async fn set_password(
     hashed: &str,
 ) -> Result<Option<pb::ResponseHeader>, RpcError> {
     if hashed.is_empty() {
-        return Ok(execute(member, request).await?.0);
+        return Ok(execute_auth_request(member, request).await?.0);
     }
     require_voter(member)?;
     // Anything else would match no password, and lock the user out.
@@ -209,7 +212,7 @@ fn is_bcrypt(hash: &str) -> bool {
         && rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'))
 }
 
-fn expect_names(reply: AuthReply) -> Result<Vec<String>, RpcError> {
+fn names_from_reply(reply: AuthReply) -> Result<Vec<String>, RpcError> {
     match reply {
         AuthReply::Names(names) => Ok(names),
         _ => Err(unexpected_reply()),
@@ -217,7 +220,7 @@ fn expect_names(reply: AuthReply) -> Result<Vec<String>, RpcError> {
 }
 
 /// Rejects unknown permission types. etcd accepts them, but they allow nothing.
-fn permission(wire: authpb::Permission) -> Result<Permission, RpcError> {
+fn permission_from_proto(wire: authpb::Permission) -> Result<Permission, RpcError> {
     use authpb::permission::Type;
     let access = match Type::try_from(wire.perm_type) {
         Ok(Type::Read) => Access::Read,

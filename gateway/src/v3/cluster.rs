@@ -8,14 +8,14 @@ use types::{Alarm, AlarmKind, MemberId, MemberRecord, MemberUrl, parse_urls};
 
 use crate::status::RpcError;
 use crate::v3::convert;
-use crate::v3::unary::{consistency, require_voter};
+use crate::v3::unary::{read_consistency, require_voter};
 
 pub(crate) async fn member_list(
     member: &Arc<dyn Member>,
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.members(consistency(!request.linearizable)).await?;
+    let reply = member.members(read_consistency(!request.linearizable)).await?;
     Ok(pb::MemberListResponse {
         header: header_without_revision(reply.header),
         members: members_to_proto(reply.body),
@@ -108,7 +108,7 @@ pub(crate) async fn alarm(
         }
     };
     let reply = member.alarm(action).await?;
-    let alarms = reply.body.into_iter().map(alarm_member).collect();
+    let alarms = reply.body.into_iter().map(alarm_to_proto).collect();
     Ok(pb::AlarmResponse { header: Some(convert::header_to_proto(reply.header)), alarms })
 }
 
@@ -121,7 +121,7 @@ fn parse_alarm_kind(number: i32) -> Result<Option<AlarmKind>, RpcError> {
     }
 }
 
-fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
+fn alarm_to_proto(alarm: Alarm) -> pb::AlarmMember {
     let kind = match alarm.kind {
         AlarmKind::NoSpace => pb::AlarmType::Nospace,
         AlarmKind::Corrupt => pb::AlarmType::Corrupt,

@@ -83,7 +83,7 @@ pub(crate) fn delete_range_from_proto(request: pb::DeleteRangeRequest) -> Result
 pub(crate) fn txn_from_proto(request: pb::TxnRequest, ops_max: usize) -> Result<(Txn, bool), ApiError> {
     let mut serializable = true;
     let txn = nested_txn_from_proto(request, ops_max, TXN_DEPTH_MAX, &mut serializable)?;
-    txn_check::check(&txn)?;
+    txn_check::check_duplicate_keys(&txn)?;
     Ok((txn, serializable))
 }
 
@@ -153,22 +153,22 @@ fn compare_from_proto(compare: pb::Compare) -> Result<Compare, ApiError> {
         Ok(WireTarget::Lease) => {
             CompareTarget::Lease(if let Some(Union::Lease(lease)) = union { lease } else { 0 })
         }
-        Err(_) => return Ok(unknown_target_compare(range, result)),
+        Err(_) => return Ok(compare_for_unknown_target(range, result)),
     };
     Ok(match result {
         Some(result) => Compare { range, result, target },
-        None => unknown_result_compare(range, &target),
+        None => compare_for_unknown_result(range, &target),
     })
 }
 
 /// In etcd, an unknown comparison is true, except for the value of a missing key.
-fn unknown_result_compare(range: KeyRange, target: &CompareTarget) -> Compare {
+fn compare_for_unknown_result(range: KeyRange, target: &CompareTarget) -> Compare {
     let version = if matches!(target, CompareTarget::Value(_)) { 0 } else { -1 };
     Compare { range, result: CompareResult::Greater, target: CompareTarget::Version(version) }
 }
 
 /// In etcd, an unknown target is equal to the given value.
-fn unknown_target_compare(range: KeyRange, result: Option<CompareResult>) -> Compare {
+fn compare_for_unknown_target(range: KeyRange, result: Option<CompareResult>) -> Compare {
     let holds = matches!(result, None | Some(CompareResult::Equal));
     let result = if holds { CompareResult::Greater } else { CompareResult::Less };
     Compare { range, result, target: CompareTarget::Version(-1) }

@@ -23,13 +23,13 @@ fn range_op(key: &'static str, serializable: bool) -> pb::RequestOp {
     pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }
 }
 
-fn txn_op_with(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> pb::RequestOp {
+fn nested_txn_op(success: Vec<pb::RequestOp>, failure: Vec<pb::RequestOp>) -> pb::RequestOp {
     let txn = pb::TxnRequest { compare: Vec::new(), success, failure };
     pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(txn)) }
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "makes the tests shorter")]
-fn check(success: Vec<pb::RequestOp>, expected: Result<(), ApiError>) {
+fn assert_txn_validation(success: Vec<pb::RequestOp>, expected: Result<(), ApiError>) {
     let request = pb::TxnRequest { success, ..Default::default() };
     assert_eq!(txn_from_proto(request.clone(), 128).map(|_| ()), expected, "{request:?}");
 }
@@ -37,33 +37,36 @@ fn check(success: Vec<pb::RequestOp>, expected: Result<(), ApiError>) {
 #[test]
 fn txn_branch_rejects_duplicate_key() {
     let duplicate = || Err(ApiError::DuplicateKey);
-    check(vec![put_op("a"), put_op("b")], Ok(()));
-    check(vec![put_op("a"), put_op("a")], duplicate());
-    check(vec![delete_op("a", ""), put_op("a")], duplicate());
-    check(vec![put_op("b"), delete_op("a", "c")], duplicate());
-    check(vec![put_op("c"), delete_op("a", "c")], Ok(()));
-    check(vec![delete_op("a", ""), delete_op("a", "z")], Ok(()));
+    assert_txn_validation(vec![put_op("a"), put_op("b")], Ok(()));
+    assert_txn_validation(vec![put_op("a"), put_op("a")], duplicate());
+    assert_txn_validation(vec![delete_op("a", ""), put_op("a")], duplicate());
+    assert_txn_validation(vec![put_op("b"), delete_op("a", "c")], duplicate());
+    assert_txn_validation(vec![put_op("c"), delete_op("a", "c")], Ok(()));
+    assert_txn_validation(vec![delete_op("a", ""), delete_op("a", "z")], Ok(()));
     // Observed in etcd 3.4 and 3.5: a deletion whose end is not greater than its start conflicts with no put.
-    check(vec![delete_op("a", "\0"), put_op("b"), put_op("a")], Ok(()));
-    check(vec![delete_op("c", "a"), put_op("c")], Ok(()));
+    assert_txn_validation(vec![delete_op("a", "\0"), put_op("b"), put_op("a")], Ok(()));
+    assert_txn_validation(vec![delete_op("c", "a"), put_op("c")], Ok(()));
 }
 
 #[test]
 fn nested_txn_writes_conflict_with_parent_branch() {
     let duplicate = || Err(ApiError::DuplicateKey);
-    check(vec![txn_op_with(vec![put_op("a")], vec![put_op("a")])], Ok(()));
-    check(vec![txn_op_with(vec![put_op("a")], vec![]), put_op("a")], duplicate());
-    check(vec![put_op("a"), txn_op_with(vec![], vec![put_op("a")])], duplicate());
-    check(vec![delete_op("a", "c"), txn_op_with(vec![], vec![put_op("b")])], duplicate());
-    check(vec![txn_op_with(vec![delete_op("a", "c")], vec![]), put_op("b")], duplicate());
-    check(vec![txn_op_with(vec![put_op("a")], vec![]), txn_op_with(vec![], vec![put_op("a")])], duplicate());
+    assert_txn_validation(vec![nested_txn_op(vec![put_op("a")], vec![put_op("a")])], Ok(()));
+    assert_txn_validation(vec![nested_txn_op(vec![put_op("a")], vec![]), put_op("a")], duplicate());
+    assert_txn_validation(vec![put_op("a"), nested_txn_op(vec![], vec![put_op("a")])], duplicate());
+    assert_txn_validation(vec![delete_op("a", "c"), nested_txn_op(vec![], vec![put_op("b")])], duplicate());
+    assert_txn_validation(vec![nested_txn_op(vec![delete_op("a", "c")], vec![]), put_op("b")], duplicate());
+    assert_txn_validation(
+        vec![nested_txn_op(vec![put_op("a")], vec![]), nested_txn_op(vec![], vec![put_op("a")])],
+        duplicate(),
+    );
     // A deletion in a later nested transaction does not conflict with a put in an earlier one.
-    check(
-        vec![txn_op_with(vec![put_op("b")], vec![]), txn_op_with(vec![delete_op("a", "c")], vec![])],
+    assert_txn_validation(
+        vec![nested_txn_op(vec![put_op("b")], vec![]), nested_txn_op(vec![delete_op("a", "c")], vec![])],
         Ok(()),
     );
-    check(
-        vec![txn_op_with(vec![delete_op("a", "c")], vec![]), txn_op_with(vec![put_op("b")], vec![])],
+    assert_txn_validation(
+        vec![nested_txn_op(vec![delete_op("a", "c")], vec![]), nested_txn_op(vec![put_op("b")], vec![])],
         duplicate(),
     );
 }
@@ -76,7 +79,7 @@ fn put_conflicts_with_merged_delete_ranges() {
     {
         let mut ops = deletes();
         ops.push(put_op(key));
-        check(ops, if hidden { Err(ApiError::DuplicateKey) } else { Ok(()) });
+        assert_txn_validation(ops, if hidden { Err(ApiError::DuplicateKey) } else { Ok(()) });
     }
 }
 
@@ -85,7 +88,7 @@ fn nested_txn_shares_op_limit_with_parent() {
     let of = |outer: usize, inner: usize| {
         let inner = vec![range_op("k", false); inner];
         let mut success = vec![range_op("k", false); outer - 1];
-        success.push(txn_op_with(vec![], inner));
+        success.push(nested_txn_op(vec![], inner));
         txn_from_proto(pb::TxnRequest { success, ..Default::default() }, 128).map(|_| ())
     };
     assert_eq!(of(64, 64), Ok(()));
@@ -99,7 +102,7 @@ fn transactions_nest_up_to_a_limit() {
     let of = |depth: usize| {
         let innermost = pb::TxnRequest { success: vec![put_op("k")], ..Default::default() };
         let request = (1..depth).fold(innermost, |inner, _| pb::TxnRequest {
-            success: vec![txn_op_with(inner.success, vec![])],
+            success: vec![nested_txn_op(inner.success, vec![])],
             ..Default::default()
         });
         txn_from_proto(request, 128).map(|_| ())
@@ -121,7 +124,7 @@ fn txn_errors_are_reported_in_etcd_order() {
         ..Default::default()
     };
     assert_eq!(txn_from_proto(compares, 128).map(|_| ()), Err(ApiError::EmptyKey));
-    check(vec![put_op("a"), put_op("a"), empty], Err(ApiError::KeyNotFound));
+    assert_txn_validation(vec![put_op("a"), put_op("a"), empty], Err(ApiError::KeyNotFound));
     let branches = pb::TxnRequest {
         success: vec![put_op("a"), put_op("a")],
         failure: vec![put_op("")],
@@ -176,8 +179,8 @@ fn txn_is_serializable_only_if_all_ranges_are() {
         let request = pb::TxnRequest { success: ops, ..Default::default() };
         txn_from_proto(request, 128).expect("a valid transaction").1
     };
-    assert!(of(vec![range_op("a", true), txn_op_with(vec![], vec![range_op("b", true)])]));
-    assert!(!of(vec![range_op("a", true), txn_op_with(vec![], vec![range_op("b", false)])]));
+    assert!(of(vec![range_op("a", true), nested_txn_op(vec![], vec![range_op("b", true)])]));
+    assert!(!of(vec![range_op("a", true), nested_txn_op(vec![], vec![range_op("b", false)])]));
 }
 
 #[test]

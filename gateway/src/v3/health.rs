@@ -16,7 +16,7 @@ pub(crate) async fn check(
     request: pb::HealthCheckRequest,
 ) -> Result<pb::HealthCheckResponse, RpcError> {
     require_voter(member)?;
-    match status(&request) {
+    match serving_status(&request) {
         ServingStatus::ServiceUnknown => Err(RpcError::new(Code::NotFound, "unknown service")),
         status => Ok(pb::HealthCheckResponse { status: status.into() }),
     }
@@ -26,11 +26,11 @@ pub(crate) async fn check(
 pub(crate) async fn watch(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let request: pb::HealthCheckRequest = call.single_request().await?;
-    call.responses.write(&pb::HealthCheckResponse { status: status(&request).into() })?;
+    call.responses.write(&pb::HealthCheckResponse { status: serving_status(&request).into() })?;
     call.responses.flush().await;
     std::future::pending().await
 }
 
-fn status(request: &pb::HealthCheckRequest) -> ServingStatus {
+fn serving_status(request: &pb::HealthCheckRequest) -> ServingStatus {
     if request.service.is_empty() { ServingStatus::Serving } else { ServingStatus::ServiceUnknown }
 }

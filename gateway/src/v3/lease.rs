@@ -72,7 +72,7 @@ pub(crate) async fn keep_alive(mut call: StreamCall) -> Result<(), RpcError> {
             let Some(first) = call.requests.next::<pb::LeaseKeepAliveRequest>().await? else { return Ok(()) };
             ids.push(LeaseId(first.id));
         }
-        let end = collect_ready_ids(&mut call.requests, &mut ids).await;
+        let end = collect_buffered_keep_alives(&mut call.requests, &mut ids).await;
         // After a refusal, only the requests that have already arrived are served.
         if ids.is_empty() {
             return Err(ApiError::PermissionDenied.into());
@@ -106,7 +106,7 @@ fn write_responses(call: &mut StreamCall, ids: &[LeaseId], reply: Reply<Vec<i64>
 }
 
 /// Adds the requests that have already arrived. Returns the end of the stream, if it was reached.
-async fn collect_ready_ids(
+async fn collect_buffered_keep_alives(
     requests: &mut RequestReader,
     ids: &mut Vec<LeaseId>,
 ) -> Option<Result<(), RpcError>> {

@@ -52,7 +52,8 @@ pub(crate) async fn proclaim(
     request: election::ProclaimRequest,
 ) -> Result<election::ProclaimResponse, RpcError> {
     require_voter(member)?;
-    let header = concurrency::proclaim(member, &leader_key(request.leader)?, request.value).await?;
+    let header =
+        concurrency::proclaim(member, &leader_key_from_proto(request.leader)?, request.value).await?;
     Ok(election::ProclaimResponse { header: Some(convert::header_to_proto(header)) })
 }
 
@@ -73,7 +74,7 @@ pub(crate) async fn resign(
     request: election::ResignRequest,
 ) -> Result<election::ResignResponse, RpcError> {
     require_voter(member)?;
-    let header = concurrency::resign(member, &leader_key(request.leader)?).await?;
+    let header = concurrency::resign(member, &leader_key_from_proto(request.leader)?).await?;
     Ok(election::ResignResponse { header: Some(convert::header_to_proto(header)) })
 }
 
@@ -94,11 +95,11 @@ pub(crate) async fn observe(mut call: StreamCall) -> Result<(), RpcError> {
 
 /// Tells the scheduler that this call may wait forever.
 fn mark_request_blocking() {
-    admission::Request::with_current(admission::Request::set_blocking);
+    admission::Request::with_current(admission::Request::mark_long_blocking);
 }
 
 /// An invalid revision is treated like that of a deleted key.
-fn leader_key(leader: Option<election::LeaderKey>) -> Result<LeaderKey, RpcError> {
+fn leader_key_from_proto(leader: Option<election::LeaderKey>) -> Result<LeaderKey, RpcError> {
     let missing = || RpcError::new(Code::Unknown, "\"leader\" field must be provided");
     let election::LeaderKey { name, key, rev, lease } = leader.ok_or_else(missing)?;
     let rev = Revision::from_wire(rev).unwrap_or_default();

@@ -15,7 +15,7 @@ const BLOB: u32 = 3;
 pub(crate) async fn range_stream(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let request: pb::RangeRequest = call.single_request().await?;
-    let consistency = unary::consistency(request.serializable);
+    let consistency = unary::read_consistency(request.serializable);
     let mut parts = call.member.range_stream(convert::range_from_proto(request)?, consistency).await?;
     let transfer = ResponseTransfer::for_current_request(&call.shared);
     while let Some(part) = parts.next().await? {

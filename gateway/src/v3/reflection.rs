@@ -44,7 +44,7 @@ fn handle_request(request: &pb::ServerReflectionRequest) -> Answer {
         None => return error_response(Code::InvalidArgument, "the request is empty"),
     };
     match files {
-        Some(file) => Answer::FileDescriptorResponse(with_imports(&file)),
+        Some(file) => Answer::FileDescriptorResponse(descriptor_with_imports(&file)),
         None => error_response(Code::NotFound, "unknown file or symbol"),
     }
 }
@@ -68,7 +68,7 @@ fn file_containing_symbol(name: &str) -> Option<FileDescriptor> {
 }
 
 /// A file and all of its imports, so that the client does not have to request them one by one.
-fn with_imports(file: &FileDescriptor) -> pb::FileDescriptorResponse {
+fn descriptor_with_imports(file: &FileDescriptor) -> pb::FileDescriptorResponse {
     let mut files = vec![file.clone()];
     let mut at = 0;
     while let Some(file) = files.get(at).cloned() {

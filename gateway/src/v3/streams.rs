@@ -17,13 +17,13 @@ pub(crate) fn start_call(call: StreamCall) -> CallFuture {
     if call.metadata.requires_leader() && call.rpc != Rpc::Watch {
         return require_leader(call);
     }
-    call_future(call)
+    dispatch_stream_call(call)
 }
 
 /// Ends the call if there is no leader. A watch stream without watches reports this.
 fn require_leader(call: StreamCall) -> CallFuture {
     let shared = Arc::clone(&call.shared);
-    let running = call_future(call);
+    let running = dispatch_stream_call(call);
     Box::pin(async move {
         let mut leader = shared.member.watch(true)?;
         tokio::select! {
@@ -43,7 +43,7 @@ async fn wait_leader_lost(leader: &mut dyn WatchStream) -> ApiError {
 }
 
 /// Each future has a box of its own size, because there can be very many calls of one kind.
-fn call_future(call: StreamCall) -> CallFuture {
+fn dispatch_stream_call(call: StreamCall) -> CallFuture {
     match call.rpc {
         Rpc::Watch => Box::pin(watch::serve(call)),
         Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive(call)),
@@ -52,7 +52,7 @@ fn call_future(call: StreamCall) -> CallFuture {
         Rpc::Snapshot => in_request_scope(maintenance::snapshot(call)),
         Rpc::HealthWatch => Box::pin(health::watch(call)),
         Rpc::Reflection | Rpc::OldReflection => Box::pin(reflection::serve(call)),
-        other => Box::pin(async move { Err(RpcError::unimplemented(other.names().1)) }),
+        other => Box::pin(async move { Err(RpcError::unimplemented(other.service_and_method().1)) }),
     }
 }
 
@@ -73,9 +73,9 @@ impl StreamCall {
         if member.is_learner() && self.rpc != Rpc::Snapshot {
             return Err(ApiError::LearnerUnsupported.into());
         }
-        self.shared.metrics.count_stream(metadata.api_version());
+        self.shared.metrics.count_stream_start(metadata.api_version());
         self.member.wait_for_token().await;
-        metadata.check(member)
+        metadata.check_api_version_and_leader(member)
     }
 
     /// The request of a call that has exactly one.

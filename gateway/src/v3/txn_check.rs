@@ -23,7 +23,7 @@ struct WriteSet<'a> {
 }
 
 /// Rejects a transaction that writes a key twice.
-pub(crate) fn check(txn: &Txn) -> Result<(), ApiError> {
+pub(crate) fn check_duplicate_keys(txn: &Txn) -> Result<(), ApiError> {
     collect_writes(&txn.success)?;
     collect_writes(&txn.failure)?;
     Ok(())
@@ -33,7 +33,7 @@ fn collect_writes(ops: &[TxnOp]) -> Result<WriteSet<'_>, ApiError> {
     let mut all = WriteSet::default();
     for op in ops {
         if let TxnOp::Delete(delete) = op {
-            all.delete(&delete.range);
+            all.add_delete(&delete.range);
         }
     }
     for op in ops {
@@ -43,14 +43,14 @@ fn collect_writes(ops: &[TxnOp]) -> Result<WriteSet<'_>, ApiError> {
     }
     for op in ops {
         if let TxnOp::Put(put) = op {
-            all.put(put.key.as_ref())?;
+            all.add_put(put.key.as_ref())?;
         }
     }
     Ok(all)
 }
 
 impl<'a> WriteSet<'a> {
-    fn delete(&mut self, range: &'a KeyRange) {
+    fn add_delete(&mut self, range: &'a KeyRange) {
         match &range.end {
             RangeEnd::Single => drop(self.single_deletes.insert(&range.start)),
             RangeEnd::Before(end) if end > &range.start => self.add_deleted_range(&range.start, end),
@@ -77,14 +77,14 @@ impl<'a> WriteSet<'a> {
             || self.range_deletes.range(..=key).next_back().is_some_and(|(_, &end)| key < end)
     }
 
-    fn put(&mut self, key: &'a [u8]) -> Result<(), ApiError> {
+    fn add_put(&mut self, key: &'a [u8]) -> Result<(), ApiError> {
         if self.is_deleted(key) || !self.puts.insert(key) { Err(ApiError::DuplicateKey) } else { Ok(()) }
     }
 
     /// Adds the writes of both branches of a nested transaction.
     fn merge_nested(&mut self, then: Self, otherwise: Self) -> Result<(), ApiError> {
         for &key in &then.puts {
-            self.put(key)?;
+            self.add_put(key)?;
         }
         for key in otherwise.puts {
             if self.is_deleted(key) || (!self.puts.insert(key) && !then.puts.contains(key)) {

@@ -15,7 +15,7 @@ pub(crate) fn require_voter(member: &Arc<dyn Member>) -> Result<(), ApiError> {
 }
 
 /// The consistency of a read, according to the request's `serializable` flag.
-pub(crate) fn consistency(serializable: bool) -> Consistency {
+pub(crate) fn read_consistency(serializable: bool) -> Consistency {
     if serializable { Consistency::Serializable } else { Consistency::Linearizable }
 }
 
@@ -23,7 +23,7 @@ pub(crate) async fn range(
     member: &Arc<dyn Member>,
     request: pb::RangeRequest,
 ) -> Result<pb::RangeResponse, RpcError> {
-    let consistency = consistency(request.serializable);
+    let consistency = read_consistency(request.serializable);
     if consistency == Consistency::Linearizable {
         require_voter(member)?;
     }

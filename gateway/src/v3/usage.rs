@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::{Client, Request, Usage};
+use admission::{ClientIdentity, Request, Usage};
 use api::{ApiError, Member, Secret, V2Caller};
 use bytes::Bytes;
 use proto::kvorumpb::{self as pb, client_usage::Kind};
@@ -29,7 +29,8 @@ pub(crate) async fn usage(
     let shows_v2 =
         has_v3_auth && member.auth_enabled() || may_read_v2_usage(member.as_ref(), request, &call).await?;
     let heaviest = call.scheduler().top_usage(usize::MAX);
-    let clients = heaviest.clients.iter().filter(|(who, _)| shows_v2 || !matches!(who, Client::V2User(_)));
+    let clients =
+        heaviest.clients.iter().filter(|(who, _)| shows_v2 || !matches!(who, ClientIdentity::V2User(_)));
     let prefixes = heaviest.prefixes.iter().filter(|(prefix, _)| shows_v2 || !prefix.is_v2());
     let prefixes = prefixes.map(|(prefix, usage)| pb::PrefixUsage {
         prefix: Bytes::copy_from_slice(prefix.as_bytes()),
@@ -38,7 +39,7 @@ pub(crate) async fn usage(
     });
     Ok(pb::UsageResponse {
         header: Some(convert::header_to_proto(member.header())),
-        period_micros: micros(heaviest.period),
+        period_micros: saturating_micros(heaviest.period),
         clients: clients.map(client_to_proto).take(ROWS_MAX).collect(),
         prefixes: prefixes.take(ROWS_MAX).collect(),
         v2_hidden: !shows_v2 && member.v2_enabled(),
@@ -55,14 +56,14 @@ async fn may_read_v2_usage(
     // Without the v2 API, this call must not become a way to try its passwords.
     let Some(name) = name.filter(|name| !name.is_empty() && member.v2_enabled()) else { return Ok(false) };
     let password = Secret::new(&request.v2_password[..]);
-    auth.permits(V2Caller::Password { name, password, address: call.address() }, Access::Root).await
+    auth.permits(V2Caller::Password { name, password, address: call.client_address() }, Access::Root).await
 }
 
-fn client_to_proto((client, usage): &(Client, Usage)) -> pb::ClientUsage {
+fn client_to_proto((client, usage): &(ClientIdentity, Usage)) -> pb::ClientUsage {
     let (kind, name) = match client {
-        Client::User(name) => (Kind::User, name.to_string()),
-        Client::V2User(name) => (Kind::V2User, name.to_string()),
-        Client::Address(address) => (Kind::Address, address.to_string()),
+        ClientIdentity::User(name) => (Kind::User, name.to_string()),
+        ClientIdentity::V2User(name) => (Kind::V2User, name.to_string()),
+        ClientIdentity::Address(address) => (Kind::Address, address.to_string()),
         other => (Kind::Local, other.to_string()),
     };
     pb::ClientUsage { kind: kind.into(), name, usage: Some(usage_to_proto(usage)) }
@@ -73,12 +74,12 @@ fn usage_to_proto(usage: &Usage) -> pb::Usage {
         requests: usage.requests,
         received_bytes: usage.received_bytes,
         sent_bytes: usage.sent_bytes,
-        read_micros: micros(usage.read_time),
-        wait_micros: micros(usage.wait_time),
+        read_micros: saturating_micros(usage.read_time),
+        wait_micros: saturating_micros(usage.wait_time),
         weight: u64::try_from(usage.weight()).unwrap_or(u64::MAX),
     }
 }
 
-fn micros(time: Duration) -> u64 {
+fn saturating_micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

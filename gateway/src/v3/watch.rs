@@ -71,7 +71,7 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
             StreamInput::Reply(reply) => {
                 let mut reply = Some(reply);
                 while let Some(answer) = reply.take() {
-                    counts.record(&answer.body);
+                    counts.update_from_reply(&answer.body);
                     let flushes = responses.flush_count();
                     write_reply(&mut responses, &answer, message_bytes_max).await?;
                     // Permissions may have changed while it waited for the client, which only polling finds out.
@@ -123,7 +123,7 @@ impl WatchCounts {
         self.pending < PENDING_CREATES_MAX && self.rejected.is_none()
     }
 
-    fn record(&mut self, body: &WatchBody) {
+    fn update_from_reply(&mut self, body: &WatchBody) {
         match body {
             WatchBody::Created => {
                 self.pending = self.pending.saturating_sub(1);

@@ -71,7 +71,7 @@ impl FakeMember {
 pub(crate) const HEADER: Header =
     Header { cluster: ClusterId(0xc1), member: MemberId(2), revision: Revision(7), term: Term(3) };
 
-fn reply<T>(body: T) -> Reply<T> {
+fn reply_with_header<T>(body: T) -> Reply<T> {
     Reply { header: HEADER, body }
 }
 
@@ -155,7 +155,7 @@ impl Member for FakeMember {
         self.record_call(format!("range {:?} {consistency:?} limit={}", query.range, query.limit));
         error_for_key(&query.range.start)?;
         if query.range.start == "missing" {
-            return Ok(reply(RangeReply::default()));
+            return Ok(reply_with_header(RangeReply::default()));
         }
         let mut found = key_value(&query.range.start);
         if query.range.start == "large" {
@@ -164,7 +164,7 @@ impl Member for FakeMember {
             // More than the kernel buffers for a client that does not read.
             found.value = vec![b'x'; 16 << 20].into();
         }
-        Ok(reply(RangeReply { kvs: vec![found], more: query.limit > 0, count: 12 }))
+        Ok(reply_with_header(RangeReply { kvs: vec![found], more: query.limit > 0, count: 12 }))
     }
 
     async fn put(&self, put: Put) -> Result<Reply<PutReply>, ApiError> {
@@ -179,37 +179,40 @@ impl Member for FakeMember {
         }
         error_for_key(put.key.as_ref())?;
         let prev_kv = put.prev_kv.then(|| key_value(put.key.as_bytes()));
-        Ok(reply(PutReply { prev_kv }))
+        Ok(reply_with_header(PutReply { prev_kv }))
     }
 
     async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, ApiError> {
         self.record_call(format!("delete {:?}", delete.range));
         let prev_kvs = if delete.prev_kv { vec![key_value(&delete.range.start)] } else { Vec::new() };
-        Ok(reply(DeleteReply { deleted: 1, prev_kvs }))
+        Ok(reply_with_header(DeleteReply { deleted: 1, prev_kvs }))
     }
 
     async fn txn(&self, txn: Txn, serializable_reads: bool) -> Result<Reply<TxnReply>, ApiError> {
         let (compare, success, failure) = (txn.compare.len(), txn.success.len(), txn.failure.len());
         self.record_call(format!("txn {compare}/{success}/{failure} serializable={serializable_reads}"));
-        Ok(reply(TxnReply { succeeded: true, responses: txn.success.iter().map(op_response).collect() }))
+        Ok(reply_with_header(TxnReply {
+            succeeded: true,
+            responses: txn.success.iter().map(op_response).collect(),
+        }))
     }
 
     async fn compact(&self, compact: Compact) -> Result<Reply<()>, ApiError> {
         self.record_call(format!("{compact:?}"));
-        if compact.revision > 7 { Err(ApiError::FutureRevision) } else { Ok(reply(())) }
+        if compact.revision > 7 { Err(ApiError::FutureRevision) } else { Ok(reply_with_header(())) }
     }
 
     async fn hash(&self) -> Result<Reply<u32>, ApiError> {
-        Ok(reply(0xdead_beef))
+        Ok(reply_with_header(0xdead_beef))
     }
 
     async fn hash_kv(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
         self.record_call(format!("hash_kv {revision:?}"));
-        Ok(reply(KvHash { hash: 17, compacted: Revision(0), revision: Revision(7) }))
+        Ok(reply_with_header(KvHash { hash: 17, compacted: Revision(0), revision: Revision(7) }))
     }
 
     async fn status(&self) -> Result<Reply<Status>, ApiError> {
-        Ok(reply(Status {
+        Ok(reply_with_header(Status {
             db_bytes: 20_480,
             db_bytes_in_use: 16_384,
             leader: *self.leader.lock(),
@@ -224,7 +227,7 @@ impl Member for FakeMember {
 
     async fn members(&self, consistency: Consistency) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         self.record_call(format!("members {consistency:?}"));
-        Ok(reply(members()))
+        Ok(reply_with_header(sample_members()))
     }
 
     async fn member_add(
@@ -244,14 +247,14 @@ impl Member for FakeMember {
             client_urls: vec![],
             learner,
         };
-        let mut members = members();
+        let mut members = sample_members();
         members.push(member.clone());
-        Ok(reply(AddedMember { member, members }))
+        Ok(reply_with_header(AddedMember { member, members }))
     }
 
     async fn member_remove(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         self.record_call(format!("member_remove {id}"));
-        check_member_id(id).map(|()| reply(members()))
+        check_member_id(id).map(|()| reply_with_header(sample_members()))
     }
 
     async fn member_update(
@@ -260,7 +263,7 @@ impl Member for FakeMember {
         peer_urls: Vec<MemberUrl>,
     ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         self.record_call(format!("member_update {id} {}", join_urls(&peer_urls)));
-        check_member_id(id).map(|()| reply(members()))
+        check_member_id(id).map(|()| reply_with_header(sample_members()))
     }
 
     async fn member_promote(&self, id: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
@@ -276,7 +279,7 @@ impl Member for FakeMember {
 
     async fn alarm(&self, action: AlarmAction) -> Result<Reply<Vec<Alarm>>, ApiError> {
         self.record_call(format!("alarm {action:?}"));
-        Ok(reply(match action {
+        Ok(reply_with_header(match action {
             AlarmAction::Get(_) => vec![Alarm { member: MemberId(2), kind: AlarmKind::Corrupt }],
             AlarmAction::Raise(alarm) => vec![alarm],
             AlarmAction::Lower(_) => Vec::new(),
@@ -302,7 +305,7 @@ impl Member for FakeMember {
         if ids.contains(&LeaseId(500)) {
             return Err(ApiError::TimedOut);
         }
-        Ok(reply(ids.iter().map(|id| if *id == LeaseId(404) { 0 } else { 10 }).collect()))
+        Ok(reply_with_header(ids.iter().map(|id| if *id == LeaseId(404) { 0 } else { 10 }).collect()))
     }
 
     async fn range_stream(
@@ -312,38 +315,44 @@ impl Member for FakeMember {
     ) -> Result<Box<dyn RangeStream>, ApiError> {
         self.record_call(format!("range_stream {:?} {consistency:?}", query.range));
         error_for_key(&query.range.start)?;
-        let part = |more| Ok(reply(RangeReply { kvs: vec![key_value(&query.range.start)], more, count: 2 }));
-        Ok(Box::new(FixedStream(vec![part(true), part(false)].into_iter())))
+        let part = |more| {
+            Ok(reply_with_header(RangeReply { kvs: vec![key_value(&query.range.start)], more, count: 2 }))
+        };
+        Ok(Box::new(FakeReplyStream(vec![part(true), part(false)].into_iter())))
     }
 
     async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
         self.record_call("snapshot".to_owned());
-        let chunk =
-            |remaining, length: usize| Ok(reply(SnapshotChunk { remaining, bytes: vec![7; length].into() }));
-        Ok(Box::new(FixedStream(vec![chunk(100, 5), chunk(32, 68), chunk(0, 32)].into_iter())))
+        let chunk = |remaining, length: usize| {
+            Ok(reply_with_header(SnapshotChunk { remaining, bytes: vec![7; length].into() }))
+        };
+        Ok(Box::new(FakeReplyStream(vec![chunk(100, 5), chunk(32, 68), chunk(0, 32)].into_iter())))
     }
 
     async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<GrantedLease>, ApiError> {
         self.record_call(format!("lease_grant {} ttl={ttl}", id.0));
-        Ok(reply(GrantedLease { id: LeaseId(if id.is_some() { id.0 } else { 0x7f }), ttl: ttl.max(2) }))
+        Ok(reply_with_header(GrantedLease {
+            id: LeaseId(if id.is_some() { id.0 } else { 0x7f }),
+            ttl: ttl.max(2),
+        }))
     }
 
     async fn lease_revoke(&self, id: LeaseId) -> Result<Reply<()>, ApiError> {
         self.record_call(format!("lease_revoke {}", id.0));
-        if id == LeaseId(404) { Err(ApiError::LeaseNotFound) } else { Ok(reply(())) }
+        if id == LeaseId(404) { Err(ApiError::LeaseNotFound) } else { Ok(reply_with_header(())) }
     }
 
     async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Reply<LeaseStatus>, ApiError> {
         self.record_call(format!("lease_time_to_live {} keys={keys}", id.0));
         if id == LeaseId(404) {
-            return Ok(reply(LeaseStatus { id, ttl: -1, granted_ttl: 0, keys: Vec::new() }));
+            return Ok(reply_with_header(LeaseStatus { id, ttl: -1, granted_ttl: 0, keys: Vec::new() }));
         }
         let keys = if keys { vec!["a".into(), "b".into()] } else { Vec::new() };
-        Ok(reply(LeaseStatus { id, ttl: 9, granted_ttl: 10, keys }))
+        Ok(reply_with_header(LeaseStatus { id, ttl: 9, granted_ttl: 10, keys }))
     }
 
     async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, ApiError> {
-        Ok(reply(vec![LeaseId(1), LeaseId(i64::MAX)]))
+        Ok(reply_with_header(vec![LeaseId(1), LeaseId(i64::MAX)]))
     }
 
     async fn defragment(&self) -> Result<(), ApiError> {
@@ -353,7 +362,7 @@ impl Member for FakeMember {
 
     async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, ApiError> {
         self.record_call(format!("downgrade {action:?}"));
-        Ok(reply("3.7.0".to_owned()))
+        Ok(reply_with_header("3.7.0".to_owned()))
     }
 
     async fn v2_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
@@ -364,9 +373,9 @@ impl Member for FakeMember {
             Err(V2Error { code: 100, cause: key.to_owned(), index: 7 })
         } else if get.path.is_root() {
             let node = Node { dir: true, nodes: vec![file_node("/a"), file_node("/b")], ..Node::default() };
-            Ok(event(Action::Get, node, None))
+            Ok(v2_event(Action::Get, node, None))
         } else {
-            Ok(event(Action::Get, file_node(key), None))
+            Ok(v2_event(Action::Get, file_node(key), None))
         };
         let result = result.map(Arc::new);
         Ok(V2Reply { result, raft_index: Index(9), raft_term: Term(3) })
@@ -380,12 +389,12 @@ impl Member for FakeMember {
             return Ok(Err(V2Error { code: 401, cause: "cleared".to_owned(), index: 7 }));
         }
         let count = if watch.stream { 3 } else { 1 };
-        let news = (0..count).map(|_| event(Action::Set, file_node(key), None)).map(Arc::new);
+        let news = (0..count).map(|_| v2_event(Action::Set, file_node(key), None)).map(Arc::new);
         let news: Vec<_> =
             news.map(|event| Arc::new(V2SharedEvent { event, wire: OnceLock::new() })).collect();
         // A hidden node never has events.
         let silent = key.starts_with("/_");
-        let events = Box::new(FixedEvents { events: news.into_iter(), silent });
+        let events = Box::new(FakeV2Events { events: news.into_iter(), silent });
         Ok(Ok(V2Watcher { index: 7, raft_index: Index(9), raft_term: Term(3), events }))
     }
 
@@ -400,11 +409,13 @@ impl Member for FakeMember {
                     node.ttl = seconds as i64;
                 }
                 let before = (path.as_str() == "/old").then(|| file_node("/old"));
-                Ok(event(Action::Set, node, before))
+                Ok(v2_event(Action::Set, node, before))
             }
-            Write::Create { path, in_order: true, .. } => {
-                Ok(event(Action::Create, file_node(&format!("{}/00000000000000000007", path.as_str())), None))
-            }
+            Write::Create { path, in_order: true, .. } => Ok(v2_event(
+                Action::Create,
+                file_node(&format!("{}/00000000000000000007", path.as_str())),
+                None,
+            )),
             Write::Create { path, .. } => {
                 Err(V2Error { code: 105, cause: path.as_str().to_owned(), index: 7 })
             }
@@ -412,11 +423,11 @@ impl Member for FakeMember {
                 Err(V2Error { code: 101, cause: "[x != 1]".to_owned(), index: 7 })
             }
             Write::Update { path, .. } => {
-                Ok(event(Action::Update, file_node(path.as_str()), Some(file_node(path.as_str()))))
+                Ok(v2_event(Action::Update, file_node(path.as_str()), Some(file_node(path.as_str()))))
             }
             Write::Delete { path, .. } => {
                 let node = Node { value: None, ..file_node(path.as_str()) };
-                Ok(event(Action::Delete, node, Some(file_node(path.as_str()))))
+                Ok(v2_event(Action::Delete, node, Some(file_node(path.as_str()))))
             }
             Write::Expire { .. } => Err(V2Error { code: 400, cause: String::new(), index: 7 }),
         };
@@ -438,30 +449,30 @@ impl Member for FakeMember {
 }
 
 /// A stream with fixed parts.
-struct FixedStream<T>(std::vec::IntoIter<Result<Reply<T>, ApiError>>);
+struct FakeReplyStream<T>(std::vec::IntoIter<Result<Reply<T>, ApiError>>);
 
 #[async_trait]
-impl RangeStream for FixedStream<RangeReply> {
+impl RangeStream for FakeReplyStream<RangeReply> {
     async fn next(&mut self) -> Result<Option<Reply<RangeReply>>, ApiError> {
         self.0.next().transpose()
     }
 }
 
 #[async_trait]
-impl SnapshotStream for FixedStream<SnapshotChunk> {
+impl SnapshotStream for FakeReplyStream<SnapshotChunk> {
     async fn next(&mut self) -> Result<Option<Reply<SnapshotChunk>>, ApiError> {
         self.0.next().transpose()
     }
 }
 
 /// The events of a watch. With `silent`, it never returns any.
-struct FixedEvents {
+struct FakeV2Events {
     events: std::vec::IntoIter<Arc<V2SharedEvent>>,
     silent: bool,
 }
 
 #[async_trait]
-impl V2Events for FixedEvents {
+impl V2Events for FakeV2Events {
     async fn next(&mut self) -> Option<Arc<V2SharedEvent>> {
         if self.silent {
             std::future::pending::<()>().await;
@@ -480,11 +491,11 @@ fn file_node(key: &str) -> Node {
     }
 }
 
-fn event(action: Action, node: Node, prev_node: Option<Node>) -> Event {
+fn v2_event(action: Action, node: Node, prev_node: Option<Node>) -> Event {
     Event { action, node, prev_node, index: 7, refresh: false }
 }
 
-fn members() -> Vec<MemberRecord> {
+fn sample_members() -> Vec<MemberRecord> {
     vec![MemberRecord {
         id: MemberId(2),
         name: "a".to_owned(),

@@ -31,7 +31,7 @@ impl FakeWatches {
         Self { fake, injected, replies: VecDeque::new(), ids: Vec::new() }
     }
 
-    fn reply(&mut self, id: WatchId, body: WatchBody) {
+    fn queue_reply(&mut self, id: WatchId, body: WatchBody) {
         self.replies.push_back(WatchReply { header: HEADER, id, body });
     }
 }
@@ -57,30 +57,30 @@ impl WatchStream for FakeWatches {
         ));
         if spec.range.is_empty() {
             let reason = "mvcc: watcher range is empty".to_owned();
-            return self.reply(WatchId::NONE, WatchBody::Refused { reason });
+            return self.queue_reply(WatchId::NONE, WatchBody::Refused { reason });
         }
         let id = spec.id.unwrap_or(WatchId(self.ids.len() as i64));
         self.ids.push(id);
-        self.reply(id, WatchBody::Created);
+        self.queue_reply(id, WatchBody::Created);
         if spec.start == Some(Revision::FIRST) {
             let compacted = Some(Revision(5));
-            self.reply(id, WatchBody::Canceled { compacted, reason: String::new() });
+            self.queue_reply(id, WatchBody::Canceled { compacted, reason: String::new() });
         } else if spec.range.start == "event" {
             let events = vec![put_event(b"event", 3, Bytes::from_static(b"bar")), delete_event(b"event", 4)];
-            self.reply(id, WatchBody::Events { events: events.into(), fragment: spec.fragment });
+            self.queue_reply(id, WatchBody::Events { events: events.into(), fragment: spec.fragment });
         }
     }
 
     fn cancel(&mut self, id: WatchId) {
         self.fake.record_call(format!("cancel {}", id.0));
         if self.ids.contains(&id) {
-            self.reply(id, WatchBody::Canceled { compacted: None, reason: String::new() });
+            self.queue_reply(id, WatchBody::Canceled { compacted: None, reason: String::new() });
         }
     }
 
     fn progress(&mut self) {
         self.fake.record_call("progress".to_owned());
-        self.reply(WatchId::NONE, WatchBody::Progress);
+        self.queue_reply(WatchId::NONE, WatchBody::Progress);
     }
 
     fn next_buffered(&mut self) -> Option<WatchReply> {

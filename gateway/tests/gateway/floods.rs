@@ -23,7 +23,7 @@ const ENHANCE_YOUR_CALM: u32 = 11;
 /// The number of frames in a flood.
 const FLOOD_FRAMES: u32 = 20_000;
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("a small frame").to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
@@ -54,7 +54,7 @@ async fn send_and_find_frame(gateway: &TestGateway, bytes: Vec<u8>, wanted: u8) 
 }
 
 fn client_preface() -> Vec<u8> {
-    [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
+    [PREFACE, &http2_frame(SETTINGS, 0, 0, &[])].concat()
 }
 
 fn goaway_error_code(goaway: &[u8]) -> Option<u32> {
@@ -67,8 +67,8 @@ async fn cve_2023_44487_streams_that_are_cancelled_at_once_end_the_connection() 
     let mut flood = client_preface();
     for number in 0..FLOOD_FRAMES {
         let stream = number * 2 + 1;
-        flood.extend(frame(HEADERS, END_HEADERS | END_STREAM, stream, HEALTH));
-        flood.extend(frame(RESET, 0, stream, &8_u32.to_be_bytes()));
+        flood.extend(http2_frame(HEADERS, END_HEADERS | END_STREAM, stream, HEALTH));
+        flood.extend(http2_frame(RESET, 0, stream, &8_u32.to_be_bytes()));
     }
     let goaway = send_and_find_frame(&gateway, flood, GOAWAY).await.expect("a GOAWAY frame");
     assert_eq!(goaway_error_code(&goaway), Some(ENHANCE_YOUR_CALM));
@@ -82,9 +82,9 @@ async fn cve_2023_44487_streams_that_are_cancelled_at_once_end_the_connection() 
 async fn continuation_flood_closes_connection() {
     let gateway = TestGateway::start(Limits::default()).await;
     let mut flood = client_preface();
-    flood.extend(frame(HEADERS, END_STREAM, 1, HEALTH));
+    flood.extend(http2_frame(HEADERS, END_STREAM, 1, HEALTH));
     for _ in 0..FLOOD_FRAMES {
-        flood.extend(frame(CONTINUATION, 0, 1, b"\x40\x01a\x01b"));
+        flood.extend(http2_frame(CONTINUATION, 0, 1, b"\x40\x01a\x01b"));
     }
     let goaway = send_and_find_frame(&gateway, flood, GOAWAY).await.expect("a GOAWAY frame");
     assert_eq!(goaway_error_code(&goaway), Some(ENHANCE_YOUR_CALM));
@@ -95,10 +95,10 @@ async fn continuation_flood_closes_connection() {
 #[tokio::test]
 async fn request_is_served_after_ping_or_settings_flood() {
     let gateway = TestGateway::start(Limits::default()).await;
-    for flood in [frame(PING, 0, 0, &[0; 8]), frame(SETTINGS, 0, 0, &[])] {
+    for flood in [http2_frame(PING, 0, 0, &[0; 8]), http2_frame(SETTINGS, 0, 0, &[])] {
         let mut bytes = client_preface();
         bytes.extend(flood.repeat(FLOOD_FRAMES as usize));
-        bytes.extend(frame(HEADERS, END_HEADERS | END_STREAM, 1, HEALTH));
+        bytes.extend(http2_frame(HEADERS, END_HEADERS | END_STREAM, 1, HEALTH));
         assert!(
             send_and_find_frame(&gateway, bytes, HEADERS).await.is_some(),
             "the request after the flood is answered"

@@ -18,32 +18,32 @@ use types::MemberId;
 
 #[tokio::test]
 async fn plain_http_matches_golden_file() {
-    check(include_str!("golden/plain.txt")).await;
+    check_golden_file(include_str!("golden/plain.txt")).await;
 }
 
 #[tokio::test]
 async fn v2_keys_match_golden_file() {
-    check(include_str!("golden/v2.txt")).await;
+    check_golden_file(include_str!("golden/v2.txt")).await;
 }
 
 #[tokio::test]
 async fn v3_json_matches_golden_file() {
-    check(include_str!("golden/json.txt")).await;
+    check_golden_file(include_str!("golden/json.txt")).await;
 }
 
 #[tokio::test]
 async fn member_calls_match_golden_file() {
-    check(include_str!("golden/members.txt")).await;
+    check_golden_file(include_str!("golden/members.txt")).await;
 }
 
 #[tokio::test]
 async fn lease_and_maintenance_calls_match_golden_file() {
-    check(include_str!("golden/leases.txt")).await;
+    check_golden_file(include_str!("golden/leases.txt")).await;
 }
 
 #[tokio::test]
 async fn json_streams_match_golden_file() {
-    check(include_str!("golden/streams.txt")).await;
+    check_golden_file(include_str!("golden/streams.txt")).await;
 }
 
 /// A learner without a leader, with all kinds of alarms.
@@ -54,7 +54,7 @@ async fn probes_of_unhealthy_member_match_golden_file() {
     *gateway.fake.leader.lock() = MemberId(0);
     let errors = ["etcdserver: no leader", "memberID:2 alarm:CORRUPT ", "memberID:1 alarm:NOSPACE "];
     *gateway.fake.errors.lock() = errors.map(str::to_owned).to_vec();
-    check_with(gateway, include_str!("golden/unwell.txt")).await;
+    check_golden_file_with_gateway(gateway, include_str!("golden/unwell.txt")).await;
 }
 
 /// Only the member that an alarm names is out of service.
@@ -67,14 +67,14 @@ async fn corrupt_alarm_of_other_member_keeps_probes_healthy() {
     let health =
         format!("GET /health\n----\n200\n{text}\n\n{{\"health\":\"true\",\"reason\":\"\"}}\\\n====\n");
     let ready = format!("GET /readyz\n----\n200\n{text}\n{nosniff}\n\nok\n====\n");
-    check_with(gateway, &(health + &ready)).await;
+    check_golden_file_with_gateway(gateway, &(health + &ready)).await;
 }
 
-async fn check(file: &str) {
-    check_with(TestGateway::start(Limits::default()).await, file).await;
+async fn check_golden_file(file: &str) {
+    check_golden_file_with_gateway(TestGateway::start(Limits::default()).await, file).await;
 }
 
-async fn check_with(gateway: TestGateway, file: &str) {
+async fn check_golden_file_with_gateway(gateway: TestGateway, file: &str) {
     let mut actual = String::new();
     for case in file.split_inclusive("====\n") {
         let (request, _) = case.split_once("----\n").expect("a request and an answer");
@@ -117,13 +117,13 @@ async fn send_http1(gateway: &TestGateway, request: &str) -> String {
         headers.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned())).collect();
     let chunked = headers.iter().position(|(name, _)| name == "transfer-encoding");
     let body = match chunked.map(|at| headers.remove(at)) {
-        Some(_) => unchunk(body),
+        Some(_) => decode_chunked_body(body),
         None => body.to_owned(),
     };
     format_response(gateway, &status, headers, &body, method)
 }
 
-fn unchunk(mut rest: &str) -> String {
+fn decode_chunked_body(mut rest: &str) -> String {
     let mut body = String::new();
     while let Some((length, after)) = rest.split_once("\r\n") {
         let length = usize::from_str_radix(length, 16).expect("a length");

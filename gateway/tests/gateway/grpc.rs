@@ -16,7 +16,7 @@ use types::MemberId;
 use crate::TestGateway;
 use gateway::Limits;
 
-pub(crate) async fn channel(gateway: &TestGateway) -> Channel {
+pub(crate) async fn connect_channel(gateway: &TestGateway) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{}", gateway.address)).expect("an address");
     endpoint.connect().await.expect("connected")
 }
@@ -25,18 +25,18 @@ pub(crate) fn code_and_text(status: &Status) -> (Code, &str) {
     (status.code(), status.message())
 }
 
-fn put(key: &str, bytes: usize) -> pb::PutRequest {
+fn put_request(key: &str, bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: vec![b'v'; bytes].into(), ..Default::default() }
 }
 
 #[tokio::test]
 async fn unary_calls_reach_member_and_return_responses() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let channel = channel(&gateway).await;
+    let channel = connect_channel(&gateway).await;
     let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let header = Some(pb::ResponseHeader { cluster_id: 0xc1, member_id: 2, revision: 7, raft_term: 3 });
 
-    let answer = kv.put(put("foo", 3)).await.expect("a response").into_inner();
+    let answer = kv.put(put_request("foo", 3)).await.expect("a response").into_inner();
     assert_eq!(answer, pb::PutResponse { header, prev_kv: None });
     let request = pb::RangeRequest { key: "foo".into(), range_end: "fop".into(), ..Default::default() };
     let answer = kv.range(request).await.expect("a response").into_inner();
@@ -82,20 +82,20 @@ async fn unary_calls_reach_member_and_return_responses() {
 async fn call_limit_rejects_excess_but_allows_one_per_connection() {
     const CALLS_MAX: usize = 3;
     let gateway = TestGateway::start(Limits { calls_max: CALLS_MAX, ..Limits::default() }).await;
-    let busy = KvClient::new(channel(&gateway).await);
+    let busy = KvClient::new(connect_channel(&gateway).await);
     let mut waiting = tokio::task::JoinSet::new();
     for _ in 0..=CALLS_MAX {
         let mut kv = busy.clone();
-        waiting.spawn(async move { kv.put(put("gate", 1)).await });
+        waiting.spawn(async move { kv.put(put_request("gate", 1)).await });
     }
     let is_full = || gateway.fake.calls.lock().len() > CALLS_MAX;
     while !is_full() {
         tokio::task::yield_now().await;
     }
-    let error = busy.clone().put(put("one more", 1)).await.expect_err("above the limit");
+    let error = busy.clone().put(put_request("one more", 1)).await.expect_err("above the limit");
     assert_eq!(code_and_text(&error), (Code::ResourceExhausted, "etcdserver: too many requests"));
     // Other connections with a single call are not affected.
-    KvClient::new(channel(&gateway).await).put(put("other", 1)).await.expect("a response");
+    KvClient::new(connect_channel(&gateway).await).put(put_request("other", 1)).await.expect("a response");
     let request =
         "POST /v3/kv/put HTTP/1.1\r\nConnection: close\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
     let answer = gateway.send_raw(request.as_bytes()).await;
@@ -104,7 +104,7 @@ async fn call_limit_rejects_excess_but_allows_one_per_connection() {
     while let Some(answer) = waiting.join_next().await {
         answer.expect("no panic").expect("a response");
     }
-    busy.clone().put(put("one more", 1)).await.expect("below the limit again");
+    busy.clone().put(put_request("one more", 1)).await.expect("below the limit again");
     let metrics = gateway.registry.render();
     assert!(metrics.contains("kvorum_gateway_limits_total{limit=\"calls\"} 1"), "{metrics}");
     gateway.stop().await;
@@ -113,7 +113,7 @@ async fn call_limit_rejects_excess_but_allows_one_per_connection() {
 #[tokio::test]
 async fn errors_have_etcd_codes_and_texts() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let channel = channel(&gateway).await;
+    let channel = connect_channel(&gateway).await;
     let mut kv = KvClient::new(channel.clone());
     for (key, code, text) in [
         ("", Code::InvalidArgument, "etcdserver: key is not provided"),
@@ -125,14 +125,14 @@ async fn errors_have_etcd_codes_and_texts() {
         ("fault:corrupt", Code::DataLoss, "etcdserver: corrupt cluster"),
         ("fault:broken", Code::Unknown, "100% broken: \u{e4}\n"),
     ] {
-        let error = kv.put(put(key, 0)).await.expect_err("an error");
+        let error = kv.put(put_request(key, 0)).await.expect_err("an error");
         assert_eq!(code_and_text(&error), (code, text), "{key}");
     }
 
-    let error = kv.put(put("k", 2 * 1024 * 1024)).await.expect_err("too large");
+    let error = kv.put(put_request("k", 2 * 1024 * 1024)).await.expect_err("too large");
     let text = "grpc: received message larger than max (2097160 vs. 2097152)";
     assert_eq!(code_and_text(&error), (Code::ResourceExhausted, text));
-    kv.put(put("k", 2 * 1024 * 1024 - 8)).await.expect("within the limit");
+    kv.put(put_request("k", 2 * 1024 * 1024 - 8)).await.expect("within the limit");
 
     let error =
         AuthClient::new(channel).auth_enable(pb::AuthEnableRequest {}).await.expect_err("not supported");
@@ -143,9 +143,9 @@ async fn errors_have_etcd_codes_and_texts() {
 #[tokio::test]
 async fn metadata_is_checked_before_calling_member() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let mut kv = KvClient::new(channel(&gateway).await);
+    let mut kv = KvClient::new(connect_channel(&gateway).await);
     let with = |name: &'static str, value: &'static str| {
-        let mut request = Request::new(put("k", 1));
+        let mut request = Request::new(put_request("k", 1));
         request.metadata_mut().insert(name, MetadataValue::from_static(value));
         request
     };
@@ -156,7 +156,7 @@ async fn metadata_is_checked_before_calling_member() {
     kv.put(with("client-api-version", "3.5")).await.expect("any version is accepted");
     assert_eq!(gateway.fake.take_calls().len(), 2);
 
-    let mut request = Request::new(put("gate", 1));
+    let mut request = Request::new(put_request("gate", 1));
     request.set_timeout(Duration::from_millis(20));
     let error = kv.put(request).await.expect_err("the put never finishes");
     assert!(matches!(error.code(), Code::DeadlineExceeded | Code::Cancelled), "{error}");
@@ -167,7 +167,7 @@ async fn metadata_is_checked_before_calling_member() {
 async fn learner_serves_only_status_and_serializable_reads() {
     let gateway = TestGateway::start(Limits::default()).await;
     gateway.fake.learner.store(true, Ordering::Relaxed);
-    let channel = channel(&gateway).await;
+    let channel = connect_channel(&gateway).await;
     let (mut kv, mut maintenance) = (KvClient::new(channel.clone()), MaintenanceClient::new(channel.clone()));
     let range = |serializable| pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };
     kv.range(range(true)).await.expect("serializable reads are supported");
@@ -176,7 +176,7 @@ async fn learner_serves_only_status_and_serializable_reads() {
     let mut cluster = ClusterClient::new(channel);
     for error in [
         kv.range(range(false)).await.err(),
-        kv.put(put("k", 1)).await.err(),
+        kv.put(put_request("k", 1)).await.err(),
         kv.txn(pb::TxnRequest::default()).await.err(),
         maintenance.alarm(pb::AlarmRequest::default()).await.err(),
         maintenance.hash(pb::HashRequest {}).await.err(),
@@ -195,9 +195,9 @@ async fn learner_serves_only_status_and_serializable_reads() {
 #[tokio::test]
 async fn calls_are_counted_in_grpc_metrics() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let mut kv = KvClient::new(channel(&gateway).await);
-    kv.put(put("k", 1)).await.expect("a response");
-    kv.put(put("", 1)).await.expect_err("an empty key");
+    let mut kv = KvClient::new(connect_channel(&gateway).await);
+    kv.put(put_request("k", 1)).await.expect("a response");
+    kv.put(put_request("", 1)).await.expect_err("an empty key");
     let metrics = gateway.registry.render();
     let labels = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";
     for line in [
@@ -222,22 +222,22 @@ async fn calls_are_counted_in_grpc_metrics() {
 #[tokio::test]
 async fn thousand_cancelled_calls_keep_connection_open() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let channel = channel(&gateway).await;
+    let channel = connect_channel(&gateway).await;
     let mut other = KvClient::new(channel.clone());
     for _ in 0..3 {
         let calls: Vec<_> = (0..1000)
             .map(|_| {
                 let mut kv = KvClient::new(channel.clone());
-                tokio::spawn(async move { kv.put(put("gate", 8)).await })
+                tokio::spawn(async move { kv.put(put_request("gate", 8)).await })
             })
             .collect();
         for (at, call) in calls.iter().enumerate() {
             call.abort();
             if at % 100 == 0 {
-                other.put(put("k", 1)).await.expect("the connection is open");
+                other.put(put_request("k", 1)).await.expect("the connection is open");
             }
         }
     }
-    other.put(put("k", 1)).await.expect("the connection is open");
+    other.put(put_request("k", 1)).await.expect("the connection is open");
     gateway.stop().await;
 }

@@ -121,7 +121,7 @@ async fn upload_is_refused_when_queue_is_full() {
 }
 
 /// Asks for a large response, and reads only its status.
-async fn stalled_reader(gateway: &TestGateway) -> TcpStream {
+async fn open_stalled_connection(gateway: &TestGateway) -> TcpStream {
     let mut stream = gateway.connect().await;
     stream.write_all(LARGE_RANGE).await.expect("sent");
     let mut head = [0; 12];
@@ -135,7 +135,7 @@ async fn stalled_response_is_truncated_when_another_waits() {
     let limits =
         Limits { leaving_bytes_max: 30 << 20, leaving_patience: Duration::ZERO, ..Limits::default() };
     let gateway = TestGateway::start(limits).await;
-    let mut stalled = stalled_reader(&gateway).await;
+    let mut stalled = open_stalled_connection(&gateway).await;
     assert!(gateway.send_raw(LARGE_RANGE).await.ends_with(RESPONSE_END));
     let cut = read_response(&mut stalled).await;
     assert!(cut.len() < 16 << 20 && !cut.ends_with(RESPONSE_END), "{} bytes", cut.len());
@@ -148,7 +148,7 @@ async fn response_holds_memory_until_client_has_read_it() {
     let limits =
         Limits { leaving_bytes_max: 30 << 20, leaving_patience: Duration::from_mins(5), ..Limits::default() };
     let gateway = TestGateway::start(limits).await;
-    let mut stalled = stalled_reader(&gateway).await;
+    let mut stalled = open_stalled_connection(&gateway).await;
     let mut waiting = gateway.connect().await;
     waiting.write_all(LARGE_RANGE).await.expect("sent");
     wait_for_metric(&gateway, r#"kvorum_queue_length{queue="large-responses"}"#, 1).await;

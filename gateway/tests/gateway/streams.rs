@@ -27,10 +27,10 @@ use types::MemberId;
 use crate::TestGateway;
 use crate::fake::HEADER;
 use crate::fake_watches::put_event;
-use crate::grpc::{channel, code_and_text};
+use crate::grpc::{code_and_text, connect_channel};
 use gateway::Limits;
 
-fn create(key: &str) -> pb::WatchCreateRequest {
+fn watch_create_request(key: &str) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: key.to_owned().into(), ..Default::default() }
 }
 
@@ -55,7 +55,7 @@ async fn final_status<T: std::fmt::Debug>(answers: &mut Streaming<T>) -> Status 
     answers.message().await.expect_err("an error")
 }
 
-fn events(id: i64, count: usize, bytes: usize, fragment: bool) -> WatchReply {
+fn watch_events_reply(id: i64, count: usize, bytes: usize, fragment: bool) -> WatchReply {
     let value = Bytes::from(vec![b'v'; bytes]);
     let events = (0..count).map(|at| put_event(b"k", at as u64 + 2, value.clone())).collect();
     WatchReply { header: HEADER, id: WatchId(id), body: WatchBody::Events { events, fragment } }
@@ -64,12 +64,12 @@ fn events(id: i64, count: usize, bytes: usize, fragment: bool) -> WatchReply {
 #[tokio::test]
 async fn watch_requests_reach_member_and_get_responses() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let mut client = WatchClient::new(channel(&gateway).await);
+    let mut client = WatchClient::new(connect_channel(&gateway).await);
     let (requests, mut answers) = open_watch(&mut client).await;
-    requests.send(watch_request(create("event"))).await.expect("sent");
+    requests.send(watch_request(watch_create_request("event"))).await.expect("sent");
     assert_eq!(
         next_message(&mut answers).await,
-        pb::WatchResponse { header: header(), created: true, ..Default::default() }
+        pb::WatchResponse { header: expected_response_header(), created: true, ..Default::default() }
     );
     let response = next_message(&mut answers).await;
     let kinds: Vec<i32> = response.events.iter().map(|event| event.r#type).collect();
@@ -84,20 +84,20 @@ async fn watch_requests_reach_member_and_get_responses() {
             prev_kv: true,
             watch_id: -4,
             fragment: true,
-            ..create("")
+            ..watch_create_request("")
         }))
         .await
         .expect("sent");
     assert_eq!(next_message(&mut answers).await.watch_id, -4);
     requests
-        .send(watch_request(pb::WatchCreateRequest { range_end: "a".into(), ..create("b") }))
+        .send(watch_request(pb::WatchCreateRequest { range_end: "a".into(), ..watch_create_request("b") }))
         .await
         .expect("sent");
     let refused = next_message(&mut answers).await;
     assert_eq!((refused.watch_id, refused.created, refused.canceled), (-1, true, true));
     assert_eq!(refused.cancel_reason, "mvcc: watcher range is empty");
     requests
-        .send(watch_request(pb::WatchCreateRequest { start_revision: 1, ..create("a") }))
+        .send(watch_request(pb::WatchCreateRequest { start_revision: 1, ..watch_create_request("a") }))
         .await
         .expect("sent");
     assert!(next_message(&mut answers).await.created);
@@ -120,7 +120,7 @@ async fn watch_requests_reach_member_and_get_responses() {
 }
 
 #[allow(clippy::unnecessary_wraps, reason = "messages have their header in an Option")]
-fn header() -> Option<pb::ResponseHeader> {
+fn expected_response_header() -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader { cluster_id: 0xc1, member_id: 2, revision: 7, raft_term: 3 })
 }
 
@@ -129,7 +129,7 @@ const MIB: usize = 1024 * 1024;
 #[tokio::test]
 async fn large_event_batches_are_split_or_fragmented_intact() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let mut client = WatchClient::new(channel(&gateway).await).max_decoding_message_size(usize::MAX);
+    let mut client = WatchClient::new(connect_channel(&gateway).await).max_decoding_message_size(usize::MAX);
     let (feed, fed) = mpsc::channel(16);
     *gateway.fake.watch_replies.lock() = Some(fed);
     let (_asks, mut answers) = open_watch(&mut client).await;
@@ -143,7 +143,7 @@ async fn large_event_batches_are_split_or_fragmented_intact() {
         (9, MIB / 2, true, &[3, 3, 3]),
         (1, 3 * MIB, true, &[1]),
     ] {
-        feed.send(Ok(events(1, count, bytes, fragment))).await.expect("sent");
+        feed.send(Ok(watch_events_reply(1, count, bytes, fragment))).await.expect("sent");
         let mut revisions = Vec::new();
         for (at, expect_count) in expect.iter().enumerate() {
             let answer = next_message(&mut answers).await;
@@ -165,9 +165,9 @@ async fn large_event_batches_are_split_or_fragmented_intact() {
 }
 
 #[tokio::test]
-async fn revisions_larger_than_the_backlog_reach_all_streams_of_a_connection() {
+async fn event_batch_above_backlog_limit_reaches_every_watch_stream() {
     let gateway = TestGateway::start(Limits { backlog_bytes_max: 4 * MIB, ..Limits::default() }).await;
-    let mut client = WatchClient::new(channel(&gateway).await).max_decoding_message_size(usize::MAX);
+    let mut client = WatchClient::new(connect_channel(&gateway).await).max_decoding_message_size(usize::MAX);
     let mut streams = Vec::new();
     for _ in 0..4 {
         let (feed, fed) = mpsc::channel(1);
@@ -188,7 +188,7 @@ async fn revisions_larger_than_the_backlog_reach_all_streams_of_a_connection() {
 #[tokio::test]
 async fn stalled_client_blocks_only_its_own_stream() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let channel = channel(&gateway).await;
+    let channel = connect_channel(&gateway).await;
     let (feed, fed) = mpsc::channel(1);
     *gateway.fake.watch_replies.lock() = Some(fed);
     let mut client = WatchClient::new(channel.clone());
@@ -196,7 +196,7 @@ async fn stalled_client_blocks_only_its_own_stream() {
     // Windows and buffers take some of the data; then the member's stream is not polled any more.
     let mut sent = 0;
     while tokio::time::timeout(Duration::from_millis(300), feed.reserve()).await.is_ok_and(|permit| {
-        permit.expect("open").send(Ok(events(1, 100, 1000, false)));
+        permit.expect("open").send(Ok(watch_events_reply(1, 100, 1000, false)));
         true
     }) {
         sent += 1;
@@ -215,9 +215,9 @@ async fn stalled_client_blocks_only_its_own_stream() {
 #[tokio::test]
 async fn client_disconnect_ends_its_watches() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let mut client = WatchClient::new(channel(&gateway).await);
+    let mut client = WatchClient::new(connect_channel(&gateway).await);
     let (requests, mut answers) = open_watch(&mut client).await;
-    requests.send(watch_request(create("k"))).await.expect("sent");
+    requests.send(watch_request(watch_create_request("k"))).await.expect("sent");
     next_message(&mut answers).await;
     assert_eq!(gateway.fake.streams.load(Ordering::Relaxed), 1);
     drop((requests, answers));
@@ -241,11 +241,11 @@ async fn client_disconnect_ends_its_watches() {
 #[tokio::test]
 async fn streams_end_on_leader_loss_timeout_or_oversized_request() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let mut client = WatchClient::new(channel(&gateway).await);
+    let mut client = WatchClient::new(connect_channel(&gateway).await);
     let (feed, fed) = mpsc::channel(1);
     *gateway.fake.watch_replies.lock() = Some(fed);
     let (requests, mut answers) = open_watch(&mut client).await;
-    requests.send(watch_request(create("k"))).await.expect("sent");
+    requests.send(watch_request(watch_create_request("k"))).await.expect("sent");
     next_message(&mut answers).await;
     feed.send(Err(ApiError::NoLeader)).await.expect("sent");
     assert_eq!(
@@ -254,7 +254,7 @@ async fn streams_end_on_leader_loss_timeout_or_oversized_request() {
     );
 
     let (requests, mut answers) = open_watch(&mut client).await;
-    requests.send(watch_request(create(&"k".repeat(2 * 1024 * 1024)))).await.expect("sent");
+    requests.send(watch_request(watch_create_request(&"k".repeat(2 * 1024 * 1024)))).await.expect("sent");
     let error = final_status(&mut answers).await;
     let text = "grpc: received message larger than max (2097162 vs. 2097152)";
     assert_eq!(code_and_text(&error), (Code::ResourceExhausted, text));
@@ -283,7 +283,7 @@ async fn streams_end_on_leader_loss_timeout_or_oversized_request() {
 #[tokio::test]
 async fn keep_alives_are_batched_and_answered_in_order() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let mut client = LeaseClient::new(channel(&gateway).await);
+    let mut client = LeaseClient::new(connect_channel(&gateway).await);
     let ids = [1, 404, 1, 7];
     let requests = tokio_stream::iter(ids.map(|id| pb::LeaseKeepAliveRequest { id }));
     let mut answers = client.lease_keep_alive(requests).await.expect("a response").into_inner();
@@ -291,7 +291,7 @@ async fn keep_alives_are_batched_and_answered_in_order() {
         let ttl = if id == 404 { 0 } else { 10 };
         assert_eq!(
             next_message(&mut answers).await,
-            pb::LeaseKeepAliveResponse { header: header(), id, ttl }
+            pb::LeaseKeepAliveResponse { header: expected_response_header(), id, ttl }
         );
     }
     assert_eq!(answers.message().await.expect("no error"), None);
@@ -328,7 +328,7 @@ async fn keep_alives_are_batched_and_answered_in_order() {
 async fn denied_keep_alive_does_not_block_other_leases() {
     let gateway = TestGateway::start(Limits::default()).await;
     let requests = tokio_stream::iter([1, 403, 7].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let mut leases = LeaseClient::new(channel(&gateway).await);
+    let mut leases = LeaseClient::new(connect_channel(&gateway).await);
     let mut answers = leases.lease_keep_alive(requests).await.expect("a response").into_inner();
     for id in [1, 7] {
         assert_eq!(next_message(&mut answers).await.id, id);
@@ -343,7 +343,7 @@ async fn denied_keep_alive_does_not_block_other_leases() {
 async fn queued_keep_alives_keep_connection_usable() {
     const COUNT: i64 = 40_000;
     let gateway = TestGateway::start(Limits::default()).await;
-    let channel = channel(&gateway).await;
+    let channel = connect_channel(&gateway).await;
     // Each request gets a frame of its own.
     let requests = tokio_stream::iter(0..COUNT).then(|number| async move {
         tokio::task::yield_now().await;
@@ -369,13 +369,16 @@ async fn queued_keep_alives_keep_connection_usable() {
 #[tokio::test]
 async fn snapshots_and_ranges_are_streamed_in_chunks() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let channel = channel(&gateway).await;
+    let channel = connect_channel(&gateway).await;
     let mut kv = KvClient::new(channel.clone());
     let range = |key: &str| pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     let mut parts = kv.range_stream(range("foo")).await.expect("a response").into_inner();
     for more in [true, false] {
         let part = next_message(&mut parts).await.range_response.expect("there is one");
-        assert_eq!((part.header, part.kvs.len(), part.more, part.count), (header(), 1, more, 2));
+        assert_eq!(
+            (part.header, part.kvs.len(), part.more, part.count),
+            (expected_response_header(), 1, more, 2)
+        );
     }
     assert_eq!(parts.message().await.expect("no error"), None);
     let error = kv.range_stream(range("fault:future")).await.expect_err("an error");
@@ -401,7 +404,7 @@ async fn snapshots_and_ranges_are_streamed_in_chunks() {
 #[tokio::test]
 async fn grpc_health_and_reflection_services_respond() {
     let gateway = TestGateway::start(Limits::default()).await;
-    let channel = channel(&gateway).await;
+    let channel = connect_channel(&gateway).await;
     let mut health = HealthClient::new(channel.clone());
     let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
     let status = health.check(of("")).await.expect("a response").into_inner().status();

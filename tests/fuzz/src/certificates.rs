@@ -55,8 +55,8 @@ pub(crate) fn fuzz_handshake(input: &[u8]) {
     let Some((form, rest)) = input.split_first() else { return };
     let sent = match form % 3 {
         0 => rest.to_vec(),
-        1 => certificate_flight(&parse_chain(rest)),
-        _ => certificate_flight(&[SERVER.sign(rest)]),
+        1 => handshake_with_certificates(&parse_chain(rest)),
+        _ => handshake_with_certificates(&[SERVER.sign_certificate(rest)]),
     };
     assert!(!SERVER.accepts_handshake(&sent), "a client without a key is accepted");
 }
@@ -70,7 +70,7 @@ pub(crate) fn fuzz_pem(input: &[u8]) {
         MemFile::new(text.as_bytes())
     };
     let raw = MemFile::new(rest);
-    let (mut settings, file) = (SERVER.settings(), raw.path());
+    let (mut settings, file) = (SERVER.server_settings(), raw.path());
     let wrapped;
     match form % 8 {
         0 => settings.rules = Some(client_cert_policy(file, None)),
@@ -137,18 +137,18 @@ impl TlsServer {
         let certificate = params("server").self_signed(&own).expect("it signs");
         let ca = MemFile::new(ca.pem().as_bytes());
         let pair = (MemFile::new(certificate.pem().as_bytes()), MemFile::new(own.serialize_pem().as_bytes()));
-        let mut settings = settings(&pair);
+        let mut settings = server_settings(&pair);
         settings.rules = Some(client_cert_policy(ca.path(), None));
         let server = Server::new(settings, &Registry::new()).expect("its files are good");
         Self { runtime, server, key, ca, pair }
     }
 
-    fn settings(&self) -> ServerSettings {
-        settings(&self.pair)
+    fn server_settings(&self) -> ServerSettings {
+        server_settings(&self.pair)
     }
 
     /// Signs a certificate with this content.
-    fn sign(&self, content: &[u8]) -> Vec<u8> {
+    fn sign_certificate(&self, content: &[u8]) -> Vec<u8> {
         let signature = self.key.sign(content).expect("any bytes can be signed");
         let mut bits = vec![0];
         bits.extend(signature);
@@ -172,7 +172,7 @@ impl TlsServer {
     }
 }
 
-fn settings(pair: &(MemFile, MemFile)) -> ServerSettings {
+fn server_settings(pair: &(MemFile, MemFile)) -> ServerSettings {
     ServerSettings {
         side: PortKind::Client,
         pair: CertPair { cert: pair.0.path(), key: pair.1.path() },
@@ -208,7 +208,7 @@ fn parse_chain(mut rest: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// The start of a TLS 1.2 handshake, followed by a message with these certificates.
-fn certificate_flight(chain: &[Vec<u8>]) -> Vec<u8> {
+fn handshake_with_certificates(chain: &[Vec<u8>]) -> Vec<u8> {
     let list = chain.iter().flat_map(|one| [&u24_length(one)[..], one].concat()).collect::<Vec<u8>>();
     let mut out = tls_records(CLIENT_HELLO, &client_hello());
     out.extend(tls_records(CERTIFICATE, &[&u24_length(&list)[..], &list].concat()));

@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::yield_now;
 
-use crate::member::{FakeMember, LAST_V2_CALLER};
+use crate::fake_member::{FakeMember, LAST_V2_CALLER};
 
 /// Buffer size in each direction: enough for all data of an input and its responses.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -44,7 +44,7 @@ struct TestGateway {
 
 /// A raw connection, HTTP/1 or HTTP/2.
 pub(crate) fn fuzz_http(input: &[u8]) {
-    GATEWAY.with(|gateway| gateway.exchange(input));
+    GATEWAY.with(|gateway| gateway.send_raw_request(input));
 }
 
 /// An HTTP/1 request: the first line is the method and the path with its query, the rest is a form or JSON.
@@ -101,8 +101,9 @@ pub(crate) fn fuzz_json(input: &[u8]) {
     // Streams and waiting calls may send nothing while the client is connected.
     let may_wait =
         [&b"lock/"[..], b"election/", b"watch", b"lease/keepalive"].iter().any(|path| line.starts_with(path));
-    GATEWAY
-        .with(|gateway| if may_wait { drop(gateway.exchange(&request)) } else { gateway.request(&request) });
+    GATEWAY.with(
+        |gateway| if may_wait { drop(gateway.send_raw_request(&request)) } else { gateway.request(&request) },
+    );
 }
 
 /// A gRPC call: the first line is the path, the rest is the frames. If the path starts with `=`, the rest is a single
@@ -146,8 +147,8 @@ impl TestGateway {
     }
 
     /// Sends `bytes`, waits until the response is complete, closes the connection, and returns the response.
-    fn exchange(&self, bytes: &[u8]) -> Vec<u8> {
-        self.serve(async |mut ours| {
+    fn send_raw_request(&self, bytes: &[u8]) -> Vec<u8> {
+        self.serve_connection(async |mut ours| {
             let mut answer = Vec::new();
             // The server may have closed the connection already.
             drop(ours.write_all(bytes).await);
@@ -173,14 +174,14 @@ impl TestGateway {
     /// Sends a valid request, which must get a response. hyper does not respond to malformed data that contains the
     /// start of an HTTP/2 connection.
     fn request(&self, bytes: &[u8]) {
-        let answer = self.exchange(bytes);
+        let answer = self.send_raw_request(bytes);
         let is_answered = answer.starts_with(b"HTTP/1.1 ");
         let is_mixed = || bytes.windows(HTTP2_PREFACE.len()).any(|window| window == HTTP2_PREFACE);
         assert!(is_answered || is_mixed(), "an invalid response: {answer:?}");
     }
 
     fn grpc_call(&self, request: Request<()>, body: Bytes) {
-        self.serve(async |ours| {
+        self.serve_connection(async |ours| {
             let (sender, connection) = h2::client::handshake(ours).await.expect("the gateway speaks HTTP/2");
             let calling = async {
                 let mut sender = sender.ready().await.ok()?;
@@ -207,7 +208,7 @@ impl TestGateway {
         });
     }
 
-    fn serve<T>(&self, client: impl AsyncFnOnce(DuplexStream) -> T) -> T {
+    fn serve_connection<T>(&self, client: impl AsyncFnOnce(DuplexStream) -> T) -> T {
         let (ours, theirs) = duplex(BUFFER_BYTES);
         let session = async {
             let serving = self.gateway.serve_stream(theirs, Connection::default());

@@ -8,10 +8,10 @@
 
 mod certificates;
 mod connections;
+mod fake_member;
 mod files;
-mod member;
 mod peers;
-mod rows;
+mod snapshot_rows;
 mod target;
 mod tokens;
 

@@ -1,7 +1,7 @@
 //! Data that members exchange: frames, the messages in them, and the commands that they add to the log.
 
 use bytes::Bytes;
-use command::decode_authored;
+use command::decode_commands_with_authors;
 use consensus::Envelope;
 use transport::{FrameDecoder, FrameEncoder};
 use types::MemberId;
@@ -53,11 +53,11 @@ pub(crate) fn fuzz_envelope(input: &[u8]) {
 
 /// The data of a log entry.
 pub(crate) fn fuzz_command(input: &[u8]) {
-    let Ok(signed) = decode_authored(Bytes::copy_from_slice(input)) else { return };
+    let Ok(signed) = decode_commands_with_authors(Bytes::copy_from_slice(input)) else { return };
     let mut encoded = Vec::new();
     for one in &signed {
         encoded.extend_from_slice(&one.command.encode_with_author(&one.author));
     }
-    let again = decode_authored(encoded.into()).expect("what was encoded is decoded");
+    let again = decode_commands_with_authors(encoded.into()).expect("what was encoded is decoded");
     assert_eq!(again, signed, "encoding decoded commands changes them");
 }

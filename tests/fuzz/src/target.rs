@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use peak_alloc::PeakAlloc;
 
-use crate::{certificates, connections, files, peers, rows, tokens};
+use crate::{certificates, connections, files, peers, snapshot_rows, tokens};
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
@@ -54,7 +54,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "archive", limit_bytes: CHUNK_BYTES_MAX, decode: files::fuzz_archive },
     Target { name: "manifest", limit_bytes: CHUNK_BYTES_MAX, decode: files::fuzz_manifest },
     Target { name: "bolt", limit_bytes: BOLT_BYTES_MAX, decode: files::fuzz_bolt },
-    Target { name: "rows", limit_bytes: BOLT_BYTES_MAX, decode: rows::fuzz_rows },
+    Target { name: "rows", limit_bytes: BOLT_BYTES_MAX, decode: snapshot_rows::fuzz_snapshot_rows },
     Target { name: "log", limit_bytes: SEGMENT_BYTES_MAX, decode: files::fuzz_wal_segment },
 ];
 

@@ -51,18 +51,18 @@ pub(crate) fn fuzz_token(input: &[u8]) {
         if let Some((head_and_claims, _)) = text.rsplit_once('.')
             && HMAC_SIGNER.verify(&text, 0).is_some()
         {
-            assert_eq!(sign(head_and_claims), text, "a wrong signature is accepted");
+            assert_eq!(sign_jwt(head_and_claims), text, "a wrong signature is accepted");
         }
         return;
     }
     let head = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256","typ":"JWT"}"#);
-    let token = sign(&format!("{head}.{}", URL_SAFE_NO_PAD.encode(input)));
+    let token = sign_jwt(&format!("{head}.{}", URL_SAFE_NO_PAD.encode(input)));
     let Some(identity) = HMAC_SIGNER.verify(&token, 0) else { return };
     let again = HMAC_SIGNER.sign(&identity.user, identity.revision, 0).expect("there is a secret");
     assert_eq!(HMAC_SIGNER.verify(&again, 0), Some(identity), "a signed token has other claims");
 }
 
-fn sign(head_and_claims: &str) -> String {
+fn sign_jwt(head_and_claims: &str) -> String {
     let mut sum = Hmac::<Sha256>::new_from_slice(SECRET).expect("any length is a key");
     sum.update(head_and_claims.as_bytes());
     format!("{head_and_claims}.{}", URL_SAFE_NO_PAD.encode(sum.finalize().into_bytes()))

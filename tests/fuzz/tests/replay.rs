@@ -21,7 +21,7 @@ fn corpus_dir() -> PathBuf {
     Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the tests")).join("corpus")
 }
 
-fn inputs(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
+fn corpus_inputs(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
     let dir = corpus_dir().join(target.name);
     let listed = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut inputs: Vec<_> = listed
@@ -57,7 +57,7 @@ fn fuzz_corpus_causes_no_panic() {
     let mut failed = Vec::new();
     for target in TARGETS {
         target.warm_up();
-        for (path, input) in inputs(target) {
+        for (path, input) in corpus_inputs(target) {
             for variant in mutated_inputs(&input) {
                 let panics = PANICS.load(Ordering::Relaxed);
                 let passed = panic::catch_unwind(AssertUnwindSafe(|| target.run(&variant))).is_ok();
@@ -75,7 +75,7 @@ fn fuzz_corpus_causes_no_panic() {
 fn corpus_is_small_and_has_a_dir_for_each_target() {
     let mut bytes = 0;
     for target in TARGETS {
-        let inputs = inputs(target);
+        let inputs = corpus_inputs(target);
         assert!(inputs.len() >= 5, "{} has {} inputs", target.name, inputs.len());
         bytes += inputs.iter().map(|(_, input)| input.len() as u64).sum::<u64>();
     }

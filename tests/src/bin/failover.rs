@@ -18,9 +18,9 @@ use std::{env, thread};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_client::KvClient;
-use tests::client::{channel, runtime};
+use tests::client::{lazy_channel, runtime};
 use tests::cluster::{Cluster, ClusterConfig};
-use tests::{Program, until};
+use tests::{ServerBinary, until};
 use tokio::task::JoinSet;
 
 /// Rounds of each kind if the command line does not set it.
@@ -67,15 +67,16 @@ fn main() -> anyhow::Result<()> {
     println!("|---|---|---|---|---|---|---|");
     for (heartbeat_ms, election_ms) in TIMINGS {
         for end in [StopSignal::Kill, StopSignal::Terminate] {
-            let settings =
-                |program: &Program| ClusterConfig::new(program, 3).with_timing(heartbeat_ms, election_ms);
+            let settings = |program: &ServerBinary| {
+                ClusterConfig::new(program, 3).with_timing(heartbeat_ms, election_ms)
+            };
             let mut subjects = [
-                MeasuredCluster::start("etcd 3.4.23", &settings(&Program::etcd()?))?,
-                MeasuredCluster::start("kvorum", &settings(&Program::kvorum()?))?,
+                MeasuredCluster::start("etcd 3.4.23", &settings(&ServerBinary::etcd()?))?,
+                MeasuredCluster::start("kvorum", &settings(&ServerBinary::kvorum()?))?,
             ];
             for round in 0..rounds {
                 for subject in &mut subjects {
-                    subject.measure(end, round).with_context(|| {
+                    subject.measure_failover(end, round).with_context(|| {
                         format!("{}, {heartbeat_ms}/{election_ms}, {end:?}", subject.name)
                     })?;
                 }
@@ -128,11 +129,11 @@ impl MeasuredCluster {
         Ok(Self { name, cluster: Cluster::start(settings)?, downtimes: Vec::new() })
     }
 
-    fn measure(&mut self, end: StopSignal, round: usize) -> anyhow::Result<()> {
+    fn measure_failover(&mut self, end: StopSignal, round: usize) -> anyhow::Result<()> {
         let cluster = &mut self.cluster;
         let leader = cluster.wait_leader()?;
         let survivor = cluster.other_members(leader).get(round % 2).copied().context("a survivor")?;
-        let client = Client::start(cluster.member(survivor).address())?;
+        let client = ProbeClient::start(cluster.member(survivor).address())?;
         client.wait_responses(WRITES_PER_PHASE)?;
         match end {
             StopSignal::Kill => cluster.member_mut(leader).kill()?,
@@ -151,22 +152,22 @@ impl MeasuredCluster {
 }
 
 /// The client, which runs on its own threads.
-struct Client {
+struct ProbeClient {
     stop: Arc<AtomicBool>,
-    response_count: Arc<std::sync::Mutex<Vec<Instant>>>,
+    response_times: Arc<std::sync::Mutex<Vec<Instant>>>,
     failed: Arc<std::sync::Mutex<Vec<String>>>,
     thread: thread::JoinHandle<()>,
 }
 
-impl Client {
+impl ProbeClient {
     fn start(address: SocketAddr) -> anyhow::Result<Self> {
-        let client = KvClient::new(channel(address, TIMEOUT)?);
+        let client = KvClient::new(lazy_channel(address, TIMEOUT)?);
         let stop = Arc::new(AtomicBool::new(false));
-        let response_count: Arc<std::sync::Mutex<Vec<Instant>>> = Arc::default();
+        let response_times: Arc<std::sync::Mutex<Vec<Instant>>> = Arc::default();
         let failed: Arc<std::sync::Mutex<Vec<String>>> = Arc::default();
         let thread = thread::spawn({
-            let (stop, response_count, failed) =
-                (Arc::clone(&stop), Arc::clone(&response_count), Arc::clone(&failed));
+            let (stop, response_times, failed) =
+                (Arc::clone(&stop), Arc::clone(&response_times), Arc::clone(&failed));
             move || {
                 runtime().block_on(async move {
                     let mut waiting = JoinSet::new();
@@ -176,8 +177,8 @@ impl Client {
                         while waiting.len() >= IN_FLIGHT_MAX {
                             waiting.join_next().await;
                         }
-                        let (mut client, response_count, failed) =
-                            (client.clone(), Arc::clone(&response_count), Arc::clone(&failed));
+                        let (mut client, response_times, failed) =
+                            (client.clone(), Arc::clone(&response_times), Arc::clone(&failed));
                         waiting.spawn(async move {
                             let request = PutRequest {
                                 key: "k".to_owned().into(),
@@ -186,7 +187,7 @@ impl Client {
                             };
                             match client.put(request).await {
                                 Ok(_) => {
-                                    response_count.lock().expect("nobody panics here").push(Instant::now());
+                                    response_times.lock().expect("nobody panics here").push(Instant::now());
                                 }
                                 Err(status) => {
                                     failed.lock().expect("nobody panics here").push(status.to_string());
@@ -198,11 +199,11 @@ impl Client {
                 });
             }
         });
-        Ok(Self { stop, response_count, failed, thread })
+        Ok(Self { stop, response_times, failed, thread })
     }
 
     fn response_count(&self) -> usize {
-        self.response_count.lock().expect("nobody panics here").len()
+        self.response_times.lock().expect("nobody panics here").len()
     }
 
     fn wait_responses(&self, goal: usize) -> anyhow::Result<()> {
@@ -215,7 +216,7 @@ impl Client {
     fn finish(self) -> anyhow::Result<Downtime> {
         self.stop.store(true, Ordering::Relaxed);
         ensure!(self.thread.join().is_ok(), "the client panicked");
-        let mut answers = self.response_count.lock().expect("the client has ended").clone();
+        let mut answers = self.response_times.lock().expect("the client has ended").clone();
         answers.sort_unstable();
         let gaps = answers.iter().zip(answers.iter().skip(1)).map(|(one, next)| next.duration_since(*one));
         let failed = self.failed.lock().expect("the client has ended");

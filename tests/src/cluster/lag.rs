@@ -81,7 +81,7 @@ pub struct LagInjector(PathBuf);
 
 impl LagInjector {
     /// Compiles the library in `dir`.
-    pub fn build(dir: &Path) -> anyhow::Result<Self> {
+    pub fn compile_library(dir: &Path) -> anyhow::Result<Self> {
         let (source, library) = (dir.join("lag.c"), dir.join("lag.so"));
         fs::write(&source, SOURCE).context("write the source of the library")?;
         let mut compiler = Command::new("cc");
@@ -93,13 +93,13 @@ impl LagInjector {
     }
 
     /// Loads the library into this member at its next start.
-    pub fn preload(&self, setup: &mut MemberConfig) {
+    pub fn set_ld_preload(&self, setup: &mut MemberConfig) {
         setup.environment.push(("LD_PRELOAD".to_owned(), self.0.to_string_lossy().into_owned()));
     }
 
     /// Delays each sync of this member by `by`, from its next start.
     pub fn delay_syncs(&self, setup: &mut MemberConfig, by: Duration) {
-        self.preload(setup);
+        self.set_ld_preload(setup);
         setup.environment.push(("TESTS_SYNC_LAG_MS".to_owned(), by.as_millis().to_string()));
     }
 }

@@ -32,7 +32,7 @@ const DROP_ALL: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
 
 /// The state of a link from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Link {
+pub enum LinkState {
     /// Bytes are forwarded.
     #[default]
     Open,
@@ -46,7 +46,7 @@ pub enum Link {
 
 /// All links between members.
 #[derive(Debug)]
-pub struct Links {
+pub struct PeerLinks {
     shared: Arc<LinkTable>,
     /// The ports that lead to each member.
     listeners: Mutex<Vec<(usize, Arc<TcpListener>)>>,
@@ -56,14 +56,14 @@ pub struct Links {
 #[derive(Debug, Default)]
 struct LinkTable {
     /// State by sender and receiver.
-    links: Mutex<BTreeMap<(usize, usize), watch::Sender<Link>>>,
+    links: Mutex<BTreeMap<(usize, usize), watch::Sender<LinkState>>>,
     /// Process id by member.
     processes: Mutex<BTreeMap<usize, u32>>,
     /// The bytes that other processes have sent to members.
     non_member_bytes: AtomicU64,
 }
 
-impl Links {
+impl PeerLinks {
     /// Creates a proxy without links.
     pub(crate) fn new() -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread()
@@ -76,12 +76,12 @@ impl Links {
     }
 
     /// Creates the link to `member`, which listens on `port`. Returns the port to advertise.
-    pub(crate) fn open(&self, member: usize, port: u16) -> anyhow::Result<u16> {
+    pub(crate) fn open_peer_link(&self, member: usize, port: u16) -> anyhow::Result<u16> {
         self.listen(member, port, LinkTable::connection_owner)
     }
 
     /// The same for the client port, which no member calls.
-    pub(crate) fn open_for_clients(&self, member: usize, port: u16) -> anyhow::Result<u16> {
+    pub(crate) fn open_client_link(&self, member: usize, port: u16) -> anyhow::Result<u16> {
         self.listen(member, port, |_, _, _| None)
     }
 
@@ -115,18 +115,18 @@ impl Links {
     }
 
     /// Sets the state of the link from `sender` to `receiver`, also for existing connections.
-    pub fn set(&self, sender: usize, receiver: usize, link: Link) {
+    pub fn set_link_state(&self, sender: usize, receiver: usize, link: LinkState) {
         self.shared.with_link(sender, receiver, |line| line.send_replace(link));
     }
 
     /// Sets the state of the link in both directions.
-    pub fn set_both_directions(&self, one: usize, other: usize, link: Link) {
-        self.set(one, other, link);
-        self.set(other, one, link);
+    pub fn set_both_directions(&self, one: usize, other: usize, link: LinkState) {
+        self.set_link_state(one, other, link);
+        self.set_link_state(other, one, link);
     }
 
     /// Sets the state of all links between two groups, in both directions.
-    pub fn partition(&self, one: &[usize], other: &[usize], link: Link) {
+    pub fn partition(&self, one: &[usize], other: &[usize], link: LinkState) {
         for left in one {
             for right in other {
                 self.set_both_directions(*left, *right, link);
@@ -137,9 +137,9 @@ impl Links {
     /// Makes a member unreachable for everybody who uses a link, as if its machine was off: the kernel drops the packets
     /// of new connections, and open ones are silent.
     pub fn drop_packets(&self, member: usize) -> anyhow::Result<()> {
-        self.set_both_directions(member, NON_MEMBER, Link::Silent);
+        self.set_both_directions(member, NON_MEMBER, LinkState::Silent);
         for (number, listener) in self.listeners.lock().expect("nobody panics while holding it").iter() {
-            self.set_both_directions(member, *number, Link::Silent);
+            self.set_both_directions(member, *number, LinkState::Silent);
             if *number == member {
                 SockRef::from(&**listener).attach_filter(&DROP_ALL).context("attach a socket filter")?;
             }
@@ -159,24 +159,29 @@ impl Links {
             drop(SockRef::from(&**listener).detach_filter());
         }
         for line in self.shared.links.lock().expect("nobody panics while holding it").values() {
-            line.send_replace(Link::Open);
+            line.send_replace(LinkState::Open);
         }
     }
 }
 
 impl LinkTable {
-    fn with_link<T>(&self, sender: usize, receiver: usize, action: impl Fn(&watch::Sender<Link>) -> T) -> T {
+    fn with_link<T>(
+        &self,
+        sender: usize,
+        receiver: usize,
+        action: impl Fn(&watch::Sender<LinkState>) -> T,
+    ) -> T {
         let mut lines = self.links.lock().expect("nobody panics while holding it");
-        action(lines.entry((sender, receiver)).or_insert_with(|| watch::Sender::new(Link::Open)))
+        action(lines.entry((sender, receiver)).or_insert_with(|| watch::Sender::new(LinkState::Open)))
     }
 
-    fn watch(&self, sender: usize, receiver: usize) -> watch::Receiver<Link> {
+    fn watch_link_state(&self, sender: usize, receiver: usize) -> watch::Receiver<LinkState> {
         self.with_link(sender, receiver, watch::Sender::subscribe)
     }
 
     /// The member whose process owns the local end of a connection, given both ports on loopback.
     fn connection_owner(&self, local: u16, remote: u16) -> Option<usize> {
-        let inode = sockets::inode(local, remote).ok()?;
+        let inode = sockets::socket_inode(local, remote).ok()?;
         let processes = self.processes.lock().expect("nobody panics while holding it").clone();
         processes
             .into_iter()
@@ -192,9 +197,9 @@ async fn forward_connection(
     member: usize,
     port: u16,
 ) {
-    let there = shared.watch(sender, member);
-    let back = shared.watch(member, sender);
-    if *there.borrow() == Link::Cut || *back.borrow() == Link::Cut {
+    let there = shared.watch_link_state(sender, member);
+    let back = shared.watch_link_state(member, sender);
+    if *there.borrow() == LinkState::Cut || *back.borrow() == LinkState::Cut {
         return;
     }
     let Ok(onward) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await else { return };
@@ -212,7 +217,7 @@ async fn forward_connection(
 async fn copy_bytes(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mut line: watch::Receiver<Link>,
+    mut line: watch::Receiver<LinkState>,
     count: Option<&AtomicU64>,
 ) {
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -220,7 +225,7 @@ async fn copy_bytes(
     loop {
         let read = tokio::select! {
             read = from.read(&mut chunk) => read,
-            _ = changes.wait_for(|link| *link == Link::Cut) => return,
+            _ = changes.wait_for(|link| *link == LinkState::Cut) => return,
         };
         let Some(bytes) = read.ok().and_then(|length| chunk.get(..length)) else { return };
         if bytes.is_empty() || !wait_link_open(&mut line).await || to.write_all(bytes).await.is_err() {
@@ -233,18 +238,18 @@ async fn copy_bytes(
 }
 
 /// Waits until bytes may be forwarded; returns `false` if the link is cut.
-async fn wait_link_open(line: &mut watch::Receiver<Link>) -> bool {
+async fn wait_link_open(line: &mut watch::Receiver<LinkState>) -> bool {
     loop {
         let link = *line.borrow_and_update();
         match link {
-            Link::Open => return true,
-            Link::Cut => return false,
-            Link::Slow(delay) => {
+            LinkState::Open => return true,
+            LinkState::Cut => return false,
+            LinkState::Slow(delay) => {
                 // Reason to sleep: this simulates the slow link.
                 tokio::time::sleep(delay).await;
                 return true;
             }
-            Link::Silent => {
+            LinkState::Silent => {
                 if line.changed().await.is_err() {
                     return false;
                 }

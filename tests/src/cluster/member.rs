@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Iso8601;
 
 use crate::client::Client;
-use crate::node::Program;
+use crate::node::ServerBinary;
 use crate::process::{Process, is_healthy, url_flags};
 
 /// The settings for the next start of a member. Tests change them as an operator would change a unit file.
@@ -61,7 +61,7 @@ pub struct Member {
 
 impl Member {
     /// Creates a member without starting it. All its files are in `dir`.
-    pub(crate) fn new(program: Program, setup: MemberConfig, dir: PathBuf) -> anyhow::Result<Self> {
+    pub(crate) fn new(program: ServerBinary, setup: MemberConfig, dir: PathBuf) -> anyhow::Result<Self> {
         fs::create_dir_all(&dir).context("make the directory of a member")?;
         let process = Process::new(&setup.name, program, dir);
         Ok(Self { setup, process })
@@ -114,7 +114,7 @@ impl Member {
     }
 
     /// The number of delays of this kind that its processes have waited out.
-    pub fn delay_count(&self, kind: super::LagKind) -> u64 {
+    pub fn injected_delay_count(&self, kind: super::LagKind) -> u64 {
         fs::metadata(self.dir().join(format!("{kind:?}.count"))).map_or(0, |file| file.len())
     }
 

@@ -18,13 +18,13 @@ use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
 pub use lag::{LagInjector, LagKind};
-pub use links::{Link, Links};
+pub use links::{LinkState, PeerLinks};
 pub use member::{Member, MemberConfig};
 pub use proxy::{Proxy, ProxyKind};
-pub use writer::{WriteReport, Writer};
+pub use writer::{BackgroundWriter, WriteReport};
 
 use crate::etcdctl;
-use crate::node::{Program, ServerKind};
+use crate::node::{ServerBinary, ServerKind};
 use crate::port;
 use crate::wait::{TIMEOUT, until};
 
@@ -38,7 +38,7 @@ const SIZE_MAX: usize = 7;
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
     /// The program of every member.
-    pub program: Program,
+    pub program: ServerBinary,
     /// The initial number of members.
     pub size: usize,
     /// Whether members are connected through links that a test can cut.
@@ -48,7 +48,7 @@ pub struct ClusterConfig {
     /// `--election-timeout`, in milliseconds.
     pub election_ms: u64,
     /// Additional flags for every member.
-    pub with_flags: Vec<String>,
+    pub flags: Vec<String>,
     /// Whether data is stored on a real disk instead of in memory.
     pub on_disk: bool,
     /// The host in the peer URLs.
@@ -57,14 +57,14 @@ pub struct ClusterConfig {
 
 impl ClusterConfig {
     /// In-memory members, with timeouts that are short enough for tests and long enough for a busy machine.
-    pub fn new(program: &Program, size: usize) -> Self {
+    pub fn new(program: &ServerBinary, size: usize) -> Self {
         Self {
             program: program.clone(),
             size,
             with_links: false,
             heartbeat_ms: 100,
             election_ms: 1000,
-            with_flags: Vec::new(),
+            flags: Vec::new(),
             on_disk: false,
             peer_host: "127.0.0.1",
         }
@@ -97,7 +97,7 @@ impl ClusterConfig {
     /// Adds flags for every member.
     #[must_use]
     pub fn with_flags(mut self, flags: &[&str]) -> Self {
-        self.with_flags.extend(flags.iter().map(ToString::to_string));
+        self.flags.extend(flags.iter().map(ToString::to_string));
         self
     }
 
@@ -112,7 +112,7 @@ impl ClusterConfig {
 pub struct Cluster {
     settings: ClusterConfig,
     members: Vec<Member>,
-    links: Option<Links>,
+    links: Option<PeerLinks>,
     created: usize,
     mark_passed: bool,
     dir: Option<TempDir>,
@@ -123,7 +123,7 @@ impl Cluster {
     pub fn start(settings: &ClusterConfig) -> anyhow::Result<Self> {
         let mut last = None;
         for _ in 0..STARTS_MAX {
-            let mut cluster = Self::prepare(settings)?;
+            let mut cluster = Self::new_unstarted(settings)?;
             match cluster.start_all() {
                 Ok(()) => return Ok(cluster),
                 Err(error) if error.to_string().to_lowercase().contains("address already in use") => {
@@ -136,13 +136,13 @@ impl Cluster {
     }
 
     /// Creates a cluster without starting any process.
-    pub fn prepare(settings: &ClusterConfig) -> anyhow::Result<Self> {
+    pub fn new_unstarted(settings: &ClusterConfig) -> anyhow::Result<Self> {
         ensure!(settings.size <= SIZE_MAX, "at most {SIZE_MAX} members");
         let dir = tempfile::Builder::new()
             .prefix("kvorum-cluster-")
             .tempdir_in(temp_root(settings.on_disk))
             .context("make a directory")?;
-        let links = settings.with_links.then(Links::new).transpose()?;
+        let links = settings.with_links.then(PeerLinks::new).transpose()?;
         let settings = settings.clone();
         let mut cluster =
             Self { settings, members: Vec::new(), links, created: 0, mark_passed: false, dir: Some(dir) };
@@ -160,7 +160,7 @@ impl Cluster {
     pub fn add_process(&mut self, state: &'static str) -> anyhow::Result<usize> {
         let (client_port, peer_port) = port::free_port_pair().context("find free ports")?;
         let advertised_port = match &self.links {
-            Some(links) => links.open(self.members.len(), peer_port)?,
+            Some(links) => links.open_peer_link(self.members.len(), peer_port)?,
             None => peer_port,
         };
         self.created += 1;
@@ -173,7 +173,7 @@ impl Cluster {
             initial_cluster: String::new(),
             state,
             token: "tests".to_owned(),
-            flags: self.flags(),
+            flags: self.member_flags(),
             environment: Vec::new(),
         };
         let dir = self.dir().join(&setup.name);
@@ -221,7 +221,7 @@ impl Cluster {
     }
 
     /// The links of a cluster that was created with [`ClusterConfig::with_links`].
-    pub fn links(&self) -> &Links {
+    pub fn links(&self) -> &PeerLinks {
         self.links.as_ref().expect("the test asked for links")
     }
 
@@ -231,7 +231,7 @@ impl Cluster {
     }
 
     /// Starts a process without waiting.
-    pub fn spawn(&mut self, number: usize) -> anyhow::Result<()> {
+    pub fn spawn_member(&mut self, number: usize) -> anyhow::Result<()> {
         self.member_mut(number).spawn()?;
         if let (Some(links), Some(pid)) = (&self.links, self.member(number).pid()) {
             links.register_pid(number, pid);
@@ -241,7 +241,7 @@ impl Cluster {
 
     /// Starts a process and waits until it is ready.
     pub fn restart(&mut self, number: usize) -> anyhow::Result<()> {
-        self.spawn(number)?;
+        self.spawn_member(number)?;
         self.member_mut(number).wait_ready()
     }
 
@@ -249,7 +249,7 @@ impl Cluster {
     pub fn start_all(&mut self) -> anyhow::Result<()> {
         for number in 0..self.members.len() {
             if !self.member_mut(number).is_running() {
-                self.spawn(number)?;
+                self.spawn_member(number)?;
             }
         }
         self.wait_ready()
@@ -313,7 +313,7 @@ impl Cluster {
             revision = revision.max(reply.header.map_or(0, |header| header.revision));
         }
         let mut last = String::new();
-        let found = until(TIMEOUT, || match self.hashes(members, revision) {
+        let found = until(TIMEOUT, || match self.kv_hashes(members, revision) {
             Ok(hashes) => {
                 last = format!("{hashes:08x?}");
                 let first = hashes.first().copied()?;
@@ -336,7 +336,7 @@ impl Cluster {
     }
 
     /// The members' hashes at a revision, in order. A member that has not reached the revision returns an error.
-    fn hashes(&self, members: &[usize], revision: i64) -> anyhow::Result<Vec<u32>> {
+    fn kv_hashes(&self, members: &[usize], revision: i64) -> anyhow::Result<Vec<u32>> {
         let of_one = |number: &usize| Ok(self.member(*number).client()?.hash_kv(revision)?.hash);
         members.iter().map(of_one).collect()
     }
@@ -346,12 +346,12 @@ impl Cluster {
         self.members.iter().map(one).collect::<Vec<_>>().join(",")
     }
 
-    fn flags(&self) -> Vec<String> {
+    fn member_flags(&self) -> Vec<String> {
         let mut flags = vec![
             format!("--heartbeat-interval={}", self.settings.heartbeat_ms),
             format!("--election-timeout={}", self.settings.election_ms),
         ];
-        flags.extend(self.settings.with_flags.iter().cloned());
+        flags.extend(self.settings.flags.iter().cloned());
         flags
     }
 }
@@ -373,15 +373,15 @@ impl Drop for Cluster {
 }
 
 /// The program for cluster tests: Kvorum, or etcd if `CLUSTER_OF=etcd`, to check the tests themselves.
-pub fn program() -> anyhow::Result<Program> {
+pub fn program_under_test() -> anyhow::Result<ServerBinary> {
     match std::env::var("CLUSTER_OF").as_deref() {
-        Ok("etcd") => Program::etcd(),
-        _ => Program::kvorum(),
+        Ok("etcd") => ServerBinary::etcd(),
+        _ => ServerBinary::kvorum(),
     }
 }
 
 /// Whether the program is etcd.
-pub fn is_etcd(program: &Program) -> bool {
+pub fn is_etcd(program: &ServerBinary) -> bool {
     program.flavor == ServerKind::Etcd
 }
 

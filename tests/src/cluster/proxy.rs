@@ -9,7 +9,7 @@ use anyhow::Context as _;
 
 use super::Cluster;
 use crate::wait::{TIMEOUT, until};
-use crate::{Program, free_port, http1, json};
+use crate::{ServerBinary, free_port, http1, json};
 
 /// The three proxies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Proxy {
     pub fn start_with_cluster(cluster: &mut Cluster, kind: ProxyKind) -> anyhow::Result<Self> {
         let mut endpoints = Vec::new();
         for number in 0..cluster.len() {
-            let port = cluster.links().open_for_clients(number, cluster.member(number).setup.client_port)?;
+            let port = cluster.links().open_client_link(number, cluster.member(number).setup.client_port)?;
             let endpoint = SocketAddr::from(([127, 0, 0, 1], port));
             cluster.member_mut(number).setup.flags.push(format!("--advertise-client-urls=http://{endpoint}"));
             endpoints.push(endpoint);
@@ -61,13 +61,13 @@ impl Proxy {
             ),
         };
         let log = cluster.dir().join("proxy.log");
-        let mut command = Command::new(Program::kvorum()?.path);
+        let mut command = Command::new(ServerBinary::kvorum()?.path);
         command.args(arguments.split(' ')).current_dir(cluster.dir()).stdin(Stdio::null());
         let child = command.stderr(File::create(&log)?).spawn()?;
         let proxy = Self { kind, address, endpoints, metrics, log, child };
-        let health = http1::request("GET", "/health", &[], None);
+        let health = http1::encode_request("GET", "/health", &[], None);
         until(TIMEOUT, || {
-            http1::exchange(metrics, &health, TIMEOUT).ok().filter(|reply| reply.status == 200)
+            http1::send_on_new_connection(metrics, &health, TIMEOUT).ok().filter(|reply| reply.status == 200)
         })
         .with_context(|| format!("the proxy is not healthy: {:?}", fs::read_to_string(&proxy.log)))?;
         Ok(proxy)
@@ -80,7 +80,7 @@ impl Proxy {
             ProxyKind::Grpc => ("/proxy/metrics", "grpc_server_handled_total", "\"OK\""),
             ProxyKind::V2 => ("/metrics", "etcd_proxy_handled_total", "\"200\""),
         };
-        Ok(json::metric_at_path(self.metrics, path, name, label)? as u64)
+        Ok(json::metric_sum_at_path(self.metrics, path, name, label)? as u64)
     }
 }
 

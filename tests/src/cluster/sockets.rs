@@ -18,7 +18,7 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 const ANY_COOKIE: [u8; 8] = [0xff; 8];
 
 /// The inode of the socket with these ports.
-pub(super) fn inode(local: u16, remote: u16) -> anyhow::Result<u32> {
+pub(super) fn socket_inode(local: u16, remote: u16) -> anyhow::Result<u32> {
     let mut socket_id = SocketId::new_v4();
     (socket_id.source_port, socket_id.destination_port) = (local, remote);
     (socket_id.source_address, socket_id.destination_address) =
@@ -67,11 +67,11 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let ours = TcpStream::connect(listener.local_addr()?)?;
         let (local, remote) = (ours.local_addr()?.port(), ours.peer_addr()?.port());
-        let inode = inode(local, remote)?;
+        let inode = socket_inode(local, remote)?;
         anyhow::ensure!(process_owns_socket(std::process::id(), inode), "it is ours");
         anyhow::ensure!(!process_owns_socket(1, inode), "it is nobody else's");
         drop(ours);
-        anyhow::ensure!(super::inode(local, 1).is_err(), "there is no such connection");
+        anyhow::ensure!(super::socket_inode(local, 1).is_err(), "there is no such connection");
         Ok(())
     }
 }

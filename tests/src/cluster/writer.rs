@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 
 /// A running client.
 #[derive(Debug)]
-pub struct Writer {
+pub struct BackgroundWriter {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
     thread: JoinHandle<WriteReport>,
@@ -35,7 +35,7 @@ pub struct WriteReport {
     pub failed: Vec<String>,
 }
 
-impl Writer {
+impl BackgroundWriter {
     /// Starts to write keys with `prefix` through the member at `address`. `timeout` is the timeout for each write.
     pub fn start(address: SocketAddr, prefix: &str, timeout: Duration) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
@@ -44,7 +44,7 @@ impl Writer {
         let prefix = prefix.to_owned();
         let thread = thread::spawn({
             let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
-            move || write(&client, prefix, &stop, &acknowledged)
+            move || write_until_stopped(&client, prefix, &stop, &acknowledged)
         });
         let writer = Self { stop, acknowledged, thread };
         writer.wait_more_writes(1).context("the first write")?;
@@ -67,8 +67,8 @@ impl Writer {
 
 impl WriteReport {
     /// Fails if an acknowledged write is missing or has another revision.
-    pub fn check(&self, client: &Client) -> anyhow::Result<()> {
-        let reply = client.list(&self.prefix)?;
+    pub fn check_no_lost_writes(&self, client: &Client) -> anyhow::Result<()> {
+        let reply = client.get_prefix(&self.prefix)?;
         let found: std::collections::BTreeMap<String, i64> = reply
             .kvs
             .iter()
@@ -94,7 +94,12 @@ impl WriteReport {
     }
 }
 
-fn write(client: &Client, prefix: String, stop: &AtomicBool, acknowledged: &AtomicU64) -> WriteReport {
+fn write_until_stopped(
+    client: &Client,
+    prefix: String,
+    stop: &AtomicBool,
+    acknowledged: &AtomicU64,
+) -> WriteReport {
     let mut report = WriteReport { prefix, ..WriteReport::default() };
     for number in 0_u64.. {
         if stop.load(Ordering::Relaxed) {

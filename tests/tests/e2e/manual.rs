@@ -6,14 +6,14 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::{Node, Program, http1, repository_root};
+use ::tests::{ServerBinary, StandaloneServer, http1, repository_root};
 use anyhow::{Context as _, ensure};
 
 /// Printed after each command.
 const SEPARATOR: &str = "-- end of example --";
 
 /// The commands of all `console` blocks, each with its answer.
-fn examples(guide: &str) -> Vec<(String, String)> {
+fn parse_console_examples(guide: &str) -> Vec<(String, String)> {
     let blocks = guide.split("```console\n").skip(1).filter_map(|block| block.split_once("```"));
     let mut examples: Vec<(String, String)> = Vec::new();
     for line in blocks.flat_map(|(block, _)| block.lines()) {
@@ -28,12 +28,12 @@ fn examples(guide: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn api_guide_shows_the_real_answers() -> anyhow::Result<()> {
-    let program = Program::kvorum()?;
-    let node = Node::start(&program, &["--bcrypt-cost=4"])?;
+fn api_guide_examples_match_real_responses() -> anyhow::Result<()> {
+    let program = ServerBinary::kvorum()?;
+    let node = StandaloneServer::start(&program, &["--bcrypt-cost=4"])?;
     let guide = fs::read_to_string(repository_root().join("docs/API.md"))?
         .replace("http://127.0.0.1:2379", &node.url());
-    let examples = examples(&guide);
+    let examples = parse_console_examples(&guide);
     let script: Vec<String> =
         examples.iter().map(|(command, _)| format!("{command}\necho '{SEPARATOR}'")).collect();
     let programs = program.path.parent().context("a directory")?.display();
@@ -54,7 +54,7 @@ fn api_guide_shows_the_real_answers() -> anyhow::Result<()> {
 
 #[test]
 fn flag_reference_is_the_output_of_help() -> anyhow::Result<()> {
-    let help = String::from_utf8(Program::kvorum()?.run(&["--help"])?.stdout)?;
+    let help = String::from_utf8(ServerBinary::kvorum()?.run(&["--help"])?.stdout)?;
     let page = format!(
         "# Flags\n\nGenerated from `kvorum --help`. [COMPATIBILITY](COMPATIBILITY.md#flags) compares the flags with \
          etcd's.\n\n```text\n{}\n```\n",
@@ -96,14 +96,18 @@ fn metrics_in_source() -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 #[test]
-fn metric_reference_is_what_a_member_exports() -> anyhow::Result<()> {
+fn metric_reference_matches_exported_metrics() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let backups = ["snapshot", "archive"].map(|kind| format!("--{kind}-dir={}/{kind}", dir.path().display()));
     let peer_url = format!("--listen-peer-urls=https://127.0.0.1:{}", ::tests::free_port()?);
     let flags = ["--metrics=extensive", "--peer-auto-tls", &peer_url, &backups[0], &backups[1]];
-    let node = Node::start(&Program::kvorum()?, &flags)?;
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &flags)?;
     let get = |path| {
-        http1::exchange(node.address(), &http1::request("GET", path, &[], None), Duration::from_mins(1))
+        http1::send_on_new_connection(
+            node.address(),
+            &http1::encode_request("GET", path, &[], None),
+            Duration::from_mins(1),
+        )
     };
     // These create the families of durations, of health checks and of failed v2 requests.
     let client = ::tests::Client::new(node.address())?;

@@ -24,13 +24,13 @@ impl NameServer {
         fake_dns::start((address.as_str(), 53), zone).context("this test needs root, for port 53")?;
         let server = Self { resolv_conf: NamedTempFile::new()? };
         fs::write(&server.resolv_conf, format!("nameserver {address}\noptions timeout:10 attempts:6\n"))?;
-        let mounted = server.command(Path::new("true")).output().context("run unshare")?;
+        let mounted = server.command_using_server(Path::new("true")).output().context("run unshare")?;
         ensure!(mounted.status.success(), "this test needs root, for a mount namespace: {mounted:?}");
         Ok(server)
     }
 
     /// A command whose program uses this server.
-    pub(crate) fn command(&self, program: &Path) -> Command {
+    pub(crate) fn command_using_server(&self, program: &Path) -> Command {
         let mut command = Command::new("unshare");
         let script = "mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
         command.args(["--mount", "sh", "-c", script]).arg(self.resolv_conf.path()).arg(program);

@@ -20,7 +20,7 @@ impl Drop for KillOnDrop {
 /// Transfers leadership until `target` leads. On a busy machine, a transfer can time out, or the old leader is elected
 /// again.
 pub(crate) fn make_leader(cluster: &mut Cluster, target: usize) -> anyhow::Result<()> {
-    let id = cluster.member(target).client()?.id()?;
+    let id = cluster.member(target).client()?.member_id()?;
     let leads = until(Duration::from_mins(1), || {
         let leader = cluster.leader()?;
         if leader != target {

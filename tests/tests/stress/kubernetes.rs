@@ -10,8 +10,8 @@ use std::time::Duration;
 use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::node::cache_dir;
-use ::tests::rehearsal::{self, TrialServer};
-use ::tests::{Cluster, Program, Release, free_port, json, repository_root, until};
+use ::tests::rehearsal::{self, RehearsalServer};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, free_port, json, repository_root, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -46,7 +46,7 @@ fn kubeadm_flags(number: usize, ports: &[[u16; 3]]) -> Vec<String> {
 }
 
 /// Starts all members, and waits until they are healthy.
-fn start_members(program: &Program, dir: &Path, ports: &[[u16; 3]]) -> anyhow::Result<Vec<KillOnDrop>> {
+fn start_members(program: &ServerBinary, dir: &Path, ports: &[[u16; 3]]) -> anyhow::Result<Vec<KillOnDrop>> {
     let start = |number| {
         let log = File::options().create(true).append(true).open(dir.join(format!("m{number}.log")))?;
         let mut command = Command::new(&program.path);
@@ -69,10 +69,15 @@ fn start_api_server(dir: &Path, ports: &[[u16; 3]], port: u16) -> anyhow::Result
         ports.iter().map(|[client, ..]| format!("https://127.0.0.1:{client}")).collect();
     let tls =
         ["--etcd-cafile=pki/ca.pem", "--etcd-certfile=pki/client.pem", "--etcd-keyfile=pki/client-key.pem"];
-    spawn_api_server(dir, &servers.join(","), &tls, port)
+    start_api_server_with_flags(dir, &servers.join(","), &tls, port)
 }
 
-fn spawn_api_server(dir: &Path, servers: &str, flags: &[&str], port: u16) -> anyhow::Result<KillOnDrop> {
+fn start_api_server_with_flags(
+    dir: &Path,
+    servers: &str,
+    flags: &[&str],
+    port: u16,
+) -> anyhow::Result<KillOnDrop> {
     ensure!(
         Command::new(repository_root().join(".ci/kubernetes")).status()?.success(),
         "kube-apiserver is not installed"
@@ -123,13 +128,13 @@ fn create_config_map(port: u16, name: &str) -> anyhow::Result<()> {
     until(TIMEOUT, || exists().then_some(())).with_context(|| format!("{name} cannot be created"))
 }
 
-fn wait_event(events: &Path, name: &str) -> anyhow::Result<()> {
+fn wait_for_watch_event(events: &Path, name: &str) -> anyhow::Result<()> {
     let seen = || fs::read_to_string(events).ok().filter(|events| events.contains(&format!("\"{name}\"")));
     until(TIMEOUT, seen).map(drop).with_context(|| format!("the watch misses {name}"))
 }
 
 /// Creates a directory with certificates. It is kept if the test fails.
-fn prepare_dir() -> anyhow::Result<PathBuf> {
+fn create_dir_with_certs() -> anyhow::Result<PathBuf> {
     let dir = tempfile::Builder::new().prefix("kvorum-kubernetes-").tempdir()?.keep();
     eprintln!("data and logs are in {}", dir.display());
     kvorumctl(&["tls", "init", "--hosts", "127.0.0.1", "--dir", &dir.join("pki").display().to_string()])?;
@@ -142,9 +147,9 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
     const EVENTS: &str = "/api/v1/namespaces/default/events";
     const EVENT_COUNT: usize = 15_000;
     const LISTS: usize = 30;
-    let dir = &prepare_dir()?;
+    let dir = &create_dir_with_certs()?;
     let (ports, port) = ([[free_port()?, free_port()?, free_port()?]], free_port()?);
-    let members = start_members(&Program::kvorum()?, dir, &ports)?;
+    let members = start_members(&ServerBinary::kvorum()?, dir, &ports)?;
     let api_server = start_api_server(dir, &ports, port)?;
     get_with_retry(port, "/readyz")?;
     get_with_retry(port, "/api/v1/namespaces/default")?;
@@ -169,7 +174,11 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
     let count = String::from_utf8_lossy(&fs::read(dir.join("list"))?).matches("Counted").count();
     ensure!(count == EVENT_COUNT, "a single list has {count} events: {alone}");
     let sent = || {
-        json::metric(([127, 0, 0, 1], ports[0][2]).into(), "etcd_network_client_grpc_sent_bytes_total", "")
+        json::metric_sum(
+            ([127, 0, 0, 1], ports[0][2]).into(),
+            "etcd_network_client_grpc_sent_bytes_total",
+            "",
+        )
     };
     let sent_before = sent()?;
     let lists = (0..LISTS).map(|_| list(Path::new("/dev/null"))).collect::<Result<Vec<_>, _>>()?;
@@ -183,10 +192,10 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
 
 #[test]
 fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
-    let dir = &prepare_dir()?;
+    let dir = &create_dir_with_certs()?;
     let ports =
         (0..3).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut members = start_members(&Program::etcd_release(Release::V3_5)?, dir, &ports)?;
+    let mut members = start_members(&ServerBinary::etcd_release(EtcdRelease::V3_5)?, dir, &ports)?;
     let (port, events) = (free_port()?, dir.join("events"));
     let mut api_server = start_api_server(dir, &ports, port)?;
     get_with_retry(port, "/readyz")?;
@@ -194,18 +203,18 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
     let stored = get_with_retry(port, &format!("{CONFIG_MAPS}/before"))?;
     let watch =
         KillOnDrop(curl(port, &format!("{CONFIG_MAPS}?watch=true")).stdout(File::create(&events)?).spawn()?);
-    wait_event(&events, "before")?;
+    wait_for_watch_event(&events, "before")?;
 
     for member in &members {
-        let mut command = rehearsal::command(Some(member.0.id()), &dir.join("scratch"))?;
-        let report = rehearsal::expect_report(
+        let mut command = rehearsal::rehearsal_command_for_etcd(Some(member.0.id()), &dir.join("scratch"))?;
+        let report = rehearsal::run_and_check_report(
             &mut command,
             0,
             &["on m0, m1, m2", "like etcd's HashKV", "Verdict: READY"],
         )?;
-        let trial = TrialServer::start(&report, &[])?;
-        ensure!(trial.read("")?.contains("/registry/configmaps/default/before"));
-        trial.delete()?;
+        let trial = RehearsalServer::start(&report, &[])?;
+        ensure!(trial.run_read_command("")?.contains("/registry/configmaps/default/before"));
+        trial.stop_and_delete()?;
     }
     create_config_map(port, "rehearsed")?;
 
@@ -213,11 +222,11 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
     for member in &mut members {
         until(TIMEOUT, || member.0.try_wait().ok().flatten()).context("etcd does not stop")?;
     }
-    let members = start_members(&Program::kvorum()?, dir, &ports)?;
+    let members = start_members(&ServerBinary::kvorum()?, dir, &ports)?;
     (0..3).try_for_each(|number| fs::remove_dir_all(dir.join(format!("m{number}/etcd-backup"))))?;
 
     create_config_map(port, "after")?;
-    wait_event(&events, "after")?;
+    wait_for_watch_event(&events, "after")?;
     ensure!(get_with_retry(port, &format!("{CONFIG_MAPS}/before"))? == stored, "an object has changed");
     let list = get_with_retry(port, CONFIG_MAPS)?;
     ensure!(
@@ -233,18 +242,19 @@ fn api_server_and_watches_survive_migration_from_etcd() -> anyhow::Result<()> {
 /// Each member is the leader once, so that the proxy also loses the one that has its watches.
 #[test]
 fn api_server_behind_grpc_proxy_survives_leader_loss() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
     let proxy = Proxy::start_with_cluster(&mut cluster, ProxyKind::Grpc)?;
     let (port, events) = (free_port()?, cluster.dir().join("events"));
-    let mut api_server = spawn_api_server(cluster.dir(), &format!("http://{}", proxy.address), &[], port)?;
+    let mut api_server =
+        start_api_server_with_flags(cluster.dir(), &format!("http://{}", proxy.address), &[], port)?;
     get_with_retry(port, "/readyz")?;
     create_config_map(port, "before")?;
     let watch =
         KillOnDrop(curl(port, &format!("{CONFIG_MAPS}?watch=true")).stdout(File::create(&events)?).spawn()?);
-    wait_event(&events, "before")?;
+    wait_for_watch_event(&events, "before")?;
 
     for number in 0..3 {
-        let id = cluster.member(number).client()?.id()?;
+        let id = cluster.member(number).client()?.member_id()?;
         let is_leader = || {
             let leader = cluster.leader()?;
             (leader == number || cluster.member(leader).client().ok()?.move_leader(id).is_ok()).then_some(())
@@ -255,7 +265,7 @@ fn api_server_behind_grpc_proxy_survives_leader_loss() -> anyhow::Result<()> {
         cluster.wait_leader_among(&cluster.other_members(number))?;
         let name = format!("without-{number}");
         create_config_map(port, &name)?;
-        wait_event(&events, &name)?;
+        wait_for_watch_event(&events, &name)?;
         // No request is repeated here. A list from the cache needs a progress notification from the proxy.
         for count in 0..10 {
             let name = format!("{name}-{count}");
@@ -266,7 +276,7 @@ fn api_server_behind_grpc_proxy_survives_leader_loss() -> anyhow::Result<()> {
             );
             let list = curl(port, CONFIG_MAPS).args(["-m", "30"]).output()?;
             ensure!(String::from_utf8_lossy(&list.stdout).contains(&name), "a list misses {name}: {list:?}");
-            wait_event(&events, &name)?;
+            wait_for_watch_event(&events, &name)?;
         }
         get_with_retry(port, "/readyz")?;
         cluster.member_mut(number).kill()?;

@@ -7,33 +7,33 @@ use std::time::Duration;
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
 use ::tests::node::ServerKind;
-use ::tests::{Cluster, Program, repository_root, until};
+use ::tests::{Cluster, ServerBinary, repository_root, until};
 use anyhow::{Context, ensure};
 
-use crate::torture::storage::load::Load;
+use crate::torture::storage::load::BackgroundLoad;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// Checked operations between two steps.
 const OPERATIONS: u64 = 2_000;
 
-fn build_release(commit: &str) -> anyhow::Result<Program> {
+fn build_release(commit: &str) -> anyhow::Result<ServerBinary> {
     let built = Command::new(repository_root().join(".ci/released")).arg(commit).output()?;
     ensure!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    Ok(Program { path: String::from_utf8(built.stdout)?.trim().into(), flavor: ServerKind::Kvorum })
+    Ok(ServerBinary { path: String::from_utf8(built.stdout)?.trim().into(), flavor: ServerKind::Kvorum })
 }
 
 #[test]
 fn rolling_upgrade_from_0_1_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
-    upgrade_from("1ba3b85", "kvorum 1\n")
+    check_rolling_upgrade("1ba3b85", "kvorum 1\n")
 }
 
 #[test]
 fn rolling_upgrade_from_0_2_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
-    upgrade_from("ac9e4cb", "kvorum 2\n")
+    check_rolling_upgrade("ac9e4cb", "kvorum 2\n")
 }
 
-fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
-    let (old, new) = (build_release(commit)?, Program::kvorum()?);
+fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
+    let (old, new) = (build_release(commit)?, ServerBinary::kvorum()?);
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().join("archive").display());
     let settings = ClusterConfig::new(&old, 3).on_disk().with_flags(&[
@@ -60,7 +60,7 @@ fn upgrade_from(commit: &str, old_format: &str) -> anyhow::Result<()> {
     };
     wait_for_format(&cluster, old_format)?;
     // The old version can answer from an old state after its start, so nobody reads at single members.
-    let load = Load::start(&cluster, 1, false)?;
+    let load = BackgroundLoad::start(&cluster, 1, false)?;
     for (number, program) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
         load.wait_more_operations(OPERATIONS)?;
         ensure!(format(&cluster, 1)? == old_format, "the level was raised while an old member ran");

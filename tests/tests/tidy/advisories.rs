@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tests::{Table, table_after};
 
-use crate::tree::{Finding, Source};
+use crate::source_tree::{LintFinding, SourceFile};
 
 const DOCUMENT: &str = "docs/SECURITY.md";
 
@@ -12,25 +12,29 @@ const DOCUMENT: &str = "docs/SECURITY.md";
 const ADVISORIES_MIN: usize = 20;
 
 /// Finds names of tests that do not exist, and rows without tests.
-pub(crate) fn findings(document: &str, sources: &[Source]) -> Vec<Finding> {
+pub(crate) fn find_missing_tests(document: &str, sources: &[SourceFile]) -> Vec<LintFinding> {
     let Some(Table { rows }) = table_after(document, "## Advisories") else {
-        return vec![Finding::new(DOCUMENT, 0, "has no table below `## Advisories`")];
+        return vec![LintFinding::new(DOCUMENT, 0, "has no table below `## Advisories`")];
     };
     let tests: BTreeSet<&str> = sources.iter().flat_map(|source| function_names(&source.text)).collect();
     let mut findings = Vec::new();
     if rows.len() < ADVISORIES_MIN {
-        findings.push(Finding::new(DOCUMENT, 0, format!("has {} advisories; there were more", rows.len())));
+        findings.push(LintFinding::new(
+            DOCUMENT,
+            0,
+            format!("has {} advisories; there were more", rows.len()),
+        ));
     }
     for row in &rows {
         let what = row.first().map_or("", String::as_str);
         let named: Vec<&str> =
             row.last().into_iter().flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
         if named.is_empty() {
-            findings.push(Finding::new(DOCUMENT, 0, format!("{what} names no test")));
+            findings.push(LintFinding::new(DOCUMENT, 0, format!("{what} names no test")));
         }
         let missing = named.iter().filter(|name| !tests.contains(*name));
         findings.extend(
-            missing.map(|name| Finding::new(DOCUMENT, 0, format!("{what}: there is no test {name}"))),
+            missing.map(|name| LintFinding::new(DOCUMENT, 0, format!("{what}: there is no test {name}"))),
         );
     }
     findings
@@ -48,9 +52,10 @@ fn missing_advisory_test_is_reported() {
     let row = |tests: &str| {
         format!("## Advisories\n\n| a | b | c | tests |\n|---|---|---|---|\n| A-1 | x | y | {tests} |\n")
     };
-    let source = Source { path: "a.rs".into(), text: "    async fn good() {}\nfn better<T>() {}\n".into() };
+    let source =
+        SourceFile { path: "a.rs".into(), text: "    async fn good() {}\nfn better<T>() {}\n".into() };
     let found = |tests: &str| {
-        let findings = findings(&row(tests), std::slice::from_ref(&source));
+        let findings = find_missing_tests(&row(tests), std::slice::from_ref(&source));
         // The first finding is the low number of rows.
         findings.len() - 1
     };

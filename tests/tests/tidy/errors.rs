@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::tree::{Finding, Source};
+use crate::source_tree::{LintFinding, SourceFile};
 
 const DOCUMENT: &str = "docs/ERRORS.md";
 /// Stands for a placeholder.
@@ -17,10 +17,14 @@ pub(crate) const TEXTS_MIN: usize = 400;
 const MESSAGE_MARKERS: [&str; 4] = ["#[error(", "warn!(", "error!(", ".fail(format!("];
 
 /// Finds texts that are not listed, and listed texts that are not in the code.
-pub(crate) fn findings(document: &str, sources: &[Source], texts_min: usize) -> Vec<Finding> {
+pub(crate) fn find_message_mismatches(
+    document: &str,
+    sources: &[SourceFile],
+    texts_min: usize,
+) -> Vec<LintFinding> {
     let mut said = BTreeMap::new();
     let mut everything = String::new();
-    for Source { path, text } in sources.iter().filter(|source| is_product_source(&source.path)) {
+    for SourceFile { path, text } in sources.iter().filter(|source| is_product_source(&source.path)) {
         let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         for found in messages_in_source(path, text) {
             said.entry(found).or_insert_with(|| path.clone());
@@ -31,16 +35,16 @@ pub(crate) fn findings(document: &str, sources: &[Source], texts_min: usize) -> 
     let mut findings = Vec::new();
     if said.len() < texts_min {
         let what = format!("only {} texts were found in the sources", said.len());
-        findings.push(Finding::new(DOCUMENT, 0, what));
+        findings.push(LintFinding::new(DOCUMENT, 0, what));
     }
     let unlisted = said.iter().filter(|(text, _)| !listed.contains(*text));
     findings.extend(unlisted.map(|(text, path)| {
-        Finding::new(path, 0, format!("contains the message {text:?}, which is missing in {DOCUMENT}"))
+        LintFinding::new(path, 0, format!("contains the message {text:?}, which is missing in {DOCUMENT}"))
     }));
     for text in listed.iter().filter(|text| !said.contains_key(*text)) {
         let longest = text.split(PLACEHOLDER).max_by_key(|part| part.len()).unwrap_or_default();
         if !everything.contains(longest) {
-            findings.push(Finding::new(DOCUMENT, 0, format!("lists {text:?}, which is not in the code")));
+            findings.push(LintFinding::new(DOCUMENT, 0, format!("lists {text:?}, which is not in the code")));
         }
     }
     findings
@@ -171,18 +175,18 @@ fn normalize_message(text: &str) -> String {
 
 #[test]
 fn undocumented_and_obsolete_messages_are_reported() {
-    let source = |text: &str| Source { path: "crates/a/src/lib.rs".to_owned(), text: text.to_owned() };
+    let source = |text: &str| SourceFile { path: "crates/a/src/lib.rs".to_owned(), text: text.to_owned() };
     let sources = [source(concat!(
         "#[error(\"cannot read {path}: \\\n   `{why}`\")]\nwarn!({ \"a-b\" } = 1, c = \"d\", \"it \\\"is\\\" slow\"); ",
         "self.error!(%x, \"gone\"); #[error(\"{0}\")]\n#[cfg(test)]\nmod tests { warn!(\"in a test\") }"
     ))];
     let all =
         "| it says | so |\n|---|---|\n| `cannot read …: '…'`<br>`it \"is\" slow` | x |\n| `gone` | y |\n";
-    assert_eq!(findings(all, &sources, 3), []);
+    assert_eq!(find_message_mismatches(all, &sources, 3), []);
     let what = |document: &str| -> Vec<String> {
-        findings(document, &sources, 3).into_iter().map(|finding| finding.what).collect()
+        find_message_mismatches(document, &sources, 3).into_iter().map(|finding| finding.what).collect()
     };
     assert_eq!(what(&all.replace("`gone`", "`away`")).len(), 2);
     assert!(what(&all.replace("| `gone` | y |\n", "")).iter().all(|what| what.contains("message \"gone\"")));
-    assert_eq!(findings(all, &sources, 4).len(), 1);
+    assert_eq!(find_message_mismatches(all, &sources, 4).len(), 1);
 }

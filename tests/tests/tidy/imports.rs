@@ -1,6 +1,6 @@
 //! The direction of imports between the subsystems of the largest crates.
 
-use crate::tree::{Finding, Source};
+use crate::source_tree::{LintFinding, SourceFile};
 
 /// The top-level modules of each crate. Each may use only those before it.
 const ORDERS: [(&str, &str); 5] = [
@@ -26,7 +26,7 @@ const ORDERS: [(&str, &str); 5] = [
 ];
 
 /// Finds the imports that lead upwards, and the modules that have no place.
-pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
+pub(crate) fn find_upward_imports(sources: &[SourceFile]) -> Vec<LintFinding> {
     let mut findings = Vec::new();
     for (folder, order) in ORDERS {
         let order: Vec<&str> = order.split_whitespace().collect();
@@ -36,7 +36,11 @@ pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
                 continue;
             }
             let Some(place) = order.iter().position(|known| *known == module) else {
-                findings.push(Finding::new(&source.path, 0, "its module is not in the order of its crate"));
+                findings.push(LintFinding::new(
+                    &source.path,
+                    0,
+                    "its module is not in the order of its crate",
+                ));
                 continue;
             };
             let code =
@@ -48,7 +52,7 @@ pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
                         "`{module}` may use only the modules {:?}, each by its path",
                         &order[..place]
                     );
-                    findings.push(Finding::new(&source.path, line, what));
+                    findings.push(LintFinding::new(&source.path, line, what));
                 }
             }
         }
@@ -69,9 +73,13 @@ fn first_word(text: &str) -> &str {
 }
 
 #[test]
-fn only_imports_of_lower_modules_pass() {
+fn upward_module_imports_are_reported() {
     let count = |path: &str, text: &str| {
-        findings(&[Source { path: format!("crates/kvorum/src/{path}"), text: text.to_owned() }]).len()
+        find_upward_imports(&[SourceFile {
+            path: format!("crates/kvorum/src/{path}"),
+            text: text.to_owned(),
+        }])
+        .len()
     };
     assert_eq!(
         count("config/tls.rs", "use crate::flags::Flag;\nuse crate::config::urls;\n/// crate::runtime"),

@@ -6,7 +6,7 @@ use ::tests::table_after;
 use anyhow::{Context, bail, ensure};
 
 use crate::manifests;
-use crate::tree::{Finding, Source};
+use crate::source_tree::{LintFinding, SourceFile};
 
 /// The heading above the table.
 const HEADING: &str = "## The crates";
@@ -43,7 +43,7 @@ impl CrateTable {
             };
             let layer: u8 = layer.parse().with_context(|| format!("`{layer}` is not a layer number"))?;
             let name = name.trim_matches(['`', '/']).to_owned();
-            let rules = parse_rules(layer, uses)?;
+            let rules = parse_crate_rules(layer, uses)?;
             ensure!(crate_table.by_name.insert(name.clone(), rules).is_none(), "{name} is there twice");
         }
         ensure!(!crate_table.by_name.is_empty(), "the table is empty");
@@ -51,12 +51,12 @@ impl CrateTable {
     }
 
     /// Finds differences between the manifests and the table.
-    pub(crate) fn findings(&self, packages: &[Source]) -> Vec<Finding> {
+    pub(crate) fn find_violations(&self, packages: &[SourceFile]) -> Vec<LintFinding> {
         let mut findings = Vec::new();
         let mut seen = Vec::new();
         for package in packages {
             let Some(name) = manifests::package_name(&package.text) else {
-                findings.push(Finding::new(&package.path, 0, "has no name"));
+                findings.push(LintFinding::new(&package.path, 0, "has no name"));
                 continue;
             };
             if UNLAYERED_PACKAGES.contains(&name) {
@@ -64,7 +64,7 @@ impl CrateTable {
             }
             seen.push(name);
             match self.by_name.get(name) {
-                None => findings.push(Finding::new(
+                None => findings.push(LintFinding::new(
                     &package.path,
                     0,
                     format!("`{name}` is not in the table of {DOCUMENT}"),
@@ -73,11 +73,17 @@ impl CrateTable {
             }
         }
         let missing = self.by_name.keys().filter(|name| !seen.contains(&name.as_str()));
-        findings.extend(missing.map(|name| Finding::new(DOCUMENT, 0, format!("`{name}` does not exist"))));
+        findings
+            .extend(missing.map(|name| LintFinding::new(DOCUMENT, 0, format!("`{name}` does not exist"))));
         findings
     }
 
-    fn forbidden_dependencies(&self, package: &Source, name: &str, rules: &CrateRules) -> Vec<Finding> {
+    fn forbidden_dependencies(
+        &self,
+        package: &SourceFile,
+        name: &str,
+        rules: &CrateRules,
+    ) -> Vec<LintFinding> {
         let forbidden = |used: &str| match self.by_name.get(used) {
             None => UNLAYERED_PACKAGES.contains(&used),
             Some(target) => {
@@ -86,19 +92,19 @@ impl CrateTable {
                 !allowed || target.layer > rules.layer
             }
         };
-        manifests::entries(&package.text)
+        manifests::parse_manifest_lines(&package.text)
             .into_iter()
-            .filter_map(|entry| entry.dependency().map(|used| (entry.line, used)))
+            .filter_map(|entry| entry.dependency_name().map(|used| (entry.line, used)))
             .filter(|(_, used)| forbidden(used))
             .map(|(line, used)| {
                 let what = format!("`{name}` may not use `{used}`; see the table in {DOCUMENT}");
-                Finding::new(&package.path, line, what)
+                LintFinding::new(&package.path, line, what)
             })
             .collect()
     }
 }
 
-fn parse_rules(layer: u8, uses: &str) -> anyhow::Result<CrateRules> {
+fn parse_crate_rules(layer: u8, uses: &str) -> anyhow::Result<CrateRules> {
     let mut rules = CrateRules { layer, layers: Vec::new(), crates: Vec::new() };
     for word in uses.split([',', ';']).map(|word| word.trim().trim_matches('`')) {
         match word {
@@ -142,16 +148,16 @@ mod tests {
             all.push(*package);
         }
         all.retain(|(_, uses)| *uses != "removed");
-        let packages: Vec<Source> = all.iter().map(|(name, uses)| manifest(name, uses)).collect();
-        crate_table.findings(&packages).iter().map(ToString::to_string).collect()
+        let packages: Vec<SourceFile> = all.iter().map(|(name, uses)| sample_manifest(name, uses)).collect();
+        crate_table.find_violations(&packages).iter().map(ToString::to_string).collect()
     }
 
-    fn manifest(name: &str, uses: &str) -> Source {
+    fn sample_manifest(name: &str, uses: &str) -> SourceFile {
         let lines: Vec<String> =
             uses.split_whitespace().map(|used| format!("{used}.workspace = true")).collect();
         let lines = lines.join("\n");
         let text = format!("[package]\nname = \"{name}\"\n\n[dependencies]\n{lines}");
-        Source { path: format!("crates/{name}/Cargo.toml"), text }
+        SourceFile { path: format!("crates/{name}/Cargo.toml"), text }
     }
 
     #[test]
@@ -177,9 +183,9 @@ mod tests {
     }
 
     #[test]
-    fn may_use_column_is_parsed() {
-        assert_eq!(parse_rules(4, "api, 0–3").expect("well-formed").layers, [0, 1, 2, 3]);
-        assert_eq!(parse_rules(2, "all").expect("well-formed").layers, [0, 1]);
+    fn allowed_layers_are_parsed_from_the_crate_table() {
+        assert_eq!(parse_crate_rules(4, "api, 0–3").expect("well-formed").layers, [0, 1, 2, 3]);
+        assert_eq!(parse_crate_rules(2, "all").expect("well-formed").layers, [0, 1]);
         assert!(CrateTable::read("## The crates\n\n| a |\n|---|\n| x |\n").is_err());
     }
 }

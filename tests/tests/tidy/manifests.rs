@@ -2,11 +2,11 @@
 //!
 //! Each dependency and setting must be on one line `key = value`. Other notations are rejected.
 
-use crate::tree::{Finding, Source};
+use crate::source_tree::{LintFinding, SourceFile};
 
 /// A line of a manifest inside a section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entry<'a> {
+pub(crate) struct ManifestLine<'a> {
     pub(crate) line: usize,
     pub(crate) section: &'a str,
     /// The complete key, for example `name.workspace`.
@@ -14,9 +14,9 @@ pub(crate) struct Entry<'a> {
     pub(crate) value: &'a str,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> ManifestLine<'a> {
     /// The package name, if the line is a dependency.
-    pub(crate) fn dependency(&self) -> Option<&'a str> {
+    pub(crate) fn dependency_name(&self) -> Option<&'a str> {
         let is_list = self.section.ends_with("dependencies") && !self.section.starts_with("workspace");
         is_list.then(|| self.key.split('.').next().unwrap_or(self.key))
     }
@@ -27,7 +27,7 @@ impl<'a> Entry<'a> {
 }
 
 /// The lines of a manifest.
-pub(crate) fn entries(manifest: &str) -> Vec<Entry<'_>> {
+pub(crate) fn parse_manifest_lines(manifest: &str) -> Vec<ManifestLine<'_>> {
     let mut section = "";
     let mut entries = Vec::new();
     for (line, text) in (1..).zip(manifest.lines()) {
@@ -37,7 +37,7 @@ pub(crate) fn entries(manifest: &str) -> Vec<Entry<'_>> {
         } else if !text.starts_with('#')
             && let Some((key, value)) = text.split_once('=')
         {
-            entries.push(Entry { line, section, key: key.trim(), value: value.trim() });
+            entries.push(ManifestLine { line, section, key: key.trim(), value: value.trim() });
         }
     }
     entries
@@ -45,44 +45,44 @@ pub(crate) fn entries(manifest: &str) -> Vec<Entry<'_>> {
 
 /// The name of the package.
 pub(crate) fn package_name(manifest: &str) -> Option<&str> {
-    let entries = entries(manifest);
+    let entries = parse_manifest_lines(manifest);
     let name = entries.iter().find(|entry| entry.section == "package" && entry.key == "name")?;
     Some(name.value.trim_matches('"'))
 }
 
 /// Finds all violations in manifests.
-pub(crate) fn findings(packages: &[Source]) -> Vec<Finding> {
+pub(crate) fn find_violations(packages: &[SourceFile]) -> Vec<LintFinding> {
     packages.iter().flat_map(check_manifest).collect()
 }
 
-fn check_manifest(package: &Source) -> Vec<Finding> {
-    let entries = entries(&package.text);
+fn check_manifest(package: &SourceFile) -> Vec<LintFinding> {
+    let entries = parse_manifest_lines(&package.text);
     let says = |section: &str, key: &str, value: &str| {
         entries.iter().any(|entry| (entry.section, entry.key, entry.value) == (section, key, value))
     };
     let mut findings = Vec::new();
     if !says("lints", "workspace", "true") {
-        findings.push(Finding::new(
+        findings.push(LintFinding::new(
             &package.path,
             0,
             "does not inherit the workspace's lints: add `[lints] workspace = true`",
         ));
     }
     if !says("package", "publish.workspace", "true") && !says("package", "publish", "false") {
-        findings.push(Finding::new(&package.path, 0, "could be published: `publish.workspace = true`"));
+        findings.push(LintFinding::new(&package.path, 0, "could be published: `publish.workspace = true`"));
     }
     for entry in &entries {
-        if let Some(name) = entry.dependency()
+        if let Some(name) = entry.dependency_name()
             && !entry.is_inherited()
         {
             let what = format!(
                 "`{name}` is not inherited: `{name}.workspace = true`, and add it with its purpose to the root manifest"
             );
-            findings.push(Finding::new(&package.path, entry.line, what));
+            findings.push(LintFinding::new(&package.path, entry.line, what));
         }
         if entry.section.contains("dependencies.") {
             let what = format!("`[{}]` hides a dependency; write it on one line", entry.section);
-            findings.push(Finding::new(&package.path, entry.line, what));
+            findings.push(LintFinding::new(&package.path, entry.line, what));
         }
     }
     findings
@@ -92,9 +92,9 @@ fn check_manifest(package: &Source) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    fn check_text(text: &str) -> Vec<String> {
-        let package = Source { path: "x/Cargo.toml".to_owned(), text: text.to_owned() };
-        findings(&[package]).iter().map(ToString::to_string).collect()
+    fn lint_manifest_text(text: &str) -> Vec<String> {
+        let package = SourceFile { path: "x/Cargo.toml".to_owned(), text: text.to_owned() };
+        find_violations(&[package]).iter().map(ToString::to_string).collect()
     }
 
     const GOOD: &str = "[package]\nname = \"x\"\npublish.workspace = true\n\n[lints]\nworkspace = true\n\n\
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn valid_manifest_passes() {
-        assert_eq!(check_text(GOOD), Vec::<String>::new());
+        assert_eq!(lint_manifest_text(GOOD), Vec::<String>::new());
         assert_eq!(package_name(GOOD), Some("x"));
     }
 
@@ -116,7 +116,7 @@ mod tests {
             ("[dependencies]", "[dev-dependencies]\nrand = \"1\"\n[dependencies]", "`rand` is not inherited"),
             ("[dependencies]", "[dependencies.rand]\nversion = \"1\"\n[dependencies]", "hides a dependency"),
         ] {
-            let found = check_text(&GOOD.replace(good, bad));
+            let found = lint_manifest_text(&GOOD.replace(good, bad));
             assert!(found.len() == 1 && found[0].contains(what), "{what}: {found:?}");
         }
     }

@@ -1,6 +1,6 @@
 //! Rules for source files.
 
-use crate::tree::{Finding, Source};
+use crate::source_tree::{LintFinding, SourceFile};
 
 /// Forbidden words, with what to do instead. They are split, so that this file does not contain them.
 const FORBIDDEN: [(&str, &str); 6] = [
@@ -16,7 +16,7 @@ const FORBIDDEN: [(&str, &str); 6] = [
 ];
 
 /// Finds all violations in source files.
-pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
+pub(crate) fn find_style_violations(sources: &[SourceFile]) -> Vec<LintFinding> {
     sources
         .iter()
         .flat_map(|source| {
@@ -31,28 +31,27 @@ pub(crate) fn findings(sources: &[Source]) -> Vec<Finding> {
         .collect()
 }
 
-fn check_module_doc(source: &Source) -> Vec<Finding> {
+fn check_module_doc(source: &SourceFile) -> Vec<LintFinding> {
     if source.text.starts_with("//! ") {
         return Vec::new();
     }
-    vec![Finding::new(&source.path, 1, "does not start with `//!`: describe its purpose and invariants")]
+    vec![LintFinding::new(&source.path, 1, "does not start with `//!`: describe its purpose and invariants")]
 }
 
-fn check_forbidden_words(source: &Source) -> Vec<Finding> {
+fn check_forbidden_words(source: &SourceFile) -> Vec<LintFinding> {
     numbered_lines(source)
         .flat_map(|(line, text)| {
-            FORBIDDEN
-                .iter()
-                .filter(|(word, _)| text.contains(word))
-                .map(move |(word, instead)| Finding::new(&source.path, line, format!("`{word}`: {instead}")))
+            FORBIDDEN.iter().filter(|(word, _)| text.contains(word)).map(move |(word, instead)| {
+                LintFinding::new(&source.path, line, format!("`{word}`: {instead}"))
+            })
         })
         .collect()
 }
 
-fn check_unbounded_queues(source: &Source) -> Vec<Finding> {
+fn check_unbounded_queues(source: &SourceFile) -> Vec<LintFinding> {
     numbered_lines(source)
         .filter(|(_, text)| !text.trim_start().starts_with("//") && makes_unbounded_queue(text))
-        .map(|(line, _)| Finding::new(&source.path, line, "a queue without a limit; add a named limit"))
+        .map(|(line, _)| LintFinding::new(&source.path, line, "a queue without a limit; add a named limit"))
         .collect()
 }
 
@@ -73,9 +72,9 @@ fn makes_unbounded_queue(text: &str) -> bool {
 }
 
 /// Sleeping in a test relies on timing. Where it is necessary, a comment above must explain it.
-fn check_sleeps(source: &Source) -> Vec<Finding> {
+fn check_sleeps(source: &SourceFile) -> Vec<LintFinding> {
     let all: Vec<(usize, &str)> = numbered_lines(source).collect();
-    let tests_from = if is_test(&source.path) {
+    let tests_from = if is_test_file(&source.path) {
         Some(0)
     } else {
         all.iter().position(|(_, text)| text.contains("#[cfg(test)]"))
@@ -92,16 +91,16 @@ fn check_sleeps(source: &Source) -> Vec<Finding> {
         .filter(|(at, _)| !explained(*at))
         .map(|(_, (line, _))| {
             let what = "a sleep in a test: wait for a condition, or add a comment `Reason to sleep: ...`";
-            Finding::new(&source.path, *line, what)
+            LintFinding::new(&source.path, *line, what)
         })
         .collect()
 }
 
-fn is_test(path: &str) -> bool {
+fn is_test_file(path: &str) -> bool {
     path.starts_with("tests/") || path.contains("/tests/") || path.ends_with("/tests.rs")
 }
 
-fn numbered_lines(source: &Source) -> impl Iterator<Item = (usize, &str)> {
+fn numbered_lines(source: &SourceFile) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(source.text.lines())
 }
 
@@ -109,20 +108,24 @@ fn numbered_lines(source: &Source) -> impl Iterator<Item = (usize, &str)> {
 mod tests {
     use super::*;
 
-    fn check_text(path: &str, text: &str) -> Vec<String> {
-        let source = Source { path: path.to_owned(), text: text.to_owned() };
-        findings(&[source]).iter().map(ToString::to_string).collect()
+    fn lint_source_text(path: &str, text: &str) -> Vec<String> {
+        let source = SourceFile { path: path.to_owned(), text: text.to_owned() };
+        find_style_violations(&[source]).iter().map(ToString::to_string).collect()
     }
 
     #[test]
     fn valid_source_file_passes() {
         let text = "//! What it is.\n\nfn f() {\n    let (a, b) = tokio::sync::mpsc::channel(1);\n    let end = Bound::Unbounded;\n}\n";
-        assert_eq!(check_text("crates/x/src/lib.rs", text), Vec::<String>::new());
+        assert_eq!(lint_source_text("crates/x/src/lib.rs", text), Vec::<String>::new());
         let text =
             concat!("//! What it is.\n\n// Reason to sleep: there is no event.\nthread::sl", "eep(pause);\n");
-        assert_eq!(check_text("tests/tests/x.rs", text), Vec::<String>::new());
+        assert_eq!(lint_source_text("tests/tests/x.rs", text), Vec::<String>::new());
         let text = concat!("//! What it is.\n\nthread::sl", "eep(pause);\n");
-        assert_eq!(check_text("crates/x/src/lib.rs", text), Vec::<String>::new(), "the server may sleep");
+        assert_eq!(
+            lint_source_text("crates/x/src/lib.rs", text),
+            Vec::<String>::new(),
+            "the server may sleep"
+        );
     }
 
     #[test]
@@ -146,9 +149,9 @@ mod tests {
             ("crates/a/src/tests.rs", concat!("thread::sl", "eep(x);"), "wait for a condition"),
             ("tests/a.rs", concat!("tokio::time::sl", "eep(x).await;"), "wait for a condition"),
         ] {
-            let found = check_text(path, &format!("//! What it is.\n{text}\n"));
+            let found = lint_source_text(path, &format!("//! What it is.\n{text}\n"));
             assert!(found.len() == 1 && found[0].contains(what), "{what}: {found:?}");
         }
-        assert_eq!(check_text("a.rs", "use std::fs;\n").len(), 1);
+        assert_eq!(lint_source_text("a.rs", "use std::fs;\n").len(), 1);
     }
 }

@@ -59,20 +59,20 @@ impl Client {
         Ok(Self(endpoint.connect_with_connector(connector).await?))
     }
 
-    pub(super) fn kv(&self) -> KvClient<Channel> {
+    pub(super) fn kv_client(&self) -> KvClient<Channel> {
         KvClient::new(self.0.clone()).max_decoding_message_size(usize::MAX)
     }
 
-    pub(super) fn lease(&self) -> LeaseClient<Channel> {
+    pub(super) fn lease_client(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.0.clone())
     }
 
-    pub(super) fn maintenance(&self) -> MaintenanceClient<Channel> {
+    pub(super) fn maintenance_client(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.0.clone()).max_decoding_message_size(usize::MAX)
     }
 
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
-        Ok(self.kv().range(request).await?.into_inner())
+        Ok(self.kv_client().range(request).await?.into_inner())
     }
 
     /// Calls the method `path` with a `body` that is already encoded, and leaves the response unread.
@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// The current revision, from a linearizable read.
-    pub(super) async fn revision(&self) -> Result<i64> {
+    pub(super) async fn current_revision(&self) -> Result<i64> {
         header_revision(
             self.range(RangeRequest { key: "revision".into(), ..RangeRequest::default() }).await?.header,
         )
@@ -93,7 +93,7 @@ impl Client {
 
     /// Reads the range of `request` in pages of its limit, and passes each page to `on_page`. Without a revision in the
     /// request, that of the first page is used for the others.
-    pub(super) async fn list(
+    pub(super) async fn range_in_pages(
         &self,
         mut request: RangeRequest,
         mut on_page: impl FnMut(i64, &RangeResponse) -> Result<()>,
@@ -113,30 +113,30 @@ impl Client {
         }
     }
 
-    pub(super) async fn grant(&self, ttl: i64) -> Result<i64> {
-        Ok(self.lease().lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?.into_inner().id)
+    pub(super) async fn grant_lease(&self, ttl: i64) -> Result<i64> {
+        Ok(self.lease_client().lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?.into_inner().id)
     }
 
     pub(super) async fn compact(&self, revision: i64, physical: bool) -> Result<()> {
-        self.kv().compact(CompactionRequest { revision, physical }).await?;
+        self.kv_client().compact(CompactionRequest { revision, physical }).await?;
         Ok(())
     }
 
     /// Creates a watch on a stream of its own.
-    pub(super) async fn watch(&self, create: WatchCreateRequest) -> Result<Watch> {
+    pub(super) async fn watch(&self, create: WatchCreateRequest) -> Result<WatchStream> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = tokio_stream::once(request).chain(tokio_stream::pending());
         let mut client = WatchClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
-        let mut watch = Watch(client.watch(requests).await?.into_inner());
+        let mut watch = WatchStream(client.watch(requests).await?.into_inner());
         ensure!(watch.next_response().await?.created, "the watch was not created");
         Ok(watch)
     }
 }
 
 /// A running watch.
-pub(super) struct Watch(Streaming<WatchResponse>);
+pub(super) struct WatchStream(Streaming<WatchResponse>);
 
-impl Watch {
+impl WatchStream {
     /// The events of the next response.
     pub(super) async fn next_events(&mut self) -> Result<Vec<Event>> {
         Ok(self.next_response().await?.events)
@@ -159,13 +159,13 @@ pub(super) fn prefix_range(prefix: &str) -> (Bytes, Bytes) {
 }
 
 /// A request for all keys under `prefix`.
-pub(super) fn prefix_get(prefix: &str) -> RangeRequest {
+pub(super) fn prefix_range_request(prefix: &str) -> RangeRequest {
     let (key, range_end) = prefix_range(prefix);
     RangeRequest { key, range_end, ..RangeRequest::default() }
 }
 
 /// A request to watch all keys under `prefix` with their previous values.
-pub(super) fn prefix_watch(prefix: &str) -> WatchCreateRequest {
+pub(super) fn prefix_watch_request(prefix: &str) -> WatchCreateRequest {
     let (key, range_end) = prefix_range(prefix);
     WatchCreateRequest { key, range_end, prev_kv: true, ..WatchCreateRequest::default() }
 }

@@ -8,18 +8,19 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::time::sleep;
 
-use crate::compare::cases::{ClientTarget, LoadCase, system_order};
+use crate::compare::cases::{ClientRouting, LoadCase, rotated_system_order};
 use crate::compare::cluster::Cluster;
 use crate::compare::server;
 use crate::compare::settings::Settings;
 use crate::compare::systems::ServerProgram;
 use crate::compare::table::{
-    Results, ScenarioRun, TextTable, format_number, format_ratio, format_spread, kib_to_mib, median,
-    to_strings,
+    ComparisonResults, ScenarioRun, TextTable, format_median_and_range, format_number, format_ratio,
+    kib_to_mib, median, to_strings,
 };
 use crate::load;
 use crate::stream::{
-    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, Fanout, Goal, Measurement, OTHER_CPU, TargetServer,
+    EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, FanoutScenario, Measurement, OTHER_CPU,
+    PerformanceGoal, TargetServer,
 };
 use crate::workload::LoadKind;
 
@@ -39,44 +40,48 @@ const RSS: &str = "RSS MiB";
 const ANON: &str = "anon MiB";
 
 /// What a line measures.
-enum Load {
+enum WorkloadKind {
     Idle,
     Requests(LoadCase),
     Watches,
 }
 
 /// Lines that share their servers. The keys that the first one reads are written before.
-struct LoadGroup {
+struct WorkloadGroup {
     members: usize,
-    lines: Vec<(&'static str, Load)>,
+    lines: Vec<(&'static str, WorkloadKind)>,
 }
 
-fn load_groups(scale: u64) -> Vec<LoadGroup> {
-    let one = |kind, clients| Load::Requests(LoadCase::new(kind, clients));
+fn workload_groups(scale: u64) -> Vec<WorkloadGroup> {
+    let one = |kind, clients| WorkloadKind::Requests(LoadCase::new(kind, clients));
     let large = |kind, clients| {
-        Load::Requests(LoadCase {
+        WorkloadKind::Requests(LoadCase {
             keys: 100_000 / scale,
             value_bytes: LARGE_VALUE_BYTES,
             ..LoadCase::new(kind, clients)
         })
     };
-    let three = |kind, clients| Load::Requests(LoadCase::for_cluster(kind, clients, ClientTarget::Spread));
+    let three =
+        |kind, clients| WorkloadKind::Requests(LoadCase::for_cluster(kind, clients, ClientRouting::Spread));
     let v2 = |kind, clients| {
-        Load::Requests(LoadCase { keys: 250, ..LoadCase::for_cluster(kind, clients, ClientTarget::Spread) })
+        WorkloadKind::Requests(LoadCase {
+            keys: 250,
+            ..LoadCase::for_cluster(kind, clients, ClientRouting::Spread)
+        })
     };
-    let group = |members, lines| LoadGroup { members, lines };
+    let group = |members, lines| WorkloadGroup { members, lines };
     vec![
         group(
             1,
             vec![
-                ("idle member", Load::Idle),
+                ("idle member", WorkloadKind::Idle),
                 ("put, 1 client", one(LoadKind::Put, 1)),
                 ("put, 64 clients", one(LoadKind::Put, 64)),
                 ("compare-and-swap", one(LoadKind::Cas, 64)),
             ],
         ),
         group(3, vec![("put, 64 clients, three members", three(LoadKind::Put, 64))]),
-        group(1, vec![("put with a watch on each of 1,000 keys", Load::Watches)]),
+        group(1, vec![("put with a watch on each of 1,000 keys", WorkloadKind::Watches)]),
         group(
             1,
             vec![
@@ -113,12 +118,18 @@ fn load_groups(scale: u64) -> Vec<LoadGroup> {
 }
 
 /// Measures every round of every line.
-pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
+pub(super) async fn measure_suite(
+    settings: &Settings,
+    systems: &[ServerProgram],
+    results: &mut ComparisonResults,
+) {
     for round in 1..=settings.rounds {
-        for (at, group) in load_groups(settings.scale).iter().enumerate() {
-            for turn in system_order(systems.len(), round as usize + at) {
+        for (at, group) in workload_groups(settings.scale).iter().enumerate() {
+            for turn in rotated_system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
-                if let Err(error) = measure_group(settings, system, round, group, &mut results.flows).await {
+                if let Err(error) =
+                    measure_workload_group(settings, system, round, group, &mut results.flows).await
+                {
                     results.record_failure(settings.storage_medium(), "headline", system, &error);
                 }
             }
@@ -126,27 +137,27 @@ pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], resu
     }
 }
 
-async fn measure_group(
+async fn measure_workload_group(
     settings: &Settings,
     system: &ServerProgram,
     round: u64,
-    group: &LoadGroup,
+    group: &WorkloadGroup,
     runs: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
     // Dropped last: the servers must have exited before their directory is deleted.
     let dir = settings.temp_dir(settings.storage_medium())?;
     let mut cluster = Cluster::start(system, dir.path(), group.members).await?;
-    if let Some((_, Load::Requests(first))) = group.lines.first()
-        && first.kind.prerequisite().is_some()
+    if let Some((_, WorkloadKind::Requests(first))) = group.lines.first()
+        && first.kind.required_prefill().is_some()
     {
         prefill_keys(system, &mut cluster, first, round).await?;
     }
     for (title, load) in &group.lines {
         eprintln!("bench: round {round}, {}, {title}", system.name);
-        let mut figures = measure_load(settings, &cluster, load, round).await.context(*title)?;
-        let memory = cluster.memory()?;
-        figures.push(Measurement::new(RSS, kib_to_mib(memory.rss_kib), Goal::Less));
-        figures.push(Measurement::new(ANON, kib_to_mib(memory.anon_kib), Goal::Less));
+        let mut figures = measure_workload(settings, &cluster, load, round).await.context(*title)?;
+        let memory = cluster.memory_usage()?;
+        figures.push(Measurement::new(RSS, kib_to_mib(memory.rss_kib), PerformanceGoal::Less));
+        figures.push(Measurement::new(ANON, kib_to_mib(memory.anon_kib), PerformanceGoal::Less));
         runs.push(ScenarioRun::new(settings, system, round, title, figures));
     }
     Ok(())
@@ -159,7 +170,7 @@ async fn prefill_keys(
     round: u64,
 ) -> Result<()> {
     let leader = cluster.leader().await?.index;
-    load::prefill_keys(&reader.workload(round, cluster.endpoints(ClientTarget::Leader, leader)), false)
+    load::prefill_keys(&reader.workload(round, cluster.endpoints(ClientRouting::Leader, leader)), false)
         .await?;
     sleep(REPLICATION_PAUSE).await;
     // After a burst of writes, etcd 3.4 copies a buffer of that size for every read until it is restarted.
@@ -173,19 +184,20 @@ async fn prefill_keys(
     Ok(())
 }
 
-async fn measure_load(
+async fn measure_workload(
     settings: &Settings,
     cluster: &Cluster,
-    load: &Load,
+    load: &WorkloadKind,
     round: u64,
 ) -> Result<Vec<Measurement>> {
     let (cpu_us, throughput, p99_ms, others) = match load {
-        Load::Idle => {
+        WorkloadKind::Idle => {
             sleep(IDLE_AGE).await;
             return Ok(Vec::new());
         }
-        Load::Requests(case) => {
-            let (report, elections) = cluster.measure(case, round, WARM_UP, settings.duration).await?;
+        WorkloadKind::Requests(case) => {
+            let (report, elections) =
+                cluster.measure_load_case(case, round, WARM_UP, settings.duration).await?;
             ensure!(report.failures == 0, "calls failed: {:?}", report.failure_texts);
             ensure!(elections == 0, "the leader was lost");
             let cpu_us = report.server_cpu_us.context("no CPU time")?;
@@ -196,10 +208,10 @@ async fn measure_load(
                 report.foreign_cpu.unwrap_or(0.0) * 100.0,
             )
         }
-        Load::Watches => {
+        WorkloadKind::Watches => {
             let server = cluster.servers().first().context("no server")?;
             let target = TargetServer { authority: server.client_address(), pid: server.pid() };
-            let figures = Fanout::OWN_KEYS.measure(&target, 1).await?;
+            let figures = FanoutScenario::OWN_KEYS.measure(&target, 1).await?;
             let value = |name: &'static str| {
                 figures.iter().find(|figure| figure.name == name).map(|figure| figure.value).context(name)
             };
@@ -213,15 +225,15 @@ async fn measure_load(
         }
     };
     Ok(vec![
-        Measurement::new(CPU, cpu_us, Goal::Less),
-        Measurement::new(THROUGHPUT, throughput, Goal::More),
-        Measurement::new(P99, p99_ms, Goal::Less),
-        Measurement::new(OTHER_CPU, others, Goal::Less),
+        Measurement::new(CPU, cpu_us, PerformanceGoal::Less),
+        Measurement::new(THROUGHPUT, throughput, PerformanceGoal::More),
+        Measurement::new(P99, p99_ms, PerformanceGoal::Less),
+        Measurement::new(OTHER_CPU, others, PerformanceGoal::Less),
     ])
 }
 
 /// Appends the table, with a row per line and system.
-pub(super) fn render(results: &Results, out: &mut String) {
+pub(super) fn render_table(results: &ComparisonResults, out: &mut String) {
     let (Some(first), Some((ours, _))) = (results.flows.first(), results.systems.first()) else { return };
     let _ = writeln!(
         out,
@@ -231,7 +243,7 @@ pub(super) fn render(results: &Results, out: &mut String) {
     );
     let head = ["load", "system", CPU, "advantage", THROUGHPUT, P99, RSS, ANON, "others %"];
     let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
-    for ScenarioRun { scenario, .. } in results.scenarios() {
+    for ScenarioRun { scenario, .. } in results.first_run_per_scenario() {
         let our_cpu = median(&results.measured_values(scenario, ours, CPU));
         for (system, _) in &results.systems {
             let values = |figure| results.measured_values(scenario, system, figure);
@@ -244,10 +256,10 @@ pub(super) fn render(results: &Results, out: &mut String) {
             grid.rows.push(vec![
                 if system == ours { scenario.clone() } else { String::new() },
                 system.clone(),
-                format_spread(&cpu),
+                format_median_and_range(&cpu),
                 if compared { format_ratio(median(&cpu), our_cpu) } else { String::new() },
-                format_spread(&values(THROUGHPUT)),
-                format_spread(&values(P99)),
+                format_median_and_range(&values(THROUGHPUT)),
+                format_median_and_range(&values(P99)),
                 middle(RSS),
                 middle(ANON),
                 middle(OTHER_CPU),

@@ -10,36 +10,38 @@ mod overload;
 
 use tokio::task::LocalSet;
 
-pub(crate) use self::overload::load_names;
-use super::settings::{Settings, Suite};
+pub(crate) use self::overload::scenario_names;
+use super::settings::{BenchSuite, Settings};
 use super::streams;
 use super::systems::ServerProgram;
-use super::table::Results;
+use super::table::ComparisonResults;
 
-pub(super) async fn measure(
-    suite: Suite,
+pub(super) async fn measure_suite(
+    suite: BenchSuite,
     settings: &Settings,
     systems: &[ServerProgram],
-    results: &mut Results,
+    results: &mut ComparisonResults,
 ) {
     let work = async {
         match suite {
-            Suite::Headline => common_requests::measure(settings, systems, results).await,
-            Suite::Kubernetes => kubernetes::measure(settings, systems, results).await,
-            Suite::Growth => growth::measure(settings, systems, results).await,
-            Suite::Overload => overload::measure(settings, systems, results).await,
+            BenchSuite::Headline => common_requests::measure_suite(settings, systems, results).await,
+            BenchSuite::Kubernetes => kubernetes::measure_suite(settings, systems, results).await,
+            BenchSuite::Growth => growth::measure_suite(settings, systems, results).await,
+            BenchSuite::Overload => overload::measure_suite(settings, systems, results).await,
         }
     };
     LocalSet::new().run_until(Box::pin(work)).await;
 }
 
 /// Appends the tables of the suite, or of the streams if there is none.
-pub(super) fn render(results: &Results, out: &mut String) {
+pub(super) fn render_tables(results: &ComparisonResults, out: &mut String) {
     match results.suite {
-        None => streams::render(results, "Streams", out),
-        Some(Suite::Headline) => common_requests::render(results, out),
-        Some(Suite::Kubernetes) => streams::render(results, "Kubernetes-shaped load, three TLS members", out),
-        Some(Suite::Growth) => growth::render(results, out),
-        Some(Suite::Overload) => overload::render(results, out),
+        None => streams::render_table(results, "Streams", out),
+        Some(BenchSuite::Headline) => common_requests::render_table(results, out),
+        Some(BenchSuite::Kubernetes) => {
+            streams::render_table(results, "Kubernetes-shaped load, three TLS members", out);
+        }
+        Some(BenchSuite::Growth) => growth::render(results, out),
+        Some(BenchSuite::Overload) => overload::render(results, out),
     }
 }

@@ -5,32 +5,42 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
-fn flow(client: u8, connection: u64) -> Flow {
-    Flow { client: Client::Address([10, 0, 0, client].into()), connection }
+fn client_flow(client: u8, connection: u64) -> Flow {
+    Flow { client: ClientIdentity::Address([10, 0, 0, client].into()), connection }
 }
 
-fn take_all<W>(queue: &mut FairQueue<W>, flow: &Flow) -> usize {
+fn acquire_until_refused<W>(queue: &mut FairQueue<W>, flow: &Flow) -> usize {
     (0..1000).take_while(|_| queue.try_acquire(flow, 1)).count()
 }
 
 #[test]
 fn connection_and_client_shares_leave_capacity_free() {
     let mut queue = FairQueue::<()>::new(256, 0);
-    assert_eq!(take_all(&mut queue, &flow(1, 0)), 128);
-    assert_eq!((1..100).map(|connection| take_all(&mut queue, &flow(1, connection))).sum::<usize>(), 64);
-    assert_eq!((0..100).map(|connection| take_all(&mut queue, &flow(2, connection))).sum::<usize>(), 48);
-    assert!(queue.try_acquire(&flow(3, 0), 16));
-    assert_eq!(queue.heaviest_client(), Some(&flow(1, 0).client));
+    assert_eq!(acquire_until_refused(&mut queue, &client_flow(1, 0)), 128);
+    assert_eq!(
+        (1..100)
+            .map(|connection| acquire_until_refused(&mut queue, &client_flow(1, connection)))
+            .sum::<usize>(),
+        64
+    );
+    assert_eq!(
+        (0..100)
+            .map(|connection| acquire_until_refused(&mut queue, &client_flow(2, connection)))
+            .sum::<usize>(),
+        48
+    );
+    assert!(queue.try_acquire(&client_flow(3, 0), 16));
+    assert_eq!(queue.heaviest_client(), Some(&client_flow(1, 0).client));
 }
 
 #[test]
 fn waiters_are_served_in_turn_by_client_and_connection() {
     let mut queue = FairQueue::new(1, 1000);
-    let mut holder = flow(9, 9);
+    let mut holder = client_flow(9, 9);
     assert!(queue.try_acquire(&holder, 1));
     let arrivals = [(1, 1), (1, 1), (1, 1), (1, 2), (2, 3), (2, 3), (3, 4)];
     for (position, (client, connection)) in arrivals.into_iter().enumerate() {
-        let flow = flow(client, connection);
+        let flow = client_flow(client, connection);
         queue.push(&flow, 1, 1, (position, flow.clone())).expect("the queue is short");
     }
     let order = arrivals.map(|_| {
@@ -47,9 +57,10 @@ fn waiters_are_served_in_turn_by_client_and_connection() {
 fn smaller_requests_pass_a_larger_one_a_limited_number_of_times() {
     for (client, connection) in [(2, 2), (1, 2)] {
         let mut queue = FairQueue::new(1, 1000);
-        let mut holder = (flow(9, 9), 1);
+        let mut holder = (client_flow(9, 9), 1);
         assert!(queue.try_acquire(&holder.0, 1));
-        let arrivals = [(flow(1, 1), 35)].into_iter().chain(vec![(flow(client, connection), 10); 7]);
+        let arrivals =
+            [(client_flow(1, 1), 35)].into_iter().chain(vec![(client_flow(client, connection), 10); 7]);
         for (flow, amount) in arrivals {
             queue.push(&flow, amount, 1, (flow.clone(), amount)).expect("the queue is short");
         }
@@ -66,40 +77,43 @@ fn smaller_requests_pass_a_larger_one_a_limited_number_of_times() {
 fn small_request_overtakes_many_large_waiters() {
     let mut queue = FairQueue::new(30, 1000);
     for client in 0..20 {
-        queue.push(&flow(client, 0), 15, 1, "large").expect("the queue is short");
+        queue.push(&client_flow(client, 0), 15, 1, "large").expect("the queue is short");
     }
     assert_eq!(std::iter::from_fn(|| queue.pop()).count(), 2);
-    queue.push(&flow(99, 0), 3, 1, "small").expect("the queue is short");
-    queue.release(&flow(0, 0), 3);
+    queue.push(&client_flow(99, 0), 3, 1, "small").expect("the queue is short");
+    queue.release(&client_flow(0, 0), 3);
     assert_eq!(queue.pop().map(|(_, name)| name), Some("small"));
 }
 
 #[test]
 fn request_above_capacity_is_served_alone() {
     let mut queue = FairQueue::new(100, 1000);
-    assert!(queue.try_acquire(&flow(1, 1), 10));
-    queue.push(&flow(2, 2), 500, 1, "large").expect("the queue is short");
-    assert!(queue.pop().is_none() && !queue.try_acquire(&flow(3, 3), 1));
-    queue.release(&flow(1, 1), 10);
+    assert!(queue.try_acquire(&client_flow(1, 1), 10));
+    queue.push(&client_flow(2, 2), 500, 1, "large").expect("the queue is short");
+    assert!(queue.pop().is_none() && !queue.try_acquire(&client_flow(3, 3), 1));
+    queue.release(&client_flow(1, 1), 10);
     assert_eq!(queue.pop().map(|(_, name)| name), Some("large"));
 }
 
 #[test]
 fn waiters_over_their_share_do_not_block_other_flows() {
     let mut queue = FairQueue::new(100, 1000);
-    assert!(queue.try_acquire(&flow(1, 1), 50));
-    queue.push(&flow(1, 1), 25, 1, ()).expect("the queue is short");
-    assert!(queue.pop().is_none() && queue.try_acquire(&flow(1, 2), 25));
-    queue.push(&flow(1, 3), 25, 1, ()).expect("the queue is short");
-    assert!(queue.pop().is_none() && queue.try_acquire(&flow(2, 4), 25));
+    assert!(queue.try_acquire(&client_flow(1, 1), 50));
+    queue.push(&client_flow(1, 1), 25, 1, ()).expect("the queue is short");
+    assert!(queue.pop().is_none() && queue.try_acquire(&client_flow(1, 2), 25));
+    queue.push(&client_flow(1, 3), 25, 1, ()).expect("the queue is short");
+    assert!(queue.pop().is_none() && queue.try_acquire(&client_flow(2, 4), 25));
 }
 
 #[test]
 fn full_queue_refuses_only_the_flow_that_filled_it() {
     let mut queue = FairQueue::new(1, 100);
-    assert!(queue.try_acquire(&flow(1, 1), 1));
-    assert_eq!((0..200).filter_map(|_| queue.push(&flow(1, 1), 1, 1, ())).count(), 50);
-    assert!(queue.push(&flow(1, 2), 1, 1, ()).is_some() && queue.push(&flow(2, 3), 1, 1, ()).is_some());
+    assert!(queue.try_acquire(&client_flow(1, 1), 1));
+    assert_eq!((0..200).filter_map(|_| queue.push(&client_flow(1, 1), 1, 1, ())).count(), 50);
+    assert!(
+        queue.push(&client_flow(1, 2), 1, 1, ()).is_some()
+            && queue.push(&client_flow(2, 3), 1, 1, ()).is_some()
+    );
 }
 
 proptest! {
@@ -114,7 +128,7 @@ proptest! {
         // Each of the last steps ends a holder.
         let drain = std::iter::repeat_n((0, 0, 0, 0), steps.len());
         for (action, client, connection, amount) in steps.into_iter().chain(drain) {
-            let flow = flow(client, connection);
+            let flow = client_flow(client, connection);
             match action {
                 0 if !holders.is_empty() => {
                     let (flow, amount) = holders.remove(amount % holders.len());

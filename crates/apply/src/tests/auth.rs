@@ -1,7 +1,7 @@
 //! Tests authorization against a model without intervals, which checks every possible key.
 
 use ::auth::Auth;
-use command::AuthoredCommand;
+use command::CommandWithAuthor;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -60,7 +60,7 @@ struct ModelUser {
     permissions: Vec<Permission>,
 }
 
-struct Model {
+struct PermissionModel {
     users: Vec<(String, ModelUser)>,
     revision: u64,
     keys: Vec<Vec<u8>>,
@@ -68,7 +68,7 @@ struct Model {
     leases: Vec<(LeaseId, Vec<Vec<u8>>)>,
 }
 
-impl Model {
+impl PermissionModel {
     fn permits_key(known: &ModelUser, write: bool, key: &[u8]) -> bool {
         known.permissions.iter().any(|permission| {
             let fits = match permission.access {
@@ -199,9 +199,9 @@ fn random_command(rng: &mut StdRng) -> Command {
         }
         10 => Command::GrantLease { id: LeaseId(9), ttl: 1 },
         11 => Command::Compact(1),
-        12 => alarm(rng.random_ratio(1, 2), 1, AlarmKind::NoSpace),
+        12 => alarm_command(rng.random_ratio(1, 2), 1, AlarmKind::NoSpace),
         _ => match rng.random_range(0..4) {
-            0 => Command::AddMember(member(7, "x")),
+            0 => Command::AddMember(member_record(7, "x")),
             1 => Command::RemoveMember(MemberId(2)),
             2 => Command::Auth(AuthChange::AddRole { name: "x".into() }),
             _ => Command::Auth(AuthChange::Authenticate {
@@ -228,7 +228,7 @@ fn random_author(rng: &mut StdRng, revision: u64) -> Author {
 }
 
 fn change_auth(machine: &mut StateMachine, change: AuthChange) -> Result<Effect, CommandError> {
-    let signed = AuthoredCommand { author: Author::Member, command: Command::Auth(change) };
+    let signed = CommandWithAuthor { author: Author::Member, command: Command::Auth(change) };
     let entry = Entry {
         index: Index(machine.position().index.0 + 1),
         term: Term(2),
@@ -240,7 +240,7 @@ fn change_auth(machine: &mut StateMachine, change: AuthChange) -> Result<Effect,
 }
 
 /// A machine with random users, roles, permissions and leases, and the corresponding model.
-fn random_accounts(rng: &mut StdRng, machine: &mut StateMachine) -> Model {
+fn random_accounts(rng: &mut StdRng, machine: &mut StateMachine) -> PermissionModel {
     let mut users: Vec<(String, ModelUser)> =
         vec![("root".into(), ModelUser { is_root: true, ..ModelUser::default() })];
     let mut roles: Vec<(&str, Vec<Permission>)> = ROLES.iter().map(|role| (*role, Vec::new())).collect();
@@ -281,7 +281,7 @@ fn random_accounts(rng: &mut StdRng, machine: &mut StateMachine) -> Model {
     change_auth(machine, AuthChange::GrantRole { user: "root".into(), role: "root".into() })
         .expect("the root role exists");
     change_auth(machine, AuthChange::Enable).expect("there is a root user");
-    Model { users, revision: machine.auth().revision(), keys: all_keys(), leases: Vec::new() }
+    PermissionModel { users, revision: machine.auth().revision(), keys: all_keys(), leases: Vec::new() }
 }
 
 fn attach_random_keys(machine: &mut StateMachine, rng: &mut StdRng) -> Vec<(LeaseId, Vec<Vec<u8>>)> {
@@ -299,7 +299,7 @@ fn attach_random_keys(machine: &mut StateMachine, rng: &mut StdRng) -> Vec<(Leas
                 commands.push(Command::Put(put));
             }
         }
-        assert!(apply(machine, &commands).iter().all(Result::is_ok));
+        assert!(apply_commands(machine, &commands).iter().all(Result::is_ok));
         leases.push((LeaseId(id), keys));
     }
     leases
@@ -313,7 +313,7 @@ fn authorization_agrees_with_per_key_model() {
         let options = Options::in_memory();
         let mut machine = bootstrapped_machine("/guarded", &options);
         let leases = attach_random_keys(&mut machine, rng);
-        let model = Model { leases, ..random_accounts(rng, &mut machine) };
+        let model = PermissionModel { leases, ..random_accounts(rng, &mut machine) };
         let auth: &Auth = machine.auth();
         for _ in 0..COMBINATIONS_PER_SETUP {
             let command = random_command(rng);
@@ -342,7 +342,7 @@ fn users_and_roles_survive_restart() {
     assert_eq!(before.0, Some(model.revision));
     machine.store().flush().expect("flushed");
     drop(machine);
-    assert_eq!(kept(&open("/kept", &options)), before);
+    assert_eq!(kept(&open_state_machine("/kept", &options)), before);
 }
 
 // CVE-2026-33343: nested operations are checked like all others.
@@ -402,14 +402,14 @@ fn cve_2026_33413_compact_alarm_and_lease_need_permissions() {
     let of_lease = |id| Command::RevokeLeases(vec![Revocation { id: LeaseId(id), born: None }]);
     for command in [
         Command::Compact(1),
-        alarm(true, 1, AlarmKind::NoSpace),
+        alarm_command(true, 1, AlarmKind::NoSpace),
         Command::GrantLease { id: LeaseId(5), ttl: 9 },
         of_lease(2),
-        Command::AddMember(member(7, "x")),
+        Command::AddMember(member_record(7, "x")),
     ] {
         assert_eq!(nobody(&command), Err(AuthOpError::UserEmpty), "{command:?}");
     }
-    for command in [Command::Compact(1), alarm(true, 1, AlarmKind::NoSpace), of_lease(1)] {
+    for command in [Command::Compact(1), alarm_command(true, 1, AlarmKind::NoSpace), of_lease(1)] {
         assert_eq!(authorize_alice(&command), Err(AuthOpError::Denied), "{command:?}");
     }
     assert_eq!(authorize_alice(&of_lease(2)), Ok(()));
@@ -457,9 +457,10 @@ fn password_change_invalidates_earlier_authentication() {
 #[test]
 fn permissions_are_enforced_during_nospace_alarm() {
     let mut machine = machine_with_auth();
-    let raise = AuthoredCommand { author: Author::Member, command: alarm(true, 1, AlarmKind::NoSpace) };
+    let raise =
+        CommandWithAuthor { author: Author::Member, command: alarm_command(true, 1, AlarmKind::NoSpace) };
     let revision = machine.auth().revision();
-    let by_alice = |command| AuthoredCommand {
+    let by_alice = |command| CommandWithAuthor {
         author: Author::User(Identity { user: "alice".into(), revision }),
         command,
     };
@@ -507,7 +508,7 @@ fn machine_with_auth() -> StateMachine {
         Command::GrantLease { id: LeaseId(2), ttl: 9 },
         Command::Put(secret),
     ];
-    assert!(apply(&mut machine, &commands).iter().all(Result::is_ok));
+    assert!(apply_commands(&mut machine, &commands).iter().all(Result::is_ok));
     let permission =
         Permission { access: Access::Write, key: Bytes::from_static(b"k"), range_end: Bytes::new() };
     for step in [

@@ -19,9 +19,9 @@ fn apply_encoded(machine: &mut StateMachine, steps: &[Bytes]) {
 #[test]
 fn first_history_id_wins_even_in_one_batch() {
     let mut machine = bootstrapped_machine("/history", &Options::in_memory());
-    apply_encoded(&mut machine, &[7, 8].map(|id| command::encode_history(HistoryId(id))));
+    apply_encoded(&mut machine, &[7, 8].map(|id| command::encode_history_id(HistoryId(id))));
     assert_eq!(
-        history(machine.store()).expect("read"),
+        load_cluster_history(machine.store()).expect("read"),
         Some(ClusterHistory::new(HistoryId(7), Index(2), None))
     );
     assert_eq!(cluster_level(machine.store()).expect("read"), 3);
@@ -32,12 +32,12 @@ fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases()
     let (id, position) = (LeaseId(5), Position { index: Index(2), term: Term(9) });
     let restored = |commands: &[Command]| {
         let mut machine = bootstrapped_machine("/rebase", &Options::in_memory());
-        apply(&mut machine, commands);
-        apply_encoded(&mut machine, &[command::encode_history(HistoryId(7))]);
+        apply_commands(&mut machine, commands);
+        apply_encoded(&mut machine, &[command::encode_history_id(HistoryId(7))]);
         let store = Arc::clone(machine.store());
-        machine.rebase(position).expect("written");
+        machine.reset_log_position(position).expect("written");
         let mut machine = StateMachine::open(Arc::clone(&store)).expect("open");
-        assert_eq!((machine.position(), history(&store).expect("read")), (position, None));
+        assert_eq!((machine.position(), load_cluster_history(&store).expect("read")), (position, None));
         let remaining = machine.leases().get(id).expect("kept").remaining;
         apply_encoded(&mut machine, &[command::encode_level(3)]);
         let content = content_hash(&store.snapshot(), &mut || true).expect("read");
@@ -46,6 +46,6 @@ fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases()
     let grant = |ttl| Command::GrantLease { id, ttl };
     let checkpoint = Command::CheckpointLeases(vec![Checkpoint { id, born: Index(3), remaining: 30 }]);
     let (_, hashes) = restored(&[grant(60)]);
-    assert_eq!(restored(&[delete(), grant(60), checkpoint]), (30, hashes));
+    assert_eq!(restored(&[delete_command(), grant(60), checkpoint]), (30, hashes));
     assert_ne!(restored(&[grant(61)]).1.0, hashes.0);
 }

@@ -10,7 +10,7 @@ use types::{
     TxnOp,
 };
 
-use super::{bootstrapped_machine, entries, open};
+use super::{bootstrapped_machine, entries_from_commands, open_state_machine};
 use crate::*;
 
 #[derive(Clone, Debug)]
@@ -67,14 +67,14 @@ fn arb_ops() -> impl Strategy<Value = Vec<LeaseOp>> {
 }
 
 #[derive(Default)]
-struct Model {
+struct LeaseModel {
     revision: u64,
     /// The granted leases.
     leases: BTreeMap<i64, LeaseInfo>,
     keys: BTreeMap<u8, i64>,
 }
 
-impl Model {
+impl LeaseModel {
     fn apply(&mut self, command: &LeaseOp, index: Index) -> Result<Effect, CommandError> {
         match command {
             LeaseOp::Grant { id: 0, .. } => Err(CommandError::LeaseNotFound),
@@ -110,7 +110,7 @@ impl Model {
                 Ok(Effect::Checkpointed(applied))
             }
             LeaseOp::Put { key, lease, ignore_lease } => {
-                self.put(*key, *lease, *ignore_lease)?;
+                self.apply_put(*key, *lease, *ignore_lease)?;
                 self.revision += 1;
                 Ok(Effect::Put(types::PutReply::default()))
             }
@@ -124,7 +124,7 @@ impl Model {
             LeaseOp::Txn { key, lease, delete, there } => {
                 let succeeded = self.keys.contains_key(key) == *there;
                 if succeeded {
-                    self.put(*key, *lease, false)?;
+                    self.apply_put(*key, *lease, false)?;
                     self.revision += 1;
                 }
                 if succeeded && delete != key {
@@ -136,7 +136,7 @@ impl Model {
         }
     }
 
-    fn put(&mut self, key: u8, lease: i64, ignore_lease: bool) -> Result<(), CommandError> {
+    fn apply_put(&mut self, key: u8, lease: i64, ignore_lease: bool) -> Result<(), CommandError> {
         let kept = self.keys.get(&key).copied();
         if ignore_lease {
             return kept.map(|_| ()).ok_or(CommandError::KeyNotFound);
@@ -148,7 +148,7 @@ impl Model {
         Ok(())
     }
 
-    fn command(&self, step: &LeaseOp) -> Command {
+    fn command_for_op(&self, step: &LeaseOp) -> Command {
         let born = |id: &i64, current: bool| {
             let born = self.leases.get(id).map_or(Index(1), |info| info.born);
             if current { born } else { Index(born.0 + 1) }
@@ -168,35 +168,49 @@ impl Model {
                 born: born(id, *current),
                 remaining: *remaining,
             }]),
-            LeaseOp::Put { key, lease, ignore_lease } => Command::Put(put(*key, *lease, *ignore_lease)),
-            LeaseOp::Delete { from, to } => Command::DeleteRange(delete(*from, *to)),
-            LeaseOp::Txn { key, lease, delete, there } => Command::Txn(txn(*key, *lease, *delete, *there)),
+            LeaseOp::Put { key, lease, ignore_lease } => {
+                Command::Put(put_request(*key, *lease, *ignore_lease))
+            }
+            LeaseOp::Delete { from, to } => Command::DeleteRange(delete_request(*from, *to)),
+            LeaseOp::Txn { key, lease, delete, there } => {
+                Command::Txn(conditional_put_txn(*key, *lease, *delete, *there))
+            }
             LeaseOp::Restart => unreachable!("not a command"),
         }
     }
 }
 
-fn key(number: u8) -> Key {
+fn numbered_key(number: u8) -> Key {
     Key::new(Bytes::copy_from_slice(&[b'a' + number])).expect("not empty")
 }
 
-fn put(number: u8, lease: i64, ignore_lease: bool) -> Put {
+fn put_request(number: u8, lease: i64, ignore_lease: bool) -> Put {
     let lease = LeaseId(if ignore_lease { 0 } else { lease });
-    Put { key: key(number), value: Bytes::new(), lease, prev_kv: false, ignore_value: false, ignore_lease }
+    Put {
+        key: numbered_key(number),
+        value: Bytes::new(),
+        lease,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease,
+    }
 }
 
-fn delete(from: u8, to: u8) -> DeleteRange {
-    DeleteRange { range: KeyRange::from_wire(key(from), key(to).into_bytes()), prev_kv: false }
+fn delete_request(from: u8, to: u8) -> DeleteRange {
+    DeleteRange {
+        range: KeyRange::from_wire(numbered_key(from), numbered_key(to).into_bytes()),
+        prev_kv: false,
+    }
 }
 
-fn txn(number: u8, lease: i64, deleted: u8, there: bool) -> Txn {
+fn conditional_put_txn(number: u8, lease: i64, deleted: u8, there: bool) -> Txn {
     let target = CompareTarget::Version(0);
     let result = if there { CompareResult::Greater } else { CompareResult::Equal };
-    let mut success = vec![TxnOp::Put(put(number, lease, false))];
+    let mut success = vec![TxnOp::Put(put_request(number, lease, false))];
     if deleted != number {
-        success.push(TxnOp::Delete(delete(deleted, deleted + 1)));
+        success.push(TxnOp::Delete(delete_request(deleted, deleted + 1)));
     }
-    let range = KeyRange::single(key(number));
+    let range = KeyRange::single(numbered_key(number));
     Txn { compare: vec![Compare { range, result, target }], success, failure: vec![] }
 }
 
@@ -204,7 +218,7 @@ fn txn(number: u8, lease: i64, deleted: u8, there: bool) -> Txn {
 fn check_outcome_and_state(
     machine: &StateMachine,
     outcome: &Outcome,
-    model: &Model,
+    model: &LeaseModel,
     expect: &Result<Effect, CommandError>,
 ) {
     match (&outcome.result, expect) {
@@ -212,21 +226,21 @@ fn check_outcome_and_state(
         (got, expect) => assert_eq!(got, expect),
     }
     assert_eq!(outcome.revision.0, model.revision + 1);
-    check_state(machine, model);
+    assert_state_matches_model(machine, model);
 }
 
-fn check_state(machine: &StateMachine, model: &Model) {
+fn assert_state_matches_model(machine: &StateMachine, model: &LeaseModel) {
     let leases: Vec<_> = model.leases.iter().map(|(id, info)| (LeaseId(*id), *info)).collect();
     assert_eq!(machine.leases().list(), leases);
     for id in 0..5 {
         let keys = model.keys.iter().filter(|(_, lease)| **lease == id && id != 0);
-        let keys: Vec<Bytes> = keys.map(|(number, _)| key(*number).into_bytes()).collect();
+        let keys: Vec<Bytes> = keys.map(|(number, _)| numbered_key(*number).into_bytes()).collect();
         assert_eq!(machine.leases().keys(LeaseId(id)), keys, "of lease {id}");
     }
     let (_, all) = machine.mvcc().range(&RangeQuery::new(KeyRange::all())).expect("readable");
     let got: Vec<_> = all.kvs.iter().map(|kv| (kv.key.clone(), kv.lease.0)).collect();
     let expect: Vec<_> =
-        model.keys.iter().map(|(number, lease)| (key(*number).into_bytes(), *lease)).collect();
+        model.keys.iter().map(|(number, lease)| (numbered_key(*number).into_bytes(), *lease)).collect();
     assert_eq!(got, expect);
 }
 
@@ -237,7 +251,7 @@ proptest! {
     fn leases_agree_with_the_model(steps in arb_ops(), run_length in 1..8usize) {
         let options = Options::in_memory();
         let mut machine = bootstrapped_machine("/model", &options);
-        let mut model = Model::default();
+        let mut model = LeaseModel::default();
         let mut run: Vec<(LeaseOp, Command)> = Vec::new();
         for step in steps.into_iter().chain([LeaseOp::Restart]) {
             let restart = matches!(step, LeaseOp::Restart);
@@ -247,7 +261,7 @@ proptest! {
                 if alone {
                     apply_and_check(&mut machine, &mut model, &mut run);
                 }
-                let command = model.command(&step);
+                let command = model.command_for_op(&step);
                 run.push((step, command));
             }
             if restart || run.len() >= run_length {
@@ -256,18 +270,18 @@ proptest! {
             if restart {
                 machine.store().flush().expect("flush");
                 drop(machine);
-                machine = open("/model", &options);
-                check_state(&machine, &model);
+                machine = open_state_machine("/model", &options);
+                assert_state_matches_model(&machine, &model);
             }
         }
     }
 }
 
 /// Applies a run as one batch, with an entry for each command, and compares the results.
-fn apply_and_check(machine: &mut StateMachine, model: &mut Model, run: &mut Vec<(LeaseOp, Command)>) {
+fn apply_and_check(machine: &mut StateMachine, model: &mut LeaseModel, run: &mut Vec<(LeaseOp, Command)>) {
     let before = machine.position().index.0;
     let commands: Vec<Command> = run.iter().map(|(_, command)| command.clone()).collect();
-    let outcomes = machine.apply(&entries(before, &commands)).expect("well-formed").outcomes;
+    let outcomes = machine.apply(&entries_from_commands(before, &commands)).expect("well-formed").outcomes;
     let last = run.len();
     for (at, ((step, _), outcome)) in run.drain(..).zip(outcomes.into_iter().flatten()).enumerate() {
         let expect = model.apply(&step, Index(before + 1 + at as u64));
@@ -286,15 +300,15 @@ fn revoke_deletes_many_keys_in_one_revision() {
     let mut machine = bootstrapped_machine("/many", &options);
     let put = |number: u32| {
         let key = Key::new(number.to_be_bytes().to_vec().into()).expect("not empty");
-        Command::Put(Put { key, lease: LeaseId(7), ..put(0, 7, false) })
+        Command::Put(Put { key, lease: LeaseId(7), ..put_request(0, 7, false) })
     };
     let grant = Command::GrantLease { id: LeaseId(7), ttl: 10 };
     let commands: Vec<Command> = std::iter::once(grant).chain((0..KEYS).map(put)).collect();
-    machine.apply(&entries(1, &commands)).expect("well-formed");
+    machine.apply(&entries_from_commands(1, &commands)).expect("well-formed");
     assert_eq!(machine.leases().key_count(LeaseId(7)), KEYS as usize);
     let revoke = Command::RevokeLeases(vec![Revocation { id: LeaseId(7), born: None }]);
     let position = machine.position().index.0;
-    let outcomes = machine.apply(&entries(position, &[revoke])).expect("well-formed").outcomes;
+    let outcomes = machine.apply(&entries_from_commands(position, &[revoke])).expect("well-formed").outcomes;
     assert_eq!(outcomes[0][0].revision.0, u64::from(KEYS) + 2);
     assert_eq!((machine.mvcc().key_count(), machine.leases().len()), (0, 0));
 }

@@ -26,7 +26,7 @@ pub(super) fn first_pem_block(text: &[u8]) -> Option<Pem> {
 }
 
 /// The signing key; `None` if it does not fit the method.
-pub(super) fn parse_private(method: Method, block: &Pem) -> Option<PrivateKey> {
+pub(super) fn parse_private_key(method: Method, block: &Pem) -> Option<PrivateKey> {
     match method {
         Method::Hs256 | Method::Hs384 | Method::Hs512 => None,
         Method::Rs256 | Method::Rs384 | Method::Rs512 | Method::Ps256 | Method::Ps384 | Method::Ps512 => {
@@ -44,7 +44,7 @@ pub(super) fn parse_private(method: Method, block: &Pem) -> Option<PrivateKey> {
             Some(PrivateKey::Rsa { pkcs1, public_pkcs1 })
         }
         Method::Es256 | Method::Es384 | Method::Es512 => {
-            let pair = parse_ecdsa(method, block)?;
+            let pair = parse_ecdsa_key(method, block)?;
             let point = pair.public_key().as_ref().to_vec();
             let pkcs8 = pair.to_pkcs8v1().ok()?.as_ref().to_vec();
             Some(PrivateKey::Ecdsa { pkcs8, point })
@@ -69,7 +69,7 @@ pub(super) fn ecdsa_algorithm(method: Method) -> Option<&'static EcdsaSigningAlg
     }
 }
 
-fn parse_ecdsa(method: Method, block: &Pem) -> Option<EcdsaKeyPair> {
+fn parse_ecdsa_key(method: Method, block: &Pem) -> Option<EcdsaKeyPair> {
     let curve = ecdsa_algorithm(method)?;
     match block.tag() {
         "EC PRIVATE KEY" => EcdsaKeyPair::from_private_key_der(curve, block.contents()).ok(),
@@ -78,16 +78,18 @@ fn parse_ecdsa(method: Method, block: &Pem) -> Option<EcdsaKeyPair> {
 }
 
 /// The bytes of a public key: PKCS#1 for RSA, the point for elliptic curves.
-pub(super) fn parse_public(block: &Pem) -> Option<Vec<u8>> {
+pub(super) fn parse_public_key(block: &Pem) -> Option<Vec<u8>> {
     match block.tag() {
         "RSA PUBLIC KEY" => Some(block.contents().to_vec()),
-        "PUBLIC KEY" => Some(key_bits(&SubjectPublicKeyInfo::from_der(block.contents()).ok()?.1)),
-        "CERTIFICATE" => Some(key_bits(parse_x509_certificate(block.contents()).ok()?.1.public_key())),
+        "PUBLIC KEY" => Some(public_key_bytes(&SubjectPublicKeyInfo::from_der(block.contents()).ok()?.1)),
+        "CERTIFICATE" => {
+            Some(public_key_bytes(parse_x509_certificate(block.contents()).ok()?.1.public_key()))
+        }
         _ => None,
     }
 }
 
-fn key_bits(info: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
+fn public_key_bytes(info: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
     info.subject_public_key.data.to_vec()
 }
 

@@ -108,11 +108,11 @@ impl Signer {
             return Ok(Self { method, ttl, signing_key, verifying_key });
         }
         let private = private.map(|text| {
-            let key = keys::first_pem_block(text).and_then(|block| keys::parse_private(method, &block));
+            let key = keys::first_pem_block(text).and_then(|block| keys::parse_private_key(method, &block));
             key.ok_or(SetUpError::BadPrivateKey)
         });
         let public = public.map(|text| {
-            let key = keys::first_pem_block(text).and_then(|block| keys::parse_public(&block));
+            let key = keys::first_pem_block(text).and_then(|block| keys::parse_public_key(&block));
             key.ok_or(SetUpError::BadPublicKey)
         });
         let (private, public) = (private.transpose()?, public.transpose()?);
@@ -137,7 +137,7 @@ impl Signer {
         let claims = Claims { username: user, revision, exp: now_s.saturating_add(ttl) };
         match self.signing_key.as_ref().ok_or(SignError::VerifyOnly)? {
             SigningKey::Library(key) => {
-                let algorithm = algorithm(self.method).ok_or(SignError::Failed)?;
+                let algorithm = jwt_algorithm(self.method).ok_or(SignError::Failed)?;
                 jsonwebtoken::encode(&Header::new(algorithm), &claims, key).map_err(|_| SignError::Failed)
             }
             SigningKey::P521(pair) => sign_p521(pair, &claims),
@@ -148,7 +148,7 @@ impl Signer {
     pub fn verify(&self, token: &str, now_s: i64) -> Option<Identity> {
         let claims = match &self.verifying_key {
             VerifyingKey::Library(key) => {
-                let mut validation = Validation::new(algorithm(self.method)?);
+                let mut validation = Validation::new(jwt_algorithm(self.method)?);
                 // The times are checked below, with the given clock.
                 validation.validate_exp = false;
                 validation.validate_aud = false;
@@ -196,7 +196,7 @@ fn verifying_key(method: Method, public: Vec<u8>) -> VerifyingKey {
 }
 
 /// `None` if `jsonwebtoken` does not support the method.
-fn algorithm(method: Method) -> Option<Algorithm> {
+fn jwt_algorithm(method: Method) -> Option<Algorithm> {
     Some(match method {
         Method::Rs256 => Algorithm::RS256,
         Method::Rs384 => Algorithm::RS384,

@@ -17,10 +17,10 @@ pub const TOKENS_MAX: usize = 262_144;
 /// The tokens in memory.
 pub struct SimpleTokens {
     ttl: Duration,
-    tokens: Mutex<HashMap<Box<str>, Token>>,
+    tokens: Mutex<HashMap<Box<str>, TokenEntry>>,
 }
 
-struct Token {
+struct TokenEntry {
     user: Box<str>,
     /// The auth revision at which the token was issued.
     revision: u64,
@@ -42,10 +42,10 @@ impl SimpleTokens {
     pub fn insert(&self, token: String, owner: Identity, now: Instant) {
         let mut tokens = self.tokens.lock();
         if tokens.len() >= TOKENS_MAX {
-            evict(&mut tokens, now);
+            evict_tokens(&mut tokens, now);
         }
         let Identity { user, revision } = owner;
-        tokens.insert(token.into(), Token { user: user.into(), revision, expires: now + self.ttl });
+        tokens.insert(token.into(), TokenEntry { user: user.into(), revision, expires: now + self.ttl });
     }
 
     /// The user and revision of a token. Extends the token's validity.
@@ -71,7 +71,7 @@ impl SimpleTokens {
     }
 }
 
-fn evict(tokens: &mut HashMap<Box<str>, Token>, now: Instant) {
+fn evict_tokens(tokens: &mut HashMap<Box<str>, TokenEntry>, now: Instant) {
     tokens.retain(|_, token| token.expires > now);
     if tokens.len() < TOKENS_MAX {
         return;
@@ -87,7 +87,7 @@ fn evict(tokens: &mut HashMap<Box<str>, Token>, now: Instant) {
 mod tests {
     use super::*;
 
-    fn identity(user: &str) -> Identity {
+    fn user_identity(user: &str) -> Identity {
         Identity { user: user.to_owned(), revision: 7 }
     }
 
@@ -96,19 +96,19 @@ mod tests {
         let (tokens, began) = (SimpleTokens::new(Duration::from_secs(10)), Instant::now());
         let after = |seconds| began + Duration::from_secs(seconds);
         let owner = |token, now| tokens.owner_of(token, now);
-        tokens.insert("a.1".into(), identity("alice"), began);
-        tokens.insert("b.2".into(), identity("bob"), began);
-        assert_eq!(owner("a.1", after(9)), Some(identity("alice")));
-        assert_eq!(owner("a.1", after(18)), Some(identity("alice")));
+        tokens.insert("a.1".into(), user_identity("alice"), began);
+        tokens.insert("b.2".into(), user_identity("bob"), began);
+        assert_eq!(owner("a.1", after(9)), Some(user_identity("alice")));
+        assert_eq!(owner("a.1", after(18)), Some(user_identity("alice")));
         assert_eq!(owner("b.2", after(10)), None, "it has expired");
         assert_eq!(owner("b.2", after(1)), None, "it was removed");
         assert_eq!(owner("A.1", after(18)), None);
-        tokens.insert("a.3".into(), identity("alice"), after(18));
-        tokens.insert("b.4".into(), identity("bob"), after(18));
+        tokens.insert("a.3".into(), user_identity("alice"), after(18));
+        tokens.insert("b.4".into(), user_identity("bob"), after(18));
         tokens.remove_user("alice");
         assert_eq!(owner("a.1", after(19)), None);
         assert_eq!(owner("a.3", after(19)), None);
-        assert_eq!(owner("b.4", after(19)), Some(identity("bob")));
+        assert_eq!(owner("b.4", after(19)), Some(user_identity("bob")));
         tokens.clear();
         assert_eq!(owner("b.4", after(19)), None);
     }
@@ -117,7 +117,11 @@ mod tests {
     fn full_table_evicts_tokens_that_expire_first() {
         let (tokens, began) = (SimpleTokens::new(Duration::from_secs(1_000_000)), Instant::now());
         for number in 0..=TOKENS_MAX {
-            tokens.insert(format!("t.{number}"), identity("u"), began + Duration::from_micros(number as u64));
+            tokens.insert(
+                format!("t.{number}"),
+                user_identity("u"),
+                began + Duration::from_micros(number as u64),
+            );
         }
         assert!(tokens.tokens.lock().len() <= TOKENS_MAX / 2 + 1);
         assert_eq!(tokens.owner_of("t.0", began), None);

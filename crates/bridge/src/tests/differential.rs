@@ -1,5 +1,5 @@
 //! Applies random v2 requests to both the bridge and the native v2 keyspace, which is tested against its own model.
-//! Responses, errors, listings, expirations and events must be equal, except for what `normalize` removes.
+//! Responses, errors, listings, expirations and events must be equal, except for what `normalize_node` removes.
 
 use proptest::prelude::*;
 use types::v2::{Action, Condition, Node, Watch};
@@ -63,19 +63,19 @@ fn to_v2_write(step: &RandomRequest, fixture: &Fixture, now: Timestamp) -> Write
 
 /// Removes the documented differences (docs/COMPATIBILITY.md): indexes of directories, and the created index of
 /// replaced files.
-fn normalize(node: &Node) -> Node {
+fn normalize_node(node: &Node) -> Node {
     let modified_index = if node.dir { 0 } else { node.modified_index };
     Node {
         created_index: 0,
         modified_index,
-        nodes: node.nodes.iter().map(normalize).collect(),
+        nodes: node.nodes.iter().map(normalize_node).collect(),
         ..node.clone()
     }
 }
 
 fn normalize_event(event: &Event) -> Event {
-    let prev_node = event.prev_node.as_ref().map(normalize);
-    Event { node: normalize(&event.node), prev_node, ..event.clone() }
+    let prev_node = event.prev_node.as_ref().map(normalize_node);
+    Event { node: normalize_node(&event.node), prev_node, ..event.clone() }
 }
 
 /// An event as received by a watcher, without times, since those of ended leases are unknown.
@@ -104,10 +104,10 @@ proptest! {
         for step in &steps {
             now.0 += i64::from(step.wait_s) * SECOND_NS + 1;
             own(&Write::Expire { now, nodes_max: u64::MAX }, now).expect("expired");
-            fixture.expire(now);
+            fixture.expire_leases(now);
             let write = to_v2_write(step, &fixture, now);
             let revision = fixture.mvcc.revision();
-            let (ours, theirs) = (fixture.write(&write, now), own(&write, now));
+            let (ours, theirs) = (fixture.apply_v2_write(&write, now), own(&write, now));
             let theirs = theirs.map(|events| normalize_event(&events[0]));
             prop_assert_eq!(ours.as_ref().map(normalize_event).map_err(Clone::clone), theirs, "{:?}", write);
             let made = u64::from(ours.is_ok());

@@ -6,7 +6,7 @@ use super::*;
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
 
-fn listing(fixture: &Fixture, path: &str) -> Vec<(String, Option<String>)> {
+fn list_keys_and_values(fixture: &Fixture, path: &str) -> Vec<(String, Option<String>)> {
     fn flatten_nodes(node: &types::v2::Node, into: &mut Vec<(String, Option<String>)>) {
         let value = node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned());
         into.push((node.key.clone(), value));
@@ -17,7 +17,7 @@ fn listing(fixture: &Fixture, path: &str) -> Vec<(String, Option<String>)> {
     all
 }
 
-fn names(listing: &[(String, Option<String>)]) -> Vec<&str> {
+fn listed_keys(listing: &[(String, Option<String>)]) -> Vec<&str> {
     listing.iter().map(|(name, _)| name.as_str()).collect()
 }
 
@@ -29,32 +29,32 @@ fn error_code_and_cause(result: Result<Event, V2Error>) -> (u16, String) {
 #[test]
 fn directory_hides_v3_value_at_its_path_and_delete_keeps_it() {
     let mut fixture = Fixture::new();
-    fixture.put("/reg/a", "value");
-    assert_eq!(listing(&fixture, "/a"), [("/a".to_owned(), Some("value".to_owned()))]);
+    fixture.put_v3_key("/reg/a", "value");
+    assert_eq!(list_keys_and_values(&fixture, "/a"), [("/a".to_owned(), Some("value".to_owned()))]);
     // v2 writes cannot create a node below a file.
     assert_eq!(
-        error_code_and_cause(fixture.write(&set("/a/b", "x"), NOW)),
+        error_code_and_cause(fixture.apply_v2_write(&set_request("/a/b", "x"), NOW)),
         (code::NOT_A_DIRECTORY, "/a".to_owned())
     );
-    fixture.put("/reg/a/b", "below");
-    fixture.put("/reg/a/b/c", "deep");
-    fixture.put("/reg/a-b", "beside");
-    assert_eq!(names(&listing(&fixture, "/")), ["", "/a", "/a/b", "/a/b/c", "/a-b"]);
+    fixture.put_v3_key("/reg/a/b", "below");
+    fixture.put_v3_key("/reg/a/b/c", "deep");
+    fixture.put_v3_key("/reg/a-b", "beside");
+    assert_eq!(listed_keys(&list_keys_and_values(&fixture, "/")), ["", "/a", "/a/b", "/a/b/c", "/a-b"]);
     assert_eq!(
-        error_code_and_cause(fixture.write(&set("/a", "x"), NOW)),
+        error_code_and_cause(fixture.apply_v2_write(&set_request("/a", "x"), NOW)),
         (code::NOT_A_FILE, "/a".to_owned())
     );
     assert_eq!(
-        error_code_and_cause(fixture.write(&delete("/a", true, false), NOW)),
+        error_code_and_cause(fixture.apply_v2_write(&delete_request("/a", true, false), NOW)),
         (code::DIRECTORY_NOT_EMPTY, "/a".to_owned())
     );
-    let event = fixture.write(&delete("/a", true, true), NOW).expect("removed");
+    let event = fixture.apply_v2_write(&delete_request("/a", true, true), NOW).expect("removed");
     assert_eq!((event.node.key.as_str(), event.node.dir, event.index), ("/a", true, 8));
     let left = [("a", "value"), ("a-b", "beside"), ("a/b", "below")];
     assert_eq!(fixture.keys(), left.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    assert_eq!(names(&listing(&fixture, "/")), ["", "/a", "/a/b", "/a-b"]);
-    fixture.write(&delete("/a/b", false, false), NOW).expect("it is a file");
-    assert_eq!(names(&listing(&fixture, "/")), ["", "/a", "/a-b"]);
+    assert_eq!(listed_keys(&list_keys_and_values(&fixture, "/")), ["", "/a", "/a/b", "/a-b"]);
+    fixture.apply_v2_write(&delete_request("/a/b", false, false), NOW).expect("it is a file");
+    assert_eq!(listed_keys(&list_keys_and_values(&fixture, "/")), ["", "/a", "/a-b"]);
 }
 
 #[test]
@@ -65,13 +65,13 @@ fn keys_without_valid_v2_path_are_hidden_and_untouched() {
     for key in invalid {
         fixture.write_v3_key(key, Some("odd"));
     }
-    assert_eq!(names(&listing(&fixture, "/")), [""]);
+    assert_eq!(listed_keys(&list_keys_and_values(&fixture, "/")), [""]);
     assert!(is_empty(&fixture.layout, &fixture.mvcc, &fixture.leases).expect("readable"));
     assert_eq!(error_code_and_cause(fixture.get("/d", false, NOW)), (code::KEY_NOT_FOUND, "/d".to_owned()));
-    fixture.write(&set("/d/x", "even"), NOW).expect("set");
-    assert_eq!(names(&listing(&fixture, "/")), ["", "/d", "/d/x"]);
-    fixture.write(&delete("/d", true, true), NOW).expect("removed");
-    assert_eq!(names(&listing(&fixture, "/")), [""]);
+    fixture.apply_v2_write(&set_request("/d/x", "even"), NOW).expect("set");
+    assert_eq!(listed_keys(&list_keys_and_values(&fixture, "/")), ["", "/d", "/d/x"]);
+    fixture.apply_v2_write(&delete_request("/d", true, true), NOW).expect("removed");
+    assert_eq!(listed_keys(&list_keys_and_values(&fixture, "/")), [""]);
     assert_eq!(fixture.keys().len(), invalid.len());
     assert_eq!(fixture.events_since(4, 10).len(), 2, "only v2 changes have events");
 }
@@ -79,8 +79,8 @@ fn keys_without_valid_v2_path_are_hidden_and_untouched() {
 #[test]
 fn v3_writes_appear_as_ordered_v2_events_and_indexes() {
     let mut fixture = Fixture::new();
-    fixture.put("/reg/a", "1");
-    fixture.put("/reg/a", "2");
+    fixture.put_v3_key("/reg/a", "1");
+    fixture.put_v3_key("/reg/a", "2");
     let swap = |index| Write::CompareAndSwap {
         path: Path::clean("/a"),
         condition: Condition { prev_value: Some("2".into()), prev_index: Some(index) },
@@ -89,10 +89,10 @@ fn v3_writes_appear_as_ordered_v2_events_and_indexes() {
         refresh: false,
     };
     assert_eq!(
-        error_code_and_cause(fixture.write(&swap(4), NOW)),
+        error_code_and_cause(fixture.apply_v2_write(&swap(4), NOW)),
         (code::COMPARE_FAILED, "[4 != 5]".to_owned())
     );
-    let event = fixture.write(&swap(5), NOW).expect("swapped");
+    let event = fixture.apply_v2_write(&swap(5), NOW).expect("swapped");
     assert_eq!((event.node.created_index, event.node.modified_index, event.index), (4, 6, 6));
     fixture.write_v3_key(b"/reg/a", None);
     fixture.with_write_context(|context| {
@@ -137,7 +137,7 @@ fn v3_lease_shows_as_ttl_and_survives_v2_overwrite() {
     });
     let node = fixture.get("/a", false, NOW).expect("there").node;
     assert_eq!((node.ttl, node.expiration), (30, Some(Timestamp(NOW.0 + 30_000_000_000))));
-    let event = fixture.write(&set("/a", "w"), NOW).expect("set");
+    let event = fixture.apply_v2_write(&set_request("/a", "w"), NOW).expect("set");
     assert_eq!((event.node.ttl, event.node.expiration), (0, None));
     assert!(fixture.leases.contains(LeaseId(7)) && fixture.leases.key_count(LeaseId(7)) == 0);
 }
@@ -151,11 +151,14 @@ fn compacted_index_is_refused_and_taken_lease_id_is_skipped() {
     });
     let expiry = Expiry::from_ttl(NOW, 5);
     let write = Write::Set { path: Path::clean("/a"), value: "v".into(), dir: false, expiry, refresh: false };
-    fixture.write(&write, NOW).expect("set");
+    fixture.apply_v2_write(&write, NOW).expect("set");
     assert_eq!(fixture.leases.keys(LeaseId(1001)), [Bytes::from_static(b"/reg/a")]);
     fixture.with_write_context(|context| context.writer.compact(4).expect("compacted"));
-    let refusal =
-        fixture.event_builder(NOW).seek(3, 0, 10, &|_| true).expect("readable").expect_err("compacted");
+    let refusal = fixture
+        .event_builder(NOW)
+        .read_history(3, 0, 10, &|_| true)
+        .expect("readable")
+        .expect_err("compacted");
     let expect =
         V2Error { code: 401, cause: "the requested history has been cleared [4/3]".to_owned(), index: 4 };
     assert_eq!(refusal, expect);
@@ -182,8 +185,10 @@ fn large_revision_is_read_in_parts_at_linear_cost() {
         fixture.with_write_context(|context| context.writer.apply_edits(mixed.collect()));
         let since = fixture.mvcc.revision().0;
         let (events, effort) = store::ReadStats::measure(|| fixture.events_since(since, 100));
-        let whole =
-            fixture.event_builder(Timestamp(0)).seek(since, 0, usize::MAX, &|_| true).expect("readable");
+        let whole = fixture
+            .event_builder(Timestamp(0))
+            .read_history(since, 0, usize::MAX, &|_| true)
+            .expect("readable");
         assert_eq!(events, whole.expect("remembered").events);
         assert_eq!((events.len(), events[keys].node.value.as_deref()), (keys + 1, Some(&b"w"[..])));
         effort.total()

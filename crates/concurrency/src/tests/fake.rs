@@ -73,7 +73,7 @@ impl FakeStore {
 
     /// Ends a lease.
     pub(crate) fn expire_lease(&self, lease: LeaseId) {
-        self.mutate(|state| {
+        self.mutate_keyspace(|state| {
             state.leases.retain(|known| *known != lease);
             let bound: Vec<Bytes> =
                 state.keys.values().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect();
@@ -82,10 +82,10 @@ impl FakeStore {
     }
 
     pub(crate) fn compact(&self) {
-        self.mutate(|state| state.compacted = state.revision);
+        self.mutate_keyspace(|state| state.compacted = state.revision);
     }
 
-    fn mutate<T>(&self, act: impl FnOnce(&mut Keyspace) -> T) -> T {
+    fn mutate_keyspace<T>(&self, act: impl FnOnce(&mut Keyspace) -> T) -> T {
         let done = act(&mut self.state.lock());
         self.changed.send_modify(|turn| *turn += 1);
         done
@@ -187,7 +187,7 @@ type ChangeFuture = Pin<Box<dyn Future<Output = Result<(), ApiError>> + Send>>;
 
 impl Drop for FakeWatchStream {
     fn drop(&mut self) {
-        self.member.mutate(|state| state.watches -= 1);
+        self.member.mutate_keyspace(|state| state.watches -= 1);
     }
 }
 
@@ -290,12 +290,12 @@ impl Member for FakeMember {
     }
 
     async fn put(&self, put: Put) -> Result<Reply<PutReply>, ApiError> {
-        self.0.mutate(|state| state.put(&put))?;
+        self.0.mutate_keyspace(|state| state.put(&put))?;
         Ok(self.0.reply(PutReply::default()))
     }
 
     async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, ApiError> {
-        let deleted = self.0.mutate(|state| {
+        let deleted = self.0.mutate_keyspace(|state| {
             let keys: Vec<Bytes> =
                 state.keys.keys().filter(|key| delete.range.contains(key)).cloned().collect();
             state.delete(&keys)
@@ -305,18 +305,18 @@ impl Member for FakeMember {
 
     async fn txn(&self, txn: Txn, _: bool) -> Result<Reply<TxnReply>, ApiError> {
         self.0.txn_permits.acquire().await.map_err(|_| ApiError::Stopped)?.forget();
-        let done = self.0.mutate(|state| state.txn(&txn))?;
+        let done = self.0.mutate_keyspace(|state| state.txn(&txn))?;
         Ok(self.0.reply(done))
     }
 
     fn watch(&self, _: bool) -> Result<Box<dyn WatchStream>, ApiError> {
-        self.0.mutate(|state| state.watches += 1);
+        self.0.mutate_keyspace(|state| state.watches += 1);
         Ok(Box::new(FakeWatchStream { member: Arc::clone(&self.0), watches: Vec::new(), changed: None }))
     }
 
     async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<GrantedLease>, ApiError> {
         let id = if id.is_some() { id } else { LeaseId(0x77) };
-        self.0.mutate(|state| state.leases.push(id));
+        self.0.mutate_keyspace(|state| state.leases.push(id));
         Ok(self.0.reply(GrantedLease { id, ttl }))
     }
 

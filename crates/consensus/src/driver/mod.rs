@@ -1,4 +1,4 @@
-//! Runs a replica in a member. The replica is stepped in [`Stepper`] by the threads that submit events. There is one
+//! Runs a replica in a member. The replica is stepped in [`ReplicaStepper`] by the threads that submit events. There is one
 //! thread for writing the WAL, one for reading it for lagging members, and one for the clock.
 
 pub(crate) mod stepper;
@@ -12,11 +12,11 @@ use bytes::Bytes;
 use types::{Index, MemberId};
 use wal::{AppendError, Wal};
 
-use crate::driver::stepper::{Input, Stepper};
+use crate::driver::stepper::{ReplicaInput, ReplicaStepper};
 use crate::driver::wal_writer::WalJob;
 use crate::mailbox::Mailbox;
 use crate::message::Envelope;
-use crate::proposal::{CommittedEntry, MemberChange, Proposal, ProposalKind, ProposeError, ReadyReads};
+use crate::proposal::{CommittedEntry, ConfirmedReads, MemberChange, Proposal, ProposalKind, ProposeError};
 use crate::replica::Replica;
 use crate::snapshot::{SnapshotMeta, SnapshotOffer};
 use crate::status::{RaftState, ReplicaStatus};
@@ -49,7 +49,7 @@ pub trait Sink<W, R>: Send + Sync + 'static {
     /// avoids waking another thread, or leave them to one. Called outside of replica steps.
     fn apply_here(&self);
     /// Reads that can be answered once their index has been applied.
-    fn readable(&self, reads: Vec<ReadyReads<R>>);
+    fn readable(&self, reads: Vec<ConfirmedReads<R>>);
     /// Proposals that have certainly not been executed.
     fn refused(&self, tickets: Vec<(W, ProposeError)>);
     /// The term, leader, role, membership or commit index has changed.
@@ -111,7 +111,7 @@ pub enum QueueError {
 
 /// A weak handle to a running replica, for components that the driver itself keeps alive. After the driver has stopped,
 /// calls have no effect.
-pub struct ReplicaHandle<W, R>(Weak<Stepper<W, R>>);
+pub struct ReplicaHandle<W, R>(Weak<ReplicaStepper<W, R>>);
 
 impl<W, R> Clone for ReplicaHandle<W, R> {
     fn clone(&self) -> Self {
@@ -129,51 +129,51 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
 
     /// The state machine has accepted a membership change. Must be called before the entry is reported as applied.
     pub fn apply_conf_change(&self, change: MemberChange) {
-        self.submit(Input::ConfChanged(change));
+        self.submit_input(ReplicaInput::ConfChanged(change));
     }
 
     /// An offered snapshot has been fetched completely.
     pub fn snapshot_fetched(&self, offer: SnapshotOffer) {
-        self.submit(Input::SnapshotFetched(offer));
+        self.submit_input(ReplicaInput::SnapshotFetched(offer));
     }
 
     /// An offered snapshot cannot be fetched.
     pub fn snapshot_failed(&self, offer: SnapshotOffer) {
-        self.submit(Input::SnapshotFailed(offer));
+        self.submit_input(ReplicaInput::SnapshotFailed(offer));
     }
 
     /// Messages to a member were lost.
     pub fn report_unreachable(&self, member: MemberId) {
-        self.submit(Input::Unreachable(member));
+        self.submit_input(ReplicaInput::Unreachable(member));
     }
 
     /// The process of a member seems to have ended. This may be wrong.
     pub fn report_peer_down(&self, member: MemberId) {
-        self.submit(Input::PeerDown(member));
+        self.submit_input(ReplicaInput::PeerDown(member));
     }
 
     /// A member is waiting for a heartbeat, because it can be reached again, or because its snapshot is ready.
     pub fn broadcast_heartbeat(&self) {
-        self.submit(Input::BroadcastHeartbeat);
+        self.submit_input(ReplicaInput::BroadcastHeartbeat);
     }
 
     /// See [`Driver::step`].
     pub fn step(&self) {
         if let Some(stepper) = self.0.upgrade() {
-            stepper.step_and_wake();
+            stepper.step_and_wake_threads();
         }
     }
 
-    fn submit(&self, input: Input<W, R>) {
+    fn submit_input(&self, input: ReplicaInput<W, R>) {
         if let Some(stepper) = self.0.upgrade() {
-            stepper.submit(input);
+            stepper.queue_and_step(input);
         }
     }
 }
 
 /// A running replica. It is stopped on drop.
 pub struct Driver<W, R> {
-    stepper: Arc<Stepper<W, R>>,
+    stepper: Arc<ReplicaStepper<W, R>>,
     jobs: Arc<Mailbox<WalJob>>,
     fetches: Arc<Mailbox<EntryFetch>>,
     // Any item wakes the tick thread to step the replica. Closing the mailbox ends the thread.
@@ -197,7 +197,7 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
         replica.enable_async_fetch();
         let stepper = Arc::new_cyclic(|stepper| {
             let sink = sink(ReplicaHandle(Weak::clone(stepper)));
-            Stepper::new(
+            ReplicaStepper::new(
                 replica,
                 sink,
                 Arc::clone(&jobs),
@@ -220,7 +220,7 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
         &self,
         name: &str,
         mailbox: &Arc<Mailbox<T>>,
-        run: impl FnOnce(&Mailbox<T>, &Stepper<W, R>) + Send + 'static,
+        run: impl FnOnce(&Mailbox<T>, &ReplicaStepper<W, R>) + Send + 'static,
     ) -> std::io::Result<()> {
         let (mailbox, stepper) = (Arc::clone(mailbox), Arc::clone(&self.stepper));
         let thread = ThreadBuilder::new().name(name.to_owned()).spawn(move || run(&mailbox, &stepper))?;
@@ -237,33 +237,33 @@ impl<W: Send + 'static, R: Send + 'static> Driver<W, R> {
     /// sink, or dropped if the result is unknown. With `true`, the caller has to call [`Driver::step`] soon; whatever is
     /// queued until then shares that step.
     pub fn queue_proposal(&self, data: Bytes, kind: ProposalKind, ticket: W) -> Result<bool, QueueError> {
-        self.stepper.queue_request(Input::Propose(Proposal { data, ticket, kind }))
+        self.stepper.queue_request(ReplicaInput::Propose(Proposal { data, ticket, kind }))
     }
 
     /// Queues a linearizable read. The ticket is returned through the sink. The result is as for a proposal.
     pub fn queue_read(&self, ticket: R) -> Result<bool, QueueError> {
-        self.stepper.queue_request(Input::Read(ticket))
+        self.stepper.queue_request(ReplicaInput::Read(ticket))
     }
 
     /// Steps the replica for the queued requests.
     pub fn step(&self) {
-        self.stepper.step_and_wake();
+        self.stepper.step_and_wake_threads();
     }
 
     /// Transfers the leadership to another voter, if this member is the leader. [`ReplicaStatus::transferee`] and
     /// [`RaftState`] show the progress.
     pub fn transfer_leadership(&self, member: MemberId) {
-        self.stepper.submit(Input::Transfer(member));
+        self.stepper.queue_and_step(ReplicaInput::Transfer(member));
     }
 
     /// See [`Replica::set_disk_full`].
     pub fn set_disk_full(&self, full: bool) {
-        self.stepper.submit(Input::DiskFull(full));
+        self.stepper.queue_and_step(ReplicaInput::DiskFull(full));
     }
 
     /// See [`Replica::set_full_disk_allowance`].
     pub fn set_full_disk_allowance(&self, bytes: usize) {
-        self.stepper.submit(Input::FullDiskAllowance(bytes));
+        self.stepper.queue_and_step(ReplicaInput::FullDiskAllowance(bytes));
     }
 
     /// Returns the full status of the replica. Waits for the current step, so it must not be called from a sink.
@@ -300,12 +300,12 @@ impl<W, R> Drop for Driver<W, R> {
 /// Reads entries for lagging members until the mailbox is closed.
 fn run_wal_reader<W: Send + 'static, R: Send + 'static>(
     fetches: &Mailbox<EntryFetch>,
-    stepper: &Stepper<W, R>,
+    stepper: &ReplicaStepper<W, R>,
 ) {
     let mut taken = Vec::new();
     while fetches.take(&mut taken, None) {
         for fetch in taken.drain(..) {
-            stepper.submit(Input::EntriesFetched(fetch.run()));
+            stepper.queue_and_step(ReplicaInput::EntriesFetched(fetch.run()));
         }
     }
 }
@@ -313,7 +313,7 @@ fn run_wal_reader<W: Send + 'static, R: Send + 'static>(
 /// Drives the clock, and steps the replica for threads that have other work to do, until the mailbox is closed.
 fn run_ticker<W: Send + 'static, R: Send + 'static>(
     tick_wakeups: &Mailbox<()>,
-    stepper: &Stepper<W, R>,
+    stepper: &ReplicaStepper<W, R>,
     tick: Duration,
 ) {
     let mut wakeups = Vec::new();
@@ -323,7 +323,7 @@ fn run_ticker<W: Send + 'static, R: Send + 'static>(
         wakeups.clear();
         let now = Instant::now();
         if now < next {
-            stepper.step_and_wake();
+            stepper.step_and_wake_threads();
             continue;
         }
         next = (next + tick).max(now);

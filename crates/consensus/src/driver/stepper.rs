@@ -27,7 +27,7 @@ use crate::storage::fetch::{EntryFetch, FetchedEntries};
 use crate::sync::Mutex;
 
 /// An event for the replica.
-pub(crate) enum Input<W, R> {
+pub(crate) enum ReplicaInput<W, R> {
     Propose(Proposal<W>),
     Read(R),
     Receive(Vec<Envelope>),
@@ -46,7 +46,7 @@ pub(crate) enum Input<W, R> {
 }
 
 /// The replica and the queue of its events. `W` and `R` are the tickets of writes and reads.
-pub(crate) struct Stepper<W, R> {
+pub(crate) struct ReplicaStepper<W, R> {
     input_queue: Mutex<InputQueue<W, R>>,
     step_state: Mutex<StepState<W, R>>,
     jobs: Arc<Mailbox<WalJob>>,
@@ -75,7 +75,7 @@ struct StepResult {
 
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 struct InputQueue<W, R> {
-    inputs: Vec<Input<W, R>>,
+    inputs: Vec<ReplicaInput<W, R>>,
     received_bytes: usize,
     // One of the inputs must be processed immediately.
     urgent: bool,
@@ -104,7 +104,7 @@ impl<W, R> InputQueue<W, R> {
     }
 }
 
-impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
+impl<W: Send + 'static, R: Send + 'static> ReplicaStepper<W, R> {
     pub(crate) fn new(
         replica: Replica<W, R>,
         sink: Arc<dyn Sink<W, R>>,
@@ -149,9 +149,9 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     }
 
     /// Queues a client's request, unless too many are waiting. Returns whether the caller has to step the replica.
-    pub(crate) fn queue_request(&self, input: Input<W, R>) -> Result<bool, QueueError> {
+    pub(crate) fn queue_request(&self, input: ReplicaInput<W, R>) -> Result<bool, QueueError> {
         let (can_wait, bytes) = match &input {
-            Input::Propose(proposal) => (true, proposal.data.len()),
+            ReplicaInput::Propose(proposal) => (true, proposal.data.len()),
             _ => (false, 0),
         };
         let mut input_queue = self.input_queue.lock();
@@ -179,19 +179,19 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
                 return;
             }
             input_queue.received_bytes += bytes;
-            input_queue.inputs.push(Input::Receive(messages));
+            input_queue.inputs.push(ReplicaInput::Receive(messages));
             input_queue.urgent = true;
         }
-        self.step_and_wake();
+        self.step_and_wake_threads();
     }
 
     /// Queues an event that must not be lost, and steps the replica.
-    pub(crate) fn submit(&self, input: Input<W, R>) {
-        self.push_no_wake(input);
-        self.step_and_wake();
+    pub(crate) fn queue_and_step(&self, input: ReplicaInput<W, R>) {
+        self.queue_without_step(input);
+        self.step_and_wake_threads();
     }
 
-    fn push_no_wake(&self, input: Input<W, R>) {
+    fn queue_without_step(&self, input: ReplicaInput<W, R>) {
         let mut input_queue = self.input_queue.lock();
         if !input_queue.closed {
             input_queue.inputs.push(input);
@@ -209,7 +209,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         let status = self.step_state.lock().replica.status();
         // Another thread may have queued an event in the meantime, assuming that this one would process it.
         if self.input_queue.lock().needs_step() {
-            self.step_and_wake();
+            self.step_and_wake_threads();
         }
         status
     }
@@ -217,7 +217,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     /// Reports that the WAL has failed, and accepts no more jobs for it.
     pub(crate) fn step_after_failure(&self, error: DriverError) {
         // First report the failure, then close the mailbox: a step that finds it closed does not ask for the reason.
-        self.push_no_wake(Input::Failed(error));
+        self.queue_without_step(ReplicaInput::Failed(error));
         self.step_until_idle();
         self.jobs.close();
     }
@@ -225,7 +225,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
     /// Steps the replica on the WAL thread, which has made the appends up to `number` durable. If it has nothing more to
     /// write, it also applies the committed entries (docs/decisions/0014-apply-without-hand-off.md).
     pub(crate) fn step_after_write(&self, number: u64) {
-        self.push_no_wake(Input::Persisted(number));
+        self.queue_without_step(ReplicaInput::Persisted(number));
         if self.step_until_idle().committed {
             if self.jobs.is_empty() {
                 self.wal_thread_applies.store(true, Ordering::Relaxed);
@@ -244,7 +244,7 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
             input_queue.is_tick_due = true;
             input_queue.urgent = true;
         }
-        self.step_and_wake();
+        self.step_and_wake_threads();
     }
 
     /// Stops accepting events. Drops all tickets, because there will be no results.
@@ -255,15 +255,15 @@ impl<W: Send + 'static, R: Send + 'static> Stepper<W, R> {
         drop(input_queue);
         for input in unprocessed {
             // The step that closes this may have found the WAL closed without having seen why.
-            if let Input::Failed(error) = input {
+            if let ReplicaInput::Failed(error) = input {
                 self.sink.failed(error);
             }
         }
-        self.step_state.lock().replica.drop_tickets();
+        self.step_state.lock().replica.drop_pending_requests();
     }
 
     /// Steps the replica, and wakes the threads that have to continue.
-    pub(crate) fn step_and_wake(&self) {
+    pub(crate) fn step_and_wake_threads(&self) {
         let result = self.step_until_idle();
         if result.has_appends {
             self.jobs.wake();
@@ -334,7 +334,7 @@ struct StepState<W, R> {
     // Accumulated since it was last taken.
     result: StepResult,
     // Reused buffers.
-    inputs: Vec<Input<W, R>>,
+    inputs: Vec<ReplicaInput<W, R>>,
     proposals: Vec<Proposal<W>>,
     reads: Vec<R>,
 }
@@ -359,25 +359,25 @@ impl<W: 'static, R: 'static> StepState<W, R> {
         }
         for input in self.inputs.drain(..) {
             match input {
-                Input::Propose(proposal) => self.proposals.push(proposal),
-                Input::Read(ticket) => self.reads.push(ticket),
-                Input::Receive(messages) => {
+                ReplicaInput::Propose(proposal) => self.proposals.push(proposal),
+                ReplicaInput::Read(ticket) => self.reads.push(ticket),
+                ReplicaInput::Receive(messages) => {
                     for message in messages {
                         self.replica.receive(message);
                     }
                 }
-                Input::ConfChanged(change) => self.replica.apply_conf_change(change),
-                Input::SnapshotFetched(offer) => self.replica.snapshot_fetched(offer),
-                Input::SnapshotFailed(offer) => self.replica.snapshot_failed(offer),
-                Input::EntriesFetched(fetched) => self.replica.on_entries_fetched(fetched),
-                Input::Unreachable(member) => self.replica.report_unreachable(member),
-                Input::PeerDown(member) => self.replica.report_peer_down(member),
-                Input::BroadcastHeartbeat => self.replica.broadcast_heartbeat(),
-                Input::Transfer(member) => self.replica.transfer_leadership(member),
-                Input::DiskFull(full) => self.replica.set_disk_full(full),
-                Input::FullDiskAllowance(bytes) => self.replica.set_full_disk_allowance(bytes),
-                Input::Persisted(number) => self.replica.report_persisted(number),
-                Input::Failed(error) => {
+                ReplicaInput::ConfChanged(change) => self.replica.apply_conf_change(change),
+                ReplicaInput::SnapshotFetched(offer) => self.replica.snapshot_fetched(offer),
+                ReplicaInput::SnapshotFailed(offer) => self.replica.snapshot_failed(offer),
+                ReplicaInput::EntriesFetched(fetched) => self.replica.on_entries_fetched(fetched),
+                ReplicaInput::Unreachable(member) => self.replica.report_unreachable(member),
+                ReplicaInput::PeerDown(member) => self.replica.report_peer_down(member),
+                ReplicaInput::BroadcastHeartbeat => self.replica.broadcast_heartbeat(),
+                ReplicaInput::Transfer(member) => self.replica.transfer_leadership(member),
+                ReplicaInput::DiskFull(full) => self.replica.set_disk_full(full),
+                ReplicaInput::FullDiskAllowance(bytes) => self.replica.set_full_disk_allowance(bytes),
+                ReplicaInput::Persisted(number) => self.replica.report_persisted(number),
+                ReplicaInput::Failed(error) => {
                     self.sink.failed(error);
                     return false;
                 }

@@ -8,7 +8,7 @@ use types::Index;
 use wal::{AppendError, Batch, Durability, HardState, Wal};
 
 use crate::driver::DriverError;
-use crate::driver::stepper::Stepper;
+use crate::driver::stepper::ReplicaStepper;
 use crate::mailbox::Mailbox;
 use crate::replica::WalAppend;
 use crate::snapshot::SnapshotMeta;
@@ -38,7 +38,7 @@ const POLL_RETRY_WRITES: u32 = 64;
 pub(crate) fn run<W: Send + 'static, R: Send + 'static>(
     mut wal: Wal,
     jobs: &Mailbox<WalJob>,
-    stepper: &Stepper<W, R>,
+    stepper: &ReplicaStepper<W, R>,
 ) {
     let (mut batch, mut taken, mut spinner) = (Batch::new(), Vec::new(), AdaptiveSpinner::default());
     while jobs.take(&mut taken, None) {
@@ -75,7 +75,7 @@ struct AdaptiveSpinner {
 
 impl Default for AdaptiveSpinner {
     fn default() -> Self {
-        Self { credit_ns: nanoseconds(POLL_CREDIT_MAX), skipped: 0 }
+        Self { credit_ns: saturating_nanos(POLL_CREDIT_MAX), skipped: 0 }
     }
 }
 
@@ -88,13 +88,13 @@ impl AdaptiveSpinner {
         self.skipped = 0;
         let began = Stopwatch::now();
         let value = if jobs.spin_wait(POLL_TIME_MAX) { POLL_HIT_CREDIT } else { Duration::ZERO };
-        let limit = nanoseconds(POLL_CREDIT_MAX);
-        let gain = nanoseconds(value) - nanoseconds(began.elapsed());
-        self.credit_ns = (self.credit_ns + gain).clamp(-nanoseconds(POLL_TIME_MAX), limit);
+        let limit = saturating_nanos(POLL_CREDIT_MAX);
+        let gain = saturating_nanos(value) - saturating_nanos(began.elapsed());
+        self.credit_ns = (self.credit_ns + gain).clamp(-saturating_nanos(POLL_TIME_MAX), limit);
     }
 }
 
-fn nanoseconds(span: Duration) -> i64 {
+fn saturating_nanos(span: Duration) -> i64 {
     i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
 }
 
@@ -113,7 +113,7 @@ fn run_jobs(
             None
         }
     });
-    let durable = persist(wal, batch, appends, install)?;
+    let durable = persist_appends(wal, batch, appends, install)?;
     if let Some(index) = release {
         wal.release(index)?;
     }
@@ -124,7 +124,7 @@ fn run_jobs(
 /// durably activates the state of a snapshot; it is called before the WAL is reset to the snapshot.
 ///
 /// Used by both the WAL thread and the simulator.
-pub fn persist(
+pub fn persist_appends(
     wal: &mut Wal,
     batch: &mut Batch,
     appends: impl Iterator<Item = WalAppend>,
@@ -190,7 +190,7 @@ mod tests {
         Wal::open(Arc::new(SimDisk::default()), &config).expect("the log opens").0
     }
 
-    fn append(number: u64, term: u64, indexes: std::ops::RangeInclusive<u64>) -> WalAppend {
+    fn wal_append(number: u64, term: u64, indexes: std::ops::RangeInclusive<u64>) -> WalAppend {
         let entries = indexes.map(|index| Entry { index, term, ..Entry::default() }).collect();
         WalAppend { number, snapshot: None, entries, hard_state: None }
     }
@@ -198,9 +198,9 @@ mod tests {
     #[test]
     fn persist_writes_entry_and_its_replacement_in_one_call() {
         let mut wal = open_wal();
-        let appends = [append(1, 1, 1..=4), append(2, 1, 5..=5), append(3, 2, 3..=3)];
-        let durable =
-            persist(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
+        let appends = [wal_append(1, 1, 1..=4), wal_append(2, 1, 5..=5), wal_append(3, 2, 3..=3)];
+        let durable = persist_appends(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(()))
+            .expect("the disk works");
         assert_eq!(durable, Some(3));
         assert_eq!((wal.last_index(), wal.reader().term(2), wal.reader().term(3)), (3, Some(1), Some(2)));
     }
@@ -217,10 +217,11 @@ mod tests {
             id: Bytes::new(),
         };
         let appends = [
-            WalAppend { hard_state: Some(vote), ..append(1, 1, 1..=2) },
-            WalAppend { snapshot: Some(mark), ..append(2, 5, 10..=10) },
+            WalAppend { hard_state: Some(vote), ..wal_append(1, 1, 1..=2) },
+            WalAppend { snapshot: Some(mark), ..wal_append(2, 5, 10..=10) },
         ];
-        persist(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(())).expect("the disk works");
+        persist_appends(&mut wal, &mut Batch::new(), appends.into_iter(), |_| Ok(()))
+            .expect("the disk works");
         let kept = wal.hard_state();
         assert_eq!((kept.term, kept.vote, kept.commit), (5, 2, 9));
         assert_eq!((wal.first_index(), wal.last_index()), (10, 10));

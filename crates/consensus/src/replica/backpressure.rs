@@ -58,7 +58,7 @@ impl Backpressure {
     }
 
     /// Whether a message with these entries from the leader is accepted. On a full disk, they use up the allowance.
-    pub(crate) fn admit(&mut self, entries: &[Entry]) -> bool {
+    pub(crate) fn admit_entries(&mut self, entries: &[Entry]) -> bool {
         if self.is_apply_lagging() {
             return false;
         }

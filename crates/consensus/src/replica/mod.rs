@@ -23,9 +23,9 @@ use types::{Index, MemberId, Term};
 use wal::WalReader;
 
 use crate::entry_context;
-use crate::logger::logger;
-use crate::message::{Body, Envelope};
-use crate::proposal::{CommittedEntry, MemberChange, ProposeError, ReadyReads};
+use crate::logger::raft_logger;
+use crate::message::{Envelope, MessageBody};
+use crate::proposal::{CommittedEntry, ConfirmedReads, MemberChange, ProposeError};
 use crate::replica::backpressure::Backpressure;
 use crate::replica::election::{ElectionTimer, NEVER_TICKS};
 use crate::replica::proposal_queue::ProposalQueue;
@@ -109,7 +109,7 @@ pub struct Output<W, R> {
     /// Entries for the state machine.
     pub committed: Vec<CommittedEntry<W>>,
     /// Reads to release.
-    pub readable: Vec<ReadyReads<R>>,
+    pub readable: Vec<ConfirmedReads<R>>,
     /// Proposals that have certainly not been executed.
     pub refused: Vec<(W, ProposeError)>,
     /// Snapshots to fetch. A later one replaces earlier ones.
@@ -137,7 +137,7 @@ pub struct Replica<W, R> {
     // The tick at which an entry was last applied, or none was left to apply.
     applied_at: u64,
     weigh: fn(&[u8]) -> usize,
-    writes: WriteProgress,
+    writes: WalWriteProgress,
     // Messages that can be sent now.
     outbox: Vec<Envelope>,
     // The last response to an append: its receiver, term and index, and the current tick.
@@ -147,7 +147,7 @@ pub struct Replica<W, R> {
 
 /// Which writes are durable on this member's disk.
 #[derive(Default)]
-struct WriteProgress {
+struct WalWriteProgress {
     // A commit index that does not justify a separate write. The next append includes it.
     deferred: Option<HardState>,
     // The numbers of raft's last `Ready`, and of the last ones with data to write, with a new term or vote, and with a
@@ -204,7 +204,7 @@ impl<W, R> Replica<W, R> {
         };
         let conf_state = conf_state(&config.voters, &config.learners);
         let view = RaftStorage::new(reader, hard_state, conf_state, source);
-        let mut node = RawNode::new(&raft_config(config), view, &logger()).map_err(LogError::Raft)?;
+        let mut node = RawNode::new(&raft_config(config), view, &raft_logger()).map_err(LogError::Raft)?;
         if config.voters == [config.member] {
             // The only voter always wins, so it does not have to wait for a timeout.
             node.campaign().map_err(LogError::Raft)?;
@@ -225,7 +225,7 @@ impl<W, R> Replica<W, R> {
             backpressure: Backpressure::default(),
             applied_at: 0,
             weigh: config.weigh,
-            writes: WriteProgress { vote: (saved.term, saved.vote), ..WriteProgress::default() },
+            writes: WalWriteProgress { vote: (saved.term, saved.vote), ..WalWriteProgress::default() },
             outbox: Vec::new(),
             last_append_response: None,
             fatal_error: None,
@@ -249,8 +249,8 @@ impl<W, R> Replica<W, R> {
         self.campaign_if_due();
         self.resend_snapshot_offers(self.election_ticks);
         if let Some(oldest) = self.now.checked_sub(REQUEST_TIMEOUT_ELECTIONS * self.election_ticks) {
-            self.queue.expire(oldest);
-            self.reads.expire(oldest);
+            self.queue.expire_proposals(oldest);
+            self.reads.expire_reads(oldest);
         }
     }
 
@@ -261,10 +261,10 @@ impl<W, R> Replica<W, R> {
         }
         let from = envelope.from;
         match envelope.body {
-            Body::Raft(message) => self.step(message),
-            Body::Forward(forward) => self.receive_forward(from, forward),
-            Body::ForwardRefused(refused) => self.receive_forward_refused(&refused),
-            Body::SnapshotFailed { index } => self.receive_snapshot_failed(from, index),
+            MessageBody::Raft(message) => self.step(message),
+            MessageBody::Forward(forward) => self.receive_forwarded_proposals(from, forward),
+            MessageBody::ForwardRefused(refused) => self.receive_proposal_refusal(&refused),
+            MessageBody::SnapshotFailed { index } => self.receive_snapshot_failed(from, index),
         }
     }
 
@@ -274,7 +274,7 @@ impl<W, R> Replica<W, R> {
             MessageType::MsgSnapshot | MessageType::MsgTimeoutNow if self.backpressure.is_disk_full() => {
                 return;
             }
-            MessageType::MsgAppend if !self.backpressure.admit(&message.entries) => return,
+            MessageType::MsgAppend if !self.backpressure.admit_entries(&message.entries) => return,
             MessageType::MsgSnapshot => return self.receive_snapshot(message),
             // Entries are always acknowledged, even if this repeats the last response.
             MessageType::MsgAppend if !message.entries.is_empty() => self.last_append_response = None,
@@ -329,12 +329,12 @@ impl<W, R> Replica<W, R> {
         (writes.last_persisted, writes.progressed_at) = (writes.last_persisted.max(number), self.now);
         if writes.last_snapshot != 0 && writes.last_persisted >= writes.last_snapshot {
             writes.last_snapshot = 0;
-            self.node.mut_store().end_install();
+            self.node.mut_store().end_snapshot_install();
         }
         // Later work had nothing to write, so it is durable too.
         let writes = &self.writes;
         let number = if writes.last_persisted >= writes.last_append { writes.last_number } else { number };
-        self.confirm_persisted(number);
+        self.notify_raft_of_persisted_ready(number);
     }
 
     /// The WAL thread was busy with other work since the last tick, so this time does not count as a disk stall.
@@ -347,7 +347,7 @@ impl<W, R> Replica<W, R> {
         self.now - self.writes.progressed_at
     }
 
-    fn confirm_persisted(&mut self, number: u64) {
+    fn notify_raft_of_persisted_ready(&mut self, number: u64) {
         self.writes.last_confirmed = self.writes.last_confirmed.max(number);
         self.node.on_persist_ready(number);
         while let Some((_, messages)) = self.writes.after_persist.pop_front_if(|(held, _)| *held <= number) {
@@ -376,7 +376,7 @@ impl<W, R> Replica<W, R> {
             // raft already uses the members of the snapshot, which include this older change.
             return;
         }
-        if let Err(error) = self.node.apply_conf_change(&entry_context::to_raft(change)) {
+        if let Err(error) = self.node.apply_conf_change(&entry_context::to_raft_conf_change(change)) {
             tracing::error!(%change, %error, "raft rejected a membership change");
         }
         self.refresh_members();
@@ -465,8 +465,8 @@ impl<W, R> Replica<W, R> {
         }
         if let Some(mark) = &snapshot {
             self.writes.last_snapshot = number;
-            self.node.mut_store().begin_install(mark.index.0, mark.term.0);
-            self.queue.skip_to_snapshot(mark.index.0, mark.term.0);
+            self.node.mut_store().begin_snapshot_install(mark.index.0, mark.term.0);
+            self.queue.on_snapshot_installed(mark.index.0, mark.term.0);
         }
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
@@ -491,10 +491,10 @@ impl<W, R> Replica<W, R> {
             output.append = Some(WalAppend { number, snapshot, entries, hard_state });
             self.writes.last_append = number;
         } else if self.writes.last_persisted >= self.writes.last_append {
-            self.confirm_persisted(number);
+            self.notify_raft_of_persisted_ready(number);
         }
         self.backpressure.record_committed(&committed);
-        output.committed = committed.into_iter().map(|entry| self.attach_tickets(entry)).collect();
+        output.committed = committed.into_iter().map(|entry| self.build_committed_entry(entry)).collect();
         output.readable = read_states
             .into_iter()
             .filter_map(|state| self.handle_read_state(state.index, &state.request_ctx))
@@ -507,7 +507,7 @@ impl<W, R> Replica<W, R> {
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.snapshots.offered.insert(message.to, (message.clone(), 0));
             }
-            Envelope { from: self.id, to: MemberId(message.to), body: Body::Raft(message) }
+            Envelope { from: self.id, to: MemberId(message.to), body: MessageBody::Raft(message) }
         };
         messages.into_iter().map(wrap).collect()
     }
@@ -522,15 +522,15 @@ impl<W, R> Replica<W, R> {
         self.last_append_response.replace(answer) == Some(answer)
     }
 
-    fn attach_tickets(&mut self, entry: Entry) -> CommittedEntry<W> {
+    fn build_committed_entry(&mut self, entry: Entry) -> CommittedEntry<W> {
         let (index, term) = (entry.index, entry.term);
-        let (data, change, runs) = entry_context::read(entry);
-        let tickets = self.queue.commit((index, term), &runs, (self.id.0, self.boot_nonce));
+        let (data, change, runs) = entry_context::decode_entry(entry);
+        let tickets = self.queue.on_entry_committed((index, term), &runs, (self.id.0, self.boot_nonce));
         CommittedEntry { index: Index(index), term: Term(term), data, change, tickets }
     }
 
     /// Whether an append is being written, and only the disk of this single voter can commit it.
-    pub(crate) fn is_single_voter_writing(&self) -> bool {
+    pub(crate) fn is_single_voter_awaiting_fsync(&self) -> bool {
         self.writes.last_persisted < self.writes.last_append && self.is_single_voter()
     }
 
@@ -540,7 +540,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Drops the tickets of everything in flight, because this replica has stopped.
-    pub fn drop_tickets(&mut self) {
+    pub fn drop_pending_requests(&mut self) {
         self.queue.clear();
         self.reads.clear();
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use types::MemberId;
 
 use crate::entry_context::ForwardedProposalRange;
-use crate::message::{Body, Envelope, ForwardRefused};
+use crate::message::{Envelope, MessageBody, ProposalRefusal};
 use crate::proposal::{Proposal, ProposalKind, ProposeError};
 
 /// The maximum number of proposals that wait for a leader. More are refused.
@@ -152,18 +152,18 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Reports that a proposal has certainly not been executed. The caller has to send a refusal for another member.
-    pub(crate) fn refuse(
+    pub(crate) fn refuse_proposal(
         &mut self,
         proposer: Proposer<W>,
         why: ProposeError,
-    ) -> Option<(MemberId, ForwardRefused)> {
+    ) -> Option<(MemberId, ProposalRefusal)> {
         match proposer {
             Proposer::Local(ticket) => {
                 self.refused.push((ticket, why));
                 None
             }
             Proposer::Remote { origin, nonce, sequence } => {
-                Some((MemberId(origin), ForwardRefused { nonce, sequences: vec![sequence], why }))
+                Some((MemberId(origin), ProposalRefusal { nonce, sequences: vec![sequence], why }))
             }
         }
     }
@@ -178,7 +178,7 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Stores the tickets of an entry in this leader's log.
-    pub(crate) fn track_entry(&mut self, index: u64, term: u64, tickets: Vec<(usize, W)>) {
+    pub(crate) fn track_uncommitted_entry(&mut self, index: u64, term: u64, tickets: Vec<(usize, W)>) {
         if !tickets.is_empty() {
             self.uncommitted.push_back(UncommittedEntry { index, term, tickets });
         }
@@ -201,7 +201,14 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Stores a proposal that is sent to the leader of `term`. Returns its sequence number.
-    pub(crate) fn forward(&mut self, data: Bytes, kind: ProposalKind, ticket: W, term: u64, now: u64) -> u64 {
+    pub(crate) fn track_forwarded_proposal(
+        &mut self,
+        data: Bytes,
+        kind: ProposalKind,
+        ticket: W,
+        term: u64,
+        now: u64,
+    ) -> u64 {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         self.forwarded.insert(sequence, ForwardedProposal { data, kind, ticket, term, since: now });
@@ -209,7 +216,13 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Checks whether `count` forwarded proposals, starting at `first`, are new to the leader of `term`.
-    pub(crate) fn accept_forward(&mut self, term: u64, process: (u64, u64), first: u64, count: u64) -> bool {
+    pub(crate) fn accept_forwarded_sequences(
+        &mut self,
+        term: u64,
+        process: (u64, u64),
+        first: u64,
+        count: u64,
+    ) -> bool {
         if self.expected_term != term {
             self.expected_sequences.clear();
             self.expected_term = term;
@@ -230,7 +243,7 @@ impl<W> ProposalQueue<W> {
     }
 
     /// Processes a committed entry: returns its tickets, and resolves the proposals that can no longer be committed.
-    pub(crate) fn commit(
+    pub(crate) fn on_entry_committed(
         &mut self,
         entry: (u64, u64),
         runs: &[ForwardedProposalRange],
@@ -277,18 +290,18 @@ impl<W> ProposalQueue<W> {
     }
 
     /// A snapshot has replaced the log up to an entry. The results of earlier proposals are unknown.
-    pub(crate) fn skip_to_snapshot(&mut self, index: u64, term: u64) {
+    pub(crate) fn on_snapshot_installed(&mut self, index: u64, term: u64) {
         self.uncommitted.retain(|uncommitted| uncommitted.index > index);
         self.forwarded.retain(|_, forwarded| forwarded.term > term);
     }
 
     /// Gives up on proposals from before `oldest`, because their clients have timed out.
-    pub(crate) fn expire(&mut self, oldest: u64) {
+    pub(crate) fn expire_proposals(&mut self, oldest: u64) {
         while self.pending.front().is_some_and(|pending| pending.since < oldest) {
             let Some(pending) = self.pending.pop_front() else { break };
             self.pending_bytes -= pending.data.len();
             // Other members have their own timeout.
-            let _ = self.refuse(pending.proposer, ProposeError::NoRoom);
+            let _ = self.refuse_proposal(pending.proposer, ProposeError::NoRoom);
         }
         while self.forwarded.first_key_value().is_some_and(|(_, forwarded)| forwarded.since < oldest) {
             // It may still be executed, so the ticket is dropped without a result.
@@ -353,7 +366,7 @@ impl<W> EntryBuilder<W> {
         }
     }
 
-    pub(crate) fn data(&self) -> Vec<u8> {
+    pub(crate) fn entry_data(&self) -> Vec<u8> {
         let mut data = Vec::with_capacity(self.bytes);
         self.commands.iter().for_each(|piece| data.extend_from_slice(piece));
         data
@@ -361,14 +374,14 @@ impl<W> EntryBuilder<W> {
 }
 
 /// Refuses all forwarded proposals in an entry that is being built.
-pub(crate) fn refusal_messages(
+pub(crate) fn forward_rejection_messages(
     from: MemberId,
     runs: &[ForwardedProposalRange],
     why: ProposeError,
 ) -> impl Iterator<Item = Envelope> {
     runs.iter().map(move |run| {
         let sequences = (0..u64::from(run.count)).map(|number| run.first + number).collect();
-        let body = Body::ForwardRefused(ForwardRefused { nonce: run.nonce, sequences, why });
+        let body = MessageBody::ForwardRefused(ProposalRefusal { nonce: run.nonce, sequences, why });
         Envelope { from, to: MemberId(run.origin), body }
     })
 }
@@ -380,11 +393,11 @@ mod tests {
     #[test]
     fn stale_entry_at_higher_index_does_not_block_newer_entry() {
         let mut queue = ProposalQueue::default();
-        queue.track_entry(12, 4, vec![(0, "old")]);
+        queue.track_uncommitted_entry(12, 4, vec![(0, "old")]);
         // Another member was leader, and then this one again, starting at a lower index.
-        queue.track_entry(10, 5, vec![(0, "new")]);
-        assert_eq!(queue.commit((9, 4), &[], (1, 1)), []);
-        assert_eq!(queue.commit((10, 5), &[], (1, 1)), [(0, "new")]);
+        queue.track_uncommitted_entry(10, 5, vec![(0, "new")]);
+        assert_eq!(queue.on_entry_committed((9, 4), &[], (1, 1)), []);
+        assert_eq!(queue.on_entry_committed((10, 5), &[], (1, 1)), [(0, "new")]);
         assert_eq!(queue.take_refused_tickets(), [("old", ProposeError::Overtaken)]);
     }
 }

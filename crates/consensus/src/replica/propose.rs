@@ -7,9 +7,9 @@ use types::MemberId;
 
 use crate::entry_context;
 use crate::entry_context::ForwardedProposalRange;
-use crate::message::{Body, Envelope, ForwardRefused, ForwardedProposals, to_member_change};
+use crate::message::{Envelope, ForwardedProposals, MessageBody, ProposalRefusal, to_member_change};
 use crate::proposal::{MemberChange, Proposal, ProposalKind, ProposeError};
-use crate::replica::proposal_queue::{EntryBuilder, PendingProposal, Proposer, refusal_messages};
+use crate::replica::proposal_queue::{EntryBuilder, PendingProposal, Proposer, forward_rejection_messages};
 use crate::replica::{Replica, UNCOMMITTED_BYTES_MAX};
 
 /// The maximum size of an entry with several proposals, and of its effect, so that a large batch blocks neither the log
@@ -35,7 +35,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Sets the test for proposals whose callers have left. They are dropped unless they are in the log or forwarded.
-    pub fn set_abandonment_check(&mut self, is_abandoned: fn(&W) -> bool) {
+    pub fn set_cancellation_predicate(&mut self, is_abandoned: fn(&W) -> bool) {
         self.queue.is_abandoned = is_abandoned;
     }
 
@@ -52,7 +52,7 @@ impl<W, R> Replica<W, R> {
         }
         self.refuse_leader_only_proposals();
         if self.leader() != MemberId(0) && self.node.raft.state == StateRole::Follower {
-            self.forward_pending();
+            self.forward_pending_proposals();
         }
     }
 
@@ -75,11 +75,11 @@ impl<W, R> Replica<W, R> {
         for pending in self.queue.take_pending() {
             match pending.kind {
                 ProposalKind::Chore(term) if term.0 != self.node.raft.term => {
-                    self.refuse(pending.proposer, ProposeError::NotLeader);
+                    self.refuse_proposal(pending.proposer, ProposeError::NotLeader);
                 }
                 ProposalKind::Change(change) => {
                     self.propose_entry(std::mem::take(&mut entry));
-                    deferred.extend(self.propose_change(pending, change));
+                    deferred.extend(self.propose_conf_change(pending, change));
                 }
                 ProposalKind::Normal | ProposalKind::Chore(_) => {
                     let weight = (self.weigh)(&pending.data);
@@ -105,22 +105,22 @@ impl<W, R> Replica<W, R> {
             return;
         }
         let before = self.node.raft.raft_log.last_index();
-        let proposed = self.node.propose(entry_context::encode(&entry.runs), entry.data());
+        let proposed = self.node.propose(entry_context::encode(&entry.runs), entry.entry_data());
         let index = self.node.raft.raft_log.last_index();
         if proposed.is_ok() && index == before + 1 {
-            self.queue.track_entry(index, self.node.raft.term, entry.tickets);
+            self.queue.track_uncommitted_entry(index, self.node.raft.term, entry.tickets);
         } else {
             // raft rejects it only if the leader is overloaded or is stepping down. The data is not in the log.
             tracing::warn!(error = proposed.err().map(|error| error.to_string()), "raft refused a proposal");
-            self.outbox.extend(refusal_messages(self.id, &entry.runs, ProposeError::NoRoom));
+            self.outbox.extend(forward_rejection_messages(self.id, &entry.runs, ProposeError::NoRoom));
             for (_, ticket) in entry.tickets {
-                self.refuse(Proposer::Local(ticket), ProposeError::NoRoom);
+                self.refuse_proposal(Proposer::Local(ticket), ProposeError::NoRoom);
             }
         }
     }
 
     /// Proposes a membership change, or returns it to be queued.
-    fn propose_change(
+    fn propose_conf_change(
         &mut self,
         pending: PendingProposal<W>,
         change: MemberChange,
@@ -132,13 +132,13 @@ impl<W, R> Replica<W, R> {
             if is_committed || self.change_term != self.node.raft.term {
                 return Some(pending);
             }
-            self.refuse(pending.proposer, ProposeError::ChangePending);
+            self.refuse_proposal(pending.proposer, ProposeError::ChangePending);
             return None;
         }
         if let MemberChange::Promote(learner) = change
             && !self.has_caught_up(learner)
         {
-            self.refuse(pending.proposer, ProposeError::NotCaughtUp);
+            self.refuse_proposal(pending.proposer, ProposeError::NotCaughtUp);
             return None;
         }
         let run = match &pending.proposer {
@@ -156,12 +156,12 @@ impl<W, R> Replica<W, R> {
         let proposed = self.node.propose_conf_change(context, raft_change);
         let index = self.node.raft.raft_log.last_index();
         if proposed.is_err() || index != before + 1 {
-            self.refuse(pending.proposer, ProposeError::NoRoom);
+            self.refuse_proposal(pending.proposer, ProposeError::NoRoom);
             return None;
         }
         self.change_term = self.node.raft.term;
         if let Proposer::Local(ticket) = pending.proposer {
-            self.queue.track_entry(index, self.node.raft.term, vec![(0, ticket)]);
+            self.queue.track_uncommitted_entry(index, self.node.raft.term, vec![(0, ticket)]);
         }
         None
     }
@@ -187,13 +187,13 @@ impl<W, R> Replica<W, R> {
         for pending in self.queue.take_pending() {
             match (pending.kind, pending.proposer) {
                 (_, Proposer::Remote { .. }) => {}
-                (ProposalKind::Chore(_), proposer) => self.refuse(proposer, ProposeError::NotLeader),
+                (ProposalKind::Chore(_), proposer) => self.refuse_proposal(proposer, ProposeError::NotLeader),
                 (kind, proposer) => self.queue.push_back(PendingProposal { kind, proposer, ..pending }),
             }
         }
     }
 
-    fn forward_pending(&mut self) {
+    fn forward_pending_proposals(&mut self) {
         let (term, leader) = (self.node.raft.term, self.leader());
         let mut message =
             ForwardedProposals { term, nonce: self.boot_nonce, first: 0, proposals: Vec::new() };
@@ -206,25 +206,26 @@ impl<W, R> Replica<W, R> {
             }
             if bytes > 0 && bytes + pending.data.len() > FORWARD_BYTES_MAX {
                 let proposals = std::mem::take(&mut message.proposals);
-                self.send_forward(leader, ForwardedProposals { proposals, ..message });
+                self.send_forwarded_proposals(leader, ForwardedProposals { proposals, ..message });
                 bytes = 0;
             }
             bytes += pending.data.len();
             let proposal = (to_member_change(pending.kind), pending.data.clone());
-            let sequence = self.queue.forward(pending.data, pending.kind, ticket, term, self.now);
+            let sequence =
+                self.queue.track_forwarded_proposal(pending.data, pending.kind, ticket, term, self.now);
             if message.proposals.is_empty() {
                 message.first = sequence;
             }
             message.proposals.push(proposal);
         }
         if !message.proposals.is_empty() {
-            self.send_forward(leader, message);
+            self.send_forwarded_proposals(leader, message);
         }
     }
 
-    fn send_forward(&mut self, leader: MemberId, message: ForwardedProposals) {
+    fn send_forwarded_proposals(&mut self, leader: MemberId, message: ForwardedProposals) {
         self.queue.record_forward_sent(self.now);
-        self.send(leader, Body::Forward(message));
+        self.queue_message(leader, MessageBody::Forward(message));
     }
 
     /// The number of bytes of proposals that may be collected while earlier work is in flight. They would have to wait
@@ -233,7 +234,7 @@ impl<W, R> Replica<W, R> {
     pub fn batch_threshold_bytes(&mut self) -> usize {
         let log = &self.node.raft.raft_log;
         let in_flight = if self.is_leader() {
-            if self.is_single_voter_writing() {
+            if self.is_single_voter_awaiting_fsync() {
                 return usize::MAX;
             }
             (log.last_index() - log.committed) as usize
@@ -246,12 +247,12 @@ impl<W, R> Replica<W, R> {
 
     /// Proposals forwarded by another member. Only the leader of the term for which they were sent accepts them, and
     /// only once.
-    pub(crate) fn receive_forward(&mut self, from: MemberId, forward: ForwardedProposals) {
+    pub(crate) fn receive_forwarded_proposals(&mut self, from: MemberId, forward: ForwardedProposals) {
         let ForwardedProposals { term, nonce, first, proposals } = forward;
         if !self.is_leader() || term != self.node.raft.term {
             return;
         }
-        if !self.queue.accept_forward(term, (from.0, nonce), first, proposals.len() as u64) {
+        if !self.queue.accept_forwarded_sequences(term, (from.0, nonce), first, proposals.len() as u64) {
             return;
         }
         let mut refused = Vec::new();
@@ -264,12 +265,15 @@ impl<W, R> Replica<W, R> {
         }
         if !refused.is_empty() {
             let why = ProposeError::NoRoom;
-            self.send(from, Body::ForwardRefused(ForwardRefused { nonce, sequences: refused, why }));
+            self.queue_message(
+                from,
+                MessageBody::ForwardRefused(ProposalRefusal { nonce, sequences: refused, why }),
+            );
         }
     }
 
     /// The leader has refused some of this member's proposals.
-    pub(crate) fn receive_forward_refused(&mut self, refused: &ForwardRefused) {
+    pub(crate) fn receive_proposal_refusal(&mut self, refused: &ProposalRefusal) {
         if refused.nonce == self.boot_nonce {
             for sequence in &refused.sequences {
                 self.queue.on_forward_refused(*sequence, refused.why);
@@ -277,13 +281,13 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    fn refuse(&mut self, proposer: Proposer<W>, why: ProposeError) {
-        if let Some((to, refused)) = self.queue.refuse(proposer, why) {
-            self.send(to, Body::ForwardRefused(refused));
+    fn refuse_proposal(&mut self, proposer: Proposer<W>, why: ProposeError) {
+        if let Some((to, refused)) = self.queue.refuse_proposal(proposer, why) {
+            self.queue_message(to, MessageBody::ForwardRefused(refused));
         }
     }
 
-    pub(crate) fn send(&mut self, to: MemberId, body: Body) {
+    pub(crate) fn queue_message(&mut self, to: MemberId, body: MessageBody) {
         self.outbox.push(Envelope { from: self.id, to, body });
     }
 }

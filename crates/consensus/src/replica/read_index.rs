@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use types::{Index, MemberId, Term};
 
-use crate::proposal::ReadyReads;
+use crate::proposal::ConfirmedReads;
 use crate::replica::Replica;
 
 /// The maximum number of requests in flight. Reads that arrive in the meantime share the next one.
@@ -59,7 +59,7 @@ impl<R> ReadQueue<R> {
     }
 
     /// Gives up on reads from before `oldest`, because their clients have timed out.
-    pub(crate) fn expire(&mut self, oldest: u64) {
+    pub(crate) fn expire_reads(&mut self, oldest: u64) {
         self.pending.retain(|pending| pending.since >= oldest);
         self.in_flight.retain(|request| request.since >= oldest);
     }
@@ -131,7 +131,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Processes a response from raft.
-    pub(crate) fn handle_read_state(&mut self, index: u64, context: &[u8]) -> Option<ReadyReads<R>> {
+    pub(crate) fn handle_read_state(&mut self, index: u64, context: &[u8]) -> Option<ConfirmedReads<R>> {
         let nonce = u64::from_be_bytes(context.get(8..16)?.try_into().ok()?);
         let sequence = u64::from_be_bytes(context.get(24..32)?.try_into().ok()?);
         if nonce != self.boot_nonce {
@@ -144,7 +144,7 @@ impl<W, R> Replica<W, R> {
             self.reads.push(request.since, &mut request.tickets);
             return None;
         }
-        Some(ReadyReads {
+        Some(ConfirmedReads {
             index: Index(index),
             leader: (request.term, request.leader),
             tickets: request.tickets,
@@ -162,7 +162,7 @@ mod tests {
         reads.push(1, &mut vec!["old"]);
         reads.push(9, &mut vec!["young"]);
         reads.push(9, &mut vec!["as young"]);
-        reads.expire(5);
+        reads.expire_reads(5);
         let left: Vec<_> = reads.pending.iter().flat_map(|pending| &pending.tickets).copied().collect();
         assert_eq!(left, ["young", "as young"]);
     }

@@ -7,7 +7,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, SnapshotStatus, StateRole};
 use types::MemberId;
 
-use crate::message::{Body, Envelope};
+use crate::message::{Envelope, MessageBody};
 use crate::replica::Replica;
 use crate::snapshot::{SnapshotMeta, SnapshotOffer};
 use crate::storage::fetch::{EntryFetch, FetchedEntries};
@@ -31,7 +31,7 @@ impl<W, R> Replica<W, R> {
             self.snapshots.fetching = None;
         }
         let index = offer.mark.index.0;
-        self.send(offer.from, Body::SnapshotFailed { index });
+        self.queue_message(offer.from, MessageBody::SnapshotFailed { index });
     }
 
     pub(crate) fn receive_snapshot(&mut self, message: Message) {
@@ -143,7 +143,7 @@ impl<W, R> Replica<W, R> {
         let envelopes = again.into_iter().map(|message| Envelope {
             from,
             to: MemberId(message.to),
-            body: Body::Raft(message),
+            body: MessageBody::Raft(message),
         });
         self.outbox.extend(envelopes);
     }
@@ -158,13 +158,13 @@ impl<W, R> Replica<W, R> {
     /// Returns the reads to be done. Each result must be passed to [`Replica::on_entries_fetched`].
     pub fn take_entry_fetches(&mut self) -> Vec<EntryFetch> {
         let view = self.node.mut_store();
-        let reader = view.reader().clone();
-        view.async_reads.take_fetches(&reader)
+        let reader = view.wal_reader().clone();
+        view.async_reads.take_pending_fetches(&reader)
     }
 
     /// Accepts the result of a read.
     pub fn on_entries_fetched(&mut self, fetched: FetchedEntries) {
-        let (error, waiting) = self.node.mut_store().async_reads.accept(fetched);
+        let (error, waiting) = self.node.mut_store().async_reads.store_fetched_entries(fetched);
         if let Some(error) = error {
             self.set_fatal_error(error);
         }

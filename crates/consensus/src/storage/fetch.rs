@@ -8,7 +8,7 @@ use raft::GetEntriesContext;
 use raft::eraftpb::Entry;
 use wal::{ReadError, WalReader};
 
-use crate::storage::{LogError, from_wal, limit_size};
+use crate::storage::{LogError, entry_from_wal, limit_entries_by_size};
 
 /// The maximum size of one read: enough for a few messages.
 const FETCH_BYTES_MAX: u64 = 2 << 20;
@@ -36,14 +36,14 @@ impl EntryFetch {
     /// Does the read. Waits for the disk.
     pub fn run(self) -> FetchedEntries {
         let read = self.reader.entries(self.low, self.high, FETCH_BYTES_MAX);
-        let entries = read.map(|entries| entries.into_iter().map(from_wal).collect());
+        let entries = read.map(|entries| entries.into_iter().map(entry_from_wal).collect());
         FetchedEntries { low: self.low, generation: self.generation, entries }
     }
 }
 
 /// Pending and completed reads.
 #[derive(Default)]
-pub(crate) struct AsyncReads {
+pub(crate) struct AsyncLogReads {
     enabled: bool,
     // Incremented when entries are replaced, because older reads are then invalid.
     generation: u64,
@@ -58,14 +58,14 @@ struct FetchRequests {
     waiters: BTreeMap<u64, Vec<GetEntriesContext>>,
 }
 
-impl AsyncReads {
+impl AsyncLogReads {
     /// From now on, entries may be read by another thread.
     pub(crate) fn enable(&mut self) {
         self.enabled = true;
     }
 
     /// Returns the reads that raft has asked for.
-    pub(crate) fn take_fetches(&mut self, reader: &WalReader) -> Vec<EntryFetch> {
+    pub(crate) fn take_pending_fetches(&mut self, reader: &WalReader) -> Vec<EntryFetch> {
         let (ranges, generation) = (std::mem::take(&mut self.requests.get_mut().ranges), self.generation);
         ranges
             .into_iter()
@@ -74,7 +74,10 @@ impl AsyncReads {
     }
 
     /// Keeps the result of a read. Returns its error, and raft's requests that wait for it.
-    pub(crate) fn accept(&mut self, fetched: FetchedEntries) -> (Option<LogError>, Vec<GetEntriesContext>) {
+    pub(crate) fn store_fetched_entries(
+        &mut self,
+        fetched: FetchedEntries,
+    ) -> (Option<LogError>, Vec<GetEntriesContext>) {
         let FetchedEntries { low, generation, entries } = fetched;
         let error = match entries {
             Ok(entries) if generation == self.generation => {
@@ -90,7 +93,7 @@ impl AsyncReads {
     }
 
     /// Returns entries from `low` on if they have been read. If not, schedules the read.
-    pub(crate) fn entries(
+    pub(crate) fn entries_or_schedule_fetch(
         &self,
         low: u64,
         high: u64,
@@ -102,7 +105,7 @@ impl AsyncReads {
             first.is_some_and(|first| first.index <= low) && last.is_some_and(|last| low <= last.index)
         });
         if let Some(block) = block {
-            return Some(limit_size(
+            return Some(limit_entries_by_size(
                 block.iter().filter(|entry| (low..high).contains(&entry.index)),
                 bytes_max,
             ));

@@ -13,7 +13,7 @@ use types::{Index, MemberId};
 use wal::{ReadError, WalReader};
 
 use crate::snapshot::SnapshotSource;
-use crate::storage::fetch::AsyncReads;
+use crate::storage::fetch::AsyncLogReads;
 
 /// The maximum size of applied entries that stay in memory, because raft may need them for peers that are behind.
 const CACHE_BYTES_MAX: usize = 16 << 20;
@@ -65,7 +65,7 @@ pub enum LogError {
 }
 
 pub(crate) struct RaftStorage {
-    reader: WalReader,
+    wal_reader: WalReader,
     hard_state: HardState,
     conf_state: ConfState,
     // Contiguous, up to the last entry. Empty after a start, even if there are entries on disk.
@@ -75,19 +75,19 @@ pub(crate) struct RaftStorage {
     // The index and term of a snapshot that replaces the log, until the WAL has been reset.
     base: Option<(u64, u64)>,
     source: Arc<dyn SnapshotSource>,
-    pub(crate) async_reads: AsyncReads,
+    pub(crate) async_reads: AsyncLogReads,
 }
 
 impl RaftStorage {
     pub(crate) fn new(
-        reader: WalReader,
+        wal_reader: WalReader,
         hard_state: HardState,
         conf_state: ConfState,
         source: Arc<dyn SnapshotSource>,
     ) -> Self {
-        let last_on_disk_at_start = reader.last_index();
+        let last_on_disk_at_start = wal_reader.last_index();
         Self {
-            reader,
+            wal_reader,
             hard_state,
             conf_state,
             cache: VecDeque::new(),
@@ -95,12 +95,12 @@ impl RaftStorage {
             last_on_disk_at_start,
             base: None,
             source,
-            async_reads: AsyncReads::default(),
+            async_reads: AsyncLogReads::default(),
         }
     }
 
     /// A snapshot replaces the whole log: from now on it starts after the snapshot, whatever the files contain.
-    pub(crate) fn begin_install(&mut self, index: u64, term: u64) {
+    pub(crate) fn begin_snapshot_install(&mut self, index: u64, term: u64) {
         self.cache.clear();
         self.cache_bytes = 0;
         self.last_on_disk_at_start = index;
@@ -108,12 +108,12 @@ impl RaftStorage {
         self.async_reads.invalidate();
     }
 
-    pub(crate) fn reader(&self) -> WalReader {
-        self.reader.clone()
+    pub(crate) fn wal_reader(&self) -> WalReader {
+        self.wal_reader.clone()
     }
 
     /// The WAL has been reset to the snapshot.
-    pub(crate) fn end_install(&mut self) {
+    pub(crate) fn end_snapshot_install(&mut self) {
         self.base = None;
     }
 
@@ -126,14 +126,14 @@ impl RaftStorage {
         }
         while self.cache.back().is_some_and(|last| last.index >= first.index) {
             if let Some(entry) = self.cache.pop_back() {
-                self.cache_bytes -= entry_bytes(&entry);
+                self.cache_bytes -= entry_memory_bytes(&entry);
             }
         }
         if self.cache.is_empty() {
             self.last_on_disk_at_start = first.index - 1;
         }
         for entry in entries {
-            self.cache_bytes += entry_bytes(entry);
+            self.cache_bytes += entry_memory_bytes(entry);
             self.cache.push_back(entry.clone());
         }
     }
@@ -143,7 +143,7 @@ impl RaftStorage {
         let bytes_max = if has_no_peers { CACHE_BYTES_MAX_NO_PEERS } else { CACHE_BYTES_MAX };
         while self.cache_bytes > bytes_max && self.cache.front().is_some_and(|entry| entry.index <= applied) {
             if let Some(entry) = self.cache.pop_front() {
-                self.cache_bytes -= entry_bytes(&entry);
+                self.cache_bytes -= entry_memory_bytes(&entry);
                 self.last_on_disk_at_start = self.last_on_disk_at_start.max(entry.index);
             }
         }
@@ -155,7 +155,7 @@ impl RaftStorage {
             + self
                 .async_reads
                 .fetched_batches()
-                .map(|block| block.iter().map(entry_bytes).sum::<usize>())
+                .map(|block| block.iter().map(entry_memory_bytes).sum::<usize>())
                 .sum::<usize>()
     }
 
@@ -177,25 +177,30 @@ impl RaftStorage {
 
     fn read_from_wal(&self, low: u64, high: u64, max_bytes: Option<u64>) -> Result<Vec<Entry>> {
         let entries =
-            self.reader.entries(low, high, max_bytes.unwrap_or(u64::MAX)).map_err(|error| match error {
-                // Released in the meantime: raft continues with a snapshot.
-                ReadError::Released { .. } => Error::Store(StorageError::Compacted),
-                error => Error::Store(StorageError::Other(Box::new(error))),
-            })?;
-        Ok(entries.into_iter().map(from_wal).collect())
+            self.wal_reader.entries(low, high, max_bytes.unwrap_or(u64::MAX)).map_err(
+                |error| match error {
+                    // Released in the meantime: raft continues with a snapshot.
+                    ReadError::Released { .. } => Error::Store(StorageError::Compacted),
+                    error => Error::Store(StorageError::Other(Box::new(error))),
+                },
+            )?;
+        Ok(entries.into_iter().map(entry_from_wal).collect())
     }
 }
 
-fn entry_bytes(entry: &Entry) -> usize {
+fn entry_memory_bytes(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + std::mem::size_of::<Entry>()
 }
 
 /// As many of the entries as fit, but at least one.
-pub(crate) fn limit_size<'e>(entries: impl Iterator<Item = &'e Entry>, bytes_max: Option<u64>) -> Vec<Entry> {
+pub(crate) fn limit_entries_by_size<'e>(
+    entries: impl Iterator<Item = &'e Entry>,
+    bytes_max: Option<u64>,
+) -> Vec<Entry> {
     let mut bytes = 0;
     let mut taken: Vec<Entry> = Vec::new();
     for entry in entries {
-        bytes += entry_bytes(entry) as u64;
+        bytes += entry_memory_bytes(entry) as u64;
         if bytes > bytes_max.unwrap_or(u64::MAX) && !taken.is_empty() {
             break;
         }
@@ -205,7 +210,7 @@ pub(crate) fn limit_size<'e>(entries: impl Iterator<Item = &'e Entry>, bytes_max
 }
 
 /// Converts an entry of the WAL to one of raft.
-pub(crate) fn from_wal(read: wal::Entry) -> Entry {
+pub(crate) fn entry_from_wal(read: wal::Entry) -> Entry {
     let mut entry = Entry {
         index: read.index,
         term: read.term,
@@ -223,7 +228,7 @@ pub(crate) fn from_wal(read: wal::Entry) -> Entry {
 
 /// The commands in a log entry, for callers that apply entries without a replica.
 pub fn entry_commands(entry: wal::Entry) -> bytes::Bytes {
-    crate::entry_context::read(from_wal(entry)).0
+    crate::entry_context::decode_entry(entry_from_wal(entry)).0
 }
 
 /// The entry type, as stored in the WAL.
@@ -261,14 +266,14 @@ impl Storage for RaftStorage {
             if context.can_async() && self.async_reads.is_enabled() {
                 return self
                     .async_reads
-                    .entries(low, high, max_size, context)
+                    .entries_or_schedule_fetch(low, high, max_size, context)
                     .ok_or(Error::Store(StorageError::LogTemporarilyUnavailable));
             }
             return self.read_from_wal(low, high, max_size);
         }
         let from = usize::try_from(low - cache_first).unwrap_or(usize::MAX);
         let many = usize::try_from(high - low).unwrap_or(usize::MAX);
-        Ok(limit_size(self.cache.iter().skip(from).take(many), max_size))
+        Ok(limit_entries_by_size(self.cache.iter().skip(from).take(many), max_size))
     }
 
     fn term(&self, index: u64) -> Result<u64> {
@@ -289,7 +294,7 @@ impl Storage for RaftStorage {
                 Ordering::Greater => Err(Error::Store(StorageError::Unavailable)),
             };
         }
-        self.reader.term(index).ok_or(if index < self.reader.first_index() {
+        self.wal_reader.term(index).ok_or(if index < self.wal_reader.first_index() {
             Error::Store(StorageError::Compacted)
         } else {
             Error::Store(StorageError::Unavailable)
@@ -297,7 +302,7 @@ impl Storage for RaftStorage {
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(self.base.map_or_else(|| self.reader.first_index(), |(index, _)| index + 1))
+        Ok(self.base.map_or_else(|| self.wal_reader.first_index(), |(index, _)| index + 1))
     }
 
     fn last_index(&self) -> Result<u64> {

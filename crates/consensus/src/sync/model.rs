@@ -1,4 +1,4 @@
-//! Stand-ins that let `shuttle` schedule the driver. Outside of [`explore`] they are the real locks, threads and clock.
+//! Stand-ins that let `shuttle` schedule the driver. Outside of [`explore_interleavings`] they are the real locks, threads and clock.
 
 use std::cell::Cell;
 use std::io;
@@ -21,7 +21,7 @@ thread_local! {
 
 /// Runs `test` in `count` random interleavings and as many of the PCT scheduler, which are the same each time. Deadlines
 /// in the future never pass. Panics if all threads are blocked.
-pub(crate) fn explore(count: usize, test: impl Fn() + Clone + Send + Sync + 'static) {
+pub(crate) fn explore_interleavings(count: usize, test: impl Fn() + Clone + Send + Sync + 'static) {
     IS_EXPLORING.set(true);
     Runner::new(RandomScheduler::new_from_seed(SEED, count), Config::new()).run(test.clone());
     Runner::new(PctScheduler::new_from_seed(SEED, PCT_DEPTH, count), Config::new()).run(test);

@@ -5,7 +5,7 @@ use types::{MemberId, Term};
 use super::sim_cluster::{SimCluster, check_events};
 use crate::{MemberChange, Membership, PeerState, ProposalKind, Role};
 
-fn three_voters() -> SimCluster {
+fn three_voter_cluster() -> SimCluster {
     let mut sim = SimCluster::new(3);
     sim.elect(1);
     check_events(&mut sim, "1 leads in term 2");
@@ -14,7 +14,7 @@ fn three_voters() -> SimCluster {
 
 #[test]
 fn follower_forwards_writes_and_requests_read_index() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.propose(1, "a");
     sim.propose(2, "b");
     sim.read(3, "r");
@@ -33,7 +33,7 @@ fn follower_forwards_writes_and_requests_read_index() {
 
 #[test]
 fn write_commits_exactly_when_majority_has_persisted() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.nodes.get_mut(&3).expect("there").slow_disk = true;
     sim.propose(1, "a");
     sim.run();
@@ -42,14 +42,14 @@ fn write_commits_exactly_when_majority_has_persisted() {
     sim.propose(1, "b");
     sim.run();
     check_events(&mut sim, "");
-    assert!(sim.write_one(3) && sim.write_one(3));
+    assert!(sim.write_wal(3) && sim.write_wal(3));
     sim.run();
     check_events(&mut sim, "1 got b at 4");
 }
 
 #[test]
 fn leader_steps_down_when_disk_hangs() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.nodes.get_mut(&1).expect("there").slow_disk = true;
     sim.propose(1, "a");
     sim.tick(29);
@@ -58,7 +58,7 @@ fn leader_steps_down_when_disk_hangs() {
     sim.propose(2, "b");
     sim.run();
     assert!(sim.answered.contains_key("b"), "nobody else leads");
-    while sim.write_one(1) {
+    while sim.write_wal(1) {
         sim.run();
     }
     sim.nodes.get_mut(&1).expect("there").slow_disk = false;
@@ -68,7 +68,7 @@ fn leader_steps_down_when_disk_hangs() {
 
 #[test]
 fn leader_steps_down_when_state_machine_hangs() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.nodes.get_mut(&1).expect("there").slow_apply = true;
     sim.propose(1, "a");
     sim.tick(95);
@@ -87,7 +87,7 @@ fn leader_steps_down_when_state_machine_hangs() {
 
 #[test]
 fn leader_exit_triggers_election_before_timeout() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.crash(1);
     for id in [2, 3] {
         sim.replica(id).report_peer_down(MemberId(1));
@@ -95,20 +95,20 @@ fn leader_exit_triggers_election_before_timeout() {
     sim.propose(2, "a");
     // Less than an election timeout.
     sim.tick(9);
-    let events = sim.events();
+    let events = sim.take_events();
     assert!(events.contains("2 got a"), "{events}");
 }
 
 #[test]
 fn false_peer_down_report_keeps_leader() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     let term = sim.replica(1).raft_state().term;
     sim.replica(3).report_peer_down(MemberId(1));
     sim.tick(30);
     sim.propose(3, "a");
     sim.run();
     assert_eq!(sim.replica(1).raft_state().term, term);
-    let events = sim.events();
+    let events = sim.take_events();
     assert!(events.contains("3 got a"), "{events}");
 }
 
@@ -131,7 +131,7 @@ fn requests_wait_for_a_leader() {
 
 #[test]
 fn partitioned_leader_commits_no_write_and_serves_no_stale_read() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     for other in [2, 3] {
         sim.cut.extend([(1, other), (other, 1)]);
     }
@@ -162,14 +162,14 @@ fn partitioned_leader_commits_no_write_and_serves_no_stale_read() {
 
 #[test]
 fn paused_leader_answers_reads_through_new_leader() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.nodes.get_mut(&1).expect("there").paused = true;
     sim.elect(2);
     sim.propose(2, "b");
     sim.run();
     sim.nodes.get_mut(&1).expect("there").paused = false;
     sim.read(1, "r");
-    sim.drain_all();
+    sim.drain_all_outputs();
     sim.in_flight.clear();
     sim.tick(4);
     check_events(
@@ -181,8 +181,8 @@ fn paused_leader_answers_reads_through_new_leader() {
 }
 
 #[test]
-fn lost_forward_is_resent_to_next_leader() {
-    let mut sim = three_voters();
+fn lost_forwarded_proposal_is_resent_to_next_leader() {
+    let mut sim = three_voter_cluster();
     sim.nodes.get_mut(&1).expect("there").paused = true;
     sim.propose(3, "a");
     sim.run();
@@ -195,10 +195,10 @@ fn lost_forward_is_resent_to_next_leader() {
 }
 
 #[test]
-fn duplicate_forward_is_accepted_once() {
-    let mut sim = three_voters();
+fn duplicate_forwarded_proposal_is_accepted_once() {
+    let mut sim = three_voter_cluster();
     sim.propose(2, "a");
-    sim.drain_all();
+    sim.drain_all_outputs();
     let copies: Vec<_> = sim.in_flight.iter().cloned().collect();
     sim.in_flight.extend(copies.clone());
     sim.run();
@@ -221,16 +221,16 @@ fn duplicate_forward_is_accepted_once() {
 
 #[test]
 fn lost_messages_are_retried() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.propose(1, "a");
-    sim.drain_all();
+    sim.drain_all_outputs();
     sim.in_flight.clear();
     sim.replica(1).report_unreachable(MemberId(2));
     sim.replica(1).report_unreachable(MemberId(3));
     sim.tick(2);
     check_events(&mut sim, "1 got a at 3");
     sim.read(2, "r");
-    sim.drain_all();
+    sim.drain_all_outputs();
     sim.in_flight.clear();
     sim.tick(4);
     check_events(&mut sim, "2 reads r at 3");
@@ -239,7 +239,7 @@ fn lost_messages_are_retried() {
 
 #[test]
 fn internal_proposal_is_refused_outside_its_leaders_term() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.propose_with_kind(1, "a", ProposalKind::Chore(Term(2)));
     sim.propose_with_kind(1, "b", ProposalKind::Chore(Term(1)));
     sim.propose_with_kind(2, "c", ProposalKind::Chore(Term(2)));
@@ -254,7 +254,7 @@ fn internal_proposal_is_refused_outside_its_leaders_term() {
 
 #[test]
 fn proposals_during_leadership_transfer_commit_afterwards() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.nodes.get_mut(&3).expect("there").slow_disk = true;
     sim.propose(1, "a");
     sim.run();
@@ -277,7 +277,7 @@ fn proposals_during_leadership_transfer_commit_afterwards() {
 
 #[test]
 fn leader_keeps_serving_after_failed_transfer() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.cut.insert((1, 3));
     sim.replica(1).transfer_leadership(MemberId(3));
     sim.propose(1, "a");
@@ -287,10 +287,10 @@ fn leader_keeps_serving_after_failed_transfer() {
 
 #[test]
 fn learner_gets_snapshot_and_is_promoted() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.propose(1, "a");
     sim.run();
-    sim.events();
+    sim.take_events();
     sim.join(4, &[1, 2, 3]);
     let add = ProposalKind::Change(MemberChange::AddLearner(MemberId(4)));
     sim.propose_with_kind(2, "add4", add);
@@ -337,7 +337,7 @@ fn learner_gets_snapshot_and_is_promoted() {
 
 #[test]
 fn removed_member_starts_no_election() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.propose_with_kind(1, "remove3", ProposalKind::Change(MemberChange::Remove(MemberId(3))));
     sim.tick(2);
     assert_eq!(sim.replica(3).raft_state().membership, Membership::None);
@@ -348,7 +348,7 @@ fn removed_member_starts_no_election() {
 
 #[test]
 fn removed_leader_steps_down_and_cluster_continues() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.propose_with_kind(1, "remove1", ProposalKind::Change(MemberChange::Remove(MemberId(1))));
     sim.run();
     assert_eq!(sim.replica(1).raft_state().role, Role::Follower);
@@ -357,7 +357,7 @@ fn removed_leader_steps_down_and_cluster_continues() {
     sim.propose(3, "c");
     sim.tick(1);
     sim.check_same_state(&[2, 3]);
-    let events = sim.events();
+    let events = sim.take_events();
     assert!(events.contains("got b") && events.contains("got c"), "{events}");
     assert_eq!(sim.replica(1).raft_state().membership, Membership::None);
     assert_eq!(sim.replica(1).raft_state().role, Role::Follower);
@@ -367,7 +367,7 @@ fn removed_leader_steps_down_and_cluster_continues() {
 fn cluster_grows_to_three_and_shrinks_to_one() {
     let mut sim = SimCluster::new(1);
     sim.run();
-    sim.events();
+    sim.take_events();
     for id in [2, 3] {
         sim.join(id, &[1]);
         sim.propose_with_kind(
@@ -410,14 +410,14 @@ fn cluster_grows_to_three_and_shrinks_to_one() {
 
 #[test]
 fn follower_behind_compacted_log_gets_snapshot_and_restarts() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.crash(3);
     for command in ["a", "b", "c"] {
         sim.propose(1, command);
         sim.run();
     }
     sim.flush_and_release_wal(1);
-    sim.events();
+    sim.take_events();
     sim.start(3);
     sim.tick(2);
     check_events(
@@ -437,12 +437,12 @@ fn follower_behind_compacted_log_gets_snapshot_and_restarts() {
 
 #[test]
 fn lost_snapshot_offer_is_resent() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.crash(3);
     sim.propose(1, "a");
     sim.run();
     sim.flush_and_release_wal(1);
-    sim.events();
+    sim.take_events();
     sim.fetches = false;
     sim.start(3);
     sim.tick(3);
@@ -464,7 +464,7 @@ fn lost_snapshot_offer_is_resent() {
 /// A late rejection can make raft go back to entries that a member has acknowledged, and that are no longer in the log.
 #[test]
 fn replication_resumes_after_redundant_snapshot_offer() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.propose(1, "a");
     sim.run();
     sim.flush_and_release_wal(1);
@@ -483,7 +483,7 @@ fn replication_resumes_after_redundant_snapshot_offer() {
 
 #[test]
 fn entries_after_snapshot_wait_for_its_installation() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.crash(3);
     sim.propose(1, "a");
     sim.run();
@@ -494,8 +494,8 @@ fn entries_after_snapshot_wait_for_its_installation() {
     sim.propose(1, "b");
     sim.propose(2, "c");
     sim.tick(25);
-    sim.events();
-    while sim.write_one(3) {
+    sim.take_events();
+    while sim.write_wal(3) {
         sim.run();
     }
     sim.nodes.get_mut(&3).expect("there").slow_disk = false;
@@ -506,7 +506,7 @@ fn entries_after_snapshot_wait_for_its_installation() {
 
 #[test]
 fn slow_wal_read_delays_only_lagging_follower() {
-    let mut sim = three_voters();
+    let mut sim = three_voter_cluster();
     sim.elect(2);
     sim.crash(3);
     for command in ["a", "b", "c"] {
@@ -517,7 +517,7 @@ fn slow_wal_read_delays_only_lagging_follower() {
     sim.crash(2);
     sim.start(2);
     sim.elect(2);
-    sim.events();
+    sim.take_events();
     sim.nodes.get_mut(&2).expect("there").slow_reading = true;
     sim.start(3);
     sim.tick(40);

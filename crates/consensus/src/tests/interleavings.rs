@@ -7,7 +7,7 @@ use shuttle::rand::{Rng as _, thread_rng};
 use shuttle::thread;
 
 use super::*;
-use crate::sync::explore;
+use crate::sync::explore_interleavings;
 
 /// The most requests that a client has in flight.
 const BURST_MAX: usize = 6;
@@ -16,18 +16,18 @@ const BURST_MAX: usize = 6;
 type Ticket = Arc<Mailbox<()>>;
 
 /// Like the server's applier, it answers only when the driver tells it to apply.
-struct LazySink {
+struct DeferredApplySink {
     inboxes: Arc<[Mailbox<Envelope>; 3]>,
     unapplied: Mailbox<Ticket>,
 }
 
-impl LazySink {
-    fn queue(&self, tickets: impl Iterator<Item = Ticket>) {
+impl DeferredApplySink {
+    fn queue_for_apply(&self, tickets: impl Iterator<Item = Ticket>) {
         tickets.for_each(|ticket| self.unapplied.put(ticket).expect("open"));
     }
 }
 
-impl Sink<Ticket, Ticket> for LazySink {
+impl Sink<Ticket, Ticket> for DeferredApplySink {
     fn messages(&self, messages: Vec<Envelope>) {
         for message in messages {
             // It is closed at the end of the test.
@@ -36,11 +36,11 @@ impl Sink<Ticket, Ticket> for LazySink {
     }
 
     fn committed(&self, entries: Vec<CommittedEntry<Ticket>>) {
-        self.queue(entries.into_iter().flat_map(|entry| entry.tickets).map(|(_, ticket)| ticket));
+        self.queue_for_apply(entries.into_iter().flat_map(|entry| entry.tickets).map(|(_, ticket)| ticket));
     }
 
-    fn readable(&self, reads: Vec<ReadyReads<Ticket>>) {
-        self.queue(reads.into_iter().flat_map(|read| read.tickets));
+    fn readable(&self, reads: Vec<ConfirmedReads<Ticket>>) {
+        self.queue_for_apply(reads.into_iter().flat_map(|read| read.tickets));
     }
 
     fn wake_applier(&self) {
@@ -73,14 +73,14 @@ impl Sink<Ticket, Ticket> for LazySink {
 }
 
 /// Starts the member `id`. The first one campaigns.
-fn start(id: u64, voters: u64, sink: LazySink) -> Driver<Ticket, Ticket> {
+fn start_member(id: u64, voters: u64, sink: DeferredApplySink) -> Driver<Ticket, Ticket> {
     let identity = Identity { cluster: 1, member: id, salt: 3 };
     let wal_config = wal::Config { background: false, segment_bytes: 8192, ..wal::Config::new(identity) };
     let (mut wal, _) = Wal::open(Arc::new(SimDisk::default()), &wal_config).expect("the WAL opens");
     let hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
     wal.reset_to_snapshot(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("the disk works");
     let voter_ids = (1..=voters).map(MemberId).collect();
-    let config = ReplicaConfig { member: MemberId(id), voters: voter_ids, ..config(BOOTSTRAP_INDEX) };
+    let config = ReplicaConfig { member: MemberId(id), voters: voter_ids, ..replica_config(BOOTSTRAP_INDEX) };
     let mut replica = Replica::new(&config, wal.reader(), hard_state, Arc::new(NoSnapshots)).expect("starts");
     if id == 1 && voters > 1 {
         replica.node.campaign().expect("a voter");
@@ -91,7 +91,7 @@ fn start(id: u64, voters: u64, sink: LazySink) -> Driver<Ticket, Ticket> {
 }
 
 /// Sends `count` requests, and waits for all answers.
-fn request(driver: &Driver<Ticket, Ticket>, count: usize, is_read: impl Fn() -> bool) {
+fn send_requests_and_wait(driver: &Driver<Ticket, Ticket>, count: usize, is_read: impl Fn() -> bool) {
     let ticket = Ticket::default();
     for _ in 0..count {
         let must_step = if is_read() {
@@ -114,10 +114,10 @@ fn request(driver: &Driver<Ticket, Ticket>, count: usize, is_read: impl Fn() -> 
 
 /// Runs three clients and a status call at once.
 fn check_requests_are_answered(voters: u64, runs: usize) {
-    explore(runs, move || {
+    explore_interleavings(runs, move || {
         let inboxes = Arc::<[Mailbox<Envelope>; 3]>::default();
-        let sink = || LazySink { inboxes: Arc::clone(&inboxes), unapplied: Mailbox::new() };
-        let drivers: Vec<_> = (1..=voters).map(|id| start(id, voters, sink())).collect();
+        let sink = || DeferredApplySink { inboxes: Arc::clone(&inboxes), unapplied: Mailbox::new() };
+        let drivers: Vec<_> = (1..=voters).map(|id| start_member(id, voters, sink())).collect();
         thread::scope(|scope| {
             for (driver, inbox) in drivers.iter().zip(inboxes.iter()) {
                 scope.spawn(move || {
@@ -128,12 +128,14 @@ fn check_requests_are_answered(voters: u64, runs: usize) {
                 });
             }
             // After this, there is a leader.
-            request(&drivers[0], 1, || false);
+            send_requests_and_wait(&drivers[0], 1, || false);
             let any_driver = || &drivers[thread_rng().gen_range(0..drivers.len())];
             let burst_max = if thread_rng().gen_bool(0.5) { 1 } else { BURST_MAX };
             let clients = [0.0, 0.5, 1.0].map(|read_share| {
                 let (driver, count) = (any_driver(), thread_rng().gen_range(1..=burst_max));
-                scope.spawn(move || request(driver, count, || thread_rng().gen_bool(read_share)))
+                scope.spawn(move || {
+                    send_requests_and_wait(driver, count, || thread_rng().gen_bool(read_share));
+                })
             });
             any_driver().status();
             for client in clients {

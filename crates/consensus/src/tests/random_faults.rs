@@ -9,7 +9,7 @@ use types::MemberId;
 use super::sim_cluster::SimCluster;
 use crate::{MemberChange, Membership, ProposalKind, Role};
 
-struct FaultRun {
+struct FaultSimulation {
     sim: SimCluster,
     rng: StdRng,
     number: u64,
@@ -17,7 +17,7 @@ struct FaultRun {
     removed: Vec<u64>,
 }
 
-impl FaultRun {
+impl FaultSimulation {
     fn new(seed: u64) -> Self {
         let mut sim = SimCluster::new(3);
         sim.stop_recording();
@@ -77,7 +77,7 @@ impl FaultRun {
                 self.sim.propose_with_kind(id, &name, ProposalKind::Chore(term));
             }
             31 => {
-                self.sim.write_one_if_running(id);
+                self.sim.write_wal_if_running(id);
             }
             32 if self.is_running(id) => {
                 let full = self.rng.random_ratio(1, 3);
@@ -85,18 +85,18 @@ impl FaultRun {
             }
             _ => self.sim.tick_once(),
         }
-        self.sim.drain_all();
+        self.sim.drain_all_outputs();
         for _ in 0..self.rng.random_range(0..12) {
-            self.deliver_one();
+            self.deliver_one_message();
         }
     }
 
-    fn update_node(&mut self, id: u64, act: impl FnOnce(&mut super::sim_cluster::Node)) {
+    fn update_node(&mut self, id: u64, act: impl FnOnce(&mut super::sim_cluster::SimNode)) {
         act(self.sim.nodes.get_mut(&id).expect("a member"));
     }
 
     // Delivers one of the first messages, or loses, duplicates or delays it.
-    fn deliver_one(&mut self) {
+    fn deliver_one_message(&mut self) {
         let waiting = self.sim.in_flight.len() as u64;
         if waiting == 0 {
             return;
@@ -119,7 +119,7 @@ impl FaultRun {
             self.sim.in_flight.insert(later, envelope.clone());
         }
         self.sim.deliver(&envelope);
-        self.sim.drain_all();
+        self.sim.drain_all_outputs();
     }
 
     // Keeps at most five members, and at least two voters.
@@ -197,7 +197,7 @@ impl FaultRun {
 }
 
 fn run_seed(seed: u64) {
-    let mut run = FaultRun::new(seed);
+    let mut run = FaultSimulation::new(seed);
     for _ in 0..3 {
         for _ in 0..400 {
             run.step();

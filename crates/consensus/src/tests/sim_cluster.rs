@@ -13,8 +13,8 @@ use wal::{Batch, Durability, HardState, Identity, Wal};
 
 use crate::driver::wal_writer::reset_to_snapshot;
 use crate::{
-    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, EntryFetch, Envelope, MemberChange, Proposal,
-    ProposalKind, ReadyReads, Replica, ReplicaConfig, Role, SnapshotMeta, SnapshotOffer, SnapshotSource,
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, ConfirmedReads, EntryFetch, Envelope, MemberChange,
+    Proposal, ProposalKind, Replica, ReplicaConfig, Role, SnapshotMeta, SnapshotOffer, SnapshotSource,
     WalAppend,
 };
 
@@ -77,7 +77,7 @@ impl StateMachine {
 }
 
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
-pub(crate) struct Node {
+pub(crate) struct SimNode {
     disk: SimDisk,
     wal: Option<Wal>,
     pub(crate) replica: Option<SimReplica>,
@@ -85,7 +85,7 @@ pub(crate) struct Node {
     flushed: StateMachine,
     snapshots: Arc<Mutex<SnapshotStore>>,
     appends: VecDeque<WalAppend>,
-    reads: Vec<ReadyReads<String>>,
+    reads: Vec<ConfirmedReads<String>>,
     offers: Vec<SnapshotOffer>,
     fetches: Vec<EntryFetch>,
     starts: u64,
@@ -99,13 +99,13 @@ pub(crate) struct Node {
 
 /// The simulated cluster.
 pub(crate) struct SimCluster {
-    pub(crate) nodes: BTreeMap<u64, Node>,
+    pub(crate) nodes: BTreeMap<u64, SimNode>,
     pub(crate) in_flight: VecDeque<Envelope>,
     /// Connections that lose all messages, in one direction.
     pub(crate) cut: BTreeSet<(u64, u64)>,
     /// Whether offered snapshots are fetched immediately.
     pub(crate) fetches: bool,
-    events: String,
+    take_events: String,
     quiet: bool,
     leaders: BTreeMap<u64, u64>,
     log: BTreeMap<u64, (u64, String)>,
@@ -124,7 +124,7 @@ impl SimCluster {
             in_flight: VecDeque::new(),
             cut: BTreeSet::new(),
             fetches: true,
-            events: String::new(),
+            take_events: String::new(),
             quiet: false,
             leaders: BTreeMap::new(),
             log: BTreeMap::new(),
@@ -141,7 +141,7 @@ impl SimCluster {
                 voters: all.clone(),
                 ..StateMachine::default()
             };
-            sim.add(id, machine);
+            sim.add_node(id, machine);
         }
         sim
     }
@@ -149,11 +149,11 @@ impl SimCluster {
     /// Adds a member that knows the other members and has no data.
     pub(crate) fn join(&mut self, id: u64, others: &[u64]) {
         let voters = others.iter().copied().map(MemberId).collect();
-        self.add(id, StateMachine { voters, ..StateMachine::default() });
+        self.add_node(id, StateMachine { voters, ..StateMachine::default() });
     }
 
-    fn add(&mut self, id: u64, machine: StateMachine) {
-        let node = Node {
+    fn add_node(&mut self, id: u64, machine: StateMachine) {
+        let node = SimNode {
             disk: SimDisk::default(),
             wal: None,
             replica: None,
@@ -243,9 +243,9 @@ impl SimCluster {
         }
     }
 
-    pub(crate) fn write_one_if_running(&mut self, id: u64) {
+    pub(crate) fn write_wal_if_running(&mut self, id: u64) {
         if self.nodes[&id].replica.is_some() {
-            self.write_one(id);
+            self.write_wal(id);
         }
     }
 
@@ -268,7 +268,7 @@ impl SimCluster {
     /// Lets all members work and delivers all messages, until nothing is left to do.
     pub(crate) fn run(&mut self) {
         loop {
-            self.drain_all();
+            self.drain_all_outputs();
             let Some(envelope) = self.in_flight.pop_front() else { return };
             self.deliver(&envelope);
         }
@@ -319,7 +319,7 @@ impl SimCluster {
         node.replica.as_mut().expect("running").receive(envelope);
     }
 
-    pub(crate) fn drain_all(&mut self) {
+    pub(crate) fn drain_all_outputs(&mut self) {
         let ids: Vec<_> = self.nodes.keys().copied().collect();
         for id in ids {
             self.drain_outputs(id);
@@ -328,17 +328,17 @@ impl SimCluster {
 
     fn drain_outputs(&mut self, id: u64) {
         while self.nodes[&id].replica.is_some() && !self.nodes[&id].paused {
-            self.check_node(id);
+            self.check_leader_and_create_snapshot(id);
             self.fetch_entries(id);
             let Some(output) = self.replica(id).next_output() else {
-                if self.write(id) {
+                if self.write_wal_unless_slow(id) {
                     continue;
                 }
                 return;
             };
             self.in_flight.extend(output.messages);
             for (ticket, why) in output.refused {
-                self.record(&format!("{id} refused {ticket}: {why:?}"));
+                self.record_event(&format!("{id} refused {ticket}: {why:?}"));
                 assert!(!self.answered.contains_key(&ticket), "{ticket} was refused but executed");
                 self.refused.insert(ticket);
             }
@@ -347,7 +347,7 @@ impl SimCluster {
             node.reads.extend(output.readable);
             node.appends.extend(output.append);
             output.committed.into_iter().for_each(|entry| self.apply(id, entry));
-            self.release_reads(id);
+            self.answer_ready_reads(id);
             if self.fetches {
                 self.fetch_snapshot(id);
             }
@@ -355,7 +355,7 @@ impl SimCluster {
     }
 
     /// Checks the leader, and creates a snapshot if one was requested.
-    fn check_node(&mut self, id: u64) {
+    fn check_leader_and_create_snapshot(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         let replica = node.replica.as_mut().expect("running");
         assert!(replica.fatal_error().is_none(), "{id} reports that it lost acknowledged entries");
@@ -367,7 +367,7 @@ impl SimCluster {
         drop(snapshots);
         if state.role == Role::Leader {
             match self.leaders.insert(state.term.0, id) {
-                None => self.record(&format!("{id} leads in term {}", state.term)),
+                None => self.record_event(&format!("{id} leads in term {}", state.term)),
                 Some(other) => assert_eq!(other, id, "two leaders in term {}", state.term),
             }
         }
@@ -405,7 +405,7 @@ impl SimCluster {
         assert_eq!(twice, None, "a command was executed twice");
         for (number, ticket) in tickets {
             assert_eq!(commands.get(number), Some(&ticket), "the ticket belongs to another command");
-            self.record(&format!("{id} got {ticket} at {index}"));
+            self.record_event(&format!("{id} got {ticket} at {index}"));
             self.answered.insert(ticket, index.0);
         }
         for command in commands {
@@ -413,7 +413,7 @@ impl SimCluster {
         }
     }
 
-    fn release_reads(&mut self, id: u64) {
+    fn answer_ready_reads(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         let applied = node.machine.index;
         let released: Vec<_> = node.reads.extract_if(.., |read| read.index.0 <= applied).collect();
@@ -421,7 +421,7 @@ impl SimCluster {
             for name in read.tickets {
                 let newest = self.before_read.get(&name).copied().unwrap_or_default();
                 assert!(read.index.0 >= newest, "{name} is stale: {} and {newest} was answered", read.index);
-                self.record(&format!("{id} reads {name} at {}", read.index));
+                self.record_event(&format!("{id} reads {name} at {}", read.index));
                 self.released.insert(name);
             }
         }
@@ -441,24 +441,24 @@ impl SimCluster {
             // Only the files. They replace the state machine's data when the WAL is written.
             here.snapshots.lock().newest = Some(machine);
             replica.snapshot_fetched(offer.clone());
-            self.record(&format!("{id} fetched {at} from {}", offer.from));
+            self.record_event(&format!("{id} fetched {at} from {}", offer.from));
         } else {
             replica.snapshot_failed(offer);
-            self.record(&format!("{id} could not fetch {at}"));
+            self.record_event(&format!("{id} could not fetch {at}"));
         }
     }
 
     /// Executes the next queued WAL write. Returns `false` if there is none, or if the disk is slow.
-    fn write(&mut self, id: u64) -> bool {
+    fn write_wal_unless_slow(&mut self, id: u64) -> bool {
         let node = self.nodes.get_mut(&id).expect("a member");
         if node.slow_disk {
             return false;
         }
-        self.write_one(id)
+        self.write_wal(id)
     }
 
     /// Executes the next queued WAL write, even if the disk is slow.
-    pub(crate) fn write_one(&mut self, id: u64) -> bool {
+    pub(crate) fn write_wal(&mut self, id: u64) -> bool {
         let node = self.nodes.get_mut(&id).expect("a member");
         let (Some(append), Some(wal)) = (node.appends.pop_front(), &mut node.wal) else { return false };
         let mut installed = None;
@@ -479,14 +479,14 @@ impl SimCluster {
         replica.report_persisted(append.number);
         replica.report_applied(Index(applied));
         if let Some(index) = installed {
-            self.record(&format!("{id} installed {index}"));
+            self.record_event(&format!("{id} installed {index}"));
         }
         true
     }
 
-    fn record(&mut self, line: &str) {
+    fn record_event(&mut self, line: &str) {
         if !self.quiet {
-            writeln!(self.events, "{line}").expect("memory");
+            writeln!(self.take_events, "{line}").expect("memory");
         }
     }
 
@@ -496,8 +496,8 @@ impl SimCluster {
     }
 
     /// Returns the events since the last call, one per line.
-    pub(crate) fn events(&mut self) -> String {
-        std::mem::take(&mut self.events)
+    pub(crate) fn take_events(&mut self) -> String {
+        std::mem::take(&mut self.take_events)
     }
 
     /// Checks that these members have the same state.
@@ -511,6 +511,6 @@ impl SimCluster {
 /// Compares the events since the last call with a text, ignoring indentation.
 pub(crate) fn check_events(sim: &mut SimCluster, expected: &str) {
     let expected: Vec<_> = expected.trim().lines().map(str::trim).collect();
-    let events = sim.events();
+    let events = sim.take_events();
     assert!(events.lines().eq(expected), "unexpected events:\n{events}");
 }

@@ -11,11 +11,11 @@ use types::{Index, MemberId, Term};
 use wal::sim::SimDisk;
 use wal::{HardState, Identity, Wal};
 
-use super::{put, step_if_needed};
+use super::{propose_put, step_if_needed};
 use crate::{
-    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, Driver, DriverConfig, DriverError, Envelope, Mailbox,
-    MemberChange, ProposalKind, ProposeError, QueueError, ReadyReads, Replica, ReplicaConfig, ReplicaHandle,
-    Role, Sink, SnapshotMeta, SnapshotOffer, SnapshotSource,
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, ConfirmedReads, Driver, DriverConfig, DriverError,
+    Envelope, Mailbox, MemberChange, ProposalKind, ProposeError, QueueError, Replica, ReplicaConfig,
+    ReplicaHandle, Role, Sink, SnapshotMeta, SnapshotOffer, SnapshotSource,
 };
 
 type Inboxes = Arc<Vec<Mailbox<Envelope>>>;
@@ -52,7 +52,7 @@ impl Sink<(), ()> for CountingSink {
     }
     fn wake_applier(&self) {}
     fn apply_here(&self) {}
-    fn readable(&self, reads: Vec<ReadyReads<()>>) {
+    fn readable(&self, reads: Vec<ConfirmedReads<()>>) {
         let many: usize = reads.iter().map(|read| read.tickets.len()).sum();
         self.answered.fetch_add(many as u64, Ordering::Relaxed);
     }
@@ -95,13 +95,13 @@ impl SnapshotSource for EmptySnapshots {
     }
 }
 
-struct Member {
+struct ThreadedMember {
     driver: Arc<Driver<(), ()>>,
     sink: Arc<CountingSink>,
     receiver: Option<JoinHandle<()>>,
 }
 
-fn start(id: u64, inboxes: &Inboxes, is_bootstrap: bool) -> Member {
+fn start_member(id: u64, inboxes: &Inboxes, is_bootstrap: bool) -> ThreadedMember {
     let identity = Identity { cluster: 1, member: id, salt: 3 };
     let (mut wal, recovered) =
         Wal::open(Arc::new(SimDisk::default()), &wal::Config::new(identity)).expect("opens");
@@ -156,10 +156,10 @@ fn start(id: u64, inboxes: &Inboxes, is_bootstrap: bool) -> Member {
             }
         }
     });
-    Member { driver: Arc::new(driver), sink: machine, receiver: Some(receiver) }
+    ThreadedMember { driver: Arc::new(driver), sink: machine, receiver: Some(receiver) }
 }
 
-impl Drop for Member {
+impl Drop for ThreadedMember {
     fn drop(&mut self) {
         self.driver.stop();
         self.sink.inboxes[self.sink.id.0 as usize].close();
@@ -169,7 +169,7 @@ impl Drop for Member {
     }
 }
 
-fn wait(what: &str, members: &[Member], until: impl Fn() -> bool) {
+fn wait_until(what: &str, members: &[ThreadedMember], until: impl Fn() -> bool) {
     let began = Instant::now();
     while !until() {
         for member in members {
@@ -185,7 +185,7 @@ fn send_request(driver: &Driver<(), ()>, number: u64) {
         let taken = if number.is_multiple_of(4) {
             step_if_needed(driver, driver.queue_read(()))
         } else {
-            put(driver, ())
+            propose_put(driver, ())
         };
         match taken {
             Ok(()) => return,
@@ -198,9 +198,9 @@ fn send_request(driver: &Driver<(), ()>, number: u64) {
 #[test]
 fn threaded_cluster_answers_all_requests_and_adds_learner() {
     let inboxes: Inboxes = Arc::new((0..=4).map(|_| Mailbox::new()).collect());
-    let mut members: Vec<_> = (1..=3).map(|id| start(id, &inboxes, true)).collect();
-    let leads = |member: &Member| member.driver.status().role == Role::Leader;
-    wait("a leader", &members, || members.iter().any(leads));
+    let mut members: Vec<_> = (1..=3).map(|id| start_member(id, &inboxes, true)).collect();
+    let leads = |member: &ThreadedMember| member.driver.status().role == Role::Leader;
+    wait_until("a leader", &members, || members.iter().any(leads));
     let each = 3000;
     thread::scope(|scope| {
         for member in &members {
@@ -210,29 +210,29 @@ fn threaded_cluster_answers_all_requests_and_adds_learner() {
             }
         }
     });
-    let done = |member: &Member| member.sink.answered.load(Ordering::Relaxed) == 2 * each;
-    wait("all answers", &members, || members.iter().all(done));
+    let done = |member: &ThreadedMember| member.sink.answered.load(Ordering::Relaxed) == 2 * each;
+    wait_until("all answers", &members, || members.iter().all(done));
     assert!(members.iter().all(|member| member.sink.refused.load(Ordering::Relaxed) == 0));
 
-    wait("a leader", &members, || members.iter().any(leads));
+    wait_until("a leader", &members, || members.iter().any(leads));
     let Some(leader) = members.iter().position(leads) else { panic!("the leader has changed") };
     // A fast member puts thousands of commands into a few entries.
     let applied = members[leader].sink.applied.load(Ordering::Acquire);
     members[leader].driver.release_wal_entries(Index(applied.saturating_sub(10)));
-    members.push(start(4, &inboxes, false));
+    members.push(start_member(4, &inboxes, false));
     let add = ProposalKind::Change(MemberChange::AddLearner(MemberId(4)));
     let driver = &members[leader].driver;
     step_if_needed(driver, driver.queue_proposal(Bytes::from_static(b"add"), add, ())).expect("queued");
-    wait("the snapshot", &members, || members[3].sink.installed.load(Ordering::Acquire) > 0);
+    wait_until("the snapshot", &members, || members[3].sink.installed.load(Ordering::Acquire) > 0);
     (0..100).for_each(|number| send_request(&members[3].driver, number));
-    wait("its own", &members, || members[3].sink.answered.load(Ordering::Relaxed) == 100);
+    wait_until("its own", &members, || members[3].sink.answered.load(Ordering::Relaxed) == 100);
 
     let next = MemberId(u64::from(leader == 0) + 1);
     members[leader].driver.transfer_leadership(next);
     (0..100).for_each(|number| send_request(&members[leader].driver, number));
-    wait("the new leader", &members, || leads(&members[next.0 as usize - 1]));
+    wait_until("the new leader", &members, || leads(&members[next.0 as usize - 1]));
     let all = 2 * each + 100;
     let answered = |at: usize| members[at].sink.answered.load(Ordering::Relaxed);
     // Plus the request to add the new member.
-    wait("the requests during the transfer", &members, || answered(leader) == all + 1);
+    wait_until("the requests during the transfer", &members, || answered(leader) == all + 1);
 }

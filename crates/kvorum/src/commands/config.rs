@@ -5,7 +5,7 @@
 use std::error::Error as _;
 use std::fmt::Write as _;
 
-use crate::config::discovery::Discovery;
+use crate::config::discovery::DiscoverySettings;
 use crate::config::{Config, traces};
 use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::settings::{Notice, Origin, Settings};
@@ -52,7 +52,11 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
         return CommandOutput::error(1, refused);
     }
     if verb == "show" {
-        return CommandOutput { text: show(&settings, with_origin), complaint: String::new(), status: 0 };
+        return CommandOutput {
+            text: format_effective_settings(&settings, with_origin),
+            complaint: String::new(),
+            status: 0,
+        };
     }
     match validate(&mut settings, environment) {
         Ok(config) => {
@@ -67,7 +71,7 @@ pub(super) fn validate(settings: &mut Settings, environment: &[(String, String)]
     crate::proxy::v2::ProcessRole::choose(settings).map_err(|refused| refused.to_string())?;
     traces::read_settings(settings, environment).map_err(|refused| refused.to_string())?;
     let config = Config::read(settings).map_err(|refused| refused.to_string())?;
-    Discovery::read(settings).map_err(|refused| refused.to_string())?;
+    DiscoverySettings::read(settings).map_err(|refused| refused.to_string())?;
     check_tls_files(&config).map_err(|refused| {
         let cause = refused.source().map(|cause| format!(": {cause}")).unwrap_or_default();
         format!("{refused}{cause}")
@@ -76,7 +80,7 @@ pub(super) fn validate(settings: &mut Settings, environment: &[(String, String)]
 }
 
 /// All effective settings, in the format of a configuration file, optionally with the source of each value.
-fn show(settings: &Settings, with_origin: bool) -> String {
+fn format_effective_settings(settings: &Settings, with_origin: bool) -> String {
     let mut text = String::new();
     for flag in
         Flag::all().filter(|flag| matches!(flag.effect, Effect::Honoured) && flag.name != "config-file")
@@ -96,7 +100,7 @@ fn show(settings: &Settings, with_origin: bool) -> String {
 }
 
 /// What is remarkable about the settings, and whether each is a warning.
-pub(super) fn notices(settings: &Settings) -> Vec<(bool, String)> {
+pub(super) fn settings_notices(settings: &Settings) -> Vec<(bool, String)> {
     let text = |notice: &Notice| match notice {
         Notice::VariableUsed { .. } => None,
         Notice::VariableUnknown { name } => {
@@ -114,7 +118,7 @@ pub(super) fn notices(settings: &Settings) -> Vec<(bool, String)> {
 
 fn valid_config_text(config: &Config, settings: &Settings) -> String {
     let mut text = String::new();
-    for (is_warning, notice) in notices(settings) {
+    for (is_warning, notice) in settings_notices(settings) {
         let _ = writeln!(text, "{}: {notice}", if is_warning { "warning" } else { "note" });
     }
     let set = Flag::all().filter(|flag| *settings.origin(flag.name) != Origin::Default).count();

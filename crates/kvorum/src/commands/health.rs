@@ -11,7 +11,7 @@ use stdx::error_chain;
 use telemetry::Registry;
 use tls::{AllowedNames, CertPair, Client, ClientSettings, PortKind, Protocol, Trust};
 
-use crate::commands::process::write;
+use crate::commands::process::write_ignoring_errors;
 
 /// The default endpoint.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
@@ -33,18 +33,18 @@ pub fn run(words: &[String]) -> ExitCode {
     let question = match HealthArgs::parse(words) {
         Ok(question) => question,
         Err(text) => {
-            write(&mut std::io::stderr(), &format!("{text}\n"));
+            write_ignoring_errors(&mut std::io::stderr(), &format!("{text}\n"));
             return ExitCode::from(2);
         }
     };
     let endpoint = question.endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT);
-    match question.check(endpoint) {
+    match question.check_endpoint(endpoint) {
         Ok(()) => {
-            write(&mut std::io::stdout(), &format!("{endpoint} is healthy\n"));
+            write_ignoring_errors(&mut std::io::stdout(), &format!("{endpoint} is healthy\n"));
             ExitCode::SUCCESS
         }
         Err(reason) => {
-            write(&mut std::io::stderr(), &format!("{endpoint} is unhealthy: {reason}\n"));
+            write_ignoring_errors(&mut std::io::stderr(), &format!("{endpoint} is unhealthy: {reason}\n"));
             ExitCode::FAILURE
         }
     }
@@ -78,7 +78,7 @@ impl HealthArgs {
         Ok(question)
     }
 
-    fn check(&self, endpoint: &str) -> Result<(), String> {
+    fn check_endpoint(&self, endpoint: &str) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
         let tls = if endpoint.starts_with("https://") { Some(self.tls_client()?) } else { None };

@@ -27,15 +27,16 @@ pub use process::Invocation;
 
 use crate::commands::config::CommandOutput;
 use crate::commands::process::{
-    CLIENT_NAMES, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal, write,
+    CLIENT_NAMES, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal,
+    write_ignoring_errors,
 };
-use crate::config::discovery::Discovery;
+use crate::config::discovery::DiscoverySettings;
 use crate::config::{Config, traces};
 use crate::flags::help;
 use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
-use crate::flags::precedence::ignored_etcd_dir;
+use crate::flags::precedence::find_ignored_etcd_data_dir;
 use crate::flags::settings::{Notice, Settings};
-use crate::proxy::flags::Command;
+use crate::proxy::flags::ProxyCommand;
 use crate::proxy::v2::{self, ProcessRole};
 use crate::runtime::launch::RunningMember;
 use crate::runtime::rlimit;
@@ -48,7 +49,10 @@ fn exec_cli_client(invocation: &Invocation, name: &str) -> ExitCode {
         Ok(path) => std::process::Command::new(path).args(&invocation.arguments).exec(),
         Err(error) => error,
     };
-    write(&mut std::io::stderr(), &format!("kvorum: cannot run {name} from the same directory: {error}\n"));
+    write_ignoring_errors(
+        &mut std::io::stderr(),
+        &format!("kvorum: cannot run {name} from the same directory: {error}\n"),
+    );
     ExitCode::FAILURE
 }
 
@@ -87,18 +91,18 @@ pub fn run(mut invocation: Invocation) -> ExitCode {
         Some("version") => return print_stdout(&help::version(&invocation.name)),
         Some("man") => return print_stdout(&help::manual()),
         Some("completion") => return print_stdout(&help::completion()),
-        Some("gateway") => return proxy::run(Command::Gateway, &invocation),
-        Some("grpc-proxy") => return proxy::run(Command::GrpcProxy, &invocation),
+        Some("gateway") => return proxy::run(ProxyCommand::Gateway, &invocation),
+        Some("grpc-proxy") => return proxy::run(ProxyCommand::GrpcProxy, &invocation),
         _ => {}
     }
     match parse(invocation.arguments.iter().cloned(), invocation.environment.iter().cloned()) {
         Ok(ParsedArgs::Help) => {
-            write(&mut std::io::stderr(), &help::usage());
-            write(&mut std::io::stdout(), &help::flags());
+            write_ignoring_errors(&mut std::io::stderr(), &help::usage());
+            write_ignoring_errors(&mut std::io::stdout(), &help::flags());
             ExitCode::SUCCESS
         }
         Ok(ParsedArgs::Version) => {
-            write(&mut std::io::stdout(), &help::version(&invocation.name));
+            write_ignoring_errors(&mut std::io::stdout(), &help::version(&invocation.name));
             ExitCode::SUCCESS
         }
         Ok(ParsedArgs::Run(mut settings)) => match settings.read_file() {
@@ -111,7 +115,7 @@ pub fn run(mut invocation: Invocation) -> ExitCode {
         Err(CommandLineError::Usage { text, advice }) => {
             // At the end, where it is most visible.
             let advice = advice.map(|advice| format!("{advice}\n")).unwrap_or_default();
-            write(&mut std::io::stderr(), &format!("{text}\n{}{advice}", help::usage()));
+            write_ignoring_errors(&mut std::io::stderr(), &format!("{text}\n{}{advice}", help::usage()));
             ExitCode::from(2)
         }
         Err(refused @ CommandLineError::Verify(_)) => {
@@ -122,8 +126,8 @@ pub fn run(mut invocation: Invocation) -> ExitCode {
 }
 
 fn print_output(answer: &CommandOutput) -> ExitCode {
-    write(&mut std::io::stdout(), &answer.text);
-    write(&mut std::io::stderr(), &answer.complaint);
+    write_ignoring_errors(&mut std::io::stdout(), &answer.text);
+    write_ignoring_errors(&mut std::io::stderr(), &answer.complaint);
     ExitCode::from(answer.status)
 }
 
@@ -134,7 +138,7 @@ struct IgnoredEtcdDataError(std::path::PathBuf);
 
 /// The settings that [`Config`] has no place for.
 struct MemberOptions {
-    discovery: Discovery,
+    discovery: DiscoverySettings,
     compact_hash_check: Option<Duration>,
     has_console: bool,
     /// Whether a summary replaces the log lines that scripts wait for.
@@ -150,10 +154,10 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
         }
     };
     let read = || {
-        if let Some(path) = ignored_etcd_dir(&settings) {
+        if let Some(path) = find_ignored_etcd_data_dir(&settings) {
             return Err(IgnoredEtcdDataError(path).into());
         }
-        Ok::<_, Box<dyn Error>>((Config::read(&settings)?, Discovery::read(&settings)?))
+        Ok::<_, Box<dyn Error>>((Config::read(&settings)?, DiscoverySettings::read(&settings)?))
     };
     let (config, discovery) = match read() {
         Ok(read) => read,
@@ -171,7 +175,10 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
     };
     let options = MemberOptions {
         discovery,
-        compact_hash_check: crate::flags::feature_gates::compact_hash_check(&settings, &config.gates),
+        compact_hash_check: crate::flags::feature_gates::compact_hash_check_interval(
+            &settings,
+            &config.gates,
+        ),
         has_console: crate::config::bool_flag(&settings, "enable-ui"),
         has_summary: ready_summary::is_enabled(&invocation.name, &settings),
     };
@@ -193,8 +200,8 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
     if !settings.is_set("data-dir") {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
-    rlimit::raise_to_max();
-    crate::runtime::failpoint::arm(&invocation.environment);
+    rlimit::raise_open_files_limit();
+    crate::runtime::failpoint::enable_from_env(&invocation.environment);
     // This runtime accepts connections and waits for signals. Clients are served by the workers.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -202,7 +209,8 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
     };
     let manager = Manager::from_env(&invocation.environment);
     runtime.spawn(reload::reload_on_sighup(invocation, settings, log));
-    let serving = AssertUnwindSafe(|| runtime.block_on(serve(&role, &config, &options, &manager)));
+    let serving =
+        AssertUnwindSafe(|| runtime.block_on(serve_member_or_proxy(&role, &config, &options, &manager)));
     let ending = catch_unwind(serving).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
     runtime.shutdown_background();
@@ -217,7 +225,7 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
 }
 
 /// Runs a member or a v2 proxy. Returns the number of the signal that ended it, if one did.
-async fn serve(
+async fn serve_member_or_proxy(
     role: &ProcessRole,
     config: &Config,
     options: &MemberOptions,
@@ -277,7 +285,10 @@ async fn serve_member(
         running.serve_clients();
         if options.has_summary {
             flush_log();
-            write(&mut std::io::stderr(), &ready_summary::ready_text(config, &member, options.has_console));
+            write_ignoring_errors(
+                &mut std::io::stderr(),
+                &ready_summary::ready_text(config, &member, options.has_console),
+            );
         } else {
             log_ready(config, &member);
         }

@@ -58,7 +58,7 @@ pub(super) fn log_fatal(what: &str, error: &dyn Error) -> ExitCode {
     flush_log();
     let mut stderr = std::io::stderr();
     if stderr.is_terminal() {
-        write(&mut stderr, &format!("kvorum: {error}\n"));
+        write_ignoring_errors(&mut stderr, &format!("kvorum: {error}\n"));
     }
     ExitCode::FAILURE
 }
@@ -74,11 +74,11 @@ pub(super) fn exit_by_signal(signal: i32) -> ExitCode {
 }
 
 pub(super) fn print_stdout(text: &str) -> ExitCode {
-    write(&mut std::io::stdout(), text);
+    write_ignoring_errors(&mut std::io::stdout(), text);
     ExitCode::SUCCESS
 }
 
-pub(super) fn write(to: &mut impl Write, text: &str) {
+pub(super) fn write_ignoring_errors(to: &mut impl Write, text: &str) {
     // This fails if the pipe is closed; then nobody reads the output.
     drop(to.write_all(text.as_bytes()).and_then(|()| to.flush()));
 }

@@ -7,20 +7,21 @@ use telemetry::{LogLevel, LogSettings, init_queued_log};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::commands::process::{
-    Invocation, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal, write,
+    Invocation, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal,
+    write_ignoring_errors,
 };
-use crate::proxy::flags::Command;
+use crate::proxy::flags::ProxyCommand;
 use crate::proxy::{RunningProxy, StartError, grpc, tcp};
 use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
 
 /// Runs `gateway` or `grpc-proxy` to its end.
-pub(super) fn run(command: Command, invocation: &Invocation) -> ExitCode {
+pub(super) fn run(command: ProxyCommand, invocation: &Invocation) -> ExitCode {
     let options = match command.parse(&invocation.arguments[1..]) {
         Ok(Some(options)) => options,
         Ok(None) => return print_stdout(&command.help()),
         Err(error) => {
-            write(&mut std::io::stderr(), &format!("Error: {error}\n"));
+            write_ignoring_errors(&mut std::io::stderr(), &format!("Error: {error}\n"));
             return ExitCode::FAILURE;
         }
     };
@@ -33,15 +34,15 @@ pub(super) fn run(command: Command, invocation: &Invocation) -> ExitCode {
         }
     };
     options.warn_of_ignored_flags();
-    rlimit::raise_to_max();
+    rlimit::raise_open_files_limit();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return log_fatal("failed to start", &error),
     };
     let manager = Manager::from_env(&invocation.environment);
     let ending = match command {
-        Command::Gateway => runtime.block_on(serve(tcp::start(&options), &manager)),
-        Command::GrpcProxy => runtime.block_on(serve(grpc::start(&options), &manager)),
+        ProxyCommand::Gateway => runtime.block_on(serve(tcp::start(&options), &manager)),
+        ProxyCommand::GrpcProxy => runtime.block_on(serve(grpc::start(&options), &manager)),
     };
     runtime.shutdown_background();
     ending.map_or_else(|error| log_fatal("failed to start", error.as_ref()), exit_by_signal)

@@ -10,13 +10,13 @@ use crate::flags::settings::Settings;
 
 /// See the module documentation.
 #[derive(Default)]
-pub(crate) struct Discovery {
-    pub(crate) v3: Option<V3Discovery>,
+pub(crate) struct DiscoverySettings {
+    pub(crate) v3: Option<V3DiscoverySettings>,
     pub(crate) proxy: Option<String>,
 }
 
 /// A cluster in whose v3 keys the initial members register.
-pub(crate) struct V3Discovery {
+pub(crate) struct V3DiscoverySettings {
     pub(crate) token: String,
     /// Without TLS, whose files are only read at the first start.
     pub(crate) client: client::Config,
@@ -32,7 +32,7 @@ pub(crate) struct DiscoveryFlagError {
     reason: &'static str,
 }
 
-impl Discovery {
+impl DiscoverySettings {
     pub(crate) fn read(settings: &Settings) -> Result<Self, DiscoveryFlagError> {
         let text = |flag| Some(settings.value(flag)).filter(|value| !value.is_empty()).map(str::to_owned);
         let refused = |flag, reason| DiscoveryFlagError { flag, reason };
@@ -83,7 +83,7 @@ impl Discovery {
             ..client::Config::default()
         };
         let request_timeout = duration_flag(settings, "discovery-request-timeout");
-        Ok(Self { v3: Some(V3Discovery { token, client, tls, request_timeout }), proxy })
+        Ok(Self { v3: Some(V3DiscoverySettings { token, client, tls, request_timeout }), proxy })
     }
 }
 

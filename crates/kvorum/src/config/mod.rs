@@ -13,7 +13,7 @@ pub(crate) mod urls;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bootstrap::ClusterSource;
+use bootstrap::InitialClusterSource;
 use members::{MemberUrl, UrlError};
 use server::Retention;
 use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};
@@ -59,7 +59,7 @@ pub struct Config {
     /// Whether these were given, and are not the default.
     pub peer_urls_are_given: bool,
     /// Where the list of initial members comes from.
-    pub initial: ClusterSource,
+    pub initial: InitialClusterSource,
     /// Whether to bootstrap a cluster or join one.
     pub initial_state: InitialState,
     /// The token from which the cluster and member ids are derived.
@@ -297,7 +297,7 @@ impl Config {
         let gates = feature_gates(settings);
         Ok(Self {
             data_dir,
-            wal_dir: settings.path("wal-dir"),
+            wal_dir: settings.path_value("wal-dir"),
             listen_client_urls: listen_urls(settings, "listen-client-urls")?,
             listen_client_http_urls: listen_urls(settings, "listen-client-http-urls")?,
             listen_metrics_urls: listen_urls(settings, "listen-metrics-urls")?,
@@ -317,10 +317,10 @@ impl Config {
             enable_v2: bool_flag(settings, "enable-v2"),
             v2_bridge_prefix: v2_bridge_prefix(settings)?,
             backups: backup_config(settings)?,
-            quota_bytes: storage::quota(settings),
+            quota_bytes: storage::backend_quota_bytes(settings),
             database_memory_bytes: storage::database_memory(settings),
             auto_disarm: bool_flag(settings, "auto-disarm"),
-            retention: storage::retention(settings)?,
+            retention: storage::auto_compaction_retention(settings)?,
             limits,
             heartbeat: Duration::from_millis(heartbeat),
             election: Duration::from_millis(election),
@@ -341,7 +341,7 @@ impl Config {
             browsers: cors_config(settings)?,
             lease_checkpoints: lease_checkpoints_enabled(settings, &gates)?,
             gates,
-            auth_tokens: auth_tokens(settings)?,
+            auth_tokens: auth_token_options(settings)?,
             auth_token_ttl: duration_flag(settings, "auth-token-ttl"),
             bcrypt_cost: u64_flag(settings, "bcrypt-cost"),
             force_new_cluster: bool_flag(settings, "force-new-cluster"),
@@ -376,8 +376,8 @@ fn gateway_limits(settings: &Settings) -> gateway::Limits {
 }
 
 fn backup_config(settings: &Settings) -> Result<Option<server::BackupConfig>, ConfigError> {
-    let archive = settings.path("archive-dir");
-    let Some(snapshots) = settings.path("snapshot-dir").or_else(|| archive.clone()) else {
+    let archive = settings.path_value("archive-dir");
+    let Some(snapshots) = settings.path_value("snapshot-dir").or_else(|| archive.clone()) else {
         let alone = ["snapshot-every", "snapshot-keep"].into_iter().find(|flag| settings.is_set(flag));
         return alone.map_or(Ok(None), |flag| Err(ConfigError::NoBackupFolder(flag)));
     };
@@ -428,19 +428,19 @@ fn is_feature_enabled(
 }
 
 fn cors_config(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {
-    let origins = settings.list("cors");
+    let origins = settings.list_value("cors");
     let is_origin = |word: &&String| {
         let rest = word.strip_prefix("http://").or_else(|| word.strip_prefix("https://"));
         word.as_str() == "*" || rest.is_some_and(|host| !host.is_empty() && !host.contains('/'))
     };
     match origins.iter().find(|word| !is_origin(word)) {
         Some(word) => Err(ConfigError::Origin(word.clone())),
-        None => Ok(gateway::CorsConfig::new(settings.list("host-whitelist"), origins)
-            .with_certificate_users(settings.list("ui-cert-users"))),
+        None => Ok(gateway::CorsConfig::new(settings.list_value("host-whitelist"), origins)
+            .with_certificate_users(settings.list_value("ui-cert-users"))),
     }
 }
 
-fn auth_tokens(settings: &Settings) -> Result<auth::tokens::Options, ConfigError> {
+fn auth_token_options(settings: &Settings) -> Result<auth::tokens::Options, ConfigError> {
     auth::tokens::Options::parse(settings.value("auth-token"), parse_duration).map_err(ConfigError::AuthToken)
 }
 
@@ -460,18 +460,18 @@ fn raft_timeouts(settings: &Settings) -> Result<(u64, u64), ConfigError> {
     Ok((heartbeat, election))
 }
 
-fn initial_cluster_source(settings: &Settings) -> Result<ClusterSource, ConfigError> {
+fn initial_cluster_source(settings: &Settings) -> Result<InitialClusterSource, ConfigError> {
     match settings.value("proxy") {
         "off" => {}
         other => return Err(ConfigError::Proxy(other.to_owned())),
     }
     let value = |flag| Some(settings.value(flag).to_owned()).filter(|value| !value.is_empty());
     match (value("initial-cluster"), value("discovery"), value("discovery-srv")) {
-        (None, None, None) => Ok(ClusterSource::Alone),
-        (Some(list), None, None) => Ok(ClusterSource::List(list)),
-        (None, Some(url), None) => Ok(ClusterSource::Discovery(url)),
+        (None, None, None) => Ok(InitialClusterSource::Alone),
+        (Some(list), None, None) => Ok(InitialClusterSource::List(list)),
+        (None, Some(url), None) => Ok(InitialClusterSource::Discovery(url)),
         (None, None, Some(domain)) => {
-            Ok(ClusterSource::Srv { domain, suffix: settings.value("discovery-srv-name").to_owned() })
+            Ok(InitialClusterSource::Srv { domain, suffix: settings.value("discovery-srv-name").to_owned() })
         }
         _ => Err(ConfigError::ManySources),
     }

@@ -38,7 +38,7 @@ pub(crate) fn database_memory(settings: &Settings) -> usize {
 }
 
 /// As in etcd, 0 means 2 GiB, and a negative number means no limit.
-pub(crate) fn quota(settings: &Settings) -> Option<u64> {
+pub(crate) fn backend_quota_bytes(settings: &Settings) -> Option<u64> {
     let bytes = parse_signed_bytes(settings.value("quota-backend-bytes")).expect(CHECKED);
     u64::try_from(bytes).ok().map(|bytes| if bytes == 0 { QUOTA_BYTES } else { bytes })
 }
@@ -46,7 +46,7 @@ pub(crate) fn quota(settings: &Settings) -> Option<u64> {
 /// A plain number means hours or revisions, depending on the mode. Two values that etcd accepts are errors: a duration
 /// in revision mode, which etcd reads as a number of revisions, and a negative duration, which makes etcd compact
 /// without a pause.
-pub(crate) fn retention(settings: &Settings) -> Result<Retention, ConfigError> {
+pub(crate) fn auto_compaction_retention(settings: &Settings) -> Result<Retention, ConfigError> {
     const HOUR: Duration = Duration::from_hours(1);
     let value = settings.value("auto-compaction-retention");
     let by_revisions = settings.value("auto-compaction-mode") == "revision";

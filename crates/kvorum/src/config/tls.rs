@@ -97,39 +97,42 @@ pub struct Security {
 impl Security {
     /// The settings for clients.
     pub(crate) fn for_clients(settings: &Settings) -> Result<Self, TlsFlagError> {
-        let allowed = allowed_names(settings, "client-cert-allowed-cn", "client-cert-allowed-hostname")?;
+        let allowed = allowed_cert_names(settings, "client-cert-allowed-cn", "client-cert-allowed-hostname")?;
         Ok(Self {
             side: PortKind::Client,
-            cert: settings.path("cert-file"),
-            key: settings.path("key-file"),
+            cert: settings.path_value("cert-file"),
+            key: settings.path_value("key-file"),
             client_pair: (None, None),
-            trusted_ca: settings.path("trusted-ca-file"),
-            crl: settings.path("client-crl-file"),
+            trusted_ca: settings.path_value("trusted-ca-file"),
+            crl: settings.path_value("client-crl-file"),
             client_cert_auth: bool_flag(settings, "client-cert-auth"),
             allowed,
             auto: bool_flag(settings, "auto-tls"),
             from_own_address: false,
             cert_validity: cert_validity(settings)?,
-            protocol: protocol(settings)?,
+            protocol: protocol_settings(settings)?,
         })
     }
 
     /// The settings for members.
     pub(crate) fn for_peers(settings: &Settings) -> Result<Self, TlsFlagError> {
-        let allowed = allowed_names(settings, "peer-cert-allowed-cn", "peer-cert-allowed-hostname")?;
+        let allowed = allowed_cert_names(settings, "peer-cert-allowed-cn", "peer-cert-allowed-hostname")?;
         Ok(Self {
             side: PortKind::Peer,
-            cert: settings.path("peer-cert-file"),
-            key: settings.path("peer-key-file"),
-            client_pair: (settings.path("peer-client-cert-file"), settings.path("peer-client-key-file")),
-            trusted_ca: settings.path("peer-trusted-ca-file"),
-            crl: settings.path("peer-crl-file"),
+            cert: settings.path_value("peer-cert-file"),
+            key: settings.path_value("peer-key-file"),
+            client_pair: (
+                settings.path_value("peer-client-cert-file"),
+                settings.path_value("peer-client-key-file"),
+            ),
+            trusted_ca: settings.path_value("peer-trusted-ca-file"),
+            crl: settings.path_value("peer-crl-file"),
             client_cert_auth: bool_flag(settings, "peer-client-cert-auth"),
             allowed,
             auto: bool_flag(settings, "peer-auto-tls"),
             from_own_address: !bool_flag(settings, "peer-skip-client-san-verification"),
             cert_validity: cert_validity(settings)?,
-            protocol: protocol(settings)?,
+            protocol: protocol_settings(settings)?,
         })
     }
 
@@ -172,7 +175,7 @@ impl Security {
             handshakes_max,
             handshake_time_max,
         };
-        let server = Server::new(settings, registry).map_err(|source| self.files_error(source))?;
+        let server = Server::new(settings, registry).map_err(|source| self.tls_files_error(source))?;
         info!(
             listener = ?self.side, { "cert-file" } = path_text(self.cert.as_ref()),
             { "trusted-ca-file" } = path_text(self.trusted_ca.as_ref()), { "client-cert-auth" } = asks,
@@ -213,7 +216,7 @@ impl Security {
             Ok(client) => Ok(Some(client)),
             // This is an error only if a member uses https, and then the check of its URL reports what is missing.
             Err(TlsError::SystemRoots(_)) if self.is_empty() => Ok(None),
-            Err(source) => Err(self.files_error(source)),
+            Err(source) => Err(self.tls_files_error(source)),
         }
     }
 
@@ -242,10 +245,10 @@ impl Security {
         };
         let folder = data_dir.join("fixtures").join(folder);
         let made = tls::load_or_create_self_signed(&folder, &hosts, self.cert_validity);
-        made.map(Some).map_err(|source| self.files_error(source))
+        made.map(Some).map_err(|source| self.tls_files_error(source))
     }
 
-    fn files_error(&self, source: TlsError) -> SecurityError {
+    fn tls_files_error(&self, source: TlsError) -> SecurityError {
         let flags = match self.side {
             PortKind::Client => "TLS for clients",
             PortKind::Peer => "TLS between members",
@@ -294,12 +297,12 @@ fn require_cert_and_key(
     }
 }
 
-fn allowed_names(
+fn allowed_cert_names(
     settings: &Settings,
     names_flag: &str,
     hosts_flag: &str,
 ) -> Result<AllowedNames, TlsFlagError> {
-    let (names, hosts) = (settings.list(names_flag), settings.list(hosts_flag));
+    let (names, hosts) = (settings.list_value(names_flag), settings.list_value(hosts_flag));
     match (names.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(AllowedNames::All),
         (false, true) => Ok(AllowedNames::CommonNames(names)),
@@ -317,14 +320,14 @@ fn cert_validity(settings: &Settings) -> Result<Duration, TlsFlagError> {
     }
 }
 
-fn protocol(settings: &Settings) -> Result<Protocol, TlsFlagError> {
+fn protocol_settings(settings: &Settings) -> Result<Protocol, TlsFlagError> {
     let version = |flag, default| match settings.value(flag) {
         "" => Ok(default),
         word => word.parse::<Version>(),
     };
     let (min, max) =
         (version("tls-min-version", Version::Tls12)?, version("tls-max-version", Version::Tls13)?);
-    let suites = settings.list("cipher-suites");
+    let suites = settings.list_value("cipher-suites");
     let suites: Vec<&str> = suites.iter().map(String::as_str).collect();
     Ok(Protocol::new(min, max, &suites)?)
 }

@@ -46,11 +46,11 @@ pub fn read_settings(
         let given = |flag: &str| Some(settings.value(flag)).filter(|value| !value.is_empty());
         let text = |flag: &str| given(flag).map(str::to_owned);
         let address = given("distributed-tracing-address");
-        if let Some(address) = address.filter(|address| is_tls(address)) {
+        if let Some(address) = address.filter(|address| is_https_url(address)) {
             return Err(TraceConfigError::Tls(format!("--distributed-tracing-address={address}")));
         }
         return Ok(Some(TraceSettings {
-            endpoint: address.map(with_scheme),
+            endpoint: address.map(with_default_http_scheme),
             service: text("distributed-tracing-service-name"),
             instance: text("distributed-tracing-instance-id"),
             per_million: settings.value("distributed-tracing-sampling-rate").parse().ok(),
@@ -62,7 +62,7 @@ pub fn read_settings(
     let Some((name, address)) = first(&ENDPOINTS).filter(|_| !is_off) else { return Ok(None) };
     // OpenTelemetry uses TLS for an address without a scheme, unless a variable disables it.
     let is_insecure = first(&INSECURE).is_some_and(|(_, value)| value.eq_ignore_ascii_case("true"));
-    if is_tls(address) || !(address.contains("://") || is_insecure) {
+    if is_https_url(address) || !(address.contains("://") || is_insecure) {
         return Err(TraceConfigError::Tls(format!("{name}={address}")));
     }
     if let Some((name, protocol)) = first(&PROTOCOLS).filter(|(_, protocol)| *protocol != "grpc") {
@@ -74,12 +74,12 @@ pub fn read_settings(
     }))
 }
 
-fn is_tls(address: &str) -> bool {
+fn is_https_url(address: &str) -> bool {
     address.get(..8).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https://"))
 }
 
 /// The address in etcd's flag has no scheme.
-fn with_scheme(address: &str) -> String {
+fn with_default_http_scheme(address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
 

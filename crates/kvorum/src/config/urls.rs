@@ -26,7 +26,8 @@ pub(crate) fn advertised_urls(
         return Ok(urls);
     };
     let port = listened.address().rsplit(':').next().unwrap_or_default();
-    let found = default_address().and_then(|address| parse_urls(&format!("http://{address}:{port}")).ok());
+    let found =
+        default_route_address().and_then(|address| parse_urls(&format!("http://{address}:{port}")).ok());
     Ok(found.unwrap_or(urls))
 }
 
@@ -34,7 +35,7 @@ pub(crate) fn advertised_urls(
 const ANY_ADDRESS: &str = "0.0.0.0";
 
 /// This machine's address on its default route, if it has one. Nothing is sent.
-fn default_address() -> Option<IpAddr> {
+fn default_route_address() -> Option<IpAddr> {
     // An address for documentation (RFC 5737), which is never local.
     const TEST_NET_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;

@@ -40,7 +40,7 @@ pub(crate) fn run(words: &[String]) -> Result<(), Box<dyn Error>> {
         let folder = kept.map_or(temporary.path(), Path::new);
         let mut cluster = Cluster::new(folder, kept.is_none())?;
         tokio::select! {
-            done = serve(&mut cluster, folder, kept.is_none()) => done,
+            done = run_demo_cluster(&mut cluster, folder, kept.is_none()) => done,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
             _ = hangup.recv() => Ok(()),
@@ -48,7 +48,11 @@ pub(crate) fn run(words: &[String]) -> Result<(), Box<dyn Error>> {
     })
 }
 
-async fn serve(cluster: &mut Cluster, folder: &Path, has_samples: bool) -> Result<(), Box<dyn Error>> {
+async fn run_demo_cluster(
+    cluster: &mut Cluster,
+    folder: &Path,
+    has_samples: bool,
+) -> Result<(), Box<dyn Error>> {
     let endpoints: Vec<_> = cluster.members.iter().map(|member| member.client.clone()).collect();
     let urls: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
     let client = Client::new(Config { endpoints, ..Config::default() });
@@ -59,7 +63,7 @@ async fn serve(cluster: &mut Cluster, folder: &Path, has_samples: bool) -> Resul
             .map_err(|_| "no leader was elected")??;
     }
     if has_samples {
-        sample::write_samples(&client).await?;
+        sample::write_sample_keys(&client).await?;
         tokio::spawn(sample::generate_traffic(client.clone()));
     }
     let fate = if has_samples { "deleted at the end" } else { "kept" };
@@ -76,7 +80,7 @@ async fn serve(cluster: &mut Cluster, folder: &Path, has_samples: bool) -> Resul
             ["quit" | "q" | "exit"] => return Ok(()),
             ["status"] => show_status(cluster, &client).await,
             [action @ ("stop" | "kill" | "start"), name] => {
-                run_action(cluster, &client, action, name).await?;
+                run_member_command(cluster, &client, action, name).await?;
             }
             [] => {}
             _ => print_line(COMMANDS),
@@ -106,7 +110,12 @@ async fn wait_ready(cluster: &mut Cluster, number: usize) -> Result<(), String> 
     Ok(())
 }
 
-async fn run_action(cluster: &mut Cluster, client: &Client, action: &str, name: &str) -> io::Result<()> {
+async fn run_member_command(
+    cluster: &mut Cluster,
+    client: &Client,
+    action: &str,
+    name: &str,
+) -> io::Result<()> {
     let mut meant =
         name.trim_start_matches("infra").parse().ok().filter(|number| *number < cluster.members.len());
     for number in (0..cluster.members.len()).filter(|_| name == "leader") {

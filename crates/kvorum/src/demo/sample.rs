@@ -29,15 +29,15 @@ const V2_KEYS: [(&str, &str); 3] = [
     ("message", "value=Hello+world"),
 ];
 
-async fn put(client: &Client, key: String, value: String, lease: i64) -> Result<i64, ClientError> {
+async fn put_key(client: &Client, key: String, value: String, lease: i64) -> Result<i64, ClientError> {
     let request = PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() };
     Ok(client.call(request, TIMEOUT).await?.header.unwrap_or_default().revision)
 }
 
 /// Writes the keys that stay.
-pub(super) async fn write_samples(client: &Client) -> Result<(), ClientError> {
+pub(super) async fn write_sample_keys(client: &Client) -> Result<(), ClientError> {
     for (key, value) in KEYS {
-        put(client, key.to_owned(), value.to_owned(), 0).await?;
+        put_key(client, key.to_owned(), value.to_owned(), 0).await?;
     }
     for (key, form) in V2_KEYS {
         let request = HttpRequest {
@@ -71,9 +71,9 @@ async fn simulate_web_server(
 ) -> Result<(), ClientError> {
     if *lease == 0 || !keep_alive_once(client, *lease, TIMEOUT).await.is_ok_and(|kept| kept.ttl > 0) {
         let id = client.call(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 }, TIMEOUT).await?.id;
-        put(client, format!("services/web/web-{number}"), format!("192.0.2.1{number}:8080"), id).await?;
-        put(client, format!("locks/nightly-report/{id:x}"), String::new(), id).await?;
-        put(client, format!("elections/scheduler/{id:x}"), format!("web-{number}"), id).await?;
+        put_key(client, format!("services/web/web-{number}"), format!("192.0.2.1{number}:8080"), id).await?;
+        put_key(client, format!("locks/nightly-report/{id:x}"), String::new(), id).await?;
+        put_key(client, format!("elections/scheduler/{id:x}"), format!("web-{number}"), id).await?;
         *lease = id;
     }
     for _ in 0..rand::random_range(1..6) {
@@ -84,7 +84,7 @@ async fn simulate_web_server(
     if round % 3 + 1 == number {
         let load =
             format!(r#"{{"cpu":{},"sessions":{}}}"#, rand::random_range(5..60), rand::random_range(100..400));
-        let revision = put(client, format!("load/web-{number}"), load, 0).await?;
+        let revision = put_key(client, format!("load/web-{number}"), load, 0).await?;
         if revision % HISTORY_REVISIONS == 0 {
             client
                 .call(

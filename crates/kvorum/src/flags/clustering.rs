@@ -2,40 +2,40 @@
 
 use crate::flags::Kind::{Bool, Choice, Duration, Gates, Text, Unsigned, Urls};
 use crate::flags::Section::Clustering;
-use crate::flags::{Flag, flag, ignored_flag, renamed_flag};
+use crate::flags::{Flag, ignored_flag, renamed_flag, supported_flag};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 
 pub(super) static FLAGS: &[Flag] = &[
-    flag(
+    supported_flag(
         Clustering,
         "initial-advertise-peer-urls",
         Urls,
         "http://localhost:2380",
         "URLs by which the other members reach this one.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "initial-cluster",
         Text,
         "",
         "Initial members, as NAME=URL,NAME=URL. Default: only this member.\nUsed only if the data directory is empty.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "initial-cluster-state",
         Choice(&["new", "existing"]),
         "new",
         "new to bootstrap a cluster, existing to join one.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "initial-cluster-token",
         Text,
         "etcd-cluster",
         "Part of the cluster and member IDs. Use a different token for each cluster.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "discovery",
         Text,
@@ -43,60 +43,96 @@ pub(super) static FLAGS: &[Flag] = &[
         "Discovery URL, instead of --initial-cluster: a v2 key in an etcd or Kvorum cluster,\n\
          or a URL from the etcd discovery service.",
     ),
-    flag(Clustering, "discovery-proxy", Text, "", "HTTP proxy for the requests to --discovery."),
-    flag(
+    supported_flag(Clustering, "discovery-proxy", Text, "", "HTTP proxy for the requests to --discovery."),
+    supported_flag(
         Clustering,
         "discovery-srv",
         Text,
         "",
         "DNS domain whose SRV records (_etcd-server._tcp) list the initial members,\ninstead of --initial-cluster.",
     ),
-    flag(Clustering, "discovery-srv-name", Text, "", "Suffix of the SRV service: _etcd-server-NAME._tcp."),
-    flag(
+    supported_flag(
+        Clustering,
+        "discovery-srv-name",
+        Text,
+        "",
+        "Suffix of the SRV service: _etcd-server-NAME._tcp.",
+    ),
+    supported_flag(
         Clustering,
         "discovery-endpoints",
         Text,
         "",
         "v3 discovery, instead of --initial-cluster: client endpoints of an etcd or Kvorum cluster.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "discovery-token",
         Text,
         "",
         "v3 discovery: the name of the new cluster, whose size is in\n/_etcd/registry/TOKEN/_config/size.",
     ),
-    flag(Clustering, "discovery-dial-timeout", Duration, "2s", "v3 discovery: timeout for a connection."),
-    flag(Clustering, "discovery-request-timeout", Duration, "5s", "v3 discovery: timeout for a request."),
-    flag(Clustering, "discovery-keepalive-time", Duration, "2s", "v3 discovery: interval of pings."),
-    flag(Clustering, "discovery-keepalive-timeout", Duration, "6s", "v3 discovery: timeout for a ping."),
-    flag(
+    supported_flag(
+        Clustering,
+        "discovery-dial-timeout",
+        Duration,
+        "2s",
+        "v3 discovery: timeout for a connection.",
+    ),
+    supported_flag(
+        Clustering,
+        "discovery-request-timeout",
+        Duration,
+        "5s",
+        "v3 discovery: timeout for a request.",
+    ),
+    supported_flag(
+        Clustering,
+        "discovery-keepalive-time",
+        Duration,
+        "2s",
+        "v3 discovery: interval of pings.",
+    ),
+    supported_flag(
+        Clustering,
+        "discovery-keepalive-timeout",
+        Duration,
+        "6s",
+        "v3 discovery: timeout for a ping.",
+    ),
+    supported_flag(
         Clustering,
         "discovery-insecure-transport",
         Bool,
         "true",
         "v3 discovery: no TLS for endpoints without a scheme, unless certificates are given.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "discovery-insecure-skip-tls-verify",
         Bool,
         "false",
         "v3 discovery: do not verify the service's certificate.",
     ),
-    flag(Clustering, "discovery-cert", Text, "", "v3 discovery: client certificate."),
-    flag(Clustering, "discovery-key", Text, "", "v3 discovery: key of the client certificate."),
-    flag(Clustering, "discovery-cacert", Text, "", "v3 discovery: CAs for the service's certificate."),
-    flag(Clustering, "discovery-user", Text, "", "v3 discovery: user, or user:password."),
-    flag(Clustering, "discovery-password", Text, "", "v3 discovery: password."),
-    flag(
+    supported_flag(Clustering, "discovery-cert", Text, "", "v3 discovery: client certificate."),
+    supported_flag(Clustering, "discovery-key", Text, "", "v3 discovery: key of the client certificate."),
+    supported_flag(
+        Clustering,
+        "discovery-cacert",
+        Text,
+        "",
+        "v3 discovery: CAs for the service's certificate.",
+    ),
+    supported_flag(Clustering, "discovery-user", Text, "", "v3 discovery: user, or user:password."),
+    supported_flag(Clustering, "discovery-password", Text, "", "v3 discovery: password."),
+    supported_flag(
         Clustering,
         "advertise-client-urls",
         Urls,
         "http://localhost:2379",
         "URLs by which clients reach this member.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "strict-reconfig-check",
         Bool,
@@ -110,16 +146,16 @@ pub(super) static FLAGS: &[Flag] = &[
         "true",
         "members always run a pre-vote, so that one that reconnects does not disrupt the cluster",
     ),
-    flag(Clustering, "max-learners", Unsigned, "1", "Maximum number of learners in the cluster."),
+    supported_flag(Clustering, "max-learners", Unsigned, "1", "Maximum number of learners in the cluster."),
     renamed_flag(Clustering, "experimental-max-learners", Unsigned, "1", "max-learners"),
-    flag(
+    supported_flag(
         Clustering,
         "auto-compaction-mode",
         Choice(&["periodic", "revision"]),
         "periodic",
         "Unit of --auto-compaction-retention: a period of time, or a number of revisions.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "auto-compaction-retention",
         Text,
@@ -149,35 +185,35 @@ pub(super) static FLAGS: &[Flag] = &[
         "0s",
         "compaction-sleep-interval",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "feature-gates",
         Gates,
         "",
         "Optional features, as NAME=true,NAME=false: InitialCorruptCheck, CompactHashCheck,\nLeaseCheckpoint, LeaseCheckpointPersist and SetMemberLocalAddr. Can be repeated.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "experimental-initial-corrupt-check",
         Bool,
         "false",
         "Compare this member's data with the other members before serving clients.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "experimental-enable-lease-checkpoint",
         Bool,
         "false",
         "Record the remaining TTL of leases every 5 minutes, so that a new leader does not restart it.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "experimental-enable-lease-checkpoint-persist",
         Bool,
         "false",
         "Requires the flag above and adds nothing: checkpoints are always persisted.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "corrupt-check-time",
         Duration,
@@ -185,14 +221,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "Interval at which all members hash and compare their stored data. 0s means one hour.",
     ),
     renamed_flag(Clustering, "experimental-corrupt-check-time", Duration, "0s", "corrupt-check-time"),
-    flag(
+    supported_flag(
         Clustering,
         "experimental-compact-hash-check-enabled",
         Bool,
         "false",
         "Also compare the members' stored data after a compaction, like the feature gate CompactHashCheck.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "compact-hash-check-time",
         Duration,
@@ -206,7 +242,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "1m0s",
         "compact-hash-check-time",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "watch-progress-notify-interval",
         Duration,

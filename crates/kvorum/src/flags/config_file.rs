@@ -7,7 +7,7 @@
 use serde_norway::Value;
 
 use crate::flags::settings::{Origin, Settings};
-use crate::flags::values::{check, describe_kind, nearest_name};
+use crate::flags::values::{check_flag_value, describe_kind, most_similar_name};
 use crate::flags::{Flag, Kind};
 
 /// Maximum size of a configuration file, in bytes.
@@ -149,10 +149,10 @@ impl Settings {
 
     /// Like [`Self::read_file`], with the text of the file.
     pub fn apply_file(&mut self, path: &str, text: &str) -> Result<(), FileError> {
-        let mut without_variables = self.without_variables();
+        let mut without_variables = self.without_env_vars();
         without_variables.apply_keys(path, text)?;
         self.apply_keys(path, text)?;
-        self.drop_unsafe_variables(&without_variables, path);
+        self.drop_env_vars_overridden_by_file(&without_variables, path);
         Ok(())
     }
 
@@ -163,7 +163,7 @@ impl Settings {
             let block = BLOCKS.iter().find(|(name, _)| *name == key);
             match (block, value) {
                 (Some((name, keys)), Value::Mapping(inner)) => {
-                    for (key, value) in flatten_block(inner) {
+                    for (key, value) in flatten_yaml_mapping(inner) {
                         // etcd ignores this key, so it must not switch off what another one asks for.
                         if key == PEER_AUTH_OF_3_3 && *value == Value::Bool(false) {
                             continue;
@@ -177,7 +177,7 @@ impl Settings {
                         });
                         let full = format!("{name}.{key}");
                         let flag = flag.and_then(Flag::named).ok_or_else(|| {
-                            let near = nearest_name(&key, keys.iter().map(|(known, _)| *known));
+                            let near = most_similar_name(&key, keys.iter().map(|(known, _)| *known));
                             unknown_key_error(path, &full, near)
                         })?;
                         self.apply_value(path, &full, flag, value)?;
@@ -192,7 +192,7 @@ impl Settings {
                         unknown_key_error(
                             path,
                             &key,
-                            nearest_name(&key, Flag::all().map(|flag| flag.name).chain(blocks)),
+                            most_similar_name(&key, Flag::all().map(|flag| flag.name).chain(blocks)),
                         )
                     })?;
                     self.apply_value(path, &key, flag, value)?;
@@ -236,7 +236,7 @@ impl Settings {
         if text.is_empty() {
             return Ok(());
         }
-        check(flag, &text).map_err(|reason| {
+        check_flag_value(flag, &text).map_err(|reason| {
             refused(text.clone(), format!("{reason}; expected {}", describe_kind(flag.kind)))
         })?;
         let origin = Origin::File { path: path.to_owned(), key: key.to_owned() };
@@ -283,13 +283,15 @@ fn parse_yaml(text: &str) -> Result<Value, serde_norway::Error> {
 }
 
 /// The values in a block, with the keys of nested blocks joined by dots.
-fn flatten_block(block: &serde_norway::Mapping) -> Vec<(String, &Value)> {
+fn flatten_yaml_mapping(block: &serde_norway::Mapping) -> Vec<(String, &Value)> {
     let mut found = Vec::new();
     for (key, value) in block {
         let key = scalar_text(key).unwrap_or_default();
         match value {
             Value::Mapping(inner) => found.extend(
-                flatten_block(inner).into_iter().map(|(below, value)| (format!("{key}.{below}"), value)),
+                flatten_yaml_mapping(inner)
+                    .into_iter()
+                    .map(|(below, value)| (format!("{key}.{below}"), value)),
             ),
             _ => found.push((key, value)),
         }

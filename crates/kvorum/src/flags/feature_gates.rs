@@ -9,23 +9,23 @@ use crate::flags::values::{parse_bool, parse_duration};
 
 /// The maturity of a feature in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum MaturityStage {
     Alpha,
     Beta,
 }
 
 struct Gate {
     name: &'static str,
-    stage: Stage,
+    stage: MaturityStage,
     default: bool,
 }
 
 const fn alpha_gate(name: &'static str) -> Gate {
-    Gate { name, stage: Stage::Alpha, default: false }
+    Gate { name, stage: MaturityStage::Alpha, default: false }
 }
 
 const fn beta_gate(name: &'static str) -> Gate {
-    Gate { name, stage: Stage::Beta, default: true }
+    Gate { name, stage: MaturityStage::Beta, default: true }
 }
 
 /// The gates of etcd 3.6 and 3.7, sorted by name.
@@ -42,7 +42,8 @@ const GATES: [Gate; 9] = [
 ];
 
 /// Names that stand for all gates of a stage.
-const STAGE_NAMES: [(&str, Stage); 2] = [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)];
+const STAGE_NAMES: [(&str, MaturityStage); 2] =
+    [("AllAlpha", MaturityStage::Alpha), ("AllBeta", MaturityStage::Beta)];
 
 /// The state of a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +57,7 @@ pub struct GateState {
 }
 
 /// The shortest time between two corruption checks that follow a compaction, if those are enabled.
-pub(crate) fn compact_hash_check(settings: &Settings, gates: &Gates) -> Option<Duration> {
+pub(crate) fn compact_hash_check_interval(settings: &Settings, gates: &Gates) -> Option<Duration> {
     let flag = parse_bool(settings.value("experimental-compact-hash-check-enabled"));
     let is_enabled = gates.is_enabled("CompactHashCheck") || flag == Some(true);
     parse_duration(settings.value("compact-hash-check-time")).filter(|_| is_enabled)
@@ -96,15 +97,15 @@ impl Gates {
 
     /// Whether a feature is enabled.
     pub fn is_enabled(&self, name: &str) -> bool {
-        GATES.iter().find(|gate| gate.name == name).is_some_and(|gate| self.resolve(gate))
+        GATES.iter().find(|gate| gate.name == name).is_some_and(|gate| self.effective_value(gate))
     }
 
     /// The states of all gates.
     pub fn states(&self) -> impl Iterator<Item = GateState> {
         GATES.iter().map(|gate| GateState {
             name: gate.name,
-            stage: if gate.stage == Stage::Alpha { "ALPHA" } else { "BETA" },
-            is_open: self.resolve(gate),
+            stage: if gate.stage == MaturityStage::Alpha { "ALPHA" } else { "BETA" },
+            is_open: self.effective_value(gate),
         })
     }
 
@@ -118,11 +119,11 @@ impl Gates {
         ];
         GATES
             .iter()
-            .filter(|gate| UNUSED.contains(&gate.name) && self.resolve(gate) != gate.default)
+            .filter(|gate| UNUSED.contains(&gate.name) && self.effective_value(gate) != gate.default)
             .map(|gate| gate.name)
     }
 
-    fn resolve(&self, gate: &Gate) -> bool {
+    fn effective_value(&self, gate: &Gate) -> bool {
         let of_stage = STAGE_NAMES.iter().filter(|(_, stage)| *stage == gate.stage).map(|(name, _)| *name);
         let named = [gate.name].into_iter().chain(of_stage).find_map(|name| self.given.get(name));
         named.copied().unwrap_or(gate.default)

@@ -2,22 +2,28 @@
 
 use crate::flags::Kind::{Bool, Bytes, Choice, Duration, Signed, SignedBytes, Text, Unsigned, Urls};
 use crate::flags::Section::Member;
-use crate::flags::{Flag, MILLISECONDS, flag, ignored_flag, renamed_flag, unsupported_flag};
+use crate::flags::{Flag, MILLISECONDS, ignored_flag, renamed_flag, supported_flag, unsupported_flag};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 const RAFT: &str = "lost connections between members are detected by missing heartbeats";
 
 pub(super) static FLAGS: &[Flag] = &[
-    flag(Member, "name", Text, "default", "Name of this member, as used in --initial-cluster."),
-    flag(Member, "data-dir", Text, "", "Data directory. Default: NAME.etcd in the working directory."),
-    flag(
+    supported_flag(Member, "name", Text, "default", "Name of this member, as used in --initial-cluster."),
+    supported_flag(
+        Member,
+        "data-dir",
+        Text,
+        "",
+        "Data directory. Default: NAME.etcd in the working directory.",
+    ),
+    supported_flag(
         Member,
         "wal-dir",
         Text,
         "",
         "Separate directory for the write-ahead log, for example on its own disk.",
     ),
-    flag(
+    supported_flag(
         Member,
         "config-file",
         Text,
@@ -53,8 +59,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "5000",
         "snapshot-catchup-entries",
     ),
-    flag(Member, "heartbeat-interval", MILLISECONDS, "100", "Interval of the leader's heartbeats, in ms."),
-    flag(
+    supported_flag(
+        Member,
+        "heartbeat-interval",
+        MILLISECONDS,
+        "100",
+        "Interval of the leader's heartbeats, in ms.",
+    ),
+    supported_flag(
         Member,
         "election-timeout",
         MILLISECONDS,
@@ -68,16 +80,28 @@ pub(super) static FLAGS: &[Flag] = &[
         "true",
         "a single member is elected at once, and others hear from the leader within one heartbeat",
     ),
-    flag(Member, "listen-peer-urls", Urls, "http://localhost:2380", "URLs to listen on for other members."),
-    flag(Member, "listen-client-urls", Urls, "http://localhost:2379", "URLs to listen on for clients."),
-    flag(
+    supported_flag(
+        Member,
+        "listen-peer-urls",
+        Urls,
+        "http://localhost:2380",
+        "URLs to listen on for other members.",
+    ),
+    supported_flag(
+        Member,
+        "listen-client-urls",
+        Urls,
+        "http://localhost:2379",
+        "URLs to listen on for clients.",
+    ),
+    supported_flag(
         Member,
         "listen-client-http-urls",
         Urls,
         "",
         "Additional URLs to listen on for clients. Unlike in etcd, all client URLs serve HTTP and gRPC.",
     ),
-    flag(
+    supported_flag(
         Member,
         "listen-metrics-urls",
         Urls,
@@ -98,28 +122,28 @@ pub(super) static FLAGS: &[Flag] = &[
         "5",
         "log files are reused as soon as they are no longer needed",
     ),
-    flag(
+    supported_flag(
         Member,
         "quota-backend-bytes",
         SignedBytes,
         "0",
         "Maximum size of the database, in bytes or with a unit (8GiB). 0 is 2GiB, -1 is unlimited.",
     ),
-    flag(
+    supported_flag(
         Member,
         "auto-disarm",
         Bool,
         "false",
         "Disarm this member's NOSPACE alarm when its database is below 90 % of the quota again.",
     ),
-    flag(
+    supported_flag(
         Member,
         "database-memory",
         Bytes,
         "128MiB",
         "Memory for the database's caches and recent writes, at least 32MiB. More speeds up reads of a large database.",
     ),
-    flag(
+    supported_flag(
         Member,
         "response-memory",
         Bytes,
@@ -158,15 +182,21 @@ pub(super) static FLAGS: &[Flag] = &[
         "the database uses its own caches and does not map files into memory",
     ),
     renamed_flag(Member, "experimental-memory-mlock", Bool, "false", "memory-mlock"),
-    flag(
+    supported_flag(
         Member,
         "max-txn-ops",
         Unsigned,
         "128",
         "Maximum number of operations in each branch of a transaction.",
     ),
-    flag(Member, "max-request-bytes", Bytes, "1572864", "Maximum size of a client request, in bytes."),
-    flag(
+    supported_flag(
+        Member,
+        "max-request-bytes",
+        Bytes,
+        "1572864",
+        "Maximum size of a client request, in bytes.",
+    ),
+    supported_flag(
         Member,
         "max-concurrent-streams",
         Unsigned,
@@ -174,21 +204,21 @@ pub(super) static FLAGS: &[Flag] = &[
         "Maximum number of concurrent gRPC calls per connection.",
     ),
     ignored_flag(Member, "grpc-keepalive-min-time", Duration, "5s", "clients may send pings at any rate"),
-    flag(
+    supported_flag(
         Member,
         "grpc-keepalive-interval",
         Duration,
         "2h0m0s",
         "Idle time after which the member pings a client. 0s disables pings.",
     ),
-    flag(
+    supported_flag(
         Member,
         "grpc-keepalive-timeout",
         Duration,
         "20s",
         "Time to wait for the response to a ping before the connection is closed.",
     ),
-    flag(
+    supported_flag(
         Member,
         "socket-reuse-port",
         Bool,
@@ -198,19 +228,25 @@ pub(super) static FLAGS: &[Flag] = &[
     ignored_flag(Member, "socket-reuse-address", Bool, "false", "SO_REUSEADDR is always set"),
     ignored_flag(Member, "raft-read-timeout", Duration, "5s", RAFT),
     ignored_flag(Member, "raft-write-timeout", Duration, "5s", RAFT),
-    flag(Member, "enable-grpc-gateway", Bool, "true", "Serve the JSON API under /v3/."),
-    flag(Member, "enable-ui", Bool, "true", "Serve the web console under /ui/."),
-    flag(Member, "enable-v2", Bool, "true", "Serve the v2 API. Unlike in etcd, it is enabled by default."),
-    flag(
+    supported_flag(Member, "enable-grpc-gateway", Bool, "true", "Serve the JSON API under /v3/."),
+    supported_flag(Member, "enable-ui", Bool, "true", "Serve the web console under /ui/."),
+    supported_flag(
+        Member,
+        "enable-v2",
+        Bool,
+        "true",
+        "Serve the v2 API. Unlike in etcd, it is enabled by default.",
+    ),
+    supported_flag(
         Member,
         "snapshot-dir",
         Text,
         "",
         "Directory for automatic snapshots. Default: --archive-dir; without either, there are none.",
     ),
-    flag(Member, "snapshot-every", Duration, "1h0m0s", "Interval of automatic snapshots."),
-    flag(Member, "snapshot-keep", Unsigned, "24", "Number of automatic snapshots to keep."),
-    flag(
+    supported_flag(Member, "snapshot-every", Duration, "1h0m0s", "Interval of automatic snapshots."),
+    supported_flag(Member, "snapshot-keep", Unsigned, "24", "Number of automatic snapshots to keep."),
+    supported_flag(
         Member,
         "archive-dir",
         Text,
@@ -218,7 +254,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "Directory that receives every change within one second, for point-in-time recovery with\n\
          `kvorumctl snapshot restore --to-revision` or `--to-time`.",
     ),
-    flag(
+    supported_flag(
         Member,
         "v2-bridge-prefix",
         Text,

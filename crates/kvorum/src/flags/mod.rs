@@ -168,7 +168,7 @@ pub(crate) const OBSOLETE_FLAGS: [&str; 15] = [
 pub(crate) const MILLISECONDS: Kind = Kind::CountOf(Time::from_millis(1));
 pub(crate) const SECONDS: Kind = Kind::CountOf(Time::from_secs(1));
 
-const fn flag(
+const fn supported_flag(
     section: Section,
     name: &'static str,
     kind: Kind,
@@ -187,7 +187,7 @@ const fn ignored_flag(
 ) -> Flag {
     Flag {
         effect: Effect::Ignored(reason),
-        ..flag(section, name, kind, default, "Accepted for compatibility with etcd.")
+        ..supported_flag(section, name, kind, default, "Accepted for compatibility with etcd.")
     }
 }
 
@@ -198,7 +198,7 @@ const fn unsupported_flag(
     default: &'static str,
     reason: &'static str,
 ) -> Flag {
-    Flag { effect: Effect::Refused(reason), ..flag(section, name, kind, default, "Not supported.") }
+    Flag { effect: Effect::Refused(reason), ..supported_flag(section, name, kind, default, "Not supported.") }
 }
 
 const fn renamed_flag(
@@ -208,5 +208,5 @@ const fn renamed_flag(
     default: &'static str,
     newer: &'static str,
 ) -> Flag {
-    Flag { effect: Effect::Older(newer), ..flag(section, name, kind, default, "") }
+    Flag { effect: Effect::Older(newer), ..supported_flag(section, name, kind, default, "") }
 }

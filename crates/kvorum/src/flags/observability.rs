@@ -2,7 +2,7 @@
 
 use crate::flags::Kind::{Bool, Choice, Duration, Text, Unsigned};
 use crate::flags::Section::{Logging, Observing, Unsafe};
-use crate::flags::{Flag, flag, ignored_flag, renamed_flag};
+use crate::flags::{Flag, ignored_flag, renamed_flag, supported_flag};
 
 pub(super) static FLAGS: &[Flag] = &[
     ignored_flag(
@@ -12,7 +12,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "zap",
         "there is only one logger, which writes in the format of zap",
     ),
-    flag(
+    supported_flag(
         Logging,
         "log-outputs",
         Text,
@@ -20,7 +20,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "Log destinations: stderr (default), stdout, systemd/journal, or file paths.",
     ),
     renamed_flag(Logging, "log-output", Text, "default", "log-outputs"),
-    flag(
+    supported_flag(
         Logging,
         "log-level",
         Choice(&[
@@ -30,7 +30,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "info",
         "Minimum level of log messages: debug, info, warn, error, panic or fatal.",
     ),
-    flag(Logging, "debug", Bool, "false", "Old form of --log-level=debug."),
+    supported_flag(Logging, "debug", Bool, "false", "Old form of --log-level=debug."),
     ignored_flag(
         Logging,
         "log-package-levels",
@@ -38,21 +38,21 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "there is one level for the whole log: --log-level",
     ),
-    flag(
+    supported_flag(
         Logging,
         "log-format",
         Choice(&["json", "console"]),
         "json",
         "Log format: json, or console for reading in a terminal.",
     ),
-    flag(
+    supported_flag(
         Logging,
         "enable-log-rotation",
         Bool,
         "false",
         "Rotate the log file. Requires one file path in --log-outputs; stderr and stdout may be beside it.",
     ),
-    flag(
+    supported_flag(
         Logging,
         "log-rotation-config-json",
         Text,
@@ -60,14 +60,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "Rotation: maximum file size in MB, days and number of old files to keep (0 keeps all),\n\
          local time in file names, and gzip compression.",
     ),
-    flag(
+    supported_flag(
         Observing,
         "metrics",
         Choice(&["basic", "extensive"]),
         "basic",
         "extensive adds latency histograms per gRPC method (grpc_server_handling_seconds) to /metrics.",
     ),
-    flag(
+    supported_flag(
         Observing,
         "warning-apply-duration",
         Duration,
@@ -81,7 +81,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "100ms",
         "warning-apply-duration",
     ),
-    flag(
+    supported_flag(
         Observing,
         "warning-unary-request-duration",
         Duration,
@@ -96,7 +96,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "warning-unary-request-duration",
     ),
     ignored_flag(Observing, "enable-pprof", Bool, "false", "pprof is for Go programs; use perf"),
-    flag(
+    supported_flag(
         Observing,
         "enable-distributed-tracing",
         Bool,
@@ -110,7 +110,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "enable-distributed-tracing",
     ),
-    flag(
+    supported_flag(
         Observing,
         "distributed-tracing-address",
         Text,
@@ -124,7 +124,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "localhost:4317",
         "distributed-tracing-address",
     ),
-    flag(
+    supported_flag(
         Observing,
         "distributed-tracing-service-name",
         Text,
@@ -138,7 +138,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "etcd",
         "distributed-tracing-service-name",
     ),
-    flag(
+    supported_flag(
         Observing,
         "distributed-tracing-instance-id",
         Text,
@@ -152,7 +152,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "distributed-tracing-instance-id",
     ),
-    flag(
+    supported_flag(
         Observing,
         "distributed-tracing-sampling-rate",
         Unsigned,
@@ -166,7 +166,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "0",
         "distributed-tracing-sampling-rate",
     ),
-    flag(
+    supported_flag(
         Unsafe,
         "force-new-cluster",
         Bool,

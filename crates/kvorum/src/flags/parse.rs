@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::flags::settings::{Notice, Origin, Settings};
-use crate::flags::values::{check, describe_kind, nearest_name, parse_bool};
+use crate::flags::values::{check_flag_value, describe_kind, most_similar_name, parse_bool};
 use crate::flags::{Flag, Kind, OBSOLETE_FLAGS};
 
 /// What the command line asks for.
@@ -63,7 +63,7 @@ pub fn parse(
                 settings.set(flag, value, Origin::Flag);
             }
             ("h" | "help", None) => return Ok(ParsedArgs::Help),
-            (name, None) => match obsolete_flag(name) {
+            (name, None) => match find_obsolete_flag(name) {
                 Some(name) => settings.notices.push(Notice::FlagForgotten { name }),
                 None => return Err(unknown_flag_error(name)),
             },
@@ -110,7 +110,7 @@ fn read_flag_value(
             words.next().ok_or_else(|| usage_error(format!("flag needs an argument: -{}", flag.name)))?
         }
     };
-    match check(flag, &value) {
+    match check_flag_value(flag, &value) {
         Ok(()) => Ok(value),
         Err(_) if flag.kind == Kind::Bool => Err(bad_bool_error(flag.name, Some(&value))),
         Err(reason) => Err(CommandLineError::Usage {
@@ -124,13 +124,13 @@ fn read_flag_value(
 const PACKAGE_PREFIX: &str = "KVORUM_DEFAULT_";
 
 /// The value of a variable, unless it is empty.
-fn take_variable(
+fn take_env_var(
     flag: &Flag,
     name: &str,
     variables: &mut BTreeMap<String, String>,
 ) -> Result<Option<String>, CommandLineError> {
     let Some(value) = variables.remove(name).filter(|value| !value.is_empty()) else { return Ok(None) };
-    check(flag, &value).map_err(|reason| {
+    check_flag_value(flag, &value).map_err(|reason| {
         let wanted = describe_kind(flag.kind);
         CommandLineError::Verify(format!("invalid value {value:?} for {name}: {reason}; expected {wanted}"))
     })?;
@@ -144,10 +144,10 @@ fn read_environment(
     for flag in Flag::all() {
         let name = flag.env_var_name();
         let of_package = name.replacen("ETCD_", PACKAGE_PREFIX, 1);
-        if let Some(value) = take_variable(flag, &of_package, &mut variables)? {
+        if let Some(value) = take_env_var(flag, &of_package, &mut variables)? {
             settings.set(flag, value, Origin::Package(of_package));
         }
-        let Some(value) = take_variable(flag, &name, &mut variables)? else { continue };
+        let Some(value) = take_env_var(flag, &name, &mut variables)? else { continue };
         if matches!(settings.origin(flag.name), Origin::Default | Origin::Package(_)) {
             let value = if flag.is_secret() { "(not shown)".to_owned() } else { value.clone() };
             settings.notices.push(Notice::VariableUsed { name: name.clone(), value });
@@ -156,7 +156,7 @@ fn read_environment(
     }
     for name in variables.into_keys().filter(|name| name.starts_with("ETCD_")) {
         let word = name["ETCD_".len()..].to_ascii_lowercase().replace('_', "-");
-        settings.notices.push(match obsolete_flag(&word) {
+        settings.notices.push(match find_obsolete_flag(&word) {
             Some(name) => Notice::FlagForgotten { name },
             None => Notice::VariableUnknown { name },
         });
@@ -164,7 +164,7 @@ fn read_environment(
     Ok(())
 }
 
-fn obsolete_flag(name: &str) -> Option<&'static str> {
+fn find_obsolete_flag(name: &str) -> Option<&'static str> {
     OBSOLETE_FLAGS.into_iter().find(|obsolete| *obsolete == name)
 }
 
@@ -173,7 +173,7 @@ fn usage_error(text: String) -> CommandLineError {
 }
 
 fn unknown_flag_error(name: &str) -> CommandLineError {
-    let near = nearest_name(name, Flag::all().map(|flag| flag.name));
+    let near = most_similar_name(name, Flag::all().map(|flag| flag.name));
     CommandLineError::Usage {
         text: format!("flag provided but not defined: -{name}"),
         advice: near.map(|near| format!("Did you mean --{near}?")),

@@ -12,7 +12,7 @@ use crate::flags::values::parse_bool;
 
 /// Whether a variable that sets the flag `name` must be ignored. `file` has the settings without variables, and `all`
 /// those with them.
-pub(crate) fn file_overrides_variable(name: &str, file: &Settings, all: &Settings) -> bool {
+pub(crate) fn file_overrides_env_var(name: &str, file: &Settings, all: &Settings) -> bool {
     let (wanted, value) = (file.value(name), all.value(name));
     let is_on = |value| parse_bool(value) == Some(true);
     let has_tls = |prefix: &str| {
@@ -23,7 +23,9 @@ pub(crate) fn file_overrides_variable(name: &str, file: &Settings, all: &Setting
         "data-dir" => hides_data(),
         "name" => !file.is_set("data-dir") && hides_data(),
         "wal-dir" => {
-            data_dir(file).join("member").exists() && is_empty_dir(value) && !has_other_data_dir(file, all)
+            data_dir(file).join("member").exists()
+                && is_empty_dir(value)
+                && !env_names_other_data_dir(file, all)
         }
         "listen-client-urls" | "advertise-client-urls" | "listen-client-http-urls" => {
             has_tls("") && adds_non_tls_url(wanted, value)
@@ -75,7 +77,7 @@ pub(crate) fn data_dir(settings: &Settings) -> PathBuf {
 
 /// etcd's data in one of its default places, if only the default of our package or image leads away from it, to a directory
 /// without data. `/var/lib/etcd` is the working directory of etcd's image.
-pub(crate) fn ignored_etcd_dir(settings: &Settings) -> Option<PathBuf> {
+pub(crate) fn find_ignored_etcd_data_dir(settings: &Settings) -> Option<PathBuf> {
     if !matches!(settings.origin("data-dir"), Origin::Package(_))
         || data_dir(settings).join("member").exists()
     {
@@ -89,7 +91,7 @@ pub(crate) fn ignored_etcd_dir(settings: &Settings) -> Option<PathBuf> {
 }
 
 /// Whether the variables name other data that exists, and so stay in force.
-fn has_other_data_dir(file: &Settings, all: &Settings) -> bool {
+fn env_names_other_data_dir(file: &Settings, all: &Settings) -> bool {
     data_dir(all) != data_dir(file) && data_dir(all).join("member").exists()
 }
 

@@ -2,52 +2,52 @@
 
 use crate::flags::Kind::Choice;
 use crate::flags::Section::Clustering;
-use crate::flags::{Flag, MILLISECONDS, flag};
+use crate::flags::{Flag, MILLISECONDS, supported_flag};
 
 pub(super) static FLAGS: &[Flag] = &[
-    flag(
+    supported_flag(
         Clustering,
         "discovery-fallback",
         Choice(&["exit", "proxy"]),
         "exit",
         "What to do if all members have registered at the --discovery URL: exit, or become a v2 proxy.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "proxy",
         Choice(&["off", "readonly", "on"]),
         "off",
         "Run as a v2 proxy instead of a member: on, or readonly to forward only GET requests.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "proxy-failure-wait",
         MILLISECONDS,
         "5000",
         "Time in ms for which the proxy tries a failed member last.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "proxy-refresh-interval",
         MILLISECONDS,
         "30000",
         "Interval in ms at which the proxy reads the member list.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "proxy-dial-timeout",
         MILLISECONDS,
         "1000",
         "Time limit in ms for connecting to a member; 0 for none.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "proxy-write-timeout",
         MILLISECONDS,
         "5000",
         "Time limit in ms for a stalled write to a member; 0 for none.",
     ),
-    flag(
+    supported_flag(
         Clustering,
         "proxy-read-timeout",
         MILLISECONDS,

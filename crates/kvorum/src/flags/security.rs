@@ -2,39 +2,39 @@
 
 use crate::flags::Kind::{Bool, Text, Unsigned};
 use crate::flags::Section::Security;
-use crate::flags::{Flag, SECONDS, flag, ignored_flag, renamed_flag};
+use crate::flags::{Flag, SECONDS, ignored_flag, renamed_flag, supported_flag};
 
 pub(super) static FLAGS: &[Flag] = &[
-    flag(
+    supported_flag(
         Security,
         "auth-token",
         Text,
         "simple",
         "Token type: simple, or jwt,sign-method=…,pub-key=…,priv-key=…,ttl=… with PEM key files.",
     ),
-    flag(
+    supported_flag(
         Security,
         "auth-token-ttl",
         SECONDS,
         "300",
         "Lifetime of a simple token after its last use, in seconds.",
     ),
-    flag(
+    supported_flag(
         Security,
         "bcrypt-cost",
         Unsigned,
         "10",
         "bcrypt cost of password hashes, 4 to 31. Each step doubles the time.",
     ),
-    flag(
+    supported_flag(
         Security,
         "cert-file",
         Text,
         "",
         "TLS certificate for client connections, followed by its chain, in PEM.",
     ),
-    flag(Security, "key-file", Text, "", "Private key of --cert-file, in PEM."),
-    flag(
+    supported_flag(Security, "key-file", Text, "", "Private key of --cert-file, in PEM."),
+    supported_flag(
         Security,
         "host-whitelist",
         Text,
@@ -42,7 +42,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "Host names, without ports, that are accepted in http requests; * accepts all. Protects\n\
          against DNS rebinding. gRPC and https are not checked.",
     ),
-    flag(
+    supported_flag(
         Security,
         "cors",
         Text,
@@ -50,7 +50,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "Origins whose web pages may read HTTP responses, as https://host:port; * allows all.\n\
          Only origins that are listed by name may use a browser's client certificate.",
     ),
-    flag(
+    supported_flag(
         Security,
         "ui-cert-users",
         Text,
@@ -58,36 +58,36 @@ pub(super) static FLAGS: &[Flag] = &[
         "Common names of client certificates that are users in the web console, separated by commas.\n\
          Others log in with a password. Never list the name of a proxy's certificate.",
     ),
-    flag(
+    supported_flag(
         Security,
         "client-cert-auth",
         Bool,
         "false",
         "Require client certificates. With authentication enabled, the common name is the user name.",
     ),
-    flag(
+    supported_flag(
         Security,
         "trusted-ca-file",
         Text,
         "",
         "CA certificates, in PEM. If set, clients must present a certificate signed by one of them.",
     ),
-    flag(Security, "client-crl-file", Text, "", "Revoked client certificates: CRLs in DER or PEM."),
-    flag(
+    supported_flag(Security, "client-crl-file", Text, "", "Revoked client certificates: CRLs in DER or PEM."),
+    supported_flag(
         Security,
         "client-cert-allowed-cn",
         Text,
         "",
         "Accept only client certificates with one of these common names.",
     ),
-    flag(
+    supported_flag(
         Security,
         "client-cert-allowed-hostname",
         Text,
         "",
         "Accept only client certificates that are valid for one of these host names.",
     ),
-    flag(
+    supported_flag(
         Security,
         "auto-tls",
         Bool,
@@ -96,38 +96,44 @@ pub(super) static FLAGS: &[Flag] = &[
     ),
     ignored_flag(Security, "client-cert-file", Text, "", "the member does not connect to itself"),
     ignored_flag(Security, "client-key-file", Text, "", "the member does not connect to itself"),
-    flag(
+    supported_flag(
         Security,
         "peer-cert-file",
         Text,
         "",
         "TLS certificate for peer connections, both incoming and outgoing, in PEM.",
     ),
-    flag(Security, "peer-key-file", Text, "", "Private key of --peer-cert-file, in PEM."),
-    flag(Security, "peer-client-cert-auth", Bool, "false", "Require certificates from members that connect."),
-    flag(
+    supported_flag(Security, "peer-key-file", Text, "", "Private key of --peer-cert-file, in PEM."),
+    supported_flag(
+        Security,
+        "peer-client-cert-auth",
+        Bool,
+        "false",
+        "Require certificates from members that connect.",
+    ),
+    supported_flag(
         Security,
         "peer-trusted-ca-file",
         Text,
         "",
         "CA certificates, in PEM. If set, members must present a certificate signed by one of them.",
     ),
-    flag(Security, "peer-crl-file", Text, "", "Revoked peer certificates: CRLs in DER or PEM."),
-    flag(
+    supported_flag(Security, "peer-crl-file", Text, "", "Revoked peer certificates: CRLs in DER or PEM."),
+    supported_flag(
         Security,
         "peer-cert-allowed-cn",
         Text,
         "",
         "Accept only peer certificates with one of these common names.",
     ),
-    flag(
+    supported_flag(
         Security,
         "peer-cert-allowed-hostname",
         Text,
         "",
         "Accept only peer certificates that are valid for one of these host names.",
     ),
-    flag(
+    supported_flag(
         Security,
         "peer-auto-tls",
         Bool,
@@ -135,15 +141,21 @@ pub(super) static FLAGS: &[Flag] = &[
         "Generate a self-signed certificate for peer connections if none is given.\n\
          Members then do not verify the identity of each other.",
     ),
-    flag(
+    supported_flag(
         Security,
         "peer-client-cert-file",
         Text,
         "",
         "TLS certificate for outgoing peer connections. Default: --peer-cert-file.",
     ),
-    flag(Security, "peer-client-key-file", Text, "", "Private key of --peer-client-cert-file, in PEM."),
-    flag(
+    supported_flag(
+        Security,
+        "peer-client-key-file",
+        Text,
+        "",
+        "Private key of --peer-client-cert-file, in PEM.",
+    ),
+    supported_flag(
         Security,
         "peer-skip-client-san-verification",
         Bool,
@@ -157,22 +169,22 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "peer-skip-client-san-verification",
     ),
-    flag(
+    supported_flag(
         Security,
         "self-signed-cert-validity",
         Unsigned,
         "1",
         "Validity of generated certificates, in years.",
     ),
-    flag(
+    supported_flag(
         Security,
         "cipher-suites",
         Text,
         "",
         "TLS 1.2 cipher suites, by their Go names. Those of TLS 1.3 are always enabled.",
     ),
-    flag(Security, "tls-min-version", Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3."),
-    flag(
+    supported_flag(Security, "tls-min-version", Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3."),
+    supported_flag(
         Security,
         "tls-max-version",
         Text,

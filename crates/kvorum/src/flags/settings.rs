@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::flags::precedence::file_overrides_variable;
+use crate::flags::precedence::file_overrides_env_var;
 use crate::flags::{Effect, Flag, Kind};
 
 /// Where a value comes from.
@@ -32,7 +32,7 @@ pub enum Origin {
 
 impl Origin {
     /// Higher values take precedence.
-    fn rank(&self) -> u8 {
+    fn precedence_rank(&self) -> u8 {
         match self {
             Self::Default => 0,
             Self::Package(_) => 1,
@@ -115,12 +115,12 @@ impl Settings {
     }
 
     /// The value of a setting as a path, unless it is empty.
-    pub(crate) fn path(&self, name: &str) -> Option<PathBuf> {
+    pub(crate) fn path_value(&self, name: &str) -> Option<PathBuf> {
         Some(self.value(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
     /// The items of a comma-separated setting.
-    pub(crate) fn list(&self, name: &str) -> Vec<String> {
+    pub(crate) fn list_value(&self, name: &str) -> Vec<String> {
         self.value(name)
             .split(',')
             .map(str::trim)
@@ -146,7 +146,8 @@ impl Settings {
                 let (other_value, other) = self.value_and_origin.get(newer)?;
                 // etcd 3.3 took both names of the CA file.
                 let is_same_file = older.ends_with("ca-file") && value == other_value;
-                (origin.rank() == other.rank() && !is_same_file).then_some((*older, newer))
+                (origin.precedence_rank() == other.precedence_rank() && !is_same_file)
+                    .then_some((*older, newer))
             }
             _ => None,
         })
@@ -156,25 +157,27 @@ impl Settings {
     fn value_and_origin(&self, name: &str) -> Option<&(String, Origin)> {
         let older = Flag::all().filter(|flag| matches!(flag.effect, Effect::Older(newer) if newer == name));
         let names = older.map(|flag| flag.name).chain([name]);
-        names.filter_map(|name| self.value_and_origin.get(name)).max_by_key(|(_, origin)| origin.rank())
+        names
+            .filter_map(|name| self.value_and_origin.get(name))
+            .max_by_key(|(_, origin)| origin.precedence_rank())
     }
 
     /// A copy without what the environment's `ETCD_` variables have set.
-    pub(crate) fn without_variables(&self) -> Self {
+    pub(crate) fn without_env_vars(&self) -> Self {
         let mut value_and_origin = self.value_and_origin.clone();
         value_and_origin.retain(|_, (_, origin)| !matches!(origin, Origin::Variable(_)));
         Self { value_and_origin, notices: Vec::new() }
     }
 
     /// Takes back each variable against which the file at `path` wins. `file` has the settings without variables.
-    pub(crate) fn drop_unsafe_variables(&mut self, file: &Self, path: &str) {
+    pub(crate) fn drop_env_vars_overridden_by_file(&mut self, file: &Self, path: &str) {
         let current_name = |name| match Flag::named(name).map(|flag| flag.effect) {
             Some(Effect::Older(newer)) => newer,
             _ => name,
         };
         let variables =
             self.value_and_origin.iter().filter(|(_, (_, origin))| matches!(origin, Origin::Variable(_)));
-        let dropped = variables.filter(|(name, _)| file_overrides_variable(current_name(**name), file, self));
+        let dropped = variables.filter(|(name, _)| file_overrides_env_var(current_name(**name), file, self));
         let dropped: Vec<_> = dropped.map(|(name, (_, origin))| (*name, origin.clone())).collect();
         for (name, loser) in dropped {
             match file.value_and_origin.get(name) {
@@ -206,7 +209,7 @@ impl Settings {
             _ => value,
         };
         if let Some((known, winner)) = self.value_and_origin.get(flag.name)
-            && winner.rank() > origin.rank()
+            && winner.precedence_rank() > origin.precedence_rank()
         {
             // A package cannot know what its user sets.
             if *known != value && !matches!(origin, Origin::Package(_)) {

@@ -134,7 +134,7 @@ pub(crate) fn parse_urls(list: &str) -> Result<Vec<MemberUrl>, UrlError> {
 }
 
 /// The known name that is most similar to `word`.
-pub(crate) fn nearest_name<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn most_similar_name<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_ascii_lowercase().replace('_', "-");
     let likeness = |name: &'a str| (strsim::jaro_winkler(&word, name), name);
     let best = known.map(likeness).max_by(|one, other| one.0.total_cmp(&other.0))?;
@@ -163,7 +163,7 @@ pub(crate) fn describe_kind(kind: Kind) -> String {
 }
 
 /// Checks the value of a flag. Errors have Go's words where it has some.
-pub(crate) fn check(flag: &Flag, value: &str) -> Result<(), String> {
+pub(crate) fn check_flag_value(flag: &Flag, value: &str) -> Result<(), String> {
     let number = |parsed: bool| if parsed { Ok(()) } else { Err("parse error".to_owned()) };
     match flag.kind {
         _ if flag.is_alias_for_default(value) => Ok(()),

@@ -13,32 +13,38 @@ use tracing::warn;
 use crate::config::CHECKED;
 use crate::flags::Kind::{self, Bool, SignedBytes, Text, Unsigned};
 use crate::flags::values::{
-    check, describe_kind, nearest_name, parse_bool, parse_duration, parse_signed_bytes, parse_unsigned,
+    check_flag_value, describe_kind, most_similar_name, parse_bool, parse_duration, parse_signed_bytes,
+    parse_unsigned,
 };
 use crate::flags::{Effect, Flag, Section};
 
 const LIST_FLAGS: [&str; 2] = ["endpoints", "listen-cipher-suites"];
 
-const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
+const fn supported_flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
     Flag { name, section: Section::Clustering, kind, default, help, effect: Effect::Honoured }
 }
 
 const fn flag_without_effect(name: &'static str, kind: Kind, default: &'static str, effect: Effect) -> Flag {
-    Flag { effect, ..flag(name, kind, default, "") }
+    Flag { effect, ..supported_flag(name, kind, default, "") }
 }
 
 const COMMON_FLAGS: &[Flag] = &[
-    flag("listen-addr", Text, "127.0.0.1:23790", "Address for clients."),
-    flag("endpoints", Text, "127.0.0.1:2379", "Comma-separated client endpoints of the members."),
-    flag("discovery-srv", Text, "", "Domain whose SRV records name the endpoints."),
-    flag("discovery-srv-name", Text, "", "Suffix of the service name in these records."),
-    flag("insecure-discovery", Bool, "false", "Also accept records for endpoints without TLS."),
-    flag("metrics-addr", Text, "", "URL of a port for metrics and health."),
+    supported_flag("listen-addr", Text, "127.0.0.1:23790", "Address for clients."),
+    supported_flag("endpoints", Text, "127.0.0.1:2379", "Comma-separated client endpoints of the members."),
+    supported_flag("discovery-srv", Text, "", "Domain whose SRV records name the endpoints."),
+    supported_flag("discovery-srv-name", Text, "", "Suffix of the service name in these records."),
+    supported_flag("insecure-discovery", Bool, "false", "Also accept records for endpoints without TLS."),
+    supported_flag("metrics-addr", Text, "", "URL of a port for metrics and health."),
 ];
 
 const GATEWAY_FLAGS: &[Flag] = &[
-    flag("trusted-ca-file", Text, "", "CA that must have signed the certificates of discovered endpoints."),
-    flag(
+    supported_flag(
+        "trusted-ca-file",
+        Text,
+        "",
+        "CA that must have signed the certificates of discovered endpoints.",
+    ),
+    supported_flag(
         "retry-delay",
         Kind::Duration,
         "1m",
@@ -47,59 +53,59 @@ const GATEWAY_FLAGS: &[Flag] = &[
 ];
 
 const GRPC_PROXY_FLAGS: &[Flag] = &[
-    flag(
+    supported_flag(
         "endpoints-auto-sync-interval",
         Kind::Duration,
         "0s",
         "Interval for taking the endpoints from the member list.",
     ),
-    flag("namespace", Text, "", "Prefix of all keys."),
-    flag(
+    supported_flag("namespace", Text, "", "Prefix of all keys."),
+    supported_flag(
         "advertise-client-url",
         Text,
         "127.0.0.1:23790",
         "URL of the proxy in member lists. If empty, they name the members.",
     ),
-    flag("resolver-prefix", Text, "", "Prefix under which the proxies of a member list register."),
-    flag("resolver-ttl", Unsigned, "0", "TTL of the registration, in seconds."),
-    flag("max-send-bytes", SignedBytes, "1572864", "Maximum size of a request."),
-    flag("max-recv-bytes", SignedBytes, "2147483647", "Maximum size of a member's response."),
-    flag(
+    supported_flag("resolver-prefix", Text, "", "Prefix under which the proxies of a member list register."),
+    supported_flag("resolver-ttl", Unsigned, "0", "TTL of the registration, in seconds."),
+    supported_flag("max-send-bytes", SignedBytes, "1572864", "Maximum size of a request."),
+    supported_flag("max-recv-bytes", SignedBytes, "2147483647", "Maximum size of a member's response."),
+    supported_flag(
         "max-concurrent-streams",
         Unsigned,
         "100000",
         "Maximum number of calls on one connection of a client.",
     ),
-    flag(
+    supported_flag(
         "dial-keepalive-time",
         Kind::Duration,
         "10s",
         "Silence after which a member is pinged; at least 10s, or 0 for never.",
     ),
-    flag("dial-keepalive-timeout", Kind::Duration, "20s", "Time for a member to answer a ping."),
-    flag("permit-without-stream", Bool, "false", "Also ping members while they have no calls."),
-    flag(
+    supported_flag("dial-keepalive-timeout", Kind::Duration, "20s", "Time for a member to answer a ping."),
+    supported_flag("permit-without-stream", Bool, "false", "Also ping members while they have no calls."),
+    supported_flag(
         "grpc-keepalive-interval",
         Kind::Duration,
         "2h",
         "Silence after which a client is pinged; 0 for never.",
     ),
-    flag("grpc-keepalive-timeout", Kind::Duration, "20s", "Time for a client to answer a ping."),
-    flag("cacert", Text, "", "CA of the members' certificates."),
-    flag("cert", Text, "", "Certificate for connections to members. It must have no common name."),
-    flag("key", Text, "", "Its key."),
-    flag("insecure-skip-tls-verify", Bool, "false", "Do not verify the members' certificates."),
-    flag("cert-file", Text, "", "Certificate for connections of clients."),
-    flag("key-file", Text, "", "Its key."),
-    flag("trusted-ca-file", Text, "", "CA of the certificates that clients must have."),
-    flag("client-crl-file", Text, "", "Revocation list for these certificates."),
-    flag("auto-tls", Bool, "false", "Generate the certificate for connections of clients."),
-    flag("self-signed-cert-validity", Unsigned, "1", "Validity of that certificate, in years."),
-    flag("data-dir", Text, "default.proxy", "Directory for that certificate."),
-    flag("listen-cipher-suites", Text, "", "Comma-separated cipher suites for clients."),
-    flag("tls-min-version", Text, "TLS1.2", "Lowest TLS version for clients."),
-    flag("tls-max-version", Text, "", "Highest TLS version for clients."),
-    flag("debug", Bool, "false", "Log at the level debug."),
+    supported_flag("grpc-keepalive-timeout", Kind::Duration, "20s", "Time for a client to answer a ping."),
+    supported_flag("cacert", Text, "", "CA of the members' certificates."),
+    supported_flag("cert", Text, "", "Certificate for connections to members. It must have no common name."),
+    supported_flag("key", Text, "", "Its key."),
+    supported_flag("insecure-skip-tls-verify", Bool, "false", "Do not verify the members' certificates."),
+    supported_flag("cert-file", Text, "", "Certificate for connections of clients."),
+    supported_flag("key-file", Text, "", "Its key."),
+    supported_flag("trusted-ca-file", Text, "", "CA of the certificates that clients must have."),
+    supported_flag("client-crl-file", Text, "", "Revocation list for these certificates."),
+    supported_flag("auto-tls", Bool, "false", "Generate the certificate for connections of clients."),
+    supported_flag("self-signed-cert-validity", Unsigned, "1", "Validity of that certificate, in years."),
+    supported_flag("data-dir", Text, "default.proxy", "Directory for that certificate."),
+    supported_flag("listen-cipher-suites", Text, "", "Comma-separated cipher suites for clients."),
+    supported_flag("tls-min-version", Text, "TLS1.2", "Lowest TLS version for clients."),
+    supported_flag("tls-max-version", Text, "", "Highest TLS version for clients."),
+    supported_flag("debug", Bool, "false", "Log at the level debug."),
     flag_without_effect(
         "grpc-keepalive-min-time",
         Kind::Duration,
@@ -129,7 +135,7 @@ const GRPC_PROXY_FLAGS: &[Flag] = &[
 
 /// A subcommand that runs a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Command {
+pub(crate) enum ProxyCommand {
     Gateway,
     GrpcProxy,
 }
@@ -151,7 +157,7 @@ pub(crate) enum ArgumentError {
     Refused(&'static str, &'static str),
 }
 
-impl Command {
+impl ProxyCommand {
     fn flags(self) -> impl Iterator<Item = &'static Flag> {
         COMMON_FLAGS.iter().chain(if self == Self::Gateway { GATEWAY_FLAGS } else { GRPC_PROXY_FLAGS })
     }
@@ -185,7 +191,8 @@ impl Command {
                 word => word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value))),
             };
             let Some(flag) = self.flags().find(|flag| Some(flag.name) == name.strip_prefix("--")) else {
-                let near = nearest_name(name.trim_start_matches('-'), self.flags().map(|flag| flag.name));
+                let near =
+                    most_similar_name(name.trim_start_matches('-'), self.flags().map(|flag| flag.name));
                 let advice = near.map(|near| format!("; did you mean --{near}?")).unwrap_or_default();
                 return Err(ArgumentError::Unknown(name.to_owned(), advice));
             };
@@ -194,7 +201,7 @@ impl Command {
                 None if flag.kind == Bool => "true",
                 None => words.next().ok_or(ArgumentError::NoValue(flag.name))?,
             };
-            if check(flag, value).is_err() {
+            if check_flag_value(flag, value).is_err() {
                 let (value, wanted) = (value.to_owned(), describe_kind(flag.kind));
                 return Err(ArgumentError::Value { flag: flag.name, value, wanted });
             }
@@ -217,41 +224,43 @@ impl Command {
 /// The values of the flags of a command.
 #[derive(Debug)]
 pub(crate) struct Options {
-    command: Command,
+    command: ProxyCommand,
     given: BTreeMap<&'static str, String>,
 }
 
 impl Options {
     /// The value of a flag. It is empty if the command has no such flag.
-    pub(crate) fn text(&self, name: &str) -> &str {
+    pub(crate) fn text_value(&self, name: &str) -> &str {
         let default = || self.command.flags().find(|flag| flag.name == name).map_or("", |flag| flag.default);
         self.given.get(name).map_or_else(default, String::as_str)
     }
 
-    pub(super) fn list(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.text(name).split(',').map(str::trim).filter(|word| !word.is_empty())
+    pub(super) fn list_value(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.text_value(name).split(',').map(str::trim).filter(|word| !word.is_empty())
     }
 
-    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
-        Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
+    pub(super) fn path_value(&self, name: &str) -> Option<PathBuf> {
+        Some(self.text_value(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
     pub(crate) fn is_true(&self, name: &str) -> bool {
-        parse_bool(self.text(name)) == Some(true)
+        parse_bool(self.text_value(name)) == Some(true)
     }
 
-    pub(super) fn number(&self, name: &str) -> u64 {
-        parse_unsigned(self.text(name)).expect(CHECKED)
+    pub(super) fn number_value(&self, name: &str) -> u64 {
+        parse_unsigned(self.text_value(name)).expect(CHECKED)
     }
 
     /// `None` unless it is positive.
-    pub(super) fn bytes(&self, name: &str) -> Option<usize> {
-        usize::try_from(parse_signed_bytes(self.text(name)).expect(CHECKED)).ok().filter(|bytes| *bytes > 0)
+    pub(super) fn bytes_value(&self, name: &str) -> Option<usize> {
+        usize::try_from(parse_signed_bytes(self.text_value(name)).expect(CHECKED))
+            .ok()
+            .filter(|bytes| *bytes > 0)
     }
 
     /// `None` if it is zero.
-    pub(super) fn duration(&self, name: &str) -> Option<Duration> {
-        Some(parse_duration(self.text(name)).expect(CHECKED)).filter(|time| !time.is_zero())
+    pub(super) fn duration_value(&self, name: &str) -> Option<Duration> {
+        Some(parse_duration(self.text_value(name)).expect(CHECKED)).filter(|time| !time.is_zero())
     }
 
     /// Warns about the flags that never have an effect.
@@ -272,7 +281,7 @@ impl Options {
     }
 
     fn differs_from_default(&self, flag: &Flag) -> bool {
-        if flag.kind == Bool { self.is_true(flag.name) } else { self.text(flag.name) != flag.default }
+        if flag.kind == Bool { self.is_true(flag.name) } else { self.text_value(flag.name) != flag.default }
     }
 }
 
@@ -282,13 +291,13 @@ mod tests {
 
     fn parse(words: &str) -> Result<Option<Options>, String> {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
-        Command::GrpcProxy.parse(&words).map_err(|error| error.to_string())
+        ProxyCommand::GrpcProxy.parse(&words).map_err(|error| error.to_string())
     }
 
     #[test]
     fn proxy_flag_defaults_are_valid() {
-        for flag in Command::Gateway.flags().chain(Command::GrpcProxy.flags()) {
-            assert_eq!(check(flag, flag.default), Ok(()), "{}", flag.name);
+        for flag in ProxyCommand::Gateway.flags().chain(ProxyCommand::GrpcProxy.flags()) {
+            assert_eq!(check_flag_value(flag, flag.default), Ok(()), "{}", flag.name);
         }
     }
 
@@ -296,9 +305,9 @@ mod tests {
     fn repeated_list_flags_append_and_others_take_the_last_value() {
         let words = "--namespace a start --endpoints=a:1,b:1 --debug --endpoints c:1 --namespace=b --dial-keepalive-time 0";
         let options = parse(words).expect("valid").expect("it starts");
-        assert_eq!(options.list("endpoints").collect::<Vec<_>>(), ["a:1", "b:1", "c:1"]);
-        assert_eq!((options.text("namespace"), options.is_true("debug")), ("b", true));
-        assert_eq!(options.duration("dial-keepalive-time"), None);
+        assert_eq!(options.list_value("endpoints").collect::<Vec<_>>(), ["a:1", "b:1", "c:1"]);
+        assert_eq!((options.text_value("namespace"), options.is_true("debug")), ("b", true));
+        assert_eq!(options.duration_value("dial-keepalive-time"), None);
     }
 
     #[test]

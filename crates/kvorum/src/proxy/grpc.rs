@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use crate::config::tls::{SecurityError, TlsFlagError};
 use crate::proxy::flags::Options;
-use crate::proxy::{RunningProxy, StartError, common_name, spawn_tls_reload};
+use crate::proxy::{RunningProxy, StartError, cert_common_name, spawn_tls_reload};
 
 /// The limits of TLS handshakes, as in a member.
 const HANDSHAKES_MAX: usize = 2048;
@@ -22,26 +22,26 @@ const YEAR: Duration = Duration::from_hours(365 * 24);
 const VALIDITY_YEARS_MAX: u64 = 1000;
 
 pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError> {
-    let (registry, address) = (Registry::new(), options.text("listen-addr"));
-    let listener = options.bind("listen-addr", address).await?;
+    let (registry, address) = (Registry::new(), options.text_value("listen-addr"));
+    let listener = options.bind_listener("listen-addr", address).await?;
     let mut proxy = GrpcProxy::new(options.endpoints(listener.local_addr()?)?);
     proxy.client = client_config(options)?;
-    proxy.has_certificate = options.path("cert").is_some();
+    proxy.has_certificate = options.path_value("cert").is_some();
     proxy.pings_when_idle = options.is_true("permit-without-stream");
-    proxy.sync_interval = options.duration("endpoints-auto-sync-interval");
-    options.text("namespace").clone_into(&mut proxy.namespace);
+    proxy.sync_interval = options.duration_value("endpoints-auto-sync-interval");
+    options.text_value("namespace").clone_into(&mut proxy.namespace);
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let url = Some(options.text("advertise-client-url")).filter(|url| !url.is_empty());
+    let url = Some(options.text_value("advertise-client-url")).filter(|url| !url.is_empty());
     proxy.advertised = url.map(|url| (host.trim().to_owned(), url.to_owned()));
-    proxy.registration = registration(options)?;
+    proxy.registration = resolver_registration(options)?;
     let tls = server_tls(options, &registry)?;
     spawn_tls_reload(tls.as_ref());
     let defaults = gateway::Limits::default();
-    let streams_max = u32::try_from(options.number("max-concurrent-streams")).unwrap_or(u32::MAX);
+    let streams_max = u32::try_from(options.number_value("max-concurrent-streams")).unwrap_or(u32::MAX);
     let limits = gateway::Limits {
         streams_max: if streams_max == 0 { defaults.streams_max } else { streams_max },
-        ping_after: options.duration("grpc-keepalive-interval").unwrap_or(YEAR),
-        ping_time_max: options.duration("grpc-keepalive-timeout").unwrap_or(defaults.ping_time_max),
+        ping_after: options.duration_value("grpc-keepalive-interval").unwrap_or(YEAR),
+        ping_time_max: options.duration_value("grpc-keepalive-timeout").unwrap_or(defaults.ping_time_max),
         ..defaults
     };
     let running = RunningProxy::new(&registry, &limits)?;
@@ -52,12 +52,12 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
     Ok(running)
 }
 
-fn registration(options: &Options) -> Result<Option<Registration>, StartError> {
-    match (options.text("resolver-prefix"), options.number("resolver-ttl")) {
+fn resolver_registration(options: &Options) -> Result<Option<Registration>, StartError> {
+    match (options.text_value("resolver-prefix"), options.number_value("resolver-ttl")) {
         ("", 0) => Ok(None),
         ("", _) => Err(options.value_error("resolver-prefix", "--resolver-ttl requires it")),
         (_, 0) => Err(options.value_error("resolver-ttl", "--resolver-prefix requires at least 1")),
-        _ if options.text("advertise-client-url").is_empty() => {
+        _ if options.text_value("advertise-client-url").is_empty() => {
             Err(options.value_error("advertise-client-url", "--resolver-prefix requires it"))
         }
         (prefix, ttl) => Ok(Some(Registration::new(prefix.to_owned(), Duration::from_secs(ttl)))),
@@ -67,7 +67,7 @@ fn registration(options: &Options) -> Result<Option<Registration>, StartError> {
 fn client_config(options: &Options) -> Result<client::Config, StartError> {
     let (pair, blindly) = (key_pair(options, "cert", "key")?, options.is_true("insecure-skip-tls-verify"));
     if let Some(CertPair { cert, .. }) = &pair
-        && let Some(name) = common_name(cert)?
+        && let Some(name) = cert_common_name(cert)?
     {
         return Err(StartError::CommonName { name, file: cert.clone() });
     }
@@ -75,7 +75,7 @@ fn client_config(options: &Options) -> Result<client::Config, StartError> {
         warn!("--insecure-skip-tls-verify was given; the certificates of members are not verified");
     }
     let pair = pair.map(|CertPair { cert, key }| (cert, key));
-    let files = TlsFiles { cacert: options.path("cacert"), pair, blindly, server_name: None };
+    let files = TlsFiles { cacert: options.path_value("cacert"), pair, blindly, server_name: None };
     let prefers_tls = files != TlsFiles::default();
     let tls = match Tls::new(&files) {
         // Without the system's CAs, only https endpoints fail.
@@ -86,16 +86,19 @@ fn client_config(options: &Options) -> Result<client::Config, StartError> {
     Ok(client::Config {
         tls,
         prefers_tls,
-        keepalive_time: options.duration("dial-keepalive-time").unwrap_or_default(),
-        keepalive_timeout: options.duration("dial-keepalive-timeout").unwrap_or(defaults.keepalive_timeout),
-        request_bytes_max: options.bytes("max-send-bytes").unwrap_or(defaults.request_bytes_max),
-        reply_bytes_max: options.bytes("max-recv-bytes").unwrap_or(defaults.reply_bytes_max),
+        keepalive_time: options.duration_value("dial-keepalive-time").unwrap_or_default(),
+        keepalive_timeout: options
+            .duration_value("dial-keepalive-timeout")
+            .unwrap_or(defaults.keepalive_timeout),
+        request_bytes_max: options.bytes_value("max-send-bytes").unwrap_or(defaults.request_bytes_max),
+        reply_bytes_max: options.bytes_value("max-recv-bytes").unwrap_or(defaults.reply_bytes_max),
         ..defaults
     })
 }
 
 fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::Server>>, StartError> {
-    let (given, trusted) = (key_pair(options, "cert-file", "key-file")?, options.path("trusted-ca-file"));
+    let (given, trusted) =
+        (key_pair(options, "cert-file", "key-file")?, options.path_value("trusted-ca-file"));
     if given.is_some() || !options.is_true("auto-tls") {
         options.warn_if_set(
             &["auto-tls", "self-signed-cert-validity", "data-dir"],
@@ -120,7 +123,7 @@ fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::
     };
     let rules = trusted.map(|file| ClientCertPolicy {
         trust: Trust::File(file),
-        crl: options.path("client-crl-file"),
+        crl: options.path_value("client-crl-file"),
         allowed: AllowedNames::All,
         from_own_address: false,
         names_callers: false,
@@ -138,34 +141,36 @@ fn server_tls(options: &Options, registry: &Registry) -> Result<Option<Arc<tls::
 }
 
 fn generate_cert(options: &Options) -> Result<CertPair, StartError> {
-    let years = options.number("self-signed-cert-validity").min(VALIDITY_YEARS_MAX);
+    let years = options.number_value("self-signed-cert-validity").min(VALIDITY_YEARS_MAX);
     if years == 0 {
         return Err(TlsFlagError::NoValidity.into());
     }
-    let host =
-        options.text("listen-addr").rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
+    let host = options
+        .text_value("listen-addr")
+        .rsplit_once(':')
+        .map_or("", |(host, _)| host.trim_matches(['[', ']']));
     let hosts = [if host.is_empty() { "localhost" } else { host }.to_owned()];
-    let folder = Path::new(options.text("data-dir")).join("fixtures/proxy");
+    let folder = Path::new(options.text_value("data-dir")).join("fixtures/proxy");
     Ok(tls::load_or_create_self_signed(&folder, &hosts, YEAR * years as u32)?)
 }
 
 fn tls_protocol(options: &Options) -> Result<Protocol, tls::ProtocolError> {
-    let version = |flag, default| match options.text(flag) {
+    let version = |flag, default| match options.text_value(flag) {
         "" => Ok(default),
         word => word.parse::<Version>(),
     };
     let (min, max) =
         (version("tls-min-version", Version::Tls12)?, version("tls-max-version", Version::Tls13)?);
-    Protocol::new(min, max, &options.list("listen-cipher-suites").collect::<Vec<_>>())
+    Protocol::new(min, max, &options.list_value("listen-cipher-suites").collect::<Vec<_>>())
 }
 
 fn key_pair(options: &Options, cert: &str, key: &str) -> Result<Option<CertPair>, SecurityError> {
-    match (options.path(cert), options.path(key)) {
+    match (options.path_value(cert), options.path_value(key)) {
         (None, None) => Ok(None),
         (Some(cert), Some(key)) => Ok(Some(CertPair { cert, key })),
         _ => Err(SecurityError::Half {
-            key: options.text(key).to_owned(),
-            cert: options.text(cert).to_owned(),
+            key: options.text_value(key).to_owned(),
+            cert: options.text_value(cert).to_owned(),
         }),
     }
 }

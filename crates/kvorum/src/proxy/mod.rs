@@ -76,7 +76,7 @@ impl RunningProxy {
         let count = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
         let workers = Workers::start((0..count).map(|number| format!("worker-{number}")))?;
         // A client may need a second descriptor, for its connection to a member.
-        let connections_max = limits.connections_max.min(rlimit::client_files_max() / 2);
+        let connections_max = limits.connections_max.min(rlimit::client_connections_max() / 2);
         // A member's windows are made for its queue of uploads, which a proxy does not have.
         let (stream_window_bytes, connection_window_bytes) = (1 << 20, 16 << 20);
         let limits =
@@ -88,11 +88,11 @@ impl RunningProxy {
 
 impl Options {
     fn value_error(&self, flag: &'static str, reason: &(impl ToString + ?Sized)) -> StartError {
-        StartError::Value { flag, value: self.text(flag).to_owned(), reason: reason.to_string() }
+        StartError::Value { flag, value: self.text_value(flag).to_owned(), reason: reason.to_string() }
     }
 
     /// Binds `host:port`, where an empty host means all addresses.
-    async fn bind(&self, flag: &'static str, address: &str) -> Result<TcpListener, StartError> {
+    async fn bind_listener(&self, flag: &'static str, address: &str) -> Result<TcpListener, StartError> {
         let all = if address.starts_with(':') { "0.0.0.0" } else { "" };
         let urls =
             parse_urls(&format!("http://{all}{address}")).map_err(|error| self.value_error(flag, &error))?;
@@ -103,8 +103,8 @@ impl Options {
     /// The port of `--metrics-addr`, if it is set.
     async fn metrics_port(&self, tls: Option<&Arc<tls::Server>>) -> Result<Option<Port>, StartError> {
         const FLAG: &str = "metrics-addr";
-        let (tls, address) = match (self.text(FLAG).split_once("://"), tls) {
-            _ if self.text(FLAG).is_empty() => return Ok(None),
+        let (tls, address) = match (self.text_value(FLAG).split_once("://"), tls) {
+            _ if self.text_value(FLAG).is_empty() => return Ok(None),
             (Some(("http", address)), _) => (None, address),
             (Some(("https", address)), Some(tls)) => (Some(Arc::clone(tls)), address),
             _ => {
@@ -114,13 +114,13 @@ impl Options {
                 ));
             }
         };
-        Ok(Some(Port::new(self.bind(FLAG, address.trim_end_matches('/')).await?, tls)))
+        Ok(Some(Port::new(self.bind_listener(FLAG, address.trim_end_matches('/')).await?, tls)))
     }
 
     fn endpoints(&self, own: SocketAddr) -> Result<Endpoints, StartError> {
-        let given = self.list("endpoints").map(Endpoint::parse).collect::<Result<_, _>>()?;
+        let given = self.list_value("endpoints").map(Endpoint::parse).collect::<Result<_, _>>()?;
         let mut endpoints = Endpoints::new(given, own);
-        let (domain, suffix) = (self.text("discovery-srv"), self.text("discovery-srv-name"));
+        let (domain, suffix) = (self.text_value("discovery-srv"), self.text_value("discovery-srv-name"));
         endpoints.srv = (!domain.is_empty()).then(|| (domain.to_owned(), suffix.to_owned()));
         endpoints.accepts_insecure = self.is_true("insecure-discovery");
         if domain.is_empty() {
@@ -131,7 +131,7 @@ impl Options {
 }
 
 /// The common name of the first certificate in a file, unless it has none.
-fn common_name(file: &Path) -> Result<Option<String>, tls::TlsError> {
+fn cert_common_name(file: &Path) -> Result<Option<String>, tls::TlsError> {
     let subject = tls::not_after(file)?.into_iter().next().map(|(subject, _)| subject).unwrap_or_default();
     let mut names = subject.split(", ").filter_map(|attribute| attribute.strip_prefix("CN="));
     Ok(names.find(|name| !name.is_empty()).map(str::to_owned))

@@ -9,15 +9,15 @@ use crate::proxy::flags::Options;
 use crate::proxy::{RunningProxy, StartError};
 
 pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError> {
-    let (registry, address) = (Registry::new(), options.text("listen-addr"));
-    let listener = options.bind("listen-addr", address).await?;
+    let (registry, address) = (Registry::new(), options.text_value("listen-addr"));
+    let listener = options.bind_listener("listen-addr", address).await?;
     let mut endpoints = options.endpoints(listener.local_addr()?)?;
     if endpoints.srv.is_none() || endpoints.accepts_insecure {
         options.warn_if_set(
             &["trusted-ca-file"],
             "it applies only to --discovery-srv without --insecure-discovery",
         );
-    } else if let Some(file) = options.path("trusted-ca-file") {
+    } else if let Some(file) = options.path_value("trusted-ca-file") {
         let settings = ClientSettings {
             side: PortKind::Client,
             pair: None,
@@ -30,7 +30,7 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
         endpoints.verifier = Some(tls::Client::new(settings, &registry)?);
     }
     let running = RunningProxy::new(&registry, &gateway::Limits::default())?;
-    let proxy = TcpProxy::new(endpoints, options.duration("retry-delay").unwrap_or_default());
+    let proxy = TcpProxy::new(endpoints, options.duration_value("retry-delay").unwrap_or_default());
     proxy.start(&running.server, Port::new(listener, None), options.metrics_port(None).await?).await?;
     info!(address, "ready to proxy client requests");
     Ok(running)

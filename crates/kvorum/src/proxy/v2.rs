@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::proxy::{ClusterFile, Port, V2Proxy};
-use bootstrap::{BootstrapError, ClusterSource, DiscoveryError};
+use bootstrap::{BootstrapError, DiscoveryError, InitialClusterSource};
 use members::InitialCluster;
 use telemetry::Registry;
 use tracing::{info, warn};
 
-use crate::config::discovery::Discovery;
+use crate::config::discovery::DiscoverySettings;
 use crate::config::{Config, bool_flag, duration_flag};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
-use crate::proxy::{RunningProxy, StartError, common_name, spawn_tls_reload};
+use crate::proxy::{RunningProxy, StartError, cert_common_name, spawn_tls_reload};
 use crate::runtime::launch::LaunchError;
 use crate::runtime::listen::{listen_to_clients, ports};
 
@@ -77,7 +77,7 @@ impl ProcessRole {
     /// Decides the role, and changes `settings` to those of a member, from which a [`Config`] can be read.
     pub(crate) fn choose(settings: &mut Settings) -> Result<Self, StartError> {
         let data_dir = crate::flags::precedence::data_dir(settings);
-        let log = settings.path("wal-dir").unwrap_or_else(|| data_dir.join("member/wal"));
+        let log = settings.path_value("wal-dir").unwrap_or_else(|| data_dir.join("member/wal"));
         let was_member = log.read_dir().is_ok_and(|mut files| files.next().is_some());
         let was_proxy = ClusterFile::in_data_dir(&data_dir).exists();
         let is_wanted = settings.value("proxy") != "off";
@@ -110,7 +110,7 @@ impl ProcessRole {
 
 impl Options {
     fn read(settings: &Settings) -> Self {
-        let path = |flag: &str| settings.path(flag);
+        let path = |flag: &str| settings.path_value(flag);
         let peer_certificate = path("peer-client-cert-file").or_else(|| path("peer-cert-file"));
         let has_peer_tls = peer_certificate.is_some()
             || path("peer-trusted-ca-file").is_some()
@@ -147,7 +147,7 @@ pub(crate) fn is_cluster_full(error: &(dyn Error + 'static)) -> bool {
 pub(crate) async fn start(
     options: &Options,
     config: &Config,
-    discovery: &Discovery,
+    discovery: &DiscoverySettings,
 ) -> Result<RunningProxy, StartError> {
     info!({ "data-dir" } = %config.data_dir.display(), readonly = options.is_readonly, "v2 API proxy starting");
     for name in &options.unused {
@@ -191,7 +191,7 @@ pub(crate) async fn start(
     } else {
         config.client_security.client_tls(&all_urls, &folder, None, &registry)?
     };
-    options.certificate.as_deref().map(warn_of_common_name).transpose()?;
+    options.certificate.as_deref().map(warn_if_cert_has_common_name).transpose()?;
     let running = RunningProxy::new(&registry, &config.gateway_limits)?;
     proxy.start(&running.server, clients, monitors).await;
     for url in &urls {
@@ -201,8 +201,8 @@ pub(crate) async fn start(
 }
 
 /// Hosts with a v2 proxy usually have one certificate for everything, so that it cannot be refused.
-fn warn_of_common_name(file: &Path) -> Result<(), tls::TlsError> {
-    if let Some(name) = common_name(file)? {
+fn warn_if_cert_has_common_name(file: &Path) -> Result<(), tls::TlsError> {
+    if let Some(name) = cert_common_name(file)? {
         warn!(
             { "common-name" } = name, { "cert-file" } = %file.display(),
             "members with --client-cert-auth give the permissions of this v2 user, if it exists, to every caller \
@@ -212,17 +212,20 @@ fn warn_of_common_name(file: &Path) -> Result<(), tls::TlsError> {
     Ok(())
 }
 
-async fn initial_peer_urls(source: &ClusterSource, discovery: &Discovery) -> Result<Vec<String>, StartError> {
+async fn initial_peer_urls(
+    source: &InitialClusterSource,
+    discovery: &DiscoverySettings,
+) -> Result<Vec<String>, StartError> {
     let list = match source {
-        ClusterSource::List(list) => list.clone(),
-        ClusterSource::Discovery(url) => {
+        InitialClusterSource::List(list) => list.clone(),
+        InitialClusterSource::Discovery(url) => {
             bootstrap::discovered_members(url, discovery.proxy.as_deref()).await?
         }
-        ClusterSource::Srv { domain, suffix } => {
+        InitialClusterSource::Srv { domain, suffix } => {
             let records = client::srv_records("etcd-server", domain, suffix).await?;
             return Ok(records.into_iter().map(|record| record.url).collect());
         }
-        ClusterSource::Alone => return Err(StartError::NoMembers),
+        InitialClusterSource::Alone => return Err(StartError::NoMembers),
     };
     let cluster = InitialCluster::parse(&list).map_err(|error| StartError::Value {
         flag: "initial-cluster",

@@ -35,7 +35,7 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Further responses by their path.
-pub(crate) type Routes = Arc<dyn Fn(&str) -> Option<RouteResponse> + Send + Sync>;
+pub(crate) type RouteHandler = Arc<dyn Fn(&str) -> Option<RouteResponse> + Send + Sync>;
 
 /// A successful response.
 pub(crate) struct RouteResponse {
@@ -45,27 +45,29 @@ pub(crate) struct RouteResponse {
 }
 
 /// An accepted connection.
-pub(crate) enum Stream {
+pub(crate) enum PeerStream {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
 /// A listening socket.
 pub(crate) trait ListeningSocket {
-    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>>;
+    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<PeerStream>>;
 }
 
 impl ListeningSocket for TcpListener {
-    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
-        self.poll_accept(context).map_ok(|(stream, _)| Stream::Tcp(stream))
+    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<PeerStream>> {
+        self.poll_accept(context).map_ok(|(stream, _)| PeerStream::Tcp(stream))
     }
 }
 
 impl ListeningSocket for Listener {
-    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<Stream>> {
+    fn poll_stream(&self, context: &mut Context<'_>) -> Poll<io::Result<PeerStream>> {
         match self {
             Self::Tcp(listener) => listener.poll_stream(context),
-            Self::Unix(listener) => listener.poll_accept(context).map_ok(|(stream, _)| Stream::Unix(stream)),
+            Self::Unix(listener) => {
+                listener.poll_accept(context).map_ok(|(stream, _)| PeerStream::Unix(stream))
+            }
         }
     }
 }
@@ -76,7 +78,7 @@ pub async fn serve(ports: &[Port]) {
 }
 
 /// Like [`serve`], with further pages.
-pub(crate) async fn serve_with_routes(ports: &[Port<impl ListeningSocket>], pages: Routes) {
+pub(crate) async fn serve_with_routes(ports: &[Port<impl ListeningSocket>], pages: RouteHandler) {
     let mut tasks = JoinSet::new();
     loop {
         let accepted = accept_on_any_port(ports).await;
@@ -97,7 +99,7 @@ pub(crate) async fn serve_with_routes(ports: &[Port<impl ListeningSocket>], page
 
 async fn accept_on_any_port(
     ports: &[Port<impl ListeningSocket>],
-) -> io::Result<(Stream, Option<Arc<Server>>)> {
+) -> io::Result<(PeerStream, Option<Arc<Server>>)> {
     poll_fn(|context| {
         let mut polled = ports
             .iter()
@@ -107,12 +109,12 @@ async fn accept_on_any_port(
     .await
 }
 
-async fn serve_connection(stream: Stream, tls: Option<Arc<Server>>, pages: Routes) -> Option<()> {
+async fn serve_connection(stream: PeerStream, tls: Option<Arc<Server>>, pages: RouteHandler) -> Option<()> {
     match (stream, tls) {
-        (Stream::Tcp(stream), None) => serve_http(stream, &pages).await,
-        (Stream::Unix(stream), None) => serve_http(stream, &pages).await,
-        (Stream::Tcp(stream), Some(tls)) => serve_http(tls.accept(stream).await?.stream, &pages).await,
-        (Stream::Unix(stream), Some(tls)) => {
+        (PeerStream::Tcp(stream), None) => serve_http(stream, &pages).await,
+        (PeerStream::Unix(stream), None) => serve_http(stream, &pages).await,
+        (PeerStream::Tcp(stream), Some(tls)) => serve_http(tls.accept(stream).await?.stream, &pages).await,
+        (PeerStream::Unix(stream), Some(tls)) => {
             serve_http(tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into()).await?.stream, &pages)
                 .await;
         }
@@ -120,7 +122,7 @@ async fn serve_connection(stream: Stream, tls: Option<Arc<Server>>, pages: Route
     Some(())
 }
 
-async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Routes) {
+async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &RouteHandler) {
     let page = |request: &Request<Incoming>| {
         let RouteResponse { cluster, content_type, body } = pages(request.uri().path())?;
         let response = Response::builder().header(CONTENT_TYPE, content_type);

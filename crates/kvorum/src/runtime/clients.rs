@@ -38,7 +38,7 @@ impl ClientPorts {
     ) -> std::io::Result<Self> {
         let workers = thread::available_parallelism().map_or(2, usize::from).min(WORKERS_MAX);
         let workers = Workers::start((0..workers).map(|number| format!("worker-{number}")))?;
-        let (limits, is_open) = (limits(config), watch::Sender::new(false));
+        let (limits, is_open) = (client_limits(config), watch::Sender::new(false));
         let gateway = || {
             Gateway::without_member(
                 config.limits.request_bytes_max,
@@ -63,7 +63,7 @@ impl ClientPorts {
     }
 
     /// Accepts connections. With each client port comes whether it also serves http.
-    pub(crate) fn accept(
+    pub(crate) fn start_accepting(
         &mut self,
         clients: impl Iterator<Item = (Port<Listener>, bool)>,
         monitors: Vec<Port<Listener>>,
@@ -107,8 +107,8 @@ impl ClientPorts {
 }
 
 /// The limits for clients, which also depend on the limit of open files.
-fn limits(config: &Config) -> gateway::Limits {
-    let (limits, descriptors) = (config.gateway_limits, rlimit::client_files_max());
+fn client_limits(config: &Config) -> gateway::Limits {
+    let (limits, descriptors) = (config.gateway_limits, rlimit::client_connections_max());
     let monitors_max = gateway::Limits { connections_max: descriptors, ..limits }.metrics_connections_max();
     let connections_max = limits.connections_max.min(descriptors.saturating_sub(monitors_max).max(1));
     gateway::Limits { connections_max, ..limits }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Reads `KVORUM_FAILPOINT=NAME:COUNT`: the process gets SIGKILL when it reaches that failpoint for the COUNTth time.
 /// With `KVORUM_FAULT=NAME`, that failpoint runs its own code instead.
-pub(crate) fn arm(environment: &[(String, String)]) {
+pub(crate) fn enable_from_env(environment: &[(String, String)]) {
     if let Some((_, name)) =
         environment.iter().find(|(name, _)| fail::has_failpoints() && name == "KVORUM_FAULT")
     {

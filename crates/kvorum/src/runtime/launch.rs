@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use api::Consistency;
 use auth::tokens::Tokens;
-use bootstrap::{BootstrapConfig, BootstrapError, BootstrapParams, ClusterSource, ReachablePeer};
+use bootstrap::{BootstrapConfig, BootstrapError, BootstrapParams, InitialClusterSource, ReachablePeer};
 use folder::{DataDir, DataDirError};
 use gateway::Listener;
 use members::{MemberUrl, Scheme};
@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tracing::warn;
 use types::MemberRecord;
 
-use crate::config::discovery::Discovery;
+use crate::config::discovery::DiscoverySettings;
 use crate::config::tls::SecurityError;
 use crate::config::{Config, InitialState};
 use crate::flags::feature_gates::Gates;
@@ -113,13 +113,13 @@ impl RunningMember {
     /// Binds the ports, locks the data directory, bootstraps or joins a cluster if there is no data, and starts the
     /// member. From now on, clients can connect, but only probes are answered.
     pub async fn launch(config: &Config) -> Result<Self, LaunchError> {
-        Self::launch_with_discovery(config, &Discovery::default(), false).await
+        Self::launch_with_discovery(config, &DiscoverySettings::default(), false).await
     }
 
     /// Like [`Self::launch`], with further ways to find the initial members, and optionally the web console.
     pub(crate) async fn launch_with_discovery(
         config: &Config,
-        discovery: &Discovery,
+        discovery: &DiscoverySettings,
         has_console: bool,
     ) -> Result<Self, LaunchError> {
         let tokens = Arc::new(crate::config::tokens::token_provider(config)?);
@@ -130,7 +130,7 @@ impl RunningMember {
         // An etcd that still runs here also has the ports, which would be the less helpful error.
         let staging = conversion::find_etcd_data(config)?;
         // The ports are bound first, so that a second start with the same settings fails before it touches the data.
-        let Sockets { peers, clients, also_plain, monitors } = Sockets::open(config).await?;
+        let MemberListeners { peers, clients, also_plain, monitors } = MemberListeners::open(config).await?;
         set_peer_source_address(config);
         let mut params = bootstrap_params(config);
         let mut folder = None;
@@ -145,7 +145,7 @@ impl RunningMember {
         let tracer = config.traces.as_ref().map(Tracer::start).transpose()?;
         let mut client_ports = ClientPorts::new(config, has_console, &registry, tracer.clone())?;
         let clients = ports(clients, tls_configs.clients.as_ref()).into_iter().zip(also_plain);
-        client_ports.accept(clients, ports(monitors, tls_configs.clients.as_ref()));
+        client_ports.start_accepting(clients, ports(monitors, tls_configs.clients.as_ref()));
         bootstrap::align_own_urls(&mut params).await;
         params.tls.clone_from(&tls_configs.peer_client);
         let peers = ports(peers, tls_configs.peers.as_ref());
@@ -188,7 +188,7 @@ impl RunningMember {
         let started = tokio::select! {
             started = start => started,
             // Until the member answers itself, the others must see that it has the result.
-            () = bootstrap_peer::serve_with_routes(&peers, conversion::routes(pages)), if is_conversion => unreachable!("it never completes"),
+            () = bootstrap_peer::serve_with_routes(&peers, conversion::route_handler(pages)), if is_conversion => unreachable!("it never completes"),
         };
         if started.is_err() {
             // A surplus member of a discovery binds the same ports again, as a proxy.
@@ -250,14 +250,14 @@ impl RunningMember {
 }
 
 /// The bound listeners.
-struct Sockets {
+struct MemberListeners {
     peers: Vec<BoundListener<Listener>>,
     clients: Vec<BoundListener<Listener>>,
     also_plain: Vec<bool>,
     monitors: Vec<BoundListener<Listener>>,
 }
 
-impl Sockets {
+impl MemberListeners {
     async fn open(config: &Config) -> Result<Self, ListenError> {
         let reuse_port = config.reuse_port;
         let peers = listen_to_clients(&config.listen_peer_urls, "listen-peer-urls", reuse_port).await?;
@@ -285,7 +285,7 @@ impl Sockets {
 /// Bootstraps or joins a cluster. While the other members still belong to a former cluster, it waits for them.
 async fn bootstrap_with_retry(
     params: &mut BootstrapParams,
-    discovery: &Discovery,
+    discovery: &DiscoverySettings,
 ) -> Result<BootstrapConfig, BootstrapError> {
     if let Some(v3) = &discovery.v3 {
         v3_discovery::discover_members(params, v3).await?;
@@ -398,7 +398,7 @@ impl TlsConfigs {
     fn read(config: &Config, registry: &Registry) -> Result<Self, SecurityError> {
         let (of_clients, of_peers) = (&config.client_security, &config.peer_security);
         let domain = match &config.initial {
-            ClusterSource::Srv { domain, .. } => Some(domain.clone()),
+            InitialClusterSource::Srv { domain, .. } => Some(domain.clone()),
             _ => None,
         };
         let folder = &config.data_dir;

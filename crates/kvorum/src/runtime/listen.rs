@@ -25,7 +25,7 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// A listener could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {url} (--{flag}): {source}; {}", hint(source))]
+#[error("cannot listen on {url} (--{flag}): {source}; {}", bind_error_hint(source))]
 pub struct ListenError {
     url: String,
     flag: &'static str,
@@ -33,7 +33,7 @@ pub struct ListenError {
     source: io::Error,
 }
 
-fn hint(error: &io::Error) -> &'static str {
+fn bind_error_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
             "stop the process that uses this port (`ss -ltnp` shows it), or use another URL"

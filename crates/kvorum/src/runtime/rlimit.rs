@@ -11,13 +11,13 @@ const RESERVED_FILES: u64 = 1000;
 
 /// How many connections the client and metrics ports may have, so that the member can still open its own files.
 /// At least half of the limit.
-pub(crate) fn client_files_max() -> usize {
+pub(crate) fn client_connections_max() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(limit.saturating_sub(RESERVED_FILES).max(limit / 2)).unwrap_or(usize::MAX)
 }
 
 /// Raises the soft limit to the hard limit, and warns if that is still low.
-pub(crate) fn raise_to_max() {
+pub(crate) fn raise_open_files_limit() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // If this fails, the member continues with the current limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });

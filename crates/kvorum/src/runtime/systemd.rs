@@ -71,14 +71,14 @@ impl Manager {
 
     fn notify(&self, message: &str) {
         if let Some(path) = &self.socket
-            && let Err(error) = send(path, message)
+            && let Err(error) = send_notification(path, message)
         {
             error!(%error, path, "cannot send {message:?} to the service manager");
         }
     }
 }
 
-fn send(path: &str, message: &str) -> io::Result<()> {
+fn send_notification(path: &str, message: &str) -> io::Result<()> {
     let address = match path.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(path)?,
@@ -122,7 +122,7 @@ mod tests {
                 assert_eq!(&heard[..length], expect.as_bytes());
             }
         }
-        assert!(send("/nowhere/notify", "x").is_err());
+        assert!(send_notification("/nowhere/notify", "x").is_err());
         manager_with_env(&[("NOTIFY_SOCKET", "/nowhere/notify")]).ping_watchdog();
         manager_with_env(&[]).ping_watchdog();
     }

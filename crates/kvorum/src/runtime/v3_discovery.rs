@@ -9,14 +9,14 @@
 
 use std::time::Duration;
 
-use bootstrap::{BootstrapError, BootstrapParams, ClusterSource, DiscoveryError};
+use bootstrap::{BootstrapError, BootstrapParams, DiscoveryError, InitialClusterSource};
 use client::{Call, Client, ClientError, Code, Tls};
 use members::{InitialCluster, member_id};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use tokio::time::sleep;
 
-use crate::config::discovery::V3Discovery;
+use crate::config::discovery::V3DiscoverySettings;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ struct DiscoveryClient {
 /// Completes `params` with the initial members. Waits for them, and for the service, without a time limit.
 pub(crate) async fn discover_members(
     params: &mut BootstrapParams,
-    discovery: &V3Discovery,
+    discovery: &V3DiscoverySettings,
 ) -> Result<(), BootstrapError> {
     if params.joins {
         return Err(BootstrapError::DiscoveryJoins);
@@ -42,7 +42,11 @@ pub(crate) async fn discover_members(
     let size = service.cluster_size().await?;
     service.registered_members(size, &own).await?;
     service
-        .call(PutRequest { key: own.clone().into(), value: pairs.join(",").into(), ..PutRequest::default() })
+        .call_with_retry(PutRequest {
+            key: own.clone().into(),
+            value: pairs.join(",").into(),
+            ..PutRequest::default()
+        })
         .await?;
     tracing::info!(key = own, size, "registered with the discovery service; waiting for the other members");
     let members = loop {
@@ -59,12 +63,12 @@ pub(crate) async fn discover_members(
         return Err(DiscoveryError::DuplicateName.into());
     }
     tracing::info!(cluster = list, "found all needed peers from discovery service");
-    (params.source, params.token) = (ClusterSource::List(list), discovery.token.clone());
+    (params.source, params.token) = (InitialClusterSource::List(list), discovery.token.clone());
     Ok(())
 }
 
 impl DiscoveryClient {
-    fn new(discovery: &V3Discovery) -> Result<Self, DiscoveryError> {
+    fn new(discovery: &V3DiscoverySettings) -> Result<Self, DiscoveryError> {
         let mut config = discovery.client.clone();
         if config.endpoints.iter().any(|endpoint| endpoint.is_secure(config.prefers_tls)) {
             config.tls =
@@ -79,7 +83,10 @@ impl DiscoveryClient {
 
     async fn cluster_size(&self) -> Result<usize, DiscoveryError> {
         let key = format!("{}/_config/size", self.prefix);
-        let found = self.call(RangeRequest { key: key.clone().into(), ..RangeRequest::default() }).await?.kvs;
+        let found = self
+            .call_with_retry(RangeRequest { key: key.clone().into(), ..RangeRequest::default() })
+            .await?
+            .kvs;
         let size = found.first().map(|kv| String::from_utf8_lossy(&kv.value).trim().parse::<usize>());
         let reason = match size {
             Some(Ok(size @ 1..)) => return Ok(size),
@@ -95,7 +102,8 @@ impl DiscoveryClient {
     async fn registered_members(&self, size: usize, own: &str) -> Result<Vec<KeyValue>, DiscoveryError> {
         let (key, range_end) =
             (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into());
-        let mut members = self.call(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs;
+        let mut members =
+            self.call_with_retry(RangeRequest { key, range_end, ..RangeRequest::default() }).await?.kvs;
         // As in etcd, other values are ignored.
         members.retain(|member| member.value.contains(&b'='));
         members.sort_by_key(|member| member.create_revision);
@@ -105,7 +113,7 @@ impl DiscoveryClient {
     }
 
     /// Repeats a request until the service answers it, or denies it.
-    async fn call<C: Call>(&self, request: C) -> Result<C::Reply, DiscoveryError> {
+    async fn call_with_retry<C: Call>(&self, request: C) -> Result<C::Reply, DiscoveryError> {
         loop {
             match self.client.call(request.clone(), self.timeout).await {
                 Ok(reply) => return Ok(reply),

@@ -37,7 +37,7 @@ impl Workers {
             let runtime = Builder::new_current_thread()
                 .enable_all()
                 .global_queue_interval(1)
-                .on_thread_start(lower_priority)
+                .on_thread_start(lower_thread_priority)
                 .build()?;
             let mut stop = workers.stop.subscribe();
             workers.handles.push(runtime.handle().clone());
@@ -47,7 +47,7 @@ impl Workers {
                     tokio::select! {
                         // Wakes many watches at once.
                         () = LocalWaker::install() => {}
-                        () = keep_timer_pending() => {}
+                        () = keep_short_timer_registered() => {}
                         _ = stop.wait_for(|stop| *stop) => {}
                     }
                 });
@@ -65,7 +65,7 @@ impl Workers {
 
 /// Keeps a timer in the runtime that expires soon. Registering a timer that expires before all others makes the runtime
 /// wake itself and poll again; without this one, every request with a deadline would do so. Never returns.
-async fn keep_timer_pending() {
+async fn keep_short_timer_registered() {
     // Shorter than the deadlines of requests. Waking an idle worker twice a second has no measurable cost.
     const PERIOD: Duration = Duration::from_millis(500);
     loop {
@@ -74,7 +74,7 @@ async fn keep_timer_pending() {
 }
 
 /// Runs at the start of each thread for blocking work. On Linux, it only applies to that thread.
-fn lower_priority() {
+fn lower_thread_priority() {
     if let Err(error) = rustix::process::nice(BLOCKING_NICENESS) {
         tracing::debug!(%error, "the threads for large reads run at normal priority");
     }

@@ -1,34 +1,38 @@
 //! Table tests of the command line through the public API: arguments and variables in, settings or an error out.
 
-use bootstrap::ClusterSource;
+use bootstrap::InitialClusterSource;
 use kvorum::config::{Config, InitialState};
 use kvorum::flags::parse::{CommandLineError, ParsedArgs, parse};
 use kvorum::flags::settings::{Notice, Origin, Settings};
 use kvorum::flags::{Effect, Flag};
 
-fn parse_line(line: &str, environment: &[(&str, &str)]) -> Result<ParsedArgs, CommandLineError> {
+fn parse_command_line(line: &str, environment: &[(&str, &str)]) -> Result<ParsedArgs, CommandLineError> {
     let variables = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     parse(line.split_whitespace().map(str::to_owned), variables)
 }
 
-fn settings(line: &str, environment: &[(&str, &str)]) -> Settings {
-    match parse_line(line, environment) {
+fn parse_settings(line: &str, environment: &[(&str, &str)]) -> Settings {
+    match parse_command_line(line, environment) {
         Ok(ParsedArgs::Run(settings)) => settings,
         other => panic!("{line}: {other:?}"),
     }
 }
 
-fn config(line: &str) -> Result<Config, String> {
-    Config::read(&settings(line, &[])).map_err(|error| error.to_string())
+fn parse_config(line: &str) -> Result<Config, String> {
+    Config::read(&parse_settings(line, &[])).map_err(|error| error.to_string())
 }
 
 #[test]
 fn flags_take_one_or_two_dashes_and_optional_equals() {
     for line in ["-name x", "--name x", "-name=x", "--name=x", "--name a --name x", "--name x --"] {
-        assert_eq!(settings(line, &[]).value("name"), "x", "{line}");
+        assert_eq!(parse_settings(line, &[]).value("name"), "x", "{line}");
     }
-    assert_eq!(settings("--name=a=b", &[]).value("name"), "a=b");
-    assert_eq!(settings("--name --version", &[]).value("name"), "--version", "a value may look like a flag");
+    assert_eq!(parse_settings("--name=a=b", &[]).value("name"), "a=b");
+    assert_eq!(
+        parse_settings("--name --version", &[]).value("name"),
+        "--version",
+        "a value may look like a flag"
+    );
 }
 
 #[test]
@@ -36,15 +40,16 @@ fn bool_flags_never_consume_the_next_argument() {
     for (word, expect) in
         [("1", true), ("t", true), ("TRUE", true), ("0", false), ("f", false), ("False", false)]
     {
-        assert_eq!(config(&format!("--enable-v2={word}")).expect(word).enable_v2, expect, "{word}");
+        assert_eq!(parse_config(&format!("--enable-v2={word}")).expect(word).enable_v2, expect, "{word}");
     }
-    assert!(config("--enable-v2").expect("a boolean without a value is true").enable_v2);
-    let bridged = |line| config(line).map(|config| config.v2_bridge_prefix).map_err(|error| error.clone());
+    assert!(parse_config("--enable-v2").expect("a boolean without a value is true").enable_v2);
+    let bridged =
+        |line| parse_config(line).map(|config| config.v2_bridge_prefix).map_err(|error| error.clone());
     assert_eq!(bridged(""), Ok(None));
     assert_eq!(bridged("--v2-bridge-prefix /v2/"), Ok(Some("/v2/".to_owned())));
     let refused = bridged("--v2-bridge-prefix /v2/ --enable-v2=false");
     assert!(refused.is_err_and(|error| error.contains("--v2-bridge-prefix requires --enable-v2")));
-    assert!(config("").expect("the default").enable_v2);
+    assert!(parse_config("").expect("the default").enable_v2);
     assert_verify_error("--enable-v2 false", &[], "\"false\" is not a valid flag");
 }
 
@@ -52,7 +57,7 @@ fn bool_flags_never_consume_the_next_argument() {
 fn numbers_parse_as_in_go() {
     for (word, expect) in [("7", 7), ("0x10", 16), ("0b11", 3), ("0o17", 15), ("017", 15), ("0", 0)] {
         assert_eq!(
-            config(&format!("--max-txn-ops={word}")).expect(word).limits.txn_ops_max,
+            parse_config(&format!("--max-txn-ops={word}")).expect(word).limits.txn_ops_max,
             expect,
             "{word}"
         );
@@ -61,7 +66,7 @@ fn numbers_parse_as_in_go() {
         let text = format!("invalid value {word:?} for flag -max-txn-ops: parse error");
         assert_usage_error(&format!("--max-txn-ops={word}"), &text);
     }
-    assert_eq!(settings("--quota-backend-bytes=-1", &[]).value("quota-backend-bytes"), "-1");
+    assert_eq!(parse_settings("--quota-backend-bytes=-1", &[]).value("quota-backend-bytes"), "-1");
 }
 
 #[test]
@@ -71,7 +76,7 @@ fn response_memory_flag_sets_response_limits() {
         ("--response-memory=1MiB", 256 << 20, 256 << 20),
         ("--response-memory=8GiB", 8 << 30, (2 << 30) - 1),
     ] {
-        let config = config(flags).expect(flags);
+        let config = parse_config(flags).expect(flags);
         assert_eq!(config.gateway_limits.leaving_bytes_max, all, "{flags}");
         assert_eq!(config.gateway_limits.backlog_bytes_max, all, "{flags}");
         assert_eq!(config.limits.response_bytes_max, one, "{flags}");
@@ -83,7 +88,7 @@ fn database_memory_flag_sets_memory_with_a_minimum() {
     for (flags, expect) in
         [("", 128 << 20), ("--database-memory=8GiB", 8 << 30), ("--database-memory=1MiB", 32 << 20)]
     {
-        assert_eq!(config(flags).expect(flags).database_memory_bytes, expect, "{flags}");
+        assert_eq!(parse_config(flags).expect(flags).database_memory_bytes, expect, "{flags}");
     }
 }
 
@@ -99,13 +104,13 @@ fn quota_and_retention_parse_in_all_notations() {
         ("300GiB", Some(300 << 30)),
         ("-1", None),
     ] {
-        let read = config(&format!("--quota-backend-bytes={word}")).expect(word);
+        let read = parse_config(&format!("--quota-backend-bytes={word}")).expect(word);
         assert_eq!(read.quota_bytes, expect, "{word}");
     }
-    assert_eq!(config("").expect("valid").quota_bytes, Some(2 << 30));
+    assert_eq!(parse_config("").expect("valid").quota_bytes, Some(2 << 30));
     let retention = |mode: &str, word: &str| -> Result<Retention, String> {
         let line = format!("--auto-compaction-mode={mode} --auto-compaction-retention={word}");
-        config(&line).map(|config| config.retention)
+        parse_config(&line).map(|config| config.retention)
     };
     let hours = |hours| Time(Duration::from_hours(hours));
     for (mode, word, expect) in [
@@ -122,7 +127,7 @@ fn quota_and_retention_parse_in_all_notations() {
         assert_eq!(retention(mode, word), Ok(expect), "{mode} {word}");
     }
     // As in etcd 3.2, and without a mode.
-    assert_eq!(config("--auto-compaction-retention=1").map(|config| config.retention), Ok(hours(1)));
+    assert_eq!(parse_config("--auto-compaction-retention=1").map(|config| config.retention), Ok(hours(1)));
     for (mode, word, expect) in [
         (
             "periodic",
@@ -161,18 +166,24 @@ fn quota_and_retention_parse_in_all_notations() {
 fn ghsa_pm3m_32r3_7mfh_negative_retention_is_refused() {
     for word in ["-1", "-5m", "-1h30m"] {
         let line = format!("--auto-compaction-retention={word}");
-        assert!(config(&line).is_err_and(|said| said.contains("CompactionRetention")), "{word}");
-        assert!(config(&format!("{line} --auto-compaction-mode=revision")).is_err(), "{word} revisions");
+        assert!(parse_config(&line).is_err_and(|said| said.contains("CompactionRetention")), "{word}");
+        assert!(
+            parse_config(&format!("{line} --auto-compaction-mode=revision")).is_err(),
+            "{word} revisions"
+        );
     }
 }
 
 #[test]
 fn help_and_version_flags_are_recognized() {
-    assert_eq!(parse_line("--version", &[]), Ok(ParsedArgs::Version));
-    assert_eq!(parse_line("-version=true --name x", &[("ETCD_NAME", "conflict")]), Ok(ParsedArgs::Version));
-    assert!(matches!(parse_line("--version=false", &[]), Ok(ParsedArgs::Run(_))));
+    assert_eq!(parse_command_line("--version", &[]), Ok(ParsedArgs::Version));
+    assert_eq!(
+        parse_command_line("-version=true --name x", &[("ETCD_NAME", "conflict")]),
+        Ok(ParsedArgs::Version)
+    );
+    assert!(matches!(parse_command_line("--version=false", &[]), Ok(ParsedArgs::Run(_))));
     for line in ["--help", "-h", "-help", "--name x -h --nosuch"] {
-        assert_eq!(parse_line(line, &[]), Ok(ParsedArgs::Help), "{line}");
+        assert_eq!(parse_command_line(line, &[]), Ok(ParsedArgs::Help), "{line}");
     }
     assert_verify_error("--version foo", &[], "\"foo\" is not a valid flag");
 }
@@ -216,7 +227,7 @@ fn usage_errors_suggest_a_correction() {
             Some("--election-timeout takes a multiple of 1ms: a number, or a duration such as 2s."),
         ),
     ] {
-        let Err(CommandLineError::Usage { advice, .. }) = parse_line(line, &[]) else {
+        let Err(CommandLineError::Usage { advice, .. }) = parse_command_line(line, &[]) else {
             panic!("{line} is accepted")
         };
         assert_eq!(advice.as_deref(), expect, "{line}");
@@ -225,8 +236,10 @@ fn usage_errors_suggest_a_correction() {
 
 #[test]
 fn variables_set_flags_that_are_not_given() {
-    let read =
-        settings("--name x", &[("ETCD_DATA_DIR", "/d"), ("ETCD_ENABLE_V2", "false"), ("ETCD_LOG_LEVEL", "")]);
+    let read = parse_settings(
+        "--name x",
+        &[("ETCD_DATA_DIR", "/d"), ("ETCD_ENABLE_V2", "false"), ("ETCD_LOG_LEVEL", "")],
+    );
     assert_eq!(
         (read.value("data-dir"), read.value("enable-v2"), read.value("log-level")),
         ("/d", "false", "info")
@@ -238,11 +251,11 @@ fn variables_set_flags_that_are_not_given() {
 #[test]
 fn flags_and_variables_override_package_defaults() {
     let package = ("KVORUM_DEFAULT_DATA_DIR", "/package");
-    assert_eq!(settings("", &[package]).value("data-dir"), "/package");
+    assert_eq!(parse_settings("", &[package]).value("data-dir"), "/package");
     for (line, variables) in
         [("", &[package, ("ETCD_DATA_DIR", "/own")][..]), ("--data-dir=/own", &[package])]
     {
-        let read = settings(line, variables);
+        let read = parse_settings(line, variables);
         assert_eq!(read.value("data-dir"), "/own");
         assert!(!read.notices.iter().any(|notice| matches!(notice, Notice::Overruled { .. })));
     }
@@ -254,7 +267,7 @@ fn every_flag_has_a_variable_and_a_valid_default() {
         let variable = flag.env_var_name();
         assert!(variable.starts_with("ETCD_") && !variable.contains(['-', ' ']), "{variable}");
         let given = [(variable.as_str(), flag.default)];
-        let read = settings("", &given);
+        let read = parse_settings("", &given);
         assert_eq!(read.value(flag.name), flag.default);
         assert_eq!(read.is_set(flag.name), !flag.default.is_empty(), "{variable}");
     }
@@ -267,12 +280,12 @@ fn every_flag_has_a_variable_and_a_valid_default() {
 #[test]
 fn flag_overrides_its_variable_with_a_notice() {
     for (value, notices) in [("x", 0), ("", 0), ("y", 1)] {
-        let read = settings("--name x", &[("ETCD_NAME", value)]);
+        let read = parse_settings("--name x", &[("ETCD_NAME", value)]);
         assert_eq!((read.value("name"), read.notices.len()), ("x", notices), "{value}");
     }
     let loser = Origin::Variable("ETCD_NAME".to_owned());
     let overruled = Notice::Overruled { name: "name", loser, winner: Origin::Flag };
-    assert_eq!(settings("--name x", &[("ETCD_NAME", "y")]).notices, [overruled]);
+    assert_eq!(parse_settings("--name x", &[("ETCD_NAME", "y")]).notices, [overruled]);
     assert_verify_error(
         "",
         &[("ETCD_HEARTBEAT_INTERVAL", "x")],
@@ -283,27 +296,27 @@ fn flag_overrides_its_variable_with_a_notice() {
 
 #[test]
 fn old_flag_names_set_the_new_flags() {
-    let read = settings("--experimental-corrupt-check-time 1m", &[]);
+    let read = parse_settings("--experimental-corrupt-check-time 1m", &[]);
     assert_eq!(read.value("corrupt-check-time"), "1m");
     let (name, newer) = ("experimental-corrupt-check-time", "corrupt-check-time");
     assert_eq!(read.notices, [Notice::OlderName { name, newer }]);
     // The source with the higher precedence wins, by either name.
-    let read = settings("--corrupt-check-time 2m", &[("ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME", "1m")]);
+    let read = parse_settings("--corrupt-check-time 2m", &[("ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME", "1m")]);
     assert_eq!(read.value("corrupt-check-time"), "2m");
-    let read = settings("--experimental-corrupt-check-time 2m", &[("ETCD_CORRUPT_CHECK_TIME", "1m")]);
+    let read = parse_settings("--experimental-corrupt-check-time 2m", &[("ETCD_CORRUPT_CHECK_TIME", "1m")]);
     assert_eq!(read.value("corrupt-check-time"), "2m");
     for flag in Flag::all() {
         let Effect::Older(newer) = flag.effect else { continue };
         let newer = Flag::named(newer).expect("the new flag exists");
         assert_eq!((flag.kind, flag.default), (newer.kind, newer.default), "{}", flag.name);
     }
-    let read = settings("--debug", &[]);
+    let read = parse_settings("--debug", &[]);
     assert_eq!(Config::read(&read).expect("valid").log.level, telemetry::LogLevel::Debug);
 }
 
 #[test]
 fn unsupported_v2v3_flag_is_refused() {
-    let refused = config("--experimental-enable-v2v3=/v2").expect_err("it is refused");
+    let refused = parse_config("--experimental-enable-v2v3=/v2").expect_err("it is refused");
     assert!(
         refused.starts_with("--experimental-enable-v2v3 is not supported: use --v2-bridge-prefix"),
         "{refused}"
@@ -312,11 +325,11 @@ fn unsupported_v2v3_flag_is_refused() {
 
 #[test]
 fn sizes_and_times_may_have_units() {
-    let read =
-        config("--max-request-bytes=2MiB --heartbeat-interval=50ms --election-timeout=1s").expect("valid");
+    let read = parse_config("--max-request-bytes=2MiB --heartbeat-interval=50ms --election-timeout=1s")
+        .expect("valid");
     assert_eq!(read.limits.request_bytes_max, 2 << 20);
     assert_eq!((read.heartbeat.as_millis(), read.election.as_millis()), (50, 1000));
-    let read = config("--auth-token-ttl=5m --experimental-corrupt-check-time=1d").expect("valid");
+    let read = parse_config("--auth-token-ttl=5m --experimental-corrupt-check-time=1d").expect("valid");
     assert_eq!(
         (read.auth_token_ttl.as_secs(), read.corrupt_check_every.map(|every| every.as_secs())),
         (300, Some(86_400))
@@ -325,28 +338,30 @@ fn sizes_and_times_may_have_units() {
 
 #[test]
 fn log_flags_set_format_outputs_and_rotation() {
-    let read = config("--log-format=console --log-outputs=stdout,systemd/journal").expect("valid").log;
+    let read = parse_config("--log-format=console --log-outputs=stdout,systemd/journal").expect("valid").log;
     assert_eq!(read.format, telemetry::LogFormat::Console);
     assert_eq!(read.outputs, [telemetry::LogOutput::Stdout, telemetry::LogOutput::Journal]);
-    let read = config("--enable-log-rotation --log-outputs=/a.log").expect("valid").log;
+    let read = parse_config("--enable-log-rotation --log-outputs=/a.log").expect("valid").log;
     assert_eq!(read.rotation.map(|rotation| rotation.file_bytes_max), Some(100 << 20));
     for outputs in ["stderr,/a.log", "a.log,stdout,stderr", "stderr,stdout", "systemd/journal"] {
-        let read = config(&format!("--enable-log-rotation --log-outputs={outputs}")).expect(outputs).log;
+        let read =
+            parse_config(&format!("--enable-log-rotation --log-outputs={outputs}")).expect(outputs).log;
         assert!(read.rotation.is_some() && read.outputs.len() == outputs.split(',').count(), "{outputs}");
     }
-    let twice = config("--enable-log-rotation --log-outputs=/a.log,stderr,/a.log").expect("valid").log;
+    let twice = parse_config("--enable-log-rotation --log-outputs=/a.log,stderr,/a.log").expect("valid").log;
     assert_eq!(twice.outputs.len(), 2);
     for outputs in ["default", "stderr", "stdout", "/a.log,/b.log", "stderr,/a.log,/b.log"] {
-        let refused = config(&format!("--enable-log-rotation --log-outputs={outputs}")).expect_err(outputs);
+        let refused =
+            parse_config(&format!("--enable-log-rotation --log-outputs={outputs}")).expect_err(outputs);
         assert!(refused.starts_with("--log-outputs requires a single file path"), "{refused}");
     }
     let line = "--enable-log-rotation --log-outputs=/a.log --log-rotation-config-json={\"x\":1}";
-    assert!(config(line).is_err_and(|error| error.contains("unknown key \"x\"")));
+    assert!(parse_config(line).is_err_and(|error| error.contains("unknown key \"x\"")));
 }
 
 #[test]
 fn ignored_flags_and_unknown_variables_cause_notices() {
-    let read = settings(
+    let read = parse_settings(
         "--snapshot-count 5 --snapshot-count 6 --v=2 -force",
         &[("ETCD_NOSUCH", "1"), ("OTHER", "2")],
     );
@@ -359,13 +374,13 @@ fn ignored_flags_and_unknown_variables_cause_notices() {
 
 #[test]
 fn defaults_equal_those_of_a_single_etcd_member() {
-    let config = config("").expect("the defaults are valid");
+    let config = parse_config("").expect("the defaults are valid");
     assert_eq!((config.name.as_str(), config.data_dir.to_str()), ("default", Some("default.etcd")));
     assert_eq!((config.limits.request_bytes_max, config.limits.txn_ops_max), (1_572_864, 128));
     assert_eq!((config.heartbeat.as_millis(), config.election.as_millis()), (100, 1000));
     assert_eq!((config.token.as_str(), config.initial_state), ("etcd-cluster", InitialState::New));
     assert_eq!(config.listen_client_urls[0].to_string(), "http://localhost:2379");
-    assert_eq!(config.initial, ClusterSource::Alone);
+    assert_eq!(config.initial, InitialClusterSource::Alone);
     assert!(config.pre_vote && config.strict_reconfiguration && !config.force_new_cluster);
 }
 
@@ -415,19 +430,19 @@ fn conflicting_settings_get_etcd_error_texts() {
         ),
     ];
     for (line, text) in table {
-        assert_eq!(config(line).map(|_| ()), Err(text.to_owned()), "{line}");
+        assert_eq!(parse_config(line).map(|_| ()), Err(text.to_owned()), "{line}");
     }
 }
 
 #[test]
 fn initial_cluster_comes_from_exactly_one_source() {
     let table = [
-        ("", Ok(ClusterSource::Alone)),
-        ("--initial-cluster a=http://h:1", Ok(ClusterSource::List("a=http://h:1".to_owned()))),
-        ("--discovery http://h:1/x", Ok(ClusterSource::Discovery("http://h:1/x".to_owned()))),
+        ("", Ok(InitialClusterSource::Alone)),
+        ("--initial-cluster a=http://h:1", Ok(InitialClusterSource::List("a=http://h:1".to_owned()))),
+        ("--discovery http://h:1/x", Ok(InitialClusterSource::Discovery("http://h:1/x".to_owned()))),
         (
             "--discovery-srv example.com --discovery-srv-name blue",
-            Ok(ClusterSource::Srv { domain: "example.com".to_owned(), suffix: "blue".to_owned() }),
+            Ok(InitialClusterSource::Srv { domain: "example.com".to_owned(), suffix: "blue".to_owned() }),
         ),
         (
             "--discovery-srv example.com --initial-cluster a=http://h:1",
@@ -438,12 +453,12 @@ fn initial_cluster_comes_from_exactly_one_source() {
         ),
         (
             "--discovery http://h:1/x --discovery-proxy http://h:2 --initial-cluster=",
-            Ok(ClusterSource::Discovery("http://h:1/x".to_owned())),
+            Ok(InitialClusterSource::Discovery("http://h:1/x".to_owned())),
         ),
         ("--proxy on", Err("--proxy=on starts a v2 proxy, which has no member configuration")),
     ];
     for (line, expect) in table {
-        let initial = config(line).map(|config| config.initial);
+        let initial = parse_config(line).map(|config| config.initial);
         assert_eq!(initial, expect.map_err(str::to_owned), "{line}");
     }
 }
@@ -458,14 +473,14 @@ fn durations_parse_as_in_go() {
         ("1.5s", Some(1500)),
         ("2ms", Some(2)),
     ] {
-        let config = config(&format!("--experimental-corrupt-check-time={word}")).expect(word);
+        let config = parse_config(&format!("--experimental-corrupt-check-time={word}")).expect(word);
         assert_eq!(config.corrupt_check_every.map(|every| every.as_millis()), expect_ms, "{word}");
     }
     for word in ["x", "5", "-1s", "", "s"] {
         let text = format!("invalid value {word:?} for flag -corrupt-check-time: parse error");
         assert_usage_error(&format!("--corrupt-check-time={word}"), &text);
     }
-    let both = config("--corrupt-check-time 1s --experimental-corrupt-check-time 1s")
+    let both = parse_config("--corrupt-check-time 1s --experimental-corrupt-check-time 1s")
         .expect_err("both names are set");
     assert!(
         both.starts_with("cannot set --experimental-corrupt-check-time and --corrupt-check-time"),
@@ -474,19 +489,23 @@ fn durations_parse_as_in_go() {
 }
 
 fn assert_usage_error(line: &str, text: &str) {
-    let Err(refused @ CommandLineError::Usage { .. }) = parse_line(line, &[]) else {
+    let Err(refused @ CommandLineError::Usage { .. }) = parse_command_line(line, &[]) else {
         panic!("{line} is accepted")
     };
     assert_eq!(refused.to_string(), text, "{line}");
 }
 
 fn assert_verify_error(line: &str, environment: &[(&str, &str)], text: &str) {
-    assert_eq!(parse_line(line, environment), Err(CommandLineError::Verify(text.to_owned())), "{line}");
+    assert_eq!(
+        parse_command_line(line, environment),
+        Err(CommandLineError::Verify(text.to_owned())),
+        "{line}"
+    );
 }
 
 #[test]
 fn feature_gates_replace_experimental_flags() {
-    let gated = |gates: &str| config(&format!("--feature-gates={gates}"));
+    let gated = |gates: &str| parse_config(&format!("--feature-gates={gates}"));
     assert!(gated("LeaseCheckpoint=true,LeaseCheckpointPersist=true").expect("both").lease_checkpoints);
     assert!(!gated("LeaseCheckpoint=false").expect("disabled").lease_checkpoints);
     assert!(gated("InitialCorruptCheck=true").expect("one").corrupt_check_at_start);
@@ -496,13 +515,13 @@ fn feature_gates_replace_experimental_flags() {
     );
     let both = "--feature-gates=LeaseCheckpoint=true --experimental-enable-lease-checkpoint=false";
     assert_eq!(
-        config(both).expect_err("both names are set"),
+        parse_config(both).expect_err("both names are set"),
         "cannot specify both flags: --experimental-enable-lease-checkpoint=false and \
          --feature-gates=LeaseCheckpoint=true at the same time, please just use --feature-gates=LeaseCheckpoint=true"
     );
     let text = "invalid value \"Nope=true\" for flag -feature-gates: unrecognized feature gate: Nope";
     assert_usage_error("--feature-gates=Nope=true", text);
-    let given = settings("", &[("ETCD_FEATURE_GATES", "LeaseCheckpoint=true")]);
+    let given = parse_settings("", &[("ETCD_FEATURE_GATES", "LeaseCheckpoint=true")]);
     assert!(Config::read(&given).expect("a variable").lease_checkpoints);
 }
 
@@ -520,7 +539,7 @@ fn zero_empty_and_repeated_values_behave_as_in_etcd() {
         ),
         ("--ca-file=ca.pem --trusted-ca-file=ca.pem", "--trusted-ca-file=ca.pem"),
     ] {
-        let [one, other] = [line, same_as].map(|line| format!("{:?}", config(line).expect(line)));
+        let [one, other] = [line, same_as].map(|line| format!("{:?}", parse_config(line).expect(line)));
         assert_eq!(one, other, "{line}");
     }
 }

@@ -8,19 +8,19 @@ use kvorum::flags::settings::{Origin, Settings};
 /// etcd's sample file of 3.4, with the values of a member.
 const SAMPLE: &str = include_str!("../etcd.conf.yml");
 
-fn settings(line: &str, path: &str, text: &str) -> Result<Settings, String> {
+fn load_settings(line: &str, path: &str, text: &str) -> Result<Settings, String> {
     let words = line.split_whitespace().map(str::to_owned);
     let Ok(ParsedArgs::Run(mut settings)) = parse(words, []) else { panic!("{line} is not a member") };
     settings.apply_file(path, text).map_err(|error| error.to_string()).map(|()| settings)
 }
 
-fn file_error(text: &str) -> String {
-    settings("", "a.yml", text).expect_err("invalid")
+fn config_file_error(text: &str) -> String {
+    load_settings("", "a.yml", text).expect_err("invalid")
 }
 
 #[test]
 fn etcd_sample_file_is_a_valid_config() {
-    let read = settings("", "etcd.conf.yml", SAMPLE).expect("valid");
+    let read = load_settings("", "etcd.conf.yml", SAMPLE).expect("valid");
     let config = Config::read(&read).expect("a valid configuration");
     assert_eq!((config.name.as_str(), config.data_dir.to_str()), ("infra0", Some("/var/lib/etcd")));
     assert_eq!(config.listen_client_urls.len(), 2);
@@ -38,15 +38,15 @@ fn etcd_sample_file_is_a_valid_config() {
 }
 
 #[test]
-fn clients_can_be_limited_to_common_names() {
-    let read = settings("", "a.yml", "client-transport-security:\n  allowed-cn: [a, b]").expect("valid");
+fn allowed_cn_list_sets_client_cert_allowed_cn() {
+    let read = load_settings("", "a.yml", "client-transport-security:\n  allowed-cn: [a, b]").expect("valid");
     assert_eq!(read.value("client-cert-allowed-cn"), "a,b");
 }
 
 #[test]
 fn durations_without_a_unit_are_nanoseconds() {
     for (value, expect_s) in [("7200000000000", 7200), ("2h", 7200), ("'1d'", 86_400)] {
-        let read = settings("", "a.yml", &format!("grpc-keepalive-interval: {value}")).expect("valid");
+        let read = load_settings("", "a.yml", &format!("grpc-keepalive-interval: {value}")).expect("valid");
         assert_eq!(
             Config::read(&read).expect("valid").gateway_limits.ping_after.as_secs(),
             expect_s,
@@ -61,7 +61,7 @@ fn toml_file_sets_the_same_keys_as_yaml() {
                 max-request-bytes = \"2MiB\"\n[client-transport-security]\nclient-cert-auth = true\n";
     // Recognized by the file name, and by the content.
     for path in ["a.toml", "kvorum.conf"] {
-        let read = settings("", path, text).expect("valid");
+        let read = load_settings("", path, text).expect("valid");
         let config = Config::read(&read).expect("valid");
         assert_eq!((config.name.as_str(), config.heartbeat.as_millis()), ("a", 50), "{path}");
         assert_eq!((config.listen_client_urls.len(), read.value("client-cert-auth")), (2, "true"), "{path}");
@@ -69,7 +69,7 @@ fn toml_file_sets_the_same_keys_as_yaml() {
 }
 
 #[test]
-fn flags_and_variables_override_the_file() {
+fn flags_and_env_vars_override_config_file() {
     let words = ["--name=flag".to_owned()];
     let variables = [("ETCD_DATA_DIR", "/variable"), ("KVORUM_DEFAULT_INITIAL_CLUSTER_TOKEN", "package")]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -78,7 +78,7 @@ fn flags_and_variables_override_the_file() {
     let values = ["name", "data-dir", "initial-cluster-token", "log-level"].map(|name| read.value(name));
     assert_eq!(values, ["flag", "/variable", "file", "info"]);
     // Unlike a flag, `listen-client-urls` in a file does not require `advertise-client-urls`, as in etcd.
-    let read = settings("", "a.yml", "listen-client-urls: http://127.0.0.1:1").expect("valid");
+    let read = load_settings("", "a.yml", "listen-client-urls: http://127.0.0.1:1").expect("valid");
     assert!(Config::read(&read).is_ok());
 }
 
@@ -106,14 +106,15 @@ fn unknown_key_is_refused_with_a_suggestion() {
         ),
         ("- a\n- b", "cannot read a.yml as YAML: it is not a mapping of keys to values"),
     ] {
-        assert_eq!(file_error(text), expect);
+        assert_eq!(config_file_error(text), expect);
     }
-    assert!(file_error("a: [").starts_with("cannot read a.yml as YAML: "));
+    assert!(config_file_error("a: [").starts_with("cannot read a.yml as YAML: "));
     assert!(
-        settings("", "a.toml", "a = ").is_err_and(|error| error.starts_with("cannot read a.toml as TOML: "))
+        load_settings("", "a.toml", "a = ")
+            .is_err_and(|error| error.starts_with("cannot read a.toml as TOML: "))
     );
     for nothing in ["", "# nothing\n", "name:\n"] {
-        settings("", "a.yml", nothing).expect("an empty value is valid");
+        load_settings("", "a.yml", nothing).expect("an empty value is valid");
     }
     let Ok(ParsedArgs::Run(mut read)) = parse(["--config-file=/nope.yml".to_owned()], []) else {
         panic!("not a member")
@@ -122,7 +123,7 @@ fn unknown_key_is_refused_with_a_suggestion() {
     assert_eq!(refused, "open /nope.yml: no such file or directory");
 }
 
-fn config_command(line: &str, variables: &[(&str, &str)]) -> CommandOutput {
+fn run_config_command(line: &str, variables: &[(&str, &str)]) -> CommandOutput {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     let variables: Vec<(String, String)> =
         variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -135,7 +136,7 @@ fn config_show_prints_the_origin_of_each_value() {
     let path = folder.path().join("a.yml");
     std::fs::write(&path, "initial-cluster-token: t\nheartbeat-interval: 50\n").expect("written");
     let line = format!("show --origin --name=a --config-file={}", path.display());
-    let CommandOutput { text, complaint, status } = config_command(&line, &[("ETCD_DATA_DIR", "/d")]);
+    let CommandOutput { text, complaint, status } = run_config_command(&line, &[("ETCD_DATA_DIR", "/d")]);
     assert_eq!((complaint.as_str(), status), ("", 0));
     let origin = |name: &str| {
         let line = text.lines().find(|line| line.starts_with(&format!("{name}: "))).expect(name);
@@ -145,39 +146,39 @@ fn config_show_prints_the_origin_of_each_value() {
     assert_eq!(origin("heartbeat-interval"), format!("file {}, heartbeat-interval", path.display()));
     assert!(text.contains("\ninitial-cluster-token: \"t\" "));
     // The output is a valid configuration file with the same settings.
-    let again =
-        settings("", "again.yml", &config_command(&line.replace("--origin ", ""), &[]).text).expect("valid");
+    let again = load_settings("", "again.yml", &run_config_command(&line.replace("--origin ", ""), &[]).text)
+        .expect("valid");
     assert_eq!((again.value("name"), again.value("heartbeat-interval")), ("a", "50"));
 }
 
 #[test]
 fn config_check_reports_errors_and_ignored_flags() {
     let CommandOutput { text, complaint, status } =
-        config_command("check --snapshot-count=5", &[("ETCD_NOSUCH", "1")]);
+        run_config_command("check --snapshot-count=5", &[("ETCD_NOSUCH", "1")]);
     assert_eq!((complaint.as_str(), status), ("", 0));
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].starts_with("warning: --snapshot-count has no effect: "), "{text}");
     assert_eq!(lines[1], "warning: the environment variable ETCD_NOSUCH is not a setting");
     assert_eq!(lines[2], "the configuration of default is valid: 1 settings, data directory default.etcd");
-    let refused = config_command("check --heartbeat-interval=500", &[]);
+    let refused = run_config_command("check --heartbeat-interval=500", &[]);
     assert!(
         refused.status == 1 && refused.complaint.starts_with("--election-timeout[1000ms] should be"),
         "{refused:?}"
     );
     let urls = "--listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://127.0.0.1:1";
-    let refused = config_command(&format!("check --cert-file=/no/cert --key-file=/no/key {urls}"), &[]);
+    let refused = run_config_command(&format!("check --cert-file=/no/cert --key-file=/no/key {urls}"), &[]);
     assert_eq!((refused.status, refused.text.as_str()), (1, ""), "{refused:?}");
     assert!(refused.complaint.contains("/no/cert"), "{refused:?}");
     // Files that would be generated at the start are neither required nor created.
-    assert_eq!(config_command(&format!("check --auto-tls --data-dir=/no/folder {urls}"), &[]).status, 0);
+    assert_eq!(run_config_command(&format!("check --auto-tls --data-dir=/no/folder {urls}"), &[]).status, 0);
     let collector = ("OTEL_EXPORTER_OTLP_ENDPOINT", "https://collector:4317");
-    assert_eq!(config_command("check", &[collector]).status, 1);
-    assert_eq!(config_command("check --nosuch", &[]).status, 2);
-    assert_eq!(config_command("", &[]).status, 2);
+    assert_eq!(run_config_command("check", &[collector]).status, 1);
+    assert_eq!(run_config_command("check --nosuch", &[]).status, 2);
+    assert_eq!(run_config_command("", &[]).status, 2);
 }
 
 /// The settings from one variable and a file.
-fn settings_with_variable(name: &str, value: &str, file: &str) -> kvorum::flags::settings::Settings {
+fn settings_with_env_var(name: &str, value: &str, file: &str) -> kvorum::flags::settings::Settings {
     let parsed = kvorum::flags::parse::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
     let Ok(kvorum::flags::parse::ParsedArgs::Run(mut settings)) = parsed else { panic!("{name} is valid") };
     settings.apply_file("etcd.yml", file).expect("the file is valid");
@@ -185,7 +186,7 @@ fn settings_with_variable(name: &str, value: &str, file: &str) -> kvorum::flags:
 }
 
 #[test]
-fn variable_cannot_weaken_the_security_of_the_file() {
+fn env_var_cannot_weaken_config_file_security() {
     let file = "listen-client-urls: https://127.0.0.1:1\nenable-v2: false\ntls-min-version: TLS1.3\nlog-level: warn\n\
         client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: ca, client-cert-auth: true}\n\
         peer-transport-security: {cert-file: c, key-file: k}";
@@ -203,7 +204,7 @@ fn variable_cannot_weaken_the_security_of_the_file() {
         ("log-level", "debug", "debug"),
     ] {
         let variable = kvorum::flags::Flag::named(flag).expect("a flag").env_var_name();
-        let settings = settings_with_variable(&variable, value, file);
+        let settings = settings_with_env_var(&variable, value, file);
         assert_eq!(settings.value(flag), result, "{variable}={value}");
         let loser = format!("loser: Variable({variable:?})");
         assert_eq!(format!("{:?}", settings.notices).contains(&loser), result != value, "{variable}");
@@ -211,16 +212,16 @@ fn variable_cannot_weaken_the_security_of_the_file() {
 }
 
 #[test]
-fn variable_cannot_replace_existing_data_by_an_empty_directory() {
+fn env_var_cannot_replace_data_dir_with_empty_one() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).display().to_string();
     let file = format!("data-dir: {}", path("file"));
     let used =
-        || settings_with_variable("ETCD_DATA_DIR", &path("variable"), &file).value("data-dir").to_owned();
+        || settings_with_env_var("ETCD_DATA_DIR", &path("variable"), &file).value("data-dir").to_owned();
     assert_eq!(used(), path("variable"), "neither has data");
     std::fs::create_dir_all(path("file/member")).expect("created");
     assert_eq!(used(), path("file"));
-    assert_eq!(settings_with_variable("ETCD_WAL_DIR", &path("log"), &file).value("wal-dir"), "");
+    assert_eq!(settings_with_env_var("ETCD_WAL_DIR", &path("log"), &file).value("wal-dir"), "");
     std::fs::create_dir_all(path("variable/member")).expect("created");
     assert_eq!(used(), path("variable"), "both have data");
 }
@@ -236,12 +237,12 @@ fn yaml_with_bom_anchors_and_duplicate_keys_is_accepted() {
         "x-base: &base\n  name: a\n  quota-backend-bytes: 1\n<<: *base\nquota-backend-bytes: 8000000000",
         "name: b\nname: a\nquota-backend-bytes: 8000000000\n...",
     ] {
-        let read = settings("", "a.yml", text).expect(text);
-        let plain = settings("", "a.yml", "name: a\nquota-backend-bytes: 8000000000").expect("valid");
+        let read = load_settings("", "a.yml", text).expect(text);
+        let plain = load_settings("", "a.yml", "name: a\nquota-backend-bytes: 8000000000").expect("valid");
         let [read, plain] = [read, plain].map(|one| format!("{:?}", Config::read(&one).expect(text)));
         assert_eq!(read, plain, "{text:?}");
     }
-    assert!(file_error("name: a\n---\nname: b").contains("more than one document"));
+    assert!(config_file_error("name: a\n---\nname: b").contains("more than one document"));
 }
 
 #[test]
@@ -272,7 +273,7 @@ fn config_check_refuses_incomplete_discovery_flags() {
         ("--discovery-endpoints=h:1 --discovery-token=t --discovery-srv=d", "do not combine it"),
         ("--discovery-proxy=socks5://h:1", "only http:// is supported"),
     ] {
-        let answer = config_command(&format!("check {flags}"), &[]);
+        let answer = run_config_command(&format!("check {flags}"), &[]);
         assert!(answer.status == 1 && answer.complaint.contains(words), "{}", answer.complaint);
     }
 }

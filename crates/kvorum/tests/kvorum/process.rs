@@ -45,12 +45,12 @@ fn member_flags(folder: &Path, client: SocketAddr, peer: SocketAddr) -> Vec<Stri
 }
 
 /// A process that is killed when the test ends, also if it fails.
-struct Process {
+struct ChildProcess {
     child: Child,
     log: BufReader<ChildStderr>,
 }
 
-impl Process {
+impl ChildProcess {
     fn start(command: &mut Command) -> Self {
         let mut child = command.spawn().expect("the program starts");
         let log = BufReader::new(child.stderr.take().expect("stderr is piped"));
@@ -72,7 +72,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
@@ -137,7 +137,7 @@ fn member_serves_notifies_systemd_and_exits_by_sigterm() {
             .args(member_flags(&folder.path().join("data"), client, peer))
             .env("NOTIFY_SOCKET", &notify)
             .env("WATCHDOG_USEC", "3600000000");
-        let mut running = Process::start(&mut command);
+        let mut running = ChildProcess::start(&mut command);
         for words in [
             "now serving peer/client/metrics",
             "serving peer traffic",
@@ -191,7 +191,7 @@ fn second_signal_ends_the_member_at_once() {
     let client = free_address();
     let mut command = kvorum_command();
     let mut running =
-        Process::start(command.args(member_flags(&folder.path().join("data"), client, free_address())));
+        ChildProcess::start(command.args(member_flags(&folder.path().join("data"), client, free_address())));
     running.wait_for_log("ready to serve client requests");
     // An incomplete request delays the shutdown for five seconds.
     let mut stream = TcpStream::connect(client).expect("the server listens");
@@ -216,7 +216,7 @@ fn sighup_reloads_log_level_and_reports_other_changes() {
     write("log-level: info\nmax-txn-ops: 128\n");
     let mut command = kvorum_command();
     command.args(member_flags(&folder.path().join("data"), free_address(), free_address()));
-    let mut running = Process::start(command.arg(format!("--config-file={}", file.display())));
+    let mut running = ChildProcess::start(command.arg(format!("--config-file={}", file.display())));
     running.wait_for_log("ready to serve client requests");
     write("log-level: warn\nmax-txn-ops: 256\n");
     send_sighup(running.child.id());
@@ -249,7 +249,7 @@ fn slow_request_is_logged() {
     let mut command = kvorum_command();
     command.args(member_flags(&folder.path().join("data"), client, free_address()));
     // With this limit, every request is slow.
-    let mut running = Process::start(command.arg("--warning-unary-request-duration=1ns"));
+    let mut running = ChildProcess::start(command.arg("--warning-unary-request-duration=1ns"));
     running.wait_for_log("ready to serve client requests");
     let body = r#"{"key":"YQ==","value":"YQ=="}"#;
     let mut stream = TcpStream::connect(client).expect("the server listens");
@@ -274,7 +274,7 @@ fn sigterm_ends_a_member_that_waits_for_discovery() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let mut command = kvorum_command();
     command.args(member_flags(&folder.path().join("data"), free_address(), free_address()));
-    let mut running = Process::start(command.arg(format!("--discovery=http://{}/x", free_address())));
+    let mut running = ChildProcess::start(command.arg(format!("--discovery=http://{}/x", free_address())));
     running.wait_for_log("failed to get from discovery server");
     send_sigterm(running.child.id());
     running.wait_for_log("received signal; shutting down");

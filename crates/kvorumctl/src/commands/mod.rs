@@ -25,60 +25,60 @@ use crate::session::Session;
 #[derive(Debug, Subcommand)]
 pub(crate) enum CliCommand {
     /// Write a key.
-    Put(put::Put),
+    Put(put::PutArgs),
     /// Read a key or a range of keys.
-    Get(get::Get),
+    Get(get::GetArgs),
     /// List one level of the keys below a prefix.
-    Ls(ls::Ls),
+    Ls(ls::LsArgs),
     /// Delete a key or a range of keys.
-    Del(del::Del),
+    Del(del::DelArgs),
     /// Compare, then read and write, in one transaction.
-    Txn(txn::Txn),
+    Txn(txn::TxnArgs),
     /// Show changes of keys as they happen.
     Watch(watch::WatchArgs),
     /// Count keys and their sizes by prefix.
     #[command(subcommand)]
     Keys(keys::KeysCommand),
     /// Discard the history before a revision.
-    Compaction(compaction::Compaction),
+    Compaction(compaction::CompactionArgs),
     /// Manage leases: keys that expire.
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
     /// Take a named lock, and run a command under it.
-    Lock(lock::Lock),
+    Lock(lock::LockArgs),
     /// Take part in an election, or watch its leaders.
-    Elect(elect::Elect),
+    Elect(elect::ElectArgs),
     /// List, add, replace and remove members.
     #[command(subcommand)]
     Member(member::MemberCommand),
     /// Show health, status and hashes of each member.
     Endpoint(endpoint::EndpointArgs),
     /// Transfer leadership to another member.
-    MoveLeader(move_leader::MoveLeader),
+    MoveLeader(move_leader::MoveLeaderArgs),
     /// List and disarm alarms.
     #[command(subcommand)]
     Alarm(alarm::AlarmCommand),
     /// Return free space of the database to the disk.
-    Defrag(defrag::Defrag),
+    Defrag(defrag::DefragArgs),
     /// Save, check and restore snapshots.
     // As in etcdctl, where no other command begins with that letter.
     #[command(subcommand, alias = "s")]
     Snapshot(snapshot::SnapshotCommand),
     /// Copy the data folder of a member.
-    Backup(backup::Backup),
+    Backup(backup::BackupArgs),
     /// Print the hash of the keys in a snapshot.
-    Hashkv(hashkv::HashKv),
+    Hashkv(hashkv::HashKvArgs),
     /// Copy keys to another cluster, and keep following.
-    MakeMirror(make_mirror::MakeMirror),
+    MakeMirror(make_mirror::MakeMirrorArgs),
     /// Write keys and values as lines of JSON.
-    Export(transfer::export::Export),
+    Export(transfer::export::ExportArgs),
     /// Load such a file, or show what that would change.
-    Import(transfer::import::Import),
+    Import(transfer::import::ImportArgs),
     /// Copy a v2 tree into v3 keys.
-    Migrate(migrate::Migrate),
+    Migrate(migrate::MigrateArgs),
     /// Prepare the cluster for an older version.
     #[command(subcommand)]
-    Downgrade(downgrade::Downgrade),
+    Downgrade(downgrade::DowngradeCommand),
     /// Turn authentication on or off.
     #[command(subcommand)]
     Auth(enable::AuthCommand),
@@ -89,11 +89,11 @@ pub(crate) enum CliCommand {
     #[command(subcommand)]
     Role(role::RoleCommand),
     /// Show each member in one line.
-    Status(overview::Status),
+    Status(overview::StatusArgs),
     /// Check the cluster for problems.
-    Doctor(doctor::Doctor),
+    Doctor(doctor::DoctorArgs),
     /// Show members, request rates and latencies, live.
-    Top(top::Top),
+    Top(top::TopArgs),
     /// Measure performance, or memory use.
     #[command(subcommand)]
     Check(check::CheckCommand),
@@ -101,13 +101,13 @@ pub(crate) enum CliCommand {
     #[command(subcommand)]
     Tls(tls::TlsCommand),
     /// Print the version.
-    Version(version::Version),
+    Version(version::VersionArgs),
     /// Print a completion script for a shell.
-    Completion(completion::Completion),
+    Completion(completion::CompletionArgs),
     /// Print the manual page, or write all of them.
-    Man(man::Man),
+    Man(man::ManArgs),
     /// List the flags that all commands share.
-    Options(options::Options),
+    Options(options::OptionsArgs),
     /// Save connection flags under a name.
     #[command(subcommand)]
     Context(context::ContextCommand),
@@ -136,7 +136,7 @@ impl CliCommand {
             Self::Put(action) => action.run(session).await,
             Self::Get(action) => action.run(session).await,
             Self::Ls(action) => action.run(session).await,
-            Self::Status(_) => overview::Status::run(session).await,
+            Self::Status(_) => overview::StatusArgs::run(session).await,
             Self::Del(action) => action.run(session).await,
             Self::Txn(action) => action.run(session).await,
             Self::Watch(action) => action.run(session).await,
@@ -160,10 +160,10 @@ impl CliCommand {
             Self::Role(action) => action.run(session).await,
             Self::Check(action) => action.run(session).await,
             Self::Tls(action) => action.run(session),
-            Self::Version(_) => version::Version::run(session.name),
+            Self::Version(_) => version::VersionArgs::run(session.name),
             Self::Completion(action) => action.run(definition(session.name)),
             Self::Man(action) => action.run(definition(session.name), session.name),
-            Self::Options(_) => options::Options::run(session),
+            Self::Options(_) => options::OptionsArgs::run(session),
             Self::Context(action) => action.run(session),
             Self::Export(action) => action.run(session).await,
             Self::Import(action) => action.run(session).await,

@@ -23,7 +23,7 @@ pub(crate) fn is_active() -> bool {
 }
 
 /// Writes a log line of etcdctl, which is JSON.
-pub(crate) fn log_json(message: &str, fields: &[(&str, &str)]) {
+pub(crate) fn log_etcdctl_json(message: &str, fields: &[(&str, &str)]) {
     if is_active() {
         let now = rfc3339_now();
         eprint_line(
@@ -34,7 +34,7 @@ pub(crate) fn log_json(message: &str, fields: &[(&str, &str)]) {
 }
 
 /// Writes a log line of etcdutl, which has columns.
-pub(crate) fn log_columns(message: &str, fields: &[(&str, &str)]) {
+pub(crate) fn log_etcdutl_line(message: &str, fields: &[(&str, &str)]) {
     if is_active() {
         eprint_line(&format!("{}\tinfo\tsnapshot\t{message}\t{}", rfc3339_now(), json_object(fields)));
     }

@@ -23,7 +23,7 @@ pub(crate) fn message_to_json(name: &str, message: &impl Message) -> Value {
 }
 
 /// A value on a single line, with the HTML escapes of Go.
-pub(crate) fn to_line(value: &Value) -> String {
+pub(crate) fn to_go_json_line(value: &Value) -> String {
     let mut line = String::new();
     for char in value.to_string().chars() {
         match char {
@@ -47,7 +47,7 @@ fn dynamic_message_to_json(message: &DynamicMessage) -> Value {
         match field.containing_oneof() {
             Some(choice) => {
                 let inner = Map::from_iter([(field.name().to_owned(), value)]);
-                object.insert(go_name(choice.name()), Value::Object(inner));
+                object.insert(go_field_name(choice.name()), Value::Object(inner));
             }
             None => drop(object.insert(field.name().to_owned(), value)),
         }
@@ -79,6 +79,6 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
 }
 
 /// The Go name of a field: `response` becomes `Response`.
-fn go_name(name: &str) -> String {
+fn go_field_name(name: &str) -> String {
     name.split('_').map(|word| word[..1].to_ascii_uppercase() + &word[1..]).collect()
 }

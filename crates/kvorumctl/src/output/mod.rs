@@ -13,9 +13,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use serde_json::Value;
 
 pub(crate) use fields::Fields;
-pub(crate) use json::{base64, message_to_json, to_line as json_line};
+pub(crate) use json::{base64, message_to_json, to_go_json_line as json_line};
 pub(crate) use table::Table;
-pub(crate) use text::{columns, pluralize, wrap_words};
+pub(crate) use text::{pluralize, terminal_width, wrap_words};
 
 use crate::error::{CliError, CliResult, exit};
 
@@ -88,9 +88,9 @@ impl Output {
         let text = match self.format {
             Format::Simple => result.simple(self),
             Format::Fields => result.fields(self).into_text(self.hex).into_bytes(),
-            Format::Json => json::to_line(&result.json(self)).into_bytes(),
+            Format::Json => json::to_go_json_line(&result.json(self)).into_bytes(),
             Format::JsonLines => {
-                result.json_lines(self).iter().map(json::to_line).collect::<String>().into_bytes()
+                result.json_lines(self).iter().map(json::to_go_json_line).collect::<String>().into_bytes()
             }
             Format::Yaml => serde_norway::to_string(&result.json(self))
                 .map_err(|error| CliError::io(error.to_string()))?
@@ -98,8 +98,8 @@ impl Output {
             Format::Protobuf => result.protobuf().ok_or_else(|| unsupported("protobuf"))?,
             Format::Table => {
                 let is_terminal = io::stdout().is_terminal() && !etcdctl_compat::is_active();
-                let columns =
-                    is_terminal.then(|| columns(std::env::var("COLUMNS").ok().as_deref(), io::stdout()));
+                let columns = is_terminal
+                    .then(|| terminal_width(std::env::var("COLUMNS").ok().as_deref(), io::stdout()));
                 result.table(self).ok_or_else(|| unsupported("table"))?.into_text(columns).into_bytes()
             }
         };

@@ -20,7 +20,7 @@ impl Table {
         Self { head: head.iter().map(|title| title.to_ascii_uppercase()).collect(), rows: Vec::new() }
     }
 
-    pub(crate) fn row(&mut self, cells: Vec<String>) {
+    pub(crate) fn push_row(&mut self, cells: Vec<String>) {
         self.rows.push(cells);
     }
 
@@ -84,8 +84,8 @@ mod tests {
     fn table_borders_match_etcdctl() {
         let mut table = Table::new(&["ID"]);
         assert_eq!(table.with_borders(), "+----+\n| ID |\n+----+\n+----+\n");
-        table.row(vec!["東京 1".to_owned()]);
-        table.row(vec!["1234567".to_owned()]);
+        table.push_row(vec!["東京 1".to_owned()]);
+        table.push_row(vec!["1234567".to_owned()]);
         let rule = "+---------+\n";
         assert_eq!(
             table.with_borders(),
@@ -97,8 +97,8 @@ mod tests {
     fn too_wide_table_is_transposed() {
         let table = || {
             let mut table = Table::new(&["ID", "Name"]);
-            table.row(vec!["1".to_owned(), "one".to_owned()]);
-            table.row(vec!["22".to_owned(), "two".to_owned()]);
+            table.push_row(vec!["1".to_owned(), "one".to_owned()]);
+            table.push_row(vec!["22".to_owned(), "two".to_owned()]);
             table
         };
         let boxed = table().into_text(None);
@@ -106,8 +106,8 @@ mod tests {
         assert_eq!(table().into_text(Some(13)), boxed);
         assert_eq!(table().into_text(Some(12)), "ID    1\nNAME  one\n\nID    22\nNAME  two\n");
         let mut wide = Table::new(&["A title", "B"]);
-        wide.row(vec!["1".to_owned(), "2".to_owned()]);
-        wide.row(vec!["3".to_owned(), "4".to_owned()]);
+        wide.push_row(vec!["1".to_owned(), "2".to_owned()]);
+        wide.push_row(vec!["3".to_owned(), "4".to_owned()]);
         assert_eq!(wide.into_text(Some(14)), "A TITLE  1  3\nB        2  4\n");
     }
 }

@@ -9,7 +9,7 @@ const COLUMNS: usize = 80;
 const COLUMNS_MIN: usize = 40;
 
 /// The width in columns: from the variable `COLUMNS`, from the terminal, or the default.
-pub(crate) fn columns(variable: Option<&str>, stream: impl AsFd) -> usize {
+pub(crate) fn terminal_width(variable: Option<&str>, stream: impl AsFd) -> usize {
     let named = variable.and_then(|columns| columns.parse().ok()).filter(|columns| *columns > 0);
     let from_terminal = || terminal_size_of(stream).map(|(Width(columns), _)| usize::from(columns));
     named.or_else(from_terminal).unwrap_or(COLUMNS).max(COLUMNS_MIN)

@@ -18,7 +18,7 @@ pub(super) fn usage_error(text: &str) -> CliError {
 }
 
 /// Converts an error into a message without the prefix `Error:`.
-pub(super) fn without_prefix(failure: CliError) -> CliError {
+pub(super) fn strip_error_prefix(failure: CliError) -> CliError {
     let details = failure.text.into_iter().chain(failure.details).collect();
     CliError { status: exit::ERROR, text: None, details }
 }
@@ -29,7 +29,7 @@ pub(super) fn plain_error(text: impl Into<String>) -> CliError {
 }
 
 /// An error returned for a request about keys.
-pub(super) fn key_error(body: &Value) -> CliError {
+pub(super) fn keys_api_error(body: &Value) -> CliError {
     let text = |field: &str| body[field].as_str().unwrap_or_default();
     let number = |field: &str| body[field].as_u64().unwrap_or_default();
     let sentence =

@@ -18,13 +18,13 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
-pub(super) struct ClusterHealth {
+pub(super) struct ClusterHealthArgs {
     /// Check again every 10 seconds, until interrupted.
     #[arg(short, long)]
     forever: bool,
 }
 
-impl ClusterHealth {
+impl ClusterHealthArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let members = match session.members().await {
             Ok(members) if !members.is_empty() => members,

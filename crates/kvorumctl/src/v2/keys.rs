@@ -7,9 +7,9 @@ use clap::Args;
 use client::Method;
 use serde_json::Value;
 
-use super::error::{key_error, usage_error};
+use super::error::{keys_api_error, usage_error};
 use super::output::{Format, str_field};
-use super::session::{Body, Reply, V2Session, key_path};
+use super::session::{RequestBody, V2Reply, V2Session, key_path};
 use crate::error::{CliError, CliResult, exit};
 use crate::output::print;
 
@@ -17,10 +17,10 @@ use crate::output::print;
 const VALUE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The fields of a query or a form.
-pub(super) type Params = Vec<(&'static str, String)>;
+pub(super) type FormParams = Vec<(&'static str, String)>;
 
 #[derive(Debug, Args)]
-pub(super) struct Get {
+pub(super) struct GetArgs {
     #[arg(value_name = "KEY")]
     args: Vec<String>,
     /// Sort by name.
@@ -33,7 +33,7 @@ pub(super) struct Get {
 
 #[derive(Debug, Args)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
-pub(super) struct Ls {
+pub(super) struct LsArgs {
     #[arg(value_name = "KEY")]
     args: Vec<String>,
     /// Sort by name.
@@ -71,7 +71,7 @@ struct TtlArg {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Set {
+pub(super) struct SetArgs {
     #[command(flatten)]
     pair: KeyValueArgs,
     #[command(flatten)]
@@ -91,7 +91,7 @@ pub(super) struct Set {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Mk {
+pub(super) struct MkArgs {
     #[command(flatten)]
     pair: KeyValueArgs,
     /// Create it in this directory, under a name that sorts after all others.
@@ -102,7 +102,7 @@ pub(super) struct Mk {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Update {
+pub(super) struct UpdateArgs {
     #[command(flatten)]
     pair: KeyValueArgs,
     #[command(flatten)]
@@ -110,7 +110,7 @@ pub(super) struct Update {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Rm {
+pub(super) struct RmArgs {
     #[arg(value_name = "KEY")]
     args: Vec<String>,
     /// Remove an empty directory, too.
@@ -143,31 +143,31 @@ pub(super) struct DirArgs {
 
 impl V2Session {
     /// Sends a request for a key. An error response is returned as a failure.
-    pub(super) async fn request_key(
+    pub(super) async fn send_key_request(
         &self,
         method: Method,
         key: &str,
-        query: Params,
-        body: Body,
-    ) -> Result<Reply, CliError> {
+        query: FormParams,
+        body: RequestBody,
+    ) -> Result<V2Reply, CliError> {
         check_reply(self.send(method, &key_path(key, &query), body).await?)
     }
 
-    async fn put(&self, key: &str, query: Params, body: Params) -> Result<Reply, CliError> {
-        self.request_key(Method::PUT, key, query, Body::Form(body)).await
+    async fn put(&self, key: &str, query: FormParams, body: FormParams) -> Result<V2Reply, CliError> {
+        self.send_key_request(Method::PUT, key, query, RequestBody::Form(body)).await
     }
 
     /// Prints the result for a key. For a directory, only in formats that show more than the value.
-    fn show_unless_dir(&self, reply: &Reply) -> CliResult {
+    fn show_unless_dir(&self, reply: &V2Reply) -> CliResult {
         let is_dir = reply.body["node"]["dir"].as_bool().unwrap_or(false);
-        if is_dir && self.format == Format::Simple { Ok(()) } else { self.format.show(reply) }
+        if is_dir && self.format == Format::Simple { Ok(()) } else { self.format.print_reply(reply) }
     }
 }
 
 /// Returns the response, or a failure if it is an error.
-pub(super) fn check_reply(reply: Reply) -> Result<Reply, CliError> {
+pub(super) fn check_reply(reply: V2Reply) -> Result<V2Reply, CliError> {
     if reply.body["errorCode"].is_number() {
-        return Err(key_error(&reply.body));
+        return Err(keys_api_error(&reply.body));
     }
     if reply.status >= 300 || reply.body["node"].is_null() {
         return Err(CliError::new(
@@ -183,7 +183,7 @@ fn key_arg(args: &[String]) -> Result<&str, CliError> {
 }
 
 impl KeyValueArgs {
-    fn read(self) -> Result<(String, String), CliError> {
+    fn read_key_and_value(self) -> Result<(String, String), CliError> {
         let key = self.key.ok_or_else(|| usage_error("key required"))?;
         if let Some(value) = self.value {
             return Ok((key, value));
@@ -204,8 +204,8 @@ fn ttl_param(ttl: i64) -> Option<(&'static str, String)> {
 }
 
 /// The conditions that were given.
-fn condition_params(value: &str, index: u64) -> Params {
-    let mut fields = Params::new();
+fn condition_params(value: &str, index: u64) -> FormParams {
+    let mut fields = FormParams::new();
     if !value.is_empty() {
         fields.push(("prevValue", value.to_owned()));
     }
@@ -215,87 +215,87 @@ fn condition_params(value: &str, index: u64) -> Params {
     fields
 }
 
-fn read_params(quorum: bool, recursive: bool, sorted: bool) -> Params {
+fn get_query_params(quorum: bool, recursive: bool, sorted: bool) -> FormParams {
     vec![("quorum", quorum.to_string()), ("recursive", recursive.to_string()), ("sorted", sorted.to_string())]
 }
 
-impl Get {
+impl GetArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
-        let query = read_params(self.quorum, false, self.sort);
-        let reply = session.request_key(Method::GET, key, query, Body::Empty).await?;
+        let query = get_query_params(self.quorum, false, self.sort);
+        let reply = session.send_key_request(Method::GET, key, query, RequestBody::Empty).await?;
         let node = &reply.body["node"];
         if node["dir"].as_bool().unwrap_or(false) {
             let sentence = format!("{}: is a directory", str_field(node, "key"));
             return Err(CliError { status: exit::ERROR, text: None, details: vec![sentence] });
         }
-        session.format.show(&reply)
+        session.format.print_reply(&reply)
     }
 }
 
-impl Ls {
+impl LsArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = self.args.first().map_or("/", String::as_str);
-        let query = read_params(self.quorum, self.recursive, self.sort);
-        let reply = session.request_key(Method::GET, key, query, Body::Empty).await?;
+        let query = get_query_params(self.quorum, self.recursive, self.sort);
+        let reply = session.send_key_request(Method::GET, key, query, RequestBody::Empty).await?;
         if session.format != Format::Simple {
-            return session.format.show(&reply);
+            return session.format.print_reply(&reply);
         }
         let mut lines = String::new();
         let node = &reply.body["node"];
         if !node["dir"].as_bool().unwrap_or(false) {
             lines = format!("{}\n", str_field(node, "key"));
         }
-        self.list(node, &mut lines);
+        self.format_nodes(node, &mut lines);
         print(lines.as_bytes())
     }
 
     /// Recursive, as deep as the response.
-    fn list(&self, node: &Value, lines: &mut String) {
+    fn format_nodes(&self, node: &Value, lines: &mut String) {
         for node in node["nodes"].as_array().into_iter().flatten() {
             let slash = if self.slash && node["dir"].as_bool().unwrap_or(false) { "/" } else { "" };
             let _ = writeln!(lines, "{}{slash}", str_field(node, "key"));
             if self.recursive {
-                self.list(node, lines);
+                self.format_nodes(node, lines);
             }
         }
     }
 }
 
-impl Set {
+impl SetArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
-        let (key, value) = self.pair.read()?;
+        let (key, value) = self.pair.read_key_and_value()?;
         let mut body = vec![("value", value)];
         body.extend(ttl_param(self.expiry.ttl));
         let conditions = condition_params(&self.swap_with_value, self.swap_with_index);
-        session.format.show(&session.put(&key, conditions, body).await?)
+        session.format.print_reply(&session.put(&key, conditions, body).await?)
     }
 }
 
-impl Mk {
+impl MkArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
-        let (key, value) = self.pair.read()?;
+        let (key, value) = self.pair.read_key_and_value()?;
         let mut body = vec![("value", value)];
         body.extend(ttl_param(self.expiry.ttl));
         let reply = if self.in_order {
-            session.request_key(Method::POST, &key, Params::new(), Body::Form(body)).await?
+            session.send_key_request(Method::POST, &key, FormParams::new(), RequestBody::Form(body)).await?
         } else {
             session.put(&key, vec![("prevExist", "false".to_owned())], body).await?
         };
-        session.format.show(&reply)
+        session.format.print_reply(&reply)
     }
 }
 
-impl Update {
+impl UpdateArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
-        let (key, value) = self.pair.read()?;
+        let (key, value) = self.pair.read_key_and_value()?;
         let mut body = vec![("value", value)];
         body.extend(ttl_param(self.expiry.ttl));
-        session.format.show(&session.put(&key, vec![("prevExist", "true".to_owned())], body).await?)
+        session.format.print_reply(&session.put(&key, vec![("prevExist", "true".to_owned())], body).await?)
     }
 }
 
-impl Rm {
+impl RmArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
         let mut query = condition_params(&self.with_value, self.with_index);
@@ -304,13 +304,14 @@ impl Rm {
                 query.push((name, "true".to_owned()));
             }
         }
-        session.show_unless_dir(&session.request_key(Method::DELETE, key, query, Body::Empty).await?)
+        session
+            .show_unless_dir(&session.send_key_request(Method::DELETE, key, query, RequestBody::Empty).await?)
     }
 }
 
 impl DirArgs {
     /// Creates or changes a directory. `exists` is the required `prevExist`, if any.
-    pub(super) async fn write(self, session: &V2Session, exists: Option<bool>) -> CliResult {
+    pub(super) async fn put_dir(self, session: &V2Session, exists: Option<bool>) -> CliResult {
         let key = key_arg(&self.args)?;
         let mut query = vec![("dir", "true".to_owned())];
         query.extend(exists.map(|exists| ("prevExist", exists.to_string())));
@@ -318,9 +319,10 @@ impl DirArgs {
         session.show_unless_dir(&session.put(key, query, body).await?)
     }
 
-    pub(super) async fn remove(self, session: &V2Session) -> CliResult {
+    pub(super) async fn remove_dir(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
         let query = vec![("dir", "true".to_owned())];
-        session.show_unless_dir(&session.request_key(Method::DELETE, key, query, Body::Empty).await?)
+        session
+            .show_unless_dir(&session.send_key_request(Method::DELETE, key, query, RequestBody::Empty).await?)
     }
 }

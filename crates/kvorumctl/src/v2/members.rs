@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::error::plain_error;
 use super::output::str_field;
-use super::session::{Body, Reply, V2Session, resource_path, string_list};
+use super::session::{RequestBody, V2Reply, V2Session, resource_path, string_list};
 use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
 
@@ -44,13 +44,13 @@ impl MemberCommand {
 }
 
 async fn fetch_members(session: &V2Session) -> Result<Vec<Value>, CliError> {
-    let reply = check_reply(session.send(Method::GET, MEMBERS_PATH, Body::Empty).await?)?;
+    let reply = check_reply(session.send(Method::GET, MEMBERS_PATH, RequestBody::Empty).await?)?;
     Ok(reply.body["members"].as_array().cloned().unwrap_or_default())
 }
 
 /// Returns the response, or a failure if it is an error. Like etcdctl, shows the message of the member only for some
 /// status codes.
-fn check_reply(reply: Reply) -> Result<Reply, CliError> {
+fn check_reply(reply: V2Reply) -> Result<V2Reply, CliError> {
     match reply.status {
         200..300 => Ok(reply),
         409 | 410 | 500 if reply.body["message"].is_string() => {
@@ -71,7 +71,7 @@ fn check_peer_url(url: &str) -> CliResult {
 
 async fn list(session: &V2Session) -> CliResult {
     let members = fetch_members(session).await?;
-    let leader = check_reply(session.send(Method::GET, "/v2/members/leader", Body::Empty).await?);
+    let leader = check_reply(session.send(Method::GET, "/v2/members/leader", RequestBody::Empty).await?);
     let leader = leader.map(|reply| str_field(&reply.body, "id").to_owned()).unwrap_or_default();
     let mut lines = String::new();
     for member in &members {
@@ -94,7 +94,7 @@ async fn list(session: &V2Session) -> CliResult {
 async fn add(session: &V2Session, args: &[String]) -> CliResult {
     let [name, url] = args else { return Err(plain_error("Provide a name and a single member peerURL")) };
     check_peer_url(url)?;
-    let body = Body::Json(json!({"peerURLs": [url]}));
+    let body = RequestBody::Json(json!({"peerURLs": [url]}));
     let added = check_reply(session.send(Method::POST, MEMBERS_PATH, body).await?)?;
     let id = str_field(&added.body, "id").to_owned();
     let mut cluster = Vec::new();
@@ -115,7 +115,7 @@ async fn remove(session: &V2Session, args: &[String]) -> CliResult {
     if !fetch_members(session).await?.iter().any(|member| str_field(member, "id") == id) {
         return Err(plain_error(format!("Couldn't find a member in the cluster with an ID of {id}.")));
     }
-    check_reply(session.send(Method::DELETE, &resource_path(MEMBERS_PATH, id), Body::Empty).await?)?;
+    check_reply(session.send(Method::DELETE, &resource_path(MEMBERS_PATH, id), RequestBody::Empty).await?)?;
     print_line(&format!("Removed member {id} from cluster"))
 }
 
@@ -129,7 +129,7 @@ async fn update(session: &V2Session, args: &[String]) -> CliResult {
         return Err(plain_error(format!("No such member: {id}")));
     }
     urls.iter().try_for_each(|url| check_peer_url(url))?;
-    let body = Body::Json(json!({"peerURLs": urls}));
+    let body = RequestBody::Json(json!({"peerURLs": urls}));
     check_reply(session.send(Method::PUT, &resource_path(MEMBERS_PATH, id), body).await?)?;
     print_line(&format!("Updated member with ID {id} in cluster"))
 }

@@ -22,8 +22,8 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand
 use crate::commands::local::version;
 use crate::commands::maintenance::backup;
 use crate::error::{CliError, CliResult, exit};
-use crate::flags::with_go_flags;
-use crate::help::{print_if_help, strip_bool_values, with_help};
+use crate::flags::with_go_bool_flags;
+use crate::help::{print_if_help_error, strip_bool_values, with_help};
 use crate::invocation::{Invocation, block_on};
 use crate::output::{eprint_line, print, print_line};
 
@@ -52,17 +52,17 @@ struct CommandLine {
 #[derive(Debug, Subcommand)]
 enum V2Command {
     /// Read a key.
-    Get(keys::Get),
+    Get(keys::GetArgs),
     /// List a directory.
-    Ls(keys::Ls),
+    Ls(keys::LsArgs),
     /// Set a key.
-    Set(keys::Set),
+    Set(keys::SetArgs),
     /// Create a key that does not exist.
-    Mk(keys::Mk),
+    Mk(keys::MkArgs),
     /// Update an existing key.
-    Update(keys::Update),
+    Update(keys::UpdateArgs),
     /// Remove a key or a directory.
-    Rm(keys::Rm),
+    Rm(keys::RmArgs),
     /// Create a directory that does not exist.
     Mkdir(keys::DirArgs),
     /// Create a directory, or change its TTL.
@@ -72,11 +72,11 @@ enum V2Command {
     /// Remove an empty directory, or a key.
     Rmdir(keys::DirArgs),
     /// Wait for a change of a key and print it.
-    Watch(watch::Watch),
+    Watch(watch::WatchArgs),
     /// Run a command for each change of a key.
-    ExecWatch(watch::ExecWatch),
+    ExecWatch(watch::ExecWatchArgs),
     /// Check the health of the cluster.
-    ClusterHealth(health::ClusterHealth),
+    ClusterHealth(health::ClusterHealthArgs),
     /// List, add and remove members.
     #[command(subcommand)]
     Member(members::MemberCommand),
@@ -90,7 +90,7 @@ enum V2Command {
     #[command(subcommand)]
     Auth(roles::AuthCommand),
     /// Copy the data folder of a stopped member.
-    Backup(backup::Backup),
+    Backup(backup::BackupArgs),
 }
 
 /// The names of all long flags.
@@ -129,7 +129,7 @@ fn normalize_dashes(words: impl Iterator<Item = OsString>, names: &BTreeSet<Stri
 
 /// Runs a v2 command.
 pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
-    let mut root = with_go_flags(CommandLine::command().name(name).bin_name(name))
+    let mut root = with_go_bool_flags(CommandLine::command().name(name).bin_name(name))
         .infer_subcommands(false)
         .args_override_self(true)
         .mut_subcommands(|command| {
@@ -148,7 +148,7 @@ pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
         root.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
     let parsed = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return help_or_error(&root, &error),
+        Err(error) => return print_help_or_fail(&root, &error),
     };
     if parsed.globals.version {
         print_line(&format!("{name} version: {}\nAPI version: 2", version::version_for_program(name)))?;
@@ -159,7 +159,7 @@ pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
         return print(strip_bool_values(&help.render_help().to_string()).as_bytes());
     };
     if let V2Command::Backup(command) = command {
-        return block_on(async { command.run().await.map_err(error::without_prefix) });
+        return block_on(async { command.run().await.map_err(error::strip_error_prefix) });
     }
     block_on(async {
         let is_health = matches!(command, V2Command::ClusterHealth(_));
@@ -183,10 +183,10 @@ impl V2Command {
             Self::Mk(command) => command.run(session).await,
             Self::Update(command) => command.run(session).await,
             Self::Rm(command) => command.run(session).await,
-            Self::Mkdir(command) => command.write(session, Some(false)).await,
-            Self::Setdir(command) => command.write(session, None).await,
-            Self::Updatedir(command) => command.write(session, Some(true)).await,
-            Self::Rmdir(command) => command.remove(session).await,
+            Self::Mkdir(command) => command.put_dir(session, Some(false)).await,
+            Self::Setdir(command) => command.put_dir(session, None).await,
+            Self::Updatedir(command) => command.put_dir(session, Some(true)).await,
+            Self::Rmdir(command) => command.remove_dir(session).await,
             Self::Watch(command) => command.run(session).await,
             Self::ExecWatch(command) => command.run(session).await,
             Self::ClusterHealth(command) => command.run(session).await,
@@ -201,8 +201,8 @@ impl V2Command {
 }
 
 /// Prints help if it was requested; otherwise prints etcdctl's message.
-fn help_or_error(root: &Command, error: &clap::Error) -> CliResult {
-    if let Some(done) = print_if_help(error) {
+fn print_help_or_fail(root: &Command, error: &clap::Error) -> CliResult {
+    if let Some(done) = print_if_help_error(error) {
         return done;
     }
     if error.kind() == ErrorKind::InvalidSubcommand {

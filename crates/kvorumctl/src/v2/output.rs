@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Map, Value, json};
 
-use super::session::Reply;
+use super::session::V2Reply;
 use crate::error::CliResult;
 use crate::output::{eprint_line, json_line, print, print_line};
 
@@ -29,7 +29,7 @@ impl Format {
     }
 
     /// Prints the response to a request about a key.
-    pub(super) fn show(&self, reply: &Reply) -> CliResult {
+    pub(super) fn print_reply(&self, reply: &V2Reply) -> CliResult {
         let (action, node) = (reply.body["action"].as_str().unwrap_or_default(), &reply.body["node"]);
         let previous = &reply.body["prevNode"];
         match self {
@@ -55,7 +55,7 @@ impl Format {
                 print(lines.as_bytes())
             }
             Self::Json => {
-                let event = json!({"action": action, "node": go_node(node), "prevNode": go_node(previous)});
+                let event = json!({"action": action, "node": to_go_client_node(node), "prevNode": to_go_client_node(previous)});
                 print(json_line(&event).as_bytes())
             }
             Self::Other(name) => {
@@ -72,7 +72,7 @@ pub(super) fn str_field<'a>(node: &'a Value, field: &str) -> &'a str {
 }
 
 /// A node in the JSON of Go's client.
-fn go_node(node: &Value) -> Value {
+fn to_go_client_node(node: &Value) -> Value {
     let Some(object) = node.as_object() else { return Value::Null };
     let mut shown = Map::new();
     let mut keep = |name: &str, value: Value| drop(shown.insert(name.to_owned(), value));
@@ -82,7 +82,7 @@ fn go_node(node: &Value) -> Value {
     }
     keep("value", str_field(node, "value").into());
     let nodes = object.get("nodes").and_then(Value::as_array);
-    keep("nodes", nodes.map_or(Value::Null, |nodes| nodes.iter().map(go_node).collect()));
+    keep("nodes", nodes.map_or(Value::Null, |nodes| nodes.iter().map(to_go_client_node).collect()));
     for field in ["createdIndex", "modifiedIndex"] {
         keep(field, object.get(field).cloned().unwrap_or_else(|| 0.into()));
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::error::plain_error;
 use super::output::str_field;
-use super::session::{Body, V2Session, resource_path, string_list};
+use super::session::{RequestBody, V2Session, resource_path, string_list};
 use super::users::{NameArgs, check_reply};
 use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
@@ -24,13 +24,13 @@ pub(super) enum RoleCommand {
     /// Remove a role.
     Remove(NameArgs),
     /// Grant permissions on a path.
-    Grant(Permission),
+    Grant(PermissionArgs),
     /// Revoke permissions on a path.
-    Revoke(Permission),
+    Revoke(PermissionArgs),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Permission {
+pub(super) struct PermissionArgs {
     #[arg(value_name = "ROLE")]
     args: Vec<String>,
     /// Path; with * at the end, every path that begins like it.
@@ -62,18 +62,18 @@ impl RoleCommand {
             Self::Add(words) => {
                 let name = role_arg(&words.args)?;
                 let path = resource_path(ROLES_PATH, &name);
-                if session.send(Method::GET, &path, Body::Empty).await?.status == 200 {
+                if session.send(Method::GET, &path, RequestBody::Empty).await?.status == 200 {
                     return Err(plain_error(format!("Role {name} already exists")));
                 }
                 let nothing = json!({"kv": {"read": null, "write": null}});
-                let body = Body::Json(json!({"role": name, "permissions": nothing}));
+                let body = RequestBody::Json(json!({"role": name, "permissions": nothing}));
                 check_reply(session.send(Method::PUT, &path, body).await?)?;
                 print_line(&format!("Role {name} created"))
             }
             Self::Get(words) => {
                 let name = role_arg(&words.args)?;
                 let reply = check_reply(
-                    session.send(Method::GET, &resource_path(ROLES_PATH, &name), Body::Empty).await?,
+                    session.send(Method::GET, &resource_path(ROLES_PATH, &name), RequestBody::Empty).await?,
                 )?;
                 let kv = &reply.body["permissions"]["kv"];
                 let paths = |field: &str| -> String {
@@ -88,7 +88,7 @@ impl RoleCommand {
                 print(text.as_bytes())
             }
             Self::List => {
-                let reply = session.send(Method::GET, ROLES_PATH, Body::Empty).await?;
+                let reply = session.send(Method::GET, ROLES_PATH, RequestBody::Empty).await?;
                 if reply.status != 200 {
                     return Err(plain_error(format!("unexpected status code {}", reply.status)));
                 }
@@ -101,7 +101,9 @@ impl RoleCommand {
             Self::Remove(words) => {
                 let name = role_arg(&words.args)?;
                 check_reply(
-                    session.send(Method::DELETE, &resource_path(ROLES_PATH, &name), Body::Empty).await?,
+                    session
+                        .send(Method::DELETE, &resource_path(ROLES_PATH, &name), RequestBody::Empty)
+                        .await?,
                 )?;
                 print_line(&format!("Role {name} removed"))
             }
@@ -111,7 +113,7 @@ impl RoleCommand {
     }
 }
 
-impl Permission {
+impl PermissionArgs {
     async fn grant_or_revoke(self, session: &V2Session, how: &str) -> CliResult {
         let name = role_arg(&self.args)?;
         if self.path.is_empty() {
@@ -126,7 +128,7 @@ impl Permission {
         };
         let kv = json!({"kv": {"read": paths(read), "write": paths(write)}});
         let nothing = json!({"kv": {"read": null, "write": null}});
-        let body = Body::Json(json!({"role": name, "permissions": nothing, how: kv}));
+        let body = RequestBody::Json(json!({"role": name, "permissions": nothing, how: kv}));
         check_reply(session.send(Method::PUT, &resource_path(ROLES_PATH, &name), body).await?)?;
         print_line(&format!("Role {name} updated"))
     }
@@ -142,7 +144,7 @@ impl AuthCommand {
             Self::Enable => (Method::PUT, "Authentication Enabled"),
             Self::Disable => (Method::DELETE, "Authentication Disabled"),
         };
-        check_reply(session.send(method, "/v2/auth/enable", Body::Empty).await?)?;
+        check_reply(session.send(method, "/v2/auth/enable", RequestBody::Empty).await?)?;
         print_line(sentence)
     }
 }

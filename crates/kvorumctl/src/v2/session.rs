@@ -35,14 +35,14 @@ pub(super) struct V2Session {
 }
 
 /// The body of a request.
-pub(super) enum Body {
+pub(super) enum RequestBody {
     Empty,
     Form(Vec<(&'static str, String)>),
     Json(Value),
 }
 
 /// A response. The body is null if it is not JSON.
-pub(super) struct Reply {
+pub(super) struct V2Reply {
     pub(super) status: u16,
     /// The current index of the keyspace.
     pub(super) index: u64,
@@ -85,7 +85,7 @@ impl V2Session {
         let files =
             TlsFiles { cacert: file(&globals.ca_file, "CA_FILE"), pair, blindly: false, server_name: None };
         let mut session = Self {
-            client: Client::new(config(&endpoints, &files, globals)?),
+            client: Client::new(client_config(&endpoints, &files, globals)?),
             format: Format::from_name(&globals.output),
             authorization: None,
             timeout: globals.timeout,
@@ -99,7 +99,7 @@ impl V2Session {
             let urls: Vec<String> =
                 members.iter().flat_map(|member| string_list(&member["clientURLs"])).collect();
             if !urls.is_empty() {
-                session.client = Client::new(config(&urls, &files, globals)?);
+                session.client = Client::new(client_config(&urls, &files, globals)?);
             }
         }
         if session.debug {
@@ -120,7 +120,12 @@ impl V2Session {
     }
 
     /// Sends a request with the timeout of a single request.
-    pub(super) async fn send(&self, method: Method, path: &str, body: Body) -> Result<Reply, CliError> {
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: RequestBody,
+    ) -> Result<V2Reply, CliError> {
         self.send_with_timeout(method, path, body, Some(self.timeout)).await
     }
 
@@ -129,15 +134,15 @@ impl V2Session {
         &self,
         method: Method,
         path: &str,
-        body: Body,
+        body: RequestBody,
         timeout: Option<Duration>,
-    ) -> Result<Reply, CliError> {
+    ) -> Result<V2Reply, CliError> {
         let (content_type, bytes) = match body {
-            Body::Empty => (None, Vec::new()),
-            Body::Form(fields) => {
+            RequestBody::Empty => (None, Vec::new()),
+            RequestBody::Form(fields) => {
                 (Some("application/x-www-form-urlencoded"), encode_form(&fields).into_bytes())
             }
-            Body::Json(value) => (Some("application/json"), value.to_string().into_bytes()),
+            RequestBody::Json(value) => (Some("application/json"), value.to_string().into_bytes()),
         };
         self.print_curl(&method, path);
         let request = HttpRequest {
@@ -160,16 +165,16 @@ impl V2Session {
     }
 }
 
-fn parse_reply(page: &HttpResponse) -> Reply {
+fn parse_reply(page: &HttpResponse) -> V2Reply {
     let index = page.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
-    Reply {
+    V2Reply {
         status: page.status,
         index: index.unwrap_or_default(),
         body: serde_json::from_slice(&page.body).unwrap_or_default(),
     }
 }
 
-fn config(endpoints: &[String], files: &TlsFiles, globals: &GlobalFlags) -> Result<Config, CliError> {
+fn client_config(endpoints: &[String], files: &TlsFiles, globals: &GlobalFlags) -> Result<Config, CliError> {
     let endpoints: Vec<Endpoint> = endpoints
         .iter()
         .filter(|text| !text.is_empty())

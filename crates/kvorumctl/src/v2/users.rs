@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::error::plain_error;
 use super::output::str_field;
-use super::session::{Body, Reply, V2Session, resource_path, string_list};
+use super::session::{RequestBody, V2Reply, V2Session, resource_path, string_list};
 use crate::error::{CliError, CliResult};
 use crate::output::{print, print_line};
 use crate::password;
@@ -55,13 +55,13 @@ impl UserCommand {
                     Some((name, password)) => (name.to_owned(), password.to_owned()),
                     None => (given.clone(), password::prompt("New password: ")?),
                 };
-                put(session, &name, json!({"user": name, "password": password})).await?;
+                put_user(session, &name, json!({"user": name, "password": password})).await?;
                 print_line(&format!("User {name} created"))
             }
             Self::Get(words) => {
                 let name = user_arg(&words.args)?;
                 let reply = check_reply(
-                    session.send(Method::GET, &resource_path(USERS_PATH, &name), Body::Empty).await?,
+                    session.send(Method::GET, &resource_path(USERS_PATH, &name), RequestBody::Empty).await?,
                 )?;
                 let roles: String = role_names(&reply.body["roles"])
                     .iter()
@@ -71,7 +71,7 @@ impl UserCommand {
                 print_line(&format!("User: {}\nRoles: {roles}", str_field(&reply.body, "user")))
             }
             Self::List => {
-                let reply = check_reply(session.send(Method::GET, USERS_PATH, Body::Empty).await?)?;
+                let reply = check_reply(session.send(Method::GET, USERS_PATH, RequestBody::Empty).await?)?;
                 let users = reply.body["users"].as_array().cloned().unwrap_or_default();
                 let lines = users
                     .iter()
@@ -81,7 +81,9 @@ impl UserCommand {
             Self::Remove(words) => {
                 let name = user_arg(&words.args)?;
                 check_reply(
-                    session.send(Method::DELETE, &resource_path(USERS_PATH, &name), Body::Empty).await?,
+                    session
+                        .send(Method::DELETE, &resource_path(USERS_PATH, &name), RequestBody::Empty)
+                        .await?,
                 )?;
                 print_line(&format!("User {name} removed"))
             }
@@ -89,10 +91,11 @@ impl UserCommand {
             Self::Revoke(verb) => verb.grant_or_revoke(session, "revoke").await,
             Self::Passwd(words) => {
                 let name = user_arg(&words.args)?;
-                let reply = session.send(Method::GET, &resource_path(USERS_PATH, &name), Body::Empty).await?;
+                let reply =
+                    session.send(Method::GET, &resource_path(USERS_PATH, &name), RequestBody::Empty).await?;
                 check_reply(reply)?;
                 let password = password::prompt("New password: ")?;
-                put(session, &name, json!({"user": name, "password": password})).await?;
+                put_user(session, &name, json!({"user": name, "password": password})).await?;
                 print_line("Password updated")
             }
         }
@@ -105,7 +108,7 @@ impl UserRolesArgs {
         if self.roles.is_empty() {
             return Err(plain_error("No roles specified; please use `--roles`"));
         }
-        put(session, &name, json!({"user": name, how: self.roles})).await?;
+        put_user(session, &name, json!({"user": name, how: self.roles})).await?;
         print_line(&format!("User {name} updated"))
     }
 }
@@ -114,12 +117,12 @@ fn user_arg(args: &[String]) -> Result<String, CliError> {
     args.first().cloned().ok_or_else(|| plain_error("Please provide a username"))
 }
 
-async fn put(session: &V2Session, name: &str, body: Value) -> Result<Reply, CliError> {
-    check_reply(session.send(Method::PUT, &resource_path(USERS_PATH, name), Body::Json(body)).await?)
+async fn put_user(session: &V2Session, name: &str, body: Value) -> Result<V2Reply, CliError> {
+    check_reply(session.send(Method::PUT, &resource_path(USERS_PATH, name), RequestBody::Json(body)).await?)
 }
 
 /// Returns the response, or a failure with the message of the member.
-pub(super) fn check_reply(reply: Reply) -> Result<Reply, CliError> {
+pub(super) fn check_reply(reply: V2Reply) -> Result<V2Reply, CliError> {
     match (reply.status, reply.body["message"].as_str()) {
         (200..300, _) => Ok(reply),
         (_, Some(message)) => Err(plain_error(message)),

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use super::error::usage_error;
 use super::keys::check_reply;
 use super::output::str_field;
-use super::session::{Body, Reply, V2Session, key_path};
+use super::session::{RequestBody, V2Reply, V2Session, key_path};
 use crate::commands::concurrency::lock::run_child_process;
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
@@ -19,7 +19,7 @@ use crate::output::{eprint_line, print_line};
 const RUNNING_MAX: usize = 256;
 
 #[derive(Debug, Args)]
-pub(super) struct Watch {
+pub(super) struct WatchArgs {
     #[arg(value_name = "KEY")]
     args: Vec<String>,
     /// Keep watching until interrupted.
@@ -37,7 +37,7 @@ pub(super) struct Watch {
 #[command(
     after_help = "The command has ETCD_WATCH_ACTION, ETCD_WATCH_KEY, ETCD_WATCH_VALUE and ETCD_WATCH_MODIFIED_INDEX in its environment."
 )]
-pub(super) struct ExecWatch {
+pub(super) struct ExecWatchArgs {
     /// Start after this index.
     #[arg(long, default_value_t = 0, value_name = "INDEX")]
     after_index: u64,
@@ -63,7 +63,7 @@ impl<'a> Watcher<'a> {
     }
 
     /// The next change of a file.
-    async fn next(&mut self) -> Result<Reply, CliError> {
+    async fn next(&mut self) -> Result<V2Reply, CliError> {
         loop {
             let mut query = vec![("wait", "true".to_owned()), ("recursive", self.recursive.to_string())];
             if self.next > 0 {
@@ -71,7 +71,7 @@ impl<'a> Watcher<'a> {
             }
             let reply = self
                 .session
-                .send_with_timeout(Method::GET, &key_path(self.key, &query), Body::Empty, None)
+                .send_with_timeout(Method::GET, &key_path(self.key, &query), RequestBody::Empty, None)
                 .await?;
             // A member that shuts down sends the header without a body.
             if reply.status == 200 && reply.body.is_null() {
@@ -86,7 +86,7 @@ impl<'a> Watcher<'a> {
     }
 }
 
-impl Watch {
+impl WatchArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = self.args.first().ok_or_else(|| usage_error("key required"))?;
         let mut watcher = Watcher::new(session, key, self.recursive, self.after_index);
@@ -100,7 +100,7 @@ impl Watch {
                 let (action, node) = (str_field(&reply.body, "action"), &reply.body["node"]);
                 print_line(&format!("[{action}] {}", str_field(node, "key")))?;
             }
-            session.format.show(&reply)?;
+            session.format.print_reply(&reply)?;
             if !self.forever {
                 return Ok(());
             }
@@ -108,7 +108,7 @@ impl Watch {
     }
 }
 
-impl ExecWatch {
+impl ExecWatchArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let mut words = self.args.into_iter();
         let key = words.next();

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 
 use store::{Cursor, Direction, Family, ReadSnapshot, Span};
 
-use crate::error::RowError;
-use crate::row::{self, Position, Record};
+use crate::error::RowReadError;
+use crate::row::{self, ChangePosition, VersionRecord};
 
 /// The number of rows that a cursor steps over before it seeks. A step costs a tenth of a seek.
 pub(super) const STEPS_MAX: usize = 4;
@@ -21,12 +21,13 @@ const LOOKUPS: (usize, usize) = (8, 256);
 const BATCH_MAX: usize = 32;
 
 /// The key and the position of the version that an item stands for.
-type KeyAndPositionFn<T> = fn(&T) -> (&[u8], Position);
+type KeyAndPositionFn<T> = fn(&T) -> (&[u8], ChangePosition);
 /// Receives an item with its record, or `None` if it has no row.
-type RecordVisitor<'a, T, E> = dyn FnMut(&mut T, Option<&Record<'_>>) -> Result<ControlFlow<()>, E> + 'a;
+type RecordVisitor<'a, T, E> =
+    dyn FnMut(&mut T, Option<&VersionRecord<'_>>) -> Result<ControlFlow<()>, E> + 'a;
 
 /// Passes each item to `take`, until that breaks. Items must be in the order of their rows: by key, and newest first.
-pub(crate) fn read<T, E: RowError>(
+pub(crate) fn read_version_rows<T, E: RowReadError>(
     snapshot: &ReadSnapshot<'_>,
     mut rest: &mut [T],
     locate: KeyAndPositionFn<T>,
@@ -37,7 +38,7 @@ pub(crate) fn read<T, E: RowError>(
     if let [first, _, .., last] = &*rest {
         let span = Span {
             lower: Some(row_key(locate(first))),
-            upper: Some(row_key((locate(last).0, Position::default()))),
+            upper: Some(row_key((locate(last).0, ChangePosition::default()))),
         };
         cursor =
             Some(snapshot.scan_with_tombstone_limit(Family::Keys, &span, Direction::Forward, TOMBSTONES_MAX));
@@ -60,7 +61,7 @@ pub(crate) fn read<T, E: RowError>(
 }
 
 /// Reads the first items with a cursor, as long as it reaches them by steps. Returns how many, or `None` if `take` broke.
-fn read_by_cursor<T, E: RowError>(
+fn read_by_cursor<T, E: RowReadError>(
     cursor: &mut Cursor<'_>,
     items: &mut [T],
     locate: KeyAndPositionFn<T>,
@@ -80,7 +81,7 @@ fn read_by_cursor<T, E: RowError>(
             return Ok(Some(at));
         }
         let Some((row_key, record)) = cursor.row() else { return Ok(Some(at)) };
-        if take(item, Some(&Record::decode(row_key, record)?))?.is_break() {
+        if take(item, Some(&VersionRecord::decode(row_key, record)?))?.is_break() {
             return Ok(None);
         }
     }
@@ -99,7 +100,7 @@ fn try_step_to_row(cursor: &mut Cursor<'_>, wanted: &[u8]) -> bool {
 }
 
 /// Reads items by single lookups.
-fn read_by_lookups<T, E: RowError>(
+fn read_by_lookups<T, E: RowReadError>(
     snapshot: &ReadSnapshot<'_>,
     items: &mut [T],
     locate: KeyAndPositionFn<T>,
@@ -108,7 +109,7 @@ fn read_by_lookups<T, E: RowError>(
     let wanted: Vec<Vec<u8>> = items.iter().map(|item| row_key(locate(item))).collect();
     let records = snapshot.get_many(Family::Keys, &wanted)?;
     for ((item, wanted), record) in items.iter_mut().zip(&wanted).zip(records) {
-        let record = record.as_ref().map(|record| Record::decode(wanted, record)).transpose()?;
+        let record = record.as_ref().map(|record| VersionRecord::decode(wanted, record)).transpose()?;
         if take(item, record.as_ref())?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
@@ -116,7 +117,7 @@ fn read_by_lookups<T, E: RowError>(
     Ok(ControlFlow::Continue(()))
 }
 
-fn row_key((key, position): (&[u8], Position)) -> Vec<u8> {
+fn row_key((key, position): (&[u8], ChangePosition)) -> Vec<u8> {
     let mut row_key = Vec::with_capacity(key.len() + 16);
     row::row_key(key, position, &mut row_key);
     row_key

@@ -4,7 +4,7 @@
 //! and the create revision, the version, and the lease. Numbers are stored with seven bits per byte. So a new key with
 //! a short name needs about twenty bytes, without an allocation of its own.
 
-use crate::row::{KeyMeta, Position};
+use crate::row::{ChangePosition, KeyMeta};
 
 /// A leaf with more entries than this is split.
 pub(super) const ENTRIES_MAX: usize = 64;
@@ -39,7 +39,7 @@ impl Leaf {
         self.len() > ENTRIES_MAX || (self.bytes.len() > BYTES_MAX && self.len() >= ENTRIES_MIN)
     }
 
-    pub(super) fn is_small(&self) -> bool {
+    pub(super) fn is_underfull(&self) -> bool {
         self.len() < ENTRIES_MIN
     }
 
@@ -76,11 +76,11 @@ impl Leaf {
     }
 
     pub(super) fn key(&self, at: usize) -> &[u8] {
-        split_key(self.tail_bytes(at)).0
+        split_entry_key(self.tail_bytes(at)).0
     }
 
     pub(super) fn entry(&self, at: usize) -> (&[u8], KeyMeta) {
-        let (key, mut rest) = split_key(self.tail_bytes(at));
+        let (key, mut rest) = split_entry_key(self.tail_bytes(at));
         (key, take_meta(&mut rest))
     }
 
@@ -91,12 +91,12 @@ impl Leaf {
             self.starts.reserve_exact(8);
         }
         self.starts.insert(at, start as u32);
-        self.splice(at, start, start, key, meta);
+        self.splice_entry(at, start, start, key, meta);
     }
 
     /// Replaces the entry with the same key.
     pub(super) fn replace(&mut self, at: usize, key: &[u8], meta: &KeyMeta) {
-        self.splice(at, self.entry_offset(at), self.entry_offset(at + 1), key, meta);
+        self.splice_entry(at, self.entry_offset(at), self.entry_offset(at + 1), key, meta);
     }
 
     pub(super) fn remove(&mut self, at: usize) {
@@ -126,7 +126,7 @@ impl Leaf {
     }
 
     /// Replaces the bytes from `start` to `end` with an entry, and moves the following bytes.
-    fn splice(&mut self, at: usize, start: usize, end: usize, key: &[u8], meta: &KeyMeta) {
+    fn splice_entry(&mut self, at: usize, start: usize, end: usize, key: &[u8], meta: &KeyMeta) {
         let (mut length, mut numbers) = ([0; VARINT_BYTES_MAX], [0; META_BYTES_MAX]);
         let (length, numbers) = (put_length(key, &mut length), put_meta(meta, &mut numbers));
         let new = length.len() + key.len() + numbers.len();
@@ -205,10 +205,10 @@ fn take_meta(from: &mut &[u8]) -> KeyMeta {
     let create = main.wrapping_sub(take_varint(from));
     let version = take_varint(from);
     let lease = take_varint(from) as i64;
-    KeyMeta { modified: Position::new(main, sub), create, version, lease }
+    KeyMeta { modified: ChangePosition::new(main, sub), create, version, lease }
 }
 
-fn split_key(mut raw: &[u8]) -> (&[u8], &[u8]) {
+fn split_entry_key(mut raw: &[u8]) -> (&[u8], &[u8]) {
     let length = take_varint(&mut raw) as usize;
     debug_assert!(length <= raw.len(), "an entry is longer than its leaf");
     raw.split_at(length.min(raw.len()))

@@ -26,7 +26,7 @@ pub(super) struct InnerNode {
 }
 
 /// The new right neighbour of a node that was split, for the parent.
-pub(super) struct Split {
+pub(super) struct NodeSplit {
     separator: Box<[u8]>,
     right: Node,
 }
@@ -64,7 +64,7 @@ impl Node {
             level = (0..nodes)
                 .map(|at| {
                     let share = rest.len().div_ceil(nodes - at);
-                    inner_from_children(rest.by_ref().take(share))
+                    inner_node_from_children(rest.by_ref().take(share))
                 })
                 .collect();
         }
@@ -83,7 +83,7 @@ impl Node {
 
     /// Returns whether the key is new. `last` means that there are no keys after this node. Keys that are appended in
     /// order then leave full nodes behind instead of half-full ones.
-    pub(super) fn insert(&mut self, key: &[u8], meta: &KeyMeta, last: bool) -> (bool, Option<Split>) {
+    pub(super) fn insert(&mut self, key: &[u8], meta: &KeyMeta, last: bool) -> (bool, Option<NodeSplit>) {
         match self {
             Self::Leaf(leaf) => match if last { leaf.find_from_end(key) } else { leaf.find(key) } {
                 Ok(at) => {
@@ -115,7 +115,7 @@ impl Node {
     }
 
     /// Adds a level above a root that was split.
-    pub(super) fn grow_root(&mut self, split: Split) {
+    pub(super) fn grow_root(&mut self, split: NodeSplit) {
         let left = std::mem::replace(self, Self::Leaf(Leaf::default()));
         let counts = vec![left.count(), split.right.count()];
         let inner =
@@ -217,9 +217,9 @@ impl Node {
         }
     }
 
-    fn is_small(&self) -> bool {
+    fn is_underfull(&self) -> bool {
         match self {
-            Self::Leaf(leaf) => leaf.is_small(),
+            Self::Leaf(leaf) => leaf.is_underfull(),
             Self::Inner(inner) => inner.children.len() < CHILDREN_MIN,
         }
     }
@@ -250,13 +250,13 @@ impl Node {
     }
 
     #[cfg(test)]
-    pub(super) fn check(&self) -> u64 {
+    pub(super) fn assert_invariants(&self) -> u64 {
         let Self::Inner(inner) = self else { return self.count() };
         assert_eq!(inner.children.len(), inner.counts.len());
         assert_eq!(inner.children.len(), inner.separators.len() + 1);
         assert!(inner.children.len() <= CHILDREN_MAX);
         for (child, count) in inner.children.iter().zip(&inner.counts) {
-            assert_eq!(child.check(), *count);
+            assert_eq!(child.assert_invariants(), *count);
             assert!(*count > 0, "an empty child was not removed");
         }
         self.count()
@@ -268,14 +268,14 @@ impl InnerNode {
         self.separators.partition_point(|separator| separator.as_ref() <= key)
     }
 
-    fn insert(&mut self, key: &[u8], meta: &KeyMeta, last: bool) -> (bool, Option<Split>) {
+    fn insert(&mut self, key: &[u8], meta: &KeyMeta, last: bool) -> (bool, Option<NodeSplit>) {
         // Keys that are inserted in order, as at start, do not need a search.
         let append = last && self.separators.last().is_some_and(|separator| **separator <= *key);
         let at = if append { self.children.len() - 1 } else { self.child_index(key) };
         let last = last && at + 1 == self.children.len();
         let (new, split) = self.children[at].insert(key, meta, last);
         self.counts[at] += u64::from(new);
-        let Some(Split { separator, right }) = split else { return (new, None) };
+        let Some(NodeSplit { separator, right }) = split else { return (new, None) };
         let moved = right.count();
         self.counts[at] -= moved;
         self.children.insert(at + 1, right);
@@ -284,7 +284,7 @@ impl InnerNode {
         (new, (self.children.len() > CHILDREN_MAX).then(|| self.split(last)))
     }
 
-    fn split(&mut self, append: bool) -> Split {
+    fn split(&mut self, append: bool) -> NodeSplit {
         let at = if append { CHILDREN_MAX - 1 } else { self.children.len() / 2 };
         let right = Self {
             children: self.children.split_off(at),
@@ -292,7 +292,7 @@ impl InnerNode {
             separators: self.separators.split_off(at),
         };
         let separator = self.separators.pop().expect("a node that is split has at least two children");
-        Split { separator, right: Node::Inner(Box::new(right)) }
+        NodeSplit { separator, right: Node::Inner(Box::new(right)) }
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
@@ -303,7 +303,7 @@ impl InnerNode {
         self.counts[at] -= 1;
         if self.counts[at] == 0 {
             self.drop_child(at);
-        } else if self.children[at].is_small() && !self.merge_with_next(at) && at > 0 {
+        } else if self.children[at].is_underfull() && !self.merge_with_next(at) && at > 0 {
             self.merge_with_next(at - 1);
         }
         true
@@ -342,7 +342,7 @@ impl InnerNode {
 }
 
 /// Builds a node from children with their left separators. The first separator becomes that of the node itself.
-fn inner_from_children(children: impl Iterator<Item = (Box<[u8]>, Node)>) -> (Box<[u8]>, Node) {
+fn inner_node_from_children(children: impl Iterator<Item = (Box<[u8]>, Node)>) -> (Box<[u8]>, Node) {
     let (mut divider, mut inner) = (None, InnerNode::default());
     for (separator, child) in children {
         match divider {
@@ -355,11 +355,11 @@ fn inner_from_children(children: impl Iterator<Item = (Box<[u8]>, Node)>) -> (Bo
     (divider.unwrap_or_default(), Node::Inner(Box::new(inner)))
 }
 
-fn split_leaf(leaf: &mut Leaf, append: bool) -> Split {
+fn split_leaf(leaf: &mut Leaf, append: bool) -> NodeSplit {
     let at = if append { leaf.len() - 1 } else { leaf.len() / 2 };
     let right = leaf.split_off(at);
     let separator = shortest_separator(leaf.key(at - 1), right.key(0));
-    Split { separator, right: Node::Leaf(right) }
+    NodeSplit { separator, right: Node::Leaf(right) }
 }
 
 /// The shortest key that is greater than `left` and not greater than `right`.

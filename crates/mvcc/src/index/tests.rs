@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::row::Position;
+use crate::row::ChangePosition;
 
 #[derive(Clone, Debug)]
 enum IndexOp {
@@ -27,7 +27,7 @@ fn arb_key() -> impl Strategy<Value = Vec<u8>> {
 fn arb_meta() -> impl Strategy<Value = KeyMeta> {
     (any::<u64>(), any::<u32>(), any::<u64>(), any::<u64>(), any::<i64>(), 0..64_u32).prop_map(
         |(main, sub, create, version, lease, shift)| KeyMeta {
-            modified: Position::new(main >> shift, sub),
+            modified: ChangePosition::new(main >> shift, sub),
             create: create >> shift,
             version: version >> shift,
             lease: lease >> shift,
@@ -44,7 +44,7 @@ fn arb_op() -> impl Strategy<Value = IndexOp> {
 }
 
 fn assert_matches_model(index: &Index, model: &BTreeMap<Vec<u8>, KeyMeta>, probe: &[u8], end: &[u8]) {
-    assert_eq!(index.root.check(), index.len());
+    assert_eq!(index.root.assert_invariants(), index.len());
     assert_eq!(index.len(), model.len() as u64);
     assert_eq!(index.get(probe), model.get(probe).copied());
     assert_eq!(index.rank(probe), model.range(..probe.to_vec()).count() as u64);
@@ -109,7 +109,7 @@ proptest! {
             prop_assert!(index.remove(&key));
         }
         prop_assert_eq!(index.len(), 0);
-        prop_assert_eq!(index.root.check(), 0);
+        prop_assert_eq!(index.root.assert_invariants(), 0);
     }
 }
 
@@ -123,7 +123,7 @@ fn index_needs_few_bytes_per_key() {
             // Multiplying by an odd number visits all numbers in a different order.
             let key = if order == "in order" { number } else { number.wrapping_mul(0x9e37_79b9_7f4a_7c15) };
             let meta = KeyMeta {
-                modified: Position::new(900_000 + number, 0),
+                modified: ChangePosition::new(900_000 + number, 0),
                 create: 800_000,
                 version: 300,
                 lease: 0,
@@ -148,13 +148,13 @@ proptest! {
             let part = cuts.iter().filter(|cut| **cut <= at).count();
             parts[part].insert(key, meta);
         }
-        let mut joined = Index::join(parts);
+        let mut joined = Index::concat(parts);
         let mut model = rows;
         assert_matches_model(&joined, &model, &probe, &end);
         // A joined index can be changed like any other.
         for key in [&probe, &end] {
-            joined.insert(key, &KeyMeta { modified: Position::new(1, 0), create: 1, version: 1, lease: 0 });
-            model.insert(key.clone(), KeyMeta { modified: Position::new(1, 0), create: 1, version: 1, lease: 0 });
+            joined.insert(key, &KeyMeta { modified: ChangePosition::new(1, 0), create: 1, version: 1, lease: 0 });
+            model.insert(key.clone(), KeyMeta { modified: ChangePosition::new(1, 0), create: 1, version: 1, lease: 0 });
         }
         assert_matches_model(&joined, &model, &probe, &end);
         joined.remove(&probe);

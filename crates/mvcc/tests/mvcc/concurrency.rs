@@ -26,7 +26,7 @@ fn key(number: u64) -> Key {
     Key::new(format!("key-{number:06}").into()).expect("not empty")
 }
 
-fn put(number: u64) -> Put {
+fn numbered_put(number: u64) -> Put {
     let value = Bytes::from(number.to_string());
     Put {
         key: key(number),
@@ -38,7 +38,7 @@ fn put(number: u64) -> Put {
     }
 }
 
-fn write(mvcc: &Mvcc, store: &Store, txn: &Txn, compact: Option<i64>) {
+fn write_txn(mvcc: &Mvcc, store: &Store, txn: &Txn, compact: Option<i64>) {
     let mut writer = mvcc.begin_write();
     writer.txn(txn).expect("txn");
     if let Some(revision) = compact {
@@ -51,7 +51,7 @@ fn write(mvcc: &Mvcc, store: &Store, txn: &Txn, compact: Option<i64>) {
 }
 
 /// Reads all keys except the missing one, in different ways, and checks their values.
-fn read(mvcc: &Mvcc, turn: u64) {
+fn read_and_check_keys(mvcc: &Mvcc, turn: u64) {
     let mut query = RangeQuery::new(KeyRange::all());
     query.order = if turn.is_multiple_of(2) { SortOrder::None } else { SortOrder::Descend };
     if turn.is_multiple_of(3) {
@@ -86,8 +86,9 @@ impl Drop for StopOnDrop<'_> {
 fn concurrent_readers_see_no_partial_txn_and_miss_no_row() {
     let store = Arc::new(Store::open(Path::new("/together"), &Options::in_memory()).expect("open"));
     let mvcc = Mvcc::open(Arc::clone(&store)).expect("open");
-    let all = Txn { success: (1..KEYS).map(|number| TxnOp::Put(put(number))).collect(), ..Txn::default() };
-    write(&mvcc, &store, &all, None);
+    let all =
+        Txn { success: (1..KEYS).map(|number| TxnOp::Put(numbered_put(number))).collect(), ..Txn::default() };
+    write_txn(&mvcc, &store, &all, None);
     let (over, reads) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
         for reader in 0..2 {
@@ -97,7 +98,7 @@ fn concurrent_readers_see_no_partial_txn_and_miss_no_row() {
                 // If a reader fails, the whole test ends.
                 let _ended = StopOnDrop(over);
                 while !over.load(Ordering::Acquire) {
-                    read(mvcc, turn);
+                    read_and_check_keys(mvcc, turn);
                     turn += 1;
                     reads.fetch_add(1, Ordering::Relaxed);
                 }
@@ -118,11 +119,11 @@ fn concurrent_readers_see_no_partial_txn_and_miss_no_row() {
                 thread::yield_now();
             }
             // Put the missing key, and delete the next one.
-            let back = TxnOp::Put(put(number % KEYS));
+            let back = TxnOp::Put(numbered_put(number % KEYS));
             let away = KeyRange::single(key((number + 1) % KEYS));
             let away = TxnOp::Delete(DeleteRange { range: away, prev_kv: false });
             let compact = (number % REQUESTS_PER_COMPACTION == 0).then(|| mvcc.revision().to_wire());
-            write(&mvcc, &store, &Txn { success: vec![back, away], ..Txn::default() }, compact);
+            write_txn(&mvcc, &store, &Txn { success: vec![back, away], ..Txn::default() }, compact);
         }
         over.store(true, Ordering::Release);
     });

@@ -65,7 +65,7 @@ fn key_name(number: u64) -> String {
 }
 
 /// Reads all keys page by page. Returns the minimum and maximum cost of a page.
-fn page_cost_range(keyspace: &Keyspace, at: Option<Revision>, keys: u64) -> (u64, u64) {
+fn min_max_page_cost(keyspace: &Keyspace, at: Option<Revision>, keys: u64) -> (u64, u64) {
     let (mut least, mut most) = (u64::MAX, 0);
     let mut query = RangeQuery::new(KeyRange::all());
     query.at = at;
@@ -91,13 +91,13 @@ fn page_cost_is_constant_from_first_to_last() {
     const KEYS: u64 = 10_000;
     let keyspace = Keyspace::new();
     keyspace.put((0..KEYS).map(key_name));
-    let (least, most) = page_cost_range(&keyspace, None, KEYS);
+    let (least, most) = min_max_page_cost(&keyspace, None, KEYS);
     assert!(most <= PAGE_KEYS + 10 && most - least <= 10, "now: {least} to {most}");
     let pinned = keyspace.mvcc.revision();
     // Other keys are written in the meantime: pages at the pinned revision have to check these changes, but not the
     // following keys.
     keyspace.put((KEYS..KEYS + 100).map(key_name));
-    let (least, most) = page_cost_range(&keyspace, Some(pinned), KEYS);
+    let (least, most) = min_max_page_cost(&keyspace, Some(pinned), KEYS);
     assert!(most <= PAGE_KEYS + 120 && most - least <= PAGE_KEYS + 10, "pinned: {least} to {most}");
 }
 
@@ -236,7 +236,7 @@ fn page_of_few_large_values_is_truncated() {
 }
 
 #[test]
-fn values_are_read_once_within_the_limit_of_the_cache() {
+fn values_that_fit_in_cache_are_read_once() {
     let keyspace = Keyspace::new();
     keyspace.put((0..500).map(key_name));
     let query = RangeQuery::new(KeyRange::all());

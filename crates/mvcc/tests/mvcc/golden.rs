@@ -21,18 +21,18 @@ use types::{
     RangeEnd, RangeQuery, RangeReply, Revision, SortOrder, SortTarget, Txn, TxnOp, TxnReply,
 };
 
-fn bytes(word: &str) -> Bytes {
+fn to_bytes(word: &str) -> Bytes {
     Bytes::copy_from_slice(word.as_bytes())
 }
 
 fn parse_range(words: &mut std::iter::Peekable<std::str::SplitWhitespace<'_>>) -> KeyRange {
-    let start = bytes(words.next().expect("a key"));
+    let start = to_bytes(words.next().expect("a key"));
     let is_option =
         |word: &&str| word.contains('=') || matches!(*word, "asc" | "desc" | "keys" | "count" | "prev");
     let end = match words.next_if(|word| !is_option(word)) {
         None => RangeEnd::Single,
         Some("*") => RangeEnd::Unbounded,
-        Some(end) => RangeEnd::Before(bytes(end)),
+        Some(end) => RangeEnd::Before(to_bytes(end)),
     };
     KeyRange { start, end }
 }
@@ -77,8 +77,8 @@ fn parse_op(text: &str) -> TxnOp {
             TxnOp::Delete(DeleteRange { range, prev_kv: words.any(|word| word == "prev") })
         }
         "put" => {
-            let key = Key::new(bytes(words.next().expect("a key"))).expect("not empty");
-            let value = words.next_if(|word| !word.contains("ignore") && *word != "prev").map(bytes);
+            let key = Key::new(to_bytes(words.next().expect("a key"))).expect("not empty");
+            let value = words.next_if(|word| !word.contains("ignore") && *word != "prev").map(to_bytes);
             let mut put = Put {
                 key,
                 value: value.unwrap_or_default(),
@@ -119,7 +119,7 @@ fn parse_ops(text: &str) -> Vec<TxnOp> {
 fn parse_compare(text: &str) -> Compare {
     let (target, rest) = text.trim().split_once(':').expect("target:key");
     let mut words = rest.split_whitespace().peekable();
-    let start = bytes(words.next().expect("a key"));
+    let start = to_bytes(words.next().expect("a key"));
     let result = |word: &str| match word {
         "=" => Some(CompareResult::Equal),
         "!=" => Some(CompareResult::NotEqual),
@@ -129,7 +129,7 @@ fn parse_compare(text: &str) -> Compare {
     };
     let end = words
         .next_if(|word| result(word).is_none())
-        .map_or(RangeEnd::Single, |end| RangeEnd::Before(bytes(end)));
+        .map_or(RangeEnd::Single, |end| RangeEnd::Before(to_bytes(end)));
     let result = words.next().and_then(result).expect("a relation");
     let given = words.next().unwrap_or_default();
     let target = match target {
@@ -137,7 +137,7 @@ fn parse_compare(text: &str) -> Compare {
         "create" => CompareTarget::Create(parse_number(given)),
         "mod" => CompareTarget::Mod(parse_number(given)),
         "lease" => CompareTarget::Lease(parse_number(given)),
-        "value" => CompareTarget::Value(bytes(given)),
+        "value" => CompareTarget::Value(to_bytes(given)),
         target => panic!("unknown target {target}"),
     };
     Compare { range: KeyRange { start, end }, result, target }
@@ -207,7 +207,7 @@ fn show_txn(reply: &TxnReply) -> String {
     text
 }
 
-fn write(writer: &mut Writer<'_>, op: &TxnOp) -> Result<OpReply, WriteError> {
+fn apply_op(writer: &mut Writer<'_>, op: &TxnOp) -> Result<OpReply, WriteError> {
     Ok(match op {
         TxnOp::Range(query) => OpReply::Range(writer.range(query)?),
         TxnOp::Put(put) => OpReply::Put(writer.put(put)?),
@@ -235,7 +235,7 @@ fn run_step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
     let mut writer = mvcc.begin_write();
     let reply = match verb {
         "compact" => writer.compact(parse_number(rest)).map(|()| String::from("compacted\n")),
-        _ => write(&mut writer, &parse_op(text)).map(|reply| show_reply(&reply)),
+        _ => apply_op(&mut writer, &parse_op(text)).map(|reply| show_reply(&reply)),
     };
     let mut batch = store.batch();
     writer.stage(&mut batch);

@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::body::{self, Body};
 use crate::grpc::pool::Pool;
 use crate::grpc::relay::{add_frame_prefix, encode_frame};
-use crate::grpc::upstream::{self, MessageReader, Reply, Upstream};
+use crate::grpc::upstream::{self, MessageReader, Upstream, UpstreamResponse};
 use crate::members::Member;
 use crate::request_body::RequestBody;
 
@@ -59,7 +59,7 @@ enum StreamEnd {
     Failover,
 }
 
-pub(super) fn forward(
+pub(super) fn forward_keep_alive(
     upstream: Arc<Upstream>,
     method: &'static Method,
     headers: HeaderMap,
@@ -81,7 +81,7 @@ pub(super) fn forward(
             () = call.responses.closed() => {}
         }
     });
-    body::grpc_response(body::boxed(StreamBody::new(ReceiverStream::new(receiver))))
+    body::grpc_response(body::into_boxed_body(StreamBody::new(ReceiverStream::new(receiver))))
 }
 
 impl KeepAliveCall {
@@ -89,14 +89,14 @@ impl KeepAliveCall {
     async fn run(&self, mut requests: RequestReader) -> HeaderMap {
         'again: loop {
             let (mut failures, mut failure) = (Vec::new(), None);
-            for member in self.upstream.members.candidates() {
+            for member in self.upstream.members.in_failover_order() {
                 let mut has_worked = false;
                 let (sender, receiver) = mpsc::channel(PENDING_MAX);
                 let stop = tokio::select! {
                     biased;
                     trailers = self.forward_requests(&mut requests, sender) => StreamEnd::End(trailers),
                     stop = self.forward_responses(&member, receiver, &mut has_worked) => stop,
-                    () = self.upstream.members.wait_failover(&member) => StreamEnd::Failover,
+                    () = self.upstream.members.wait_for_failover(&member) => StreamEnd::Failover,
                 };
                 match stop {
                     StreamEnd::End(trailers) => return trailers,
@@ -146,14 +146,16 @@ impl KeepAliveCall {
         requests: mpsc::Receiver<Result<Frame<Bytes>, Infallible>>,
         has_worked: &mut bool,
     ) -> StreamEnd {
-        let requests = body::boxed(StreamBody::new(ReceiverStream::new(requests)));
+        let requests = body::into_boxed_body(StreamBody::new(ReceiverStream::new(requests)));
         let response =
             match self.upstream.open_stream(member, self.method, self.headers.clone(), requests).await {
                 Ok(response) => response,
                 Err(error) => return StreamEnd::Failed(RpcError::new(Code::Unavailable, error.reason)),
             };
-        let mut messages =
-            MessageReader::new(Reply { response, first: None }, self.upstream.config.reply_bytes_max);
+        let mut messages = MessageReader::new(
+            UpstreamResponse { response, first: None },
+            self.upstream.config.reply_bytes_max,
+        );
         loop {
             // First, so that a response is not lost if this is canceled.
             let Ok(permit) = self.responses.reserve().await else { return StreamEnd::End(HeaderMap::new()) };

@@ -145,7 +145,7 @@ pub(super) async fn sync_endpoints(upstream: &Upstream, initial: &Endpoints, int
                 }
                 // The initial endpoints may still lead to the cluster, for example through DNS.
                 let mut targets = upstream.members.weighted_endpoints();
-                targets.extend(initial.discover_and_check().await.unwrap_or_default());
+                targets.extend(initial.resolve_and_validate().await.unwrap_or_default());
                 upstream.members.set_endpoints(targets);
             }
         }

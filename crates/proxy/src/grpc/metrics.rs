@@ -29,12 +29,12 @@ const CODES: [&str; 17] = [
 ];
 
 /// A call, which counts as handled when this is dropped.
-pub(super) struct MeasuredCall {
+pub(super) struct CallMetricsGuard {
     registry: Registry,
     labels: [(&'static str, &'static str); 4],
 }
 
-impl MeasuredCall {
+impl CallMetricsGuard {
     pub(super) fn begin(registry: &Registry, method: &Method) -> Self {
         let kind = match (method.streams_in, method.streams_out) {
             (false, false) => "unary",
@@ -54,7 +54,7 @@ impl MeasuredCall {
     pub(super) fn finish(mut self, response: Response<Body>) -> Response<Body> {
         self.record_status(response.headers());
         response.map(|body| {
-            body::boxed(body.map_frame(move |frame| {
+            body::into_boxed_body(body.map_frame(move |frame| {
                 if let Some(trailers) = frame.trailers_ref() {
                     self.record_status(trailers);
                 }
@@ -72,7 +72,7 @@ impl MeasuredCall {
     }
 }
 
-impl Drop for MeasuredCall {
+impl Drop for CallMetricsGuard {
     fn drop(&mut self) {
         self.registry
             .counter("grpc_server_handled_total", "Calls that have ended.", &self.labels)

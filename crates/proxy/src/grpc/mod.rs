@@ -26,7 +26,7 @@ use crate::body::{self, Body, MemoryBudget, ReadError};
 use crate::discovery::{Endpoints, EndpointsError};
 use crate::grpc::member_list::ProxyRegistry;
 pub use crate::grpc::member_list::Registration;
-use crate::grpc::metrics::MeasuredCall;
+use crate::grpc::metrics::CallMetricsGuard;
 use crate::grpc::namespace::Namespace;
 use crate::grpc::relay::RelayBody;
 use crate::grpc::upstream::Upstream;
@@ -96,13 +96,13 @@ impl GrpcProxy {
         let upstream =
             Upstream::new(self.client, self.has_certificate, self.pings_when_idle, server.limits());
         let upstream = Arc::new(upstream);
-        upstream.members.set_endpoints(self.endpoints.discover_and_check().await?);
+        upstream.members.set_endpoints(self.endpoints.resolve_and_validate().await?);
         let monitored = Arc::clone(&upstream);
         tokio::spawn(async move {
             let upstream = Arc::clone(&monitored);
             let probe = move |member| {
                 let upstream = Arc::clone(&upstream);
-                async move { probe::probe(&upstream, &member).await }
+                async move { probe::probe_member(&upstream, &member).await }
             };
             monitored.members.run_probes(probe).await;
         });
@@ -138,7 +138,7 @@ impl Handler {
     async fn handle(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let path = request.uri().path();
         if self.upstream.via.is_in_headers(request.headers()) {
-            return body::unavailable(request.headers(), LOOP_ERROR.to_owned());
+            return body::unavailable_response(request.headers(), LOOP_ERROR.to_owned());
         }
         if !body::is_grpc(request.headers()) {
             let path = path.to_owned();
@@ -148,7 +148,7 @@ impl Handler {
         let Some(method) = upstream::find_method(path) else {
             return body::grpc_error(&RpcError::new(Code::Unimplemented, format!("unknown method {path}")));
         };
-        let measured = MeasuredCall::begin(&self.registry, method);
+        let measured = CallMetricsGuard::begin(&self.registry, method);
         measured
             .finish(self.forward_call(method, request).await.unwrap_or_else(|error| body::grpc_error(&error)))
     }
@@ -164,17 +164,24 @@ impl Handler {
         let client::Config { request_bytes_max, reply_bytes_max, .. } = self.upstream.config;
         if (method.service, method.name) == ("etcdserverpb.Watch", "Watch") {
             let reader = Reader::new(request_bytes_max, encoding);
-            return Ok(body::grpc_response(body::boxed(watch::ClientStream::new(
+            return Ok(body::grpc_response(body::into_boxed_body(watch::ClientStream::new(
                 &self.hub, &headers, requests, reader,
             ))));
         }
         if method.name == "LeaseKeepAlive" {
-            remove_encoding(&mut headers);
+            remove_encoding_headers(&mut headers);
             let reader = Reader::new(request_bytes_max, encoding);
-            return Ok(keep_alive::forward(Arc::clone(&self.upstream), method, headers, requests, reader));
+            return Ok(keep_alive::forward_keep_alive(
+                Arc::clone(&self.upstream),
+                method,
+                headers,
+                requests,
+                reader,
+            ));
         }
         if method.streams_in {
-            let reply = self.upstream.forward_stream(method, &headers, body::boxed(requests)).await?;
+            let reply =
+                self.upstream.forward_stream(method, &headers, body::into_boxed_body(requests)).await?;
             return Ok(RelayBody::pass_through(reply));
         }
         let buffered = self.budget.read_body(requests, request_bytes_max.saturating_add(PREFIX_BYTES)).await;
@@ -208,18 +215,18 @@ impl Handler {
         if let Some(namespace) = &self.namespace {
             (message, rewrite) = namespace.prefix_request(method, message)?;
         }
-        remove_encoding(&mut headers);
+        remove_encoding_headers(&mut headers);
         let reply = self.upstream.forward_unary(method, &headers, &message).await?;
         Ok(RelayBody::limit_and_rewrite(reply, reply_bytes_max, rewrite))
     }
 
     async fn handle_http(self: Arc<Self>, path: String) -> Response<Body> {
         match path.as_str() {
-            "/health" | "/proxy/health" => body::health_response(self.health().await),
+            "/health" | "/proxy/health" => body::health_response(self.check_health().await),
             "/proxy/metrics" => body::proxy_metrics_response(&self.registry),
             // As in etcd, these are the metrics of a member.
             "/metrics" => {
-                let mut members = self.upstream.members.candidates();
+                let mut members = self.upstream.members.in_failover_order();
                 // Until its first probe, an endpoint may be this proxy.
                 members.retain(|member| member.health() != Health::Unknown);
                 // Always the same member, as long as it answers.
@@ -233,12 +240,12 @@ impl Handler {
                     Err(error) => body::http_error(StatusCode::BAD_GATEWAY, &error.to_string()),
                 }
             }
-            _ => body::not_found(),
+            _ => body::not_found_response(),
         }
     }
 
     /// Healthy means that a linearizable read is answered, if only by a refusal of the anonymous caller.
-    async fn health(&self) -> Result<(), String> {
+    async fn check_health(&self) -> Result<(), String> {
         let read = pb::RangeRequest { key: Bytes::from_static(b"a"), count_only: true, ..Default::default() };
         match self.upstream.call(&read, HTTP_TIME_MAX).await {
             Err(error) if !matches!(error.code, Code::InvalidArgument | Code::PermissionDenied) => {
@@ -250,7 +257,7 @@ impl Handler {
 }
 
 /// The requests are not compressed any more, and the responses must be readable.
-fn remove_encoding(headers: &mut HeaderMap) {
+fn remove_encoding_headers(headers: &mut HeaderMap) {
     for name in ["grpc-encoding", "grpc-accept-encoding", "content-length"] {
         headers.remove(name);
     }

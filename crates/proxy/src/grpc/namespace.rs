@@ -23,26 +23,29 @@ impl Namespace {
     /// The request for the member, and the conversion of its responses.
     pub(super) fn prefix_request(&self, method: &Method, message: Bytes) -> PrefixedRequest {
         let range = |this: &Self, request: &mut pb::RangeRequest| {
-            this.prefix_range_checked(&mut request.key, &mut request.range_end)
+            this.prefix_nonempty_range(&mut request.key, &mut request.range_end)
         };
         match method.name {
-            "Range" => self.rewrite_call(message, range, Self::strip_range),
+            "Range" => self.rewrite_call(message, range, Self::unprefix_range_response),
             "RangeStream" => {
                 self.rewrite_call(message, range, |this, response: &mut pb::RangeStreamResponse| {
-                    response.range_response.iter_mut().for_each(|response| this.strip_range(response));
+                    response
+                        .range_response
+                        .iter_mut()
+                        .for_each(|response| this.unprefix_range_response(response));
                 })
             }
             "Put" => self.rewrite_call(
                 message,
-                |this, request: &mut pb::PutRequest| this.prefix_key_checked(&mut request.key),
-                |this, response: &mut pb::PutResponse| this.strip_kvs(&mut response.prev_kv),
+                |this, request: &mut pb::PutRequest| this.prefix_nonempty_key(&mut request.key),
+                |this, response: &mut pb::PutResponse| this.unprefix_kvs(&mut response.prev_kv),
             ),
             "DeleteRange" => self.rewrite_call(
                 message,
                 |this, request: &mut pb::DeleteRangeRequest| {
-                    this.prefix_range_checked(&mut request.key, &mut request.range_end)
+                    this.prefix_nonempty_range(&mut request.key, &mut request.range_end)
                 },
-                |this, response: &mut pb::DeleteRangeResponse| this.strip_kvs(&mut response.prev_kvs),
+                |this, response: &mut pb::DeleteRangeResponse| this.unprefix_kvs(&mut response.prev_kvs),
             ),
             "Txn" => self.rewrite_call(
                 message,
@@ -50,33 +53,33 @@ impl Namespace {
                     this.prefix_txn(txn);
                     Ok(())
                 },
-                Self::strip_txn,
+                Self::unprefix_txn_response,
             ),
             "LeaseTimeToLive" => self.rewrite_call(
                 message,
                 |_, _: &mut pb::LeaseTimeToLiveRequest| Ok(()),
                 |this, response: &mut pb::LeaseTimeToLiveResponse| {
                     response.keys.retain(|key| key.starts_with(&this.0));
-                    response.keys.iter_mut().for_each(|key| this.strip(key));
+                    response.keys.iter_mut().for_each(|key| this.unprefix_key(key));
                 },
             ),
             "Lock" => self.rewrite_call(
                 message,
-                |this, request: &mut lock::LockRequest| this.prefix_key_checked(&mut request.name),
-                |this, response: &mut lock::LockResponse| this.strip(&mut response.key),
+                |this, request: &mut lock::LockRequest| this.prefix_nonempty_key(&mut request.name),
+                |this, response: &mut lock::LockResponse| this.unprefix_key(&mut response.key),
             ),
             "Unlock" => self.rewrite_call(
                 message,
-                |this, request: &mut lock::UnlockRequest| this.prefix_key_checked(&mut request.key),
+                |this, request: &mut lock::UnlockRequest| this.prefix_nonempty_key(&mut request.key),
                 |_, _: &mut lock::UnlockResponse| (),
             ),
             "Campaign" => self.rewrite_call(
                 message,
-                |this, request: &mut election::CampaignRequest| this.prefix_key_checked(&mut request.name),
+                |this, request: &mut election::CampaignRequest| this.prefix_nonempty_key(&mut request.name),
                 |this, response: &mut election::CampaignResponse| {
                     if let Some(leader) = &mut response.leader {
-                        this.strip(&mut leader.name);
-                        this.strip(&mut leader.key);
+                        this.unprefix_key(&mut leader.name);
+                        this.unprefix_key(&mut leader.key);
                     }
                 },
             ),
@@ -94,8 +97,8 @@ impl Namespace {
             ),
             "Leader" | "Observe" => self.rewrite_call(
                 message,
-                |this, request: &mut election::LeaderRequest| this.prefix_key_checked(&mut request.name),
-                |this, response: &mut election::LeaderResponse| this.strip_kvs(&mut response.kv),
+                |this, request: &mut election::LeaderRequest| this.prefix_nonempty_key(&mut request.name),
+                |this, response: &mut election::LeaderResponse| this.unprefix_kvs(&mut response.kv),
             ),
             // The response would name keys outside the prefix, and the clients of other namespaces.
             "Usage" => Err(RpcError::new(
@@ -107,7 +110,7 @@ impl Namespace {
     }
 
     /// Like [`Self::prefix_range`], but refuses an empty key.
-    pub(super) fn prefix_range_checked(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), RpcError> {
+    pub(super) fn prefix_nonempty_range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), RpcError> {
         require_key(key)?;
         self.prefix_range(key, end);
         Ok(())
@@ -118,13 +121,13 @@ impl Namespace {
         match &end[..] {
             [] => {}
             [0] => *end = client::prefix_end(&self.0),
-            _ => self.prefix(end),
+            _ => self.prefix_key(end),
         }
-        self.prefix(key);
+        self.prefix_key(key);
     }
 
-    pub(super) fn strip_kvs<'a>(&self, pairs: impl IntoIterator<Item = &'a mut mvccpb::KeyValue>) {
-        pairs.into_iter().for_each(|pair| self.strip(&mut pair.key));
+    pub(super) fn unprefix_kvs<'a>(&self, pairs: impl IntoIterator<Item = &'a mut mvccpb::KeyValue>) {
+        pairs.into_iter().for_each(|pair| self.unprefix_key(&mut pair.key));
     }
 
     fn rewrite_call<Q: Message + Default, R: Message + Default + 'static>(
@@ -144,16 +147,16 @@ impl Namespace {
         Ok((request.encode_to_vec().into(), Some(Box::new(rewrite))))
     }
 
-    fn prefix_key_checked(&self, key: &mut Bytes) -> Result<(), RpcError> {
+    fn prefix_nonempty_key(&self, key: &mut Bytes) -> Result<(), RpcError> {
         require_key(key)?;
-        self.prefix(key);
+        self.prefix_key(key);
         Ok(())
     }
 
     fn prefix_leader_key(&self, leader: Option<&mut election::LeaderKey>) -> Result<(), RpcError> {
         let Some(leader) = leader else { return Ok(()) };
-        self.prefix(&mut leader.name);
-        self.prefix_key_checked(&mut leader.key)
+        self.prefix_key(&mut leader.name);
+        self.prefix_nonempty_key(&mut leader.key)
     }
 
     /// As in etcd, an empty key stands for the prefix itself here. The decoder limits the depth.
@@ -166,7 +169,7 @@ impl Namespace {
         for request in requests {
             match request {
                 Request::RequestRange(range) => self.prefix_range(&mut range.key, &mut range.range_end),
-                Request::RequestPut(put) => self.prefix(&mut put.key),
+                Request::RequestPut(put) => self.prefix_key(&mut put.key),
                 Request::RequestDeleteRange(delete) => {
                     self.prefix_range(&mut delete.key, &mut delete.range_end);
                 }
@@ -175,28 +178,28 @@ impl Namespace {
         }
     }
 
-    fn prefix(&self, key: &mut Bytes) {
+    fn prefix_key(&self, key: &mut Bytes) {
         *key = [&self.0[..], key].concat().into();
     }
 
-    fn strip(&self, key: &mut Bytes) {
+    fn unprefix_key(&self, key: &mut Bytes) {
         if key.starts_with(&self.0) {
             *key = key.slice(self.0.len()..);
         }
     }
 
-    fn strip_range(&self, response: &mut pb::RangeResponse) {
-        self.strip_kvs(&mut response.kvs);
+    fn unprefix_range_response(&self, response: &mut pb::RangeResponse) {
+        self.unprefix_kvs(&mut response.kvs);
     }
 
-    fn strip_txn(&self, txn: &mut pb::TxnResponse) {
+    fn unprefix_txn_response(&self, txn: &mut pb::TxnResponse) {
         use pb::response_op::Response;
         for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
             match response {
-                Response::ResponseRange(range) => self.strip_range(range),
-                Response::ResponsePut(put) => self.strip_kvs(&mut put.prev_kv),
-                Response::ResponseDeleteRange(delete) => self.strip_kvs(&mut delete.prev_kvs),
-                Response::ResponseTxn(txn) => self.strip_txn(txn),
+                Response::ResponseRange(range) => self.unprefix_range_response(range),
+                Response::ResponsePut(put) => self.unprefix_kvs(&mut put.prev_kv),
+                Response::ResponseDeleteRange(delete) => self.unprefix_kvs(&mut delete.prev_kvs),
+                Response::ResponseTxn(txn) => self.unprefix_txn_response(txn),
             }
         }
     }

@@ -48,18 +48,18 @@ impl Pool {
     }
 
     /// Adds a connection, and returns a slot on it.
-    pub(super) fn add(&self, sender: SendRequest<Body>) -> StreamSlot {
+    pub(super) fn add_connection(&self, sender: SendRequest<Body>) -> StreamSlot {
         let calls = StreamSlot::default();
         self.connections.lock().push(Connection { sender, active_calls: calls.clone(), is_used: true });
         calls
     }
 
     /// Gives the connection of `slot` no further calls. It closes after its last one.
-    pub(super) fn retire(&self, slot: &StreamSlot) {
+    pub(super) fn retire_connection(&self, slot: &StreamSlot) {
         self.connections.lock().retain(|open| !Arc::ptr_eq(&open.active_calls.0, &slot.0));
     }
 
-    /// Like [`Self::retire`], for all connections.
+    /// Like [`Self::retire_connection`], for all connections.
     pub(super) fn retire_all(&self) {
         self.connections.lock().clear();
     }

@@ -18,11 +18,11 @@ use crate::grpc::upstream::{self, HAS_LEADER, Upstream};
 use crate::loop_detection::LOOP_ERROR;
 use crate::members::{Health, Member, PROBE_TIME_MAX, ProbeResult};
 
-pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<Pool>>) -> ProbeResult {
+pub(super) async fn probe_member(upstream: &Upstream, member: &Arc<Member<Pool>>) -> ProbeResult {
     member.connections.close_unused();
     // Before the probe's timeout, so that the cause can be reported.
     let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
-    upstream.connection(member).await.map_err(|reason| (Health::Unreachable, reason))?;
+    upstream.acquire_stream_slot(member).await.map_err(|reason| (Health::Unreachable, reason))?;
     let end = end.max(Instant::now() + PROBE_TIME_MAX / 2);
     let mut linearizable = pin!(probe_with_range(upstream, member, false));
     if let Ok(probed) = timeout(PROBE_TIME_MAX / 4, &mut linearizable).await {

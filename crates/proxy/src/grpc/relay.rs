@@ -13,7 +13,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame};
 
 use crate::body::{self, Body};
-use crate::grpc::upstream::{Reply, ResponseBody, connection_lost_error};
+use crate::grpc::upstream::{ResponseBody, UpstreamResponse, connection_lost_error};
 
 /// Converts a message, and returns it with its prefix.
 pub(super) type RewriteFn = Box<dyn Fn(Bytes) -> Result<Bytes, RpcError> + Send>;
@@ -28,22 +28,22 @@ pub(super) struct RelayBody {
 }
 
 impl RelayBody {
-    pub(super) fn pass_through(reply: Reply) -> Response<Body> {
-        Self::respond(reply, None, None)
+    pub(super) fn pass_through(reply: UpstreamResponse) -> Response<Body> {
+        Self::build_response(reply, None, None)
     }
 
     /// Messages are collected only if they are rewritten, or can exceed `bytes_max`.
     pub(super) fn limit_and_rewrite(
-        reply: Reply,
+        reply: UpstreamResponse,
         bytes_max: usize,
         rewrite: Option<RewriteFn>,
     ) -> Response<Body> {
         let reads = rewrite.is_some() || bytes_max < i32::MAX as usize;
-        Self::respond(reply, reads.then(|| Reader::new(bytes_max, Encoding::Identity)), rewrite)
+        Self::build_response(reply, reads.then(|| Reader::new(bytes_max, Encoding::Identity)), rewrite)
     }
 
-    fn respond(
-        Reply { mut response, first }: Reply,
+    fn build_response(
+        UpstreamResponse { mut response, first }: UpstreamResponse,
         reader: Option<Reader>,
         rewrite: Option<RewriteFn>,
     ) -> Response<Body> {
@@ -51,7 +51,7 @@ impl RelayBody {
         if response.headers().contains_key(wire::STATUS) {
             return response.map(|_| Body::default());
         }
-        response.map(|rest| body::boxed(Self { first, rest: Some(rest), reader, rewrite }))
+        response.map(|rest| body::into_boxed_body(Self { first, rest: Some(rest), reader, rewrite }))
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, RpcError>> {
@@ -121,5 +121,7 @@ pub(super) fn add_frame_prefix(message: &[u8]) -> Bytes {
 pub(super) fn unary_response(message: &impl prost::Message) -> Response<Body> {
     let trailers = HeaderMap::from_iter([(wire::STATUS, HeaderValue::from(0))]);
     let frames = [Frame::data(encode_frame(message)), Frame::trailers(trailers)];
-    body::grpc_response(body::boxed(StreamBody::new(tokio_stream::iter(frames.map(Ok::<_, Infallible>)))))
+    body::grpc_response(body::into_boxed_body(StreamBody::new(tokio_stream::iter(
+        frames.map(Ok::<_, Infallible>),
+    ))))
 }

@@ -83,12 +83,12 @@ pub(super) struct Upstream {
 }
 
 /// A member's response, of which the first frame may have been read.
-pub(super) struct Reply {
+pub(super) struct UpstreamResponse {
     pub(super) response: Response<ResponseBody>,
     pub(super) first: Option<Frame<Bytes>>,
 }
 
-impl Reply {
+impl UpstreamResponse {
     /// The error, if the response consists of one.
     pub(super) fn error(&self) -> Option<RpcError> {
         parse_status(self.trailers_or_headers())?.err()
@@ -139,7 +139,7 @@ pub(super) fn is_retryable(error: &RpcError) -> bool {
 }
 
 /// Whether the server has said that it ignores a request: by GOAWAY with an earlier stream, or by refusing the stream.
-fn is_unprocessed(error: &hyper::Error) -> bool {
+fn is_refused_stream_or_goaway(error: &hyper::Error) -> bool {
     let h2 = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
     h2.is_some_and(|h2| {
         h2.is_remote() && (h2.is_go_away() || h2.reason() == Some(h2::Reason::REFUSED_STREAM))
@@ -178,12 +178,12 @@ impl Upstream {
         method: &Method,
         headers: &HeaderMap,
         message: &[u8],
-    ) -> Result<Reply, RpcError> {
+    ) -> Result<UpstreamResponse, RpcError> {
         let framed = add_frame_prefix(message);
         let candidates = if STICKY_SERVICES.contains(&method.service) {
-            self.members.sticky_candidates()
+            self.members.in_sticky_order()
         } else {
-            self.members.candidates()
+            self.members.in_failover_order()
         };
         // A member that is cut off from the others would let the call wait, although another one could answer. Only
         // if none has a leader is the call sent as it came.
@@ -204,7 +204,7 @@ impl Upstream {
             let exchanged = tokio::select! {
                 biased;
                 exchanged = self.send_unary(&member, method, headers, framed.clone(), is_untried) => exchanged,
-                () = self.members.wait_failover_to_untried(&member, is_untried), if is_idempotent && !attempts.is_empty() => {
+                () = self.members.wait_for_untried_failover(&member, is_untried), if is_idempotent && !attempts.is_empty() => {
                     Err(SendError { reason: "it is not healthy".to_owned(), delivery: DeliveryState::Unknown })
                 }
             };
@@ -245,15 +245,15 @@ impl Upstream {
         method: &Method,
         headers: &HeaderMap,
         requests: Body,
-    ) -> Result<Reply, RpcError> {
+    ) -> Result<UpstreamResponse, RpcError> {
         let mut failures = Vec::new();
-        for member in self.members.candidates() {
-            if let Err(reason) = self.connection(&member).await {
+        for member in self.members.in_failover_order() {
+            if let Err(reason) = self.acquire_stream_slot(&member).await {
                 failures.push(format!("{}: {reason}", member.endpoint()));
                 continue;
             }
             return match self.open_stream(&member, method, headers.clone(), requests).await {
-                Ok(response) => Ok(Reply { response, first: None }),
+                Ok(response) => Ok(UpstreamResponse { response, first: None }),
                 Err(error) => Err(connection_lost_error(&error.reason)),
             };
         }
@@ -290,7 +290,7 @@ impl Upstream {
         headers: HeaderMap,
         framed: Bytes,
         is_untried: impl Fn(&Arc<Member<Pool>>) -> bool,
-    ) -> Result<Reply, SendError> {
+    ) -> Result<UpstreamResponse, SendError> {
         let mut sends = 1..SENDS_MAX;
         let mut response = loop {
             match self
@@ -306,7 +306,7 @@ impl Upstream {
             reason: stdx::error_chain(&error),
             delivery: DeliveryState::Unknown,
         })?;
-        Ok(Reply { response, first })
+        Ok(UpstreamResponse { response, first })
     }
 
     /// Begins a caller's stream at one member.
@@ -341,8 +341,8 @@ impl Upstream {
             open
         } else {
             tokio::select! {
-                opened = Box::pin(self.connection(member)) => opened.map_err(unsent)?,
-                () = self.members.wait_failover_to_untried(member, is_untried) => return Err(unsent("it is not healthy".to_owned())),
+                opened = Box::pin(self.acquire_stream_slot(member)) => opened.map_err(unsent)?,
+                () = self.members.wait_for_untried_failover(member, is_untried) => return Err(unsent("it is not healthy".to_owned())),
             }
         };
         headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -367,20 +367,20 @@ impl Upstream {
             Err(mut error) => {
                 let is_returned = error.take_message().is_some();
                 let error = error.into_error();
-                let delivery = if is_returned || is_unprocessed(&error) {
+                let delivery = if is_returned || is_refused_stream_or_goaway(&error) {
                     DeliveryState::Unprocessed
                 } else {
                     DeliveryState::Unknown
                 };
                 // The next call opens a new connection, and so finds out whether the member is gone.
-                member.connections.retire(&slot);
+                member.connections.retire_connection(&slot);
                 Err(SendError { reason: stdx::error_chain(&error), delivery })
             }
         }
     }
 
     /// A slot on a connection, which is opened if there is none.
-    pub(super) async fn connection(
+    pub(super) async fn acquire_stream_slot(
         &self,
         member: &Member<Pool>,
     ) -> Result<(SendRequest<Body>, StreamSlot), String> {
@@ -404,7 +404,7 @@ impl Upstream {
                 .keep_alive_while_idle(self.pings_when_idle);
         });
         let opened = opened.await.inspect_err(|reason| drop(member.mark_unreachable(reason)))?;
-        Ok((opened.clone(), member.connections.add(opened)))
+        Ok((opened.clone(), member.connections.add_connection(opened)))
     }
 }
 
@@ -415,12 +415,12 @@ pub(super) fn connection_lost_error(reason: &str) -> RpcError {
 
 /// The messages of a response that the proxy reads itself.
 pub(super) struct MessageReader {
-    reply: Reply,
+    reply: UpstreamResponse,
     reader: Reader,
 }
 
 impl MessageReader {
-    pub(super) fn new(reply: Reply, bytes_max: usize) -> Self {
+    pub(super) fn new(reply: UpstreamResponse, bytes_max: usize) -> Self {
         Self { reply, reader: Reader::new(bytes_max, Encoding::Identity) }
     }
 

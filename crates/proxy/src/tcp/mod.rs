@@ -67,7 +67,7 @@ impl TcpProxy {
             forwarded: counter("forwarded"),
             refused: counter("refused"),
         });
-        forwarder.members.set_endpoints(self.endpoints.discover_and_check().await?);
+        forwarder.members.set_endpoints(self.endpoints.resolve_and_validate().await?);
         if let Some(monitor) = monitor {
             let forwarder = Arc::clone(&forwarder);
             server.serve_metrics(monitor, move |path| {
@@ -75,8 +75,8 @@ impl TcpProxy {
                 async move {
                     match path.as_str() {
                         "/metrics" => body::proxy_metrics_response(forwarder.server.registry()),
-                        "/health" => body::health_response(forwarder.health().await),
-                        _ => body::not_found(),
+                        "/health" => body::health_response(forwarder.check_health().await),
+                        _ => body::not_found_response(),
                     }
                 }
             });
@@ -102,9 +102,9 @@ impl TcpProxy {
 }
 
 impl Forwarder {
-    async fn health(&self) -> Result<(), String> {
+    async fn check_health(&self) -> Result<(), String> {
         let mut failures = Vec::new();
-        for member in self.members.candidates() {
+        for member in self.members.in_failover_order() {
             let checked = timeout(PROBE_TIME_MAX, probe::check_port(member.endpoint())).await;
             match checked.unwrap_or_else(|late| Err(late.into())) {
                 Ok(()) => return Ok(()),
@@ -123,7 +123,7 @@ impl Forwarder {
     }
 
     async fn connect(&self) -> Result<(Arc<Member<ConnectionTracker>>, Box<dyn Transport>), String> {
-        let (mut failures, mut untried) = (Vec::new(), self.members.candidates());
+        let (mut failures, mut untried) = (Vec::new(), self.members.in_failover_order());
         while !untried.is_empty() {
             let member = untried.remove(0);
             let opening = async {
@@ -132,9 +132,9 @@ impl Forwarder {
                 let opened = client::open_socket(member.endpoint(), &client::Config::default()).await;
                 opened.map_err(|reason| member.mark_unreachable(&reason))
             };
-            let left = self
-                .members
-                .wait_failover_to_untried(&member, |other| untried.iter().any(|one| Arc::ptr_eq(one, other)));
+            let left = self.members.wait_for_untried_failover(&member, |other| {
+                untried.iter().any(|one| Arc::ptr_eq(one, other))
+            });
             let opened = tokio::select! {
                 biased;
                 opened = opening => opened,
@@ -151,7 +151,7 @@ impl Forwarder {
     }
 
     async fn forward(&self, accepted: AcceptedSocket) -> io::Result<()> {
-        let (from_client, mut to_client) = split(accepted.register()?.0);
+        let (from_client, mut to_client) = split(accepted.into_async_stream()?.0);
         let mut from_client = BufReader::with_capacity(BUFFER_BYTES, from_client);
         // Clients speak first in TLS and in HTTP.
         let start = timeout(self.server.limits().idle_time_max, from_client.fill_buf()).await??;
@@ -181,7 +181,7 @@ impl Forwarder {
         let responses = async {
             let mut from_member = BufReader::with_capacity(BUFFER_BYTES, from_member);
             if !from_member.fill_buf().await?.is_empty() {
-                member.connections.record_answer();
+                member.connections.mark_all_answered();
             }
             copy_buf(&mut from_member, &mut to_client).await?;
             to_client.shutdown().await
@@ -197,7 +197,7 @@ impl Forwarder {
     async fn wait_until_member_hangs(&self, member: &Member<ConnectionTracker>) {
         let mut are_lost = member.connections.are_lost.subscribe();
         while are_lost.wait_for(|are_lost| *are_lost).await.is_ok() {
-            self.members.wait_failover(member).await;
+            self.members.wait_for_failover(member).await;
             if *are_lost.borrow() {
                 return;
             }

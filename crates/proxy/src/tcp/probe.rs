@@ -56,7 +56,7 @@ impl ConnectionTracker {
         Ok(())
     }
 
-    pub(super) fn record_answer(&self) {
+    pub(super) fn mark_all_answered(&self) {
         self.unanswered.send_replace(0);
     }
 
@@ -84,10 +84,10 @@ impl Prober {
     /// The response to a connection that begins with `start`, if that is a probe of this gateway.
     pub(super) fn loop_detected_response(&self, start: &[u8]) -> Option<String> {
         let head = "HTTP/1.1 508 Loop Detected\r\nConnection: close\r\nContent-Length: 0";
-        self.contains_own_via(start).then(|| format!("{head}\r\nVia: {}\r\n\r\n", self.via))
+        self.contains_own_via_header(start).then(|| format!("{head}\r\nVia: {}\r\n\r\n", self.via))
     }
 
-    fn contains_own_via(&self, bytes: &[u8]) -> bool {
+    fn contains_own_via_header(&self, bytes: &[u8]) -> bool {
         bytes.windows(self.via.len()).any(|part| part == self.via.as_bytes())
     }
 
@@ -108,7 +108,7 @@ impl Prober {
             }
             let probed = self.request_version(member.endpoint()).await;
             if probed.is_ok() {
-                connections.record_answer();
+                connections.mark_all_answered();
             }
             (probed, false)
         });
@@ -132,7 +132,9 @@ impl Prober {
         drop(stream.write_all(request.as_bytes()).await);
         drop(stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await);
         match response.strip_prefix(b"HTTP/1.1 ").and_then(|rest| rest.get(..3)) {
-            Some(b"508") if self.contains_own_via(&response) => Err((Health::Loop, LOOP_ERROR.to_owned())),
+            Some(b"508") if self.contains_own_via_header(&response) => {
+                Err((Health::Loop, LOOP_ERROR.to_owned()))
+            }
             Some(status @ [b'5', ..]) => Err((Health::NoLeader, format!("status {}", status.escape_ascii()))),
             _ => Ok(()),
         }

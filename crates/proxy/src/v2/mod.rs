@@ -26,8 +26,8 @@ use crate::server::{Port, Server};
 use crate::v2::cluster::MemberRefresher;
 pub use crate::v2::cluster::{ClusterFile, ClusterFileError};
 use crate::v2::reply::ReplyBody;
-use crate::v2::upstream::{ForwardError, OutgoingRequest, Reply, Upstream};
-use crate::v2::wait::ResumableWait;
+use crate::v2::upstream::{ForwardError, OutgoingRequest, Upstream, UpstreamResponse};
+use crate::v2::wait::ResumableWatch;
 
 /// Headers that concern a single connection, besides those that `Connection` names.
 const HOP_HEADERS: [&str; 9] = [
@@ -104,7 +104,7 @@ impl V2Proxy {
             let upstream = Arc::clone(&probed);
             let probe = move |member| {
                 let upstream = Arc::clone(&upstream);
-                async move { probe::probe(&upstream, &member).await }
+                async move { probe::probe_member(&upstream, &member).await }
             };
             probed.members.run_probes(probe).await;
         });
@@ -137,7 +137,7 @@ impl Handler {
         request: Request<RequestBody>,
         address: Option<IpAddr>,
     ) -> Response<Body> {
-        if let Some(error) = self.upstream.reject_loop(request.headers()) {
+        if let Some(error) = self.upstream.loop_detected_response(request.headers()) {
             return error;
         }
         let origin = self.cors.origin(&request);
@@ -163,7 +163,7 @@ impl Handler {
             }
             (_, path) if path.starts_with('/') => self.forward(request, address).await,
             // A member would read such a target as a URL, with another path than the one that was checked.
-            _ => body::not_found(),
+            _ => body::not_found_response(),
         };
         // The proxy's own list of origins decides.
         response.headers_mut().remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
@@ -172,7 +172,7 @@ impl Handler {
     }
 
     async fn handle_metrics(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
-        if let Some(failure) = self.upstream.reject_loop(request.headers()) {
+        if let Some(failure) = self.upstream.loop_detected_response(request.headers()) {
             return failure;
         }
         match request.uri().path() {
@@ -182,19 +182,19 @@ impl Handler {
                 let earlier = request.headers().get_all(header::VIA).iter();
                 outgoing.headers.extend(earlier.map(|entry| (header::VIA, entry.clone())));
                 match self.upstream.send(&outgoing).await {
-                    Ok(reply) => self.relay(reply),
+                    Ok(reply) => self.relay_response(reply),
                     Err(error) => body::health_response(Err(error.to_string())),
                 }
             }
-            _ => body::not_found(),
+            _ => body::not_found_response(),
         }
     }
 
     /// A response that cannot continue at another member, such as a v3 watch in JSON, breaks when its member is lost.
-    fn relay(&self, Reply { response, member }: Reply) -> Response<Body> {
+    fn relay_response(&self, UpstreamResponse { response, member }: UpstreamResponse) -> Response<Body> {
         let upstream = Arc::clone(&self.upstream);
         let lost = async move { upstream.wait_until_member_fails(&member, Health::NoLeader).await };
-        response.map(|body| body::boxed(ReplyBody::new(body, lost)))
+        response.map(|body| body::into_boxed_body(ReplyBody::new(body, lost)))
     }
 
     async fn forward(&self, request: Request<RequestBody>, address: Option<IpAddr>) -> Response<Body> {
@@ -239,11 +239,11 @@ impl Handler {
                     self.registry.histogram("etcd_proxy_handling_duration_seconds", help, &[method], buckets);
                 time.record(started.elapsed());
                 remove_hop_headers(reply.response.headers_mut());
-                let Some(wait) = ResumableWait::from_response(outgoing, &reply.response) else {
-                    return self.relay(reply);
+                let Some(wait) = ResumableWatch::from_response(outgoing, &reply.response) else {
+                    return self.relay_response(reply);
                 };
                 let headers = std::mem::take(reply.response.headers_mut());
-                let mut response = Response::new(wait.relay(Arc::clone(&self.upstream), reply));
+                let mut response = Response::new(wait.into_response_body(Arc::clone(&self.upstream), reply));
                 *response.headers_mut() = headers;
                 response
             }

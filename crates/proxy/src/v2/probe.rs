@@ -20,7 +20,7 @@ const VERSION_PROBE_DELAY: Duration = Duration::from_millis(300);
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<IdleConnections>>) -> ProbeResult {
+pub(super) async fn probe_member(upstream: &Upstream, member: &Arc<Member<IdleConnections>>) -> ProbeResult {
     let has_worked = member.health() <= Health::Unknown;
     let report_failure = || {
         if has_worked {
@@ -31,7 +31,7 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<IdleConnectio
         // Before the probe's timeout, so that the cause can be reported.
         let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
         sleep(VERSION_PROBE_DELAY).await;
-        if let Ok(Ok(_)) = timeout_at(end, get(upstream, member, "/version")).await {
+        if let Ok(Ok(_)) = timeout_at(end, http_get(upstream, member, "/version")).await {
             sleep_until(end).await;
             return Err((Health::NoLeader, "it answers, but its health check does not end".to_owned()));
         }
@@ -43,7 +43,7 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<IdleConnectio
         pending().await
     };
     let health = async {
-        let (status, text) = get(upstream, member, HEALTH_PATH).await?;
+        let (status, text) = http_get(upstream, member, HEALTH_PATH).await?;
         let health = match status {
             StatusCode::OK => return Ok(()),
             // From a load balancer.
@@ -61,7 +61,7 @@ pub(super) async fn probe(upstream: &Upstream, member: &Arc<Member<IdleConnectio
     probed.inspect_err(|_| report_failure())
 }
 
-async fn get(
+async fn http_get(
     upstream: &Upstream,
     member: &Arc<Member<IdleConnections>>,
     target: &'static str,

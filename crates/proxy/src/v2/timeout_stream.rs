@@ -10,16 +10,16 @@ use tokio::time::{Sleep, sleep};
 
 pub(super) struct TimeoutStream<S> {
     stream: S,
-    read: Timer,
-    write: Timer,
+    read: IoTimeout,
+    write: IoTimeout,
 }
 
-struct Timer {
+struct IoTimeout {
     time_max: Duration,
     running: Option<Pin<Box<Sleep>>>,
 }
 
-impl Timer {
+impl IoTimeout {
     fn poll_with_timeout<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -37,7 +37,7 @@ impl Timer {
 impl<S> TimeoutStream<S> {
     /// Zero means no limit.
     pub(super) fn new(stream: S, read: Duration, write: Duration) -> Self {
-        let timer = |time_max| Timer { time_max, running: None };
+        let timer = |time_max| IoTimeout { time_max, running: None };
         Self { stream, read: timer(read), write: timer(write) }
     }
 }
@@ -56,7 +56,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TimeoutStream<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         // The time in which the connection was idle does not count against the response.
-        let Timer { time_max, running } = &mut self.read;
+        let IoTimeout { time_max, running } = &mut self.read;
         if let Some(running) = running {
             running.as_mut().reset(tokio::time::Instant::now() + *time_max);
         }

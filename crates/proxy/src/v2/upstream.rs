@@ -77,7 +77,7 @@ pub(super) enum AttemptError {
 }
 
 /// A response, and who sends it.
-pub(super) struct Reply {
+pub(super) struct UpstreamResponse {
     pub(super) response: Response<Incoming>,
     pub(super) member: Arc<Member<IdleConnections>>,
 }
@@ -106,7 +106,7 @@ impl Upstream {
     }
 
     /// The response to a request with these headers, if this proxy has sent it.
-    pub(super) fn reject_loop(&self, headers: &HeaderMap) -> Option<Response<Body>> {
+    pub(super) fn loop_detected_response(&self, headers: &HeaderMap) -> Option<Response<Body>> {
         self.via.is_in_headers(headers).then(|| {
             let mut response = body::http_error(StatusCode::LOOP_DETECTED, LOOP_ERROR);
             // Other proxies in the loop only pass it on.
@@ -115,17 +115,17 @@ impl Upstream {
         })
     }
 
-    pub(super) async fn send(&self, outgoing: &OutgoingRequest) -> Result<Reply, ForwardError> {
+    pub(super) async fn send(&self, outgoing: &OutgoingRequest) -> Result<UpstreamResponse, ForwardError> {
         let (mut failed, mut failures, mut moves) = (Vec::new(), Vec::new(), 0);
         while let Some(member) = self
             .members
-            .sticky_candidates()
+            .in_sticky_order()
             .into_iter()
             .find(|member| !failed.iter().any(|one| Arc::ptr_eq(one, member)))
         {
             let described = |reason| format!("{}: {reason}", member.endpoint());
             failures.push(match self.try_send(&member, outgoing, Some(&failed)).await {
-                Ok(response) => return Ok(Reply { response, member }),
+                Ok(response) => return Ok(UpstreamResponse { response, member }),
                 Err(AttemptError::Unsent(health, reason)) => {
                     self.failed.notify_one();
                     member.mark_failed(health, &reason)
@@ -156,7 +156,7 @@ impl Upstream {
     /// Returns when a failover from `member` is due, and it has the health `limit` or a worse one after [`GRACE_TIME`].
     pub(super) async fn wait_until_member_fails(&self, member: &Member<IdleConnections>, limit: Health) {
         loop {
-            self.members.wait_failover(member).await;
+            self.members.wait_for_failover(member).await;
             sleep(GRACE_TIME).await;
             if member.health() >= limit {
                 return;
@@ -188,7 +188,7 @@ impl Upstream {
                 return AttemptError::Unanswered("it does not answer".to_owned());
             }
             self.members
-                .wait_failover_to_untried(member, |other| !failed.iter().any(|one| Arc::ptr_eq(one, other)))
+                .wait_for_untried_failover(member, |other| !failed.iter().any(|one| Arc::ptr_eq(one, other)))
                 .await;
             AttemptError::Failover("it is not healthy".to_owned())
         };

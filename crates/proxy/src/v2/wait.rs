@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body::{self, Body, BoxError};
 use crate::members::Health;
-use crate::v2::upstream::{OutgoingRequest, Reply, Upstream};
+use crate::v2::upstream::{OutgoingRequest, Upstream, UpstreamResponse};
 
 /// Maximum number of events that wait for the client. Later ones stay with the member.
 const QUEUED_EVENTS_MAX: usize = 1;
@@ -27,7 +27,7 @@ const RESUME_TIME_MAX: Duration = Duration::from_secs(3);
 
 type EventSender = mpsc::Sender<Result<Frame<Bytes>, BoxError>>;
 
-pub(super) struct ResumableWait {
+pub(super) struct ResumableWatch {
     request: OutgoingRequest,
     /// The target of the request without `waitIndex`.
     target: String,
@@ -36,7 +36,7 @@ pub(super) struct ResumableWait {
     next: u64,
 }
 
-impl ResumableWait {
+impl ResumableWatch {
     /// The wait that `response` has begun, if it has.
     pub(super) fn from_response(request: OutgoingRequest, response: &Response<Incoming>) -> Option<Self> {
         let (path, query) = (request.target.path(), request.target.query()?);
@@ -59,7 +59,7 @@ impl ResumableWait {
 
     /// The body for the client. If the wait cannot continue, the transfer breaks, and the client's next request gets the
     /// reason.
-    pub(super) fn relay(mut self, upstream: Arc<Upstream>, first: Reply) -> Body {
+    pub(super) fn into_response_body(mut self, upstream: Arc<Upstream>, first: UpstreamResponse) -> Body {
         let (events, receiver) = mpsc::channel(QUEUED_EVENTS_MAX);
         tokio::spawn(async move {
             tokio::select! {
@@ -69,18 +69,18 @@ impl ResumableWait {
                 },
             }
         });
-        body::boxed(StreamBody::new(ReceiverStream::new(receiver)))
+        body::into_boxed_body(StreamBody::new(ReceiverStream::new(receiver)))
     }
 
     async fn run(
         &mut self,
         upstream: &Upstream,
-        mut reply: Reply,
+        mut reply: UpstreamResponse,
         events: &EventSender,
     ) -> Result<(), BoxError> {
         loop {
             let (mut buffer, mut body) = (BytesMut::new(), reply.response.into_body());
-            let (mut left, mut moved) = (Box::pin(upstream.members.wait_failover(&reply.member)), None);
+            let (mut left, mut moved) = (Box::pin(upstream.members.wait_for_failover(&reply.member)), None);
             let (mut lost, mut must_stay) =
                 (Box::pin(upstream.wait_until_member_fails(&reply.member, Health::NoLeader)), false);
             loop {
@@ -131,7 +131,7 @@ impl ResumableWait {
         }
     }
 
-    async fn resume(&mut self, upstream: &Upstream) -> Result<Reply, BoxError> {
+    async fn resume(&mut self, upstream: &Upstream) -> Result<UpstreamResponse, BoxError> {
         self.request.target = format!("{}&waitIndex={}", self.target, self.next).parse()?;
         let deadline = Instant::now() + RESUME_TIME_MAX;
         while Instant::now() < deadline {

@@ -12,8 +12,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use apply::{ConversionMark, StateMachine};
-use etcdfolder::{Digest, EtcdDataDir, Import, Summary};
+use apply::{EtcdConversionRecord, StateMachine};
+use etcdfolder::{DataDirImport, EtcdDataDir, StateDigest, Summary};
 use store::{Store, StoreError};
 use types::Index;
 
@@ -97,7 +97,7 @@ fn data_error(error: impl Into<RestoreError>) -> ConvertError {
 }
 
 /// An import that has not reached the end of the WAL, and its database.
-type PartialImport = (Import, Arc<Store>);
+type PartialImport = (DataDirImport, Arc<Store>);
 
 /// The data of a stopped etcd, and its conversion into a [`StagingDir`].
 pub struct Conversion {
@@ -140,30 +140,30 @@ impl Conversion {
 
     /// The digest of the state after entry `index`, and that index. It is a later one if the database already has later
     /// entries, which that of etcd 3.4 does not record. This replaces a result in the staging directory.
-    pub fn digest_at_index(&self, index: Index) -> Result<(Index, Digest), ConvertError> {
+    pub fn digest_at_index(&self, index: Index) -> Result<(Index, StateDigest), ConvertError> {
         let (mut import, store) = self.resume_or_restart_import(index)?;
         import.replay_until(index).map_err(data_error)?;
         fail::fail_point!("amid-comparison");
-        let digest = (import.position().index, import.digest().map_err(data_error)?);
+        let digest = (import.applied_position().index, import.digest().map_err(data_error)?);
         *self.partial_import() = Some((import, store));
         Ok(digest)
     }
 
     /// Converts the database and the whole WAL, committed or not, into a complete result with this id.
-    pub fn complete(&self, id: u64) -> Result<(), ConvertError> {
+    pub fn convert_into_staging(&self, id: u64) -> Result<(), ConvertError> {
         let (import, store) = self.resume_or_restart_import(self.summary.last.index)?;
         let position = import.finish().map_err(data_error)?;
         let mut machine = StateMachine::open(Arc::clone(&store)).map_err(data_error)?;
         let mut batch = store.batch();
         let awaited = self.summary.members.iter().map(|member| member.id).collect();
-        ConversionMark::new(position.index, Some(id), awaited).stage(&mut batch);
+        EtcdConversionRecord::new(position.index, Some(id), awaited).write_to_batch(&mut batch);
         for id in &self.summary.removed {
             machine.members().mark_removed(*id, &mut batch);
         }
         store.write(batch).map_err(data_error)?;
         machine.bootstrap(position, &self.summary.members).map_err(data_error)?;
         drop((machine, store));
-        self.staging.complete(self.member_identity(), position)
+        self.staging.complete_conversion(self.member_identity(), position)
     }
 
     /// Discards what was converted.
@@ -174,7 +174,7 @@ impl Conversion {
 
     /// Converts everything, and puts it in the place of etcd's data. Only one member of a cluster may do this.
     pub fn convert(&self) -> Result<(), ConvertError> {
-        self.complete_and_activate(|| self.complete(rand::random()))
+        self.complete_and_activate(|| self.convert_into_staging(rand::random()))
     }
 
     pub(crate) fn complete_and_activate(
@@ -183,17 +183,17 @@ impl Conversion {
     ) -> Result<(), ConvertError> {
         // If this fails too, the next attempt removes the staged files.
         complete().inspect_err(|_| drop(self.discard()))?;
-        self.staging.activate()
+        self.staging.swap_into_place()
     }
 
     /// The import so far, or a new one if that has passed `index`.
     fn resume_or_restart_import(&self, index: Index) -> Result<PartialImport, ConvertError> {
         let unfinished = self.partial_import().take();
-        if let Some(usable) = unfinished.filter(|(import, _)| import.position().index <= index) {
+        if let Some(usable) = unfinished.filter(|(import, _)| import.applied_position().index <= index) {
             return Ok(usable);
         }
-        let store = Arc::new(open_store(&self.staging.begin()?).map_err(data_error)?);
-        Ok((Import::begin(&self.etcd, &store).map_err(data_error)?, store))
+        let store = Arc::new(open_store(&self.staging.begin_conversion()?).map_err(data_error)?);
+        Ok((DataDirImport::begin(&self.etcd, &store).map_err(data_error)?, store))
     }
 
     fn partial_import(&self) -> MutexGuard<'_, Option<PartialImport>> {
@@ -206,11 +206,14 @@ fn io_error(path: &Path) -> impl Fn(io::Error) -> ConvertError {
 }
 
 /// The size of a file, or of all files below a directory. What vanishes meanwhile does not count.
-fn total_bytes(path: &Path) -> u64 {
+fn dir_size_bytes(path: &Path) -> u64 {
     match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => {
-            fs::read_dir(path).into_iter().flatten().flatten().map(|entry| total_bytes(&entry.path())).sum()
-        }
+        Ok(found) if found.is_dir() => fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| dir_size_bytes(&entry.path()))
+            .sum(),
         found => found.map_or(0, |found| found.len()),
     }
 }

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use folder::{ETCD_DATABASE, is_link_or_mount, is_same_file};
 use rustix::fs::{Access, AtFlags, CWD, accessat, statfs, statvfs};
 
-use super::{ConvertError, io_error, total_bytes};
+use super::{ConvertError, dir_size_bytes, io_error};
 
 /// The reserve below which a member refuses writes, and the space for our WAL, each in bytes.
 const RESERVE_BYTES: u64 = 64 << 20;
 
 /// What a file system can do.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum FsSupport {
+enum DirExchangeSupport {
     Exchange,
     /// Links, but not reliably an exchange of two directories.
     Links,
@@ -26,22 +26,22 @@ enum FsSupport {
 }
 
 /// File systems by the number that `statfs` reports. Others are assumed to exchange directories.
-const FILE_SYSTEMS: [(u32, &str, FsSupport); 15] = [
-    (0xef53, "ext4", FsSupport::Exchange),
-    (0x5846_5342, "xfs", FsSupport::Exchange),
-    (0x9123_683e, "btrfs", FsSupport::Exchange),
-    (0xf2f5_2010, "f2fs", FsSupport::Exchange),
-    (0x0102_1994, "tmpfs", FsSupport::Exchange),
-    (0x794c_7630, "overlay", FsSupport::Exchange),
-    (0x2fc1_2fc1, "zfs", FsSupport::Links),
-    (0x6969, "nfs", FsSupport::Links),
-    (0x00c3_6400, "ceph", FsSupport::Links),
-    (0x6573_5546, "fuse", FsSupport::Links),
-    (0x0102_1997, "9p", FsSupport::Links),
-    (0xff53_4d42, "cifs", FsSupport::Neither),
-    (0xfe53_4d42, "smb2", FsSupport::Neither),
-    (0x4d44, "vfat", FsSupport::Neither),
-    (0x2011_bab0, "exfat", FsSupport::Neither),
+const FILE_SYSTEMS: [(u32, &str, DirExchangeSupport); 15] = [
+    (0xef53, "ext4", DirExchangeSupport::Exchange),
+    (0x5846_5342, "xfs", DirExchangeSupport::Exchange),
+    (0x9123_683e, "btrfs", DirExchangeSupport::Exchange),
+    (0xf2f5_2010, "f2fs", DirExchangeSupport::Exchange),
+    (0x0102_1994, "tmpfs", DirExchangeSupport::Exchange),
+    (0x794c_7630, "overlay", DirExchangeSupport::Exchange),
+    (0x2fc1_2fc1, "zfs", DirExchangeSupport::Links),
+    (0x6969, "nfs", DirExchangeSupport::Links),
+    (0x00c3_6400, "ceph", DirExchangeSupport::Links),
+    (0x6573_5546, "fuse", DirExchangeSupport::Links),
+    (0x0102_1997, "9p", DirExchangeSupport::Links),
+    (0xff53_4d42, "cifs", DirExchangeSupport::Neither),
+    (0xfe53_4d42, "smb2", DirExchangeSupport::Neither),
+    (0x4d44, "vfat", DirExchangeSupport::Neither),
+    (0x2011_bab0, "exfat", DirExchangeSupport::Neither),
 ];
 
 /// The free space that a conversion needs on one disk for both the database and the WAL, in bytes.
@@ -65,7 +65,7 @@ pub struct DirLayout {
 
 impl DirLayout {
     /// Resolves the links and mounts of a data directory with this `--wal-dir`. Fails if a part cannot stay on its disk.
-    pub fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, ConvertError> {
+    pub fn resolve(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, ConvertError> {
         let member = data_dir.join("member");
         let (snap, wal) = (member.join("snap"), member.join("wal"));
         let (database, etcd_wal) = (snap.join(ETCD_DATABASE), wal_dir.unwrap_or(&wal).to_owned());
@@ -87,7 +87,7 @@ impl DirLayout {
             .any(|above| is_same_file(above, &member) || is_same_file(above, &wal));
         let is_nested = [&member, &snap, &wal].into_iter().any(|part| is_link_or_mount(part))
             || (is_log_inside && !is_default_log)
-            || file_system(data_dir)?.1 == FsSupport::Links;
+            || detect_file_system(data_dir)?.1 == DirExchangeSupport::Links;
         let has_separate_wal = is_nested || !is_default_log;
         Ok(Self { data_dir: data_dir.to_owned(), etcd_wal, is_nested, has_separate_wal })
     }
@@ -103,9 +103,9 @@ impl DirLayout {
     }
 
     /// The type of the file system for the new database. Fails if a conversion cannot work there.
-    pub fn file_system(&self) -> Result<String, ConvertError> {
-        match file_system(&self.database_dir())? {
-            (name, FsSupport::Neither) => Err(ConvertError::FileSystem(name)),
+    pub fn check_file_system(&self) -> Result<String, ConvertError> {
+        match detect_file_system(&self.database_dir())? {
+            (name, DirExchangeSupport::Neither) => Err(ConvertError::FileSystem(name)),
             (name, _) => Ok(name),
         }
     }
@@ -131,14 +131,14 @@ impl DirLayout {
 
     /// Fails if a disk is too small for both versions of the data.
     pub fn check_space(&self) -> Result<(), ConvertError> {
-        self.check_space_counting_reusable(0)
+        self.check_space_with_reuse(0)
     }
 
     /// Like [`Self::check_space`], where `reusable` bytes of an earlier attempt count as free.
-    pub(super) fn check_space_counting_reusable(&self, reusable: u64) -> Result<(), ConvertError> {
+    pub(super) fn check_space_with_reuse(&self, reusable: u64) -> Result<(), ConvertError> {
         let segments =
             dir_entries(&self.etcd_wal).filter(|path| path.extension().is_some_and(|end| end == "wal"));
-        let needed = space_needed(self.database_bytes(), segments.map(|path| total_bytes(&path)).sum());
+        let needed = space_needed(self.database_bytes(), segments.map(|path| dir_size_bytes(&path)).sum());
         let free = free_bytes(&self.database_dir())?.saturating_add(reusable);
         if free < needed {
             return Err(ConvertError::NoSpace { needed, free });
@@ -154,7 +154,7 @@ impl DirLayout {
     }
 
     pub(super) fn database_bytes(&self) -> u64 {
-        total_bytes(&self.etcd_database())
+        dir_size_bytes(&self.etcd_database())
     }
 }
 
@@ -164,11 +164,11 @@ fn free_bytes(folder: &Path) -> Result<u64, ConvertError> {
     Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
 }
 
-fn file_system(path: &Path) -> Result<(String, FsSupport), ConvertError> {
+fn detect_file_system(path: &Path) -> Result<(String, DirExchangeSupport), ConvertError> {
     let number = statfs(existing_ancestor(path)).map_err(|error| io_error(path)(error.into()))?.f_type as u32;
     Ok(match FILE_SYSTEMS.iter().find(|(known, ..)| *known == number) {
         Some((_, name, support)) => ((*name).to_owned(), *support),
-        None => (format!("type {number:#x}"), FsSupport::Exchange),
+        None => (format!("type {number:#x}"), DirExchangeSupport::Exchange),
     })
 }
 

@@ -15,14 +15,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use apply::{ConversionMark, Position, StateMachine};
+use apply::{EtcdConversionRecord, Position, StateMachine};
 use folder::{CONVERTED_WAL, ETCD_BACKUP, ETCD_DATABASE, Generations, NESTED, is_same_file};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use types::{ClusterId, MemberId, MemberRecord, Term};
 use wal::{HardState, Identity, Wal};
 
 use super::placement::dir_entries;
-use super::{ConvertError, DirLayout, data_error, io_error, total_bytes};
+use super::{ConvertError, DirLayout, data_error, dir_size_bytes, io_error};
 use crate::RestoreError;
 use crate::create::open_store;
 
@@ -54,7 +54,7 @@ impl StagingDir {
         if !folder::has_etcd_data(data_dir, wal_dir) {
             return Ok(None);
         }
-        let layout = DirLayout::find(data_dir, wal_dir)?;
+        let layout = DirLayout::resolve(data_dir, wal_dir)?;
         let (parent, database) = (layout.database_dir(), layout.etcd_database());
         // A damaged member may lack either, and some network file systems lock no directories.
         let mut locks = Vec::new();
@@ -67,23 +67,25 @@ impl StagingDir {
             locks.push(file);
         }
         layout.check_access()?;
-        layout.file_system()?;
+        layout.check_file_system()?;
         let dir =
             first_usable_dir(&parent, if layout.is_nested { NESTED } else { ETCD_BACKUP }, is_staging_dir);
-        layout.check_space_counting_reusable(total_bytes(&dir))?;
+        layout.check_space_with_reuse(dir_size_bytes(&dir))?;
         Ok(Some(Self { layout, dir, _locks: locks }))
     }
 
     /// The size of etcd's database, and of what was written so far, in bytes.
-    pub fn progress(&self) -> (u64, u64) {
-        (self.layout.database_bytes(), total_bytes(&self.dir))
+    pub fn progress_bytes(&self) -> (u64, u64) {
+        (self.layout.database_bytes(), dir_size_bytes(&self.dir))
     }
 
     /// What [`Self::save_ballots`] has saved last, unless etcd's database was written or replaced since.
     pub fn load_ballots(&self) -> Result<Option<Vec<u8>>, ConvertError> {
         let path = self.dir.join(BALLOTS);
         match fs::read(&path) {
-            Ok(bytes) => Ok(bytes.strip_prefix(self.database_stamp().as_bytes()).map(<[u8]>::to_vec)),
+            Ok(bytes) => {
+                Ok(bytes.strip_prefix(self.etcd_database_size_and_mtime().as_bytes()).map(<[u8]>::to_vec))
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(io_error(&path)(error)),
         }
@@ -92,11 +94,15 @@ impl StagingDir {
     /// Saves `bytes` atomically and durably.
     pub fn save_ballots(&self, bytes: &[u8]) -> Result<(), ConvertError> {
         folder::create_dir_synced(&self.dir).map_err(data_error)?;
-        folder::replace_file(&self.dir, BALLOTS, &[self.database_stamp().as_bytes(), bytes].concat())
-            .map_err(data_error)
+        folder::replace_file(
+            &self.dir,
+            BALLOTS,
+            &[self.etcd_database_size_and_mtime().as_bytes(), bytes].concat(),
+        )
+        .map_err(data_error)
     }
 
-    fn database_stamp(&self) -> String {
+    fn etcd_database_size_and_mtime(&self) -> String {
         let about = self.layout.etcd_database().metadata().ok();
         let changed =
             about.and_then(|about| about.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok());
@@ -135,31 +141,31 @@ impl StagingDir {
     }
 
     /// Starts again. Returns the directory in which the database must be created.
-    pub fn begin(&self) -> Result<PathBuf, ConvertError> {
+    pub fn begin_conversion(&self) -> Result<PathBuf, ConvertError> {
         self.clear()?;
         folder::create_dir_synced(&self.dir.join(INCOMPLETE)).map_err(data_error)?;
-        Ok(self.staged_database())
+        Ok(self.staged_database_path())
     }
 
-    fn staged_database(&self) -> PathBuf {
+    fn staged_database_path(&self) -> PathBuf {
         self.dir.join(INCOMPLETE).join("database")
     }
 
     /// Builds a complete and durable result around the database, which must be durable and end at `position`.
-    pub fn complete(&self, owner: MemberIdentity, position: Position) -> Result<(), ConvertError> {
-        self.build(owner, position).map_err(data_error)?;
+    pub fn complete_conversion(&self, owner: MemberIdentity, position: Position) -> Result<(), ConvertError> {
+        self.build_data_dir(owner, position).map_err(data_error)?;
         let (complete, incomplete) = (self.dir.join(MEMBER), self.dir.join(INCOMPLETE));
         fs::rename(incomplete.join(MEMBER), &complete).map_err(io_error(&complete))?;
         fs::remove_dir(&incomplete).map_err(io_error(&incomplete))?;
         folder::sync(&self.dir).map_err(data_error)
     }
 
-    fn build(&self, owner: MemberIdentity, position: Position) -> Result<(), RestoreError> {
+    fn build_data_dir(&self, owner: MemberIdentity, position: Position) -> Result<(), RestoreError> {
         let is_unused = |log: &Path| dir_entries(log).next().is_none();
         let log = first_usable_dir(&self.layout.etcd_wal, CONVERTED_WAL, is_unused);
         let log = self.layout.has_separate_wal.then_some(log);
         let folder = folder::open_with_wal(&self.dir.join(INCOMPLETE), log.as_deref())?;
-        let (generations, staged) = (folder.generations(), self.staged_database());
+        let (generations, staged) = (folder.generations(), self.staged_database_path());
         let identity = Identity { cluster: owner.cluster.0, member: owner.member.0, salt: rand::random() };
         let (mut wal, _) = Wal::open(Arc::new(wal::OsDisk::new(folder.wal())), &wal::Config::new(identity))?;
         fail::fail_point!("amid-conversion");
@@ -182,28 +188,28 @@ impl StagingDir {
         &self,
         (cluster, member): (ClusterId, MemberId),
         members: &[MemberRecord],
-        mark: Option<&ConversionMark>,
+        mark: Option<&EtcdConversionRecord>,
     ) -> Result<(), ConvertError> {
-        let store = Arc::new(open_store(&self.begin()?).map_err(data_error)?);
+        let store = Arc::new(open_store(&self.begin_conversion()?).map_err(data_error)?);
         let mut batch = store.batch();
         if let Some(mark) = mark {
-            mark.stage(&mut batch);
+            mark.write_to_batch(&mut batch);
         }
         store.write(batch).map_err(data_error)?;
         StateMachine::open(store)
             .map_err(data_error)?
             .bootstrap(Position::default(), members)
             .map_err(data_error)?;
-        self.complete(MemberIdentity { cluster, member, term: Term(0) }, Position::default())
+        self.complete_conversion(MemberIdentity { cluster, member, term: Term(0) }, Position::default())
     }
 
     /// The database of the complete result.
-    pub fn database(&self) -> Result<PathBuf, ConvertError> {
+    pub fn completed_database_path(&self) -> Result<PathBuf, ConvertError> {
         Ok(Generations::new(self.dir.join(MEMBER)).current().map_err(data_error)?.path)
     }
 
     /// Puts the complete result in the place of etcd's data, in one step.
-    pub fn activate(&self) -> Result<(), ConvertError> {
+    pub fn swap_into_place(&self) -> Result<(), ConvertError> {
         let parent = self.layout.database_dir();
         if self.layout.is_nested {
             self.link_etcd_database_backup()?;

@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use types::MemberRecord;
 
-use crate::{Conversion, ConvertError, RestoreError, RestorePlan, RestoreReport, StagingDir, WalArchive};
+use crate::{
+    Conversion, ConvertError, RestoreError, RestorePlan, RestoreReport, SnapshotSource, StagingDir,
+    WalArchive,
+};
 
 #[deprecated(note = "use `DefragReport`")]
 pub type Defragmented = crate::DefragReport;
@@ -63,12 +66,12 @@ impl Conversion {
         self.staging.backup_dir()
     }
 
-    #[deprecated(note = "use `StagingDir::progress`")]
+    #[deprecated(note = "use `StagingDir::progress_bytes`")]
     pub fn progress(&self) -> (u64, u64) {
-        self.staging.progress()
+        self.staging.progress_bytes()
     }
 
-    #[deprecated(note = "use `StagingDir::complete_without_data` and `StagingDir::activate`")]
+    #[deprecated(note = "use `StagingDir::complete_without_data` and `StagingDir::swap_into_place`")]
     pub fn follow(&self) -> Result<(), ConvertError> {
         let etcdfolder::Summary { cluster, member, members, .. } = self.summary();
         self.discard()?;
@@ -76,7 +79,15 @@ impl Conversion {
     }
 }
 
-#[deprecated(note = "use `owning_member`")]
+#[deprecated(note = "use `data_dir_owner`")]
 pub fn member_of(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
-    crate::owning_member(path, log)
+    crate::data_dir_owner(path, log)
+}
+
+#[doc(hidden)]
+impl SnapshotSource {
+    #[deprecated(note = "use `size_bytes`")]
+    pub fn bytes(&self) -> u64 {
+        self.size_bytes()
+    }
 }

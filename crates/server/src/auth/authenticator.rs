@@ -67,7 +67,7 @@ impl Authenticator {
     }
 
     /// Whether an unknown simple token was issued by an entry that is not applied here yet.
-    pub(crate) fn is_from_unapplied_entry(&self, token: &Secret, applied: u64) -> bool {
+    pub(crate) fn is_token_issue_unapplied(&self, token: &Secret, applied: u64) -> bool {
         let Tokens::Simple(_) = self.tokens() else { return false };
         let text = std::str::from_utf8(token.expose()).ok();
         let index = text.and_then(|text| text.rsplit_once('.')?.1.parse::<u64>().ok());
@@ -75,7 +75,7 @@ impl Authenticator {
     }
 
     /// Updates the tokens after an auth command was applied.
-    pub(crate) fn update_tokens(&self, done: &AuthOutcome) {
+    pub(crate) fn apply_auth_outcome(&self, done: &AuthOutcome) {
         let Tokens::Simple(simple) = self.tokens() else { return };
         match done {
             AuthOutcome::Changed => {}

@@ -71,41 +71,41 @@ pub struct Login {
 
 /// Hashes and compares passwords.
 pub struct Passwords {
-    hash_queue: Arc<HashQueue>,
+    hash_queue: Arc<BcryptQueue>,
     threads: AtomicUsize,
     threads_max: usize,
     key: CacheKey,
 }
 
 /// What requests share with the threads.
-struct HashQueue {
-    state: Mutex<QueueState>,
+struct BcryptQueue {
+    state: Mutex<BcryptQueueState>,
     changed: Condvar,
 }
 
-enum Job {
+enum BcryptJob {
     Hash { password: Secret, cost: u32, reply: oneshot::Sender<String> },
     Verify { password: Secret, hash: Arc<str>, cache_key: CacheKey },
 }
 
 /// The queue, the cached comparisons, and the requests that wait for a result.
-struct QueueState {
-    queue: FairQueue<Option<IpAddr>, Job>,
-    verified: VerifiedCache,
-    waiting: HashMap<CacheKey, Vec<Waiter>>,
+struct BcryptQueueState {
+    queue: FairQueue<Option<IpAddr>, BcryptJob>,
+    verified: VerifiedLoginCache,
+    waiting: HashMap<CacheKey, Vec<VerifyWaiter>>,
     waiting_by_address: HashMap<Option<IpAddr>, usize>,
     waiting_count: usize,
     stopped: bool,
 }
 
-struct Waiter {
+struct VerifyWaiter {
     address: Option<IpAddr>,
     reply: oneshot::Sender<bool>,
 }
 
 /// Digests of credentials that matched, in two halves by age.
 #[derive(Default)]
-struct VerifiedCache {
+struct VerifiedLoginCache {
     young: HashSet<CacheKey>,
     old: HashSet<CacheKey>,
 }
@@ -113,16 +113,16 @@ struct VerifiedCache {
 impl Passwords {
     /// Uses up to `threads_max` threads, started on demand, and a queue of up to `queue_max` jobs.
     pub fn new(threads_max: usize, queue_max: usize) -> Self {
-        let state = QueueState {
+        let state = BcryptQueueState {
             queue: FairQueue::new(queue_max),
-            verified: VerifiedCache::default(),
+            verified: VerifiedLoginCache::default(),
             waiting: HashMap::new(),
             waiting_by_address: HashMap::new(),
             waiting_count: 0,
             stopped: false,
         };
         Self {
-            hash_queue: Arc::new(HashQueue { state: Mutex::new(state), changed: Condvar::new() }),
+            hash_queue: Arc::new(BcryptQueue { state: Mutex::new(state), changed: Condvar::new() }),
             threads: AtomicUsize::new(0),
             threads_max,
             key: rand::random(),
@@ -132,7 +132,7 @@ impl Passwords {
     /// Returns the hash under which a password is stored. The work is two to the power of `cost`.
     pub async fn hash(&self, password: Secret, cost: u32) -> Result<String, BusyError> {
         let (reply, hash) = oneshot::channel();
-        self.submit(&mut self.hash_queue.state.lock(), None, Job::Hash { password, cost, reply })?;
+        self.submit(&mut self.hash_queue.state.lock(), None, BcryptJob::Hash { password, cost, reply })?;
         hash.await.map_err(|_| BusyError)
     }
 
@@ -156,7 +156,7 @@ impl Passwords {
                 self.submit(
                     &mut state,
                     login.address,
-                    Job::Verify { password, hash: stored_hash, cache_key },
+                    BcryptJob::Verify { password, hash: stored_hash, cache_key },
                 )?;
             }
             state.add_waiter(cache_key, login.address)
@@ -171,7 +171,12 @@ impl Passwords {
         self.verify(login, format!("$2a${cost:02}${SALT_AND_HASH}").into()).await.map(drop)
     }
 
-    fn submit(&self, state: &mut QueueState, address: Option<IpAddr>, job: Job) -> Result<(), BusyError> {
+    fn submit(
+        &self,
+        state: &mut BcryptQueueState,
+        address: Option<IpAddr>,
+        job: BcryptJob,
+    ) -> Result<(), BusyError> {
         self.spawn_thread();
         if self.threads.load(Ordering::Relaxed) == 0 {
             return Err(BusyError);
@@ -188,7 +193,7 @@ impl Passwords {
             return;
         }
         let hash_queue = Arc::clone(&self.hash_queue);
-        let spawned = Builder::new().name("passwords".to_owned()).spawn(move || run_jobs(&hash_queue));
+        let spawned = Builder::new().name("passwords".to_owned()).spawn(move || run_bcrypt_jobs(&hash_queue));
         if let Err(error) = spawned {
             self.threads.fetch_sub(1, Ordering::Relaxed);
             tracing::warn!(%error, "cannot start a thread for passwords");
@@ -215,7 +220,7 @@ impl Drop for Passwords {
     }
 }
 
-fn run_jobs(hash_queue: &HashQueue) {
+fn run_bcrypt_jobs(hash_queue: &BcryptQueue) {
     // On Linux, this only applies to the current thread.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
         tracing::debug!(%error, "the threads for passwords run at normal priority");
@@ -223,12 +228,14 @@ fn run_jobs(hash_queue: &HashQueue) {
     while let Some(job) = hash_queue.next_job() {
         match job {
             // The client may be gone.
-            Job::Hash { reply, .. } if reply.is_closed() => {}
-            Job::Hash { password, cost, reply } => match bcrypt::hash_with_result(password.expose(), cost) {
-                Ok(parts) => drop(reply.send(parts.format_for_version(Version::TwoA))),
-                Err(error) => tracing::warn!(%error, "a password could not be hashed"),
-            },
-            Job::Verify { password, hash, cache_key } => {
+            BcryptJob::Hash { reply, .. } if reply.is_closed() => {}
+            BcryptJob::Hash { password, cost, reply } => {
+                match bcrypt::hash_with_result(password.expose(), cost) {
+                    Ok(parts) => drop(reply.send(parts.format_for_version(Version::TwoA))),
+                    Err(error) => tracing::warn!(%error, "a password could not be hashed"),
+                }
+            }
+            BcryptJob::Verify { password, hash, cache_key } => {
                 // This compares in constant time.
                 let matches = bcrypt::verify(password.expose(), &hash).unwrap_or(false);
                 hash_queue.state.lock().notify_waiters(&cache_key, matches);
@@ -237,9 +244,9 @@ fn run_jobs(hash_queue: &HashQueue) {
     }
 }
 
-impl HashQueue {
+impl BcryptQueue {
     /// Waits for the next job; `None` if there will be none.
-    fn next_job(&self) -> Option<Job> {
+    fn next_job(&self) -> Option<BcryptJob> {
         let mut state = self.state.lock();
         loop {
             if state.stopped {
@@ -253,10 +260,10 @@ impl HashQueue {
     }
 }
 
-impl QueueState {
+impl BcryptQueueState {
     fn add_waiter(&mut self, cache_key: CacheKey, address: Option<IpAddr>) -> oneshot::Receiver<bool> {
         let (reply, answer) = oneshot::channel();
-        self.waiting.entry(cache_key).or_default().push(Waiter { address, reply });
+        self.waiting.entry(cache_key).or_default().push(VerifyWaiter { address, reply });
         *self.waiting_by_address.entry(address).or_default() += 1;
         self.waiting_count += 1;
         answer
@@ -268,7 +275,7 @@ impl QueueState {
         }
         let waiting = self.waiting.remove(cache_key).unwrap_or_default();
         self.waiting_count -= waiting.len();
-        for Waiter { address, reply } in waiting {
+        for VerifyWaiter { address, reply } in waiting {
             if let Entry::Occupied(mut count) = self.waiting_by_address.entry(address) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
@@ -280,7 +287,7 @@ impl QueueState {
     }
 }
 
-impl VerifiedCache {
+impl VerifiedLoginCache {
     fn contains(&self, cache_key: &CacheKey) -> bool {
         self.young.contains(cache_key) || self.old.contains(cache_key)
     }
@@ -301,7 +308,7 @@ mod tests {
     // The lowest possible cost.
     const MIN_COST: u32 = 4;
 
-    fn login(password: &str) -> Login {
+    fn login_with_password(password: &str) -> Login {
         Login { name: "ana".to_owned(), password: Secret::new(password), address: None }
     }
 
@@ -312,24 +319,24 @@ mod tests {
         assert!(hash.starts_with("$2a$04$"), "{hash}");
         let hash: Arc<str> = hash.into();
         for _ in 0..2 {
-            assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
-            assert_eq!(passwords.verify(&login("Open"), Arc::clone(&hash)).await, Ok(false));
+            assert_eq!(passwords.verify(&login_with_password("open"), Arc::clone(&hash)).await, Ok(true));
+            assert_eq!(passwords.verify(&login_with_password("Open"), Arc::clone(&hash)).await, Ok(false));
         }
         let again = passwords.hash(Secret::new("open"), MIN_COST).await.expect("not busy");
         assert_ne!(*again, *hash, "every hash has its own salt");
-        assert_eq!(passwords.verify(&login("open"), "no hash".into()).await, Ok(false));
+        assert_eq!(passwords.verify(&login_with_password("open"), "no hash".into()).await, Ok(false));
         // Created by Go's bcrypt.
         let of_go = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
-        assert_eq!(passwords.verify(&login("allmine"), of_go.into()).await, Ok(true));
+        assert_eq!(passwords.verify(&login_with_password("allmine"), of_go.into()).await, Ok(true));
     }
 
     #[tokio::test]
     async fn successful_verification_is_cached() {
         let passwords = Passwords::new(1, 8);
         let hash: Arc<str> = passwords.hash(Secret::new("open"), COST).await.expect("not busy").into();
-        assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
+        assert_eq!(passwords.verify(&login_with_password("open"), Arc::clone(&hash)).await, Ok(true));
         // A comparison runs on another thread, so only a cached result is there at the first poll.
-        let credentials = login("open");
+        let credentials = login_with_password("open");
         let verified = std::pin::pin!(passwords.verify(&credentials, hash));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert_eq!(verified.poll(&mut context), std::task::Poll::Ready(Ok(true)));
@@ -341,7 +348,7 @@ mod tests {
         let hash: Arc<str> = bcrypt::hash("open", MIN_COST).expect("a hash").into();
         let ask = |_| {
             let (passwords, hash) = (Arc::clone(&passwords), Arc::clone(&hash));
-            tokio::spawn(async move { passwords.verify(&login("open"), hash).await })
+            tokio::spawn(async move { passwords.verify(&login_with_password("open"), hash).await })
         };
         let logins: Vec<_> = (0..500).map(ask).collect();
         for answer in logins {
@@ -354,9 +361,9 @@ mod tests {
     #[tokio::test]
     async fn different_users_do_not_share_a_comparison() {
         let passwords = Passwords::new(1, 8);
-        let other = Login { name: "ben".to_owned(), ..login("open") };
+        let other = Login { name: "ben".to_owned(), ..login_with_password("open") };
         let hash: Arc<str> = bcrypt::hash("open", MIN_COST).expect("a hash").into();
-        assert_eq!(passwords.verify(&login("open"), Arc::clone(&hash)).await, Ok(true));
+        assert_eq!(passwords.verify(&login_with_password("open"), Arc::clone(&hash)).await, Ok(true));
         assert_ne!(passwords.cache_key("ana", b"open", &hash), passwords.cache_key("ben", b"open", &hash));
         assert_eq!(passwords.verify(&other, hash).await, Ok(true));
     }
@@ -369,12 +376,12 @@ mod tests {
         let flood = |number: usize| {
             let (passwords, hash) = (Arc::clone(&passwords), Arc::clone(&slow));
             let address = Some(IpAddr::from([10, 0, 0, 1]));
-            let login = Login { address, ..login(&number.to_string()) };
+            let login = Login { address, ..login_with_password(&number.to_string()) };
             tokio::spawn(async move { passwords.verify(&login, hash).await })
         };
         let logins: Vec<_> = (0..50).map(flood).collect();
         tokio::task::yield_now().await;
-        assert_eq!(passwords.verify(&login("open"), hash).await, Ok(true));
+        assert_eq!(passwords.verify(&login_with_password("open"), hash).await, Ok(true));
         let mut refused = 0;
         for answer in logins {
             refused += usize::from(answer.await.expect("no panic") == Err(BusyError));
@@ -401,7 +408,7 @@ mod tests {
 
     #[test]
     fn verified_cache_evicts_oldest_entries() {
-        let mut verified = VerifiedCache::default();
+        let mut verified = VerifiedLoginCache::default();
         let cache_key = |number: usize| -> CacheKey {
             let mut cache_key = CacheKey::default();
             cache_key[..8].copy_from_slice(&number.to_be_bytes());

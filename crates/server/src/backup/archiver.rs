@@ -23,8 +23,8 @@ use telemetry::{Counter, Gauge, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
 use wal::{ReadError, WalReader};
 
-use crate::backup::owner::BackupOwner;
-use crate::backup::schedule::BackupSignals;
+use crate::backup::owner::BackupIdentity;
+use crate::backup::schedule::SnapshotArchiveSignals;
 use crate::node::Node;
 use crate::tasks::disk_monitor::backup_free_bytes;
 
@@ -46,7 +46,7 @@ pub(crate) struct Archiver {
     pub(crate) member: MemberId,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: ArchiverMetrics,
-    pub(crate) signals: Arc<BackupSignals>,
+    pub(crate) signals: Arc<SnapshotArchiveSignals>,
 }
 
 /// The metrics of the archive.
@@ -81,7 +81,7 @@ struct ArchiveState<'a> {
     // `None` until the directory has been read.
     next: Option<Index>,
     // The owner whose files were read for that.
-    owner: Option<BackupOwner>,
+    owner: Option<BackupIdentity>,
     writer: Option<(HistoryId, Writer)>,
     // The number of snapshots when the file was started.
     saved: u64,
@@ -94,29 +94,29 @@ impl Archiver {
         let mut nothing = Vec::new();
         let mut next = Instant::now();
         while stop.take(&mut nothing, Some(next)) {
-            let pause = state.archive_and_log();
+            let pause = state.run_archive_round();
             next = Instant::now() + pause;
         }
         // Archives what was applied since the last round.
-        state.archive_and_log();
+        state.run_archive_round();
     }
 
     /// Returns the last archived entry of this member, and its term if the entry itself is readable.
-    fn last_archived(&self, owner: BackupOwner) -> Result<Option<(Index, Option<Term>)>, String> {
+    fn last_archived_entry(&self, owner: BackupIdentity) -> Result<Option<(Index, Option<Term>)>, String> {
         let failed = |error: io::Error| format!("{}: {error}", self.dir.display());
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(failed)?;
         let files = log_files(&self.dir).map_err(failed)?;
         // Entries after damage are written again.
-        Ok(last_entry(files.iter().filter(|file| owner.owns_file(file.member, file.history()))))
+        Ok(last_entry(files.iter().filter(|file| owner.owns_file(file.member, file.history_id()))))
     }
 }
 
 impl ArchiveState<'_> {
     /// Runs a round and reports failures. Returns the pause before the next round.
-    fn archive_and_log(&mut self) -> Duration {
+    fn run_archive_round(&mut self) -> Duration {
         let Archiver { node, metrics, dir, signals, .. } = self.archiver;
-        let applied_bytes = node.shared.applied_bytes();
-        let result = self.archive_applied();
+        let applied_bytes = node.shared.applied_wal_bytes();
+        let result = self.archive_applied_entries();
         signals.archive_positioned.store(true, Ordering::Release);
         match result {
             Ok(()) => {
@@ -135,12 +135,12 @@ impl ArchiveState<'_> {
         }
     }
 
-    fn archive_applied(&mut self) -> Result<(), String> {
+    fn archive_applied_entries(&mut self) -> Result<(), String> {
         let Archiver { node, wal, clock, metrics, member, .. } = self.archiver;
         let store = Arc::clone(&node.state.load().store);
         let position = Position::load(&store).map_err(|error| error_chain(&error))?;
         // Read afterwards, so that it knows the id of all these entries.
-        let owner = BackupOwner::load(&store, *member, node.provisional_history)
+        let owner = BackupIdentity::load(&store, *member, node.provisional_history)
             .map_err(|error| error_chain(&error))?;
         drop(store);
         // Read afterwards, so that nothing is archived with a time before it was applied.
@@ -152,7 +152,7 @@ impl ArchiveState<'_> {
         }
         let mut next = match self.next {
             Some(next) if self.owner == Some(owner) => next,
-            _ => self.resume(owner)?,
+            _ => self.resume_after_last_archived(owner)?,
         };
         self.owner = Some(owner);
         let end = applied.index.0.min(wal.last_index());
@@ -184,9 +184,9 @@ impl ArchiveState<'_> {
     }
 
     /// Continues after the last archived entry, if that belongs to this WAL.
-    fn resume(&mut self, owner: BackupOwner) -> Result<Index, String> {
+    fn resume_after_last_archived(&mut self, owner: BackupIdentity) -> Result<Index, String> {
         let wal = &self.archiver.wal;
-        let Some((last, term)) = self.archiver.last_archived(owner)? else {
+        let Some((last, term)) = self.archiver.last_archived_entry(owner)? else {
             return Ok(self.next.unwrap_or_else(|| self.restart_with_snapshot("there was no archive")));
         };
         let is_other = term.zip(wal.term(last.0)).is_some_and(|(archived, known)| archived.0 != known);

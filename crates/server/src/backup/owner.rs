@@ -11,24 +11,24 @@ use types::{ClusterHistory, HistoryId, Index, MemberId};
 
 /// A member at one point of its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BackupOwner {
+pub(crate) struct BackupIdentity {
     pub(crate) member: MemberId,
     pub(crate) history: ClusterHistory,
     provisional: HistoryId,
 }
 
 /// The provisional id of the member whose WAL has this salt. The salt itself is kept from clients.
-pub(crate) fn provisional_id(salt: u64) -> HistoryId {
+pub(crate) fn provisional_history_id(salt: u64) -> HistoryId {
     let digest = Sha256::digest(salt.to_be_bytes());
     HistoryId(u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")))
 }
 
 /// The history of the data in `store`.
 pub(crate) fn load_history(store: &Store, provisional: HistoryId) -> Result<ClusterHistory, StoreError> {
-    Ok(apply::history(store)?.unwrap_or(ClusterHistory::provisional(provisional)))
+    Ok(apply::load_cluster_history(store)?.unwrap_or(ClusterHistory::provisional(provisional)))
 }
 
-impl BackupOwner {
+impl BackupIdentity {
     pub(crate) fn load(store: &Store, member: MemberId, provisional: HistoryId) -> Result<Self, StoreError> {
         Ok(Self { member, history: load_history(store, provisional)?, provisional })
     }

@@ -4,7 +4,7 @@
 //! a snapshot for an operator does. Failures are logged and counted, and it tries again.
 //!
 //! INVARIANT: a snapshot with its final name is complete and durable.
-//! INVARIANT: files of other histories are never deleted, not even to free space: see [`BackupOwner`].
+//! INVARIANT: files of other histories are never deleted, not even to free space: see [`BackupIdentity`].
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Seek as _, Write};
@@ -20,7 +20,7 @@ use stdx::{Clock, error_chain};
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId};
 
-use crate::backup::owner::BackupOwner;
+use crate::backup::owner::BackupIdentity;
 use crate::backup::snapshot;
 use crate::config::BackupConfig;
 use crate::node::Node;
@@ -43,7 +43,7 @@ const CHECKPOINT_DIR: &str = "by-itself.operator";
 
 /// Signals between the automatic snapshots and the archive.
 #[derive(Default)]
-pub(crate) struct BackupSignals {
+pub(crate) struct SnapshotArchiveSignals {
     /// The archive starts again, and needs a new snapshot.
     pub(crate) base_wanted: AtomicBool,
     /// It is known where the archive starts, or that it cannot be written.
@@ -62,7 +62,7 @@ pub(crate) struct SnapshotWriter {
     pub(crate) member: MemberId,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: SnapshotWriterMetrics,
-    pub(crate) signals: Arc<BackupSignals>,
+    pub(crate) signals: Arc<SnapshotArchiveSignals>,
     /// Old snapshots were deleted for the next one, which is not written yet.
     pub(crate) has_pruned_for_space: AtomicBool,
 }
@@ -143,7 +143,7 @@ impl SnapshotWriter {
         if self.backups.archive.is_some() && !self.signals.archive_positioned.load(Ordering::Acquire) {
             return Ok(());
         }
-        let owner = self.owner().map_err(|error| error.to_string())?;
+        let owner = self.load_backup_identity().map_err(|error| error.to_string())?;
         let is_alone = self.node.state.load().members.list().len() == 1;
         if owner.history.is_provisional() && is_alone && shared.uptime() < HISTORY_WAIT_MAX {
             return Ok(());
@@ -159,8 +159,9 @@ impl SnapshotWriter {
         } else {
             let own = self.own_snapshots().map_err(|error| error.to_string())?;
             let wall_s = self.now_s();
-            let newest =
-                own.iter().rfind(|file| !is_in_future(file, wall_s) && file.history() == last.history);
+            let newest = own
+                .iter()
+                .rfind(|file| !is_dated_in_future(file, wall_s) && file.history_id() == last.history);
             newest.is_none_or(|file| wall_s.saturating_sub(file.seconds) >= self.backups.every.as_secs())
         };
         // If another snapshot is requested while this one is written, it is written next.
@@ -168,7 +169,7 @@ impl SnapshotWriter {
         if !is_due && !base_wanted {
             return Ok(());
         }
-        if let Err(reason) = self.save() {
+        if let Err(reason) = self.save_snapshot() {
             self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
             return Err(reason);
         }
@@ -177,15 +178,15 @@ impl SnapshotWriter {
         self.prune(self.backups.keep).map_err(|error| format!("cannot remove old snapshots: {error}"))
     }
 
-    fn owner(&self) -> io::Result<BackupOwner> {
-        BackupOwner::load(&self.node.state.load().store, self.member, self.node.provisional_history)
+    fn load_backup_identity(&self) -> io::Result<BackupIdentity> {
+        BackupIdentity::load(&self.node.state.load().store, self.member, self.node.provisional_history)
             .map_err(io::Error::other)
     }
 
     /// Warns about snapshots with this member's id that only the operator can delete.
-    fn warn_about_foreign_snapshots(&self, owner: BackupOwner) {
+    fn warn_about_foreign_snapshots(&self, owner: BackupIdentity) {
         let mut files = snapshot_files(&self.backups.snapshots).unwrap_or_default();
-        files.retain(|file| file.member == self.member && !owner.owns_file(file.member, file.history()));
+        files.retain(|file| file.member == self.member && !owner.owns_file(file.member, file.history_id()));
         if let Some(newest) = files.iter().max_by_key(|file| file.seconds)
             && !owner.history.is_provisional()
         {
@@ -201,25 +202,25 @@ impl SnapshotWriter {
     fn own_snapshots(&self) -> io::Result<Vec<SnapshotFile>> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.backups.snapshots)?;
         let mut own = snapshot_files(&self.backups.snapshots)?;
-        let owner = self.owner()?;
-        own.retain(|file| owner.owns_file(file.member, file.history()));
+        let owner = self.load_backup_identity()?;
+        own.retain(|file| owner.owns_file(file.member, file.history_id()));
         let wall_s = self.now_s();
-        own.sort_by_key(|file| (!is_in_future(file, wall_s), file.seconds, file.index));
+        own.sort_by_key(|file| (!is_dated_in_future(file, wall_s), file.seconds, file.index));
         Ok(own)
     }
 
-    fn save(&self) -> Result<(), String> {
+    fn save_snapshot(&self) -> Result<(), String> {
         let began = Instant::now();
         let copy = self.snap_dir.join(CHECKPOINT_DIR);
         // Left over from a failed attempt.
         let _left = fs::remove_dir_all(&copy);
         let replicated = self.node.state.load_full();
         // Also checked before the copy, which takes time.
-        self.count_to_prune(replicated.store.size_bytes())?;
+        self.snapshots_to_prune_count(replicated.store.size_bytes())?;
         let ids = (self.cluster, self.member, self.node.provisional_history);
         let copy = snapshot::copy_database(&replicated, &self.node.write_space, copy, ids)?;
         drop(replicated);
-        self.prune_for_space(copy.bytes())?;
+        self.prune_for_space(copy.snapshot_size_bytes())?;
         // Rounded up, so that the snapshot contains nothing from after this time.
         let seconds = self.now_s() + 1;
         let (history, index) = (copy.history.id, copy.head.id.index);
@@ -249,7 +250,7 @@ impl SnapshotWriter {
 
     /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
     /// also contain the WAL.
-    fn count_to_prune(&self, bytes: u64) -> Result<usize, String> {
+    fn snapshots_to_prune_count(&self, bytes: u64) -> Result<usize, String> {
         let spare = backup_free_bytes(&self.backups.snapshots).map_err(|error| error.to_string())?;
         let own = self.own_snapshots().map_err(|error| error.to_string())?;
         let old = own.iter().take(own.len().saturating_sub(KEPT_MIN));
@@ -271,14 +272,14 @@ impl SnapshotWriter {
     /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
     /// or not at all.
     fn prune_for_space(&self, bytes: u64) -> Result<(), String> {
-        let excess = self.count_to_prune(bytes)?;
+        let excess = self.snapshots_to_prune_count(bytes)?;
         if excess == 0 {
             return Ok(());
         }
         self.has_pruned_for_space.store(true, Ordering::Relaxed);
         let own = self.own_snapshots().map_err(|error| error.to_string())?;
         self.prune(own.len() - excess).map_err(|error| format!("cannot remove old snapshots: {error}"))?;
-        self.count_to_prune(bytes).map(drop)
+        self.snapshots_to_prune_count(bytes).map(drop)
     }
 
     /// Deletes this member's snapshots except the newest ones, and archive files that end before the oldest of these.
@@ -290,8 +291,8 @@ impl SnapshotWriter {
         }
         let oldest = kept.iter().min_by_key(|file| file.index);
         let (Some(dir), Some(oldest)) = (&self.backups.archive, oldest) else { return Ok(()) };
-        let (mut logs, owner) = (log_files(dir)?, self.owner()?);
-        logs.retain(|file| owner.owns_file(file.member, file.history()));
+        let (mut logs, owner) = (log_files(dir)?, self.load_backup_identity()?);
+        logs.retain(|file| owner.owns_file(file.member, file.history_id()));
         for (file, next) in logs.iter().zip(logs.iter().skip(1)) {
             if next.first.0 <= oldest.index.0 + 1 {
                 remove_old_file(&file.path)?;
@@ -301,12 +302,12 @@ impl SnapshotWriter {
     }
 
     /// Deletes snapshots that were not finished before the last restart.
-    fn remove_partial_files(&self, owner: BackupOwner) {
+    fn remove_partial_files(&self, owner: BackupIdentity) {
         let Ok(entries) = fs::read_dir(&self.backups.snapshots) else { return };
         for entry in entries.flatten() {
             if entry.path().extension().is_some_and(|extension| extension == "tmp")
                 && let Some(file) = SnapshotFile::parse(&entry.path().with_extension(""))
-                && owner.owns_file(file.member, file.history())
+                && owner.owns_file(file.member, file.history_id())
                 && let Err(error) = fs::remove_file(entry.path())
             {
                 tracing::warn!(
@@ -323,7 +324,7 @@ impl SnapshotWriter {
 }
 
 /// Whether a snapshot seems to be newer than now. Times are rounded up when it is saved.
-fn is_in_future(file: &SnapshotFile, wall_s: u64) -> bool {
+fn is_dated_in_future(file: &SnapshotFile, wall_s: u64) -> bool {
     file.seconds > wall_s + 1
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use admission::{Permit, Queue, Request};
+use admission::{Permit, QueueKind, Request};
 use api::{ApiError, Header, Reply, SnapshotChunk, SnapshotStream};
 use apply::Position;
 use async_trait::async_trait;
@@ -50,7 +50,7 @@ pub(crate) struct SnapshotExporter {
 
 impl SnapshotExporter {
     /// Starts a snapshot of the current state, whose links are made in `dir`.
-    pub(crate) async fn start(
+    pub(crate) async fn start_export(
         &self,
         node: &Arc<Node>,
         dir: Option<&Path>,
@@ -59,9 +59,12 @@ impl SnapshotExporter {
     ) -> Result<Box<dyn SnapshotStream>, ApiError> {
         let request = Request::current();
         let permit = match &request {
-            Some(request) => {
-                Some(request.acquire(Queue::Snapshots, 1).await.map_err(|_| ApiError::TooManyRequests)?)
-            }
+            Some(request) => Some(
+                request
+                    .acquire_permit(QueueKind::Snapshots, 1)
+                    .await
+                    .map_err(|_| ApiError::TooManyRequests)?,
+            ),
             None => None,
         };
         let dir = dir.ok_or_else(|| snapshot_error("the database is in memory"))?;
@@ -83,8 +86,8 @@ impl SnapshotExporter {
         let copy = copy.map_err(|reason| snapshot_error(&reason))?;
         if let (Some(permit), Some(request)) = (&mut permit, request) {
             // Nothing else reaches a stream that is not polled.
-            let connection = request.new_charge();
-            permit.on_stall(move || connection.close_connection());
+            let connection = request.new_memory_charge();
+            permit.set_stall_handler(move || connection.close_connection());
         }
         let (head, bytes) = (copy.head, copy.measured.bytes());
         tracing::info!(
@@ -95,7 +98,7 @@ impl SnapshotExporter {
         );
         let (sender, chunks) = mpsc::channel(CHUNKS_QUEUED_MAX);
         // It ends when the client has received everything or is gone.
-        tokio::task::spawn_blocking(move || copy.send(&sender));
+        tokio::task::spawn_blocking(move || copy.stream_to_client(&sender));
         Ok(Box::new(ExportStream {
             node: Arc::clone(node),
             header: Header { revision: head.revision, ..header },
@@ -152,7 +155,7 @@ pub(crate) fn copy_database(
     let (store, files) = if write_space.is_disk_low() || spare < replicated.store.unflushed_bytes() {
         (replicated.store.read_only_view(), None)
     } else {
-        let (store, files) = checkpoint(&replicated.store, dir)?;
+        let (store, files) = open_checkpoint(&replicated.store, dir)?;
         (store, Some(files))
     };
     let position = Position::load(&store).map_err(|error| error_chain(&error))?.unwrap_or_default();
@@ -160,12 +163,13 @@ pub(crate) fn copy_database(
     let id = SnapshotId { index: position.index, term: position.term };
     let head = SnapshotHeader { cluster, member, id, revision };
     let history = load_history(&store, provisional).map_err(|error| error_chain(&error))?;
-    let measured = etcdfile::measure(&store, &head, Some(history)).map_err(|error| error_chain(&error))?;
+    let measured =
+        etcdfile::measure_file_layout(&store, &head, Some(history)).map_err(|error| error_chain(&error))?;
     Ok(DbCopy { store, head, history, measured, _files: files })
 }
 
 /// Flushes the database, links its files into `dir`, and opens them.
-fn checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), String> {
+fn open_checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), String> {
     let files = CheckpointDir(dir);
     store.checkpoint(&files.0).map_err(|error| error_chain(&error))?;
     let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
@@ -174,7 +178,7 @@ fn checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), Str
 }
 
 impl DbCopy {
-    fn send(self, sender: &Sender<Result<Bytes, String>>) {
+    fn stream_to_client(self, sender: &Sender<Result<Bytes, String>>) {
         if let Err(reason) = self.write_chunks(sender) {
             // If the client is gone, nobody needs the reason.
             let _ = sender.blocking_send(Err(reason));
@@ -188,7 +192,7 @@ impl DbCopy {
     }
 
     /// The length of the file, without its checksum.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn snapshot_size_bytes(&self) -> u64 {
         self.measured.bytes()
     }
 

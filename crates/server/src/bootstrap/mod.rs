@@ -24,8 +24,8 @@ use crate::auth::authenticator::Authenticator;
 use crate::auth::passwords;
 use crate::auth::passwords::Passwords;
 use crate::backup::archiver::{Archiver, ArchiverMetrics};
-use crate::backup::owner::provisional_id;
-use crate::backup::schedule::{BackupSignals, SnapshotWriter, SnapshotWriterMetrics};
+use crate::backup::owner::provisional_history_id;
+use crate::backup::schedule::{SnapshotArchiveSignals, SnapshotWriter, SnapshotWriterMetrics};
 use crate::backup::snapshot::SnapshotExporter;
 use crate::bootstrap::force_new_cluster::ForceClusterError;
 use crate::bootstrap::open::{OpenedStorage, open_storage};
@@ -36,18 +36,18 @@ use crate::member::Member;
 use crate::metrics::{LeaseMetrics, Metrics, set_info_gauges};
 use crate::node::Node;
 use crate::raft::applier::{Applier, ApplyContext};
+use crate::raft::background_job::BackgroundJob;
 use crate::raft::content_hash::ContentHashes;
-use crate::raft::job::BackgroundJob;
 use crate::raft::messages::{RaftReceiver, RaftSender};
 use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::peer::PeerApiHandler;
-use crate::state::lock_calls::LockServiceState;
+use crate::state::lock_service::LockServiceState;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
 use crate::state::status::{REMOVED_MESSAGE, SharedStatus};
 use crate::state::ticket::{ReadTicket, WriteTicket};
-use crate::storage::databases::Databases;
+use crate::storage::databases::DatabaseGenerations;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::storage::load;
 use crate::tasks::defragment::Defragmenter;
@@ -55,8 +55,8 @@ use crate::tasks::disk_monitor::DiskMonitor;
 use crate::tasks::gc::{CompactionMetrics, GcComponents, InitialWalSize, WalLimits};
 use crate::tasks::periodic::PeriodicConfig;
 use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
-use crate::tasks::{background, control, gc, lease_expiry, periodic};
-use crate::watch::dispatcher::WatchQueue;
+use crate::tasks::{background, control_file, gc, lease_expiry, periodic};
+use crate::watch::dispatcher::WatchDispatcher;
 use crate::watch::v2::V2Watches;
 use crate::watch::v2_bridge::V2Bridge;
 
@@ -123,13 +123,13 @@ struct BaseComponents {
     metrics: Metrics,
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
-    databases: Option<Arc<Databases>>,
+    databases: Option<Arc<DatabaseGenerations>>,
 }
 
 /// The components that are created together with the Raft driver.
-struct DriverComponents {
+struct RaftDriverComponents {
     node: Arc<Node>,
-    watch_queue: Arc<WatchQueue>,
+    watch_queue: Arc<WatchDispatcher>,
     applier: Arc<Applier>,
 }
 
@@ -142,7 +142,7 @@ impl Member {
         let generations = data_dir.generations();
         let live = generations.remove_stale_databases()?;
         let store = Store::open(&live.path, &options)?;
-        let databases = Databases::new(generations, options, live.path);
+        let databases = DatabaseGenerations::new(generations, options, live.path);
         let disk = Arc::new(wal::OsDisk::new(data_dir.wal()));
         let member = Self::start_with_storage(config, store, Some((databases, live.snapshot)), disk)?;
         if let Err(error) = data_dir.mark_wal_created() {
@@ -160,7 +160,8 @@ impl Member {
         let work = self.metrics.work.clone();
         let file = data_dir.control_file(identity, work.syncs.durable_wal_end())?;
         let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
-        let thread = self.start_thread("control", move || control::run(&node, &work, file, &stop_signal))?;
+        let thread =
+            self.start_thread("control", move || control_file::run(&node, &work, file, &stop_signal))?;
         self.threads.lock().push(thread);
         Ok(())
     }
@@ -169,7 +170,7 @@ impl Member {
     pub(crate) fn start_with_storage(
         config: &Config,
         store: Store,
-        databases: Option<(Databases, Option<Position>)>,
+        databases: Option<(DatabaseGenerations, Option<Position>)>,
         disk: Arc<dyn wal::Disk>,
     ) -> Result<Arc<Self>, StartError> {
         let (databases, snapshot) =
@@ -201,7 +202,7 @@ impl Member {
             weigh: command::weight,
         };
         let background_jobs = Arc::new(Mailbox::new());
-        let snap = databases.as_deref().map(Databases::snap_dir);
+        let snap = databases.as_deref().map(DatabaseGenerations::snap_dir);
         let outgoing_snapshots =
             Arc::new(OutgoingSnapshots::new(cluster, snap, Arc::clone(&background_jobs), &config.registry));
         let mut replica = Replica::new(
@@ -210,13 +211,13 @@ impl Member {
             recovered.hard_state,
             Arc::clone(&outgoing_snapshots) as _,
         )?;
-        replica.set_abandonment_check(WriteTicket::is_abandoned);
+        replica.set_cancellation_predicate(WriteTicket::is_abandoned);
         tracing::info!(
             { "cluster-id" } = %cluster, { "local-member-id" } = %id, applied = applied.0,
             last = recovered.last_index,
             "opened the data directory; replaying the log entries that the database does not have yet"
         );
-        let provisional_history = provisional_id(recovered.identity.salt);
+        let provisional_history = provisional_history_id(recovered.identity.salt);
         let base = BaseComponents {
             cluster,
             id,
@@ -240,7 +241,7 @@ impl Member {
         let shared = Arc::new(SharedStatus::new(machine.position().index));
         let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
         let watch_queue =
-            Arc::new(WatchQueue::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
+            Arc::new(WatchDispatcher::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
         let leader_leases = build_leader_leases(config);
         let wal_reader = wal.reader();
         let initial_wal =
@@ -256,7 +257,7 @@ impl Member {
         let (peer_api, content_hashes) = peer_api(&base, &state, &shared, &write_space);
         let mut created = None;
         let driver = Driver::start(
-            DriverConfig { tick: config.tick(), waiting_max: WAITING_MAX },
+            DriverConfig { tick: config.tick_interval(), waiting_max: WAITING_MAX },
             replica,
             wal,
             |replica_handle| {
@@ -307,7 +308,7 @@ impl Member {
         let member = Arc::new(Self::from_components(
             config,
             base,
-            DriverComponents { node, watch_queue, applier },
+            RaftDriverComponents { node, watch_queue, applier },
             wal_reader.clone(),
         ));
         member.start_threads(config, initial_wal, wal_reader)?;
@@ -345,7 +346,7 @@ impl Member {
     fn from_components(
         config: &Config,
         base: BaseComponents,
-        driver: DriverComponents,
+        driver: RaftDriverComponents,
         wal_reader: WalReader,
     ) -> Self {
         Self {
@@ -353,7 +354,7 @@ impl Member {
             watch_queue: driver.watch_queue,
             cluster: base.cluster,
             id: base.id,
-            settings: config.settings(),
+            settings: config.handler_settings(),
             clock: Arc::clone(&config.clock),
             metrics: base.metrics,
             applier: driver.applier,
@@ -445,7 +446,8 @@ impl Member {
         let shared = Arc::clone(&self.node.shared);
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-                shared.fail(format!("the thread '{name}' has panicked: {}", panic_text(&*panic)));
+                shared
+                    .stop_with_failure(format!("the thread '{name}' has panicked: {}", panic_text(&*panic)));
             }
         })
     }
@@ -463,7 +465,7 @@ impl Member {
         let Some(snap) = self.outgoing_snapshots.dir() else { return Ok(()) };
         let mut threads = self.backup_threads.lock();
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
-        let signals = Arc::new(BackupSignals::default());
+        let signals = Arc::new(SnapshotArchiveSignals::default());
         if let Some(dir) = &backups.archive {
             // Keeps all log entries until it is known how far the archive goes.
             self.node.shared.set_archived_index(Index(0));

@@ -12,7 +12,7 @@ use telemetry::{Gauge, Histogram};
 use types::{ClusterId, Index, MemberId, Term};
 use wal::{Disk, HardState, Identity, Observer, RecoveredState, Wal};
 
-use crate::backup::owner::provisional_id;
+use crate::backup::owner::provisional_history_id;
 use crate::bootstrap::StartError;
 use crate::bootstrap::force_new_cluster::force_new_cluster;
 use crate::config::{Config, InitialClusterState};
@@ -76,7 +76,7 @@ pub(crate) fn open_storage(
     }
     let (cluster, id) = (ClusterId(recovered.identity.cluster), MemberId(recovered.identity.member));
     if config.force_alone && has_log && machine.position() != Position::default() {
-        let provisional = provisional_id(recovered.identity.salt);
+        let provisional = provisional_history_id(recovered.identity.salt);
         recovered.hard_state = force_new_cluster(&mut machine, &mut wal, id, provisional)?;
     } else if config.force_alone {
         // An empty member that expelled the others would take their data with them, after a mistake in --data-dir.
@@ -112,12 +112,12 @@ struct WalSyncObserver {
     fsync: Histogram,
     bytes: Gauge,
     syncs: Arc<RecentSyncs>,
-    times: Mutex<SyncTimes>,
+    times: Mutex<WalSyncTimes>,
 }
 
 /// The start of the running sync, and the times of the last one.
 #[derive(Default)]
-struct SyncTimes {
+struct WalSyncTimes {
     began: Option<Instant>,
     ended: Option<(Instant, Duration)>,
 }

@@ -30,13 +30,13 @@ pub(crate) struct LeaseForwarder {
 }
 
 /// The number of leases in a client's query, and where the answers go.
-type ClientQuery = (usize, oneshot::Sender<Vec<i64>>);
+type QueryWaiter = (usize, oneshot::Sender<Vec<i64>>);
 
 #[derive(Default)]
 struct PendingQueries {
     ids: Vec<LeaseId>,
     /// The queries that they belong to, in order.
-    queries: Vec<ClientQuery>,
+    queries: Vec<QueryWaiter>,
     requests: usize,
 }
 
@@ -66,17 +66,17 @@ impl LeaseForwarder {
             starts
         };
         if starts {
-            self.handle.spawn(Arc::clone(self).send_pending(query));
+            self.handle.spawn(Arc::clone(self).send_pending_queries(query));
         }
         Ok(answers.await.ok())
     }
 
-    async fn send(&self, query: LeaseQuery, ids: &[LeaseId]) -> Option<Vec<i64>> {
+    async fn send_to_leader(&self, query: LeaseQuery, ids: &[LeaseId]) -> Option<Vec<i64>> {
         let leader = self.shared.leader();
         if leader == MemberId(0) {
             return None;
         }
-        let request = self.transport.query_peer(leader, encode(query, ids));
+        let request = self.transport.query_peer(leader, encode_query(query, ids));
         let answer = tokio::select! {
             answer = request => answer,
             () = self.shared.wait_for_leader_change(leader) => return None,
@@ -92,7 +92,7 @@ impl LeaseForwarder {
     }
 
     /// Sends queries until none are waiting.
-    async fn send_pending(self: Arc<Self>, query: LeaseQuery) {
+    async fn send_pending_queries(self: Arc<Self>, query: LeaseQuery) {
         loop {
             let (ids, queries) = {
                 let mut waiting = self.waiting[query as usize].lock();
@@ -104,7 +104,7 @@ impl LeaseForwarder {
                 (ids, queries)
             };
             // If this fails, the dropped channels notify the clients.
-            let Some(answers) = self.send(query, &ids).await else { continue };
+            let Some(answers) = self.send_to_leader(query, &ids).await else { continue };
             let mut rest = answers.as_slice();
             for (count, reply) in queries {
                 let (own, others) = rest.split_at(count.min(rest.len()));
@@ -118,7 +118,7 @@ impl LeaseForwarder {
 
 impl PendingQueries {
     /// Takes as many leases as fit into one query.
-    fn take_batch(&mut self) -> (Vec<LeaseId>, Vec<ClientQuery>) {
+    fn take_batch(&mut self) -> (Vec<LeaseId>, Vec<QueryWaiter>) {
         let mut count = 0;
         let fits = |(own, _): &&(usize, _)| {
             count += own;
@@ -133,7 +133,7 @@ impl PendingQueries {
 
 // docs/FORMATS.md describes these formats.
 
-fn encode(query: LeaseQuery, ids: &[LeaseId]) -> Bytes {
+fn encode_query(query: LeaseQuery, ids: &[LeaseId]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 8 * ids.len());
     bytes.put_u8(match query {
         LeaseQuery::KeepAlive => 1,
@@ -145,7 +145,7 @@ fn encode(query: LeaseQuery, ids: &[LeaseId]) -> Bytes {
     bytes.freeze()
 }
 
-pub(crate) fn decode(mut bytes: Bytes) -> Option<(LeaseQuery, Vec<LeaseId>)> {
+pub(crate) fn decode_query(mut bytes: Bytes) -> Option<(LeaseQuery, Vec<LeaseId>)> {
     let query = match bytes.try_get_u8().ok()? {
         1 => LeaseQuery::KeepAlive,
         2 => LeaseQuery::TimeLeft,
@@ -176,17 +176,17 @@ mod tests {
     fn lease_queries_and_answers_round_trip() {
         let ids = [LeaseId(1), LeaseId(i64::MIN), LeaseId(-1)];
         for query in [LeaseQuery::KeepAlive, LeaseQuery::TimeLeft] {
-            assert_eq!(decode(encode(query, &ids)), Some((query, ids.to_vec())));
+            assert_eq!(decode_query(encode_query(query, &ids)), Some((query, ids.to_vec())));
         }
         let answers = [3, -1, i64::MAX];
         assert_eq!(decode_answers(&encode_answers(&answers)), Some(answers.to_vec()));
-        let good = encode(LeaseQuery::KeepAlive, &ids);
+        let good = encode_query(LeaseQuery::KeepAlive, &ids);
         for cut in (0..good.len()).filter(|cut| cut % 8 != 1) {
-            assert_eq!(decode(good.slice(..cut)), None, "cut to {cut}");
+            assert_eq!(decode_query(good.slice(..cut)), None, "cut to {cut}");
         }
-        assert_eq!(decode(Bytes::from_static(&[3])), None);
+        assert_eq!(decode_query(Bytes::from_static(&[3])), None);
         let too_many = vec![LeaseId(1); FORWARDED_IDS_MAX + 1];
-        assert_eq!(decode(encode(LeaseQuery::KeepAlive, &too_many)), None);
+        assert_eq!(decode_query(encode_query(LeaseQuery::KeepAlive, &too_many)), None);
     }
 
     #[test]

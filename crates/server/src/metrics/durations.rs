@@ -46,14 +46,14 @@ const LABELS: [&str; 32] = [
 ];
 
 /// The series of one label, for failure and success. As in etcd, a series appears with its first sample.
-type Series = [OnceLock<Histogram>; 2];
+type HistogramsByOutcome = [OnceLock<Histogram>; 2];
 
 /// The histograms.
 pub(crate) struct DurationMetrics {
     registry: Registry,
-    requests: [Series; LABELS.len()],
-    ranges: Series,
-    applies: [Series; LABELS.len()],
+    requests: [HistogramsByOutcome; LABELS.len()],
+    ranges: HistogramsByOutcome,
+    applies: [HistogramsByOutcome; LABELS.len()],
 }
 
 /// A request in progress. It is recorded when it is dropped, so also if its client gives up.
@@ -139,7 +139,10 @@ impl Drop for RequestTimer<'_> {
     }
 }
 
-fn find_series<'a>(all: &'a [Series; LABELS.len()], label: &str) -> Option<&'a Series> {
+fn find_series<'a>(
+    all: &'a [HistogramsByOutcome; LABELS.len()],
+    label: &str,
+) -> Option<&'a HistogramsByOutcome> {
     all.get(LABELS.iter().position(|known| *known == label)?)
 }
 

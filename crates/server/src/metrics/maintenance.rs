@@ -7,9 +7,9 @@ use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::MemberId;
 
 use crate::metrics::durations::DurationMetrics;
-use crate::metrics::stages::StageHistograms;
+use crate::metrics::recent_durations::RecentDurations;
 use crate::metrics::wal_sync::RecentSyncs;
-use crate::metrics::window::RecentDurations;
+use crate::metrics::write_stages::WriteStageHistograms;
 
 /// The metrics of the member's own work.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub(crate) struct MaintenanceMetrics {
     /// Requests and applied commands, by type.
     pub(crate) durations: Arc<DurationMetrics>,
     /// Measured writes.
-    pub(crate) stage_durations: StageHistograms,
+    pub(crate) stage_durations: WriteStageHistograms,
     /// Linearizable reads that were not confirmed in time.
     pub(crate) slow_reads: Counter,
     /// Snapshots that are being installed.
@@ -73,7 +73,7 @@ impl MaintenanceMetrics {
             applies: Arc::new(RecentDurations::new()),
             syncs: Arc::new(RecentSyncs::new()),
             durations: Arc::new(DurationMetrics::new(registry.clone())),
-            stage_durations: StageHistograms::new(registry),
+            stage_durations: WriteStageHistograms::new(registry),
             slow_reads: registry.counter(
                 "etcd_server_slow_read_indexes_total",
                 "Linearizable reads that were not confirmed in time.",
@@ -133,9 +133,9 @@ impl MaintenanceMetrics {
     pub(crate) fn stage_latencies(&self, span: Duration) -> api::StageLatencies {
         let now = Instant::now();
         api::StageLatencies {
-            log_sync: self.syncs.longest(now, span),
+            log_sync: self.syncs.longest_sync_within(now, span),
             log_sync_p99: self.syncs.p99(),
-            apply: self.applies.longest(now, span),
+            apply: self.applies.longest_within(now, span),
         }
     }
 

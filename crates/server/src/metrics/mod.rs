@@ -3,11 +3,11 @@
 pub(crate) mod durations;
 pub(crate) mod maintenance;
 pub(crate) mod operations;
+pub(crate) mod recent_durations;
 pub(crate) mod snapshot_send;
-pub(crate) mod stages;
 pub(crate) mod v2_stats;
 pub(crate) mod wal_sync;
-pub(crate) mod window;
+pub(crate) mod write_stages;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use apply::AppliedBatch;
-use command::{BridgedWrite, Effect, Outcome};
+use command::{Effect, Outcome, V2BridgeWriteResult};
 use telemetry::{Counter, Gauge, Registry};
 use types::v2::{self, Action};
 use types::{EventKind, OpReply, TxnReply};
@@ -55,7 +55,7 @@ impl AliasedCounter {
         }
     }
 
-    fn publish(&self) {
+    fn publish_to_registry(&self) {
         let number = self.number.load(Ordering::Relaxed);
         self.names.iter().for_each(|name| name.absolute(number));
     }
@@ -63,7 +63,7 @@ impl AliasedCounter {
 
 /// The operations of one request.
 #[derive(Default)]
-struct RequestOps {
+struct RequestOpCounts {
     ranges: u64,
     puts: u64,
     deletes: u64,
@@ -71,7 +71,7 @@ struct RequestOps {
     removed: u64,
 }
 
-impl RequestOps {
+impl RequestOpCounts {
     fn from_txn(reply: &TxnReply) -> Self {
         let mut ops = Self::default();
         ops.add(reply);
@@ -154,7 +154,7 @@ impl OperationCounters {
 
     /// Counts a read-only transaction.
     pub(crate) fn count_read_txn(&self, reply: &TxnReply) {
-        self.count_ops(&RequestOps::from_txn(reply));
+        self.count_ops(&RequestOpCounts::from_txn(reply));
     }
 
     /// Counts a batch of applied entries.
@@ -162,16 +162,16 @@ impl OperationCounters {
         let mut removed = 0;
         for Outcome { result, .. } in applied.outcomes.iter().flatten() {
             let ops = match result {
-                Ok(Effect::Put(_)) => RequestOps { puts: 1, ..RequestOps::default() },
+                Ok(Effect::Put(_)) => RequestOpCounts { puts: 1, ..RequestOpCounts::default() },
                 Ok(Effect::DeleteRange(reply)) => {
-                    RequestOps { deletes: 1, removed: reply.deleted, ..RequestOps::default() }
+                    RequestOpCounts { deletes: 1, removed: reply.deleted, ..RequestOpCounts::default() }
                 }
-                Ok(Effect::Txn(reply)) => RequestOps::from_txn(reply),
+                Ok(Effect::Txn(reply)) => RequestOpCounts::from_txn(reply),
                 Ok(Effect::V2(Ok(events))) => {
                     self.count_v2_writes(events);
                     continue;
                 }
-                Ok(Effect::Bridged(BridgedWrite { result: Ok(event), .. })) => {
+                Ok(Effect::Bridged(V2BridgeWriteResult { result: Ok(event), .. })) => {
                     self.count_v2_writes(std::slice::from_ref(event));
                     continue;
                 }
@@ -216,14 +216,14 @@ impl OperationCounters {
     }
 
     /// Copies the numbers to the registry.
-    pub(crate) fn publish(&self) {
+    pub(crate) fn publish_to_registry(&self) {
         for count in [&self.ranges, &self.puts, &self.deletes, &self.txns] {
-            count.publish();
+            count.publish_to_registry();
         }
         self.put_bytes_gauge.set(self.put_bytes.load(Ordering::Relaxed) as f64);
     }
 
-    fn count_ops(&self, ops: &RequestOps) {
+    fn count_ops(&self, ops: &RequestOpCounts) {
         self.ranges.add(ops.ranges);
         self.puts.add(ops.puts);
         self.deletes.add(ops.deletes);

@@ -13,10 +13,10 @@ use types::MemberId;
 /// The snapshot transfers in progress.
 pub(crate) struct SnapshotSendMetrics {
     registry: Registry,
-    transfers: Mutex<BTreeMap<MemberId, Transfer>>,
+    transfers: Mutex<BTreeMap<MemberId, SnapshotTransfer>>,
 }
 
-struct Transfer {
+struct SnapshotTransfer {
     id: SnapshotId,
     began: Instant,
     used: Instant,
@@ -30,7 +30,7 @@ impl SnapshotSendMetrics {
     /// A member starts to fetch a snapshot, or starts again.
     pub(crate) fn record_start(&self, to: MemberId, id: SnapshotId) {
         let now = Instant::now();
-        let earlier = self.transfers.lock().insert(to, Transfer { id, began: now, used: now });
+        let earlier = self.transfers.lock().insert(to, SnapshotTransfer { id, began: now, used: now });
         if earlier.is_some() {
             self.record_failure(to);
         }
@@ -69,7 +69,7 @@ impl SnapshotSendMetrics {
 
     /// Counts transfers as failed that made no progress for this long.
     pub(crate) fn fail_idle_transfers(&self, idle_max: Duration) {
-        let is_idle = |_: &MemberId, transfer: &mut Transfer| transfer.used.elapsed() > idle_max;
+        let is_idle = |_: &MemberId, transfer: &mut SnapshotTransfer| transfer.used.elapsed() > idle_max;
         let idle: Vec<MemberId> = self.transfers.lock().extract_if(.., is_idle).map(|(to, _)| to).collect();
         for to in idle {
             self.record_failure(to);

@@ -65,7 +65,7 @@ impl V2StatsCounters {
         (sent, self.appends_received.lock().count)
     }
 
-    pub(crate) fn latency(&self, peer: MemberId) -> Latency {
+    pub(crate) fn peer_latency(&self, peer: MemberId) -> Latency {
         self.latencies
             .lock()
             .iter()

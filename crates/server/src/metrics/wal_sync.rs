@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use types::Index;
 use wal::WalEnd;
 
-use crate::metrics::window::RecentDurations;
+use crate::metrics::recent_durations::RecentDurations;
 
 /// How many syncs are remembered, in 16 KiB.
 const SYNCS_MAX: usize = 512;
 
 /// The latest syncs.
 pub(crate) struct RecentSyncs {
-    longest: RecentDurations,
+    longest_sync_within: RecentDurations,
     recent: Mutex<VecDeque<SyncRecord>>,
     durable_wal_end: Mutex<WalEnd>,
 }
@@ -32,7 +32,11 @@ pub(crate) struct SyncRecord {
 
 impl RecentSyncs {
     pub(crate) fn new() -> Self {
-        Self { longest: RecentDurations::new(), recent: Mutex::default(), durable_wal_end: Mutex::default() }
+        Self {
+            longest_sync_within: RecentDurations::new(),
+            recent: Mutex::default(),
+            durable_wal_end: Mutex::default(),
+        }
     }
 
     /// How far the files of the WAL are durable.
@@ -46,7 +50,7 @@ impl RecentSyncs {
 
     /// Records a successful sync.
     pub(crate) fn record(&self, sync: SyncRecord) {
-        self.longest.record(sync.began, sync.took);
+        self.longest_sync_within.record(sync.began, sync.took);
         let mut recent = self.recent.lock();
         if recent.len() == SYNCS_MAX {
             recent.pop_front();
@@ -55,8 +59,8 @@ impl RecentSyncs {
     }
 
     /// The longest sync that ended within this span before `now`, accurate to a second.
-    pub(crate) fn longest(&self, now: Instant, span: Duration) -> Duration {
-        self.longest.longest(now, span)
+    pub(crate) fn longest_sync_within(&self, now: Instant, span: Duration) -> Duration {
+        self.longest_sync_within.longest_within(now, span)
     }
 
     /// The first sync that ended after `since` and made an entry durable, if it is remembered.

@@ -1,6 +1,6 @@
 //! Identifies callers, and checks their permissions against the current users and roles.
 
-use admission::{Client, Request};
+use admission::{ClientIdentity, Request};
 use api::{ApiError, Caller};
 use auth::Permissions;
 use command::Command;
@@ -29,7 +29,9 @@ impl Node {
             (None, Some(name)) => Identity { user: name.to_string(), revision },
             (None, None) => return Ok(Author::Nobody),
         };
-        Request::with_current(|request| request.set_user(Client::User(identity.user.as_str().into())));
+        Request::with_current(|request| {
+            request.set_user(ClientIdentity::User(identity.user.as_str().into()));
+        });
         Ok(Author::User(identity))
     }
 
@@ -46,7 +48,7 @@ impl Node {
     }
 
     /// Whether users and roles have not changed since the caller was authorized.
-    pub(crate) fn is_auth_current(&self, authorization: &Authorization) -> bool {
+    pub(crate) fn is_authorization_current(&self, authorization: &Authorization) -> bool {
         self.state.load().auth.revision_if_enabled() == authorization.stamp
     }
 

@@ -11,7 +11,7 @@ use lease::LeaseRef;
 use tokio::time::timeout;
 use types::{LeaseId, MemberId};
 
-use crate::lease::forward::{decode, encode_answers};
+use crate::lease::forward::{decode_query, encode_answers};
 use crate::lease::lessor::LeaseQuery;
 use crate::node::Node;
 use crate::state::ticket::{ConfirmedLeader, WriteTicket};
@@ -32,7 +32,7 @@ pub(crate) async fn answer_as_leader<E>(
     let answers = node.leader_leases.answer_query(query, term, ids, &mut checkpointed);
     if !checkpointed.is_empty() {
         node.propose_background(
-            &reset_checkpoints(&checkpointed),
+            &reset_checkpoints_command(&checkpointed),
             ProposalKind::Chore(term),
             WriteTicket::without_reply(),
         );
@@ -41,7 +41,7 @@ pub(crate) async fn answer_as_leader<E>(
 }
 
 /// Returns the command that resets checkpoints.
-fn reset_checkpoints(leases: &[LeaseRef]) -> Command {
+fn reset_checkpoints_command(leases: &[LeaseRef]) -> Command {
     let reset = |lease: &LeaseRef| Checkpoint { id: lease.id, born: lease.born, remaining: 0 };
     Command::CheckpointLeases(leases.iter().map(reset).collect())
 }
@@ -51,7 +51,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers a query of another member. `None` if it is not valid, or if this member is not confirmed as the leader.
 pub(crate) async fn answer_peer_query(node: &Node, me: MemberId, query: Bytes) -> Option<Bytes> {
-    let (query, ids) = decode(query)?;
+    let (query, ids) = decode_query(query)?;
     let confirmation = async {
         timeout(READ_INDEX_TIMEOUT, node.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())
     };

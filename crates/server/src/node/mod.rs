@@ -96,20 +96,20 @@ impl Node {
     }
 
     /// Proposes an encoded step that is no command. Its caller proposes it again if it has no effect.
-    pub(crate) fn propose_encoded(&self, step: bytes::Bytes) {
+    pub(crate) fn propose_encoded_entry(&self, step: bytes::Bytes) {
         self.propose_and_step(step, ProposalKind::Normal, WriteTicket::without_reply());
     }
 }
 
 impl Node {
     /// Converts the error of a failed read. Damage stops the member: there may be more, and others have the data.
-    pub(crate) fn read_error(&self, error: ReadError) -> ApiError {
+    pub(crate) fn handle_read_error(&self, error: ReadError) -> ApiError {
         match error {
             ReadError::Compacted => ApiError::Compacted,
             ReadError::FutureRevision => ApiError::FutureRevision,
             ReadError::TooLarge => ApiError::Unsent,
             damage => {
-                self.shared.fail(format!(
+                self.shared.stop_with_failure(format!(
                     "the database or the disk of this member is damaged: {}; check the disk, remove this member, \
                      empty its data directory and add it as a new member; if it is the only member, restore a \
                      snapshot",

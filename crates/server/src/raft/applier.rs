@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use apply::{AppliedBatch, ApplyError, Entry, Position, StateMachine};
-use command::{BridgedWrite, Effect, Outcome};
+use command::{Effect, Outcome, V2BridgeWriteResult};
 use consensus::{
-    Change, CommittedEntry, DriverError, Envelope, Mailbox, ProposeError, RaftState, ReadyReads,
+    Change, CommittedEntry, ConfirmedReads, DriverError, Envelope, Mailbox, ProposeError, RaftState,
     ReplicaHandle, Sink, SnapshotMeta, SnapshotOffer,
 };
 use mvcc::Changes;
@@ -28,16 +28,16 @@ use crate::auth::authenticator::Authenticator;
 use crate::lease::lessor::LeaderLeases;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::metrics::operations::OperationCounters;
+use crate::raft::background_job::BackgroundJob;
 use crate::raft::content_hash::ContentHashes;
-use crate::raft::job::BackgroundJob;
 use crate::raft::messages::RaftSender;
 use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
-use crate::storage::databases::Databases;
-use crate::watch::dispatcher::WatchQueue;
+use crate::storage::databases::DatabaseGenerations;
+use crate::watch::dispatcher::WatchDispatcher;
 use crate::watch::v2::V2Watches;
 use crate::watch::v2_bridge::V2Bridge;
 
@@ -48,7 +48,7 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// What consensus delivers.
 enum ApplierInput {
     Committed(Vec<CommittedEntry<WriteTicket>>),
-    Readable(Vec<ReadyReads<ReadTicket>>),
+    Readable(Vec<ConfirmedReads<ReadTicket>>),
 }
 
 /// Applies committed entries.
@@ -66,7 +66,7 @@ pub(crate) struct ApplyContext {
     pub(crate) write_space: Arc<SpaceBudget>,
     pub(crate) leader_leases: Arc<LeaderLeases>,
     pub(crate) state: Arc<ReplicatedStateCell>,
-    pub(crate) watch_queue: Arc<WatchQueue>,
+    pub(crate) watch_queue: Arc<WatchDispatcher>,
     pub(crate) replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) raft_sender: RaftSender,
@@ -79,11 +79,11 @@ pub(crate) struct ApplyContext {
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) content_hashes: Arc<ContentHashes>,
     // `None` if the database is in memory, as in tests.
-    pub(crate) databases: Option<Arc<Databases>>,
+    pub(crate) databases: Option<Arc<DatabaseGenerations>>,
 }
 
 /// The position and the members of a copied database.
-pub(crate) struct Checkpoint {
+pub(crate) struct CheckpointMetadata {
     pub(crate) position: Position,
     pub(crate) voters: Vec<MemberId>,
     pub(crate) learners: Vec<MemberId>,
@@ -92,7 +92,7 @@ pub(crate) struct Checkpoint {
 struct ApplyState {
     machine: StateMachine,
     // Reads whose index is committed but not yet applied.
-    waiting: Vec<ReadyReads<ReadTicket>>,
+    waiting: Vec<ConfirmedReads<ReadTicket>>,
 }
 
 impl Applier {
@@ -113,7 +113,7 @@ impl Applier {
     pub(crate) fn run(&self) {
         while self.deliveries.wait(None) {
             let mut apply_state = self.apply_state.lock();
-            while self.apply_queued(&mut apply_state) {
+            while self.apply_queued_inputs(&mut apply_state) {
                 // Somebody may be waiting to copy the database, even if the queue never gets empty.
                 MutexGuard::bump(&mut apply_state);
             }
@@ -132,19 +132,19 @@ impl Applier {
 
     /// Deletes databases that have no readers any more, and snapshots that are no longer needed.
     pub(crate) fn remove_unused_files(&self) {
-        self.context.fetcher.remove_stale();
+        self.context.fetcher.remove_stale_snapshots();
         if let Some(databases) = &self.context.databases {
-            databases.remove_retired();
+            databases.remove_unreferenced_databases();
         }
     }
 
     /// Copies the files of the database to `path`, between two batches.
-    pub(crate) fn checkpoint(&self, path: &Path) -> Result<Checkpoint, String> {
+    pub(crate) fn checkpoint(&self, path: &Path) -> Result<CheckpointMetadata, String> {
         let apply_state = self.apply_state.lock();
         let machine = &apply_state.machine;
         let copied = machine.store().checkpoint(path).map_err(|error| error_chain(&error));
         let (voters, learners) = (machine.members().voters(), machine.members().learners());
-        let checkpoint = Checkpoint { position: machine.position(), voters, learners };
+        let checkpoint = CheckpointMetadata { position: machine.position(), voters, learners };
         drop(apply_state);
         // Others may have queued entries and left them to the holder of the lock.
         self.deliveries.wake();
@@ -165,32 +165,32 @@ impl Applier {
     }
 
     /// Replaces the state machine with one that has the state of a snapshot.
-    fn install_snapshot(&self, databases: &Databases, id: SnapshotId) -> Result<(), String> {
-        let prepared = self.context.fetcher.take_prepared(id).ok_or("it was not fetched")?;
+    fn install_snapshot(&self, databases: &DatabaseGenerations, id: SnapshotId) -> Result<(), String> {
+        let prepared = self.context.fetcher.take_prepared_database(id).ok_or("it was not fetched")?;
         let mut apply_state = self.apply_state.lock();
-        let machine = databases.activate(prepared, apply_state.machine.store())?;
+        let machine = databases.activate_prepared_database(prepared, apply_state.machine.store())?;
         // Everything that was read from the old state is committed, so the new state contains it.
         let replicated = ReplicatedState::new(&machine);
         // Tokens that were issued or revoked meanwhile are unknown. Clients without a valid token request a new one.
         // This comes first, so that a revoked token never reads the new state.
         self.context.authenticator.invalidate_tokens();
         let old = self.context.state.replace(Arc::clone(&replicated));
-        self.context.v2_watches.resume(&old, &replicated);
+        self.context.v2_watches.resume_after_snapshot_install(&old, &replicated);
         apply_state.machine = machine;
         self.context.watch_queue.replace_mvcc(apply_state.machine.mvcc());
         self.context.write_space.measure_v3_size(apply_state.machine.store());
-        self.context.watch_queue.wake_streams();
+        self.context.watch_queue.request_permission_recheck();
         self.update_peers();
         self.check_corrupt_alarm();
         self.context.shared.set_applied_index(id.index, 0);
-        Self::release_reads(&mut apply_state);
+        Self::release_applied_reads(&mut apply_state);
         drop(apply_state);
         self.deliveries.wake();
         Ok(())
     }
 
     /// Applies what is in the queue now. Returns whether to continue.
-    fn apply_queued(&self, apply_state: &mut ApplyState) -> bool {
+    fn apply_queued_inputs(&self, apply_state: &mut ApplyState) -> bool {
         let mut taken = Vec::new();
         let is_open = self.deliveries.try_take(&mut taken);
         if is_open {
@@ -209,7 +209,7 @@ impl Applier {
                 Err(panic) => Some(format!("applying an entry has panicked: {}", panic_text(&*panic))),
             };
             if let Some(failure) = failure {
-                self.context.shared.fail(failure);
+                self.context.shared.stop_with_failure(failure);
                 self.deliveries.close();
                 // Dropping the tickets notifies their owners.
                 apply_state.waiting.clear();
@@ -237,15 +237,15 @@ impl Applier {
             batch.push(entry);
         }
         self.apply_batch(&mut apply_state.machine, &mut batch)?;
-        Self::release_reads(apply_state);
+        Self::release_applied_reads(apply_state);
         Ok(())
     }
 
-    fn release_reads(apply_state: &mut ApplyState) {
+    fn release_applied_reads(apply_state: &mut ApplyState) {
         let applied = apply_state.machine.position().index;
         for read in apply_state.waiting.extract_if(.., |read| read.index <= applied) {
             let leader = read.leader;
-            read.tickets.into_iter().for_each(|ticket| ticket.release(leader));
+            read.tickets.into_iter().for_each(|ticket| ticket.complete_read(leader));
         }
         // Clients give up after some time. A member that cannot apply anything must not collect their reads forever.
         apply_state.waiting.retain_mut(|read| {
@@ -261,13 +261,13 @@ impl Applier {
     ) -> Result<(), ApplyError> {
         // Several rounds are only needed if the responses are large.
         while !batch.is_empty() {
-            self.apply_first_entries(machine, batch)?;
+            self.apply_leading_entries(machine, batch)?;
         }
         Ok(())
     }
 
     /// Applies the first entries, removes them, and answers their tickets.
-    fn apply_first_entries(
+    fn apply_leading_entries(
         &self,
         machine: &mut StateMachine,
         batch: &mut Vec<CommittedEntry<WriteTicket>>,
@@ -314,9 +314,9 @@ impl Applier {
                 }
             }
         }
-        self.context.watch_queue.dispatch();
+        self.context.watch_queue.dispatch_changes();
         if machine.is_hash_due() {
-            self.context.content_hashes.start(
+            self.context.content_hashes.start_hashing(
                 machine.store(),
                 machine.position().index,
                 machine.mvcc().compacted_revision(),
@@ -341,19 +341,19 @@ impl Applier {
         for outcome in outcomes.iter().flatten() {
             match &outcome.result {
                 // If v2 shows v3 keys, events of v2's own keyspace are not delivered.
-                Ok(Effect::V2(Ok(events))) if self.context.v2_bridge.layout().is_none() => {
+                Ok(Effect::V2(Ok(events))) if self.context.v2_bridge.key_layout().is_none() => {
                     self.context.v2_watches.notify(events);
                 }
-                Ok(Effect::Bridged(BridgedWrite { result: Ok(event), .. })) => {
+                Ok(Effect::Bridged(V2BridgeWriteResult { result: Ok(event), .. })) => {
                     self.context.shared.v2_stats.count_applied_writes(std::slice::from_ref(event));
                 }
                 _ => {}
             }
             self.context.v2_bridge.warn_on_prefix_mismatch(outcome);
             if let Ok(Effect::Auth(done)) = &outcome.result {
-                self.context.authenticator.update_tokens(done);
+                self.context.authenticator.apply_auth_outcome(done);
                 if !matches!(done, AuthOutcome::Token { .. }) {
-                    self.context.watch_queue.wake_streams();
+                    self.context.watch_queue.request_permission_recheck();
                 }
             }
             members |= matches!(outcome.result, Ok(Effect::Members(_)));
@@ -373,7 +373,7 @@ impl Applier {
     /// Delivers changes of v3 keys to v2 watches, if v2 shows v3 keys.
     fn notify_v2_watches(&self, changes: &Changes) {
         if changes.list.is_empty()
-            || self.context.v2_bridge.layout().is_none()
+            || self.context.v2_bridge.key_layout().is_none()
             || self.context.v2_watches.count() == 0
         {
             return;
@@ -386,7 +386,7 @@ impl Applier {
             &mut |events| watches.notify(events),
         );
         if let Err(error) = notified {
-            self.context.shared.fail(format!(
+            self.context.shared.stop_with_failure(format!(
                 "cannot read the history for a v2 wait: {}; check the disk, remove this member, empty its data \
                  directory and add it as a new member",
                 error_chain(&error)
@@ -441,18 +441,18 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
         if let Some(mut apply_state) = self.apply_state.try_lock() {
             // This thread also writes the WAL. Under load, new entries might arrive without end: the rest is for the
             // thread `apply`.
-            self.apply_queued(&mut apply_state);
+            self.apply_queued_inputs(&mut apply_state);
             drop(apply_state);
             self.deliveries.wake();
         }
     }
 
-    fn readable(&self, reads: Vec<ReadyReads<ReadTicket>>) {
+    fn readable(&self, reads: Vec<ConfirmedReads<ReadTicket>>) {
         let applied = self.context.shared.applied_index();
         let (now, later): (Vec<_>, Vec<_>) = reads.into_iter().partition(|read| read.index <= applied);
-        for ReadyReads { leader, tickets, .. } in now {
+        for ConfirmedReads { leader, tickets, .. } in now {
             for ticket in tickets {
-                ticket.release(leader);
+                ticket.complete_read(leader);
             }
         }
         if !later.is_empty() {
@@ -463,7 +463,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
 
     fn refused(&self, tickets: Vec<(WriteTicket, ProposeError)>) {
         for (ticket, why) in tickets {
-            ticket.refuse(why);
+            ticket.reject_proposal(why);
         }
     }
 
@@ -499,7 +499,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn failed(&self, failure: DriverError) {
-        self.context.shared.fail(error_chain(&failure));
+        self.context.shared.stop_with_failure(error_chain(&failure));
     }
 }
 

@@ -15,7 +15,7 @@ use stdx::error_chain;
 use store::Store;
 use types::{Index, Revision};
 
-use crate::raft::job::BackgroundJob;
+use crate::raft::background_job::BackgroundJob;
 use crate::state::space::SpaceBudget;
 use crate::state::status::SharedStatus;
 
@@ -31,11 +31,11 @@ pub(crate) struct ContentHashes {
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     /// The index of the newest request. A hash for another one is given up.
     wanted: AtomicU64,
-    state: Mutex<HashState>,
+    state: Mutex<ContentHashState>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-struct HashState {
+struct ContentHashState {
     /// Oldest first.
     hashes: VecDeque<(Index, u32)>,
     /// `None` while a hash is computed.
@@ -52,7 +52,7 @@ impl ContentHashes {
         write_space: Arc<SpaceBudget>,
         background_jobs: Arc<Mailbox<BackgroundJob>>,
     ) -> Self {
-        let state = HashState {
+        let state = ContentHashState {
             hashes: VecDeque::new(),
             idle_since: Some(Instant::now()),
             compacted: Revision(0),
@@ -63,9 +63,9 @@ impl ContentHashes {
     }
 
     /// Starts to hash `store`, which has the state after entry `index`. Returns when entries may be applied again.
-    pub(crate) fn start(self: &Arc<Self>, store: &Arc<Store>, index: Index, compacted: Revision) {
+    pub(crate) fn start_hashing(self: &Arc<Self>, store: &Arc<Store>, index: Index, compacted: Revision) {
         self.wanted.store(index.0, Ordering::Relaxed);
-        self.join();
+        self.join_hash_thread();
         let mut state = self.state.lock();
         (state.idle_since, state.compacted) = (None, compacted);
         drop(state);
@@ -75,8 +75,8 @@ impl ContentHashes {
             let snapshot = store.snapshot();
             drop(taken);
             match apply::content_hash(&snapshot, &mut || this.throttle(index)) {
-                Ok(hash) => this.finish(index, hash),
-                Err(error) => this.shared.fail(error_chain(&error)),
+                Ok(hash) => this.record_hash(index, hash),
+                Err(error) => this.shared.stop_with_failure(error_chain(&error)),
             }
         });
         // This ends when the sender is dropped.
@@ -85,7 +85,7 @@ impl ContentHashes {
             Ok(thread) => *self.thread.lock() = Some(thread),
             Err(error) => {
                 tracing::warn!(%error, "cannot start a thread for the corruption check");
-                self.finish(index, None);
+                self.record_hash(index, None);
             }
         }
     }
@@ -98,7 +98,7 @@ impl ContentHashes {
             && !self.write_space.is_disk_low()
     }
 
-    fn finish(&self, index: Index, hash: Option<u32>) {
+    fn record_hash(&self, index: Index, hash: Option<u32>) {
         let mut state = self.state.lock();
         state.idle_since = Some(Instant::now());
         let Some(hash) = hash else { return };
@@ -111,7 +111,7 @@ impl ContentHashes {
     }
 
     /// Waits for the thread, which ends soon if its hash is no longer wanted or the member stops.
-    pub(crate) fn join(&self) {
+    pub(crate) fn join_hash_thread(&self) {
         if let Some(thread) = self.thread.lock().take() {
             // A panic was reported by its thread, and there is no result to keep.
             let _ = thread.join();
@@ -124,12 +124,12 @@ impl ContentHashes {
     }
 
     /// The index of the newest finished hash.
-    pub(crate) fn newest_index(&self) -> Option<Index> {
+    pub(crate) fn newest_hash_index(&self) -> Option<Index> {
         self.state.lock().hashes.back().map(|(index, _)| *index)
     }
 
     /// Whether the last check ended more than `every` ago, or a check should follow a compaction.
-    pub(crate) fn is_due(&self, every: Duration, compacted: Revision) -> bool {
+    pub(crate) fn is_check_due(&self, every: Duration, compacted: Revision) -> bool {
         let state = self.state.lock();
         let after_compaction = state.after_compactions.filter(|_| compacted > state.compacted);
         state

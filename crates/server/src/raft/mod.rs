@@ -1,8 +1,8 @@
 //! What Raft hands to a member: messages, committed entries and snapshots.
 
 pub(crate) mod applier;
+pub(crate) mod background_job;
 pub(crate) mod content_hash;
-pub(crate) mod job;
 pub(crate) mod messages;
 pub(crate) mod snapshot_recv;
 pub(crate) mod snapshot_send;

@@ -21,7 +21,7 @@ use types::{ClusterId, Index};
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
-use crate::storage::databases::{Databases, PreparedDatabase};
+use crate::storage::databases::{DatabaseGenerations, PreparedDatabase};
 
 /// The maximum size of a manifest, in bytes: enough for a terabyte in chunks of a mebibyte.
 const MANIFEST_BYTES_MAX: usize = 64 << 20;
@@ -42,7 +42,7 @@ const IDLE_MAX: Duration = Duration::from_mins(1);
 pub(crate) struct SnapshotFetcher {
     cluster: ClusterId,
     // The databases of this member; `None` if its database is in memory.
-    databases: Option<Arc<Databases>>,
+    databases: Option<Arc<DatabaseGenerations>>,
     transport: Arc<Transport>,
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
     shared: Arc<SharedStatus>,
@@ -67,7 +67,7 @@ enum FetchError {
 impl SnapshotFetcher {
     pub(crate) fn new(
         cluster: ClusterId,
-        databases: Option<Arc<Databases>>,
+        databases: Option<Arc<DatabaseGenerations>>,
         transport: Arc<Transport>,
         replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
         shared: Arc<SharedStatus>,
@@ -84,20 +84,20 @@ impl SnapshotFetcher {
     }
 
     /// Takes out a snapshot that is about to be installed, and discards older ones.
-    pub(crate) fn take_prepared(&self, id: SnapshotId) -> Option<PreparedDatabase> {
+    pub(crate) fn take_prepared_database(&self, id: SnapshotId) -> Option<PreparedDatabase> {
         let mut prepared = self.prepared.lock();
         let at = prepared.iter().position(|known| known.id() == id)?;
         let taken = prepared.swap_remove(at);
         drop(prepared);
-        self.discard_prepared_up_to(id.index);
+        self.discard_prepared_databases(id.index);
         Some(taken)
     }
 
     /// Deletes snapshots whose entries have arrived through the log, and transfers that are not being resumed. Must
     /// not be called while a snapshot is being fetched.
-    pub(crate) fn remove_stale(&self) {
+    pub(crate) fn remove_stale_snapshots(&self) {
         let applied = self.shared.applied_index();
-        self.discard_prepared_up_to(applied);
+        self.discard_prepared_databases(applied);
         let Some(databases) = &self.databases else { return };
         let is_idle = self.idle_since.lock().elapsed() > IDLE_MAX;
         let is_kept = |name: &str| {
@@ -110,12 +110,12 @@ impl SnapshotFetcher {
     }
 
     // Raft never installs a snapshot of entries that are already applied, so these are not needed.
-    fn discard_prepared_up_to(&self, index: Index) {
+    fn discard_prepared_databases(&self, index: Index) {
         let Some(databases) = &self.databases else { return };
         let useless: Vec<_> =
             self.prepared.lock().extract_if(.., |known| known.id().index <= index).collect();
         for prepared in useless {
-            databases.discard(prepared);
+            databases.discard_prepared_database(prepared);
         }
     }
 
@@ -141,7 +141,8 @@ impl SnapshotFetcher {
             // If a complete snapshot cannot be opened, this member's disk is damaged, or there is a bug.
             Err(FetchError::Unusable(reason)) => {
                 let index = offer.mark.index;
-                self.shared.fail(format!("cannot install the snapshot of index {index}: {reason}"));
+                self.shared
+                    .stop_with_failure(format!("cannot install the snapshot of index {index}: {reason}"));
             }
         }
     }
@@ -149,7 +150,7 @@ impl SnapshotFetcher {
     /// Fetches a snapshot and prepares it for installation, unless that has been done.
     async fn fetch_and_prepare(
         &self,
-        databases: &Databases,
+        databases: &DatabaseGenerations,
         offer: &SnapshotOffer,
         id: SnapshotId,
     ) -> Result<(), FetchError> {
@@ -162,7 +163,7 @@ impl SnapshotFetcher {
                 return Err(FetchError::Failed("other snapshots are waiting to be installed".to_owned()));
             }
         }
-        if databases.exists(id) {
+        if databases.has_snapshot_database(id) {
             return Err(FetchError::Failed("a database with this index is still in use".to_owned()));
         }
         let began = Instant::now();
@@ -177,7 +178,9 @@ impl SnapshotFetcher {
         receiving.record_success(began.elapsed());
         tracing::info!(from = %offer.from, snapshot = %id, bytes, took = ?began.elapsed(), "fetched a snapshot");
         let began = Instant::now();
-        let prepared = databases.prepare(&dir.join(id.receive_folder()), id).map_err(FetchError::Unusable)?;
+        let prepared = databases
+            .open_received_snapshot(&dir.join(id.receive_folder()), id)
+            .map_err(FetchError::Unusable)?;
         self.prepared.lock().push(prepared);
         tracing::info!(
             snapshot = %id, took = ?began.elapsed(),
@@ -243,7 +246,7 @@ impl SnapshotFetcher {
         let answer = self.transport.get(offer.from, &path).await.map_err(transfer_error)?;
         let manifest = answer.read_to_end(MANIFEST_BYTES_MAX).await.map_err(transfer_error)?;
         let manifest = Manifest::decode(&manifest, self.cluster, id).map_err(transfer_error)?;
-        let bytes = manifest.bytes();
+        let bytes = manifest.size_bytes();
         let mut receiver =
             Receiver::open(&dir.join(id.receive_folder()), manifest).map_err(transfer_error)?;
         let there = receiver.received_bytes();

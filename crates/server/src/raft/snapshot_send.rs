@@ -18,7 +18,7 @@ use types::{ClusterId, Index, MemberId};
 
 use crate::metrics::snapshot_send::SnapshotSendMetrics;
 use crate::raft::applier::Applier;
-use crate::raft::job::BackgroundJob;
+use crate::raft::background_job::BackgroundJob;
 use crate::state::replicated::ReplicatedStateCell;
 
 /// A snapshot that nobody has requested for this long is deleted.

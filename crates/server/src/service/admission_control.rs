@@ -5,7 +5,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use admission::{KeyPrefix, Permit, Queue, QueueFull, Request};
+use admission::{KeyPrefix, Permit, QueueFull, QueueKind, Request};
 use api::ApiError;
 use command::Command;
 use mvcc::ReadError;
@@ -13,7 +13,7 @@ use types::{MemberId, Txn, TxnOp};
 
 use crate::member::Member;
 use crate::node::Node;
-use crate::service::read_cost::{ReadCost, ResponseQueries};
+use crate::service::read_cost::{ReadCost, RequestRangeQueries};
 use crate::state::replicated::ReplicatedState;
 
 /// Reads of at most this many keys and bytes run on the caller's thread. Larger ones would delay its other connections.
@@ -30,7 +30,7 @@ const UNRESERVED_BYTES_MAX: usize = 160 << 20;
 const UNRESERVED_BACKLOG_FRACTION: usize = 8;
 
 /// A read whose last argument limits its response, in bytes.
-pub(crate) type ReadFn<Q, T> = fn(&ReplicatedState, &Q, usize) -> Result<T, ReadError>;
+pub(crate) type SizeLimitedReadFn<Q, T> = fn(&ReplicatedState, &Q, usize) -> Result<T, ReadError>;
 
 pub(crate) fn queue_full_error(_: QueueFull) -> ApiError {
     ApiError::TooManyRequests
@@ -39,12 +39,12 @@ pub(crate) fn queue_full_error(_: QueueFull) -> ApiError {
 /// Tells the scheduler which key the current request is about.
 pub(crate) fn set_request_key_prefix(key: Option<&[u8]>) {
     if let Some(key) = key {
-        Request::with_current(|request| request.set_prefix(KeyPrefix::from_key(key)));
+        Request::with_current(|request| request.set_usage_prefix(KeyPrefix::from_key(key)));
     }
 }
 
 /// The first key that a command is about.
-pub(crate) fn first_key(command: &Command) -> Option<&[u8]> {
+pub(crate) fn first_command_key(command: &Command) -> Option<&[u8]> {
     match command {
         Command::Put(put) => Some(put.key.as_bytes()),
         Command::DeleteRange(delete) => Some(&delete.range.start),
@@ -74,19 +74,19 @@ pub(crate) async fn reserve_response_memory(bytes: usize) -> Result<(), ApiError
 
 /// Whether a response that has been built may be kept.
 pub(crate) fn try_reserve_response_memory(bytes: usize) -> bool {
-    Queue::for_response(bytes).is_none()
+    QueueKind::for_response(bytes).is_none()
         || Request::current().is_none_or(|request| request.try_reserve_memory(bytes))
 }
 
 /// The queue for a read that leaves the caller's thread.
-pub(crate) fn blocking_read_queue(cost: ReadCost) -> Queue {
-    if cost.keys > READ_KEYS_MAX { Queue::Scans } else { Queue::for_blocking_work(cost.bytes) }
+pub(crate) fn blocking_read_queue(cost: ReadCost) -> QueueKind {
+    if cost.keys > READ_KEYS_MAX { QueueKind::Scans } else { QueueKind::for_blocking_work(cost.bytes) }
 }
 
 /// Runs a read outside the network threads, as soon as `queue` has a thread for it.
 pub(crate) async fn read_blocking<T: Send + 'static>(
     node: &Node,
-    queue: Queue,
+    queue: QueueKind,
     read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     let (state, in_flight) = (Arc::clone(&node.state), Arc::clone(&node.in_flight));
@@ -96,7 +96,7 @@ pub(crate) async fn read_blocking<T: Send + 'static>(
     };
     let result = match Request::current() {
         Some(request) => {
-            let thread = request.acquire(queue, 1).await.map_err(queue_full_error)?;
+            let thread = request.acquire_permit(queue, 1).await.map_err(queue_full_error)?;
             request.run_blocking(thread, work).await
         }
         None => tokio::task::spawn_blocking(work).await.ok(),
@@ -114,13 +114,13 @@ impl Member {
         &self,
         query: &Q,
         mut cost: ReadCost,
-        read: ReadFn<Q, T>,
+        read: SizeLimitedReadFn<Q, T>,
         size: fn(&T) -> usize,
     ) -> Result<Result<T, ReadError>, ApiError> {
         let response_max = self.settings.limits.response_bytes_max;
         let is_scan = cost.keys > READ_KEYS_MAX;
         let unreserved_max =
-            if is_scan { Queue::MEDIUM_RESPONSE_BYTES_MAX } else { Queue::SMALL_RESPONSE_BYTES_MAX };
+            if is_scan { QueueKind::MEDIUM_RESPONSE_BYTES_MAX } else { QueueKind::SMALL_RESPONSE_BYTES_MAX };
         let mut reserves = cost.bytes > unreserved_max;
         loop {
             let bytes_max =
@@ -153,10 +153,10 @@ impl Member {
 
     /// Waits for memory for the rows that a write will return: once it is executed, its response cannot wait.
     pub(crate) async fn reserve_write_response(&self, command: &Command) -> Result<(), ApiError> {
-        let rows = ResponseQueries::from_command(command);
+        let rows = RequestRangeQueries::from_command(command);
         // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
         let has_capacity = |request: &Request| {
-            self.node.in_flight.writes()
+            self.node.in_flight.write_count()
                 < UNRESERVED_BYTES_MAX / self.settings.limits.request_bytes_max.max(1)
                 && !request.scheduler().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
         };
@@ -170,7 +170,8 @@ impl Member {
     /// Waits until a write may be proposed. Like a proposal, it times out while there is no leader.
     pub(crate) async fn admit_write(&self, data: &[u8]) -> Result<Option<Permit>, ApiError> {
         let bytes = command::weight(data).max(WRITE_BYTES_MIN);
-        match Request::with_current(|request| request.try_acquire(Queue::for_write(bytes), bytes)) {
+        match Request::with_current(|request| request.try_acquire_permit(QueueKind::for_write(bytes), bytes))
+        {
             // Boxed, so that writes which do not wait need no memory for it.
             Some(None) => Box::pin(self.acquire_write_permit(bytes)).await,
             admitted => Ok(admitted.flatten()),
@@ -179,7 +180,7 @@ impl Member {
 
     async fn acquire_write_permit(&self, bytes: usize) -> Result<Option<Permit>, ApiError> {
         let Some(request) = Request::current() else { return Ok(None) };
-        let mut admitted = pin!(request.acquire(Queue::for_write(bytes), bytes));
+        let mut admitted = pin!(request.acquire_permit(QueueKind::for_write(bytes), bytes));
         loop {
             match tokio::time::timeout(self.settings.request_timeout, &mut admitted).await {
                 Ok(permit) => return permit.map(Some).map_err(queue_full_error),

@@ -36,11 +36,15 @@ impl Member {
             AuthRequest::Authenticate { name, password } => {
                 return self.authenticate(Login { name, password, address: caller.address }).await;
             }
-            AuthRequest::Status => return self.read_auth(caller, request, "AuthStatus").await,
-            AuthRequest::UserGet { .. } => return self.read_auth(caller, request, "AuthUserGet").await,
-            AuthRequest::UserList => return self.read_auth(caller, request, "AuthUserList").await,
-            AuthRequest::RoleGet { .. } => return self.read_auth(caller, request, "AuthRoleGet").await,
-            AuthRequest::RoleList => return self.read_auth(caller, request, "AuthRoleList").await,
+            AuthRequest::Status => return self.handle_auth_read(caller, request, "AuthStatus").await,
+            AuthRequest::UserGet { .. } => {
+                return self.handle_auth_read(caller, request, "AuthUserGet").await;
+            }
+            AuthRequest::UserList => return self.handle_auth_read(caller, request, "AuthUserList").await,
+            AuthRequest::RoleGet { .. } => {
+                return self.handle_auth_read(caller, request, "AuthRoleGet").await;
+            }
+            AuthRequest::RoleList => return self.handle_auth_read(caller, request, "AuthRoleList").await,
             AuthRequest::Enable => AuthChange::Enable,
             AuthRequest::Disable => AuthChange::Disable,
             AuthRequest::UserAdd { name, password } => {
@@ -71,11 +75,11 @@ impl Member {
                 AuthChange::RevokePermission { role, key, range_end }
             }
         };
-        self.change_auth(caller, change).await
+        self.propose_auth_change(caller, change).await
     }
 
     /// Like [`Self::handle_auth`], for a request that sets a password whose hash the caller has computed.
-    pub(crate) async fn handle_auth_with_hash(
+    pub(crate) async fn handle_auth_with_password_hash(
         &self,
         caller: &Caller,
         request: AuthRequest,
@@ -86,10 +90,14 @@ impl Member {
             AuthRequest::UserChangePassword { name, .. } => AuthChange::SetPassword { name, hash },
             _ => return Err(ApiError::InvalidAuthManagement),
         };
-        self.change_auth(caller, change).await
+        self.propose_auth_change(caller, change).await
     }
 
-    async fn change_auth(&self, caller: &Caller, change: AuthChange) -> Result<Reply<AuthReply>, ApiError> {
+    async fn propose_auth_change(
+        &self,
+        caller: &Caller,
+        change: AuthChange,
+    ) -> Result<Reply<AuthReply>, ApiError> {
         let is_enabling = matches!(change, AuthChange::Enable);
         let outcome = self.write_as_caller(caller, Command::Auth(change)).await?;
         match map_command_error(outcome.result)? {
@@ -97,7 +105,7 @@ impl Member {
                 if is_enabling {
                     self.warn_if_v2_lacks_auth();
                 }
-                Ok(self.reply(outcome.revision, AuthReply::Done))
+                Ok(self.build_reply(outcome.revision, AuthReply::Done))
             }
             _ => Err(unexpected_outcome()),
         }
@@ -108,7 +116,7 @@ impl Member {
         let replicated = self.node.state.load();
         if self.settings.v2_enabled && replicated.auth.is_enabled() && !replicated.v2_auth.is_enabled() {
             tracing::warn!(
-                { "shows-v3-keys" } = self.node.v2_bridge.layout().is_some(),
+                { "shows-v3-keys" } = self.node.v2_bridge.key_layout().is_some(),
                 "authentication is enabled for v3, but v2 is open to everybody: enable it for v2 too, or start \
                  with --enable-v2=false"
             );
@@ -128,7 +136,7 @@ impl Member {
                 "a password of fewer than {PASSWORD_BYTES_ADVISED} bytes was set"
             );
         }
-        self.passwords.hash(password, self.settings.bcrypt_cost).await.map_err(busy_error)
+        self.passwords.hash(password, self.settings.bcrypt_cost).await.map_err(map_busy_error)
     }
 
     async fn authenticate(&self, login: Login) -> Result<Reply<AuthReply>, ApiError> {
@@ -140,11 +148,11 @@ impl Member {
                 self.passwords
                     .verify_unknown_user(&login, self.settings.bcrypt_cost)
                     .await
-                    .map_err(busy_error)?;
+                    .map_err(map_busy_error)?;
             }
             let (hash, revision) = known.map_err(auth_error)?;
             let hash = hash.ok_or(ApiError::NoPasswordUser)?;
-            if !self.passwords.verify(&login, hash).await.map_err(busy_error)? {
+            if !self.passwords.verify(&login, hash).await.map_err(map_busy_error)? {
                 tracing::warn!({ "user-name" } = name.as_str(), "a wrong password was given");
                 return Err(ApiError::AuthFailed);
             }
@@ -160,7 +168,7 @@ impl Member {
             };
             match given {
                 Err(ApiError::AuthOldRevision) => {}
-                given => return Ok(self.reply(self.revision(), given?)),
+                given => return Ok(self.build_reply(self.revision(), given?)),
             }
         }
         Err(ApiError::AuthOldRevision)
@@ -179,7 +187,7 @@ impl Member {
         }
     }
 
-    async fn read_auth(
+    async fn handle_auth_read(
         &self,
         caller: &Caller,
         request: AuthRequest,
@@ -221,7 +229,7 @@ impl Member {
             }
             _ => return Err(unexpected_outcome()),
         };
-        Ok(self.reply(self.revision(), body))
+        Ok(self.build_reply(self.revision(), body))
     }
 }
 
@@ -234,7 +242,7 @@ fn require_root_or_self(root: Result<(), AuthOpError>, is_own: bool) -> Result<(
     if is_own { Ok(()) } else { root.map_err(auth_error) }
 }
 
-pub(crate) fn busy_error(_: BusyError) -> ApiError {
+pub(crate) fn map_busy_error(_: BusyError) -> ApiError {
     ApiError::TooManyRequests
 }
 
@@ -244,7 +252,7 @@ impl Member {
         let Some(token) = &caller.token else { return };
         let applied = self.node.shared.applied_index().0;
         if self.node.state.load().auth.is_enabled()
-            && self.node.authenticator.is_from_unapplied_entry(token, applied)
+            && self.node.authenticator.is_token_issue_unapplied(token, applied)
         {
             // If this fails, the caller's request fails with the right error.
             let _ = self.wait_until_caught_up(Consistency::Linearizable).await;

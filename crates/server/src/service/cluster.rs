@@ -14,8 +14,8 @@ use members::{
 use types::{MemberId, MemberRecord, MemberUrl, Revision};
 
 use crate::member::Member;
-use crate::service::error::{map_command_error, membership_error, unexpected_outcome};
-use crate::service::read::is_connected;
+use crate::service::error::{map_command_error, map_membership_error, unexpected_outcome};
+use crate::service::read::has_stable_connection;
 
 /// The polling interval while waiting for a new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -28,7 +28,7 @@ impl Member {
     ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         self.wait_until_caught_up(consistency).await?;
         // The header of the Cluster service carries no revision.
-        Ok(self.reply(Revision::default(), self.node.state.load().members.list()))
+        Ok(self.build_reply(Revision::default(), self.node.state.load().members.list()))
     }
 
     /// Adds a member with a new id.
@@ -74,7 +74,7 @@ impl Member {
         self.check_strict_reconfig(&change)?;
         self.wait_until_caught_up(Consistency::Linearizable).await?;
         self.node.require_root(caller)?;
-        self.validate_change(&change)?;
+        self.validate_member_change(&change)?;
         self.check_strict_reconfig(&change)?;
         let (command, kind) = match change {
             Change::Add(member) => {
@@ -103,14 +103,14 @@ impl Member {
         let outcome = self.propose_as_caller(caller, command, kind, false).await?;
         match map_command_error(outcome.result)? {
             // The header of the Cluster service carries no revision.
-            Effect::Members(members) => Ok(self.reply(Revision::default(), members)),
+            Effect::Members(members) => Ok(self.build_reply(Revision::default(), members)),
             _ => Err(unexpected_outcome()),
         }
     }
 
-    fn validate_change(&self, change: &Change) -> Result<(), ApiError> {
+    fn validate_member_change(&self, change: &Change) -> Result<(), ApiError> {
         let replicated = self.node.state.load_full();
-        replicated.members.validate(change).map_err(membership_error)?;
+        replicated.members.validate_change(change).map_err(map_membership_error)?;
         // The limit is a setting of this member, so it cannot be checked when the change is applied.
         let is_learner = matches!(change, Change::Add(member) if member.learner);
         if is_learner && replicated.members.learners().len() >= self.settings.learners_max {
@@ -133,7 +133,7 @@ impl Member {
     fn peer_connectivity(&self) -> PeerConnectivity {
         let peers = self.node.transport.peers();
         let connected_for = |span: Duration| {
-            peers.iter().filter(|peer| is_connected(peer, span)).map(|peer| peer.id).collect()
+            peers.iter().filter(|peer| has_stable_connection(peer, span)).map(|peer| peer.id).collect()
         };
         PeerConnectivity {
             local: self.id,

@@ -18,7 +18,7 @@ impl Member {
             }
             // No downgrade is running, so there is nothing to cancel.
             Downgrade::Cancel => {
-                Ok(self.reply(self.revision(), major_minor(api::version::CLUSTER).to_owned()))
+                Ok(self.build_reply(self.revision(), major_minor(api::version::CLUSTER).to_owned()))
             }
         }
     }

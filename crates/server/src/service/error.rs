@@ -6,7 +6,7 @@ use types::MembershipError;
 
 use crate::auth::authenticator;
 
-pub(crate) fn queue_error(why: consensus::QueueError) -> ApiError {
+pub(crate) fn map_queue_error(why: consensus::QueueError) -> ApiError {
     match why {
         consensus::QueueError::Busy => ApiError::TooManyRequests,
         consensus::QueueError::Stopped => ApiError::Stopped,
@@ -23,12 +23,12 @@ pub(crate) fn map_command_error(result: Result<Effect, CommandError>) -> Result<
         CommandError::LeaseExists => ApiError::LeaseExists,
         CommandError::LeaseTtlTooLarge => ApiError::LeaseTtlTooLarge,
         CommandError::TooManyLeases => ApiError::TooManyLeases,
-        CommandError::Member(why) => membership_error(why),
+        CommandError::Member(why) => map_membership_error(why),
         CommandError::Auth(why) => authenticator::auth_error(why),
     })
 }
 
-pub(crate) fn membership_error(why: MembershipError) -> ApiError {
+pub(crate) fn map_membership_error(why: MembershipError) -> ApiError {
     match why {
         MembershipError::Exists => ApiError::MemberExists,
         MembershipError::Removed => ApiError::MemberRemoved,

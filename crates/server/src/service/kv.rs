@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use admission::Queue;
+use admission::QueueKind;
 use api::{AlarmAction, ApiError, Caller, Compact, Consistency, KvHash, Reply};
 use apply::authorize_txn;
 use command::{Command, Effect};
@@ -16,7 +16,7 @@ use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
 use crate::member::Member;
 use crate::service::admission_control::{first_txn_key, read_blocking, set_request_key_prefix};
 use crate::service::error::{map_command_error, unexpected_outcome};
-use crate::service::read_cost::{ReadCost, range_bytes, txn_bytes};
+use crate::service::read_cost::{ReadCost, range_reply_bytes, txn_reply_bytes};
 use crate::state::replicated::ReplicatedState;
 
 /// A range with a limit returns fewer pairs than that, if they have more bytes than this. Kubernetes reads all objects of a
@@ -56,14 +56,15 @@ impl Member {
             authorization.permissions.check_read(&query.range).map_err(auth_error)?;
             set_request_key_prefix(Some(&query.range.start));
             let cost = self.range_cost(&query);
-            let found =
-                self.read_with_admission(&query, cost, read_range, |(_, reply)| range_bytes(reply)).await?;
-            if self.node.is_auth_current(&authorization) {
+            let found = self
+                .read_with_admission(&query, cost, read_range, |(_, reply)| range_reply_bytes(reply))
+                .await?;
+            if self.node.is_authorization_current(&authorization) {
                 let now = Instant::now();
                 durations.record_range(now - began, found.is_ok());
-                let (revision, reply) = found.map_err(|error| self.read_error(error))?;
+                let (revision, reply) = found.map_err(|error| self.handle_read_error(error))?;
                 timer.record_success(now);
-                return Ok(self.reply(revision, reply));
+                return Ok(self.build_reply(revision, reply));
             }
         }
         Err(ApiError::AuthOldRevision)
@@ -82,7 +83,7 @@ impl Member {
     pub(crate) async fn handle_put(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError> {
         let outcome = self.write_as_caller(caller, Command::Put(put)).await?;
         match map_command_error(outcome.result)? {
-            Effect::Put(reply) => Ok(self.reply(outcome.revision, reply)),
+            Effect::Put(reply) => Ok(self.build_reply(outcome.revision, reply)),
             _ => Err(unexpected_outcome()),
         }
     }
@@ -95,7 +96,7 @@ impl Member {
     ) -> Result<Reply<DeleteReply>, ApiError> {
         let outcome = self.write_as_caller(caller, Command::DeleteRange(delete)).await?;
         match map_command_error(outcome.result)? {
-            Effect::DeleteRange(reply) => Ok(self.reply(outcome.revision, reply)),
+            Effect::DeleteRange(reply) => Ok(self.build_reply(outcome.revision, reply)),
             _ => Err(unexpected_outcome()),
         }
     }
@@ -120,19 +121,20 @@ impl Member {
                 let cost = ReadCost::for_txn(&self.node.state.load().mvcc, &txn);
                 let read =
                     |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);
-                let found = self.read_with_admission(&txn, cost, read, |(_, reply)| txn_bytes(reply)).await?;
-                if self.node.is_auth_current(&authorization) {
-                    let (revision, reply) = found.map_err(|error| self.read_error(error))?;
+                let found =
+                    self.read_with_admission(&txn, cost, read, |(_, reply)| txn_reply_bytes(reply)).await?;
+                if self.node.is_authorization_current(&authorization) {
+                    let (revision, reply) = found.map_err(|error| self.handle_read_error(error))?;
                     self.metrics.operations.count_read_txn(&reply);
                     timer.record_success(Instant::now());
-                    return Ok(self.reply(revision, reply));
+                    return Ok(self.build_reply(revision, reply));
                 }
             }
             return Err(ApiError::AuthOldRevision);
         }
         let outcome = self.write_as_caller(caller, Command::Txn(txn)).await?;
         match map_command_error(outcome.result)? {
-            Effect::Txn(reply) => Ok(self.reply(outcome.revision, reply)),
+            Effect::Txn(reply) => Ok(self.build_reply(outcome.revision, reply)),
             _ => Err(unexpected_outcome()),
         }
     }
@@ -153,29 +155,29 @@ impl Member {
                 _ = self.node.shared.wait_stop_reason() => return Err(ApiError::Stopped),
             }
         }
-        Ok(self.reply(outcome.revision, ()))
+        Ok(self.build_reply(outcome.revision, ()))
     }
 
     /// Hashes the whole keyspace.
     pub(crate) async fn hash_keyspace(&self) -> Result<Reply<u32>, ApiError> {
         let began = Instant::now();
-        let hash = read_blocking(&self.node, Queue::Scans, |replicated| replicated.mvcc.hash())
+        let hash = read_blocking(&self.node, QueueKind::Scans, |replicated| replicated.mvcc.hash())
             .await?
-            .map_err(|error| self.read_error(error))?;
+            .map_err(|error| self.handle_read_error(error))?;
         self.metrics.work.hash.record(began.elapsed());
-        Ok(self.reply(self.revision(), hash))
+        Ok(self.build_reply(self.revision(), hash))
     }
 
     /// Hashes the history up to a revision.
     pub(crate) async fn hash_history(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
         let began = Instant::now();
         let hash =
-            read_blocking(&self.node, Queue::Scans, move |replicated| replicated.mvcc.hash_kv(revision))
+            read_blocking(&self.node, QueueKind::Scans, move |replicated| replicated.mvcc.hash_kv(revision))
                 .await?
-                .map_err(|error| self.read_error(error))?;
+                .map_err(|error| self.handle_read_error(error))?;
         self.metrics.work.hash_kv.record(began.elapsed());
         let body = KvHash { hash: hash.hash, compacted: hash.compacted, revision: hash.revision };
-        Ok(self.reply(self.revision(), body))
+        Ok(self.build_reply(self.revision(), body))
     }
 
     /// Lists, raises or disarms alarms.
@@ -192,7 +194,7 @@ impl Member {
                 timer.record_success(Instant::now());
                 let mut alarms = self.node.state.load().alarms.list();
                 alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
-                return Ok(self.reply(self.revision(), alarms));
+                return Ok(self.build_reply(self.revision(), alarms));
             }
             AlarmAction::Raise(alarm) => (true, alarm),
             AlarmAction::Lower(alarm) => (false, alarm),
@@ -201,7 +203,7 @@ impl Member {
         self.node.require_root(caller)?;
         let outcome = self.propose_as_caller(caller, command, ProposalKind::Normal, false).await?;
         match map_command_error(outcome.result)? {
-            Effect::Alarms(alarms) => Ok(self.reply(outcome.revision, alarms)),
+            Effect::Alarms(alarms) => Ok(self.build_reply(outcome.revision, alarms)),
             _ => Err(unexpected_outcome()),
         }
     }

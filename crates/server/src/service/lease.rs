@@ -28,10 +28,12 @@ impl Member {
         ttl: i64,
     ) -> Result<Reply<GrantedLease>, ApiError> {
         let id = if id.is_some() { id } else { random_lease_id() };
-        let ttl = ttl.max(self.ttl_min());
+        let ttl = ttl.max(self.min_lease_ttl());
         let outcome = self.write_as_caller(caller, Command::GrantLease { id, ttl }).await?;
         match map_command_error(outcome.result)? {
-            Effect::Granted { id, ttl, .. } => Ok(self.reply(outcome.revision, GrantedLease { id, ttl })),
+            Effect::Granted { id, ttl, .. } => {
+                Ok(self.build_reply(outcome.revision, GrantedLease { id, ttl }))
+            }
             _ => Err(unexpected_outcome()),
         }
     }
@@ -41,7 +43,7 @@ impl Member {
         let command = Command::RevokeLeases(vec![Revocation { id, born: None }]);
         let outcome = self.write_as_caller(caller, command).await?;
         match map_command_error(outcome.result)? {
-            Effect::Revoked(_) => Ok(self.reply(outcome.revision, ())),
+            Effect::Revoked(_) => Ok(self.build_reply(outcome.revision, ())),
             _ => Err(unexpected_outcome()),
         }
     }
@@ -59,7 +61,7 @@ impl Member {
         })?;
         let mut ids = self.node.state.load().leases.ids();
         self.node.leader_leases.sort_by_time_left(&mut ids);
-        Ok(self.reply(self.revision(), ids))
+        Ok(self.build_reply(self.revision(), ids))
     }
 
     /// Renews leases for their whole TTL.
@@ -75,7 +77,7 @@ impl Member {
         let mut times = self.query_leases(LeaseQuery::KeepAlive, ids).await?;
         // For a lease that does not exist, etcd returns 0.
         times.iter_mut().filter(|time| **time == MISSING).for_each(|time| *time = 0);
-        Ok(self.reply(self.revision(), times))
+        Ok(self.build_reply(self.revision(), times))
     }
 
     /// Returns the state of a lease: its keys as this member knows them, and its remaining time from the leader.
@@ -111,7 +113,7 @@ impl Member {
                     && status.keys.iter().all(|key| permissions.can_read_key(key))
             })?;
         }
-        Ok(self.reply(self.revision(), status))
+        Ok(self.build_reply(self.revision(), status))
     }
 
     /// The keys of a lease, as soon as there is memory for them.
@@ -152,13 +154,13 @@ impl Member {
         let deadline = Instant::now() + self.settings.request_timeout;
         let mut answers = Vec::with_capacity(ids.len());
         for ids in ids.chunks(FORWARDED_IDS_MAX) {
-            let mut batch = self.query_with_retry(query, ids, deadline).await?;
+            let mut batch = self.query_leader_with_retry(query, ids, deadline).await?;
             while batch.contains(&RETRY) {
                 // Rare: the lease is about to end, or its checkpoint is being reset. The others are already answered.
                 tokio::time::sleep(RETRY_PAUSE).await;
                 let open: Vec<usize> = (0..ids.len()).filter(|at| batch[*at] == RETRY).collect();
                 let again: Vec<LeaseId> = open.iter().map(|at| ids[*at]).collect();
-                let retried = self.query_with_retry(query, &again, deadline).await?;
+                let retried = self.query_leader_with_retry(query, &again, deadline).await?;
                 open.into_iter().zip(retried).for_each(|(at, answer)| batch[at] = answer);
             }
             answers.append(&mut batch);
@@ -167,7 +169,7 @@ impl Member {
     }
 
     /// Asks the current leader until there is an answer.
-    async fn query_with_retry(
+    async fn query_leader_with_retry(
         &self,
         query: LeaseQuery,
         ids: &[LeaseId],
@@ -197,7 +199,7 @@ impl Member {
     }
 
     /// The minimum TTL in seconds: one and a half election timeouts, rounded as in etcd.
-    fn ttl_min(&self) -> i64 {
+    fn min_lease_ttl(&self) -> i64 {
         let heartbeat = self.settings.heartbeat.max(Duration::from_millis(1));
         let ticks = self.settings.election.as_millis() / heartbeat.as_millis();
         let least_ms = 3 * ticks / 2 * heartbeat.as_millis();

@@ -42,6 +42,6 @@ impl Member {
             return Err(ApiError::Broken(reason.to_owned()));
         }
         let (dir, header) = (self.outgoing_snapshots.dir(), self.response_header(self.revision()));
-        self.exporter.start(&self.node, dir, header, self.metrics.backend_snapshot.clone()).await
+        self.exporter.start_export(&self.node, dir, header, self.metrics.backend_snapshot.clone()).await
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::{
     AddedMember, AlarmAction, ApiError, AppendRates, AuthReply, AuthRequest, Caller, Compact, Consistency,
-    Downgrade, GrantedLease, Header, KvHash, LeaseStatus, MemberReport, RaftStats, RangeStream, Reply,
+    Downgrade, GrantedLease, Header, KvHash, LeaseStatus, MemberVersionReport, RaftStats, RangeStream, Reply,
     SnapshotStream, StageLatencies, Stats, Status, V2Auth, V2Reply, V2Ttl, V2Watcher, WatchStream,
 };
 use async_trait::async_trait;
@@ -28,7 +28,7 @@ struct AuthenticatedMember {
 
 /// What is checked before a call is executed, while authentication is enabled.
 #[derive(Clone, Copy)]
-enum AuthCheck {
+enum RequiredAuth {
     /// The caller must have the role root.
     Root,
     /// The caller must be a user. A direct call of [`Member`] is not checked: the public HTTP endpoints make it.
@@ -38,26 +38,26 @@ enum AuthCheck {
 }
 
 impl Member {
-    fn authorize_anonymous_call(&self, check: AuthCheck) -> Result<(), ApiError> {
+    fn authorize_anonymous_call(&self, check: RequiredAuth) -> Result<(), ApiError> {
         match check {
-            AuthCheck::Root => self.node.require_root(&ANONYMOUS).map(drop),
-            AuthCheck::User | AuthCheck::InHandler => Ok(()),
+            RequiredAuth::Root => self.node.require_root(&ANONYMOUS).map(drop),
+            RequiredAuth::User | RequiredAuth::InHandler => Ok(()),
         }
     }
 }
 
 impl AuthenticatedMember {
-    async fn check_call(&self, check: AuthCheck) -> Result<(), ApiError> {
+    async fn authorize_call(&self, check: RequiredAuth) -> Result<(), ApiError> {
         self.member.wait_for_caller_token(&self.caller).await;
         match check {
-            AuthCheck::Root => self.member.node.require_root(&self.caller).map(drop),
-            AuthCheck::User => self.member.node.require_user(&self.caller).map(drop),
-            AuthCheck::InHandler => Ok(()),
+            RequiredAuth::Root => self.member.node.require_root(&self.caller).map(drop),
+            RequiredAuth::User => self.member.node.require_user(&self.caller).map(drop),
+            RequiredAuth::InHandler => Ok(()),
         }
     }
 }
 
-/// Implements the listed calls for both types. A `checked` call names its [`AuthCheck`], and its handler is given the member
+/// Implements the listed calls for both types. A `checked` call names its [`RequiredAuth`], and its handler is given the member
 /// and the caller. The others are the same for every caller.
 macro_rules! implement_calls {
     (
@@ -78,7 +78,7 @@ macro_rules! implement_calls {
             }
 
             $(async fn $call(&self, $($arg: $type),*) -> Result<$reply, ApiError> {
-                self.authorize_anonymous_call(AuthCheck::$check)?;
+                self.authorize_anonymous_call(RequiredAuth::$check)?;
                 #[allow(unused_variables, reason = "not every handler needs the caller")]
                 let ($member, $caller) = (self, &ANONYMOUS);
                 $handler
@@ -106,7 +106,7 @@ macro_rules! implement_calls {
             }
 
             async fn require_root(&self) -> Result<(), ApiError> {
-                self.check_call(AuthCheck::Root).await
+                self.authorize_call(RequiredAuth::Root).await
             }
 
             async fn wait_for_token(&self) {
@@ -119,7 +119,7 @@ macro_rules! implement_calls {
             }
 
             $(async fn $call(&self, $($arg: $type),*) -> Result<$reply, ApiError> {
-                self.check_call(AuthCheck::$check).await?;
+                self.authorize_call(RequiredAuth::$check).await?;
                 #[allow(unused_variables, reason = "not every handler needs the caller")]
                 let ($member, $caller) = (&*self.member, &self.caller);
                 $handler
@@ -162,7 +162,7 @@ implement_calls! {
 
         InHandler auth(request: AuthRequest) -> Reply<AuthReply> = member.handle_auth(caller, request).await;
         InHandler auth_with_hash(request: AuthRequest, hash: String) -> Reply<AuthReply> =
-            member.handle_auth_with_hash(caller, request, hash).await;
+            member.handle_auth_with_password_hash(caller, request, hash).await;
 
         User members(consistency: Consistency) -> Reply<Vec<MemberRecord>> =
             member.list_members(consistency).await;
@@ -197,7 +197,7 @@ implement_calls! {
             member.handle_v2_watch(watch);
         async fn health(consistency: Consistency) -> Result<(), String> =
             member.check_health(consistency).await;
-        async fn reports() -> Vec<MemberReport> = member_reports::collect_member_reports(&member.node, member.id).await;
+        async fn reports() -> Vec<MemberVersionReport> = member_reports::collect_member_reports(&member.node, member.id).await;
         async fn draining() -> () = member.lock_calls.wait_draining().await;
     }
 
@@ -213,8 +213,8 @@ implement_calls! {
         fn identify_caller(caller: &Caller) -> () = drop(member.node.identify_caller(caller));
         fn v2_enabled() -> bool = member.settings.v2_enabled;
         fn v2_auth() -> Option<&dyn V2Auth> = Some(member);
-        fn report_owner(written: Revision) -> () = member.lock_calls.report_owner(written);
-        fn has_reported_owner(written: Revision) -> bool = member.lock_calls.has_reported_owner(written);
+        fn report_owner(written: Revision) -> () = member.lock_calls.report_lock_owner(written);
+        fn has_reported_owner(written: Revision) -> bool = member.lock_calls.has_reported_lock_owner(written);
         fn stats() -> Option<Stats> = Some(member.v2_stats());
         fn raft_stats() -> Option<RaftStats> = Some(member.collect_raft_stats());
         fn append_rates() -> (AppendRates, AppendRates) = member.node.shared.v2_stats.append_rates();

@@ -45,7 +45,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
     gauge(
         "kvorum_v2_size_bytes",
         "Size of the v2 keyspace that counts towards its budget, in bytes.",
-        crate::state::space::v2_bytes(&replicated) as f64,
+        crate::state::space::v2_quota_usage_bytes(&replicated) as f64,
     );
     gauge(
         "kvorum_database_removed_bytes",
@@ -84,7 +84,7 @@ const POLLED_GAUGES: &[PolledGauge] = &[
         member.node.state.load().auth.revision() as f64
     }),
     ("etcd_mvcc_db_open_read_transactions", "Large reads that are running.", |member| {
-        member.node.in_flight.reads() as f64
+        member.node.in_flight.read_count() as f64
     }),
     (
         "etcd_debugging_mvcc_db_total_size_in_bytes",
@@ -129,7 +129,7 @@ const POLLED_GAUGES: &[PolledGauge] = &[
         member.node.shared.applied_index().0 as f64
     }),
     ("etcd_server_proposals_pending", "The current number of pending proposals to commit.", |member| {
-        member.node.in_flight.writes() as f64
+        member.node.in_flight.write_count() as f64
     }),
     ("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", |member| {
         // As in etcd, -1 means that there is none.
@@ -175,7 +175,7 @@ impl Metrics {
         for (name, help, look_up) in POLLED_GAUGES {
             self.registry.gauge(name, help, &[]).set(look_up(member));
         }
-        self.operations.publish();
+        self.operations.publish_to_registry();
         let help = "Log lines that an output did not get, because it was too slow or failed.";
         self.registry
             .counter("kvorum_log_lines_dropped_total", help, &[])

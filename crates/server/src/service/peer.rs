@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 
-use apply::ConversionMark;
+use apply::EtcdConversionRecord;
 use bytes::Bytes;
 use transport::{InquiryFuture, PeerApi};
 use types::{Index, MemberId, MemberRecord};
@@ -57,11 +57,11 @@ impl PeerApi for PeerApiHandler {
     }
 
     fn converted(&self) -> Option<Index> {
-        Some(ConversionMark::load(&self.state.load().store).ok()??.index)
+        Some(EtcdConversionRecord::load(&self.state.load().store).ok()??.index)
     }
 
-    fn conversion(&self) -> Option<(u64, Vec<MemberId>)> {
-        let mark = ConversionMark::load(&self.state.load().store).ok()??;
+    fn etcd_conversion_status(&self) -> Option<(u64, Vec<MemberId>)> {
+        let mark = EtcdConversionRecord::load(&self.state.load().store).ok()??;
         Some((mark.id?, mark.awaited))
     }
 
@@ -82,7 +82,7 @@ impl PeerApi for PeerApiHandler {
     }
 
     fn restore_hash(&self) -> Option<u64> {
-        self.state.load().restore_hash()
+        self.state.load().restored_data_hash()
     }
 
     fn inquire(&self, query: Bytes) -> InquiryFuture {

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use api::{ApiError, Caller, Consistency};
-use apply::needs_space;
+use apply::is_refused_under_nospace;
 use bytes::Bytes;
 use command::{Command, CommandError, Outcome};
 use consensus::{ProposalKind, ProposeError};
@@ -14,8 +14,8 @@ use types::{Alarm, AlarmKind, AuthOpError, Author, MemberId};
 
 use crate::auth::authenticator::{self, AUTH_ATTEMPTS_MAX};
 use crate::member::Member;
-use crate::service::admission_control::{first_key, set_request_key_prefix};
-use crate::service::error::queue_error;
+use crate::service::admission_control::{first_command_key, set_request_key_prefix};
+use crate::service::error::map_queue_error;
 use crate::state::space::raise_alarm_command;
 use crate::state::ticket::WriteTicket;
 
@@ -34,7 +34,7 @@ impl Member {
     /// Executes a write of v2, whose users the gateway has checked.
     pub(crate) async fn write_v2(&self, command: Command) -> Result<Outcome, ApiError> {
         self.reject_if_corrupt(true)?;
-        self.check_space(&command).await?;
+        self.check_space_quota(&command).await?;
         self.propose(command.encode(), ProposalKind::Normal).await
     }
 
@@ -60,9 +60,9 @@ impl Member {
         self.reject_if_corrupt(served)?;
         let author = self.node.identify_caller(caller)?;
         let timer = command.label().map(|label| self.metrics.work.durations.start_request(label));
-        self.check_space(&command).await?;
+        self.check_space_quota(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
-        set_request_key_prefix(first_key(&command));
+        set_request_key_prefix(first_command_key(&command));
         self.reserve_write_response(&command).await?;
         let mut attempts = 1..AUTH_ATTEMPTS_MAX;
         let outcome = loop {
@@ -88,8 +88,8 @@ impl Member {
         if served && self.node.shared.is_corrupt() { Err(ApiError::Corrupt) } else { Ok(()) }
     }
 
-    async fn check_space(&self, command: &Command) -> Result<(), ApiError> {
-        if self.node.write_space.is_full() && needs_space(command) {
+    async fn check_space_quota(&self, command: &Command) -> Result<(), ApiError> {
+        if self.node.write_space.is_full() && is_refused_under_nospace(command) {
             Err(self.raise_no_space_error().await)
         } else {
             Ok(())
@@ -129,7 +129,7 @@ impl Member {
         pending.permit = self.admit_write(&data).await?;
         let (reply, outcome) = oneshot::channel();
         let ticket = WriteTicket::for_client(reply, pending);
-        if self.node.driver.queue_proposal(data, kind, ticket).map_err(queue_error)? {
+        if self.node.driver.queue_proposal(data, kind, ticket).map_err(map_queue_error)? {
             self.node.schedule_raft_step();
         }
         let mut unanswered = FailedProposalGuard(Some(&self.metrics.proposals_failed));
@@ -140,7 +140,7 @@ impl Member {
             Ok(Ok(Ok(outcome))) => Ok(outcome),
             Ok(Ok(Err(why))) => {
                 self.metrics.proposals_failed.increment(1);
-                Err(self.propose_error(why))
+                Err(self.map_propose_error(why))
             }
             // The ticket was dropped without an outcome: the member is stopping, or a snapshot replaced its state.
             Ok(Err(_)) => Err(if self.node.shared.has_failed_or_was_removed() {
@@ -155,7 +155,7 @@ impl Member {
         }
     }
 
-    fn propose_error(&self, why: ProposeError) -> ApiError {
+    fn map_propose_error(&self, why: ProposeError) -> ApiError {
         match why {
             ProposeError::Overtaken | ProposeError::NotLeader => ApiError::LeaderChanged,
             ProposeError::ChangePending => ApiError::ChangePending,
@@ -176,7 +176,7 @@ impl Member {
             return ApiError::NoSpace;
         }
         let is_raised = self.node.state.load().alarms.contains(alarm);
-        if !is_raised && let Some(_raising) = write_space.try_begin_alarm() {
+        if !is_raised && let Some(_raising) = write_space.try_begin_raising_alarm() {
             // The client gets the same error if this fails, and the next write tries again.
             let _raised = self
                 .propose(raise_alarm_command(alarm).encode_with_author(&Author::Member), ProposalKind::Normal)

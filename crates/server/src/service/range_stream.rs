@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use admission::{Queue, Request};
+use admission::{QueueKind, Request};
 use api::{ApiError, Caller, Consistency, Header, RangeStream, Reply};
 use async_trait::async_trait;
 use mvcc::PageLimits;
@@ -69,7 +69,7 @@ impl Member {
         set_request_key_prefix(Some(&query.range.start));
         let cost = ReadCost::for_range(&self.node.state.load().mvcc, &query);
         // Before the read index, which may release streams in another order than that in which their client reads them.
-        reserve_chunk(cost).await?;
+        reserve_chunk_memory(cost).await?;
         self.wait_for_consistency(consistency).await?;
         may_read()?;
         self.metrics.operations.count_range();
@@ -78,7 +78,7 @@ impl Member {
         let queue = if count_first && query.at.is_some() {
             blocking_read_queue(ReadCost { bytes: 0, ..cost })
         } else {
-            Queue::Reads
+            QueueKind::Reads
         };
         let begin = move |replicated: &crate::state::replicated::ReplicatedState| {
             let (at, current) = replicated.mvcc.resolve_revision(query.at)?;
@@ -87,7 +87,7 @@ impl Member {
             Ok((at, current, count, query.keys_only, query.count_only))
         };
         let (at, current, count, keys_only, count_only) =
-            read_blocking(&self.node, queue, begin).await?.map_err(|error| self.read_error(error))?;
+            read_blocking(&self.node, queue, begin).await?.map_err(|error| self.handle_read_error(error))?;
         let left = if count_only { Some(0) } else { (limit > 0).then_some(limit) };
         Ok(Box::new(RangeChunks {
             node: Arc::clone(&self.node),
@@ -107,13 +107,13 @@ impl Member {
 
 /// Waits for the memory of one chunk, which the stream keeps until it ends. If it had to wait again for each chunk, a client
 /// that reads its streams one after the other could wait for memory that its later streams hold.
-async fn reserve_chunk(cost: ReadCost) -> Result<(), ApiError> {
+async fn reserve_chunk_memory(cost: ReadCost) -> Result<(), ApiError> {
     let Some(request) = Request::current() else { return Ok(()) };
     let part_bytes = CHUNK_BYTES_MAX * 3 / 2 + cost.pair_bytes;
     let reserved = if cost.bytes <= part_bytes {
         request.reserve_memory(cost.bytes).await
     } else {
-        request.reserve_in_queue(Some(Queue::LargeResponses), part_bytes).await
+        request.reserve_in_queue(Some(QueueKind::LargeResponses), part_bytes).await
     };
     reserved.map_err(queue_full_error)
 }
@@ -137,16 +137,16 @@ impl RangeStream for RangeChunks {
                 bytes_max: CHUNK_BYTES_MAX,
                 keys_only: keys_only && target != SortTarget::Value,
             };
-            read_blocking(&self.node, Queue::Reads, move |replicated| {
+            read_blocking(&self.node, QueueKind::Reads, move |replicated| {
                 replicated
                     .mvcc
                     .page(&range, at, limits)
                     .map(|page| (sort_chunk(page.kvs, target, keys_only), page.rest))
             })
             .await?
-            .map_err(|error| self.node.read_error(error))?
+            .map_err(|error| self.node.handle_read_error(error))?
         };
-        if !self.node.is_auth_current(&authorization) {
+        if !self.node.is_authorization_current(&authorization) {
             self.node.authorize(&self.caller)?.permissions.check_read(&self.range).map_err(auth_error)?;
         }
         self.sent += kvs.len() as u64;

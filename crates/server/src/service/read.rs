@@ -10,7 +10,7 @@ use types::v2::Timestamp;
 use types::{MemberId, Revision, v2};
 
 use crate::member::Member;
-use crate::service::error::queue_error;
+use crate::service::error::map_queue_error;
 use crate::state::ticket::ConfirmedLeader;
 
 /// Counts a read index as failed if it ends without a confirmation, unless its client left within two heartbeats.
@@ -55,16 +55,16 @@ impl Member {
                 unconfirmed.0 = None;
                 Ok(leader)
             }
-            Ok(Err(why)) => Err(queue_error(why)),
+            Ok(Err(why)) => Err(map_queue_error(why)),
             Ok(Ok(None)) if self.node.shared.has_failed_or_was_removed() => Err(ApiError::Stopped),
             // There was no leader for too long.
             Ok(Ok(None)) | Err(_) => Err(self.timeout_error()),
         }
     }
 
-    /// Converts the error of a failed read; see [`crate::node::Node::read_error`].
-    pub(crate) fn read_error(&self, error: ReadError) -> ApiError {
-        self.node.read_error(error)
+    /// Converts the error of a failed read; see [`crate::node::Node::handle_read_error`].
+    pub(crate) fn handle_read_error(&self, error: ReadError) -> ApiError {
+        self.node.handle_read_error(error)
     }
 
     // Distinguishes the same cases as etcd.
@@ -82,7 +82,11 @@ impl Member {
         let is_reached = if leader == self.id {
             self.is_connected_to_quorum(waited)
         } else {
-            self.node.transport.peers().iter().any(|peer| peer.id == leader && is_connected(peer, waited))
+            self.node
+                .transport
+                .peers()
+                .iter()
+                .any(|peer| peer.id == leader && has_stable_connection(peer, waited))
         };
         if is_reached { ApiError::TimedOut } else { ApiError::TimedOutConnectionLost }
     }
@@ -91,7 +95,8 @@ impl Member {
     fn is_connected_to_quorum(&self, span: Duration) -> bool {
         let voters = self.node.state.load().members.voters();
         let peers = self.node.transport.peers();
-        let reached = peers.iter().filter(|peer| voters.contains(&peer.id) && is_connected(peer, span));
+        let reached =
+            peers.iter().filter(|peer| voters.contains(&peer.id) && has_stable_connection(peer, span));
         reached.count() + usize::from(voters.contains(&self.id)) > voters.len() / 2
     }
 
@@ -104,21 +109,21 @@ impl Member {
         Header { cluster: self.cluster, member: self.id, revision, term: self.node.shared.term() }
     }
 
-    pub(crate) fn reply<T>(&self, revision: Revision, body: T) -> Reply<T> {
+    pub(crate) fn build_reply<T>(&self, revision: Revision, body: T) -> Reply<T> {
         Reply { header: self.response_header(revision), body }
     }
 
-    pub(crate) fn v2_reply(&self, result: Result<Arc<v2::Event>, v2::V2Error>) -> V2Reply {
+    pub(crate) fn build_v2_reply(&self, result: Result<Arc<v2::Event>, v2::V2Error>) -> V2Reply {
         let shared = &self.node.shared;
         V2Reply { result, raft_index: shared.commit_index(), raft_term: shared.term() }
     }
 
-    pub(crate) fn now(&self) -> Timestamp {
+    pub(crate) fn wall_time(&self) -> Timestamp {
         Timestamp(self.clock.wall_ns())
     }
 }
 
 /// Whether a peer has been connected for this long without interruption.
-pub(crate) fn is_connected(peer: &transport::PeerHealth, span: Duration) -> bool {
+pub(crate) fn has_stable_connection(peer: &transport::PeerHealth, span: Duration) -> bool {
     peer.connected_since.is_some_and(|since| since.elapsed() >= span)
 }

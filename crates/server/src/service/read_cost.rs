@@ -37,8 +37,8 @@ impl ReadCost {
 
     /// The cost of the compares, and of the more expensive branch.
     pub(crate) fn for_txn(mvcc: &Mvcc, txn: &Txn) -> Self {
-        let [success, failure] =
-            [&txn.success, &txn.failure].map(|ops| Self::for_queries(mvcc, &ResponseQueries::from_ops(ops)));
+        let [success, failure] = [&txn.success, &txn.failure]
+            .map(|ops| Self::for_queries(mvcc, &RequestRangeQueries::from_ops(ops)));
         let mut cost = if success.bytes > failure.bytes { success } else { failure };
         cost.keys = success.keys.max(failure.keys);
         cost.is_uncertain = success.is_uncertain || failure.is_uncertain;
@@ -50,7 +50,7 @@ impl ReadCost {
         cost
     }
 
-    pub(crate) fn for_queries(mvcc: &Mvcc, rows: &ResponseQueries) -> Self {
+    pub(crate) fn for_queries(mvcc: &Mvcc, rows: &RequestRangeQueries) -> Self {
         let step = rows.0.len().div_ceil(RANGES_MAX).max(1);
         rows.0.iter().step_by(step).map(|query| Self::for_range(mvcc, query)).fold(
             Self::default(),
@@ -66,9 +66,9 @@ impl ReadCost {
 
 /// The rows that a request may return, as queries.
 #[derive(Default)]
-pub(crate) struct ResponseQueries(Vec<RangeQuery>);
+pub(crate) struct RequestRangeQueries(Vec<RangeQuery>);
 
-impl ResponseQueries {
+impl RequestRangeQueries {
     pub(crate) fn from_command(command: &Command) -> Self {
         let mut rows = Self::default();
         match command {
@@ -115,12 +115,13 @@ impl ResponseQueries {
 }
 
 /// The memory of a response.
-pub(crate) fn range_bytes(reply: &RangeReply) -> usize {
+pub(crate) fn range_reply_bytes(reply: &RangeReply) -> usize {
     reply.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + PAIR_BYTES).sum()
 }
 
 /// The memory of the response to a transaction that only reads.
-pub(crate) fn txn_bytes(reply: &TxnReply) -> usize {
-    let bytes = |reply: &OpReply| if let OpReply::Range(range) = reply { range_bytes(range) } else { 0 };
+pub(crate) fn txn_reply_bytes(reply: &TxnReply) -> usize {
+    let bytes =
+        |reply: &OpReply| if let OpReply::Range(range) = reply { range_reply_bytes(range) } else { 0 };
     reply.responses.iter().map(|response| bytes(&response.reply)).sum()
 }

@@ -34,7 +34,7 @@ impl Member {
             learner: replicated.members.is_learner(self.id),
             db_bytes_quota: self.node.write_space.quota_bytes().unwrap_or(0),
         };
-        self.reply(self.revision(), body)
+        self.build_reply(self.revision(), body)
     }
 
     /// See [`api::Member::health`].
@@ -62,7 +62,11 @@ impl Member {
         let (appends_sent, appends_received) = counts.append_counts();
         let peers = self.node.transport.peers().into_iter();
         let mut peers: Vec<_> = peers
-            .map(|peer| PeerStats { id: peer.id, latency: counts.latency(peer.id), failures: peer.losses })
+            .map(|peer| PeerStats {
+                id: peer.id,
+                latency: counts.peer_latency(peer.id),
+                failures: peer.losses,
+            })
             .collect();
         peers.sort_unstable_by_key(|peer| peer.id);
         let me = self.node.state.load().members.get(self.id);

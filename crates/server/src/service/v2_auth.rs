@@ -10,12 +10,14 @@ use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
 use crate::auth::passwords::{COST, Login};
 use crate::member::Member;
-use crate::service::auth::busy_error;
+use crate::service::auth::map_busy_error;
 use crate::service::error::{map_command_error, unexpected_outcome};
 
 /// Tells the scheduler whose request this is.
 fn set_admission_user(name: &str) {
-    admission::Request::with_current(|request| request.set_user(admission::Client::V2User(name.into())));
+    admission::Request::with_current(|request| {
+        request.set_user(admission::ClientIdentity::V2User(name.into()));
+    });
 }
 
 #[async_trait]
@@ -39,10 +41,10 @@ impl V2Auth for Member {
             V2Caller::Password { name, password, address } => {
                 let login = Login { name, password, address };
                 let Some(hash) = users().v2_auth.password_hash(&login.name) else {
-                    self.passwords.verify_unknown_user(&login, COST).await.map_err(busy_error)?;
+                    self.passwords.verify_unknown_user(&login, COST).await.map_err(map_busy_error)?;
                     return Ok(false);
                 };
-                let is_right = self.passwords.verify(&login, hash.clone()).await.map_err(busy_error)?;
+                let is_right = self.passwords.verify(&login, hash.clone()).await.map_err(map_busy_error)?;
                 if is_right {
                     set_admission_user(&login.name);
                 }
@@ -74,7 +76,7 @@ impl V2Auth for Member {
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             change =
-                change.with_password_hash(self.passwords.hash(password, COST).await.map_err(busy_error)?);
+                change.with_password_hash(self.passwords.hash(password, COST).await.map_err(map_busy_error)?);
         }
         let outcome = self.write_v2(Command::V2Auth(change)).await?;
         match map_command_error(outcome.result)? {

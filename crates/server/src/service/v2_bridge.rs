@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::{ApiError, Consistency, V2Reply};
 use bridge::{get, get_file};
-use command::{BridgedWrite, Command, Effect};
+use command::{Command, Effect, V2BridgeWriteResult};
 use types::v2::{Get, Timestamp, Write};
 
 use crate::member::Member;
@@ -13,7 +13,7 @@ use crate::service::admission_control::try_reserve_response_memory;
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::lease::random_lease_id;
 use crate::service::read_cost::ReadCost;
-use crate::service::v2::result_bytes;
+use crate::service::v2::v2_response_bytes;
 use crate::state::replicated::ReplicatedState;
 use crate::watch::v2_bridge::V2Bridge;
 
@@ -21,15 +21,15 @@ impl Member {
     /// Executes a v2 read on v3 keys.
     pub(crate) async fn bridged_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
         self.wait_for_consistency(consistency).await?;
-        let now = self.now();
+        let now = self.wall_time();
         let v2_bridge = Arc::clone(&self.node.v2_bridge);
-        let layout = v2_bridge.layout().ok_or_else(unexpected_outcome)?;
+        let layout = v2_bridge.key_layout().ok_or_else(unexpected_outcome)?;
         let file = {
             let replicated = self.node.state.load();
             get_file(layout, &replicated.mvcc, &replicated.leases, &get.path, now)
         };
         let recursive = get.recursive;
-        let file = file.map_err(|error| self.read_error(error))?;
+        let file = file.map_err(|error| self.handle_read_error(error))?;
         let result = if let Some(event) =
             file.filter(|event| try_reserve_response_memory(event.node.memory_bytes()))
         {
@@ -40,31 +40,32 @@ impl Member {
             let read = |state: &ReplicatedState,
                         (v2_bridge, get, now): &(Arc<V2Bridge>, Get, Timestamp),
                         bytes_max| {
-                let layout = v2_bridge.layout().expect("the layout does not change");
+                let layout = v2_bridge.key_layout().expect("the layout does not change");
                 self::get(layout, &state.mvcc, &state.leases, get, *now, bytes_max)
             };
-            let found = self.read_with_admission(&(v2_bridge, get, now), cost, read, result_bytes).await?;
-            found.map_err(|error| self.read_error(error))?
+            let found =
+                self.read_with_admission(&(v2_bridge, get, now), cost, read, v2_response_bytes).await?;
+            found.map_err(|error| self.handle_read_error(error))?
         };
         self.node.shared.v2_stats.count_read(result.is_ok());
         self.metrics.operations.count_v2_read(recursive, result.is_ok());
-        Ok(self.v2_reply(result.map(Arc::new)))
+        Ok(self.build_v2_reply(result.map(Arc::new)))
     }
 
     /// Executes a v2 write on v3 keys; its expiry is absolute.
     pub(crate) async fn bridged_write(&self, write: Write, now: Timestamp) -> Result<V2Reply, ApiError> {
-        let layout = self.node.v2_bridge.layout().ok_or_else(unexpected_outcome)?;
+        let layout = self.node.v2_bridge.key_layout().ok_or_else(unexpected_outcome)?;
         let action = operations::v2_write_action(&write);
         let command =
             Command::BridgedV2 { prefix: layout.prefix().clone(), write, now, lease: random_lease_id() };
         let outcome = self.write_v2(command).await?;
-        let Effect::Bridged(BridgedWrite { result, .. }) = map_command_error(outcome.result)? else {
+        let Effect::Bridged(V2BridgeWriteResult { result, .. }) = map_command_error(outcome.result)? else {
             return Err(unexpected_outcome());
         };
         if result.is_err() {
             self.metrics.operations.count_v2_rejected(action);
             self.node.shared.v2_stats.count_rejected_write(action);
         }
-        Ok(self.v2_reply(result))
+        Ok(self.build_v2_reply(result))
     }
 }

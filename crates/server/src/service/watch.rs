@@ -13,12 +13,12 @@ use crate::member::Member;
 use crate::metrics::operations::OperationCounters;
 use crate::node::Node;
 use crate::service::watch_auth::{WatchAuthorizer, cancel_reason};
-use crate::watch::dispatcher::{ClientStream, HubMessage, MESSAGES_MAX, WatchQueue};
+use crate::watch::dispatcher::{DispatcherMessage, MESSAGES_MAX, WatchDispatcher, WatchStreamHandle};
 
 /// A stream of watches.
 pub(crate) struct MemberWatchStream {
-    watch_queue: Arc<WatchQueue>,
-    client: Arc<ClientStream>,
+    watch_queue: Arc<WatchDispatcher>,
+    client: Arc<WatchStreamHandle>,
     // Taken from the outbox, but not returned yet.
     replies: VecDeque<Reply>,
     guard: WatchAuthorizer,
@@ -46,7 +46,7 @@ impl Member {
             return Err(ApiError::NoLeader);
         }
         Ok(MemberWatchStream {
-            client: self.watch_queue.open(requires_leader)?,
+            client: self.watch_queue.open_stream(requires_leader)?,
             watch_queue: Arc::clone(&self.watch_queue),
             replies: VecDeque::new(),
             guard: WatchAuthorizer::new(caller, &self.node),
@@ -59,16 +59,16 @@ impl Member {
 }
 
 impl MemberWatchStream {
-    fn send(&self, message: impl FnOnce(Arc<ClientStream>) -> HubMessage) {
+    fn send_to_dispatcher(&self, message: impl FnOnce(Arc<WatchStreamHandle>) -> DispatcherMessage) {
         if self.client.messages.fetch_add(1, Ordering::Relaxed) >= MESSAGES_MAX {
             return self.client.outbox.end(CloseReason::Overrun);
         }
-        self.watch_queue.send(message(Arc::clone(&self.client)));
+        self.watch_queue.enqueue_message(message(Arc::clone(&self.client)));
     }
 
     fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, ApiError>> {
         for id in self.guard.recheck_permissions(&self.node)? {
-            self.send(|client| HubMessage::Cancel(client, id));
+            self.send_to_dispatcher(|client| DispatcherMessage::Cancel(client, id));
         }
         loop {
             if let Some(reply) = self.pop_reply() {
@@ -81,7 +81,7 @@ impl MemberWatchStream {
                     // Counted together, because all streams share one counter.
                     self.operations.count_events(self.replies.iter().map(event_count).sum());
                     if room {
-                        self.watch_queue.send(HubMessage::HasCapacity(self.client.id));
+                        self.watch_queue.enqueue_message(DispatcherMessage::HasCapacity(self.client.id));
                     }
                 }
             }
@@ -98,7 +98,7 @@ impl MemberWatchStream {
         std::iter::from_fn(|| replies.pop_front()).find(|reply| guard.filter_reply(reply))
     }
 
-    fn finish_reply(&mut self, reply: Reply) -> WatchReply {
+    fn build_watch_reply(&mut self, reply: Reply) -> WatchReply {
         let Reply { id, revision, body } = reply;
         let header =
             Header { cluster: self.cluster, member: self.member, revision, term: self.node.shared.term() };
@@ -112,25 +112,25 @@ impl WatchStream for MemberWatchStream {
         if !self.guard.authorize_create(&self.node, &spec.range) {
             return;
         }
-        self.send(|client| HubMessage::Create(client, Box::new(spec)));
+        self.send_to_dispatcher(|client| DispatcherMessage::Create(client, Box::new(spec)));
     }
 
     fn cancel(&mut self, id: WatchId) {
-        self.send(|client| HubMessage::Cancel(client, id));
+        self.send_to_dispatcher(|client| DispatcherMessage::Cancel(client, id));
     }
 
     fn progress(&mut self) {
-        self.send(HubMessage::Progress);
+        self.send_to_dispatcher(DispatcherMessage::Progress);
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>> {
         let reply = ready!(self.poll_reply(context))?;
-        Poll::Ready(Ok(self.finish_reply(reply)))
+        Poll::Ready(Ok(self.build_watch_reply(reply)))
     }
 
     fn next_buffered(&mut self) -> Option<WatchReply> {
         let reply = self.pop_reply()?;
-        Some(self.finish_reply(reply))
+        Some(self.build_watch_reply(reply))
     }
 
     // For callers that use the deprecated name.
@@ -141,7 +141,7 @@ impl WatchStream for MemberWatchStream {
 
 impl Drop for MemberWatchStream {
     fn drop(&mut self) {
-        self.watch_queue.close(self.client.id);
+        self.watch_queue.close_stream(self.client.id);
     }
 }
 

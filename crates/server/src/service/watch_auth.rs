@@ -31,13 +31,13 @@ struct TrackedWatches {
     /// The user that created the last watch; `None` before the first.
     user: Option<Identity>,
     /// Creations that are not answered yet, in order.
-    pending: VecDeque<PendingCreate>,
+    pending: VecDeque<PendingCreateVerdict>,
     ranges: HashMap<WatchId, KeyRange>,
     /// Watches that are being canceled because they are no longer permitted.
     denied: HashSet<WatchId>,
 }
 
-enum PendingCreate {
+enum PendingCreateVerdict {
     Untracked,
     Permitted(KeyRange),
     Refused(&'static str),
@@ -55,7 +55,7 @@ impl WatchAuthorizer {
             self.untracked = true;
             match &mut self.tracked {
                 Some(tracked) if !tracked.pending.is_empty() => {
-                    tracked.pending.push_back(PendingCreate::Untracked);
+                    tracked.pending.push_back(PendingCreateVerdict::Untracked);
                 }
                 _ => self.untracked_pending += 1,
             }
@@ -71,11 +71,11 @@ impl WatchAuthorizer {
                 if let Author::User(identity) = authorization.author {
                     tracked.user = Some(identity);
                 }
-                tracked.pending.push_back(PendingCreate::Permitted(range.clone()));
+                tracked.pending.push_back(PendingCreateVerdict::Permitted(range.clone()));
                 true
             }
             Err(error) => {
-                tracked.pending.push_back(PendingCreate::Refused(cancel_reason(&error)));
+                tracked.pending.push_back(PendingCreateVerdict::Refused(cancel_reason(&error)));
                 false
             }
         }
@@ -84,7 +84,7 @@ impl WatchAuthorizer {
     /// The next refusal, once all earlier creations are answered: clients match answers to requests by their order.
     pub(crate) fn take_create_rejection(&mut self) -> Option<&'static str> {
         let pending = &mut self.tracked.as_mut().filter(|_| self.untracked_pending == 0)?.pending;
-        let &PendingCreate::Refused(reason) = pending.front()? else { return None };
+        let &PendingCreateVerdict::Refused(reason) = pending.front()? else { return None };
         pending.pop_front();
         Some(reason)
     }
@@ -116,7 +116,7 @@ impl WatchAuthorizer {
         if tracked
             .pending
             .iter()
-            .any(|creation| matches!(creation, PendingCreate::Permitted(range) if !may(range)))
+            .any(|creation| matches!(creation, PendingCreateVerdict::Permitted(range) if !may(range)))
         {
             return Err(ApiError::PermissionDenied);
         }
@@ -135,7 +135,7 @@ impl WatchAuthorizer {
             }
             Body::Created | Body::Refused(_) => {
                 let Some(tracked) = &mut self.tracked else { return true };
-                if let Some(PendingCreate::Permitted(range)) = tracked.pending.pop_front()
+                if let Some(PendingCreateVerdict::Permitted(range)) = tracked.pending.pop_front()
                     && matches!(reply.body, Body::Created)
                 {
                     tracked.ranges.insert(reply.id, range);

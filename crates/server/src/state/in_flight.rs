@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The counts of a member.
 #[derive(Default)]
 pub(crate) struct InFlightRequests {
-    writes: AtomicUsize,
+    write_count: AtomicUsize,
     write_bytes: AtomicUsize,
-    reads: AtomicUsize,
+    read_count: AtomicUsize,
 }
 
 /// A write, from its arrival to its outcome, also if its client no longer waits.
@@ -24,38 +24,38 @@ pub(crate) struct RunningRead<'a>(&'a InFlightRequests);
 
 impl InFlightRequests {
     pub(crate) fn start_write(self: &Arc<Self>, bytes: usize) -> PendingWrite {
-        self.writes.fetch_add(1, Ordering::Relaxed);
+        self.write_count.fetch_add(1, Ordering::Relaxed);
         self.write_bytes.fetch_add(bytes, Ordering::Relaxed);
         PendingWrite { in_flight: Arc::clone(self), bytes, permit: None }
     }
 
     pub(crate) fn start_read(&self) -> RunningRead<'_> {
-        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.read_count.fetch_add(1, Ordering::Relaxed);
         RunningRead(self)
     }
 
-    pub(crate) fn writes(&self) -> usize {
-        self.writes.load(Ordering::Relaxed)
+    pub(crate) fn write_count(&self) -> usize {
+        self.write_count.load(Ordering::Relaxed)
     }
 
     pub(crate) fn write_bytes(&self) -> usize {
         self.write_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn reads(&self) -> usize {
-        self.reads.load(Ordering::Relaxed)
+    pub(crate) fn read_count(&self) -> usize {
+        self.read_count.load(Ordering::Relaxed)
     }
 }
 
 impl Drop for PendingWrite {
     fn drop(&mut self) {
-        self.in_flight.writes.fetch_sub(1, Ordering::Relaxed);
+        self.in_flight.write_count.fetch_sub(1, Ordering::Relaxed);
         self.in_flight.write_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 impl Drop for RunningRead<'_> {
     fn drop(&mut self) {
-        self.0.reads.fetch_sub(1, Ordering::Relaxed);
+        self.0.read_count.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -1,7 +1,7 @@
 //! State that the threads of a member share.
 
 pub(crate) mod in_flight;
-pub(crate) mod lock_calls;
+pub(crate) mod lock_service;
 pub(crate) mod replicated;
 pub(crate) mod space;
 pub(crate) mod status;

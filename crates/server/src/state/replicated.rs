@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use apply::{ConversionMark, Fingerprints, StateMachine};
+use apply::{EtcdConversionRecord, Fingerprints, StateMachine};
 use arc_swap::{ArcSwap, Guard};
 use auth::Auth;
 use lease::Leases;
@@ -37,7 +37,7 @@ impl ReplicatedState {
     pub(crate) fn new(machine: &StateMachine) -> Arc<Self> {
         // If the row cannot be read, the next read of another one reports the damage.
         let is_from_etcd =
-            matches!(machine.store().get(Family::Meta, ConversionMark::INDEX_ROW), Ok(Some(_)));
+            matches!(machine.store().get(Family::Meta, EtcdConversionRecord::INDEX_ROW), Ok(Some(_)));
         Arc::new(Self {
             imported_v2_bytes: if is_from_etcd { machine.v2().node_bytes() as u64 } else { 0 },
             store: Arc::clone(machine.store()),
@@ -58,7 +58,7 @@ impl ReplicatedState {
     }
 
     /// See [`apply::restored_data_hash`]. `None` for a member that has applied nothing: it can get its data from anybody.
-    pub(crate) fn restore_hash(&self) -> Option<u64> {
+    pub(crate) fn restored_data_hash(&self) -> Option<u64> {
         let (applied, _) = self.fingerprints.newest()?;
         apply::restored_data_hash(&self.store).ok().filter(|_| applied.0 > consensus::BOOTSTRAP_INDEX)
     }

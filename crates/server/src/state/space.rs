@@ -41,7 +41,7 @@ pub(crate) struct SpaceBudget {
     disk_filling: AtomicBool,
     // Free bytes at the last check of the disk; all ones before the first.
     disk_free: AtomicU64,
-    maintenance_budget: AtomicU64,
+    maintenance_budget_bytes: AtomicU64,
     raising: AtomicBool,
 }
 
@@ -56,7 +56,7 @@ impl Drop for RaiseAlarmGuard<'_> {
 
 impl SpaceBudget {
     /// Lets one write at a time raise the alarm; `None` while another one does.
-    pub(crate) fn try_begin_alarm(&self) -> Option<RaiseAlarmGuard<'_>> {
+    pub(crate) fn try_begin_raising_alarm(&self) -> Option<RaiseAlarmGuard<'_>> {
         (!self.raising.swap(true, Ordering::AcqRel)).then(|| RaiseAlarmGuard(&self.raising))
     }
 
@@ -70,7 +70,7 @@ impl SpaceBudget {
             disk_filling: AtomicBool::new(false),
             disk_free: AtomicU64::new(u64::MAX),
             v2_full: AtomicBool::new(false),
-            maintenance_budget: AtomicU64::new(u64::MAX),
+            maintenance_budget_bytes: AtomicU64::new(u64::MAX),
             raising: AtomicBool::new(false),
         }
     }
@@ -102,13 +102,13 @@ impl SpaceBudget {
     }
 
     /// How many bytes maintenance may use for a while, without causing a client's write to be refused.
-    pub(crate) fn maintenance_budget(&self) -> u64 {
-        self.maintenance_budget.load(Ordering::Relaxed)
+    pub(crate) fn maintenance_budget_bytes(&self) -> u64 {
+        self.maintenance_budget_bytes.load(Ordering::Relaxed)
     }
 
     /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
     pub(crate) fn check_flush_fits_disk(&self, store: &Store) -> Result<(), String> {
-        check_fits_budget(store.unflushed_bytes(), self.flush_budget())
+        check_fits_budget(store.unflushed_bytes(), self.flush_budget_bytes())
     }
 
     /// Like [`Self::check_flush_fits_disk`] with a closer estimate and almost no margin, for the flush before a defragmentation.
@@ -120,12 +120,13 @@ impl SpaceBudget {
             store.flush_bytes_max().map_err(|error| stdx::error_chain(&error))?
         };
         check_fits_budget(bytes.saturating_add(RECLAIM_FLUSH_BYTES), self.disk_free.load(Ordering::Relaxed))?;
-        self.maintenance_budget.store(self.maintenance_budget().saturating_sub(bytes), Ordering::Relaxed);
+        self.maintenance_budget_bytes
+            .store(self.maintenance_budget_bytes().saturating_sub(bytes), Ordering::Relaxed);
         Ok(())
     }
 
     /// How many bytes a flush may write that can also wait. None while the last free space is still vanishing.
-    pub(crate) fn flush_budget(&self) -> u64 {
+    pub(crate) fn flush_budget_bytes(&self) -> u64 {
         if self.is_disk_filling() {
             return 0;
         }
@@ -134,7 +135,7 @@ impl SpaceBudget {
 
     /// Records the free space of the disk, and whether it is too little.
     pub(crate) fn record_disk_space(&self, free: u64, budget: u64, is_low: bool) {
-        self.maintenance_budget.store(budget, Ordering::Relaxed);
+        self.maintenance_budget_bytes.store(budget, Ordering::Relaxed);
         let lost = self.disk_free.swap(free, Ordering::Relaxed).saturating_sub(free);
         self.disk_filling.store(lost >= FILLING_BYTES_MIN, Ordering::Relaxed);
         self.disk_low.store(is_low, Ordering::Relaxed);
@@ -172,7 +173,7 @@ impl SpaceBudget {
 
     /// Measures the size of the v2 keyspace.
     pub(crate) fn measure_v2_size(&self, replicated: &ReplicatedState) {
-        let size = v2_bytes(replicated);
+        let size = v2_quota_usage_bytes(replicated);
         let imported = replicated.imported_v2_bytes.min(IMPORTED_V2_BYTES_MAX);
         let is_full = self.quota_bytes.is_some_and(|quota| size >= quota.saturating_add(imported));
         if !self.v2_full.swap(is_full, Ordering::Relaxed) && is_full {
@@ -203,7 +204,7 @@ fn check_fits_budget(bytes: u64, budget: u64) -> Result<(), String> {
 
 /// The size that counts towards the budget of v2. Its files can be smaller than its nodes, by compression, and larger,
 /// by overwritten rows.
-pub(crate) fn v2_bytes(replicated: &ReplicatedState) -> u64 {
+pub(crate) fn v2_quota_usage_bytes(replicated: &ReplicatedState) -> u64 {
     replicated.store.family_bytes(Family::V2).min(replicated.v2.node_bytes() as u64)
 }
 
@@ -239,8 +240,8 @@ mod tests {
             write_space.may_reclaim_disk_space()
         };
         assert_eq!([200, 200, 60, 13, 13, 40].map(may_reclaim), [false, false, false, false, true, true]);
-        assert!(write_space.flush_budget() > 0);
-        assert!(!may_reclaim(30) && write_space.flush_budget() == 0);
+        assert!(write_space.flush_budget_bytes() > 0);
+        assert!(!may_reclaim(30) && write_space.flush_budget_bytes() == 0);
     }
 
     #[test]

@@ -49,8 +49,8 @@ pub(crate) struct SharedStatus {
     started: Instant,
     // When the current leader was first known, in ms since `started`.
     elected_ms: AtomicU64,
-    applied_bytes: AtomicU64,
-    released_index: AtomicU64,
+    applied_wal_bytes: AtomicU64,
+    wal_released_index: AtomicU64,
     // All ones if there is no archive.
     archived_index: AtomicU64,
     /// Bytes of WAL applied since the start that are certainly in the archive.
@@ -78,8 +78,8 @@ impl SharedStatus {
             leader_changes: AtomicU64::new(0),
             started: Instant::now(),
             elected_ms: AtomicU64::new(0),
-            applied_bytes: AtomicU64::new(0),
-            released_index: AtomicU64::new(0),
+            applied_wal_bytes: AtomicU64::new(0),
+            wal_released_index: AtomicU64::new(0),
             archived_index: AtomicU64::new(u64::MAX),
             archived_bytes: AtomicU64::new(0),
             stop_with_reason: watch::Sender::new(None),
@@ -101,19 +101,19 @@ impl SharedStatus {
 
     /// Called when the effects are visible to readers.
     pub(crate) fn set_applied_index(&self, index: Index, bytes: u64) {
-        self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.applied_wal_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.applied_index.store(index.0, Ordering::Release);
     }
 
     /// Bytes of WAL applied since the start.
-    pub(crate) fn applied_bytes(&self) -> u64 {
-        self.applied_bytes.load(Ordering::Relaxed)
+    pub(crate) fn applied_wal_bytes(&self) -> u64 {
+        self.applied_wal_bytes.load(Ordering::Relaxed)
     }
 
     /// The last log entry that was deleted since the start.
     #[cfg(test)]
-    pub(crate) fn released_index(&self) -> Index {
-        Index(self.released_index.load(Ordering::Relaxed))
+    pub(crate) fn wal_released_index(&self) -> Index {
+        Index(self.wal_released_index.load(Ordering::Relaxed))
     }
 
     /// The WAL after this entry is still needed for the archive, unless that is too far behind. The archive itself may be
@@ -130,7 +130,7 @@ impl SharedStatus {
 
     /// Bytes of WAL that were applied and may not be in the archive.
     pub(crate) fn unarchived_bytes(&self) -> u64 {
-        self.applied_bytes().saturating_sub(self.archived_bytes.load(Ordering::Relaxed))
+        self.applied_wal_bytes().saturating_sub(self.archived_bytes.load(Ordering::Relaxed))
     }
 
     /// The archive contains everything that had been applied when `applied_bytes` was read.
@@ -138,8 +138,8 @@ impl SharedStatus {
         self.archived_bytes.store(applied_bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_released_index(&self, index: Index) {
-        self.released_index.store(index.0, Ordering::Relaxed);
+    pub(crate) fn set_wal_released_index(&self, index: Index) {
+        self.wal_released_index.store(index.0, Ordering::Relaxed);
     }
 
     /// Returns the previous leader, as far as this member knows.
@@ -222,16 +222,16 @@ impl SharedStatus {
     }
 
     /// Whether this member was compared with the others since it started.
-    pub(crate) fn is_initial_check_done(&self) -> bool {
+    pub(crate) fn is_initial_corrupt_check_done(&self) -> bool {
         self.initial_check_done.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_initial_check_done(&self) {
+    pub(crate) fn set_initial_corrupt_check_done(&self) {
         self.initial_check_done.store(true, Ordering::Release);
     }
 
     /// Stops the member because of a failure.
-    pub(crate) fn fail(&self, reason: String) {
+    pub(crate) fn stop_with_failure(&self, reason: String) {
         self.stop_with_reason(StopReason::Failed(reason));
     }
 

@@ -5,7 +5,7 @@ use consensus::ProposeError;
 use tokio::sync::oneshot;
 use types::{MemberId, Term};
 
-use crate::metrics::stages::RequestTimings;
+use crate::metrics::write_stages::RequestTimings;
 use crate::state::in_flight::PendingWrite;
 
 /// The ticket of a write. It keeps its permit from the scheduler until there is an outcome, even if the client is gone.
@@ -21,7 +21,7 @@ impl WriteTicket {
         reply: oneshot::Sender<Result<Outcome, ProposeError>>,
         pending: PendingWrite,
     ) -> Self {
-        Self { reply: Some(reply), pending: Some(pending), timings: RequestTimings::sample() }
+        Self { reply: Some(reply), pending: Some(pending), timings: RequestTimings::start_if_sampled() }
     }
 
     /// For a command of the member's own whose outcome does not matter.
@@ -60,7 +60,7 @@ impl WriteTicket {
     }
 
     /// Reports that the write was certainly not executed.
-    pub(crate) fn refuse(self, why: ProposeError) {
+    pub(crate) fn reject_proposal(self, why: ProposeError) {
         self.complete(Err(why));
     }
 
@@ -87,7 +87,7 @@ impl ReadTicket {
     }
 
     /// Lets the read continue.
-    pub(crate) fn release(self, leader: ConfirmedLeader) {
+    pub(crate) fn complete_read(self, leader: ConfirmedLeader) {
         // The client may be gone.
         let _ = self.0.send(leader);
     }

@@ -1,7 +1,7 @@
 //! The databases of a member, and how a snapshot replaces the live one.
 //!
 //! First, a snapshot is opened, and everything that the state machine keeps in memory is read, while nothing waits
-//! for it ([`Databases::prepare`]). Then the WAL's thread only has to make it the live one ([`Databases::activate`]).
+//! for it ([`DatabaseGenerations::open_received_snapshot`]). Then the WAL's thread only has to make it the live one ([`DatabaseGenerations::activate_prepared_database`]).
 //!
 //! INVARIANT: the new database is complete, durable and readable before it becomes the live one. Until then, a start
 //! uses the old one.
@@ -27,7 +27,7 @@ pub(crate) struct PreparedDatabase {
 }
 
 /// The directories of the databases.
-pub(crate) struct Databases {
+pub(crate) struct DatabaseGenerations {
     generations: Generations,
     options: Options,
     live_dir: Mutex<PathBuf>,
@@ -42,7 +42,7 @@ impl PreparedDatabase {
     }
 }
 
-impl Databases {
+impl DatabaseGenerations {
     pub(crate) fn new(generations: Generations, options: Options, live: PathBuf) -> Self {
         Self { generations, options, live_dir: Mutex::new(live), retired: Mutex::default() }
     }
@@ -58,7 +58,11 @@ impl Databases {
     }
 
     /// Opens a received snapshot next to the live database. Takes as long as a start.
-    pub(crate) fn prepare(&self, received: &Path, id: SnapshotId) -> Result<PreparedDatabase, String> {
+    pub(crate) fn open_received_snapshot(
+        &self,
+        received: &Path,
+        id: SnapshotId,
+    ) -> Result<PreparedDatabase, String> {
         let path =
             self.generations.move_in_snapshot_db(received, id.index).map_err(|error| error_chain(&error))?;
         let store = Store::open(&path, &self.options).map_err(|error| error_chain(&error))?;
@@ -71,7 +75,7 @@ impl Databases {
     }
 
     /// Durably makes a database the live one. The old one is deleted when it has no readers any more.
-    pub(crate) fn activate(
+    pub(crate) fn activate_prepared_database(
         &self,
         prepared: PreparedDatabase,
         old: &Arc<Store>,
@@ -82,26 +86,26 @@ impl Databases {
         self.generations.activate(position).map_err(|error| error_chain(&error))?;
         fail::fail_point!("after-snapshot-install");
         let dir = std::mem::replace(&mut *self.live_dir.lock(), path);
-        self.retire(old, dir);
+        self.schedule_removal(old, dir);
         Ok(machine)
     }
 
     /// Discards a prepared database.
-    pub(crate) fn discard(&self, prepared: PreparedDatabase) {
-        self.retire(prepared.machine.store(), prepared.path);
+    pub(crate) fn discard_prepared_database(&self, prepared: PreparedDatabase) {
+        self.schedule_removal(prepared.machine.store(), prepared.path);
     }
 
     /// Whether there is already a database with the state after this entry: live, prepared, or not deleted yet.
-    pub(crate) fn exists(&self, id: SnapshotId) -> bool {
+    pub(crate) fn has_snapshot_database(&self, id: SnapshotId) -> bool {
         self.generations.snapshot_db_path(id.index).exists()
     }
 
-    fn retire(&self, store: &Arc<Store>, dir: PathBuf) {
+    fn schedule_removal(&self, store: &Arc<Store>, dir: PathBuf) {
         self.retired.lock().push((Arc::downgrade(store), dir));
     }
 
     /// Deletes databases that have no readers any more.
-    pub(crate) fn remove_retired(&self) {
+    pub(crate) fn remove_unreferenced_databases(&self) {
         self.retired.lock().retain(|(store, path)| {
             if store.strong_count() > 0 {
                 return true;

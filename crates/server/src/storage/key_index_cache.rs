@@ -20,7 +20,7 @@ use types::Revision;
 
 use crate::state::replicated::ReplicatedState;
 use crate::state::space::SpaceBudget;
-use crate::storage::databases::Databases;
+use crate::storage::databases::DatabaseGenerations;
 
 const FILE_NAME: &str = "inventory";
 /// The name of an incomplete file.
@@ -64,22 +64,22 @@ impl Header {
         (found.encode() == *header).then_some(found)
     }
 
-    fn read(file: &mut File) -> io::Result<Self> {
+    fn read_from_file(file: &mut File) -> io::Result<Self> {
         let mut header = [0; HEADER_BYTES];
         file.read_exact(&mut header)?;
-        Self::decode(&header).ok_or_else(damaged_error)
+        Self::decode(&header).ok_or_else(damaged_cache_error)
     }
 }
 
-fn damaged_error() -> io::Error {
+fn damaged_cache_error() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "the file is damaged")
 }
 
 /// Loads the key index cache next to the database in `dir`, if it is usable. Otherwise it is deleted, so that it cannot
 /// outlive a database that is replaced by an older one.
-pub(crate) fn read(dir: &Path, store: &Store) -> Result<Option<KeyIndexLoader>, OpenError> {
+pub(crate) fn load_cache(dir: &Path, store: &Store) -> Result<Option<KeyIndexLoader>, OpenError> {
     let path = dir.join(FILE_NAME);
-    let opened = File::open(&path).and_then(|mut file| Ok((Header::read(&mut file)?, file)));
+    let opened = File::open(&path).and_then(|mut file| Ok((Header::read_from_file(&mut file)?, file)));
     let found = match opened {
         Ok((header, file)) => match KeyIndexLoader::begin(store, header.after, header.until)? {
             Some(mut inventory) => {
@@ -115,7 +115,7 @@ fn read_chunks(file: &File, chunks: u64, inventory: &mut KeyIndexLoader) -> io::
             || crc32c::crc32c(&chunk) != checksum
             || !inventory.add_keys(&chunk)
         {
-            return Err(damaged_error());
+            return Err(damaged_cache_error());
         }
     }
     Ok(())
@@ -155,7 +155,7 @@ impl PartialFile {
                 break;
             }
         }
-        let length = u32::try_from(self.chunk.len()).map_err(|_| damaged_error())?;
+        let length = u32::try_from(self.chunk.len()).map_err(|_| damaged_cache_error())?;
         for number in [length, crc32c::crc32c(&self.chunk)] {
             self.file.write_all(&number.to_le_bytes())?;
         }
@@ -178,7 +178,7 @@ impl PartialFile {
 
 /// The revision up to which the key index cache in a directory is complete.
 fn cached_revision(dir: &Path) -> Option<Revision> {
-    let header = File::open(dir.join(FILE_NAME)).and_then(|mut file| Header::read(&mut file));
+    let header = File::open(dir.join(FILE_NAME)).and_then(|mut file| Header::read_from_file(&mut file));
     header.ok().map(|header| header.after)
 }
 
@@ -204,7 +204,7 @@ fn warn_write_failed(error: &io::Error) {
 
 /// Keeps the key index cache up to date.
 pub(crate) struct KeyIndexCacheWriter {
-    databases: Option<Arc<Databases>>,
+    databases: Option<Arc<DatabaseGenerations>>,
     // Smaller databases are read quickly enough without one.
     database_bytes_min: u64,
     // The database that the existing key index cache belongs to, and the revision up to which it is complete.
@@ -217,7 +217,7 @@ pub(crate) struct KeyIndexCacheWriter {
 impl KeyIndexCacheWriter {
     /// Without a directory for the database, there is nothing to do.
     pub(crate) fn new(
-        databases: Option<Arc<Databases>>,
+        databases: Option<Arc<DatabaseGenerations>>,
         database_bytes_min: u64,
         store: &Arc<Store>,
     ) -> Self {
@@ -233,7 +233,7 @@ impl KeyIndexCacheWriter {
         let is_other = |store: &Weak<Store>| !std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store));
         self.partial.take_if(|(store, _)| is_other(store));
         self.known.take_if(|(store, _)| is_other(store));
-        if self.partial.is_none() && !self.is_due(replicated, write_space) {
+        if self.partial.is_none() && !self.is_write_due(replicated, write_space) {
             return false;
         }
         let outcome = self.write_next_chunk(replicated);
@@ -248,7 +248,7 @@ impl KeyIndexCacheWriter {
         })
     }
 
-    fn is_due(&self, replicated: &ReplicatedState, write_space: &SpaceBudget) -> bool {
+    fn is_write_due(&self, replicated: &ReplicatedState, write_space: &SpaceBudget) -> bool {
         let known = self.known.as_ref().map_or(Revision::default(), |(_, after)| *after);
         // Removing compacted history makes older caches unusable.
         let is_old = replicated.mvcc.revision().0.saturating_sub(known.0) > CHANGES_MAX

@@ -15,9 +15,10 @@ const READERS_MAX: usize = 4;
 
 /// Opens the state machine of a database. If the database has a directory, there may be a key index cache in it.
 pub(crate) fn open_state_machine(store: Arc<Store>, dir: Option<&Path>) -> Result<StateMachine, OpenError> {
-    let inventory = dir.map(|dir| key_index_cache::read(dir, &store)).transpose().map_err(OpenError::Mvcc)?;
+    let inventory =
+        dir.map(|dir| key_index_cache::load_cache(dir, &store)).transpose().map_err(OpenError::Mvcc)?;
     let parts_max = thread::available_parallelism().map_or(1, usize::from).min(READERS_MAX);
-    StateMachine::open_with(store, inventory.flatten(), parts_max, |parts| {
+    StateMachine::open_with_index_loader(store, inventory.flatten(), parts_max, |parts| {
         thread::scope(|scope| {
             let mut parts = parts.into_iter();
             let first = parts.next();

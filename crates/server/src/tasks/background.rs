@@ -8,7 +8,7 @@ use types::MemberId;
 
 use crate::node::Node;
 use crate::raft::applier::Applier;
-use crate::raft::job::BackgroundJob;
+use crate::raft::background_job::BackgroundJob;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::tasks::{corrupt_check, upgrade};
 
@@ -25,7 +25,9 @@ pub(crate) fn run(
 ) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return node.shared.fail(format!("cannot start the thread for snapshots: {error}")),
+        Err(error) => {
+            return node.shared.stop_with_failure(format!("cannot start the thread for snapshots: {error}"));
+        }
     };
     let mut taken = Vec::new();
     while background_jobs.take(&mut taken, Some(Instant::now() + CLEANUP_INTERVAL)) {

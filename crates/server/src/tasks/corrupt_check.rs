@@ -63,13 +63,14 @@ pub(crate) async fn initial_check(node: &Node, me: MemberId) {
     let mut proposed: Option<Instant> = None;
     // On an almost full disk, no hash is finished.
     while node.state.load().level() >= HASH_LEVEL && !node.write_space.is_disk_low() {
-        if let Some(index) = hashes.newest_index().filter(|index| *index > before) {
+        if let Some(index) = hashes.newest_hash_index().filter(|index| *index > before) {
             compare_content_hashes(node, me, index).await;
             break;
         }
-        if proposed.is_none_or(|at| at.elapsed() > PEER_TIMEOUT) && hashes.is_due(Duration::ZERO, Revision(0))
+        if proposed.is_none_or(|at| at.elapsed() > PEER_TIMEOUT)
+            && hashes.is_check_due(Duration::ZERO, Revision(0))
         {
-            node.propose_encoded(command::encode_hash_check());
+            node.propose_encoded_entry(command::encode_hash_check());
             proposed = Some(Instant::now());
         }
         tokio::time::sleep(RETRY_PAUSE / 10).await;

@@ -101,7 +101,7 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
     if let Err(error) = store.flush() {
         // A stopping member flushes by itself, and then cancels this.
         if !is_over() {
-            node.shared.fail(error_chain(&error));
+            node.shared.stop_with_failure(error_chain(&error));
         }
         return Err(error_chain(&error));
     }
@@ -111,7 +111,8 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
     }
     let mut is_complete = true;
     for family in Family::ALL {
-        is_complete &= compact_family(node, &store, family, is_over).map_err(|error| error_chain(&error))?;
+        is_complete &=
+            compact_column_family(node, &store, family, is_over).map_err(|error| error_chain(&error))?;
     }
     if is_over() {
         return Err("the member is stopping".to_owned());
@@ -132,13 +133,13 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
 }
 
 /// Compacts a family step by step. Returns `false` if there was no space for some step.
-fn compact_family(
+fn compact_column_family(
     node: &Node,
     store: &Store,
     family: Family,
     is_over: impl Fn() -> bool,
 ) -> Result<bool, StoreError> {
-    let has_space = || store.has_space_to_compact(family, node.write_space.maintenance_budget());
+    let has_space = || store.has_space_to_compact(family, node.write_space.maintenance_budget_bytes());
     let had_space = has_space();
     let steps =
         if had_space { store.compaction_steps(family) } else { store.smallest_compaction_steps(family)? };
@@ -146,7 +147,7 @@ fn compact_family(
     for step in steps.iter().take_while(|_| !is_over()) {
         if has_space()
             || !had_space
-                && store.live_rows_fit_on_disk(family, step, node.write_space.maintenance_budget())?
+                && store.live_rows_fit_on_disk(family, step, node.write_space.maintenance_budget_bytes())?
         {
             store.compact(family, step);
             fail::fail_point!("amid-defragmentation");

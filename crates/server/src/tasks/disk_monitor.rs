@@ -95,7 +95,7 @@ impl DiskMonitor {
     }
 
     /// Checks the disks, and reacts if necessary.
-    pub(crate) fn check(&mut self, node: &Node, store: &Store, member: MemberId) {
+    pub(crate) fn check_disks(&mut self, node: &Node, store: &Store, member: MemberId) {
         let Some(disk) = self.fullest_disk() else { return };
         let is_memory_full = store.are_flushes_paused() && store.unflushed_bytes() >= UNFLUSHED_BYTES_MAX;
         let level = if is_memory_full {
@@ -109,7 +109,7 @@ impl DiskMonitor {
             SpaceLevel::Full => disk.free / 2,
         };
         node.write_space.record_disk_space(disk.free, budget, level > SpaceLevel::Fine);
-        store.limit_flushes(node.write_space.flush_budget());
+        store.pause_flushes_if_disk_low(node.write_space.flush_budget_bytes());
         // Even a tiny compaction that fails makes the next flush fail.
         store.limit_compactions(if node.write_space.is_disk_filling() { 0 } else { budget });
         log_level_change(&disk, self.level, level);

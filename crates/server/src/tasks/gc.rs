@@ -73,7 +73,7 @@ pub(crate) struct InitialWalSize {
 impl InitialWalSize {
     /// Measures a WAL that was applied up to `applied`.
     pub(crate) fn measure(wal: &wal::WalReader, applied: Index, log_bytes_kept: u64) -> Self {
-        let known = wal.size_samples((log_bytes_kept / WAL_MILESTONES).max(1));
+        let known = wal.sample_entry_byte_offsets((log_bytes_kept / WAL_MILESTONES).max(1));
         let is_applied = |&(index, _): &(u64, u64)| index <= applied.0;
         let mut milestones: VecDeque<_> =
             known.into_iter().take_while(is_applied).map(|(index, bytes)| (Index(index), bytes)).collect();
@@ -110,7 +110,7 @@ pub(crate) fn run(
     stop: &Mailbox<()>,
 ) {
     let InitialWalSize { milestones, bytes: initial_bytes } = initial_wal;
-    let mut gc = Gc {
+    let mut gc = GarbageCollector {
         node,
         outgoing_snapshots,
         limits,
@@ -129,12 +129,12 @@ pub(crate) fn run(
     while stop.take(&mut nothing, Some(next)) {
         match gc.run_once() {
             Ok(pause) => next = Instant::now() + pause,
-            Err(reason) => return node.shared.fail(reason),
+            Err(reason) => return node.shared.stop_with_failure(reason),
         }
     }
 }
 
-struct Gc<'a> {
+struct GarbageCollector<'a> {
     node: &'a Arc<Node>,
     outgoing_snapshots: &'a OutgoingSnapshots,
     limits: WalLimits,
@@ -156,10 +156,11 @@ struct Gc<'a> {
     components: GcComponents,
 }
 
-impl Gc<'_> {
+impl GarbageCollector<'_> {
     fn run_once(&mut self) -> Result<Duration, String> {
         let replicated = self.node.state.load_full();
-        let (applied, applied_bytes) = (self.node.shared.applied_index(), self.node.shared.applied_bytes());
+        let (applied, applied_bytes) =
+            (self.node.shared.applied_index(), self.node.shared.applied_wal_bytes());
         if self.active.0 != applied {
             self.active = (applied, Instant::now());
         }
@@ -191,7 +192,7 @@ impl Gc<'_> {
             if end > self.released {
                 self.released = end;
                 self.node.driver.release_wal_entries(end);
-                self.node.shared.set_released_index(end);
+                self.node.shared.set_wal_released_index(end);
             }
         }
         let is_tried =
@@ -235,7 +236,7 @@ impl Gc<'_> {
     /// The last log entry that other members do not need: those that lag continue from the WAL unless they are too
     /// far behind, and those that fetch a snapshot continue after that.
     fn releasable_index(&self, flushed: Index) -> Index {
-        let applied_bytes = self.initial_bytes + self.node.shared.applied_bytes();
+        let applied_bytes = self.initial_bytes + self.node.shared.applied_wal_bytes();
         let kept = match self.milestones.front() {
             Some((index, bytes)) if applied_bytes - bytes >= self.wal_retention_bytes() => *index,
             _ => Index(0),

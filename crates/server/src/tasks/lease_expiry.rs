@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use command::{Checkpoint, Command, Effect, Outcome, Revocation};
 use consensus::{Mailbox, ProposalKind, ProposeError};
-use lease::{BatchLimit, LeaseRef, Lessor, STALL_MS};
+use lease::{ExpiryBatchLimit, LeaseRef, Lessor, STALL_MS};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use types::v2::Timestamp;
@@ -34,7 +34,7 @@ const CHECKPOINTS_MAX: usize = 1000;
 /// requests are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ExpiryRate {
-    limit: BatchLimit,
+    limit: ExpiryBatchLimit,
     pause: Duration,
 }
 
@@ -55,7 +55,7 @@ impl ExpiryRate {
     fn from_latency(took: Duration) -> Self {
         let ms = (took.as_millis() as u64).clamp(1, COMPENSATION_MS_MAX);
         let leases_max = LEASES_PER_MS * ms as usize;
-        let limit = BatchLimit { leases_max, keys_max: leases_max * KEYS_PER_LEASE };
+        let limit = ExpiryBatchLimit { leases_max, keys_max: leases_max * KEYS_PER_LEASE };
         Self { limit, pause: Duration::from_millis(ms) }
     }
 }
@@ -114,7 +114,7 @@ struct PendingCommand {
 }
 
 /// What is known about a command that was proposed.
-enum CommandState {
+enum ProposalStatus {
     /// It was applied, or certainly never will be.
     Done,
     /// There is no outcome yet.
@@ -139,15 +139,15 @@ impl LeaseExpirer<'_> {
         };
         if let Some(pending) = self.in_flight.take().filter(|pending| pending.term == term) {
             match self.poll_outcome(pending, &mut lessor) {
-                CommandState::Done => {}
-                CommandState::Pending(pending) => {
+                ProposalStatus::Done => {}
+                ProposalStatus::Pending(pending) => {
                     self.in_flight = Some(pending);
                     return true;
                 }
                 // The command may be in the log. Proposing it again is harmless, and renewals keep waiting.
-                CommandState::Unknown(PendingCommand { command, leases, .. }) => {
+                ProposalStatus::Unknown(PendingCommand { command, leases, .. }) => {
                     drop(lessor);
-                    self.in_flight = Some(self.propose(term, command, leases));
+                    self.in_flight = Some(self.propose_lease_command(term, command, leases));
                     return true;
                 }
             }
@@ -172,39 +172,39 @@ impl LeaseExpirer<'_> {
             (command, checkpoints.iter().map(|checkpoint| checkpoint.lease).collect())
         } else {
             let leases = endings.iter().map(to_revocation).collect();
-            let command = match self.node.v2_bridge.layout() {
+            let command = match self.node.v2_bridge.key_layout() {
                 Some(layout) => Command::ExpireBridged { prefix: layout.prefix().clone(), leases },
                 None => Command::RevokeLeases(leases),
             };
             (command, endings)
         };
-        self.in_flight = Some(self.propose(term, command, leases));
+        self.in_flight = Some(self.propose_lease_command(term, command, leases));
         true
     }
 
     /// Proposes a command. This thread may apply it at once, so it must not hold the lock of the lessor.
-    fn propose(&self, term: Term, command: Command, leases: Vec<LeaseRef>) -> PendingCommand {
+    fn propose_lease_command(&self, term: Term, command: Command, leases: Vec<LeaseRef>) -> PendingCommand {
         let (reply, outcome) = oneshot::channel();
         self.node.propose_background(&command, ProposalKind::Chore(term), WriteTicket::with_reply(reply));
         PendingCommand { term, command, leases, outcome, since: Instant::now() }
     }
 
     /// Handles the outcome of a command.
-    fn poll_outcome(&mut self, mut pending: PendingCommand, lessor: &mut Lessor) -> CommandState {
+    fn poll_outcome(&mut self, mut pending: PendingCommand, lessor: &mut Lessor) -> ProposalStatus {
         match pending.outcome.try_recv() {
-            Err(TryRecvError::Empty) => CommandState::Pending(pending),
-            Err(TryRecvError::Closed) => CommandState::Unknown(pending),
+            Err(TryRecvError::Empty) => ProposalStatus::Pending(pending),
+            Err(TryRecvError::Closed) => ProposalStatus::Unknown(pending),
             Ok(Ok(outcome)) => {
                 if let Ok(Effect::Revoked(leases)) = outcome.result {
                     self.node.leader_leases.metrics.expired.increment(leases.len() as u64);
                 }
                 self.rate = ExpiryRate::from_latency(pending.since.elapsed());
                 self.not_before = pending.since + self.rate.pause;
-                CommandState::Done
+                ProposalStatus::Done
             }
             Ok(Err(_)) => {
                 lessor.requeue(&pending.leases);
-                CommandState::Done
+                ProposalStatus::Done
             }
         }
     }

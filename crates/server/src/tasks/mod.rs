@@ -1,7 +1,7 @@
 //! The background threads of a member.
 
 pub(crate) mod background;
-pub(crate) mod control;
+pub(crate) mod control_file;
 pub(crate) mod corrupt_check;
 pub(crate) mod defragment;
 pub(crate) mod disk_monitor;

@@ -15,7 +15,7 @@ use types::v2::{Timestamp, Write};
 use types::{LEVEL, MemberId, MemberRecord, Revision};
 
 use crate::node::Node;
-use crate::raft::job::BackgroundJob;
+use crate::raft::background_job::BackgroundJob;
 use crate::state::status::StopReason;
 use crate::state::ticket::WriteTicket;
 use crate::tasks::corrupt_check::HASH_LEVEL;
@@ -72,7 +72,7 @@ pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
         let due_in = tasks.expire_v2_nodes().min(tasks.auto_compact());
         tasks.stop_if_removed();
         if is_known {
-            tasks.raise_level_or_check_hash();
+            tasks.raise_level_or_request_hash_check();
             tasks.schedule_corrupt_check();
         }
         next = Instant::now() + due_in.min(if is_known { POLL_INTERVAL } else { FAST_POLL_INTERVAL });
@@ -104,7 +104,10 @@ impl PeriodicTasks<'_> {
         let is_published = |known: &MemberRecord| {
             known.name == self.this_member.name
                 && known.client_urls == self.this_member.client_urls
-                && !apply::ConversionMark::is_member_unpublished(&self.node.state.load().store, known.id)
+                && !apply::EtcdConversionRecord::is_member_unpublished(
+                    &self.node.state.load().store,
+                    known.id,
+                )
         };
         // A member that was removed, or is not added yet, publishes nothing.
         let known = self.node.state.load().members.get(self.this_member.id);
@@ -124,7 +127,7 @@ impl PeriodicTasks<'_> {
     }
 
     /// On the leader, tries to raise the cluster's level, and asks for a hash check when one is due.
-    fn raise_level_or_check_hash(&mut self) {
+    fn raise_level_or_request_hash_check(&mut self) {
         let (node, config) = (self.node, self.config);
         if !node.shared.is_confirmed_leader()
             || self.stepped.is_some_and(|at| at.elapsed() < PROPOSE_RETRY_INTERVAL.min(config.hash_every))
@@ -144,9 +147,9 @@ impl PeriodicTasks<'_> {
         if level >= HASH_LEVEL
             && replicated.members.list().len() > 1
             && config.background_jobs.is_empty()
-            && node.content_hashes.is_due(config.hash_every, replicated.mvcc.compacted_revision())
+            && node.content_hashes.is_check_due(config.hash_every, replicated.mvcc.compacted_revision())
         {
-            node.propose_encoded(command::encode_hash_check());
+            node.propose_encoded_entry(command::encode_hash_check());
             self.stepped = Some(Instant::now());
         }
     }

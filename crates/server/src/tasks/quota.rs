@@ -76,7 +76,7 @@ impl SpaceMonitor {
             return;
         }
         self.next = now + POLL_INTERVAL;
-        self.disks.check(node, &replicated.store, self.options.member);
+        self.disks.check_disks(node, &replicated.store, self.options.member);
         node.write_space.measure_v2_size(replicated);
         let size = node.write_space.measure_v3_size(&replicated.store);
         let Some(level) = &mut self.level else { return };
@@ -86,7 +86,7 @@ impl SpaceMonitor {
         // A write raises the alarm by an estimate, which can be a little above the measured size.
         let was_refused = is_raised && !self.was_raised && size >= quota - quota / 10;
         self.was_raised = is_raised;
-        let verdict = level.check(if was_refused { size.max(quota) } else { size });
+        let verdict = level.check_size(if was_refused { size.max(quota) } else { size });
         if let Some(mark) = verdict.reached {
             self.alarm_wanted |= mark == Threshold::Full;
             log_quota_threshold(mark, size, quota, replicated);
@@ -96,17 +96,20 @@ impl SpaceMonitor {
         }
         let is_free = self.proposed.is_none_or(|since| since.elapsed() > PROPOSE_RETRY_INTERVAL);
         if self.alarm_wanted && is_free {
-            self.propose(node, &raise_alarm_command(alarm));
+            self.propose_command(node, &raise_alarm_command(alarm));
         } else if is_raised && verdict.has_room && self.options.auto_disarm && is_free {
             tracing::info!(
                 { "current-db-size-bytes" } = size,
                 "there is enough space again: disarming this member's NOSPACE alarm (--auto-disarm)"
             );
-            self.propose(node, &Command::Alarm { raise: false, member: alarm.member, kind: alarm.kind });
+            self.propose_command(
+                node,
+                &Command::Alarm { raise: false, member: alarm.member, kind: alarm.kind },
+            );
         }
     }
 
-    fn propose(&mut self, node: &Node, command: &Command) {
+    fn propose_command(&mut self, node: &Node, command: &Command) {
         self.proposed = Some(Instant::now());
         node.propose_background(command, ProposalKind::Normal, WriteTicket::without_reply());
     }

@@ -29,7 +29,7 @@ pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
     let members = node.state.load().members.list();
     let mut level = LEVEL;
     for peer in members.iter().filter(|member| member.id != me) {
-        let answer = tokio::time::timeout(PEER_TIMEOUT, query_level(node, peer.id)).await;
+        let answer = tokio::time::timeout(PEER_TIMEOUT, query_peer_level(node, peer.id)).await;
         level = level.min(answer.ok().flatten().unwrap_or(FIRST_LEVEL));
     }
     let replicated = node.state.load();
@@ -39,20 +39,20 @@ pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
             { "cluster-level" } = level,
             "all members support a higher level; raising the cluster's"
         );
-        node.propose_encoded(if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
-            command::encode_history(HistoryId(rand::random()))
+        node.propose_encoded_entry(if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
+            command::encode_history_id(HistoryId(rand::random()))
         } else {
             command::encode_level(level)
         });
     }
 }
 
-async fn query_level(node: &Node, peer: MemberId) -> Option<u32> {
-    query_version(node, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
+async fn query_peer_level(node: &Node, peer: MemberId) -> Option<u32> {
+    query_peer_version(node, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
 }
 
 /// The [`version_json`] of another member.
-pub(crate) async fn query_version(node: &Node, peer: MemberId) -> Option<serde_json::Value> {
+pub(crate) async fn query_peer_version(node: &Node, peer: MemberId) -> Option<serde_json::Value> {
     let answer = node.transport.get(peer, "/version").await.ok()?.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
     serde_json::from_slice(&answer).ok()
 }

@@ -4,15 +4,16 @@ use admission::{Config, Request, Scheduler};
 use api::{Consistency, Member as _};
 use types::{DeleteRange, Key, KeyRange, Put, RangeQuery, SortOrder};
 
-use super::{TestDisks, config, put};
+use super::{TestDisks, put_request, single_member_config};
 
 const KEYS: usize = 300;
 const VALUE_BYTES: usize = 10_000;
 
 /// Runs a call as a request, and returns what it has left reserved.
 async fn run_as_request<T>(call: impl Future<Output = T>) -> (T, usize) {
-    let request =
-        Request::new(Scheduler::new(Config::default(), &telemetry::Registry::new()).open_account(None));
+    let request = Request::new(
+        Scheduler::new(Config::default(), &telemetry::Registry::new()).open_memory_account(None),
+    );
     let result = request.clone().scope(call).await;
     (result, request.take_reservation().map_or(0, |permit| permit.amount()))
 }
@@ -20,12 +21,12 @@ async fn run_as_request<T>(call: impl Future<Output = T>) -> (T, usize) {
 #[tokio::test]
 async fn reservation_covers_response_despite_wrong_estimate() {
     let disks = TestDisks::new();
-    let member = disks.start(&config()).await;
+    let member = disks.start_member(&single_member_config()).await;
     // The last third is empty.
     for number in 0..KEYS * 3 / 2 {
         let key = Key::new(format!("{number:03}").into()).expect("not empty");
         let value = vec![7; if number < KEYS { VALUE_BYTES } else { 0 }];
-        member.put(Put { key, ..put("-", value) }).await.expect("written");
+        member.put(Put { key, ..put_request("-", value) }).await.expect("written");
     }
     let (all, bytes) = (RangeQuery::new(KeyRange::all()), KEYS * VALUE_BYTES);
     let read = async |query: RangeQuery| {

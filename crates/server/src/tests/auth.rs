@@ -26,19 +26,24 @@ async fn sign_in(member: &Arc<Member>, name: &str) -> Caller {
     Caller { token: Some(Secret::new(token)), ..Caller::default() }
 }
 
-fn grant(role: &str, access: Access, key: &'static str, range_end: &'static str) -> AuthRequest {
+fn grant_permission_request(
+    role: &str,
+    access: Access,
+    key: &'static str,
+    range_end: &'static str,
+) -> AuthRequest {
     let permission = Permission { access, key: key.into(), range_end: range_end.into() };
     AuthRequest::RoleGrantPermission { role: role.into(), permission: Some(permission) }
 }
 
 /// A member with authentication enabled. alice may read and write keys that begin with `a`, and read `x`.
 async fn member_with_auth() -> (TestDisks, Arc<Member>, Caller) {
-    member_with_tokens(Tokens::Simple(SimpleTokens::new(Duration::from_mins(5)))).await
+    member_with_token_provider(Tokens::Simple(SimpleTokens::new(Duration::from_mins(5)))).await
 }
 
-async fn member_with_tokens(tokens: Tokens) -> (TestDisks, Arc<Member>, Caller) {
+async fn member_with_token_provider(tokens: Tokens) -> (TestDisks, Arc<Member>, Caller) {
     let disks = TestDisks::new();
-    let member = disks.start(&Config { tokens: Arc::new(tokens), ..config() }).await;
+    let member = disks.start_member(&Config { tokens: Arc::new(tokens), ..single_member_config() }).await;
     let anonymous = Caller::default();
     let add = |name: &str| AuthRequest::UserAdd {
         name: name.into(),
@@ -49,8 +54,8 @@ async fn member_with_tokens(tokens: Tokens) -> (TestDisks, Arc<Member>, Caller) 
         AuthRequest::UserGrantRole { user: "root".into(), role: "root".into() },
         add("alice"),
         AuthRequest::RoleAdd { name: "r".into() },
-        grant("r", Access::ReadWrite, "a", "b"),
-        grant("r", Access::Read, "x", ""),
+        grant_permission_request("r", Access::ReadWrite, "a", "b"),
+        grant_permission_request("r", Access::Read, "x", ""),
         AuthRequest::UserGrantRole { user: "alice".into(), role: "r".into() },
         AuthRequest::Enable,
     ] {
@@ -60,13 +65,13 @@ async fn member_with_tokens(tokens: Tokens) -> (TestDisks, Arc<Member>, Caller) 
     (disks, member, root)
 }
 
-fn to_key(text: &'static str) -> Key {
+fn static_key(text: &'static str) -> Key {
     Key::new(text.into()).expect("not empty")
 }
 
 fn put_request(key: &'static str, lease: LeaseId) -> Put {
     Put {
-        key: to_key(key),
+        key: static_key(key),
         value: "v".into(),
         lease,
         prev_kv: false,
@@ -98,7 +103,7 @@ async fn requests_are_authorized_by_the_callers_roles() {
     assert_eq!(put(&both, "x").await, Err(ApiError::PermissionDenied));
     // Requests to the member itself are unauthenticated.
     assert_eq!(member.put(put_request("a1", LeaseId::NONE)).await.map(drop), Err(ApiError::UserEmpty));
-    let query = || RangeQuery::new(KeyRange::single(to_key("x")));
+    let query = || RangeQuery::new(KeyRange::single(static_key("x")));
     let read = member.range(query(), Consistency::Linearizable).await.map(drop);
     assert_eq!(read, Err(ApiError::UserEmpty));
     let as_caller = Arc::clone(&member).for_caller(alice.clone());
@@ -169,8 +174,8 @@ async fn ghsa_xg4h_6gfc_h4m8_watch_needs_lasting_read_permission() {
     let reply = stream.next().await.expect("an answer");
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert!(matches!(&reply.body, WatchBody::Refused { reason } if reason == denied), "{reply:?}");
-    stream.create(watch_spec(KeyRange::from_wire(to_key("a"), "b".into()), None));
-    stream.create(watch_spec(KeyRange::single(to_key("x")), None));
+    stream.create(watch_spec(KeyRange::from_wire(static_key("a"), "b".into()), None));
+    stream.create(watch_spec(KeyRange::single(static_key("x")), None));
     for _ in 0..2 {
         assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
     }
@@ -202,7 +207,7 @@ async fn password_change_ends_tokens_and_watches() {
         } else {
             ApiError::AuthOldRevision
         };
-        let (_disks, member, stolen) = member_with_tokens(tokens).await;
+        let (_disks, member, stolen) = member_with_token_provider(tokens).await;
         let thief = Arc::clone(&member).for_caller(stolen.clone());
         let mut stream = thief.watch(false).expect("opened");
         stream.create(watch_spec(KeyRange::all(), None));
@@ -243,7 +248,7 @@ async fn unauthorized_writes_do_not_enter_the_log() {
 #[tokio::test]
 async fn login_timing_does_not_reveal_user_existence() {
     let disks = TestDisks::new();
-    let member = disks.start(&Config { bcrypt_cost: 10, ..config() }).await;
+    let member = disks.start_member(&Config { bcrypt_cost: 10, ..single_member_config() }).await;
     let password = Some(Secret::new("root-password"));
     for request in [
         AuthRequest::UserAdd { name: "root".into(), password },
@@ -271,7 +276,7 @@ async fn login_timing_does_not_reveal_user_existence() {
 #[tokio::test]
 async fn enabling_auth_ends_unauthenticated_watches() {
     let disks = TestDisks::new();
-    let member = disks.start(&config()).await;
+    let member = disks.start_member(&single_member_config()).await;
     let mut stream = Arc::clone(&member).for_caller(Caller::default()).watch(false).expect("opened");
     stream.create(watch_spec(KeyRange::all(), None));
     assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
@@ -315,7 +320,7 @@ async fn maintenance_calls_need_root_and_status_needs_a_user() {
 }
 
 #[tokio::test]
-async fn statistics_are_forwarded_without_a_permission_check() {
+async fn stats_need_no_permission() {
     let (_disks, member, _root) = member_with_auth().await;
     let anonymous = Arc::clone(&member).for_caller(Caller::default());
     assert_eq!(anonymous.raft_stats().map(|stats| stats.leader), Some(MEMBER));

@@ -16,14 +16,14 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use types::{ClusterId, MemberId, MemberRecord, MemberUrl, parse_urls};
 
-use super::config;
+use super::single_member_config;
 use crate::{Config, InitialClusterState, Member};
 
 /// The time limit for each step, which is enough on a busy machine too.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What is kept of a member when it is stopped.
-struct MemberSlot {
+struct RestartableMember {
     parent: TempDir,
     record: MemberRecord,
     runtime: Option<Runtime>,
@@ -35,7 +35,7 @@ struct RunningMember {
     _data_dir: DataDir,
 }
 
-impl MemberSlot {
+impl RestartableMember {
     fn new(id: u64) -> (Self, TcpListener) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
@@ -68,7 +68,7 @@ impl MemberSlot {
             election: Duration::from_millis(300),
             // With this check, all members would have to be connected for five seconds before a change.
             strict_reconfiguration: false,
-            ..config()
+            ..single_member_config()
         }
     }
 
@@ -93,7 +93,7 @@ impl MemberSlot {
     }
 }
 
-impl Drop for MemberSlot {
+impl Drop for RestartableMember {
     fn drop(&mut self) {
         // A test must not block here.
         if let Some(runtime) = self.runtime.take() {
@@ -104,7 +104,7 @@ impl Drop for MemberSlot {
 
 /// A cluster whose members have the ids 1, 2 and so on.
 struct Cluster {
-    slots: Vec<MemberSlot>,
+    slots: Vec<RestartableMember>,
     initial_members: Vec<MemberRecord>,
     members: Vec<Option<RunningMember>>,
     settings: fn(Config) -> Config,
@@ -116,9 +116,9 @@ impl Cluster {
     }
 
     async fn start_with(size: u64, settings: fn(Config) -> Config) -> Self {
-        let (slots, listeners): (Vec<_>, Vec<_>) = (1..=size).map(MemberSlot::new).unzip();
+        let (slots, listeners): (Vec<_>, Vec<_>) = (1..=size).map(RestartableMember::new).unzip();
         let initial_members: Vec<MemberRecord> = slots.iter().map(|slot| slot.record.clone()).collect();
-        let start = |(slot, listener): (&MemberSlot, TcpListener)| {
+        let start = |(slot, listener): (&RestartableMember, TcpListener)| {
             Some(slot.start(&settings(slot.config(InitialClusterState::Found, &initial_members)), listener))
         };
         let members = slots.iter().zip(listeners).map(start).collect();
@@ -186,7 +186,7 @@ impl Cluster {
     /// Starts a member that was added with the URLs of `slot`.
     fn join(
         &mut self,
-        mut slot: MemberSlot,
+        mut slot: RestartableMember,
         listener: TcpListener,
         id: MemberId,
         members: &[MemberRecord],
@@ -217,6 +217,6 @@ pub(super) async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-fn peer_urls(slot: &MemberSlot) -> Vec<MemberUrl> {
+fn peer_urls(slot: &RestartableMember) -> Vec<MemberUrl> {
     parse_urls(slot.record.peer_urls.iter().map(String::as_str)).expect("well-formed")
 }

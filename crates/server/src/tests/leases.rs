@@ -5,14 +5,14 @@ use api::{LeaseStatus, Reply};
 use super::*;
 
 pub(super) fn leased_put(name: &'static str, lease: i64) -> Put {
-    Put { lease: LeaseId(lease), ..put(name, "v") }
+    Put { lease: LeaseId(lease), ..put_request(name, "v") }
 }
 
 fn unknown_lease_status(id: i64) -> LeaseStatus {
     LeaseStatus { id: LeaseId(id), ttl: -1, granted_ttl: 0, keys: vec![] }
 }
 
-async fn status(member: &Member, id: i64) -> LeaseStatus {
+async fn lease_status(member: &Member, id: i64) -> LeaseStatus {
     member.lease_time_to_live(LeaseId(id), true).await.expect("answered").body
 }
 
@@ -23,7 +23,7 @@ pub(super) async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
 
 #[tokio::test]
 async fn lease_edge_cases_are_answered_as_in_etcd() {
-    let member = TestDisks::new().start(&config()).await;
+    let member = TestDisks::new().start_member(&single_member_config()).await;
     let grant = async |id, ttl| {
         let granted = member.lease_grant(LeaseId(id), ttl).await;
         granted.map(|Reply { header, body }| (header.revision.0, body.id.0, body.ttl))
@@ -38,8 +38,8 @@ async fn lease_edge_cases_are_answered_as_in_etcd() {
     assert_eq!(grant(9, -5).await, Ok((1, 9, 1)));
     assert_eq!(grant(10, 9_000_000_000).await, Ok((1, 10, 9_000_000_000)));
     assert_eq!(grant(11, 9_000_000_001).await, Err(ApiError::LeaseTtlTooLarge));
-    assert_eq!(status(&member, 999).await, unknown_lease_status(999));
-    assert_eq!(status(&member, 0).await, unknown_lease_status(0));
+    assert_eq!(lease_status(&member, 999).await, unknown_lease_status(999));
+    assert_eq!(lease_status(&member, 0).await, unknown_lease_status(0));
     assert_eq!(keep_alive(&member, &[999, 7, 0, -7]).await, [0, 10, 0, 10]);
     for id in [999, 0] {
         assert_eq!(member.lease_revoke(LeaseId(id)).await.err(), Some(ApiError::LeaseNotFound));
@@ -49,7 +49,7 @@ async fn lease_edge_cases_are_answered_as_in_etcd() {
         member.put(leased_put(name, 7)).await.expect("written");
     }
     member.put(leased_put("c", 10)).await.expect("written");
-    let status = status(&member, 7).await;
+    let status = lease_status(&member, 7).await;
     assert!((9..=10).contains(&status.ttl) && status.granted_ttl == 10, "{status:?}");
     assert_eq!(status.keys, ["a", "b"]);
     // Revoking a lease creates a revision only if the lease has keys.
@@ -68,7 +68,7 @@ async fn lease_edge_cases_are_answered_as_in_etcd() {
 
 #[tokio::test]
 async fn expired_lease_deletes_its_keys_at_one_revision() {
-    let member = TestDisks::new().start(&config()).await;
+    let member = TestDisks::new().start_member(&single_member_config()).await;
     member.lease_grant(LeaseId(7), 1).await.expect("granted");
     for name in ["a", "b"] {
         member.put(leased_put(name, 7)).await.expect("written");
@@ -89,7 +89,7 @@ async fn expired_lease_deletes_its_keys_at_one_revision() {
     assert!(last.elapsed() >= Duration::from_secs(1), "it ended after {:?}", last.elapsed());
     assert_eq!(member.header().revision, Revision(4));
     assert_eq!(
-        (status(&member, 7).await, keep_alive(&member, &[7]).await),
+        (lease_status(&member, 7).await, keep_alive(&member, &[7]).await),
         (unknown_lease_status(7), vec![0])
     );
     // The thread that ended the lease learns the outcome a moment later.
@@ -103,8 +103,8 @@ async fn expired_lease_deletes_its_keys_at_one_revision() {
 #[tokio::test]
 async fn lease_survives_member_stall() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
-    let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..config() };
-    let member = TestDisks::new().start(&config).await;
+    let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
+    let member = TestDisks::new().start_member(&config).await;
     member.lease_grant(LeaseId(7), 2).await.expect("granted");
     member.put(leased_put("a", 7)).await.expect("written");
     clock.advance(Duration::from_hours(1));
@@ -129,10 +129,10 @@ async fn restart_keeps_leases_and_checkpointed_ttl() {
     let checkpoints = Config {
         clock: Arc::clone(&clock) as Arc<dyn Clock>,
         lease_checkpoint_every: Some(Duration::from_secs(2)),
-        ..config()
+        ..single_member_config()
     };
     let disks = TestDisks::new();
-    let member = disks.start(&checkpoints).await;
+    let member = disks.start_member(&checkpoints).await;
     member.lease_grant(LeaseId(7), 100).await.expect("granted");
     member.put(leased_put("a", 7)).await.expect("written");
     let left = || member.node.state.load().leases.get(LeaseId(7)).map(|info| info.remaining);
@@ -147,8 +147,8 @@ async fn restart_keeps_leases_and_checkpointed_ttl() {
     let left = left().expect("the lease exists");
     assert!((2..100).contains(&left), "{left} s");
     drop(member);
-    let member = disks.start(&checkpoints).await;
-    let status = self::status(&member, 7).await;
+    let member = disks.start_member(&checkpoints).await;
+    let status = self::lease_status(&member, 7).await;
     assert!(status.ttl <= left && status.granted_ttl == 100, "{status:?}");
     assert_eq!(status.keys, ["a"]);
     // A renewal first resets the checkpoint.

@@ -11,13 +11,13 @@ use store::{Options, Store};
 use tempfile::TempDir;
 use types::{DeleteRange, KeyRange, MemberId, RangeQuery, Revision};
 
-use super::{all_keys, config, key, put, wait_ready};
+use super::{all_keys, put_request, single_member_config, static_key, wait_ready};
 use crate::storage::key_index_cache;
 use crate::{Config, Member, Retention};
 
 async fn start_member_in(data_dir: &TempDir) -> (Arc<Member>, folder::DataDir) {
     let data_dir = folder::open(data_dir.path()).expect("free");
-    let member = Member::start(&config(), &data_dir).expect("starts");
+    let member = Member::start(&single_member_config(), &data_dir).expect("starts");
     wait_ready(&member).await;
     (member, data_dir)
 }
@@ -40,15 +40,15 @@ async fn snapshot_holds_complete_state_at_one_revision() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let (member, _data_dir) = start_member_in(&parent).await;
     for value in 0..100 {
-        member.put(put("a", format!("{value}"))).await.expect("written");
+        member.put(put_request("a", format!("{value}"))).await.expect("written");
     }
-    member.put(put("b", vec![7; 900 << 10])).await.expect("written");
+    member.put(put_request("b", vec![7; 900 << 10])).await.expect("written");
     let before = all_keys(&member, Consistency::Serializable).await;
     let revision = member.header().revision;
     let mut stream = member.snapshot().await.expect("begins");
     let first = stream.next().await.expect("readable").expect("the head");
     assert_eq!(first.header.revision, revision);
-    member.put(put("later", "1")).await.expect("written");
+    member.put(put_request("later", "1")).await.expect("written");
     let mut bytes = first.body.bytes.to_vec();
     while let Some(chunk) = stream.next().await.expect("readable") {
         bytes.extend_from_slice(&chunk.body.bytes);
@@ -77,7 +77,7 @@ async fn snapshot_holds_complete_state_at_one_revision() {
 async fn start_recovers_from_stale_or_damaged_key_index_cache() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let data_dir = folder::open(parent.path()).expect("free");
-    let config = Config { inventory_bytes_min: 0, ..config() };
+    let config = Config { inventory_bytes_min: 0, ..single_member_config() };
     let database = parent.path().join("member/db");
     let file = database.join("inventory");
     let start = async || {
@@ -87,19 +87,19 @@ async fn start_recovers_from_stale_or_damaged_key_index_cache() {
     };
     let is_taken_up = || {
         let store = Store::open(&database, &Options::default()).expect("opens");
-        key_index_cache::read(&database, &store).expect("readable").is_some()
+        key_index_cache::load_cache(&database, &store).expect("readable").is_some()
     };
     let member = start().await;
     for name in ["a", "b", "c"] {
-        member.put(put(name, "1")).await.expect("written");
+        member.put(put_request(name, "1")).await.expect("written");
     }
     drop(member);
     let older = fs::read(&file).expect("written when the member stopped");
     let member = start().await;
-    member.put(put("a", "2")).await.expect("written");
-    let range = KeyRange::single(key("b"));
+    member.put(put_request("a", "2")).await.expect("written");
+    let range = KeyRange::single(static_key("b"));
     member.delete_range(DeleteRange { range, prev_kv: false }).await.expect("deleted");
-    member.put(put("d", "1")).await.expect("written");
+    member.put(put_request("d", "1")).await.expect("written");
     let expect = all_keys(&member, Consistency::Serializable).await;
     assert_eq!(expect, ["a=2@5", "c=1@4", "d=1@7"]);
     drop(member);
@@ -123,7 +123,7 @@ async fn snapshot_beyond_the_per_connection_limit_waits() {
     let (member, _data_dir) = start_member_in(&parent).await;
     let registry = telemetry::Registry::new();
     let scheduler = admission::Scheduler::new(admission::Config::default(), &registry);
-    let connection = scheduler.open_account(None);
+    let connection = scheduler.open_memory_account(None);
     let begin = || admission::Request::new(connection.clone()).scope(member.snapshot());
     let mut share = Vec::new();
     for _ in 0..4 {
@@ -144,13 +144,13 @@ async fn defragment_frees_space_while_serving() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let (member, _data_dir) = start_member_in(&parent).await;
     for value in 0..50_u8 {
-        member.put(put("a", vec![value; 100 << 10])).await.expect("written");
+        member.put(put_request("a", vec![value; 100 << 10])).await.expect("written");
     }
     let revision = member.header().revision;
     member.compact(super::Compact { revision: revision.to_wire(), physical: true }).await.expect("compacted");
     member.defragment().await.expect("accepted");
     member.defragment().await.expect("accepted again");
-    member.put(put("b", "1")).await.expect("written");
+    member.put(put_request("b", "1")).await.expect("written");
     assert!(!member.defragmenter.is_running(), "the answer comes when it is done");
     assert!(member.status().await.expect("answers").body.db_bytes < 1 << 20);
     assert_eq!(all_keys(&member, Consistency::Linearizable).await.len(), 2);
@@ -162,10 +162,10 @@ async fn auto_compaction_follows_revision_and_time_retention() {
     let compacted = |member: &Member| member.node.state.load().mvcc.compacted_revision();
     for retention in [Retention::Revisions(2), Retention::Time(Duration::from_hours(2))] {
         let clock = Arc::new(ManualClock::new(0));
-        let config = Config { retention, clock: Arc::clone(&clock) as _, ..config() };
-        let member = super::TestDisks::new().start(&config).await;
+        let config = Config { retention, clock: Arc::clone(&clock) as _, ..single_member_config() };
+        let member = super::TestDisks::new().start_member(&config).await;
         for value in 0..5 {
-            member.put(put("a", format!("{value}"))).await.expect("written");
+            member.put(put_request("a", format!("{value}"))).await.expect("written");
         }
         assert_eq!(compacted(&member), Revision(0));
         let expect = if retention == Retention::Revisions(2) { Revision(4) } else { Revision(6) };

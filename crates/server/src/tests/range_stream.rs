@@ -3,7 +3,7 @@
 use api::{ApiError, Consistency, Member as _, RangeStream};
 use types::{KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget};
 
-use super::{Compact, TestDisks, config, key, put};
+use super::{Compact, TestDisks, put_request, single_member_config, static_key};
 use crate::Member;
 
 /// With values of this size, a chunk contains two pairs.
@@ -11,9 +11,9 @@ const VALUE_BYTES: usize = 300 << 10;
 
 async fn member_with_keys() -> (TestDisks, std::sync::Arc<Member>) {
     let disks = TestDisks::new();
-    let member = disks.start(&config()).await;
+    let member = disks.start_member(&single_member_config()).await;
     for name in ["a", "b", "c", "d", "e"] {
-        member.put(put(name, vec![b'x'; VALUE_BYTES])).await.expect("written");
+        member.put(put_request(name, vec![b'x'; VALUE_BYTES])).await.expect("written");
     }
     (disks, member)
 }
@@ -59,9 +59,9 @@ async fn range_stream_splits_into_chunks() {
         (of(&["abcde"]), 5, false)
     );
     assert_eq!(read_chunks(&member, RangeQuery { count_only: true, ..all }).await, (of(&[""]), 5, false));
-    let one = RangeQuery::new(KeyRange::single(key("c")));
+    let one = RangeQuery::new(KeyRange::single(static_key("c")));
     assert_eq!(read_chunks(&member, one).await, (of(&["c"]), 1, false));
-    let none = RangeQuery::new(KeyRange::single(key("z")));
+    let none = RangeQuery::new(KeyRange::single(static_key("z")));
     assert_eq!(read_chunks(&member, none).await, (of(&[""]), 0, false));
 }
 
@@ -70,7 +70,7 @@ async fn range_stream_keeps_its_revision_until_compacted() {
     let (_disks, member) = member_with_keys().await;
     let mut stream = open_stream(&member, RangeQuery::new(KeyRange::all())).await.expect("begins");
     stream.next().await.expect("a part").expect("the first");
-    let newest = member.put(put("c", "new")).await.expect("written").header.revision;
+    let newest = member.put(put_request("c", "new")).await.expect("written").header.revision;
     let part = stream.next().await.expect("a part").expect("the second");
     assert_eq!((part.body.kvs[0].mod_revision, part.header.revision), (Revision(4), Revision(6)));
     member.compact(Compact { revision: newest.to_wire(), physical: false }).await.expect("compacted");

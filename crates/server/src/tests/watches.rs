@@ -37,15 +37,15 @@ fn format_events(reply: &WatchReply) -> Vec<String> {
 
 #[tokio::test]
 async fn watch_sees_only_events_after_its_creation() {
-    let member = TestDisks::new().start(&config()).await;
+    let member = TestDisks::new().start_member(&single_member_config()).await;
     let mut stream = api::Member::watch(&*member, true).expect("opened");
     for round in 0..50 {
-        let before = member.put(put("a", format!("{round}"))).await.expect("written").header.revision;
-        stream.create(watch_spec(KeyRange::single(key("a")), None));
+        let before = member.put(put_request("a", format!("{round}"))).await.expect("written").header.revision;
+        stream.create(watch_spec(KeyRange::single(static_key("a")), None));
         let created = next_reply(&mut *stream).await;
         assert!(matches!(created.body, WatchBody::Created), "{created:?}");
         assert_eq!((created.header.revision, created.id), (before, WatchId(round)));
-        let after = member.put(put("a", format!("{round}+"))).await.expect("written").header.revision;
+        let after = member.put(put_request("a", format!("{round}+"))).await.expect("written").header.revision;
         let reply = next_reply(&mut *stream).await;
         assert_eq!(format_events(&reply), [format!("a={round}+@{after} was {round}")]);
         assert_eq!(reply.header.revision, after);
@@ -65,14 +65,14 @@ async fn watch_sees_only_events_after_its_creation() {
 
 #[tokio::test]
 async fn invalid_watches_are_refused_as_in_etcd() {
-    let member = TestDisks::new().start(&config()).await;
+    let member = TestDisks::new().start_member(&single_member_config()).await;
     for value in ["1", "2", "3"] {
-        member.put(put("a", value)).await.expect("written");
+        member.put(put_request("a", value)).await.expect("written");
     }
     member.compact(Compact { revision: 3, physical: true }).await.expect("compacted");
     let mut stream = api::Member::watch(&*member, false).expect("opened");
     for compacted_start in [0, 1, 2] {
-        stream.create(watch_spec(KeyRange::single(key("a")), Some(compacted_start)));
+        stream.create(watch_spec(KeyRange::single(static_key("a")), Some(compacted_start)));
         assert!(matches!(next_reply(&mut *stream).await.body, WatchBody::Created));
         let canceled = next_reply(&mut *stream).await;
         let WatchBody::Canceled { compacted, reason } = canceled.body else { panic!("{canceled:?}") };
@@ -100,7 +100,7 @@ async fn invalid_watches_are_refused_as_in_etcd() {
 #[tokio::test]
 async fn slow_watcher_catches_up_without_blocking_others() {
     const WRITES: u64 = 3_000;
-    let member = TestDisks::new().start(&config()).await;
+    let member = TestDisks::new().start_member(&single_member_config()).await;
     let mut slow = api::Member::watch(&*member, false).expect("opened");
     let mut fast = api::Member::watch(&*member, false).expect("opened");
     for stream in [&mut slow, &mut fast] {
@@ -111,7 +111,7 @@ async fn slow_watcher_catches_up_without_blocking_others() {
     let writing = tokio::spawn(async move {
         for number in 0..WRITES {
             let value = vec![b'0' + (number % 10) as u8; 4096];
-            writer.put(put(["a", "b", "c"][(number % 3) as usize], value)).await.expect("written");
+            writer.put(put_request(["a", "b", "c"][(number % 3) as usize], value)).await.expect("written");
         }
     });
     let follow = async |stream: &mut dyn WatchStream| {
@@ -136,18 +136,18 @@ async fn slow_watcher_catches_up_without_blocking_others() {
     let progress = next_reply(&mut *slow).await;
     assert!(matches!(progress.body, WatchBody::Progress) && progress.header.revision.0 == 1 + WRITES);
     // It has caught up again.
-    member.put(put("a", "last")).await.expect("written");
+    member.put(put_request("a", "last")).await.expect("written");
     assert_eq!(format_events(&next_reply(&mut *slow).await).len(), 1);
 }
 
 #[tokio::test]
 async fn watches_created_during_writes_miss_no_event() {
     const WATCHES: usize = 300;
-    let member = TestDisks::new().start(&config()).await;
+    let member = TestDisks::new().start_member(&single_member_config()).await;
     let writer = Arc::clone(&member);
     let writing = tokio::spawn(async move {
         for number in 0..2_000 {
-            writer.put(put("a", format!("{number}"))).await.expect("written");
+            writer.put(put_request("a", format!("{number}"))).await.expect("written");
         }
     });
     let mut stream = api::Member::watch(&*member, false).expect("opened");
@@ -157,7 +157,7 @@ async fn watches_created_during_writes_miss_no_event() {
         if expect.len() + requested.len() < WATCHES {
             let revision = api::Member::header(&*member).revision;
             let start = (expect.len() % 3 > 0).then_some(1 + revision.0 / (1 + expect.len() as u64 % 2));
-            stream.create(watch_spec(KeyRange::single(key("a")), start));
+            stream.create(watch_spec(KeyRange::single(static_key("a")), start));
             requested.push_back(start);
         }
         let reply = next_reply(&mut *stream).await;
@@ -181,12 +181,12 @@ async fn watches_created_during_writes_miss_no_event() {
 
 #[tokio::test]
 async fn idle_watch_gets_progress_notification() {
-    let config = Config { watch_progress_every: Duration::from_millis(100), ..config() };
-    let member = TestDisks::new().start(&config).await;
+    let config = Config { watch_progress_every: Duration::from_millis(100), ..single_member_config() };
+    let member = TestDisks::new().start_member(&config).await;
     let mut stream = api::Member::watch(&*member, false).expect("opened");
-    stream.create(WatchSpec { progress_notify: true, ..watch_spec(KeyRange::single(key("a")), None) });
+    stream.create(WatchSpec { progress_notify: true, ..watch_spec(KeyRange::single(static_key("a")), None) });
     assert!(matches!(next_reply(&mut *stream).await.body, WatchBody::Created));
-    let revision = member.put(put("b", "1")).await.expect("written").header.revision;
+    let revision = member.put(put_request("b", "1")).await.expect("written").header.revision;
     let progress = loop {
         let progress = next_reply(&mut *stream).await;
         assert!(matches!(progress.body, WatchBody::Progress), "{progress:?}");

@@ -40,7 +40,7 @@ const INLINE_DELIVERY_MAX: usize = 8;
 const INLINE_TIME_MAX: Duration = Duration::from_micros(40);
 
 /// A client's stream.
-pub(crate) struct ClientStream {
+pub(crate) struct WatchStreamHandle {
     pub(crate) id: StreamId,
     pub(crate) outbox: Arc<Outbox>,
     /// Requests in the queue.
@@ -48,11 +48,11 @@ pub(crate) struct ClientStream {
 }
 
 /// An item in the hub's queue.
-pub(crate) enum HubMessage {
-    Open { client: Arc<ClientStream>, requires_leader: bool },
-    Create(Arc<ClientStream>, Box<WatchSpec>),
-    Cancel(Arc<ClientStream>, WatchId),
-    Progress(Arc<ClientStream>),
+pub(crate) enum DispatcherMessage {
+    Open { client: Arc<WatchStreamHandle>, requires_leader: bool },
+    Create(Arc<WatchStreamHandle>, Box<WatchSpec>),
+    Cancel(Arc<WatchStreamHandle>, WatchId),
+    Progress(Arc<WatchStreamHandle>),
     HasCapacity(StreamId),
     Close(StreamId),
     Changes(Changes, usize),
@@ -63,16 +63,16 @@ pub(crate) enum HubMessage {
 }
 
 /// The hub with its queue.
-pub(crate) struct WatchQueue {
+pub(crate) struct WatchDispatcher {
     // Bounded by the counters here: bytes of changes, streams, requests per stream; and one chunk of history.
-    messages: Mailbox<HubMessage>,
+    messages: Mailbox<DispatcherMessage>,
     fetches: Mailbox<HistoryFetch>,
     streams: AtomicUsize,
     next: AtomicU64,
     changes_bytes: AtomicUsize,
     lost: AtomicBool,
-    stats: Mutex<HubStats>,
-    hub_state: Mutex<HubState>,
+    stats: Mutex<DispatcherStats>,
+    hub_state: Mutex<DispatcherState>,
     // The last batch was short.
     was_fast: AtomicBool,
     shared: Arc<SharedStatus>,
@@ -81,14 +81,14 @@ pub(crate) struct WatchQueue {
 
 /// The hub's counters. Pending events are counted from time to time.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct HubStats {
+pub(crate) struct DispatcherStats {
     pub(crate) counts: HubCounts,
     pub(crate) pending: usize,
     /// The memory of pending events and of watches.
     pub(crate) bytes: usize,
 }
 
-impl WatchQueue {
+impl WatchDispatcher {
     /// `election` is the election timeout.
     pub(crate) fn new(
         limits: Limits,
@@ -97,7 +97,7 @@ impl WatchQueue {
         election: Duration,
     ) -> Self {
         let now = Instant::now();
-        let hub_state = HubState {
+        let hub_state = DispatcherState {
             hub: Hub::new(Arc::clone(mvcc), limits),
             messages: Vec::new(),
             last_check: now,
@@ -119,36 +119,40 @@ impl WatchQueue {
     }
 
     /// Opens a stream.
-    pub(crate) fn open(&self, requires_leader: bool) -> Result<Arc<ClientStream>, ApiError> {
+    pub(crate) fn open_stream(&self, requires_leader: bool) -> Result<Arc<WatchStreamHandle>, ApiError> {
         if self.streams.fetch_add(1, Ordering::SeqCst) >= STREAMS_MAX {
             self.streams.fetch_sub(1, Ordering::SeqCst);
             return Err(ApiError::TooManyRequests);
         }
         let id = StreamId(self.next.fetch_add(1, Ordering::Relaxed));
-        let client = Arc::new(ClientStream {
+        let client = Arc::new(WatchStreamHandle {
             id,
             outbox: Arc::new(Outbox::for_current_thread()),
             messages: AtomicUsize::new(0),
         });
-        if self.messages.put(HubMessage::Open { client: Arc::clone(&client), requires_leader }).is_err() {
+        if self
+            .messages
+            .put(DispatcherMessage::Open { client: Arc::clone(&client), requires_leader })
+            .is_err()
+        {
             return Err(ApiError::Stopped);
         }
         Ok(client)
     }
 
     /// Closes a stream.
-    pub(crate) fn close(&self, id: StreamId) {
-        self.send(HubMessage::Close(id));
+    pub(crate) fn close_stream(&self, id: StreamId) {
+        self.enqueue_message(DispatcherMessage::Close(id));
         self.streams.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Queues an item for the hub.
-    pub(crate) fn send(&self, message: HubMessage) {
+    pub(crate) fn enqueue_message(&self, message: DispatcherMessage) {
         // The queue is closed when the member stops, and then all streams end.
         let _ = self.messages.put(message);
     }
 
-    /// Queues changes that the applier has just published; [`Self::dispatch`] delivers them. Never waits, and costs nothing
+    /// Queues changes that the applier has just published; [`Self::dispatch_changes`] delivers them. Never waits, and costs nothing
     /// if there are no watches.
     pub(crate) fn queue_changes(&self, changes: Changes) {
         // Between publishing and checking for streams: see the module's invariant.
@@ -160,20 +164,24 @@ impl WatchQueue {
         let bytes = changes.list.iter().map(weight).sum();
         if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= CHANGES_BYTES_MAX {
             // The queue is closed when the member stops, and then all streams end.
-            let _ = self.messages.push_no_wake(HubMessage::Changes(changes, bytes));
+            let _ = self.messages.push_no_wake(DispatcherMessage::Changes(changes, bytes));
             return;
         }
         self.changes_bytes.fetch_sub(bytes, Ordering::Relaxed);
         if !self.lost.swap(true, Ordering::SeqCst) {
-            let _ = self.messages.push_no_wake(HubMessage::Lost);
+            let _ = self.messages.push_no_wake(DispatcherMessage::Lost);
         }
     }
 
     /// Gets queued changes to the hub: delivers a few directly, and wakes the thread for more.
-    pub(crate) fn dispatch(&self) {
-        let is_little = |messages: &[HubMessage]| {
-            let count = |message: &HubMessage| {
-                if let HubMessage::Changes(changes, _) = message { changes.list.len() } else { usize::MAX }
+    pub(crate) fn dispatch_changes(&self) {
+        let is_little = |messages: &[DispatcherMessage]| {
+            let count = |message: &DispatcherMessage| {
+                if let DispatcherMessage::Changes(changes, _) = message {
+                    changes.list.len()
+                } else {
+                    usize::MAX
+                }
             };
             messages.len() <= INLINE_DELIVERY_MAX
                 && messages.iter().all(|message| count(message) <= INLINE_DELIVERY_MAX)
@@ -190,18 +198,18 @@ impl WatchQueue {
 
     /// A snapshot was installed.
     pub(crate) fn replace_mvcc(&self, mvcc: &Arc<Mvcc>) {
-        self.send(HubMessage::Replaced(Arc::clone(mvcc)));
+        self.enqueue_message(DispatcherMessage::Replaced(Arc::clone(mvcc)));
     }
 
     /// Users or roles have changed: all streams check their permissions again.
-    pub(crate) fn wake_streams(&self) {
+    pub(crate) fn request_permission_recheck(&self) {
         if self.streams.load(Ordering::SeqCst) > 0 {
-            self.send(HubMessage::Wake);
+            self.enqueue_message(DispatcherMessage::Wake);
         }
     }
 
     /// The numbers of streams, watches and events.
-    pub(crate) fn stats(&self) -> HubStats {
+    pub(crate) fn stats(&self) -> DispatcherStats {
         *self.stats.lock()
     }
 
@@ -221,7 +229,7 @@ impl WatchQueue {
         let mut fetches = Vec::new();
         while self.fetches.take(&mut fetches, None) {
             for fetch in fetches.drain(..) {
-                self.send(HubMessage::Fetched(fetch.run()));
+                self.enqueue_message(DispatcherMessage::Fetched(fetch.run()));
             }
         }
     }
@@ -239,7 +247,7 @@ impl WatchQueue {
     }
 
     /// Passes a batch to the hub.
-    fn process_batch(&self, hub_state: &mut HubState) {
+    fn process_batch(&self, hub_state: &mut DispatcherState) {
         let began = Instant::now();
         let mut messages = std::mem::take(&mut hub_state.messages);
         let taken = messages.drain(..).try_for_each(|message| hub_state.handle_message(self, message));
@@ -247,7 +255,8 @@ impl WatchQueue {
             hub_state.messages = messages;
         }
         if let Err(error) = taken {
-            self.shared.fail(format!("cannot read the history for a watch: {}", error_chain(&error)));
+            self.shared
+                .stop_with_failure(format!("cannot read the history for a watch: {}", error_chain(&error)));
             hub_state.hub.end_streams(CloseReason::Stopped, true);
             return self.stop();
         }
@@ -257,58 +266,62 @@ impl WatchQueue {
 }
 
 /// The hub, and when it was last checked.
-struct HubState {
+struct DispatcherState {
     hub: Hub,
     // The current batch; kept to reuse its memory.
-    messages: Vec<HubMessage>,
+    messages: Vec<DispatcherMessage>,
     last_check: Instant,
     // When there was last a leader.
     last_leader: Instant,
 }
 
-impl HubState {
-    fn handle_message(&mut self, watch_queue: &WatchQueue, message: HubMessage) -> Result<(), ReadError> {
-        let done = |client: &ClientStream| client.messages.fetch_sub(1, Ordering::Relaxed);
+impl DispatcherState {
+    fn handle_message(
+        &mut self,
+        watch_queue: &WatchDispatcher,
+        message: DispatcherMessage,
+    ) -> Result<(), ReadError> {
+        let done = |client: &WatchStreamHandle| client.messages.fetch_sub(1, Ordering::Relaxed);
         match message {
-            HubMessage::Open { client, requires_leader } => {
+            DispatcherMessage::Open { client, requires_leader } => {
                 if self.hub.counts().streams == 0 {
                     // There were no checks while there were no streams.
                     (self.last_check, self.last_leader) = (Instant::now(), Instant::now());
                 }
                 self.hub.open(client.id, Arc::clone(&client.outbox), requires_leader);
             }
-            HubMessage::Create(client, spec) => {
+            DispatcherMessage::Create(client, spec) => {
                 self.hub.create(client.id, &spec, Instant::now());
                 done(&client);
             }
-            HubMessage::Cancel(client, id) => {
+            DispatcherMessage::Cancel(client, id) => {
                 self.hub.cancel(client.id, id);
                 done(&client);
             }
-            HubMessage::Progress(client) => {
+            DispatcherMessage::Progress(client) => {
                 self.hub.request_progress(client.id);
                 done(&client);
             }
-            HubMessage::HasCapacity(stream) => self.hub.unblock(stream),
-            HubMessage::Close(stream) => self.hub.close(stream),
-            HubMessage::Changes(changes, bytes) => {
+            DispatcherMessage::HasCapacity(stream) => self.hub.unblock(stream),
+            DispatcherMessage::Close(stream) => self.hub.close(stream),
+            DispatcherMessage::Changes(changes, bytes) => {
                 watch_queue.changes_bytes.fetch_sub(bytes, Ordering::Relaxed);
                 self.hub.apply(changes)?;
             }
-            HubMessage::Lost => {
+            DispatcherMessage::Lost => {
                 // Before the revision is read: what is lost after that is reported again.
                 watch_queue.lost.store(false, Ordering::SeqCst);
                 self.hub.on_changes_dropped();
             }
-            HubMessage::Replaced(mvcc) => self.hub.replace_mvcc(mvcc),
-            HubMessage::Wake => self.hub.wake_readers(),
-            HubMessage::Fetched(fetched) => self.hub.on_history_fetched(fetched)?,
+            DispatcherMessage::Replaced(mvcc) => self.hub.replace_mvcc(mvcc),
+            DispatcherMessage::Wake => self.hub.wake_readers(),
+            DispatcherMessage::Fetched(fetched) => self.hub.on_history_fetched(fetched)?,
         }
         Ok(())
     }
 
     /// The work after each batch, some of it only from time to time.
-    fn tick_and_flush(&mut self, watch_queue: &WatchQueue) -> Instant {
+    fn tick_and_flush(&mut self, watch_queue: &WatchDispatcher) -> Instant {
         let now = Instant::now();
         self.hub.tick(now);
         self.hub.flush_progress();

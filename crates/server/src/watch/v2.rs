@@ -37,11 +37,11 @@ pub(crate) struct V2Watches {
     bridge: Arc<V2Bridge>,
     // The number of watches, which the applying thread reads without the lock.
     count: AtomicUsize,
-    registry: Mutex<WatchIndex>,
+    registry: Mutex<WatchesByPath>,
 }
 
 #[derive(Default)]
-struct WatchIndex {
+struct WatchesByPath {
     /// By path, then in the order of creation. The number of open requests limits them.
     by_path: BTreeMap<String, BTreeMap<u64, Arc<V2Watch>>>,
     last: u64,
@@ -76,7 +76,7 @@ struct WatchState {
 }
 
 /// The next thing that a watch delivers.
-enum PollResult {
+enum WatchPollResult {
     Event(Arc<V2SharedEvent>),
     Behind,
     End,
@@ -92,20 +92,21 @@ impl V2Watches {
     }
 
     /// Starts a watch on the current keyspace, and returns the index of the keyspace.
-    pub(crate) fn start(
+    pub(crate) fn start_watch(
         self: &Arc<Self>,
         watch: Watch,
         current_state: &Arc<ReplicatedStateCell>,
     ) -> Result<Result<StartedWatch, V2Error>, ReadError> {
         // Counted before the keyspace is read, so that the thread that applies the next event sees this watch.
-        let guard = CountGuard::new(self);
+        let guard = WatchCountGuard::new(self);
         // A long history is read from the disk, and the applying thread must not wait for that.
-        let reads_disk = self.bridge.layout().is_some() && watch.since.is_some();
-        let early = if reads_disk { Some(self.initial_state(&watch, &current_state.load())?) } else { None };
+        let reads_disk = self.bridge.key_layout().is_some() && watch.since.is_some();
+        let early =
+            if reads_disk { Some(self.initial_watch_state(&watch, &current_state.load())?) } else { None };
         let mut registry = self.registry.lock();
         let initial = match early {
             Some(Ok(started)) if started.1.behind => Ok(started),
-            _ => self.initial_state(&watch, &current_state.load())?,
+            _ => self.initial_watch_state(&watch, &current_state.load())?,
         };
         let (index, state) = match initial {
             Ok(initial) => initial,
@@ -144,16 +145,16 @@ impl V2Watches {
     pub(crate) fn is_watched(&self, event: &Event) -> bool {
         self.registry
             .lock()
-            .candidates(event)
+            .candidate_watches(event)
             .any(|watcher| matches_watch(&watcher.watch, event) && !watcher.state.lock().behind)
     }
 
     /// After another keyspace was installed, delivers what happened in between.
-    pub(crate) fn resume(&self, old: &ReplicatedState, new: &ReplicatedState) {
+    pub(crate) fn resume_after_snapshot_install(&self, old: &ReplicatedState, new: &ReplicatedState) {
         if self.count() == 0 {
             return;
         }
-        let index = self.index(old);
+        let index = self.current_v2_index(old);
         let registry = self.registry.lock();
         for watcher in registry.by_path.values().flat_map(BTreeMap::values) {
             let mut state = watcher.state.lock();
@@ -179,21 +180,21 @@ impl V2Watches {
         }
     }
 
-    fn index(&self, replicated: &ReplicatedState) -> u64 {
-        match self.bridge.layout() {
+    fn current_v2_index(&self, replicated: &ReplicatedState) -> u64 {
+        match self.bridge.key_layout() {
             Some(_) => replicated.mvcc.revision().0,
             None => replicated.v2.index(),
         }
     }
 
     /// Returns the index of the keyspace, and the initial state of a watch that starts now.
-    fn initial_state(
+    fn initial_watch_state(
         &self,
         watch: &Watch,
         replicated: &ReplicatedState,
     ) -> Result<Result<(u64, WatchState), V2Error>, ReadError> {
         let Some(since) = watch.since else {
-            let index = self.index(replicated);
+            let index = self.current_v2_index(replicated);
             return Ok(Ok((index, WatchState { next: index + 1, ..WatchState::default() })));
         };
         let mut state = WatchState { next: since, ..WatchState::default() };
@@ -228,9 +229,13 @@ impl V2Watches {
     ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
         let free_slots = state.free_slots(watch);
         if let Some(shared) = self.bridge.event_builder(replicated) {
-            return shared.seek_from(state.next, state.first, state.delivered, free_slots, &|event| {
-                matches_watch(watch, event)
-            });
+            return shared.read_history_from_change(
+                state.next,
+                state.first,
+                state.delivered,
+                free_slots,
+                &|event| matches_watch(watch, event),
+            );
         }
         // In v2's own keyspace, each event has its own index.
         let since = if state.delivered > 0 { state.next + 1 } else { state.next };
@@ -252,9 +257,9 @@ impl V2Watches {
     }
 }
 
-impl WatchIndex {
+impl WatchesByPath {
     /// The watches on all paths that an event can concern.
-    fn candidates<'a>(&'a self, event: &'a Event) -> impl Iterator<Item = &'a Arc<V2Watch>> {
+    fn candidate_watches<'a>(&'a self, event: &'a Event) -> impl Iterator<Item = &'a Arc<V2Watch>> {
         let key = event.node.key.as_str();
         let above = ancestor_paths(key).filter_map(|path| self.by_path.get(path));
         // All paths below a directory, and nothing else, lie between `/directory/` and `/directory0`.
@@ -266,8 +271,8 @@ impl WatchIndex {
 
     fn notify(&self, event: &Arc<Event>, wake_batch: &mut WakeBatch) {
         let mut shared = None;
-        for watcher in self.candidates(event).filter(|watcher| matches_watch(&watcher.watch, event)) {
-            let shared = shared.get_or_insert_with(|| shared_event(Arc::clone(event)));
+        for watcher in self.candidate_watches(event).filter(|watcher| matches_watch(&watcher.watch, event)) {
+            let shared = shared.get_or_insert_with(|| to_shared_event(Arc::clone(event)));
             let mut state = watcher.state.lock();
             let is_new = state.enqueue(shared, watcher.watch.stream, EVENTS_WAITING_MAX);
             let waker = if is_new { state.waker.take() } else { None };
@@ -279,20 +284,20 @@ impl WatchIndex {
     }
 }
 
-fn shared_event(event: Arc<Event>) -> Arc<V2SharedEvent> {
+fn to_shared_event(event: Arc<Event>) -> Arc<V2SharedEvent> {
     Arc::new(V2SharedEvent { event, wire: OnceLock::new() })
 }
 
 impl V2Watch {
-    fn poll_event(&self, context: &mut Context<'_>) -> Poll<PollResult> {
+    fn poll_event(&self, context: &mut Context<'_>) -> Poll<WatchPollResult> {
         let mut state = self.state.lock();
         Poll::Ready(match state.queue.pop_front() {
             Some(shared) => {
                 state.bytes -= shared.event.value_bytes();
-                PollResult::Event(shared)
+                WatchPollResult::Event(shared)
             }
-            None if state.ended => PollResult::End,
-            None if state.behind => PollResult::Behind,
+            None if state.ended => WatchPollResult::End,
+            None if state.behind => WatchPollResult::Behind,
             None => {
                 state.waker = Some(context.waker().clone());
                 return Poll::Pending;
@@ -332,7 +337,7 @@ impl WatchState {
     fn enqueue_history(&mut self, (missed, first): (EventHistoryChunk, u32), stream: bool) {
         self.behind = false;
         for event in missed.events {
-            self.enqueue(&shared_event(event), stream, EVENTS_READ_MAX);
+            self.enqueue(&to_shared_event(event), stream, EVENTS_READ_MAX);
         }
         if !self.behind {
             (self.next, self.first, self.delivered) = (missed.next, first, missed.told);
@@ -342,16 +347,16 @@ impl WatchState {
 }
 
 /// Counts a watch for as long as it exists.
-struct CountGuard(Arc<V2Watches>);
+struct WatchCountGuard(Arc<V2Watches>);
 
-impl CountGuard {
+impl WatchCountGuard {
     fn new(watches: &Arc<V2Watches>) -> Self {
         watches.count.fetch_add(1, Ordering::SeqCst);
         Self(Arc::clone(watches))
     }
 }
 
-impl Drop for CountGuard {
+impl Drop for WatchCountGuard {
     fn drop(&mut self) {
         self.0.count.fetch_sub(1, Ordering::SeqCst);
     }
@@ -359,7 +364,7 @@ impl Drop for CountGuard {
 
 /// The client's side of a watch.
 struct V2WatchStream {
-    guard: CountGuard,
+    guard: WatchCountGuard,
     current_state: Arc<ReplicatedStateCell>,
     watcher: Arc<V2Watch>,
 }
@@ -368,7 +373,7 @@ impl V2WatchStream {
     /// Continues from the history. Returns whether there is more of it, but nothing to deliver yet.
     fn catch_up(&self) -> bool {
         let watches = &self.guard.0;
-        if watches.bridge.layout().is_some()
+        if watches.bridge.key_layout().is_some()
             && let Some(has_more) = self.catch_up_unlocked()
         {
             return has_more;
@@ -406,9 +411,9 @@ impl V2Events for V2WatchStream {
     async fn next(&mut self) -> Option<Arc<V2SharedEvent>> {
         loop {
             match poll_fn(|context| self.watcher.poll_event(context)).await {
-                PollResult::Event(shared) => return Some(shared),
-                PollResult::End => return None,
-                PollResult::Behind => {
+                WatchPollResult::Event(shared) => return Some(shared),
+                WatchPollResult::End => return None,
+                WatchPollResult::Behind => {
                     if self.catch_up() {
                         // There is much history to read: let other tasks of this thread run in between.
                         tokio::task::yield_now().await;

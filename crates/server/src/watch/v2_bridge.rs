@@ -6,7 +6,7 @@
 use std::sync::{Arc, Once};
 
 use bridge::{EventBuilder, Layout};
-use command::{BridgedWrite, Effect, Outcome};
+use command::{Effect, Outcome, V2BridgeWriteResult};
 use mvcc::{Changes, ReadError};
 use stdx::Clock;
 use types::v2::{Action, Event, Get, Timestamp};
@@ -15,7 +15,7 @@ use crate::state::replicated::ReplicatedState;
 
 /// The configuration of the v2 bridge on this member.
 pub(crate) struct V2Bridge {
-    layout: Option<Layout>,
+    key_layout: Option<Layout>,
     clock: Arc<dyn Clock>,
     warned: Once,
 }
@@ -23,21 +23,22 @@ pub(crate) struct V2Bridge {
 impl V2Bridge {
     /// With a prefix, v2 shows the v3 keys below it; without one, it shows its own keyspace.
     pub(crate) fn new(prefix: Option<&str>, clock: Arc<dyn Clock>) -> Self {
-        let layout = prefix.map(|prefix| Layout::new(prefix.as_bytes().to_vec().into()));
-        Self { layout, clock, warned: Once::new() }
+        let key_layout = prefix.map(|prefix| Layout::new(prefix.as_bytes().to_vec().into()));
+        Self { key_layout, clock, warned: Once::new() }
     }
 
     /// How v2 nodes are mapped to v3 keys, if the bridge is enabled.
-    pub(crate) fn layout(&self) -> Option<&Layout> {
-        self.layout.as_ref()
+    pub(crate) fn key_layout(&self) -> Option<&Layout> {
+        self.key_layout.as_ref()
     }
 
     /// Logs that the bridge is enabled. Warns if v2's own keyspace, which the bridge hides, contains data.
     pub(crate) fn log_startup_notice(&self, replicated: &ReplicatedState) {
-        let Some(layout) = &self.layout else { return };
+        let Some(layout) = &self.key_layout else { return };
         let prefix = layout.prefix().escape_ascii().to_string();
         let root = Get { path: types::v2::Path::clean("/"), recursive: false, sorted: false };
-        let is_empty = replicated.v2.get(&root, self.now()).is_ok_and(|event| event.node.nodes.is_empty());
+        let is_empty =
+            replicated.v2.get(&root, self.wall_time()).is_ok_and(|event| event.node.nodes.is_empty());
         if is_empty {
             tracing::info!(prefix, "v2 shows the v3 keys below a prefix");
         } else {
@@ -62,15 +63,20 @@ impl V2Bridge {
     }
 
     pub(crate) fn event_builder<'a>(&'a self, replicated: &'a ReplicatedState) -> Option<EventBuilder<'a>> {
-        let layout = self.layout.as_ref()?;
-        Some(EventBuilder { layout, mvcc: &replicated.mvcc, leases: &replicated.leases, now: self.now() })
+        let layout = self.key_layout.as_ref()?;
+        Some(EventBuilder {
+            layout,
+            mvcc: &replicated.mvcc,
+            leases: &replicated.leases,
+            now: self.wall_time(),
+        })
     }
 
     /// Warns once if another member uses a different prefix.
     pub(crate) fn warn_on_prefix_mismatch(&self, outcome: &Outcome) {
-        let here = self.layout.as_ref().map(Layout::prefix);
+        let here = self.key_layout.as_ref().map(Layout::prefix);
         let there = match &outcome.result {
-            Ok(Effect::Bridged(BridgedWrite { prefix, .. })) => Some(prefix),
+            Ok(Effect::Bridged(V2BridgeWriteResult { prefix, .. })) => Some(prefix),
             Ok(Effect::V2(Ok(events))) if events.iter().any(|event| event.action != Action::Expire) => None,
             _ => return,
         };
@@ -88,7 +94,7 @@ impl V2Bridge {
         }
     }
 
-    fn now(&self) -> Timestamp {
+    fn wall_time(&self) -> Timestamp {
         Timestamp(self.clock.wall_ns())
     }
 }

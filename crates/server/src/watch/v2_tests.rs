@@ -49,18 +49,18 @@ impl V2Fixture {
         }
     }
 
-    fn set(&mut self, path: &str) {
-        let events = Self::apply(&mut self.machine, set(path, false));
+    fn set_and_notify(&mut self, path: &str) {
+        let events = Self::apply(&mut self.machine, set_request(path, false));
         self.watches.notify(&events);
     }
 
     fn watch(&self, path: &str, stream: bool, since: Option<u64>) -> (u64, Box<dyn V2Events>) {
         let watch = Watch { path: Path::clean(path), recursive: true, stream, since };
-        self.watches.start(watch, &self.state).expect("it is readable").expect("in the history")
+        self.watches.start_watch(watch, &self.state).expect("it is readable").expect("in the history")
     }
 }
 
-fn set(path: &str, refresh: bool) -> Write {
+fn set_request(path: &str, refresh: bool) -> Write {
     let (value, dir, expiry) = (bytes::Bytes::new(), false, Expiry::Never);
     Write::Set { path: Path::clean(path), value, dir, expiry, refresh }
 }
@@ -90,7 +90,7 @@ impl std::task::Wake for WakeCounter {
 
 /// A new keyspace already has an index, but no events.
 #[test]
-fn watch_on_unused_keyspace_does_not_spin() {
+fn watch_on_keyspace_without_events_does_not_busy_loop() {
     let fixture = V2Fixture::new();
     for since in 1..5 {
         let (_, mut wait) = fixture.watch("/a", false, Some(since));
@@ -102,15 +102,15 @@ fn watch_on_unused_keyspace_does_not_spin() {
 }
 
 #[test]
-fn first_event_ends_single_watch_but_not_stream() {
+fn first_event_ends_one_shot_watch_but_not_streaming_watch() {
     let mut fixture = V2Fixture::new();
-    fixture.set("/a");
+    fixture.set_and_notify("/a");
     let (index, mut once) = fixture.watch("/a", false, None);
     let (_, mut stream) = fixture.watch("/a", true, None);
     assert_eq!((index, drain_events(&mut *once)), (4, (vec![], false)));
-    fixture.set("/b");
-    fixture.set("/a");
-    fixture.set("/a/../a");
+    fixture.set_and_notify("/b");
+    fixture.set_and_notify("/a");
+    fixture.set_and_notify("/a/../a");
     assert_eq!(drain_events(&mut *once), (vec![6], true));
     assert_eq!(drain_events(&mut *stream), (vec![6, 7], false));
     assert_eq!(fixture.watches.count(), 2);
@@ -122,17 +122,17 @@ fn first_event_ends_single_watch_but_not_stream() {
 fn history_is_delivered_first_without_duplicates() {
     let mut fixture = V2Fixture::new();
     for _ in 0..5 {
-        fixture.set("/a");
+        fixture.set_and_notify("/a");
     }
     let (index, mut once) = fixture.watch("/", false, Some(6));
     let (_, mut stream) = fixture.watch("/", true, Some(6));
     let (_, mut later) = fixture.watch("/", true, Some(10));
     assert_eq!(index, 8);
     // Applied before the watch starts, delivered after that.
-    let events = V2Fixture::apply(&mut fixture.machine, set("/a", false));
+    let events = V2Fixture::apply(&mut fixture.machine, set_request("/a", false));
     let (_, mut between) = fixture.watch("/", true, Some(8));
     fixture.watches.notify(&events);
-    fixture.set("/a");
+    fixture.set_and_notify("/a");
     assert_eq!(drain_events(&mut *once), (vec![6], true));
     assert_eq!(drain_events(&mut *stream), (vec![6, 7, 8, 9, 10], false));
     assert_eq!(drain_events(&mut *between), (vec![8, 9, 10], false));
@@ -151,7 +151,7 @@ fn queue_is_limited_in_bytes_and_cancel_all_ends_watch() {
     }
     assert!(longest_queue(&fixture) <= 4);
     assert_eq!(drain_events(&mut *slow), ((4..13).collect(), false));
-    fixture.set("/a");
+    fixture.set_and_notify("/a");
     fixture.watches.cancel_all();
     assert_eq!(drain_events(&mut *slow), (vec![], true));
 }
@@ -162,18 +162,19 @@ fn slow_stream_catches_up_until_history_is_cleared() {
     let (_, mut slow) = fixture.watch("/", true, None);
     let (_, mut too_slow) = fixture.watch("/", true, None);
     for _ in 0..900 {
-        fixture.set("/a");
+        fixture.set_and_notify("/a");
     }
     assert!(longest_queue(&fixture) <= EVENTS_WAITING_MAX);
     assert_eq!(drain_events(&mut *slow), ((4..904).collect(), false));
     for _ in 0..300 {
-        fixture.set("/a");
+        fixture.set_and_notify("/a");
     }
     assert_eq!(drain_events(&mut *slow), ((904..1204).collect(), false));
     let (indexes, over) = drain_events(&mut *too_slow);
     assert_eq!((indexes, over), ((4..104).collect(), true));
     let watch = Watch { path: Path::clean("/"), recursive: true, stream: false, since: Some(203) };
-    let error = fixture.watches.start(watch, &fixture.state).expect("readable").err().expect("forgotten");
+    let error =
+        fixture.watches.start_watch(watch, &fixture.state).expect("readable").err().expect("forgotten");
     assert_eq!((error.code, error.index), (401, 1203));
     assert_eq!(error.cause, "the requested history has been cleared [204/203]");
     assert_eq!(fixture.watches.count(), 2);
@@ -188,30 +189,30 @@ fn longest_queue(fixture: &V2Fixture) -> usize {
 #[test]
 fn ttl_refresh_notifies_no_watcher() {
     let mut fixture = V2Fixture::new();
-    fixture.set("/a");
+    fixture.set_and_notify("/a");
     let (_, mut stream) = fixture.watch("/a", true, Some(4));
-    let events = V2Fixture::apply(&mut fixture.machine, set("/a", true));
+    let events = V2Fixture::apply(&mut fixture.machine, set_request("/a", true));
     fixture.watches.notify(&events);
-    fixture.set("/a");
+    fixture.set_and_notify("/a");
     assert_eq!(drain_events(&mut *stream), (vec![4, 6], false));
 }
 
 #[test]
 fn watch_misses_no_event_across_snapshot_install() {
     let mut fixture = V2Fixture::new();
-    fixture.set("/a");
+    fixture.set_and_notify("/a");
     let (_, mut once) = fixture.watch("/a", false, None);
     let (_, mut stream) = fixture.watch("/", true, None);
     let (_, mut future) = fixture.watch("/", true, Some(7));
     let mut other = state_machine();
     for path in ["/a", "/b", "/a", "/a", "/c"] {
-        V2Fixture::apply(&mut other, set(path, false));
+        V2Fixture::apply(&mut other, set_request(path, false));
     }
     let replicated = ReplicatedState::new(&other);
     let old = fixture.state.replace(Arc::clone(&replicated));
-    fixture.watches.resume(&old, &replicated);
+    fixture.watches.resume_after_snapshot_install(&old, &replicated);
     fixture.machine = other;
-    fixture.set("/d");
+    fixture.set_and_notify("/d");
     assert_eq!(drain_events(&mut *once), (vec![6], true));
     assert_eq!(drain_events(&mut *stream), (vec![5, 6, 7, 8, 9], false));
     assert_eq!(drain_events(&mut *future), (vec![7, 8, 9], false));
@@ -251,7 +252,7 @@ impl BridgeFixture {
 
     fn watch(&self, stream: bool, since: Option<u64>) -> Result<(u64, Box<dyn V2Events>), V2Error> {
         let watch = Watch { path: Path::clean("/"), recursive: true, stream, since };
-        self.watches.start(watch, &self.state).expect("it is readable")
+        self.watches.start_watch(watch, &self.state).expect("it is readable")
     }
 }
 
@@ -307,7 +308,7 @@ fn bridged_watch_survives_snapshot_and_compaction_gives_401() {
     }
     let replicated = ReplicatedState::new(&other.machine);
     let old = bridge.state.replace(Arc::clone(&replicated));
-    bridge.watches.resume(&old, &replicated);
+    bridge.watches.resume_after_snapshot_install(&old, &replicated);
     bridge.machine = other.machine;
     bridge.apply_and_notify(&txn_of_puts(1));
     assert_eq!(drain_events(&mut *live), (vec![2, 3, 3, 4, 4, 5], false));

@@ -34,6 +34,11 @@ impl Manifest {
     pub fn make(folder: &Path, cluster: ClusterId, id: SnapshotId) -> Result<Self, ListFilesError> {
         Self::from_dir(folder, cluster, id)
     }
+
+    #[deprecated(note = "use `size_bytes`")]
+    pub fn bytes(&self) -> u64 {
+        self.size_bytes()
+    }
 }
 
 #[doc(hidden)]

@@ -34,12 +34,12 @@ struct Model {
 
 impl Model {
     /// Makes the change if it is allowed, and returns whether it was.
-    fn change(&mut self, change: &Change) -> bool {
-        let done = self.try_change(change);
+    fn apply_change(&mut self, change: &Change) -> bool {
+        let done = self.try_apply_change(change);
         done.is_some()
     }
 
-    fn try_change(&mut self, change: &Change) -> Option<()> {
+    fn try_apply_change(&mut self, change: &Change) -> Option<()> {
         match change {
             Change::PutUser { name, hash, .. } if self.users.contains_key(name) => {
                 self.root_trails &= name != "root";
@@ -68,12 +68,12 @@ impl Model {
             }
             Change::CreateRole(role) => {
                 (role.name != "root" && !self.roles.contains_key(&role.name)).then_some(())?;
-                self.roles.insert(role.name.clone(), pattern_sets(&role.rights));
+                self.roles.insert(role.name.clone(), read_and_write_patterns(&role.rights));
                 Some(())
             }
             Change::UpdateRole { name, grant, .. } => {
                 let role = self.roles.get_mut(name).filter(|_| name != "root")?;
-                let more = pattern_sets(grant.as_ref()?);
+                let more = read_and_write_patterns(grant.as_ref()?);
                 let is_new = |at: usize| more[at].is_disjoint(&role[at]);
                 (is_new(0) && is_new(1) && more.iter().any(|set| !set.is_empty())).then_some(())?;
                 for (role, more) in role.iter_mut().zip(more) {
@@ -112,17 +112,17 @@ impl Model {
         let Access::Key { path, write, recursive } = access else { return false };
         roles.iter().filter_map(|role| self.roles.get(role)).flat_map(|sets| &sets[usize::from(*write)]).any(
             |pattern| {
-                let covers = matches(pattern.as_bytes(), path.as_bytes());
+                let covers = pattern_matches(pattern.as_bytes(), path.as_bytes());
                 covers && (!recursive || pattern.ends_with('*')) && !pattern.is_empty()
             },
         )
     }
 }
 
-fn matches(pattern: &[u8], path: &[u8]) -> bool {
+fn pattern_matches(pattern: &[u8], path: &[u8]) -> bool {
     match (pattern, path) {
         ([b'*'], _) | ([], []) => true,
-        ([first, pattern @ ..], [letter, path @ ..]) => first == letter && matches(pattern, path),
+        ([first, pattern @ ..], [letter, path @ ..]) => first == letter && pattern_matches(pattern, path),
         _ => false,
     }
 }
@@ -134,7 +134,7 @@ fn add_role_if_root_user(name: &str, mut roles: BTreeSet<String>) -> BTreeSet<St
     roles
 }
 
-fn pattern_sets(rights: &Rights) -> [BTreeSet<String>; 2] {
+fn read_and_write_patterns(rights: &Rights) -> [BTreeSet<String>; 2] {
     let set = |list: &Option<Vec<String>>| list.iter().flatten().cloned().collect();
     [set(&rights.read), set(&rights.write)]
 }
@@ -144,12 +144,12 @@ fn arb_name(of: &'static [&'static str]) -> impl Strategy<Value = String> {
 }
 
 /// Distinct texts in any order.
-fn arb_texts(of: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
+fn arb_string_subset(of: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
     proptest::sample::subsequence(of, 0..3).prop_map(|texts| texts.into_iter().map(str::to_owned).collect())
 }
 
 fn arb_rights() -> impl Strategy<Value = Rights> {
-    (arb_texts(&PATTERNS), arb_texts(&PATTERNS))
+    (arb_string_subset(&PATTERNS), arb_string_subset(&PATTERNS))
         .prop_map(|(read, write)| Rights { read: Some(read), write: Some(write) })
 }
 
@@ -157,9 +157,9 @@ fn arb_change() -> impl Strategy<Value = Change> {
     let hash = || Some("h".to_owned());
     prop_oneof![
         3 => arb_name(&USERS).prop_map(move |name| Change::PutUser { name, hash: hash(), listed: true }),
-        1 => (arb_name(&["ann", "bob", "cid"]), arb_texts(&ROLES))
+        1 => (arb_name(&["ann", "bob", "cid"]), arb_string_subset(&ROLES))
             .prop_map(move |(name, roles)| Change::CreateUser { name, hash: Some("h".to_owned()), roles }),
-        4 => (arb_name(&USERS), arb_texts(&ROLES), arb_texts(&ROLES))
+        4 => (arb_name(&USERS), arb_string_subset(&ROLES), arb_string_subset(&ROLES))
             .prop_map(|(name, grant, revoke)| Change::UpdateUser { name, hash: None, grant, revoke }),
         1 => arb_name(&USERS).prop_map(Change::DeleteUser),
         4 => (arb_name(&ROLES), arb_rights()).prop_map(|(name, rights)| Change::CreateRole(Role { name, rights })),
@@ -203,7 +203,7 @@ proptest! {
                         }
                         change => change,
                     };
-                    let expect = model.change(&change);
+                    let expect = model.apply_change(&change);
                     let outcome = auth.apply(&change, &mut store.batch());
                     prop_assert_eq!(outcome.result.is_ok(), expect, "{:?}: {:?}", change, outcome);
                     prop_assert_eq!(auth.is_enabled(), model.enabled);

@@ -52,7 +52,7 @@ fn run_history(seed: u64, fixture: &mut Fixture) -> [usize; 2] {
     for step in 0..length {
         now_ms += rng.random_range(0..900);
         let now = timestamp_at_ms(now_ms);
-        let size = pick(rng, &[1, 1, 2, 5]);
+        let size = pick_random(rng, &[1, 1, 2, 5]);
         let writes: Vec<Write> = (0..size).map(|_| random_write(rng, now, model.index)).collect();
         let outcomes = fixture.apply_all(&writes, now);
         for (write, outcome) in writes.iter().zip(outcomes) {
@@ -91,7 +91,7 @@ fn assert_matches_model(fixture: &Fixture, model: &Model, now: Timestamp) {
     assert_eq!((fixture.v2.index(), fixture.v2.next_expiry()), (model.index, model.next_expiry()));
 }
 
-fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
+fn pick_random<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
     choices[rng.random_range(0..choices.len())]
 }
 
@@ -99,8 +99,9 @@ fn random_path(rng: &mut StdRng) -> Path {
     if rng.random_ratio(1, 40) {
         return Path::clean("/");
     }
-    let depth = pick(rng, &[1, 1, 2, 2, 3, 4]);
-    let names: Vec<&str> = (0..depth).map(|_| pick(rng, &["a", "a", "b", "a-", "a0", "_h", "ä"])).collect();
+    let depth = pick_random(rng, &[1, 1, 2, 2, 3, 4]);
+    let names: Vec<&str> =
+        (0..depth).map(|_| pick_random(rng, &["a", "a", "b", "a-", "a0", "_h", "ä"])).collect();
     Path::clean(&names.join("/"))
 }
 
@@ -114,7 +115,7 @@ fn random_expiry(rng: &mut StdRng, now: Timestamp) -> Expiry {
 }
 
 fn random_condition(rng: &mut StdRng, index: u64) -> Condition {
-    let value = pick(rng, &["1", "2"]);
+    let value = pick_random(rng, &["1", "2"]);
     let index = (index + 1).saturating_sub(rng.random_range(0..8));
     match rng.random_range(0..3) {
         0 => Condition { prev_value: Some(value.into()), prev_index: None },
@@ -125,7 +126,7 @@ fn random_condition(rng: &mut StdRng, index: u64) -> Condition {
 
 fn random_write(rng: &mut StdRng, now: Timestamp, index: u64) -> Write {
     let path = random_path(rng);
-    let value = bytes::Bytes::from_static(pick(rng, &["", "1", "1", "2"]).as_bytes());
+    let value = bytes::Bytes::from_static(pick_random(rng, &["", "1", "1", "2"]).as_bytes());
     let expiry = random_expiry(rng, now);
     let (dir, refresh) = (rng.random_ratio(1, 8), rng.random_ratio(1, 8));
     match rng.random_range(0..16) {

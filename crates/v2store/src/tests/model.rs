@@ -42,7 +42,7 @@ impl Model {
         let root = Entry { value: None, expires: None, created: 0, modified: 0 };
         let entry = if path.is_empty() { &root } else { self.find(path)? };
         let mut node = response_node(path, entry, now);
-        node.nodes = self.listing(path, get.recursive, now);
+        node.nodes = self.list_children(path, get.recursive, now);
         Ok(Event { action: Action::Get, node, prev_node: None, index: self.index, refresh: false })
     }
 
@@ -55,7 +55,7 @@ impl Model {
                     found => found.ok().cloned(),
                 };
                 if before.as_ref().is_some_and(|entry| entry.value.is_none()) {
-                    return self.error(102, path);
+                    return self.v2_error(102, path);
                 }
                 let old = before.as_ref().and_then(|entry| entry.value.clone());
                 let value = if *refresh { old.unwrap_or_default() } else { value.clone() };
@@ -69,7 +69,7 @@ impl Model {
                     .then(|| format!("{}/{:020}", path.as_str().trim_end_matches('/'), self.index + 1));
                 let path = self.reject_root_path(in_order.as_deref().unwrap_or(path.as_str()))?;
                 match self.find(path) {
-                    Ok(_) => self.error(105, path),
+                    Ok(_) => self.v2_error(105, path),
                     Err(refusal) if refusal.code == 100 => {
                         let value = (!dir).then(|| value.clone());
                         Ok(vec![self.put(Action::Create, path, value, *expiry, now)])
@@ -80,27 +80,27 @@ impl Model {
             Write::Update { path, value, expiry, refresh } => {
                 let path = self.reject_root_path(path.as_str())?;
                 if self.find(path)?.value.is_none() && !value.is_empty() {
-                    return self.error(102, path);
+                    return self.v2_error(102, path);
                 }
-                Ok(vec![self.change(Action::Update, path, value, *expiry, *refresh, now)])
+                Ok(vec![self.update_entry(Action::Update, path, value, *expiry, *refresh, now)])
             }
             Write::CompareAndSwap { path, condition, value, expiry, refresh } => {
                 let path = self.reject_root_path(path.as_str())?;
-                self.compare(path, condition)?;
-                Ok(vec![self.change(Action::CompareAndSwap, path, value, *expiry, *refresh, now)])
+                self.check_condition(path, condition)?;
+                Ok(vec![self.update_entry(Action::CompareAndSwap, path, value, *expiry, *refresh, now)])
             }
             Write::CompareAndDelete { path, condition } => {
                 let path = path.as_str().trim_end_matches('/');
-                self.compare(path, condition)?;
+                self.check_condition(path, condition)?;
                 Ok(vec![self.remove(Action::CompareAndDelete, path, now)])
             }
             Write::Delete { path, dir, recursive } => {
                 let path = self.reject_root_path(path.as_str())?;
                 if self.find(path)?.value.is_none() && !dir && !recursive {
-                    return self.error(102, path);
+                    return self.v2_error(102, path);
                 }
                 if !recursive && self.entries.keys().any(|other| is_descendant(other, path)) {
-                    return self.error(108, path);
+                    return self.v2_error(108, path);
                 }
                 Ok(vec![self.remove(Action::Delete, path, now)])
             }
@@ -118,12 +118,12 @@ impl Model {
         }
     }
 
-    fn error<T>(&self, code: u16, cause: &str) -> Result<T, V2Error> {
+    fn v2_error<T>(&self, code: u16, cause: &str) -> Result<T, V2Error> {
         Err(V2Error { code, cause: cause.to_owned(), index: self.index })
     }
 
     fn reject_root_path<'a>(&self, path: &'a str) -> Result<&'a str, V2Error> {
-        if path == "/" { self.error(107, "/") } else { Ok(path) }
+        if path == "/" { self.v2_error(107, "/") } else { Ok(path) }
     }
 
     fn find(&self, path: &str) -> Result<&Entry, V2Error> {
@@ -132,20 +132,20 @@ impl Model {
         {
             let here = &path[..end];
             if let Some((above, _)) = found.filter(|(_, entry)| entry.value.is_some()) {
-                return self.error(104, above);
+                return self.v2_error(104, above);
             }
-            let Some(entry) = self.entries.get(here) else { return self.error(100, here) };
+            let Some(entry) = self.entries.get(here) else { return self.v2_error(100, here) };
             found = Some((here, entry));
         }
         Ok(found.expect("a path has at least one component").1)
     }
 
-    fn compare(&self, path: &str, condition: &Condition) -> Result<(), V2Error> {
+    fn check_condition(&self, path: &str, condition: &Condition) -> Result<(), V2Error> {
         if path.is_empty() {
-            return self.error(102, "");
+            return self.v2_error(102, "");
         }
         let entry = self.find(path)?;
-        let Some(value) = &entry.value else { return self.error(102, path) };
+        let Some(value) = &entry.value else { return self.v2_error(102, path) };
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("text");
         let of_value = condition.prev_value.as_ref().filter(|want| *want != value);
         let of_index = condition.prev_index.filter(|want| *want != entry.modified);
@@ -153,8 +153,8 @@ impl Model {
         let of_index = of_index.map(|want| format!("[{want} != {}]", entry.modified));
         match (of_value, of_index) {
             (None, None) => Ok(()),
-            (Some(one), None) | (None, Some(one)) => self.error(101, &one),
-            (Some(one), Some(other)) => self.error(101, &format!("{one} {other}")),
+            (Some(one), None) | (None, Some(one)) => self.v2_error(101, &one),
+            (Some(one), Some(other)) => self.v2_error(101, &format!("{one} {other}")),
         }
     }
 
@@ -182,7 +182,7 @@ impl Model {
         Event { action, node, prev_node: None, index: self.index, refresh: false }
     }
 
-    fn change(
+    fn update_entry(
         &mut self,
         action: Action,
         path: &str,
@@ -218,7 +218,7 @@ impl Model {
         Event { action, node, prev_node: Some(before), index: self.index, refresh: false }
     }
 
-    fn listing(&self, path: &str, recursive: bool, now: Timestamp) -> Vec<Node> {
+    fn list_children(&self, path: &str, recursive: bool, now: Timestamp) -> Vec<Node> {
         let mut nodes = Vec::new();
         for (child, entry) in &self.entries {
             let Some(name) = child.strip_prefix(path).and_then(|rest| rest.strip_prefix('/')) else {
@@ -229,7 +229,7 @@ impl Model {
             }
             let mut node = response_node(child, entry, now);
             if recursive {
-                node.nodes = self.listing(child, true, now);
+                node.nodes = self.list_children(child, true, now);
             }
             nodes.push(node);
         }

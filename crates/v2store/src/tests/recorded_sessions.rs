@@ -78,11 +78,11 @@ impl Replayer {
                 self.fixture.restart();
                 Vec::new()
             }
-            (_, words) => self.answer(parse(words, self.now())),
+            (_, words) => self.execute_request(parse_curl_request(words, self.now())),
         }
     }
 
-    fn answer(&mut self, request: Request) -> Vec<String> {
+    fn execute_request(&mut self, request: Request) -> Vec<String> {
         let writes = matches!(request, Request::Write(_));
         let outcome = match request {
             Request::Get(get) => self.fixture.v2.get(&get, self.now()),
@@ -97,8 +97,8 @@ impl Replayer {
             }),
         };
         let (status, body) = match &outcome {
-            Ok(event) => (if writes { status(event) } else { 200 }, event_json(event)),
-            Err(refusal) => refusal_json(refusal),
+            Ok(event) => (if writes { http_status(event) } else { 200 }, event_json(event)),
+            Err(refusal) => error_json(refusal),
         };
         vec![format!("{status} index={}", self.fixture.v2.index()), body.to_string()]
     }
@@ -109,7 +109,7 @@ impl Replayer {
 }
 
 /// Parses a request like etcd's HTTP API, as far as the stories need it.
-fn parse(words: &str, now: Timestamp) -> Request {
+fn parse_curl_request(words: &str, now: Timestamp) -> Request {
     let mut words = words.split(' ');
     let (mut method, mut url, mut form) = ("GET", "", BTreeMap::new());
     while let Some(word) = words.next() {
@@ -154,7 +154,7 @@ fn parse(words: &str, now: Timestamp) -> Request {
     })
 }
 
-fn status(event: &Event) -> u16 {
+fn http_status(event: &Event) -> u16 {
     match event.action {
         Action::Create => 201,
         Action::Set if event.prev_node.is_none() => 201,
@@ -191,7 +191,7 @@ fn node_json(node: &Node) -> Value {
     Value::Object(body)
 }
 
-fn refusal_json(refusal: &V2Error) -> (u16, Value) {
+fn error_json(refusal: &V2Error) -> (u16, Value) {
     let (status, message) = match refusal.code {
         100 => (404, "Key not found"),
         101 => (412, "Compare failed"),

@@ -3,13 +3,13 @@
 use store::{Direction, Family, Span};
 use types::v2::{Expiry, Get, PATH_DEPTH_MAX, Path, Write, code};
 
-use super::{Fixture, set, timestamp_at_ms};
+use super::{Fixture, set_request, timestamp_at_ms};
 use crate::node::{Content, Node};
 use crate::row::{Damage, decode, decode_index, decode_key};
 use crate::{OpenError, V2Store};
 
 /// The rows of a family, with non-printable bytes escaped.
-fn rows(fixture: &Fixture, family: Family) -> Vec<String> {
+fn dump_rows(fixture: &Fixture, family: Family) -> Vec<String> {
     let mut cursor = fixture.store().scan(family, &Span::default(), Direction::Forward);
     let mut rows = Vec::new();
     while let Some((key, value)) = cursor.row() {
@@ -23,11 +23,13 @@ fn rows(fixture: &Fixture, family: Family) -> Vec<String> {
 #[test]
 fn stored_rows_match_golden_file() {
     let fixture = Fixture::new();
-    fixture.apply(&set("/dir/file", "value", Expiry::Never), timestamp_at_ms(0)).expect("set");
-    fixture.apply(&set("/dir-1", "", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0)).expect("set");
+    fixture.apply(&set_request("/dir/file", "value", Expiry::Never), timestamp_at_ms(0)).expect("set");
+    fixture
+        .apply(&set_request("/dir-1", "", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0))
+        .expect("set");
     let golden = include_str!("../../tests/golden/rows.txt");
     let expect: Vec<&str> = golden.lines().filter(|line| !line.starts_with('#')).collect();
-    assert_eq!([rows(&fixture, Family::V2), rows(&fixture, Family::Meta)].concat(), expect);
+    assert_eq!([dump_rows(&fixture, Family::V2), dump_rows(&fixture, Family::Meta)].concat(), expect);
 }
 
 #[test]
@@ -36,7 +38,9 @@ fn subtree_delete_keeps_neighbouring_keys() {
     let kept = ["/a!/x", "/a.", "/a0/x", "/aa/x", "/a\u{0}/x", "/b"];
     let gone = ["/a/x", "/a/\u{0}", "/a/0/y", "/a/~/z", "/a/\u{10ffff}"];
     for path in kept.iter().chain(&gone) {
-        fixture.apply(&set(path, "v", Expiry::At(timestamp_at_ms(9000))), timestamp_at_ms(0)).expect("set");
+        fixture
+            .apply(&set_request(path, "v", Expiry::At(timestamp_at_ms(9000))), timestamp_at_ms(0))
+            .expect("set");
     }
     let delete = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
     fixture.apply(&delete, timestamp_at_ms(0)).expect("delete");
@@ -61,7 +65,9 @@ fn subtree_delete_keeps_neighbouring_keys() {
 fn nodes_expire_in_order_of_time_then_path() {
     let fixture = Fixture::new();
     for (path, at_ms) in [("/b", 2), ("/d", 1), ("/a", 2), ("/c", 3), ("/e", 4)] {
-        fixture.apply(&set(path, "v", Expiry::At(timestamp_at_ms(at_ms))), timestamp_at_ms(0)).expect("set");
+        fixture
+            .apply(&set_request(path, "v", Expiry::At(timestamp_at_ms(at_ms))), timestamp_at_ms(0))
+            .expect("set");
     }
     assert_eq!(fixture.v2.next_expiry(), Some(timestamp_at_ms(1)));
     let events = fixture
@@ -80,7 +86,9 @@ fn nodes_expire_in_order_of_time_then_path() {
 #[test]
 fn overdue_node_stays_readable_with_negative_ttl() {
     let fixture = Fixture::new();
-    fixture.apply(&set("/a", "v", Expiry::At(timestamp_at_ms(1000))), timestamp_at_ms(0)).expect("set");
+    fixture
+        .apply(&set_request("/a", "v", Expiry::At(timestamp_at_ms(1000))), timestamp_at_ms(0))
+        .expect("set");
     let left = |ms: i64| {
         let get = Get { path: Path::clean("/a"), recursive: false, sorted: false };
         fixture.v2.get(&get, timestamp_at_ms(ms)).expect("the node exists").node.ttl
@@ -93,7 +101,7 @@ fn path_deeper_than_the_limit_is_refused() {
     let mut fixture = Fixture::new();
     let deepest = "/a".repeat(PATH_DEPTH_MAX);
     fixture
-        .apply(&set(&deepest, "v", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0))
+        .apply(&set_request(&deepest, "v", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0))
         .expect("at the limit");
     let below = Path::clean(&format!("/b{deepest}"));
     let writes = [
@@ -111,7 +119,7 @@ fn path_deeper_than_the_limit_is_refused() {
             expiry: Expiry::Never,
             in_order: true,
         },
-        set(below.as_str(), "v", Expiry::Never),
+        set_request(below.as_str(), "v", Expiry::Never),
     ];
     for write in writes {
         let refusal = fixture.apply(&write, timestamp_at_ms(0)).expect_err("beyond the limit");
@@ -128,14 +136,16 @@ fn path_deeper_than_the_limit_is_refused() {
     assert_eq!((depth, node.key), (PATH_DEPTH_MAX, deepest));
     let top = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
     fixture.apply(&top, timestamp_at_ms(0)).expect("delete");
-    let nodes = rows(&fixture, Family::V2).into_iter().filter(|row| row.starts_with('/'));
+    let nodes = dump_rows(&fixture, Family::V2).into_iter().filter(|row| row.starts_with('/'));
     assert_eq!(nodes.count(), 0);
 }
 
 #[test]
 fn row_checksum_detects_any_flipped_bit() {
     let fixture = Fixture::new();
-    fixture.apply(&set("/a", "value", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0)).expect("set");
+    fixture
+        .apply(&set_request("/a", "value", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0))
+        .expect("set");
     let good = fixture.store().get(Family::V2, b"/a/").expect("read").expect("there").to_vec();
     let node = Node::new(4, Expiry::At(timestamp_at_ms(1)), Content::file(&"value".into()));
     assert_eq!(decode(b"/a/", &good), Ok(node));
@@ -155,7 +165,7 @@ fn row_checksum_detects_any_flipped_bit() {
 }
 
 /// Writes the row of a file into an empty database, with the given faults, and checks the error on opening.
-fn check_refused(key: &[u8], index: Option<u64>, created_index: u64, expect: Damage) {
+fn assert_open_rejects_node_row(key: &[u8], index: Option<u64>, created_index: u64, expect: Damage) {
     let fixture = Fixture::new();
     let mut batch = fixture.store().batch();
     let mut node = Node::new(4, Expiry::Never, Content::file(&"v".into()));
@@ -175,12 +185,12 @@ fn check_refused(key: &[u8], index: Option<u64>, created_index: u64, expect: Dam
 
 #[test]
 fn open_rejects_inconsistent_node_rows() {
-    check_refused(b"/x/y/", Some(4), 4, Damage::Orphan);
-    check_refused(b"/x/", Some(3), 4, Damage::Index);
-    check_refused(b"/x/", None, 4, Damage::Index);
-    check_refused(b"/x/", Some(9), 5, Damage::Index);
-    check_refused(b"/x//y/", Some(4), 4, Damage::Key);
-    check_refused(b"/x/../y/", Some(4), 4, Damage::Key);
+    assert_open_rejects_node_row(b"/x/y/", Some(4), 4, Damage::Orphan);
+    assert_open_rejects_node_row(b"/x/", Some(3), 4, Damage::Index);
+    assert_open_rejects_node_row(b"/x/", None, 4, Damage::Index);
+    assert_open_rejects_node_row(b"/x/", Some(9), 5, Damage::Index);
+    assert_open_rejects_node_row(b"/x//y/", Some(4), 4, Damage::Key);
+    assert_open_rejects_node_row(b"/x/../y/", Some(4), 4, Damage::Key);
     let too_deep = format!("{}/", "/x".repeat(PATH_DEPTH_MAX + 1));
-    check_refused(too_deep.as_bytes(), Some(4), 4, Damage::Key);
+    assert_open_rejects_node_row(too_deep.as_bytes(), Some(4), 4, Damage::Key);
 }

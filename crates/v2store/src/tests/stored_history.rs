@@ -4,14 +4,14 @@
 use store::{Direction, Family, Span};
 use types::v2::{Expiry, Path, Write};
 
-use super::{Fixture, set, timestamp_at_ms};
+use super::{Fixture, set_request, timestamp_at_ms};
 use crate::history::HISTORY_EVENTS_MAX;
 use crate::row::Damage;
-use crate::{OpenError, V2Store, record, row};
+use crate::{OpenError, V2Store, event_row, row};
 
 /// The number of event rows.
 fn count_event_rows(fixture: &Fixture) -> usize {
-    let span = Span { lower: None, upper: Some(record::END.to_vec()) };
+    let span = Span { lower: None, upper: Some(event_row::END.to_vec()) };
     let mut cursor = fixture.store().scan(Family::V2, &span, Direction::Forward);
     let mut count = 0;
     while cursor.row().is_some() {
@@ -23,7 +23,7 @@ fn count_event_rows(fixture: &Fixture) -> usize {
 }
 
 /// Checks that the history is the same after a restart.
-fn check_reload(fixture: &mut Fixture) {
+fn assert_history_survives_reload(fixture: &mut Fixture) {
     let before = fixture.history();
     fixture.reload();
     assert_eq!(fixture.history(), before);
@@ -33,23 +33,23 @@ fn check_reload(fixture: &mut Fixture) {
 fn event_row_is_deleted_with_its_last_event() {
     let mut fixture = Fixture::new();
     let put = |number: usize| {
-        set(["/a", "/b", "/c"][number % 3], ["v", "", "value"][number % 5 % 3], Expiry::Never)
+        set_request(["/a", "/b", "/c"][number % 3], ["v", "", "value"][number % 5 % 3], Expiry::Never)
     };
     for batch in 0..400 {
         let writes: Vec<Write> = (0..=batch % 13).map(put).collect();
         fixture.apply_all(&writes, timestamp_at_ms(0));
         if batch % 50 == 0 {
-            check_reload(&mut fixture);
+            assert_history_survives_reload(&mut fixture);
         }
     }
-    check_reload(&mut fixture);
+    assert_history_survives_reload(&mut fixture);
     let (oldest, events) = fixture.history();
     assert_eq!((oldest + HISTORY_EVENTS_MAX - 1, events.len()), (fixture.v2.index(), 1000));
     // A batch has seven writes on average.
     assert!((140..150).contains(&count_event_rows(&fixture)), "{} rows", count_event_rows(&fixture));
     (0..1000).for_each(|number| drop(fixture.apply(&put(number), timestamp_at_ms(0))));
     assert_eq!(count_event_rows(&fixture), 1000, "a single write has its own row");
-    check_reload(&mut fixture);
+    assert_history_survives_reload(&mut fixture);
 }
 
 #[test]
@@ -57,22 +57,23 @@ fn mass_expiry_leaves_one_event_row() {
     let mut fixture = Fixture::new();
     for batch in 0..30 {
         let path = |number| format!("/d{batch}/{number}");
-        let writes: Vec<Write> =
-            (0..100).map(|number| set(&path(number), "v", Expiry::At(timestamp_at_ms(number)))).collect();
+        let writes: Vec<Write> = (0..100)
+            .map(|number| set_request(&path(number), "v", Expiry::At(timestamp_at_ms(number))))
+            .collect();
         fixture.apply_all(&writes, timestamp_at_ms(0));
     }
     let expire = Write::Expire { now: timestamp_at_ms(60), nodes_max: u64::MAX };
     assert_eq!(fixture.apply(&expire, timestamp_at_ms(60)).expect("never refused").len(), 61 * 30);
     assert_eq!(count_event_rows(&fixture), 1);
-    check_reload(&mut fixture);
-    fixture.apply(&set("/a", "v", Expiry::Never), timestamp_at_ms(60)).expect("set");
-    check_reload(&mut fixture);
+    assert_history_survives_reload(&mut fixture);
+    fixture.apply(&set_request("/a", "v", Expiry::Never), timestamp_at_ms(60)).expect("set");
+    assert_history_survives_reload(&mut fixture);
 }
 
 #[test]
 fn history_keeps_values_of_files_deleted_with_their_directory() {
     let mut fixture = Fixture::new();
-    let below = |value| set("/a/b/c", value, Expiry::Never);
+    let below = |value| set_request("/a/b/c", value, Expiry::Never);
     let delete = Write::Delete { path: Path::clean("/a"), dir: true, recursive: true };
     fixture.apply_all(&[below("first")], timestamp_at_ms(0));
     fixture.apply_all(&[below("second"), delete.clone(), below("third"), delete], timestamp_at_ms(0));
@@ -81,17 +82,19 @@ fn history_keeps_values_of_files_deleted_with_their_directory() {
     let (_, events) = fixture.history();
     let values: Vec<_> = events.iter().filter_map(|event| event.node.value.as_deref()).collect();
     assert_eq!(values, [&b"first"[..], b"second", b"third", b"fourth"]);
-    check_reload(&mut fixture);
+    assert_history_survives_reload(&mut fixture);
 }
 
 #[test]
 fn legacy_event_rows_are_read_and_evicted() {
     let mut fixture = Fixture::new();
-    fixture.apply(&set("/dir/file", "value", Expiry::Never), timestamp_at_ms(0)).expect("set");
-    fixture.apply(&set("/dir-1", "", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0)).expect("set");
+    fixture.apply(&set_request("/dir/file", "value", Expiry::Never), timestamp_at_ms(0)).expect("set");
+    fixture
+        .apply(&set_request("/dir-1", "", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0))
+        .expect("set");
     let (_, events) = fixture.history();
     let mut batch = fixture.store().batch();
-    batch.delete_range(Family::V2, &record::key(0), &record::END);
+    batch.delete_range(Family::V2, &event_row::key(0), &event_row::END);
     // Rows as written by the old version, without their checksums.
     let one =
         b"\0\0\0\0\0\0\0\0\0\x04\0\0\0\t/dir/file\x01\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x04\0\0\0\x05value";
@@ -103,21 +106,21 @@ fn legacy_event_rows_are_read_and_evicted() {
     fixture.store().write(batch).expect("write");
     fixture.reload();
     assert_eq!(fixture.history(), (1, events));
-    fixture.apply(&set("/dir/file", "after", Expiry::Never), timestamp_at_ms(0)).expect("set");
+    fixture.apply(&set_request("/dir/file", "after", Expiry::Never), timestamp_at_ms(0)).expect("set");
     assert_eq!(count_event_rows(&fixture), 3);
-    check_reload(&mut fixture);
+    assert_history_survives_reload(&mut fixture);
     for _ in 0..999 {
-        fixture.apply(&set("/b", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
+        fixture.apply(&set_request("/b", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
     }
     assert_eq!(count_event_rows(&fixture), 1000);
-    check_reload(&mut fixture);
+    assert_history_survives_reload(&mut fixture);
 }
 
 /// Replaces or removes one row after two events, and checks the error on opening.
-fn check_refused(key: &[u8], row: Option<Vec<u8>>, expect: Damage) {
+fn assert_open_rejects_event_row(key: &[u8], row: Option<Vec<u8>>, expect: Damage) {
     let fixture = Fixture::new();
-    fixture.apply(&set("/a", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
-    fixture.apply(&set("/b", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
+    fixture.apply(&set_request("/a", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
+    fixture.apply(&set_request("/b", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
     let mut batch = fixture.store().batch();
     let mut rows = row::RowWriter::new(&mut batch);
     match row {
@@ -135,17 +138,17 @@ fn check_refused(key: &[u8], row: Option<Vec<u8>>, expect: Damage) {
 fn open_rejects_inconsistent_history() {
     let (_, events) = {
         let fixture = Fixture::new();
-        fixture.apply(&set("/c", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
+        fixture.apply(&set_request("/c", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
         fixture.history()
     };
-    let row = || record::encode(events.iter(), &[]);
-    check_refused(&record::key(5), None, Damage::Index);
-    check_refused(&record::key(6), Some(row()), Damage::Index);
-    check_refused(&record::key(5), Some([row(), vec![0xff]].concat()), Damage::Flags);
-    check_refused(&record::key(5), Some(row()), Damage::Lost);
-    check_refused(&record::key(5), Some(vec![0]), Damage::Short);
-    check_refused(&[0, 9], Some(row()), Damage::Key);
-    check_refused(&[0, 3, 1], Some(row()), Damage::Short);
+    let row = || event_row::encode(events.iter(), &[]);
+    assert_open_rejects_event_row(&event_row::key(5), None, Damage::Index);
+    assert_open_rejects_event_row(&event_row::key(6), Some(row()), Damage::Index);
+    assert_open_rejects_event_row(&event_row::key(5), Some([row(), vec![0xff]].concat()), Damage::Flags);
+    assert_open_rejects_event_row(&event_row::key(5), Some(row()), Damage::Lost);
+    assert_open_rejects_event_row(&event_row::key(5), Some(vec![0]), Damage::Short);
+    assert_open_rejects_event_row(&[0, 9], Some(row()), Damage::Key);
+    assert_open_rejects_event_row(&[0, 3, 1], Some(row()), Damage::Short);
     // The history may be missing completely, but not partially.
-    check_refused(b"/a/", None, Damage::Lost);
+    assert_open_rejects_event_row(b"/a/", None, Damage::Lost);
 }

@@ -20,7 +20,7 @@ fn disk_with_batches(sizes: &[&[usize]]) -> (SimDisk, ModelRunner) {
     (disk, run)
 }
 
-fn open(disk: &SimDisk) -> Result<(Wal, wal::RecoveredState), OpenError> {
+fn open_wal(disk: &SimDisk) -> Result<(Wal, wal::RecoveredState), OpenError> {
     Wal::open(Arc::new(disk.clone()), &config(false))
 }
 
@@ -36,7 +36,7 @@ fn damage_before_last_batch_is_refused_with_its_offset() {
         for offset in 0..protected {
             let changed = disk.power_loss(PowerLossPolicy::Nothing);
             changed.damage(name, offset, 0x10);
-            match open(&changed).err() {
+            match open_wal(&changed).err() {
                 Some(OpenError::Damaged { file, offset: at, .. }) => {
                     assert_eq!(file, name, "byte {offset}");
                     assert!(
@@ -64,7 +64,7 @@ fn damage_in_last_batch_is_truncated_or_refused() {
     for offset in end - 200..end {
         let changed = disk.power_loss(PowerLossPolicy::Nothing);
         changed.damage("00000001.seg", offset, 0x01);
-        match open(&changed) {
+        match open_wal(&changed) {
             Err(OpenError::Damaged { .. }) => {}
             Err(other) => panic!("byte {offset}: {other}"),
             Ok((wal, found)) => {
@@ -87,7 +87,7 @@ fn missing_or_destroyed_segment_is_refused() {
         } else {
             (0..64).for_each(|offset| changed.damage(name, offset, 0xff));
         }
-        let error = open(&changed).err().expect("refused").to_string();
+        let error = open_wal(&changed).err().expect("refused").to_string();
         assert!(error.contains(name) && error.contains("damaged"), "{error}");
     }
 }
@@ -97,10 +97,10 @@ fn segments_without_identity_and_a_damaged_identity_are_refused() {
     let (disk, _) = disk_with_batches(&[&[30]]);
     let changed = disk.power_loss(PowerLossPolicy::Nothing);
     changed.damage("meta", 20, 1);
-    assert!(matches!(open(&changed).err(), Some(OpenError::Damaged { file, .. }) if file == "meta"));
+    assert!(matches!(open_wal(&changed).err(), Some(OpenError::Damaged { file, .. }) if file == "meta"));
     let changed = disk.power_loss(PowerLossPolicy::Nothing);
     changed.remove("meta").expect("it is there");
-    assert!(matches!(open(&changed).err(), Some(OpenError::NoIdentity)));
+    assert!(matches!(open_wal(&changed).err(), Some(OpenError::NoIdentity)));
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn existing_wal_keeps_its_identity() {
 fn wal_rejects_all_calls_after_failed_sync_or_write() {
     for sync in [true, false] {
         let disk = SimDisk::default();
-        let (mut wal, _) = open(&disk).expect("a new log opens");
+        let (mut wal, _) = open_wal(&disk).expect("a new log opens");
         let mut batch = Batch::new();
         batch.entry(1, 1, 0, b"", b"first");
         wal.append(&mut batch, Durability::Synced).expect("the disk works");
@@ -142,7 +142,7 @@ fn wal_rejects_all_calls_after_failed_sync_or_write() {
 #[test]
 fn recovery_rewrites_pages_of_failed_sync() {
     let disk = SimDisk::default();
-    let (mut wal, _) = open(&disk).expect("a new log opens");
+    let (mut wal, _) = open_wal(&disk).expect("a new log opens");
     let mut batch = Batch::new();
     batch.entry(1, 1, 0, b"", &[7; 900]);
     let (_, syncs) = disk.writes_and_syncs();
@@ -150,8 +150,8 @@ fn recovery_rewrites_pages_of_failed_sync() {
     wal.append(&mut batch, Durability::Synced).expect_err("the sync fails");
     // The process ends. The next one reads the pages, which the kernel considers clean.
     let next = disk.restart();
-    let (_, found) = open(&next).expect("nothing is damaged");
-    let after = open(&next.power_loss(PowerLossPolicy::All)).expect("nothing is damaged").1;
+    let (_, found) = open_wal(&next).expect("nothing is damaged");
+    let after = open_wal(&next.power_loss(PowerLossPolicy::All)).expect("nothing is damaged").1;
     assert_eq!(found.last_index, after.last_index, "entries reported at start must be durable");
 }
 
@@ -161,14 +161,14 @@ fn records_of_torn_tail_never_reappear() {
     // is then appended again, byte for byte, the old second one would fit into the chain.
     for loss in (0..1 << 6).map(PowerLossPolicy::Keep) {
         let disk = SimDisk::default();
-        let (mut wal, _) = open(&disk).expect("a new log opens");
+        let (mut wal, _) = open_wal(&disk).expect("a new log opens");
         let mut batch = Batch::new();
         batch.entry(1, 1, 0, b"", &[1; 600]);
         batch.entry(2, 1, 0, b"", &[2; 600]);
         disk.cut_power_at(disk.change_count() + 1);
         wal.append(&mut batch, Durability::Synced).expect_err("power is off");
         let disk = disk.power_loss(loss);
-        let (mut wal, found) = open(&disk).expect("nothing is damaged");
+        let (mut wal, found) = open_wal(&disk).expect("nothing is damaged");
         if found.last_index > 0 {
             continue;
         }
@@ -176,7 +176,7 @@ fn records_of_torn_tail_never_reappear() {
         batch.entry(1, 1, 0, b"", &[1; 600]);
         wal.append(&mut batch, Durability::Synced).expect("the disk works");
         assert_eq!(
-            open(&disk.power_loss(PowerLossPolicy::Nothing)).expect("whole").1.last_index,
+            open_wal(&disk.power_loss(PowerLossPolicy::Nothing)).expect("whole").1.last_index,
             1,
             "{loss:?}"
         );
@@ -204,7 +204,7 @@ fn entry_payload_is_never_parsed_as_a_record() {
 #[test]
 fn cve_2020_15112_misuse_and_gaps_are_refused_and_change_nothing() {
     let (disk, _) = disk_with_batches(&[&[30, 30, 30]]);
-    let (mut wal, _) = open(&disk).expect("whole");
+    let (mut wal, _) = open_wal(&disk).expect("whole");
     wal.release(2).expect("the disk works");
     let mut batch = Batch::new();
     for (index, term) in [(5, 1), (2, 1), (0, 1), (4, 0)] {
@@ -229,13 +229,13 @@ fn cve_2020_15112_misuse_and_gaps_are_refused_and_change_nothing() {
 #[test]
 fn index_above_maximum_is_refused() {
     let (disk, _) = disk_with_batches(&[&[30]]);
-    let (mut wal, _) = open(&disk).expect("whole");
+    let (mut wal, _) = open_wal(&disk).expect("whole");
     wal.reset_to_snapshot(u64::MAX / 2, 7, None).expect("the disk works");
     drop(wal);
-    let (mut wal, found) = open(&disk).expect("the largest valid index");
+    let (mut wal, found) = open_wal(&disk).expect("the largest valid index");
     assert_eq!(found.last_index, u64::MAX / 2);
     wal.reset_to_snapshot(u64::MAX / 2 + 1, 7, None).expect("the disk works");
     drop(wal);
-    let refused = open(&disk).err().map(|error| error.to_string()).unwrap_or_default();
+    let refused = open_wal(&disk).err().map(|error| error.to_string()).unwrap_or_default();
     assert!(refused.contains("an index above the valid maximum in 00000001.seg at byte"), "{refused}");
 }

@@ -112,26 +112,26 @@ fn check_entries(low: u64, entries: &[wal::Entry]) -> usize {
 }
 
 #[test]
-fn size_samples_report_bytes_before_entries() {
+fn sampled_offsets_count_wal_bytes_before_each_entry() {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::default());
     let (mut wal, _) = Wal::open(Arc::clone(&disk), &config(false)).expect("a new log opens");
-    assert_eq!(wal.reader().size_samples(1000), []);
+    assert_eq!(wal.reader().sample_entry_byte_offsets(1000), []);
     let mut batch = Batch::new();
     for index in 1..=100 {
         batch.clear();
         batch.entry(index, 1, 0, &[], &[7; 900]);
         wal.append(&mut batch, Durability::Synced).expect("the disk works");
     }
-    let all = wal.reader().size_samples(10_000);
+    let all = wal.reader().sample_entry_byte_offsets(10_000);
     assert_eq!((all.first(), all.last().map(|(index, _)| *index)), (Some(&(1, 0)), Some(100)));
     assert!(all.is_sorted_by(|one, next| one.0 < next.0 && one.1 < next.1), "{all:?}");
     let bytes = all.last().map_or(0, |(_, bytes)| *bytes);
     assert!((99 * 900..99 * 1100).contains(&bytes), "{bytes}");
     assert!((8..=12).contains(&all.len()), "{all:?}");
     wal.release(50).expect("the disk works");
-    assert_eq!(wal.reader().size_samples(10_000).first(), Some(&(51, 0)));
+    assert_eq!(wal.reader().sample_entry_byte_offsets(10_000).first(), Some(&(51, 0)));
     drop(wal);
     let (wal, _) = Wal::open(disk, &config(false)).expect("it opens again");
-    let again = wal.reader().size_samples(10_000);
+    let again = wal.reader().sample_entry_byte_offsets(10_000);
     assert_eq!(again.last().map(|(index, _)| *index), Some(100));
 }

@@ -10,7 +10,7 @@ use rand::RngExt;
 use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{Disk, Durability, File};
 
-fn append(sizes: &[usize], back: u64, hard: bool) -> Op {
+fn append_op(sizes: &[usize], back: u64, hard: bool) -> Op {
     let term_up = u64::from(back > 0);
     Op::Append { back, term_up, sizes: sizes.to_vec(), hard, durability: Durability::Synced }
 }
@@ -21,69 +21,75 @@ fn append_unsynced(sizes: &[usize]) -> Op {
 
 fn scripted_histories() -> Vec<(&'static str, Vec<Op>)> {
     vec![
-        ("appends", vec![append(&[10], 0, true), append(&[500, 700], 0, false), append(&[5, 5, 5], 0, true)]),
+        (
+            "appends",
+            vec![append_op(&[10], 0, true), append_op(&[500, 700], 0, false), append_op(&[5, 5, 5], 0, true)],
+        ),
         (
             "unsynced",
             vec![
-                append(&[10], 0, true),
+                append_op(&[10], 0, true),
                 append_unsynced(&[600]),
                 append_unsynced(&[]),
-                append(&[900], 0, false),
+                append_op(&[900], 0, false),
             ],
         ),
-        ("suffix", vec![append(&[9, 9, 9, 9], 0, true), append(&[700], 3, true), append(&[1], 1, true)]),
+        (
+            "suffix",
+            vec![append_op(&[9, 9, 9, 9], 0, true), append_op(&[700], 3, true), append_op(&[1], 1, true)],
+        ),
         (
             "roll",
             vec![
-                append(&[1500, 1500], 0, true),
-                append(&[800], 0, true),
+                append_op(&[1500, 1500], 0, true),
+                append_op(&[800], 0, true),
                 append_unsynced(&[100]),
-                append(&[3], 2, false),
+                append_op(&[3], 2, false),
             ],
         ),
         (
             "too long for a segment",
-            vec![append(&[100], 0, true), append(&[6000], 0, true), append(&[9], 0, true)],
+            vec![append_op(&[100], 0, true), append_op(&[6000], 0, true), append_op(&[9], 0, true)],
         ),
         (
             "recycled",
             vec![
-                append(&[2000, 1500], 0, true),
-                append(&[2000, 1500], 0, true),
+                append_op(&[2000, 1500], 0, true),
+                append_op(&[2000, 1500], 0, true),
                 Op::Release { keep: 0 },
-                append(&[2000, 1500], 0, true),
-                append(&[700], 0, false),
+                append_op(&[2000, 1500], 0, true),
+                append_op(&[700], 0, false),
                 Op::Release { keep: 1 },
-                append(&[3000], 0, true),
-                append(&[900], 1, true),
+                append_op(&[3000], 0, true),
+                append_op(&[900], 1, true),
             ],
         ),
         (
             "reopened",
             vec![
-                append(&[10, 600], 0, true),
+                append_op(&[10, 600], 0, true),
                 Op::Reopen,
                 append_unsynced(&[700]),
                 Op::Reopen,
-                append(&[600], 0, true),
+                append_op(&[600], 0, true),
             ],
         ),
         (
             "snapshot",
             vec![
-                append(&[10, 600], 0, true),
+                append_op(&[10, 600], 0, true),
                 append_unsynced(&[10]),
                 Op::Reset { ahead: 3 },
-                append(&[600], 0, true),
+                append_op(&[600], 0, true),
             ],
         ),
         (
             "snapshot after rolls",
             vec![
-                append(&[3000], 0, true),
-                append(&[3000], 0, true),
+                append_op(&[3000], 0, true),
+                append_op(&[3000], 0, true),
                 Op::Reset { ahead: 0 },
-                append(&[3000], 0, true),
+                append_op(&[3000], 0, true),
             ],
         ),
     ]
@@ -127,8 +133,8 @@ fn check_recovery(run: &ModelRunner, disk: SimDisk, wrap: DiskWrapper) -> Result
     };
     let mut disk = disk;
     for (op, loss) in [
-        (append(&[40, 3], 0, true), PowerLossPolicy::All),
-        (append(&[700], 1, false), PowerLossPolicy::Nothing),
+        (append_op(&[40, 3], 0, true), PowerLossPolicy::All),
+        (append_op(&[700], 1, false), PowerLossPolicy::Nothing),
     ] {
         let shared = wrap(disk.clone());
         next.open(Arc::clone(&shared), &config)?;
@@ -258,6 +264,7 @@ impl File for NoSyncFile {
 #[test]
 fn checks_detect_disk_that_skips_syncs() {
     let lying: DiskWrapper = |disk| Arc::new(NoSyncDisk(disk));
-    let found = check_every_power_loss("a lie", &[append(&[10], 0, true), append(&[500], 0, true)], lying);
+    let found =
+        check_every_power_loss("a lie", &[append_op(&[10], 0, true), append_op(&[500], 0, true)], lying);
     assert!(found.is_err(), "the checks did not detect it");
 }

@@ -41,17 +41,17 @@ impl Bench {
             };
             writer.put(&put).expect("put");
         }
-        self.publish(writer)
+        self.commit_and_publish(writer)
     }
 
     /// Deletes the keys of a range at one revision.
     fn delete(&self, range: KeyRange) -> Changes {
         let mut writer = self.mvcc.begin_write();
         writer.delete_range(&DeleteRange { range, prev_kv: false }).expect("deleted");
-        self.publish(writer)
+        self.commit_and_publish(writer)
     }
 
-    fn publish(&self, mut writer: mvcc::Writer<'_>) -> Changes {
+    fn commit_and_publish(&self, mut writer: mvcc::Writer<'_>) -> Changes {
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
         self.store.write(batch).expect("written");
@@ -59,7 +59,7 @@ impl Bench {
     }
 
     /// Serves the lagging watches until there are none.
-    fn catch_up(&mut self) {
+    fn sync_lagging_watchers(&mut self) {
         while let Some(fetch) = self.hub.next_fetch() {
             self.hub.on_history_fetched(fetch.run()).expect("readable");
         }
@@ -83,7 +83,7 @@ impl Bench {
         self.hub.create(StreamId(stream), &spec, Instant::now());
     }
 
-    fn open(&mut self, streams: u64) -> Vec<Arc<Outbox>> {
+    fn open_streams(&mut self, streams: u64) -> Vec<Arc<Outbox>> {
         let open = |stream| {
             let outbox = Arc::new(Outbox::default());
             self.hub.open(StreamId(stream), Arc::clone(&outbox), false);
@@ -94,7 +94,7 @@ impl Bench {
 }
 
 /// Reads all waiting replies. Returns the number of events.
-fn read(bench: &mut Bench, outboxes: &[Arc<Outbox>], replies: &mut VecDeque<Reply>) -> usize {
+fn drain_outboxes(bench: &mut Bench, outboxes: &[Arc<Outbox>], replies: &mut VecDeque<Reply>) -> usize {
     let mut events = 0;
     for (stream, outbox) in (0..).zip(outboxes) {
         let mut context = Context::from_waker(Waker::noop());
@@ -125,49 +125,52 @@ fn resident_bytes() -> usize {
     pages * 4096
 }
 
-fn large_range() -> KeyRange {
+fn large_values_key_range() -> KeyRange {
     KeyRange { start: "large/".into(), end: RangeEnd::Before("large0".into()) }
 }
 
 #[test]
 fn resumed_watch_loads_only_its_own_values() {
     let mut bench = Bench::new();
-    let outboxes = bench.open(1);
+    let outboxes = bench.open_streams(1);
     bench.put((0..2_000).map(|number| format!("large/{number}")));
-    bench.delete(large_range());
+    bench.delete(large_values_key_range());
     bench.put(["small", "small"].map(String::from).into_iter());
     bench.watch_range(0, KeyRange { start: "small".into(), end: RangeEnd::Single }, Some(1), true);
-    let ((), effort) = ReadStats::measure(|| bench.catch_up());
-    assert_eq!((read(&mut bench, &outboxes, &mut VecDeque::new()), effort.gets), (2, 3));
+    let ((), effort) = ReadStats::measure(|| bench.sync_lagging_watchers());
+    assert_eq!((drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new()), effort.gets), (2, 3));
 }
 
 #[test]
 fn previous_values_of_a_large_delete_do_not_delay_other_watches() {
     const KEYS: usize = 20_000;
     let mut bench = Bench::new();
-    let outboxes = bench.open(2);
+    let outboxes = bench.open_streams(2);
     bench.put((0..KEYS).map(|number| format!("large/{number}")));
-    bench.watch_range(0, large_range(), None, true);
-    bench.watch_range(1, large_range(), None, false);
-    let changes = bench.delete(large_range());
+    bench.watch_range(0, large_values_key_range(), None, true);
+    bench.watch_range(1, large_values_key_range(), None, false);
+    let changes = bench.delete(large_values_key_range());
     let ((), effort) = ReadStats::measure(|| bench.hub.apply(changes).expect("delivered"));
     assert_eq!(effort, ReadStats::default(), "previous values were read while other watches wait");
-    assert_eq!(read(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
-    bench.catch_up();
-    assert_eq!((read(&mut bench, &outboxes, &mut VecDeque::new()), bench.hub.counts().lagging), (KEYS, 0));
+    assert_eq!(drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
+    bench.sync_lagging_watchers();
+    assert_eq!(
+        (drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new()), bench.hub.counts().lagging),
+        (KEYS, 0)
+    );
 }
 
 #[test]
 fn values_of_a_large_revision_are_read_in_one_pass_over_their_blocks() {
     const KEYS: usize = 20_000;
     let mut bench = Bench::new();
-    let outboxes = bench.open(1);
+    let outboxes = bench.open_streams(1);
     bench.put((0..KEYS).map(|number| format!("large/{number}")));
-    let deleted = bench.delete(large_range()).until;
+    let deleted = bench.delete(large_values_key_range()).until;
     bench.store.flush().expect("flushed");
-    bench.watch_range(0, large_range(), Some(deleted.0), true);
-    let ((), effort) = ReadStats::measure(|| bench.catch_up());
-    assert_eq!(read(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
+    bench.watch_range(0, large_values_key_range(), Some(deleted.0), true);
+    let ((), effort) = ReadStats::measure(|| bench.sync_lagging_watchers());
+    assert_eq!(drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new()), KEYS);
     assert!(effort.blocks < KEYS as u64 / 10, "{effort:?}");
 }
 
@@ -177,19 +180,19 @@ fn watch_memory_and_delivery_time_are_bounded() {
     for streams in [1, 10, 1000] {
         measure_one_key_fan_out(streams);
     }
-    measure_many_keys();
+    measure_delivery_with_many_keys();
     measure_catch_up();
 }
 
 fn measure_idle_memory() {
     const WATCHES: usize = 100_000;
     let mut bench = Bench::new();
-    let outboxes = bench.open(10);
+    let outboxes = bench.open_streams(10);
     let before = resident_bytes();
     for at in 0..WATCHES {
         bench.watch(at as u64 % 10, format!("/registry/pods/{at:012}"), None);
         if at % 1000 == 999 {
-            read(&mut bench, &outboxes, &mut VecDeque::new());
+            drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new());
         }
     }
     let each = resident_bytes().saturating_sub(before) / WATCHES;
@@ -200,35 +203,35 @@ fn measure_idle_memory() {
 fn measure_one_key_fan_out(streams: u64) {
     const PUTS: usize = 2_000;
     let mut bench = Bench::new();
-    let outboxes = bench.open(streams);
+    let outboxes = bench.open_streams(streams);
     (0..1000).for_each(|at| bench.watch(at % streams, "key".to_owned(), None));
     let mut replies = VecDeque::new();
-    read(&mut bench, &outboxes, &mut replies);
+    drain_outboxes(&mut bench, &outboxes, &mut replies);
     let (mut events, mut taken) = (0, Duration::ZERO);
     for _ in 0..PUTS {
         let changes = bench.put(std::iter::once("key".to_owned()));
         let began = processor_time();
         bench.hub.apply(changes).expect("undamaged");
-        events += read(&mut bench, &outboxes, &mut replies);
+        events += drain_outboxes(&mut bench, &outboxes, &mut replies);
         taken += processor_time().saturating_sub(began);
     }
     assert_eq!(events, PUTS * 1000);
     check_time_per_event(&format!("1 key to 1000 watches of {streams} streams"), events, taken);
 }
 
-fn measure_many_keys() {
+fn measure_delivery_with_many_keys() {
     const PUTS: usize = 200;
     let mut bench = Bench::new();
-    let outboxes = bench.open(10);
+    let outboxes = bench.open_streams(10);
     (0..1000).for_each(|at| bench.watch(at % 10, format!("key{at}"), None));
     let mut replies = VecDeque::new();
-    read(&mut bench, &outboxes, &mut replies);
+    drain_outboxes(&mut bench, &outboxes, &mut replies);
     let (mut events, mut taken) = (0, Duration::ZERO);
     for _ in 0..PUTS {
         let changes = bench.put((0..1000).map(|at| format!("key{at}")));
         let began = processor_time();
         bench.hub.apply(changes).expect("undamaged");
-        events += read(&mut bench, &outboxes, &mut replies);
+        events += drain_outboxes(&mut bench, &outboxes, &mut replies);
         taken += processor_time().saturating_sub(began);
     }
     assert_eq!(events, PUTS * 1000);
@@ -241,14 +244,14 @@ fn measure_catch_up() {
     for from in (0..CHANGES).step_by(1000) {
         drop(bench.put((from..from + 1000).map(|at| format!("key{}", at % 10_000))));
     }
-    let outboxes = bench.open(100);
+    let outboxes = bench.open_streams(100);
     (0..10_000).for_each(|at| bench.watch(at % 100, format!("key{at}"), Some(2)));
     let mut replies = VecDeque::new();
     let (mut events, mut chunks) = (0, 0);
     let began = processor_time();
     while let Some(fetch) = bench.hub.next_fetch() {
         bench.hub.on_history_fetched(fetch.run()).expect("undamaged");
-        events += read(&mut bench, &outboxes, &mut replies);
+        events += drain_outboxes(&mut bench, &outboxes, &mut replies);
         chunks += 1;
     }
     assert_eq!((events, bench.hub.counts().lagging), (CHANGES, 0));

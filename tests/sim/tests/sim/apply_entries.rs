@@ -3,7 +3,7 @@
 
 use apply::{AppliedBatch, Entry, StateMachine};
 use command::{Command, Outcome, decode_commands};
-use consensus::{CommittedEntry, MemberChange, Proposal, ProposalKind, ReadyReads};
+use consensus::{CommittedEntry, ConfirmedReads, MemberChange, Proposal, ProposalKind};
 use rand::RngExt as _;
 use stdx::error_chain;
 use types::v2::{Expiry, Timestamp, Write};
@@ -19,7 +19,7 @@ use crate::world::World;
 
 impl World {
     /// Applies the waiting entries, stopping at each index where states are compared.
-    pub(crate) fn apply(&mut self, node: usize) -> CheckResult {
+    pub(crate) fn apply_committed_entries(&mut self, node: usize) -> CheckResult {
         loop {
             let Some(process) = &mut self.members[node].process else { return Ok(()) };
             let many = process.applying.iter().position(|entry| entry.index.0 % HASH_EVERY == 0);
@@ -51,9 +51,9 @@ impl World {
             .machine
             .apply(&entries)
             .map_err(|error| Violation::new("apply", format!("member {node}: {}", error_chain(&error))))?;
-        process.watches.notify(changes, self.planted);
+        process.watches.queue_changes(changes, self.planted);
         for (entry, outcomes) in run.into_iter().zip(outcomes) {
-            self.check_applied(node, &entry, &outcomes)?;
+            self.check_applied_entry(node, &entry, &outcomes)?;
             self.notify_lessor(node, &outcomes);
             for (number, operation) in entry.tickets {
                 if operation >= LEASE_TICKETS {
@@ -66,7 +66,7 @@ impl World {
         self.compare_states(node)
     }
 
-    fn check_applied(
+    fn check_applied_entry(
         &mut self,
         node: usize,
         entry: &CommittedEntry<u64>,
@@ -75,23 +75,24 @@ impl World {
         let index = entry.index.0;
         StateChecker::check_outcomes(&mut self.checks.committed, node, index, outcomes)?;
         if let Some(known) = self.checks.committed.entries().get(&index) {
-            self.stats.expired += self.checks.expiry.check_applied(known.term, &known.commands, outcomes)?;
+            self.stats.expired +=
+                self.checks.expiry.check_applied_entry(known.term, &known.commands, outcomes)?;
             let leases = &mut self.checks.leases;
             self.stats.leases_ended +=
-                leases.check_applied(known.term, &known.commands, outcomes, self.now)?;
+                leases.check_applied_entry(known.term, &known.commands, outcomes, self.now)?;
         }
         if let Some(change) = entry.change
             && outcomes.first().is_some_and(|outcome| outcome.result.is_ok())
         {
-            self.on_change_applied(node, index, change)?;
+            self.on_member_change_applied(node, index, change)?;
         }
         Ok(())
     }
 
     /// The state machine has accepted a change of the membership.
-    fn on_change_applied(&mut self, node: usize, index: u64, change: MemberChange) -> CheckResult {
+    fn on_member_change_applied(&mut self, node: usize, index: u64, change: MemberChange) -> CheckResult {
         self.trace.log(self.now, || format!("{node}    applied {change:?} at {index}"));
-        self.checks.membership.check_change(index, change)?;
+        self.checks.membership.check_member_change(index, change)?;
         let ignores = self.planted == Some(PlantedBug::IgnoreChange) && node == 0;
         let id = self.members[node].id;
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
@@ -114,11 +115,15 @@ impl World {
         if index % HASH_EVERY == 0 {
             let rows = read_rows(process.db.store())
                 .map_err(|error| Violation::new("store", error_chain(&error)))?;
-            self.checks.state.check_hash(node, index, state::hash(&process.machine, &rows)?)?;
+            self.checks.state.check_hash(
+                node,
+                index,
+                state::hash_replicated_state(&process.machine, &rows)?,
+            )?;
         }
         // While a snapshot waits for the disk, raft already uses the snapshot's member list.
         if process.writing.iter().all(|append| append.snapshot.is_none()) {
-            self.checks.membership.check_replica(node, index, &process.replica.status())?;
+            self.checks.membership.check_replica_members(node, index, &process.replica.status())?;
         }
         Ok(())
     }
@@ -132,7 +137,7 @@ impl World {
         outcomes: &[Outcome],
     ) -> CheckResult {
         let Some(data) = self.history.encoded_command(operation) else { return Ok(()) };
-        self.checks.committed.check_response(index, number, data)?;
+        self.checks.committed.check_command_position(index, number, data)?;
         let outcome = outcomes.get(number).cloned();
         let Some(outcome) = outcome else {
             let what = format!("entry {index} has a ticket for command {number}, which it does not have");
@@ -141,7 +146,7 @@ impl World {
         self.trace.log(self.now, || format!("{node}    operation {operation} done at {index}: {outcome:?}"));
         let answer = Response::Done(Box::new(outcome));
         self.on_grant_response(operation, &answer)?;
-        self.respond(operation, answer);
+        self.record_response(operation, answer);
         Ok(())
     }
 
@@ -150,9 +155,9 @@ impl World {
         let early = self.planted == Some(PlantedBug::ReadBeforeApply);
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
         let applied = process.machine.position().index;
-        let ready: Vec<ReadyReads<u64>> =
+        let ready: Vec<ConfirmedReads<u64>> =
             process.pending_reads.extract_if(.., |read| early || read.index <= applied).collect();
-        for ReadyReads { leader, tickets, .. } in ready {
+        for ConfirmedReads { leader, tickets, .. } in ready {
             for ticket in tickets {
                 if ticket >= LEASE_TICKETS {
                     self.on_leader_confirmed(node, ticket, leader)?;
@@ -180,7 +185,7 @@ impl World {
             .map_err(|error| Violation::new("store", error_chain(&error)))?;
         self.trace.log(self.now, || format!("{node}    read {operation} at revision {revision}"));
         self.stats.reads += 1;
-        self.respond(operation, Response::Read { revision, pairs: reply.kvs, v2_index });
+        self.record_response(operation, Response::Read { revision, pairs: reply.kvs, v2_index });
         Ok(())
     }
 
@@ -193,7 +198,7 @@ impl World {
         if !raft_state.confirmed && !skips_check {
             return;
         }
-        let clock = member.clock.wall(self.now);
+        let clock = member.clock.wall_time(self.now);
         let ahead_ns = if self.planted == Some(PlantedBug::ExpireByWrongClock) { 5_000_000_000 } else { 0 };
         // The last digits make the time unique.
         let number = self.stats.events % 1000;
@@ -211,7 +216,7 @@ impl World {
 
     /// Planted fault: applies other entries than those committed.
     fn corrupt_entries(&mut self, node: usize, run: &mut [CommittedEntry<u64>]) {
-        let clock = self.members[node].clock.wall(self.now);
+        let clock = self.members[node].clock.wall_time(self.now);
         let skips = self.planted == Some(PlantedBug::SkipEntry) && self.rng.random_bool(0.02);
         if skips && let Some(entry) = run.last_mut() {
             entry.data = bytes::Bytes::new();
@@ -220,9 +225,15 @@ impl World {
         let Some(process) = &self.members[node].process else { return };
         let machine = &process.machine;
         let changes: Box<dyn Fn(Command) -> Vec<Command>> = match self.planted {
-            Some(PlantedBug::ApplyByClock) => Box::new(|command| vec![expire_by_local_clock(command, clock)]),
-            Some(PlantedBug::LeaseEndsInParts) => Box::new(|command| split_revocation(command, machine)),
-            Some(PlantedBug::PutKeepsLease) => Box::new(|command| vec![keep_old_lease(command, machine)]),
+            Some(PlantedBug::ApplyByClock) => {
+                Box::new(|command| vec![inject_local_clock_expiry(command, clock)])
+            }
+            Some(PlantedBug::LeaseEndsInParts) => {
+                Box::new(|command| inject_non_atomic_revoke(command, machine))
+            }
+            Some(PlantedBug::PutKeepsLease) => {
+                Box::new(|command| vec![inject_stale_lease_attachment(command, machine)])
+            }
             _ => return,
         };
         for entry in run {
@@ -235,7 +246,7 @@ impl World {
 }
 
 /// Planted fault: the first key of a lease is deleted before the others.
-fn split_revocation(command: Command, machine: &StateMachine) -> Vec<Command> {
+fn inject_non_atomic_revoke(command: Command, machine: &StateMachine) -> Vec<Command> {
     let Command::RevokeLeases(leases) = &command else { return vec![command] };
     let keys = leases.iter().flat_map(|lease| machine.leases().keys(lease.id)).collect::<Vec<_>>();
     let [first, _, ..] = keys.as_slice() else { return vec![command] };
@@ -244,7 +255,7 @@ fn split_revocation(command: Command, machine: &StateMachine) -> Vec<Command> {
 }
 
 /// Planted fault: a key stays attached to its lease.
-fn keep_old_lease(command: Command, machine: &StateMachine) -> Command {
+fn inject_stale_lease_attachment(command: Command, machine: &StateMachine) -> Command {
     match command {
         Command::Put(mut put) if !put.lease.is_some() => {
             let leased =
@@ -257,7 +268,7 @@ fn keep_old_lease(command: Command, machine: &StateMachine) -> Command {
 }
 
 /// Planted fault: the TTL is counted from the clock of the member that applies the command.
-fn expire_by_local_clock(command: Command, clock: Timestamp) -> Command {
+fn inject_local_clock_expiry(command: Command, clock: Timestamp) -> Command {
     match command {
         Command::V2 { write: Write::Set { path, value, dir, expiry: Expiry::At(at), refresh }, now } => {
             let expiry = Expiry::At(Timestamp(clock.0 + (at.0 - now.0)));

@@ -19,8 +19,8 @@ use crate::invariants::CheckResult;
 use crate::member::MemberState;
 use crate::plan::TICK;
 use crate::planted_bugs::PlantedBug;
-use crate::random::{pick, weighted_index};
-use crate::world::{Event, World};
+use crate::random::{pick_one, weighted_index};
+use crate::world::{SimEvent, World};
 
 /// Maximum number of keys that one transaction writes.
 const KEYS_MAX: u64 = 5;
@@ -42,19 +42,19 @@ impl World {
         }
         let Some(node) = self.pick_client_member(client) else {
             let delay = self.rng.random_range(1..=5 * TICK);
-            self.schedule(delay, Event::ClientStep(client));
+            self.schedule(delay, SimEvent::ClientStep(client));
             return Ok(());
         };
         let request = self.random_request(client, node);
-        let operation = self.submit(node, request)?;
+        let operation = self.submit_request(node, request)?;
         if self.history.is_answered(operation) {
             let delay = self.rng.random_range(1..=self.plan.think_time);
-            self.schedule(delay, Event::ClientStep(client));
+            self.schedule(delay, SimEvent::ClientStep(client));
             return Ok(());
         }
         self.clients[client].pending = Some(operation);
         let timeout = self.rng.random_range(5..=60) * TICK;
-        self.schedule(timeout, Event::Timeout { client, operation });
+        self.schedule(timeout, SimEvent::Timeout { client, operation });
         self.handle_ready(node)
     }
 
@@ -69,19 +69,19 @@ impl World {
             return None;
         }
         if self.rng.random_bool(0.2) || !up.contains(&self.clients[client].member) {
-            self.clients[client].member = pick(&mut self.rng, &up);
+            self.clients[client].member = pick_one(&mut self.rng, &up);
         }
         Some(self.clients[client].member)
     }
 
     /// Sends a request to a member, and returns the operation's number.
-    pub(crate) fn submit(
+    pub(crate) fn submit_request(
         &mut self,
         node: usize,
         request: Request,
     ) -> Result<u64, crate::invariants::Violation> {
         let process = self.members[node].process.as_ref().map_or(0, |process| process.number);
-        let operation = self.history.begin(node, process, request.clone());
+        let operation = self.history.begin_operation(node, process, request.clone());
         self.trace.log(self.now, || {
             format!("{node}    operation {operation} asked: {}", describe_request(&request))
         });
@@ -98,7 +98,7 @@ impl World {
                 if planted == Some(PlantedBug::AnswerBeforeCommit) {
                     let revision = process.machine.mvcc().revision().next();
                     let result = Ok(command::Effect::Put(types::PutReply::default()));
-                    self.respond(
+                    self.record_response(
                         operation,
                         Response::Done(Box::new(Outcome { revision, result, lacks_rows: false })),
                     );
@@ -120,12 +120,12 @@ impl World {
     }
 
     /// Records the response of an operation. Its client, if it still waits, continues with the next one.
-    pub(crate) fn respond(&mut self, operation: u64, answer: Response) {
+    pub(crate) fn record_response(&mut self, operation: u64, answer: Response) {
         let pairs = match &answer {
             Response::Read { pairs, .. } => pairs.clone(),
             Response::Done(_) | Response::Refused => Vec::new(),
         };
-        if !self.history.end(operation, answer) {
+        if !self.history.end_operation(operation, answer) {
             return;
         }
         self.stats.answered += 1;
@@ -138,18 +138,18 @@ impl World {
             known.revisions.insert(pair.key.to_vec(), pair.mod_revision.0);
         }
         let delay = self.rng.random_range(1..=self.plan.think_time);
-        self.schedule(delay, Event::ClientStep(client));
+        self.schedule(delay, SimEvent::ClientStep(client));
     }
 
     /// The client stops waiting.
-    pub(crate) fn time_out(&mut self, client: usize, operation: u64) {
-        if self.history.time_out(operation) {
+    pub(crate) fn time_out_operation(&mut self, client: usize, operation: u64) {
+        if self.history.time_out_operation(operation) {
             self.stats.unknown += 1;
         }
         if self.clients[client].pending == Some(operation) {
             self.clients[client].pending = None;
             let delay = self.rng.random_range(1..=self.plan.think_time);
-            self.schedule(delay, Event::ClientStep(client));
+            self.schedule(delay, SimEvent::ClientStep(client));
         }
     }
 
@@ -158,12 +158,12 @@ impl World {
         let number = self.history.next_id();
         let key = self.random_key();
         match weighted_index(&mut self.rng, &[30, 6, 10, 12, 22, 10, 12, 4, 3]) {
-            0 => Request::write(&Command::Put(self.with_random_lease(new_put(&key, number)))),
-            1 => Request::write(&Command::DeleteRange(delete(&key, number))),
-            2 => Request::write(&Command::Txn(self.random_txn(number))),
+            0 => Request::from_command(&Command::Put(self.with_random_lease(unique_put(&key, number)))),
+            1 => Request::from_command(&Command::DeleteRange(unique_delete(&key, number))),
+            2 => Request::from_command(&Command::Txn(self.random_txn(number))),
             3 => {
                 let seen = self.clients[client].revisions.get(key.as_bytes()).copied().unwrap_or_default();
-                Request::write(&compare_and_swap(&key, seen, number))
+                Request::from_command(&compare_and_swap(&key, seen, number))
             }
             4 => Request::LinearRead(self.random_range(&key)),
             5 => Request::SerialRead(self.random_range(&key)),
@@ -180,9 +180,9 @@ impl World {
         for at in 0..many {
             let key = format!("k{}", (first + at) % self.plan.keys);
             let op = if at > 0 && self.rng.random_bool(0.3) {
-                TxnOp::Delete(delete(&key, number))
+                TxnOp::Delete(unique_delete(&key, number))
             } else {
-                let mut put = self.with_random_lease(new_put(&key, number));
+                let mut put = self.with_random_lease(unique_put(&key, number));
                 if at > 0 && self.rng.random_bool(0.06) {
                     (put.ignore_value, put.value) = (true, Bytes::new());
                 }
@@ -212,7 +212,7 @@ impl World {
     }
 
     fn random_v2_request(&mut self, node: usize, number: u64, kind: usize) -> Request {
-        let now = self.members[node].clock.wall(self.now);
+        let now = self.members[node].clock.wall_time(self.now);
         // The last digits make a delete unique.
         let now = Timestamp(now.0 - now.0 % 1_000_000 + number as i64);
         let path = Path::clean(&format!("/n{}", self.rng.random_range(0..self.plan.keys)));
@@ -229,16 +229,16 @@ impl World {
             7 => v2::Write::Create { path, value, dir: false, expiry: Expiry::Never, in_order: false },
             _ => v2::Write::Delete { path, dir: false, recursive: false },
         };
-        Request::write(&Command::V2 { write, now })
+        Request::from_command(&Command::V2 { write, now })
     }
 }
 
 /// A put with a unique value.
-pub(crate) fn put(key: &str, number: u64) -> Command {
-    Command::Put(new_put(key, number))
+pub(crate) fn unique_put_command(key: &str, number: u64) -> Command {
+    Command::Put(unique_put(key, number))
 }
 
-fn new_put(key: &str, number: u64) -> Put {
+fn unique_put(key: &str, number: u64) -> Put {
     Put {
         key: new_key(key),
         value: unique_value(number),
@@ -250,7 +250,7 @@ fn new_put(key: &str, number: u64) -> Put {
 }
 
 fn put_op(key: &str, number: u64) -> TxnOp {
-    TxnOp::Put(new_put(key, number))
+    TxnOp::Put(unique_put(key, number))
 }
 
 fn new_key(key: &str) -> Key {
@@ -262,7 +262,7 @@ fn unique_value(number: u64) -> Bytes {
 }
 
 /// The end of the range makes the delete unique. Only `key` itself lies within the range.
-fn delete(key: &str, number: u64) -> DeleteRange {
+fn unique_delete(key: &str, number: u64) -> DeleteRange {
     let end = RangeEnd::Before(Bytes::from(format!("{key}\0{number}")));
     DeleteRange { range: KeyRange { start: Bytes::copy_from_slice(key.as_bytes()), end }, prev_kv: false }
 }

@@ -25,26 +25,26 @@ impl Clock {
     }
 
     /// The wall-clock time at a moment of the run.
-    pub(crate) fn wall(&self, now: Micros) -> Timestamp {
+    pub(crate) fn wall_time(&self, now: Micros) -> Timestamp {
         let passed_us = (now - self.since) * self.wall_percent / 100;
         Timestamp(self.wall_ns + passed_us as i64 * 1000)
     }
 
     /// The monotonic time, without jumps.
-    pub(crate) fn monotonic(&self, now: Micros) -> Micros {
+    pub(crate) fn monotonic_time(&self, now: Micros) -> Micros {
         self.monotonic_us + (now - self.since) * self.rate_percent / 100
     }
 
     /// Changes the speed of the monotonic clock and of the wall clock, which can also stop.
     pub(crate) fn set_rates(&mut self, now: Micros, percent: u64, wall_percent: u64) {
-        self.wall_ns = self.wall(now).0;
-        self.monotonic_us = self.monotonic(now);
+        self.wall_ns = self.wall_time(now).0;
+        self.monotonic_us = self.monotonic_time(now);
         self.since = now;
         (self.rate_percent, self.wall_percent) = (percent, wall_percent);
     }
 
     /// Moves the wall clock; `by_ms` may be negative. Ticks are not affected, because they use the monotonic clock.
-    pub(crate) fn jump(&mut self, by_ms: i64) {
+    pub(crate) fn jump_wall_clock(&mut self, by_ms: i64) {
         self.wall_ns += by_ms * 1_000_000;
     }
 

@@ -106,12 +106,12 @@ impl File for WalFile {
 }
 
 /// A row of a database.
-pub(crate) type Row = (Family, Vec<u8>, Vec<u8>);
+pub(crate) type DatabaseRow = (Family, Vec<u8>, Vec<u8>);
 /// All rows of a database, in order.
-pub(crate) type Rows = Rc<Vec<Row>>;
+pub(crate) type DatabaseRows = Rc<Vec<DatabaseRow>>;
 
 /// Reads all rows of a store.
-pub(crate) fn read_rows(store: &Store) -> Result<Rows, StoreError> {
+pub(crate) fn read_rows(store: &Store) -> Result<DatabaseRows, StoreError> {
     let mut rows = Vec::new();
     for family in Family::ALL {
         let mut cursor = store.scan(family, &Span::default(), Direction::Forward);
@@ -141,11 +141,11 @@ pub(crate) struct PooledStore {
 
 impl PooledStore {
     /// Provides a store that contains exactly `rows`.
-    pub(crate) fn with_rows(rows: &Rows) -> Result<Self, StoreError> {
+    pub(crate) fn with_rows(rows: &DatabaseRows) -> Result<Self, StoreError> {
         let idle = POOL.with_borrow_mut(Vec::pop);
         let db = match idle {
             Some((store, uses)) => Self { store, uses: uses + 1 },
-            None => Self { store: Arc::new(open()?), uses: 0 },
+            None => Self { store: Arc::new(open_in_memory_store()?), uses: 0 },
         };
         let mut batch = db.store.batch();
         for (family, key, _) in read_rows(&db.store)?.iter() {
@@ -175,11 +175,11 @@ impl Drop for PooledStore {
 
 /// Closes the stores kept by this thread. Call this before the thread ends: otherwise they can be closed after
 /// RocksDB's global state was destroyed, which aborts the process.
-pub(crate) fn close_pool() {
+pub(crate) fn close_pooled_stores() {
     POOL.with_borrow_mut(Vec::clear);
 }
 
-fn open() -> Result<Store, StoreError> {
+fn open_in_memory_store() -> Result<Store, StoreError> {
     let number = OPEN_COUNT.with_borrow_mut(|opened| {
         *opened += 1;
         *opened

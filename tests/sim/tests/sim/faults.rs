@@ -12,8 +12,8 @@ use crate::history::Request;
 use crate::invariants::CheckResult;
 use crate::member::{MemberState, member_id, member_record, node_index};
 use crate::plan::{Fault, NetworkQuality, TICK};
-use crate::random::pick;
-use crate::world::{Event, World};
+use crate::random::pick_one;
+use crate::world::{SimEvent, World};
 
 impl World {
     /// Causes one fault, and schedules the next.
@@ -22,7 +22,7 @@ impl World {
             return Ok(());
         }
         let gap = self.rng.random_range(1..=self.plan.fault_gap);
-        self.schedule(gap, Event::Fault);
+        self.schedule(gap, SimEvent::Fault);
         let fault = self.plan.random_fault(&mut self.rng);
         let node = self.random_member();
         self.trace.log(self.now, || format!("fault: {fault:?} ({node})"));
@@ -39,36 +39,37 @@ impl World {
                 let changes = self.members[node].wal_disk.change_count() + self.rng.random_range(0..12);
                 self.members[node].wal_disk.cut_power_at(changes);
             }
-            Fault::Kill => self.kill(node),
+            Fault::Kill => self.kill_member(node),
             Fault::Blackout => {
                 for node in 0..self.members.len() {
                     self.lose_power(node);
                 }
             }
             Fault::Pause => {
-                let long = pick(&mut self.rng, &[5, 20, 60]);
+                let long = pick_one(&mut self.rng, &[5, 20, 60]);
                 self.members[node].paused_until = self.now + self.rng.random_range(1..=long * TICK);
             }
             Fault::ClockRate => {
-                let percent = pick(&mut self.rng, &[70, 85, 100, 100, 115, 140]);
-                let wall_percent = pick(&mut self.rng, &[0, 50, 100, 100, percent, 200]);
+                let percent = pick_one(&mut self.rng, &[70, 85, 100, 100, 115, 140]);
+                let wall_percent = pick_one(&mut self.rng, &[0, 50, 100, 100, percent, 200]);
                 self.members[node].clock.set_rates(self.now, percent, wall_percent);
                 self.checks.leases.record_clock_rate(percent);
             }
             Fault::ClockJump => {
-                let by_ms = pick(&mut self.rng, &[-5000, -300, 300, 5000, 60_000]);
-                self.members[node].clock.jump(by_ms);
+                let by_ms = pick_one(&mut self.rng, &[-5000, -300, 300, 5000, 60_000]);
+                self.members[node].clock.jump_wall_clock(by_ms);
             }
             Fault::SlowDisk => {
-                self.members[node].disk_time = pick(&mut self.rng, &[200, 500, TICK, 10 * TICK, 40 * TICK]);
+                self.members[node].disk_time =
+                    pick_one(&mut self.rng, &[200, 500, TICK, 10 * TICK, 40 * TICK]);
             }
             Fault::SlowApply => {
-                self.members[node].apply_time = pick(&mut self.rng, &[0, 0, TICK, 20 * TICK, 80 * TICK]);
+                self.members[node].apply_time = pick_one(&mut self.rng, &[0, 0, TICK, 20 * TICK, 80 * TICK]);
             }
             Fault::FullDisk => {
                 self.members[node].disk_faults.full.store(true, Ordering::Relaxed);
                 let long = self.rng.random_range(5..=60) * TICK;
-                self.schedule(long, Event::FreeDisk(node));
+                self.schedule(long, SimEvent::FreeDisk(node));
             }
             Fault::FailedSync => {
                 let sync = self.members[node].wal_disk.writes_and_syncs().1;
@@ -76,7 +77,7 @@ impl World {
             }
             Fault::Transfer => return self.transfer_leadership(),
             Fault::Membership => return self.change_membership(),
-            Fault::Compaction => return self.compact(node),
+            Fault::Compaction => return self.propose_compaction(node),
             Fault::Flush => return self.flush_if_running(node),
         }
         Ok(())
@@ -84,7 +85,7 @@ impl World {
 
     fn random_member(&mut self) -> usize {
         let taken: Vec<usize> = self.active_members();
-        pick(&mut self.rng, &taken)
+        pick_one(&mut self.rng, &taken)
     }
 
     /// The members that are running or should be.
@@ -122,12 +123,12 @@ impl World {
             1 => PowerLossPolicy::Nothing,
             _ => PowerLossPolicy::Seed(self.rng.random()),
         };
-        self.crash(node, Some(loss));
+        self.crash_member(node, Some(loss));
     }
 
-    fn kill(&mut self, node: usize) {
+    fn kill_member(&mut self, node: usize) {
         if self.members[node].process.is_some() {
-            self.crash(node, None);
+            self.crash_member(node, None);
         }
     }
 
@@ -144,7 +145,7 @@ impl World {
         Ok(())
     }
 
-    fn compact(&mut self, node: usize) -> CheckResult {
+    fn propose_compaction(&mut self, node: usize) -> CheckResult {
         let Some(process) = &self.members[node].process else { return Ok(()) };
         let revision = process.machine.mvcc().revision().0;
         let back = self.rng.random_range(0..20);
@@ -154,7 +155,7 @@ impl World {
             return Ok(());
         }
         self.compacted = revision;
-        self.submit(node, Request::write(&Command::Compact(revision as i64)))?;
+        self.submit_request(node, Request::from_command(&Command::Compact(revision as i64)))?;
         self.handle_ready(node)
     }
 
@@ -162,7 +163,7 @@ impl World {
         if self.members[node].process.is_none() {
             return Ok(());
         }
-        self.flush(node)?;
+        self.flush_and_release_wal(node)?;
         self.handle_ready(node)
     }
 
@@ -211,7 +212,7 @@ impl World {
             // Sometimes choose a removed member, which must be rejected.
             let removed: Vec<usize> = set.removed.iter().map(|id| node_index(*id)).collect();
             let node = if !removed.is_empty() && self.rng.random_bool(0.2) {
-                pick(&mut self.rng, &removed)
+                pick_one(&mut self.rng, &removed)
             } else {
                 self.members.iter().position(|member| member.state == MemberState::Unused)?
             };
@@ -220,14 +221,14 @@ impl World {
             return Some((Command::AddMember(member_record(node, learner)), change));
         }
         if drawn < 7 {
-            let id = pick(&mut self.rng, if set.learners.is_empty() { &voters } else { &all });
+            let id = pick_one(&mut self.rng, if set.learners.is_empty() { &voters } else { &all });
             let id = set.learners.first().copied().unwrap_or(id);
             return Some((Command::PromoteMember(id), MemberChange::Promote(id)));
         }
         if voters.len() < 3 && !self.rng.random_bool(0.15) {
             return None;
         }
-        let id = pick(&mut self.rng, &all);
+        let id = pick_one(&mut self.rng, &all);
         Some((Command::RemoveMember(id), MemberChange::Remove(id)))
     }
 
@@ -242,6 +243,6 @@ impl World {
             self.checks.membership.latest_members().voters.into_iter().filter(|voter| *voter != id).collect();
         self.members[node].state = MemberState::Active { peers };
         let delay = self.rng.random_range(1..=30 * TICK);
-        self.schedule(delay, Event::Start(node));
+        self.schedule(delay, SimEvent::Start(node));
     }
 }

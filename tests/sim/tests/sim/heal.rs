@@ -3,14 +3,16 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::clients::put;
+use crate::clients::unique_put_command;
 use crate::disk::read_rows;
 use crate::history::{Request, Response};
-use crate::invariants::linearizable::{self, WriteOrder};
-use crate::invariants::{CheckResult, Violation, events, lease_keys, reads, require, state, watches};
+use crate::invariants::linearizable::{self, LinearizedWrites};
+use crate::invariants::{
+    CheckResult, Violation, ensure_invariant, event_history, lease_keys, reads, state, watches,
+};
 use crate::member::MemberState;
 use crate::plan::{ELECTION_TICKS, NetworkQuality, TICK};
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use stdx::error_chain;
 use types::KeyRange;
 
@@ -44,11 +46,11 @@ impl World {
             member.disk_faults.full.store(false, Ordering::Relaxed);
             member.wal_disk.cut_power_at(u64::MAX);
             if member.is_down() {
-                self.schedule(5 * TICK, Event::Start(node));
+                self.schedule(5 * TICK, SimEvent::Start(node));
             }
         }
         self.wait_until("a leader that all members follow", HEAL_TICKS_MAX, Self::is_recovered)?;
-        self.check_members_serve()?;
+        self.check_members_serve_requests()?;
         self.clients_stopped = true;
         self.wait_until("all members to be idle and equal", IDLE_TICKS_MAX, Self::is_idle)?;
         self.check_history()
@@ -58,7 +60,7 @@ impl World {
         let end = self.now + ticks_max * TICK;
         let began = self.now;
         while !holds(self) {
-            require(NAME, self.now < end, || {
+            ensure_invariant(NAME, self.now < end, || {
                 let found: Vec<String> = self.members.iter().map(describe_member).collect();
                 format!("waited {ticks_max} ticks without faults for {what}:\n  {}", found.join("\n  "))
             })?;
@@ -100,14 +102,14 @@ impl World {
     }
 
     /// Every member must accept a write and a linearizable read.
-    fn check_members_serve(&mut self) -> CheckResult {
+    fn check_members_serve_requests(&mut self) -> CheckResult {
         let mut waiting = self.current_members();
         for _ in 0..SERVE_TRIES_MAX {
             let mut asked = Vec::new();
             for node in waiting {
-                let write = Request::write(&put("healed", self.history.next_id()));
-                let write = self.submit(node, write)?;
-                asked.push((node, [write, self.submit(node, Request::LinearRead(KeyRange::all()))?]));
+                let write = Request::from_command(&unique_put_command("healed", self.history.next_id()));
+                let write = self.submit_request(node, write)?;
+                asked.push((node, [write, self.submit_request(node, Request::LinearRead(KeyRange::all()))?]));
                 self.handle_ready(node)?;
             }
             self.run_until(self.now + SERVE_TICKS * TICK)?;
@@ -131,22 +133,26 @@ impl World {
     fn check_history(&mut self) -> CheckResult {
         self.stats.terms = self.checks.leaders.term_count();
         self.stats.changes = self.checks.membership.change_count();
-        let order = WriteOrder::new(&self.history, &self.checks.committed)?;
-        linearizable::check(&self.history, &order)?;
-        reads::check(&self.history, &order)?;
+        let order = LinearizedWrites::new(&self.history, &self.checks.committed)?;
+        linearizable::check_history(&self.history, &order)?;
+        reads::check_serializable_reads(&self.history, &order)?;
         self.drain_watches(&self.current_members())?;
         for (range, prev_kv, received) in self.watchers.received_messages() {
-            watches::check(range, prev_kv, received, &order)?;
+            watches::check_watch_messages(range, prev_kv, received, &order)?;
         }
         for node in self.current_members() {
             let Some(process) = &self.members[node].process else { continue };
-            events::check(node, &process.machine, &order)?;
-            lease_keys::check(node, &process.machine, &order)?;
+            event_history::check_event_history(node, &process.machine, &order)?;
+            lease_keys::check_attached_keys(node, &process.machine, &order)?;
             let index = process.machine.position().index.0;
             let rows = read_rows(process.db.store())
                 .map_err(|error| Violation::new("store", error_chain(&error)))?;
-            self.checks.state.check_hash(node, index, state::hash(&process.machine, &rows)?)?;
-            self.checks.membership.check_replica(node, index, &process.replica.status())?;
+            self.checks.state.check_hash(
+                node,
+                index,
+                state::hash_replicated_state(&process.machine, &rows)?,
+            )?;
+            self.checks.membership.check_replica_members(node, index, &process.replica.status())?;
         }
         Ok(())
     }

@@ -72,7 +72,7 @@ impl History {
     }
 
     /// Records the start of an operation.
-    pub(crate) fn begin(&mut self, node: usize, process: u64, request: Request) -> u64 {
+    pub(crate) fn begin_operation(&mut self, node: usize, process: u64, request: Request) -> u64 {
         let (number, began) = (self.next_id(), self.next_logical_time());
         self.operations.push(Operation { node, process, request, began, ended: None, response: None });
         self.timed_out.push(false);
@@ -80,7 +80,7 @@ impl History {
     }
 
     /// Records a response; returns whether the client still waits for it.
-    pub(crate) fn end(&mut self, number: u64, answer: Response) -> bool {
+    pub(crate) fn end_operation(&mut self, number: u64, answer: Response) -> bool {
         let moment = self.next_logical_time();
         let at = number as usize;
         let operation = &mut self.operations[at];
@@ -96,7 +96,7 @@ impl History {
     }
 
     /// The client gives up; returns whether it was still waiting.
-    pub(crate) fn time_out(&mut self, number: u64) -> bool {
+    pub(crate) fn time_out_operation(&mut self, number: u64) -> bool {
         let at = number as usize;
         let waits = !self.timed_out[at] && self.operations[at].response.is_none();
         self.timed_out[at] = true;
@@ -124,7 +124,7 @@ impl History {
 
 impl Request {
     /// A write of `command`.
-    pub(crate) fn write(command: &Command) -> Self {
+    pub(crate) fn from_command(command: &Command) -> Self {
         Self::Write { data: command.encode() }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use command::{Command, Effect, Revocation};
 use consensus::{Proposal, ProposalKind};
-use lease::{BatchLimit, LeaseInfo, LeaseRef, Lessor, RenewalResult};
+use lease::{ExpiryBatchLimit, LeaseInfo, LeaseRef, Lessor, RenewalResult};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use types::{Index, LeaseId, MemberId, Term};
@@ -16,8 +16,8 @@ use crate::member::{MemberState, node_index};
 use crate::network::Micros;
 use crate::plan::TICK;
 use crate::planted_bugs::PlantedBug;
-use crate::random::pick;
-use crate::world::{Event, World};
+use crate::random::pick_one;
+use crate::world::{SimEvent, World};
 
 /// Tickets from this number on belong to leases, and are not in the history.
 pub(crate) const LEASE_TICKETS: u64 = 1 << 62;
@@ -25,7 +25,7 @@ pub(crate) const LEASE_TICKETS: u64 = 1 << 62;
 const HELD_MAX: usize = 4;
 /// How long a client waits for a response.
 const TIMEOUT: Micros = 60 * TICK;
-const BATCH_LIMIT: BatchLimit = BatchLimit { leases_max: 2, keys_max: 100 };
+const BATCH_LIMIT: ExpiryBatchLimit = ExpiryBatchLimit { leases_max: 2, keys_max: 100 };
 
 /// A member's lessor and its pending proposal.
 pub(crate) struct LessorState {
@@ -81,7 +81,7 @@ impl World {
             return Ok(());
         }
         let delay = self.leasing.rng.random_range(TICK..=4 * TICK);
-        self.schedule(delay, Event::Lease);
+        self.schedule(delay, SimEvent::Lease);
         let now = self.now;
         self.leasing.grants.retain(|_, sent| *sent + TIMEOUT > now);
         self.leasing.renewals.retain(|_, (_, sent)| *sent + TIMEOUT > now);
@@ -94,12 +94,13 @@ impl World {
         if up.is_empty() {
             return Ok(());
         }
-        let node = pick(&mut self.leasing.rng, &up);
+        let node = pick_one(&mut self.leasing.rng, &up);
         if self.leasing.held.len() + self.leasing.grants.len() < HELD_MAX {
             let id = LeaseId(self.leasing.next_id);
             self.leasing.next_id += 1;
             let ttl = self.leasing.rng.random_range(1..=2);
-            let operation = self.submit(node, Request::write(&Command::GrantLease { id, ttl }))?;
+            let operation =
+                self.submit_request(node, Request::from_command(&Command::GrantLease { id, ttl }))?;
             self.leasing.grants.insert(operation, now);
             return self.handle_ready(node);
         }
@@ -116,7 +117,7 @@ impl World {
             let id = self.leasing.held.remove(at);
             self.checks.leases.record_revoke(id);
             let revocation = Revocation { id, born: None };
-            self.submit(node, Request::write(&Command::RevokeLeases(vec![revocation])))?;
+            self.submit_request(node, Request::from_command(&Command::RevokeLeases(vec![revocation])))?;
             return self.handle_ready(node);
         }
         let id = self.leasing.held[at];
@@ -139,7 +140,7 @@ impl World {
         if leasing.held.is_empty() || leasing.rng.random_bool(0.05) {
             return LeaseId(leasing.rng.random_range(1..=leasing.next_id as u64) as i64);
         }
-        pick(&mut leasing.rng, &leasing.held)
+        pick_one(&mut leasing.rng, &leasing.held)
     }
 
     /// Forwards a renewal to the member's current leader.
@@ -151,17 +152,17 @@ impl World {
         }
         let leader = node_index(leader);
         if leader == node {
-            return self.renew(node, ticket);
+            return self.handle_lease_renewal(node, ticket);
         }
         let delay = self.leasing.rng.random_range(20..=3 * TICK);
         if self.network.is_connected(node, leader) && self.members.get(leader).is_some() {
-            self.schedule(delay, Event::Renew { node: leader, ticket });
+            self.schedule(delay, SimEvent::Renew { node: leader, ticket });
         }
         Ok(())
     }
 
     /// A renewal has arrived at a member.
-    pub(crate) fn renew(&mut self, node: usize, ticket: u64) -> CheckResult {
+    pub(crate) fn handle_lease_renewal(&mut self, node: usize, ticket: u64) -> CheckResult {
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
         process.replica.read(&mut vec![ticket]);
         self.handle_ready(node)
@@ -197,7 +198,7 @@ impl World {
                     // The client stops right after the response.
                     self.leasing.held.retain(|held| *held != id);
                 }
-                self.checks.leases.check_acknowledged(id, sent)
+                self.checks.leases.check_acknowledged_renewal(id, sent)
             }
             RenewalResult::Missing => {
                 self.leasing.held.retain(|held| *held != id);
@@ -213,7 +214,7 @@ impl World {
         let Response::Done(outcome) = answer else { return Ok(()) };
         let Ok(Effect::Granted { id, .. }) = outcome.result else { return Ok(()) };
         self.leasing.held.push(id);
-        self.checks.leases.check_acknowledged(id, sent)
+        self.checks.leases.check_acknowledged_renewal(id, sent)
     }
 
     /// Tells a member's lessor the outcomes of applied commands.
@@ -256,7 +257,7 @@ impl World {
         let Some(process) = &mut self.members[node].process else { return };
         let raft_state = process.replica.raft_state();
         let lessor_state = &mut process.lessor_state;
-        let led_term = confirmed_term(lessor_state, &raft_state, process.machine.position().index);
+        let led_term = confirmed_leader_term(lessor_state, &raft_state, process.machine.position().index);
         let leads = match planted {
             // It never restarts its counting, so it ignores renewals at other leaders.
             Some(PlantedBug::LeaseTimeKept) => Some(Term(0)),
@@ -290,12 +291,12 @@ impl World {
 
     /// A member's monotonic clock for leases.
     fn lease_clock_ms(&self, node: usize) -> u64 {
-        self.members[node].clock.monotonic(self.now) / 1000
+        self.members[node].clock.monotonic_time(self.now) / 1000
     }
 }
 
 /// The term in which the member may end leases, determined as in the real program's thread.
-fn confirmed_term(
+fn confirmed_leader_term(
     lessor_state: &mut LessorState,
     raft_state: &consensus::RaftState,
     applied: Index,

@@ -37,14 +37,14 @@ fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-fn planted_fault() -> Option<PlantedBug> {
+fn planted_bug_from_env() -> Option<PlantedBug> {
     let name = std::env::var("SIM_PLANTED").ok()?;
     PlantedBug::ALL.into_iter().find(|planted| format!("{planted:?}") == name)
 }
 
 /// The trace of a seed, or its end, and whether the run succeeded.
 fn format_trace(seed: u64, planted: Option<PlantedBug>) -> (String, bool) {
-    let (lines, result) = runner::run_traced(seed, planted);
+    let (lines, result) = runner::run_seed_traced(seed, planted);
     let shown = if env_number("SIM_TRACE") == Some(1) { lines.len() } else { LINES_SHOWN };
     let from = lines.len().saturating_sub(shown);
     let good = result.is_ok();
@@ -58,14 +58,14 @@ fn format_trace(seed: u64, planted: Option<PlantedBug>) -> (String, bool) {
 #[test]
 fn no_seed_breaks_an_invariant() {
     if let Some(seed) = env_number("SIM_SEED") {
-        let (trace, good) = format_trace(seed, planted_fault());
+        let (trace, good) = format_trace(seed, planted_bug_from_env());
         eprintln!("{trace}");
         assert!(good, "seed {seed} breaks an invariant");
         return;
     }
     let began = std::time::Instant::now();
     let count = env_number("SEEDS").unwrap_or(SEEDS);
-    let summary = runner::run_seeds(1, count, planted_fault(), 3);
+    let summary = runner::run_seeds(1, count, planted_bug_from_env(), 3);
     let taken = began.elapsed().as_secs_f64();
     eprintln!(
         "sim: {} of {count} seeds without a violation in {taken:.1} s: {:?}",
@@ -77,7 +77,7 @@ fn no_seed_breaks_an_invariant() {
     }
     panic!(
         "seed {first}: {violation}\n{}\nreplay: SIM_SEED={first} SIM_TRACE=1 make sim",
-        format_trace(*first, planted_fault()).0
+        format_trace(*first, planted_bug_from_env()).0
     );
 }
 
@@ -118,5 +118,5 @@ fn message_sent_before_sync_is_detected() {
         });
         assert!(found, "{planted:?} sent no message before its sync");
     }
-    disk::close_pool();
+    disk::close_pooled_stores();
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use apply::{Position, StateMachine};
 use bytes::Bytes;
 use consensus::{
-    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, EntryFetch, FetchedEntries, ReadyReads, Replica,
+    BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, ConfirmedReads, EntryFetch, FetchedEntries, Replica,
     ReplicaConfig, SnapshotMeta, SnapshotSource, WalAppend,
 };
 use parking_lot::Mutex;
@@ -21,12 +21,12 @@ use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{HardState, Identity, Wal};
 
 use crate::clock::Clock;
-use crate::disk::{DiskFaults, PooledStore, Row, Rows, WalDisk, read_rows};
+use crate::disk::{DatabaseRow, DatabaseRows, DiskFaults, PooledStore, WalDisk, read_rows};
 use crate::invariants::Violation;
 use crate::leases::LessorState;
 use crate::network::Micros;
 use crate::planted_bugs::PlantedBug;
-use crate::watchers::SimHub;
+use crate::watchers::SimWatchHub;
 
 /// A shorter row in the member list means that the member was removed.
 const TOMBSTONE_BYTES_MAX: usize = 9;
@@ -48,7 +48,7 @@ pub(crate) struct Member {
     /// How many processes it has had.
     pub(crate) starts: u64,
     /// Its process, while it is running.
-    pub(crate) process: Option<Process>,
+    pub(crate) process: Option<MemberProcess>,
     /// Its role in the cluster.
     pub(crate) state: MemberState,
     /// Whether it knows that it was removed.
@@ -77,7 +77,7 @@ pub(crate) enum MemberState {
 #[derive(Clone)]
 pub(crate) struct FlushedState {
     /// The rows as of the last flush.
-    pub(crate) rows: Rows,
+    pub(crate) rows: DatabaseRows,
     /// The last entry that they contain.
     pub(crate) position: Position,
     /// Index and term of the snapshot that it was installed from, if any.
@@ -85,7 +85,7 @@ pub(crate) struct FlushedState {
 }
 
 /// A running process of a member.
-pub(crate) struct Process {
+pub(crate) struct MemberProcess {
     /// Its number.
     pub(crate) number: u64,
     /// The WAL.
@@ -93,7 +93,7 @@ pub(crate) struct Process {
     /// The state.
     pub(crate) machine: StateMachine,
     /// Its watches.
-    pub(crate) watches: SimHub,
+    pub(crate) watches: SimWatchHub,
     /// Its lessor.
     pub(crate) lessor_state: LessorState,
     // Declared after the machine and the window, so that they release the store before it is returned to the pool.
@@ -109,13 +109,13 @@ pub(crate) struct Process {
     /// Whether applying is already scheduled.
     pub(crate) apply_scheduled: bool,
     /// Reads whose index is not applied yet.
-    pub(crate) pending_reads: Vec<ReadyReads<u64>>,
+    pub(crate) pending_reads: Vec<ConfirmedReads<u64>>,
     /// The source of the replica's snapshots.
     pub(crate) snapshots: Arc<SimSnapshotSource>,
     /// Fetched snapshots, by the name under which they were offered.
-    pub(crate) fetched: BTreeMap<Bytes, Rows>,
+    pub(crate) fetched: BTreeMap<Bytes, DatabaseRows>,
     /// Reads from the WAL for other members, pending or done.
-    pub(crate) log_reads: VecDeque<LogRead>,
+    pub(crate) log_reads: VecDeque<AsyncWalRead>,
     /// The latest sequence number in a read context that was sent.
     pub(crate) newest_read: u64,
     /// The WAL was released up to this index.
@@ -123,7 +123,7 @@ pub(crate) struct Process {
 }
 
 /// An asynchronous read from the WAL. It can run before or after concurrent events.
-pub(crate) enum LogRead {
+pub(crate) enum AsyncWalRead {
     /// Pending.
     Pending(EntryFetch),
     /// Done.
@@ -142,11 +142,11 @@ pub(crate) enum StartError {
 /// The snapshots that a leader can offer.
 #[derive(Default)]
 pub(crate) struct SimSnapshotSource {
-    state: Mutex<SnapshotOffer>,
+    state: Mutex<SnapshotSourceState>,
 }
 
 #[derive(Default)]
-struct SnapshotOffer {
+struct SnapshotSourceState {
     newest: Option<SnapshotMeta>,
     wanted: bool,
 }
@@ -162,13 +162,13 @@ impl SnapshotSource for SimSnapshotSource {
 
 impl SimSnapshotSource {
     /// Whether a snapshot was requested when none was available.
-    pub(crate) fn is_requested(&self) -> bool {
+    pub(crate) fn is_snapshot_requested(&self) -> bool {
         self.state.lock().wanted
     }
 
     /// Offers this snapshot from now on.
-    pub(crate) fn offer(&self, mark: SnapshotMeta) {
-        *self.state.lock() = SnapshotOffer { newest: Some(mark), wanted: false };
+    pub(crate) fn offer_snapshot(&self, mark: SnapshotMeta) {
+        *self.state.lock() = SnapshotSourceState { newest: Some(mark), wanted: false };
     }
 
     /// Withdraws the current offer.
@@ -212,7 +212,7 @@ impl FlushedState {
     /// The database of an initial member.
     pub(crate) fn bootstrap(initial_nodes: usize) -> Result<Self, Violation> {
         let failed = |error: &dyn std::fmt::Display| Violation::new("start", error.to_string());
-        let db = PooledStore::with_rows(&Rows::default()).map_err(|error| failed(&error))?;
+        let db = PooledStore::with_rows(&DatabaseRows::default()).map_err(|error| failed(&error))?;
         let mut machine = StateMachine::open(Arc::clone(db.store())).map_err(|error| failed(&error))?;
         let position = Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) };
         let records: Vec<_> = (0..initial_nodes).map(|node| member_record(node, false)).collect();
@@ -266,7 +266,7 @@ impl Member {
         let db = PooledStore::with_rows(&self.flushed.rows).map_err(|error| refused(&error))?;
         let machine = StateMachine::open(Arc::clone(db.store())).map_err(|error| refused(&error))?;
         if planted == Some(PlantedBug::LeaseForgetsKey) {
-            detach_one_key(&machine);
+            detach_one_key_from_lease(&machine);
         }
         let (wal, hard_state) = self.open_wal(planted)?;
         let (voters, learners) = self.voters_and_learners(&machine);
@@ -285,11 +285,11 @@ impl Member {
         let source: Arc<dyn SnapshotSource> = snapshots.clone();
         let replica =
             Replica::new(&config, wal.reader(), hard_state, source).map_err(|error| refused(&error))?;
-        self.process = Some(Process {
+        self.process = Some(MemberProcess {
             number: self.starts,
             released: wal.first_index().saturating_sub(1),
             wal,
-            watches: SimHub::new(machine.mvcc()),
+            watches: SimWatchHub::new(machine.mvcc()),
             lessor_state: LessorState::new(),
             machine,
             db,
@@ -386,7 +386,7 @@ fn truncate_wal(wal: &mut Wal, hard_state: HardState) -> Result<(), wal::AppendE
 }
 
 /// Planted fault: a lease loses one of its keys.
-fn detach_one_key(machine: &StateMachine) {
+fn detach_one_key_from_lease(machine: &StateMachine) {
     let leases = machine.leases();
     let found = leases.ids().into_iter().find_map(|id| Some((id, leases.keys(id).pop()?)));
     if let Some((id, key)) = found {
@@ -395,7 +395,7 @@ fn detach_one_key(machine: &StateMachine) {
 }
 
 /// Planted fault: removed members are forgotten. Their rows are too short for a record.
-fn drop_removed_member_rows(rows: &Rows) -> Rows {
-    let is_tombstone = |row: &&Row| row.0 == Family::Members && row.2.len() < TOMBSTONE_BYTES_MAX;
+fn drop_removed_member_rows(rows: &DatabaseRows) -> DatabaseRows {
+    let is_tombstone = |row: &&DatabaseRow| row.0 == Family::Members && row.2.len() < TOMBSTONE_BYTES_MAX;
     Rc::new(rows.iter().filter(|row| !is_tombstone(row)).cloned().collect())
 }

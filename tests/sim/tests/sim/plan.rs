@@ -7,7 +7,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::network::Micros;
-use crate::random::{pick, weighted_index};
+use crate::random::{pick_one, weighted_index};
 
 /// The duration of a tick if the clock runs correctly.
 pub(crate) const TICK: Micros = 10_000;
@@ -38,7 +38,7 @@ impl NetworkQuality {
     pub(crate) fn random(rng: &mut StdRng) -> Self {
         let often =
             |rng: &mut StdRng, max: u32| if rng.random_bool(0.5) { rng.random_range(0..max) } else { 0 };
-        let delay_max = pick(rng, &[TICK / 10, TICK / 2, TICK, 3 * TICK]);
+        let delay_max = pick_one(rng, &[TICK / 10, TICK / 2, TICK, 3 * TICK]);
         Self {
             lost: often(rng, 150),
             duplicated: often(rng, 200),
@@ -141,7 +141,7 @@ pub(crate) struct RunPlan {
 impl RunPlan {
     /// Chooses random parameters.
     pub(crate) fn random(rng: &mut StdRng) -> Self {
-        let initial_nodes = pick(rng, &[3, 3, 3, 4, 5]);
+        let initial_nodes = pick_one(rng, &[3, 3, 3, 4, 5]);
         let weights = FAULTS
             .iter()
             .map(|(_, weight)| if rng.random_bool(0.3) { 0 } else { weight * rng.random_range(1..=3) })

@@ -5,7 +5,7 @@ use rand::distr::weighted::WeightedIndex;
 use rand::rngs::StdRng;
 
 /// Returns one of `choices`, which must not be empty.
-pub(crate) fn pick<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
+pub(crate) fn pick_one<T: Copy>(rng: &mut StdRng, choices: &[T]) -> T {
     choices[rng.random_range(0..choices.len())]
 }
 

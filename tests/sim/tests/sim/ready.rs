@@ -6,11 +6,11 @@ use rand::RngExt as _;
 use crate::history::Response;
 use crate::invariants::{CheckResult, Violation};
 use crate::leases::LEASE_TICKETS;
-use crate::member::LogRead;
+use crate::member::AsyncWalRead;
 use crate::network::Micros;
 use crate::plan::TICK;
 use crate::planted_bugs::PlantedBug;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 
 impl World {
     /// Processes the output of a replica until there is none left.
@@ -25,26 +25,26 @@ impl World {
             process.pending_reads.extend(output.readable);
             // Messages are sent before the disk write, as in the real driver.
             for envelope in &output.messages {
-                self.send(node, envelope)?;
+                self.send_raft_message(node, envelope)?;
             }
             if let Some(append) = output.append {
                 self.queue_append(node, append);
             }
             self.commit_entries(node, output.committed)?;
             for (operation, why) in output.refused {
-                self.refuse_operation(node, operation, why);
+                self.on_proposal_refused(node, operation, why);
             }
             for offer in output.offers {
                 self.fetch_snapshot(node, offer);
             }
             self.start_log_reads(node);
         }
-        self.check_member(node)?;
+        self.check_member_invariants(node)?;
         self.answer_ready_reads(node)
     }
 
     /// Checks a member after each step.
-    fn check_member(&mut self, node: usize) -> CheckResult {
+    fn check_member_invariants(&mut self, node: usize) -> CheckResult {
         let Some(process) = &self.members[node].process else { return Ok(()) };
         let raft_state = process.replica.raft_state();
         self.checks.leaders.check_role(node, &raft_state)?;
@@ -66,11 +66,11 @@ impl World {
             process.replica.report_persisted(append.number);
         }
         process.writing.push_back(append);
-        self.begin_write(node);
+        self.begin_wal_write(node);
     }
 
     /// The disk starts to write everything that waits, unless it is busy.
-    pub(crate) fn begin_write(&mut self, node: usize) {
+    pub(crate) fn begin_wal_write(&mut self, node: usize) {
         let member = &mut self.members[node];
         let Some(process) = &mut member.process else { return };
         if process.writes_in_flight > 0 || process.writing.is_empty() {
@@ -79,7 +79,7 @@ impl World {
         process.writes_in_flight = process.writing.len();
         let (number, time) = (process.number, member.disk_time);
         let delay = self.rng.random_range(20..=time);
-        self.schedule(delay, Event::Written { node, process: number });
+        self.schedule(delay, SimEvent::Written { node, process: number });
     }
 
     fn commit_entries(&mut self, node: usize, entries: Vec<CommittedEntry<u64>>) -> CheckResult {
@@ -100,12 +100,12 @@ impl World {
         if !process.apply_scheduled {
             process.apply_scheduled = true;
             let delay: Micros = self.rng.random_range(0..=apply_time);
-            self.schedule(delay, Event::Apply { node, process: number });
+            self.schedule(delay, SimEvent::Apply { node, process: number });
         }
         Ok(())
     }
 
-    fn refuse_operation(&mut self, node: usize, operation: u64, why: ProposeError) {
+    fn on_proposal_refused(&mut self, node: usize, operation: u64, why: ProposeError) {
         self.trace.log(self.now, || format!("{node}    operation {operation} refused: {why:?}"));
         if operation >= LEASE_TICKETS {
             self.on_expiry_result(node, operation, false);
@@ -119,10 +119,10 @@ impl World {
             let result = Ok(command::Effect::Put(types::PutReply::default()));
             let outcome =
                 command::Outcome { revision: revision.unwrap_or_default(), result, lacks_rows: false };
-            self.respond(operation, Response::Done(Box::new(outcome)));
+            self.record_response(operation, Response::Done(Box::new(outcome)));
             return;
         }
-        self.respond(operation, Response::Refused);
+        self.record_response(operation, Response::Refused);
     }
 
     /// Starts to read log entries for other members. The result may reflect the log at the start or at the end of the
@@ -133,13 +133,16 @@ impl World {
         let Some(process) = &mut member.process else { return };
         let number = process.number;
         for fetch in process.replica.take_entry_fetches() {
-            let reading =
-                if self.rng.random_bool(0.5) { LogRead::Pending(fetch) } else { LogRead::Done(fetch.run()) };
+            let reading = if self.rng.random_bool(0.5) {
+                AsyncWalRead::Pending(fetch)
+            } else {
+                AsyncWalRead::Done(fetch.run())
+            };
             if let Some(process) = &mut self.members[node].process {
                 process.log_reads.push_back(reading);
             }
             let delay = self.rng.random_range(20..=time);
-            self.schedule(delay, Event::LogRead { node, process: number });
+            self.schedule(delay, SimEvent::LogRead { node, process: number });
         }
     }
 
@@ -147,8 +150,8 @@ impl World {
     pub(crate) fn finish_log_read(&mut self, node: usize) -> CheckResult {
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
         match process.log_reads.pop_front() {
-            Some(LogRead::Pending(fetch)) => process.replica.on_entries_fetched(fetch.run()),
-            Some(LogRead::Done(fetched)) => process.replica.on_entries_fetched(fetched),
+            Some(AsyncWalRead::Pending(fetch)) => process.replica.on_entries_fetched(fetch.run()),
+            Some(AsyncWalRead::Done(fetched)) => process.replica.on_entries_fetched(fetched),
             None => {}
         }
         self.handle_ready(node)
@@ -161,6 +164,6 @@ impl World {
             format!("{node}    fetches the snapshot of {} from {:?}", offer.mark.index, offer.from)
         });
         let delay = self.rng.random_range(1..=20 * TICK);
-        self.schedule(delay, Event::Fetched { node, process: number, offer });
+        self.schedule(delay, SimEvent::Fetched { node, process: number, offer });
     }
 }

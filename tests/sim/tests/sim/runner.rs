@@ -4,23 +4,23 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::disk::close_pool;
+use crate::disk::close_pooled_stores;
 use crate::invariants::Violation;
 use crate::planted_bugs::PlantedBug;
 use crate::world::{RunStats, World};
 
 /// Runs one seed.
-pub(crate) fn run(seed: u64, planted: Option<PlantedBug>) -> Result<RunStats, Violation> {
+pub(crate) fn run_seed_untraced(seed: u64, planted: Option<PlantedBug>) -> Result<RunStats, Violation> {
     run_seed(seed, planted, false).1
 }
 
 /// Runs one seed and keeps its trace.
-pub(crate) fn run_traced(
+pub(crate) fn run_seed_traced(
     seed: u64,
     planted: Option<PlantedBug>,
 ) -> (Vec<String>, Result<RunStats, Violation>) {
     let received = run_seed(seed, planted, true);
-    close_pool();
+    close_pooled_stores();
     received
 }
 
@@ -49,7 +49,7 @@ fn run_seed(
 const PROGRESS_EVERY: u64 = 1000;
 
 /// The results of many seeds.
-pub(crate) struct Summary {
+pub(crate) struct SeedsSummary {
     /// Number of runs without a violation.
     pub(crate) passed: u64,
     /// The first violations with their seeds.
@@ -59,17 +59,17 @@ pub(crate) struct Summary {
 }
 
 /// Runs `count` seeds from `first` on in several threads. Stops soon after `bad_max` violations.
-pub(crate) fn run_seeds(first: u64, count: u64, planted: Option<PlantedBug>, bad_max: usize) -> Summary {
+pub(crate) fn run_seeds(first: u64, count: u64, planted: Option<PlantedBug>, bad_max: usize) -> SeedsSummary {
     let next = AtomicU64::new(first);
     let enough = AtomicBool::new(false);
-    let summary = Mutex::new(Summary { passed: 0, failures: Vec::new(), counts: RunStats::default() });
+    let summary = Mutex::new(SeedsSummary { passed: 0, failures: Vec::new(), counts: RunStats::default() });
     let run_seeds = || {
         while !enough.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= first + count {
                 return;
             }
-            let result = run(seed, planted);
+            let result = run_seed_untraced(seed, planted);
             let mut summary = summary.lock().expect("nobody panics while holding it");
             match result {
                 Ok(counts) => {
@@ -88,7 +88,7 @@ pub(crate) fn run_seeds(first: u64, count: u64, planted: Option<PlantedBug>, bad
     };
     let work = || {
         run_seeds();
-        close_pool();
+        close_pooled_stores();
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {

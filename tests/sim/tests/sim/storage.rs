@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use apply::{Position, StateMachine};
 use bytes::Bytes;
-use consensus::{CommittedEntry, DriverError, SnapshotMeta, SnapshotOffer, WalAppend, persist};
+use consensus::{CommittedEntry, DriverError, SnapshotMeta, SnapshotOffer, WalAppend, persist_appends};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use stdx::error_chain;
@@ -15,20 +15,20 @@ use store::Family;
 use wal::sim::PowerLossPolicy;
 use wal::{AppendError, Batch};
 
-use crate::disk::{PooledStore, Row, Rows, read_rows};
+use crate::disk::{DatabaseRow, DatabaseRows, PooledStore, read_rows};
 use crate::invariants::{CheckResult, Violation, logs, state};
-use crate::member::{FlushedState, Process, node_index};
+use crate::member::{FlushedState, MemberProcess, node_index};
 use crate::planted_bugs::PlantedBug;
-use crate::watchers::SimHub;
-use crate::world::{Event, World};
+use crate::watchers::SimWatchHub;
+use crate::world::{SimEvent, World};
 
 /// Why a write stopped a member.
-enum WriteError {
+enum WalWriteError {
     Disk,
     Violation(Violation),
 }
 
-impl From<DriverError> for WriteError {
+impl From<DriverError> for WalWriteError {
     fn from(failure: DriverError) -> Self {
         match failure {
             DriverError::Append(AppendError::Disk(_) | AppendError::Failed) | DriverError::Install { .. } => {
@@ -39,7 +39,7 @@ impl From<DriverError> for WriteError {
     }
 }
 
-impl From<Violation> for WriteError {
+impl From<Violation> for WalWriteError {
     fn from(violation: Violation) -> Self {
         Self::Violation(violation)
     }
@@ -47,21 +47,21 @@ impl From<Violation> for WriteError {
 
 impl World {
     /// The disk has completed the current writes of a member, or fails.
-    pub(crate) fn on_write_done(&mut self, node: usize) -> CheckResult {
+    pub(crate) fn on_wal_write_done(&mut self, node: usize) -> CheckResult {
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
         let count = std::mem::take(&mut process.writes_in_flight);
         let appends: VecDeque<WalAppend> = process.writing.drain(..count).collect();
-        match self.persist(node, appends) {
+        match self.persist_wal_appends(node, appends) {
             Ok(number) => {
                 let Some(process) = &mut self.members[node].process else { return Ok(()) };
                 let (first, last) = (process.wal.first_index(), process.wal.last_index());
                 self.trace.log(self.now, || format!("{node}    wrote {number}: log {first}..={last}"));
                 process.replica.report_persisted(number);
-                self.begin_write(node);
+                self.begin_wal_write(node);
                 self.handle_ready(node)
             }
-            Err(WriteError::Violation(violation)) => Err(violation),
-            Err(WriteError::Disk) => {
+            Err(WalWriteError::Violation(violation)) => Err(violation),
+            Err(WalWriteError::Disk) => {
                 self.on_disk_error(node);
                 Ok(())
             }
@@ -72,14 +72,18 @@ impl World {
     fn on_disk_error(&mut self, node: usize) {
         let full = self.members[node].disk_faults.full.load(std::sync::atomic::Ordering::Relaxed);
         let loss = PowerLossPolicy::Seed(self.rng.random());
-        self.crash(node, (!full).then_some(loss));
+        self.crash_member(node, (!full).then_some(loss));
     }
 
-    fn persist(&mut self, node: usize, appends: VecDeque<WalAppend>) -> Result<u64, WriteError> {
+    fn persist_wal_appends(
+        &mut self,
+        node: usize,
+        appends: VecDeque<WalAppend>,
+    ) -> Result<u64, WalWriteError> {
         let entries: Vec<_> = appends.iter().flat_map(|append| append.entries.clone()).collect();
         let snapshots = appends.iter().filter(|append| append.snapshot.is_some()).count() as u64;
         let member = &mut self.members[node];
-        let Some(process) = &mut member.process else { return Err(WriteError::Disk) };
+        let Some(process) = &mut member.process else { return Err(WalWriteError::Disk) };
         let mut installer = SnapshotInstaller {
             node,
             planted: self.planted,
@@ -95,9 +99,9 @@ impl World {
         };
         let mut batch = Batch::new();
         let install = |mark: &SnapshotMeta| installer.install(mark);
-        let written = persist(&mut process.wal, &mut batch, appends.into_iter(), install);
+        let written = persist_appends(&mut process.wal, &mut batch, appends.into_iter(), install);
         if let Some(violation) = installer.violation {
-            return Err(WriteError::Violation(violation));
+            return Err(WalWriteError::Violation(violation));
         }
         let number = written?.unwrap_or_default();
         self.stats.installs += snapshots;
@@ -105,7 +109,7 @@ impl World {
         for entry in entries {
             if reader.term(entry.index) == Some(entry.term) {
                 let before = reader.term(entry.index - 1);
-                let hash = logs::hash(&[&entry.context, &entry.data]);
+                let hash = logs::fnv1a_hash(&[&entry.context, &entry.data]);
                 self.checks.logs.check_entry(node, (entry.index, entry.term), before, hash)?;
             }
         }
@@ -118,7 +122,7 @@ impl World {
         let sender = self.members.get(from).and_then(|sender| sender.process.as_ref());
         let reached = self.network.is_connected(from, node) && self.network.is_connected(node, from);
         let rows = sender
-            .filter(|sender| reached && offer.mark.id.starts_with(&snapshot_prefix(from, sender.number)))
+            .filter(|sender| reached && offer.mark.id.starts_with(&snapshot_id_prefix(from, sender.number)))
             .and_then(|_| self.snapshots.get(&offer.mark.id).cloned());
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
         if let Some(rows) = rows {
@@ -131,7 +135,7 @@ impl World {
     }
 
     /// Flushes the database, and releases the WAL up to that position.
-    pub(crate) fn flush(&mut self, node: usize) -> CheckResult {
+    pub(crate) fn flush_and_release_wal(&mut self, node: usize) -> CheckResult {
         let planted = self.planted;
         let member = &mut self.members[node];
         let Some(process) = &mut member.process else { return Ok(()) };
@@ -141,7 +145,7 @@ impl World {
         }
         let position = process.machine.position();
         let mut rows = read_rows(process.db.store()).map_err(|error| store_error_to_violation(&error))?;
-        let hash = state::hash(&process.machine, &rows)?;
+        let hash = state::hash_replicated_state(&process.machine, &rows)?;
         self.checks.state.check_hash(node, position.index.0, hash)?;
         if planted == Some(PlantedBug::ApplyTwice) {
             rows = rows_with_stale_position(&rows, &member.flushed.rows);
@@ -150,12 +154,12 @@ impl World {
         }
         member.flushed.rows = rows;
         self.trace.log(self.now, || format!("{node}    flushed {}", position.index));
-        self.release_wal(node);
+        self.truncate_flushed_wal(node);
         Ok(())
     }
 
     /// Releases the WAL up to the flushed index, but keeps entries after a snapshot that may currently be fetched.
-    fn release_wal(&mut self, node: usize) {
+    fn truncate_flushed_wal(&mut self, node: usize) {
         let planted = self.planted;
         let member = &mut self.members[node];
         let Some(process) = &mut member.process else { return };
@@ -184,7 +188,8 @@ impl World {
     pub(crate) fn make_snapshot(&mut self, node: usize) -> CheckResult {
         let planted = self.planted;
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
-        if !process.snapshots.is_requested() || process.writing.iter().any(|append| append.snapshot.is_some())
+        if !process.snapshots.is_snapshot_requested()
+            || process.writing.iter().any(|append| append.snapshot.is_some())
         {
             return Ok(());
         }
@@ -192,18 +197,18 @@ impl World {
         let rows = read_rows(process.db.store()).map_err(|error| store_error_to_violation(&error))?;
         self.trace.log(self.now, || format!("{node}    made a snapshot of {}", mark.index));
         self.snapshots.insert(mark.id.clone(), rows);
-        process.snapshots.offer(mark);
+        process.snapshots.offer_snapshot(mark);
         Ok(())
     }
 
     /// Periodic tasks of a member.
     pub(crate) fn run_maintenance(&mut self, node: usize, process: u64) -> CheckResult {
         let delay = self.rng.random_range(1..=self.plan.flush_gap);
-        self.schedule(delay, Event::Maintenance { node, process });
+        self.schedule(delay, SimEvent::Maintenance { node, process });
         if self.rng.random_bool(0.3) {
-            self.flush(node)?;
+            self.flush_and_release_wal(node)?;
         } else {
-            self.release_wal(node);
+            self.truncate_flushed_wal(node);
         }
         if let Some(process) = &self.members[node].process {
             process
@@ -224,16 +229,16 @@ struct SnapshotInstaller<'a> {
     crashes: bool,
     flushed: &'a mut FlushedState,
     machine: &'a mut StateMachine,
-    watches: &'a mut SimHub,
+    watches: &'a mut SimWatchHub,
     db: &'a mut PooledStore,
     applying: &'a mut VecDeque<CommittedEntry<u64>>,
-    fetched: &'a mut BTreeMap<Bytes, Rows>,
+    fetched: &'a mut BTreeMap<Bytes, DatabaseRows>,
     violation: Option<Violation>,
 }
 
 impl SnapshotInstaller<'_> {
     fn install(&mut self, mark: &SnapshotMeta) -> Result<(), String> {
-        self.crash_point()?;
+        self.maybe_lose_power()?;
         let Some(rows) = self.fetched.remove(&mark.id) else {
             let what = format!("member {} installs an unfetched snapshot: {mark:?}", self.node);
             self.violation = Some(Violation::new("snapshot", what.clone()));
@@ -246,18 +251,18 @@ impl SnapshotInstaller<'_> {
             return Err("it cannot be opened".to_owned());
         }
         // After a crash here, the next start finds the new state with the old WAL.
-        self.crash_point()
+        self.maybe_lose_power()
     }
 
     fn replace_state(
         &mut self,
-        mut rows: Rows,
+        mut rows: DatabaseRows,
         position: Position,
         origin: Option<(u64, u64)>,
     ) -> Result<(), Violation> {
         if self.planted == Some(PlantedBug::SnapshotWithoutRoster) {
             let own = read_rows(self.db.store()).map_err(|error| store_error_to_violation(&error))?;
-            let is_member = |row: &&Row| row.0 == Family::Members;
+            let is_member = |row: &&DatabaseRow| row.0 == Family::Members;
             let others = rows.iter().filter(|row| !is_member(row));
             rows = Rc::new(others.chain(own.iter().filter(is_member)).cloned().collect());
         }
@@ -273,16 +278,16 @@ impl SnapshotInstaller<'_> {
     }
 
     /// A point where the member may lose power.
-    fn crash_point(&mut self) -> Result<(), String> {
+    fn maybe_lose_power(&mut self) -> Result<(), String> {
         if self.crashes && self.rng.random_bool(0.12) { Err("power is gone".to_owned()) } else { Ok(()) }
     }
 }
 
-fn snapshot_prefix(node: usize, process: u64) -> Vec<u8> {
+fn snapshot_id_prefix(node: usize, process: u64) -> Vec<u8> {
     format!("{node}/{process}/").into_bytes()
 }
 
-fn snapshot_meta(node: usize, process: &Process, planted: Option<PlantedBug>) -> SnapshotMeta {
+fn snapshot_meta(node: usize, process: &MemberProcess, planted: Option<PlantedBug>) -> SnapshotMeta {
     let mut position = process.machine.position();
     if planted == Some(PlantedBug::SnapshotTooNew) {
         let next = position.index.0 + 1;
@@ -293,7 +298,7 @@ fn snapshot_meta(node: usize, process: &Process, planted: Option<PlantedBug>) ->
     let (learners, voters): (Vec<_>, Vec<_>) =
         process.machine.members().list().into_iter().partition(|member| member.learner);
     let ids = |members: Vec<types::MemberRecord>| members.into_iter().map(|member| member.id).collect();
-    let mut id = snapshot_prefix(node, process.number);
+    let mut id = snapshot_id_prefix(node, process.number);
     id.extend_from_slice(position.index.to_string().as_bytes());
     SnapshotMeta {
         index: position.index,
@@ -305,8 +310,8 @@ fn snapshot_meta(node: usize, process: &Process, planted: Option<PlantedBug>) ->
 }
 
 /// Planted fault: new rows with the previously flushed position.
-fn rows_with_stale_position(rows: &[Row], old: &[Row]) -> crate::disk::Rows {
-    let is_position = |row: &Row| row.0 == Family::Meta && row.1 == b"apply/position";
+fn rows_with_stale_position(rows: &[DatabaseRow], old: &[DatabaseRow]) -> crate::disk::DatabaseRows {
+    let is_position = |row: &DatabaseRow| row.0 == Family::Meta && row.1 == b"apply/position";
     let kept = old.iter().find(|row| is_position(row));
     Rc::new(rows.iter().filter(|row| !is_position(row)).chain(kept).cloned().collect())
 }

@@ -18,8 +18,8 @@ use crate::invariants::{CheckResult, Violation};
 use crate::member::MemberState;
 use crate::plan::TICK;
 use crate::planted_bugs::PlantedBug;
-use crate::random::pick;
-use crate::world::{Event, World};
+use crate::random::pick_one;
+use crate::world::{SimEvent, World};
 
 /// Number of watchers, each with a stream of two watches.
 const WATCHERS: usize = 4;
@@ -37,7 +37,7 @@ fn low_watch_limits() -> Limits {
 }
 
 /// A message on its way to a hub.
-enum HubMessage {
+enum WatchHubInput {
     Changes(Changes),
     Replace(Arc<Mvcc>),
     Fetched(FetchedHistory),
@@ -45,14 +45,14 @@ enum HubMessage {
 }
 
 /// A member's hub, and the messages on their way to it.
-pub(crate) struct SimHub {
+pub(crate) struct SimWatchHub {
     hub: Hub,
-    inbox: VecDeque<HubMessage>,
+    inbox: VecDeque<WatchHubInput>,
     fetch: Option<HistoryFetch>,
     clock: Instant,
 }
 
-impl SimHub {
+impl SimWatchHub {
     /// Creates a hub without watches.
     pub(crate) fn new(mvcc: &Arc<Mvcc>) -> Self {
         let hub = Hub::new(Arc::clone(mvcc), low_watch_limits());
@@ -60,7 +60,7 @@ impl SimHub {
     }
 
     /// Sends applied changes to the hub.
-    pub(crate) fn notify(&mut self, mut changes: Changes, planted: Option<PlantedBug>) {
+    pub(crate) fn queue_changes(&mut self, mut changes: Changes, planted: Option<PlantedBug>) {
         if planted == Some(PlantedBug::WatchLosesChange) && self.fetch.is_some() {
             changes.list.pop();
         }
@@ -71,7 +71,7 @@ impl SimHub {
             changes.list.pop();
         }
         if !changes.list.is_empty() && self.hub.counts().streams > 0 {
-            self.inbox.push_back(HubMessage::Changes(changes));
+            self.inbox.push_back(WatchHubInput::Changes(changes));
         }
     }
 
@@ -79,23 +79,23 @@ impl SimHub {
     pub(crate) fn on_snapshot_installed(&mut self, mvcc: &Arc<Mvcc>, planted: Option<PlantedBug>) {
         if planted == Some(PlantedBug::WatchForgetsInstall) {
             let until = mvcc.revision();
-            self.inbox.push_back(HubMessage::Changes(Changes {
+            self.inbox.push_back(WatchHubInput::Changes(Changes {
                 after: Revision(0),
                 until,
                 list: Vec::new(),
             }));
         }
-        self.inbox.push_back(HubMessage::Replace(Arc::clone(mvcc)));
+        self.inbox.push_back(WatchHubInput::Replace(Arc::clone(mvcc)));
     }
 
     /// Processes the next message.
     fn step(&mut self) -> CheckResult {
         let failed = |error: mvcc::ReadError| Violation::new("store", error_chain(&error));
         match self.inbox.pop_front() {
-            Some(HubMessage::Changes(changes)) => self.hub.apply(changes).map_err(failed)?,
-            Some(HubMessage::Replace(mvcc)) => self.hub.replace_mvcc(mvcc),
-            Some(HubMessage::Fetched(fetched)) => self.hub.on_history_fetched(fetched).map_err(failed)?,
-            Some(HubMessage::Drained(stream)) => self.hub.unblock(stream),
+            Some(WatchHubInput::Changes(changes)) => self.hub.apply(changes).map_err(failed)?,
+            Some(WatchHubInput::Replace(mvcc)) => self.hub.replace_mvcc(mvcc),
+            Some(WatchHubInput::Fetched(fetched)) => self.hub.on_history_fetched(fetched).map_err(failed)?,
+            Some(WatchHubInput::Drained(stream)) => self.hub.unblock(stream),
             None => {}
         }
         self.hub.flush_progress();
@@ -107,7 +107,7 @@ impl SimHub {
 
     fn read_history(&mut self) {
         if let Some(fetch) = self.fetch.take() {
-            self.inbox.push_back(HubMessage::Fetched(fetch.run()));
+            self.inbox.push_back(WatchHubInput::Fetched(fetch.run()));
         }
     }
 
@@ -126,7 +126,7 @@ struct WatchState {
 }
 
 /// A client that watches.
-pub(crate) struct Watcher {
+pub(crate) struct WatchClient {
     /// The index and process number of the member that it is connected to.
     member: Option<(usize, u64)>,
     stream: StreamId,
@@ -135,16 +135,16 @@ pub(crate) struct Watcher {
 }
 
 /// All watchers, with separate random numbers, so that they do not affect the rest of the run.
-pub(crate) struct Watchers {
-    all: Vec<Watcher>,
+pub(crate) struct WatchClients {
+    all: Vec<WatchClient>,
     rng: StdRng,
     streams: u64,
 }
 
-impl Watchers {
+impl WatchClients {
     pub(crate) fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x7761_7463_6865_7273);
-        let all = (0..WATCHERS).map(|_| Watcher::new(&mut rng)).collect();
+        let all = (0..WATCHERS).map(|_| WatchClient::new(&mut rng)).collect();
         Self { all, rng, streams: 0 }
     }
 
@@ -155,7 +155,7 @@ impl Watchers {
     }
 }
 
-impl Watcher {
+impl WatchClient {
     fn new(rng: &mut StdRng) -> Self {
         let mut part = || {
             // The clients' keys are k0, k1 and so on.
@@ -171,7 +171,7 @@ impl Watcher {
         Self { member: None, stream: StreamId(0), outbox: Arc::default(), watches }
     }
 
-    fn connect(&mut self, watches: &mut SimHub) {
+    fn connect(&mut self, watches: &mut SimWatchHub) {
         self.outbox = Arc::default();
         watches.hub.open(self.stream, Arc::clone(&self.outbox), false);
         for part in &self.watches {
@@ -189,7 +189,7 @@ impl Watcher {
         }
     }
 
-    fn receive(&mut self, reply: Reply) -> CheckResult {
+    fn handle_reply(&mut self, reply: Reply) -> CheckResult {
         let Reply { id, revision, body } = reply;
         if let (Body::Progress, WatchId::NONE) = (&body, id) {
             for part in &mut self.watches {
@@ -199,7 +199,7 @@ impl Watcher {
             return Ok(());
         }
         let part = usize::try_from(id.0).ok().and_then(|at| self.watches.get_mut(at));
-        let Some(part) = part else { return Err(unexpected_violation(&format!("a reply for {id:?}"))) };
+        let Some(part) = part else { return Err(watch_violation(&format!("a reply for {id:?}"))) };
         match body {
             Body::Created => {
                 let next = *part.next.get_or_insert(revision.0 + 1);
@@ -216,13 +216,13 @@ impl Watcher {
                 part.next = events.last().map(|last| last.kv.mod_revision.0 + 1);
                 part.received.push(WatchMessage::Events(events));
             }
-            other => return Err(unexpected_violation(&format!("{other:?}"))),
+            other => return Err(watch_violation(&format!("{other:?}"))),
         }
         Ok(())
     }
 }
 
-fn unexpected_violation(what: &str) -> Violation {
+fn watch_violation(what: &str) -> Violation {
     Violation::new("watches", format!("unexpected: {what}"))
 }
 
@@ -240,7 +240,7 @@ impl World {
     /// Hubs process their messages, and watchers read.
     pub(crate) fn step_watches(&mut self) -> CheckResult {
         let delay = self.watchers.rng.random_range(1..=2 * TICK);
-        self.schedule(delay, Event::Watch);
+        self.schedule(delay, SimEvent::Watch);
         for member in &mut self.members {
             let Some(process) = &mut member.process else { continue };
             for _ in 0..self.watchers.rng.random_range(0..5) {
@@ -313,7 +313,7 @@ impl World {
         if watchers.all[at].member.is_some_and(|home| homes.contains(&home)) || homes.is_empty() {
             return false;
         }
-        let home = pick(&mut watchers.rng, &homes);
+        let home = pick_one(&mut watchers.rng, &homes);
         watchers.streams += 1;
         let watcher = &mut watchers.all[at];
         (watcher.member, watcher.stream) = (Some(home), StreamId(watchers.streams));
@@ -347,7 +347,7 @@ impl World {
             let revision = process.machine.mvcc().revision();
             let reply = Reply { id: WatchId::NONE, revision, body: Body::Progress };
             // This notification was requested.
-            let _ = watcher.receive(reply);
+            let _ = watcher.handle_reply(reply);
             return;
         }
         process.watches.hub.request_progress(watcher.stream);
@@ -365,11 +365,11 @@ impl World {
         match watcher.outbox.poll_take(&mut Context::from_waker(Waker::noop()), &mut replies) {
             Poll::Pending => return Ok(false),
             Poll::Ready(TakeResult::Ended(end)) => {
-                return Err(unexpected_violation(&format!("the end of a stream: {end:?}")));
+                return Err(watch_violation(&format!("the end of a stream: {end:?}")));
             }
             Poll::Ready(TakeResult::Replies { room }) => {
                 if room {
-                    process.watches.inbox.push_back(HubMessage::Drained(watcher.stream));
+                    process.watches.inbox.push_back(WatchHubInput::Drained(watcher.stream));
                 }
             }
         }
@@ -384,7 +384,7 @@ impl World {
         }
         for reply in replies {
             self.stats.watch_replies += 1;
-            watcher.receive(reply)?;
+            watcher.handle_reply(reply)?;
             if watcher.member.is_none() {
                 process.watches.hub.close(watcher.stream);
                 break;

@@ -13,7 +13,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use wal::sim::PowerLossPolicy;
 
 use crate::clients::Client;
-use crate::disk::Rows;
+use crate::disk::DatabaseRows;
 use crate::history::History;
 use crate::invariants::{CheckResult, InvariantCheckers, Violation, durability};
 use crate::leases::LeaseClients;
@@ -21,14 +21,14 @@ use crate::member::{FlushedState, Member, MemberState, StartError, member_id, no
 use crate::network::{Micros, Network, Packet};
 use crate::plan::{RunPlan, TICK};
 use crate::planted_bugs::{PlantedBug, replace_read_sequence};
-use crate::random::pick;
+use crate::random::pick_one;
 use crate::trace::Trace;
-use crate::watchers::Watchers;
+use crate::watchers::WatchClients;
 use types::MemberId;
 
 /// A scheduled event.
 #[derive(Clone, Debug)]
-pub(crate) enum Event {
+pub(crate) enum SimEvent {
     /// A tick of a member's clock.
     Tick { node: usize, process: u64 },
     /// A message arrives.
@@ -61,9 +61,9 @@ pub(crate) enum Event {
     Renew { node: usize, ticket: u64 },
 }
 
-impl Event {
+impl SimEvent {
     /// The member and process that an event belongs to. The event is dropped if that process has stopped.
-    fn owner(&self) -> Option<(usize, u64)> {
+    fn target_process(&self) -> Option<(usize, u64)> {
         match self {
             Self::Tick { node, process }
             | Self::Written { node, process }
@@ -79,7 +79,7 @@ impl Event {
 struct ScheduledEvent {
     at: Micros,
     sequence: u64,
-    event: Event,
+    event: SimEvent,
 }
 
 impl PartialEq for ScheduledEvent {
@@ -156,8 +156,8 @@ pub(crate) struct World {
     /// Whether clients have stopped sending requests.
     pub(crate) clients_stopped: bool,
     /// Snapshots that can be fetched, by the name under which they are offered.
-    pub(crate) snapshots: BTreeMap<Bytes, Rows>,
-    pub(crate) watchers: Watchers,
+    pub(crate) snapshots: BTreeMap<Bytes, DatabaseRows>,
+    pub(crate) watchers: WatchClients,
     pub(crate) leasing: LeaseClients,
     events: BinaryHeap<Reverse<ScheduledEvent>>,
     sequence: u64,
@@ -179,7 +179,7 @@ impl World {
             })
             .collect();
         let mut checks = InvariantCheckers::default();
-        checks.membership.bootstrap(BOOTSTRAP_INDEX, (0..plan.initial_nodes).map(member_id));
+        checks.membership.record_initial_voters(BOOTSTRAP_INDEX, (0..plan.initial_nodes).map(member_id));
         let mut world = Self {
             seed,
             planted,
@@ -197,7 +197,7 @@ impl World {
             clients_stopped: false,
             compacted: 0,
             snapshots: BTreeMap::new(),
-            watchers: Watchers::new(seed),
+            watchers: WatchClients::new(seed),
             leasing: LeaseClients::new(seed),
             events: BinaryHeap::new(),
             sequence: 0,
@@ -207,12 +207,12 @@ impl World {
             world.members[1].wal_disk = world.members[0].wal_disk.clone();
         }
         if planted == Some(PlantedBug::IgnoreFolderSync) || planted == Some(PlantedBug::IgnoreFileSync) {
-            world.ignore_syncs(planted == Some(PlantedBug::IgnoreFolderSync));
+            world.make_disks_ignore_syncs(planted == Some(PlantedBug::IgnoreFolderSync));
         }
         Ok(world)
     }
 
-    fn ignore_syncs(&mut self, dirs: bool) {
+    fn make_disks_ignore_syncs(&mut self, dirs: bool) {
         for member in &self.members {
             let faults = &member.disk_faults;
             let ignores = if dirs { &faults.ignores_dir_sync } else { &faults.ignores_file_sync };
@@ -224,15 +224,15 @@ impl World {
     pub(crate) fn run(&mut self) -> CheckResult {
         for node in 0..self.plan.initial_nodes {
             let at = self.rng.random_range(0..3 * TICK);
-            self.schedule_at(at, Event::Start(node));
+            self.schedule_at(at, SimEvent::Start(node));
         }
         for client in 0..self.clients.len() {
             let at = self.rng.random_range(10..=30) * TICK;
-            self.schedule_at(at, Event::ClientStep(client));
+            self.schedule_at(at, SimEvent::ClientStep(client));
         }
-        self.schedule_at(15 * TICK, Event::Fault);
-        self.schedule_at(5 * TICK, Event::Watch);
-        self.schedule_at(20 * TICK, Event::Lease);
+        self.schedule_at(15 * TICK, SimEvent::Fault);
+        self.schedule_at(5 * TICK, SimEvent::Watch);
+        self.schedule_at(20 * TICK, SimEvent::Lease);
         self.run_until(self.plan.fault_time)?;
         self.heal()
     }
@@ -245,24 +245,24 @@ impl World {
             let Some(Reverse(ScheduledEvent { at, event, .. })) = self.events.pop() else { break };
             self.now = at;
             self.stats.events += 1;
-            self.dispatch(event)?;
+            self.dispatch_event(event)?;
         }
         self.now = end;
         Ok(())
     }
 
     /// Schedules an event after `delay`.
-    pub(crate) fn schedule(&mut self, delay: Micros, event: Event) {
+    pub(crate) fn schedule(&mut self, delay: Micros, event: SimEvent) {
         self.schedule_at(self.now + delay, event);
     }
 
-    fn schedule_at(&mut self, at: Micros, event: Event) {
+    fn schedule_at(&mut self, at: Micros, event: SimEvent) {
         self.sequence += 1;
         self.events.push(Reverse(ScheduledEvent { at, sequence: self.sequence, event }));
     }
 
-    fn dispatch(&mut self, event: Event) -> CheckResult {
-        if let Some((node, process)) = event.owner() {
+    fn dispatch_event(&mut self, event: SimEvent) -> CheckResult {
+        if let Some((node, process)) = event.target_process() {
             let member = &self.members[node];
             if member.process.as_ref().is_none_or(|processes| processes.number != process) {
                 return Ok(());
@@ -274,63 +274,63 @@ impl World {
             }
         }
         match event {
-            Event::Tick { node, process } => self.tick(node, process),
-            Event::Arrive(packet) => self.deliver(packet),
-            Event::Written { node, .. } => self.on_write_done(node),
-            Event::Apply { node, .. } => self.apply(node),
-            Event::Maintenance { node, process } => self.run_maintenance(node, process),
-            Event::LogRead { node, .. } => self.finish_log_read(node),
-            Event::Fetched { node, offer, .. } => self.on_snapshot_fetched(node, offer),
-            Event::ClientStep(client) => self.client_step(client),
-            Event::Timeout { client, operation } => {
-                self.time_out(client, operation);
+            SimEvent::Tick { node, process } => self.tick_member(node, process),
+            SimEvent::Arrive(packet) => self.deliver_packet(packet),
+            SimEvent::Written { node, .. } => self.on_wal_write_done(node),
+            SimEvent::Apply { node, .. } => self.apply_committed_entries(node),
+            SimEvent::Maintenance { node, process } => self.run_maintenance(node, process),
+            SimEvent::LogRead { node, .. } => self.finish_log_read(node),
+            SimEvent::Fetched { node, offer, .. } => self.on_snapshot_fetched(node, offer),
+            SimEvent::ClientStep(client) => self.client_step(client),
+            SimEvent::Timeout { client, operation } => {
+                self.time_out_operation(client, operation);
                 Ok(())
             }
-            Event::Fault => self.inject_fault(),
-            Event::Start(node) => self.start(node),
-            Event::Watch => self.step_watches(),
-            Event::Lease => self.lease_client_step(),
-            Event::Renew { node, ticket } => self.renew_unless_paused(node, ticket),
-            Event::FreeDisk(node) => {
+            SimEvent::Fault => self.inject_fault(),
+            SimEvent::Start(node) => self.start_member(node),
+            SimEvent::Watch => self.step_watches(),
+            SimEvent::Lease => self.lease_client_step(),
+            SimEvent::Renew { node, ticket } => self.renew_lease_unless_paused(node, ticket),
+            SimEvent::FreeDisk(node) => {
                 self.members[node].disk_faults.full.store(false, std::sync::atomic::Ordering::Relaxed);
                 Ok(())
             }
         }
     }
 
-    fn tick(&mut self, node: usize, process: u64) -> CheckResult {
+    fn tick_member(&mut self, node: usize, process: u64) -> CheckResult {
         let member = &mut self.members[node];
         let tick = member.clock.tick_length();
         if let Some(process) = &mut member.process {
             process.replica.tick();
         }
-        self.schedule(tick, Event::Tick { node, process });
+        self.schedule(tick, SimEvent::Tick { node, process });
         if self.rng.random_bool(0.15) {
             self.make_snapshot(node)?;
             self.expire_v2_nodes(node);
         }
         self.tick_lessor(node);
         if self.members[node].leaving {
-            self.retire_if_removed(node);
+            self.stop_member_if_removed(node);
         }
         self.handle_ready(node)
     }
 
     /// Processes a renewal, or postpones it while the member is paused.
-    fn renew_unless_paused(&mut self, node: usize, ticket: u64) -> CheckResult {
+    fn renew_lease_unless_paused(&mut self, node: usize, ticket: u64) -> CheckResult {
         let member = &self.members[node];
         if member.paused_until > self.now {
-            self.schedule_at(member.paused_until, Event::Renew { node, ticket });
+            self.schedule_at(member.paused_until, SimEvent::Renew { node, ticket });
             return Ok(());
         }
-        self.renew(node, ticket)
+        self.handle_lease_renewal(node, ticket)
     }
 
-    fn deliver(&mut self, packet: Packet) -> CheckResult {
+    fn deliver_packet(&mut self, packet: Packet) -> CheckResult {
         let (from, to) = (packet.from, packet.to);
         let member = &self.members[to];
         if member.paused_until > self.now {
-            self.schedule_at(member.paused_until, Event::Arrive(packet));
+            self.schedule_at(member.paused_until, SimEvent::Arrive(packet));
             return Ok(());
         }
         let processes = (self.members[from].starts, member.starts);
@@ -344,7 +344,7 @@ impl World {
         // The transport rejects connections from and to removed members.
         if process.machine.members().is_removed(from_id) {
             if self.network.is_connected(to, from) {
-                self.retire_if_removed(from);
+                self.stop_member_if_removed(from);
             }
             return Ok(());
         }
@@ -368,7 +368,7 @@ impl World {
     /// may need its vote to find out. (The real program keeps running for a fixed time, because it cannot know. If it
     /// is disconnected for all of that time or stops earlier, a cluster of two can permanently lose its leader, as
     /// with etcd.)
-    fn retire_if_removed(&mut self, node: usize) {
+    fn stop_member_if_removed(&mut self, node: usize) {
         let id = member_id(node);
         let voters = self.checks.membership.latest_members().voters;
         let knows = |voter: &MemberId| {
@@ -390,8 +390,8 @@ impl World {
     }
 
     /// Sends a message of a member.
-    pub(crate) fn send(&mut self, from: usize, envelope: &Envelope) -> CheckResult {
-        let claim = durability::parse_claim(envelope);
+    pub(crate) fn send_raft_message(&mut self, from: usize, envelope: &Envelope) -> CheckResult {
+        let claim = durability::parse_durability_claim(envelope);
         if let Some(claim) = claim {
             self.checks.leaders.record_sent_term(from, claim.term());
             if let Some(process) = self.members[from].process.as_ref().filter(|_| !self.skip_internal_checks)
@@ -427,13 +427,13 @@ impl World {
             process.replica.report_unreachable(envelope.to);
         }
         for delay in delays {
-            self.schedule(delay, Event::Arrive(packet.clone()));
+            self.schedule(delay, SimEvent::Arrive(packet.clone()));
         }
         Ok(())
     }
 
     /// Starts a member's process.
-    fn start(&mut self, node: usize) -> CheckResult {
+    fn start_member(&mut self, node: usize) -> CheckResult {
         let (planted, seed) = (self.planted, self.seed);
         let member = &mut self.members[node];
         if !member.is_down() {
@@ -445,7 +445,7 @@ impl World {
             Err(StartError::Disk) => {
                 self.trace.log(self.now, || format!("{node} does not start: its disk fails"));
                 let loss = PowerLossPolicy::Seed(self.rng.random());
-                self.crash(node, Some(loss));
+                self.crash_member(node, Some(loss));
                 return Ok(());
             }
             Err(StartError::Refused(why)) => {
@@ -464,13 +464,13 @@ impl World {
         }
         let (tick, maintenance) =
             (self.rng.random_range(0..TICK), self.rng.random_range(0..self.plan.flush_gap));
-        self.schedule(tick, Event::Tick { node, process: number });
-        self.schedule(maintenance, Event::Maintenance { node, process: number });
+        self.schedule(tick, SimEvent::Tick { node, process: number });
+        self.schedule(maintenance, SimEvent::Maintenance { node, process: number });
         self.handle_ready(node)
     }
 
     /// A member's process stops, and will be restarted.
-    pub(crate) fn crash(&mut self, node: usize, loss: Option<PowerLossPolicy>) {
+    pub(crate) fn crash_member(&mut self, node: usize, loss: Option<PowerLossPolicy>) {
         let member = &mut self.members[node];
         self.trace.log(self.now, || format!("{node} ends: {loss:?}"));
         self.stats.crashes += 1;
@@ -479,8 +479,8 @@ impl World {
             let log = self.members[node].wal_disk.clone();
             self.members[1 - node].wal_disk = log;
         }
-        let soon = if self.healing { 5 } else { pick(&mut self.rng, &[2, 10, 40, 120]) };
+        let soon = if self.healing { 5 } else { pick_one(&mut self.rng, &[2, 10, 40, 120]) };
         let delay = self.rng.random_range(1..=soon * TICK);
-        self.schedule(delay, Event::Start(node));
+        self.schedule(delay, SimEvent::Start(node));
     }
 }

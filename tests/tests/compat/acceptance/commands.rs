@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use ::tests::comparable_response::{ComparableResponse, differences};
-use ::tests::{Node, Program};
+use ::tests::{ServerBinary, StandaloneServer};
 use anyhow::{Context, ensure};
 
 /// Arguments for curl, after its usual flags. `DEFAULT_PEER_URL` stands for the server.
@@ -63,11 +63,14 @@ const ETCDCTL_COMMANDS: [(&str, &str); 28] = [
 ];
 
 /// etcd and Kvorum, both newly started.
-fn start_etcd_and_kvorum() -> anyhow::Result<[Node; 2]> {
-    Ok([Node::start(&Program::etcd()?, &[])?, Node::start(&Program::kvorum()?, &[])?])
+fn start_etcd_and_kvorum() -> anyhow::Result<[StandaloneServer; 2]> {
+    Ok([
+        StandaloneServer::start(&ServerBinary::etcd()?, &[])?,
+        StandaloneServer::start(&ServerBinary::kvorum()?, &[])?,
+    ])
 }
 
-fn run(command: &mut Command, input: &str) -> anyhow::Result<(String, String, Option<i32>)> {
+fn run_with_stdin(command: &mut Command, input: &str) -> anyhow::Result<(String, String, Option<i32>)> {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -80,12 +83,16 @@ fn run(command: &mut Command, input: &str) -> anyhow::Result<(String, String, Op
     Ok((text(&output.stdout), text(&output.stderr), output.status.code()))
 }
 
-fn curl(node: &Node, words: &str) -> anyhow::Result<(String, String, Option<i32>)> {
+fn run_curl(node: &StandaloneServer, words: &str) -> anyhow::Result<(String, String, Option<i32>)> {
     let words = words.replace("URL", &node.url());
-    run(Command::new("curl").args(["-sS", "--max-time", "10"]).args(words.split(' ')), "")
+    run_with_stdin(Command::new("curl").args(["-sS", "--max-time", "10"]).args(words.split(' ')), "")
 }
 
-fn etcdctl(node: &Node, words: &str, input: &str) -> anyhow::Result<(String, String, Option<i32>)> {
+fn run_etcdctl(
+    node: &StandaloneServer,
+    words: &str,
+    input: &str,
+) -> anyhow::Result<(String, String, Option<i32>)> {
     etcdctl_at_endpoint(&node.address().to_string(), words, input)
 }
 
@@ -97,15 +104,15 @@ fn etcdctl_at_endpoint(
     let mut command = Command::new("etcdctl");
     command.env_clear().env("ETCDCTL_API", "3").env("PATH", "/usr/bin:/bin");
     command.arg(format!("--endpoints={endpoint}")).args(words.split(' '));
-    run(&mut command, input)
+    run_with_stdin(&mut command, input)
 }
 
 /// The output without values that always differ: those that [`ComparableResponse`] replaces, ids, versions, sizes, and
 /// in tables also numbers and column widths.
-fn normalize(node: &Node, output: &str) -> ComparableResponse {
+fn normalize_output(node: &StandaloneServer, output: &str) -> ComparableResponse {
     let lines: Vec<String> = output.lines().map(normalize_line).collect();
     let mut answer = ComparableResponse::default();
-    answer.add("body", &lines.join("\n"));
+    answer.add_part("body", &lines.join("\n"));
     answer.normalise((node.address().port(), node.peer_port));
     answer
 }
@@ -155,12 +162,12 @@ fn mask_ids(text: &str) -> String {
 
 /// Fails unless both printed the same output.
 fn ensure_same_output(
-    nodes: &[Node; 2],
+    nodes: &[StandaloneServer; 2],
     command: &str,
     outputs: [(String, String, Option<i32>); 2],
 ) -> anyhow::Result<()> {
     let [(etcd, _, etcd_code), (ours, ours_error, ours_code)] = outputs;
-    let (left, right) = (normalize(&nodes[0], &etcd), normalize(&nodes[1], &ours));
+    let (left, right) = (normalize_output(&nodes[0], &etcd), normalize_output(&nodes[1], &ours));
     let differing = differences(&left, &right);
     ensure!(
         differing.is_empty() && etcd_code == ours_code,
@@ -169,7 +176,7 @@ fn ensure_same_output(
     Ok(())
 }
 
-fn assert_all_ok(results: Vec<anyhow::Result<()>>) {
+fn assert_no_output_mismatch(results: Vec<anyhow::Result<()>>) {
     let failed: Vec<String> =
         results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     assert!(failed.is_empty(), "{} commands have different output:\n\n{}", failed.len(), failed.join("\n\n"));
@@ -180,19 +187,19 @@ fn curl_output_matches_etcd() {
     let nodes = start_etcd_and_kvorum().expect("both start");
     let mut results = Vec::new();
     for words in CURL_COMMANDS {
-        let outputs = [curl(&nodes[0], words), curl(&nodes[1], words)];
+        let outputs = [run_curl(&nodes[0], words), run_curl(&nodes[1], words)];
         let [Ok(etcd), Ok(mut ours)] = outputs else { panic!("curl {words}: {outputs:?}") };
         // etcd adds a `reason` since 3.4.29: see tests/compat/DIFFERENCES.md.
         ours.0 = ours.0.replace(",\"reason\":\"\"", "");
         results.push(ensure_same_output(&nodes, &format!("curl {words}"), [etcd, ours]));
     }
-    assert_all_ok(results);
+    assert_no_output_mismatch(results);
 }
 
 #[test]
 fn version_endpoint_has_etcds_format() {
     for node in start_etcd_and_kvorum().expect("both start") {
-        let (version, _, _) = curl(&node, "-L URL/version").expect("curl runs");
+        let (version, _, _) = run_curl(&node, "-L URL/version").expect("curl runs");
         assert!(version.starts_with("{\"etcdserver\":\"3."), "{version}");
         assert!(version.contains(",\"etcdcluster\":\"3."), "{version}");
     }
@@ -203,7 +210,7 @@ fn etcdctl_output_matches_etcd() {
     let nodes = start_etcd_and_kvorum().expect("both start");
     let mut results = Vec::new();
     for (words, input) in ETCDCTL_COMMANDS {
-        let outputs = [etcdctl(&nodes[0], words, input), etcdctl(&nodes[1], words, input)];
+        let outputs = [run_etcdctl(&nodes[0], words, input), run_etcdctl(&nodes[1], words, input)];
         let [Ok(etcd), Ok(ours)] = outputs else { panic!("etcdctl {words}: {outputs:?}") };
         results.push(ensure_same_output(&nodes, &format!("etcdctl {words}"), [etcd, ours]));
     }
@@ -216,15 +223,15 @@ fn etcdctl_output_matches_etcd() {
         let [Ok(etcd), Ok(ours)] = outputs else { panic!("etcdctl {words}: {outputs:?}") };
         let result = match words {
             // One line of numbers: the number of fields and all other fields must be equal.
-            "endpoint status" | "endpoint hashkv" => fields_agree(words, &etcd.0, &ours.0),
+            "endpoint status" | "endpoint hashkv" => ensure_same_boolean_fields(words, &etcd.0, &ours.0),
             _ => ensure_same_output(&nodes, &format!("etcdctl {words}"), [etcd, ours]),
         };
         results.push(result);
     }
-    assert_all_ok(results);
+    assert_no_output_mismatch(results);
 }
 
-fn fields_agree(words: &str, etcd: &str, ours: &str) -> anyhow::Result<()> {
+fn ensure_same_boolean_fields(words: &str, etcd: &str, ours: &str) -> anyhow::Result<()> {
     let flags = |line: &str| -> Vec<String> {
         line.split(',')
             .map(|field| match field.trim() {

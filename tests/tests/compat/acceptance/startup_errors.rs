@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Output;
 
-use ::tests::{Node, Program};
+use ::tests::{ServerBinary, StandaloneServer};
 use tempfile::TempDir;
 
 /// Flags of a valid start, with free ports.
@@ -27,7 +27,7 @@ impl StartFlags {
     }
 
     /// Starts with these flags after the usual ones. The last occurrence of a repeated flag counts.
-    fn run(&self, flags: &[&str]) -> Output {
+    fn run_kvorum(&self, flags: &[&str]) -> Output {
         let (cluster, data_dir) = (format!("default={}", self.peer), self.data_dir());
         let mut all: Vec<&str> = Vec::new();
         for pair in [
@@ -41,12 +41,12 @@ impl StartFlags {
             all.extend(pair);
         }
         all.extend(flags);
-        Program::kvorum().expect("our binary").run(&all).expect("it exits")
+        ServerBinary::kvorum().expect("our binary").run(&all).expect("it exits")
     }
 }
 
 /// Fails unless the process exited with this code and printed these words in one line, without a panic.
-fn assert_fails(output: &Output, code: i32, words: &[&str]) {
+fn assert_start_fails(output: &Output, code: i32, words: &[&str]) {
     let printed = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "it printed:\n{printed}");
     assert!(!printed.contains("panicked"), "{printed}");
@@ -56,21 +56,29 @@ fn assert_fails(output: &Output, code: i32, words: &[&str]) {
 
 #[test]
 fn start_refuses_unknown_flag() {
-    assert_fails(&StartFlags::new().run(&["--nosuch"]), 2, &["nosuch"]);
-    assert_fails(&StartFlags::new().run(&["--max-request-bytes=many"]), 2, &["max-request-bytes"]);
-    assert_fails(&StartFlags::new().run(&["word"]), 1, &["word"]);
+    assert_start_fails(&StartFlags::new().run_kvorum(&["--nosuch"]), 2, &["nosuch"]);
+    assert_start_fails(
+        &StartFlags::new().run_kvorum(&["--max-request-bytes=many"]),
+        2,
+        &["max-request-bytes"],
+    );
+    assert_start_fails(&StartFlags::new().run_kvorum(&["word"]), 1, &["word"]);
 }
 
 #[test]
 fn start_refuses_invalid_url() {
-    assert_fails(&StartFlags::new().run(&["--listen-client-urls", "nonsense"]), 2, &["listen-client-urls"]);
-    assert_fails(
-        &StartFlags::new().run(&["--listen-peer-urls", "ftp://127.0.0.1:1"]),
+    assert_start_fails(
+        &StartFlags::new().run_kvorum(&["--listen-client-urls", "nonsense"]),
+        2,
+        &["listen-client-urls"],
+    );
+    assert_start_fails(
+        &StartFlags::new().run_kvorum(&["--listen-peer-urls", "ftp://127.0.0.1:1"]),
         2,
         &["listen-peer-urls"],
     );
-    assert_fails(
-        &StartFlags::new().run(&["--listen-client-urls", "http://example.com:1"]),
+    assert_start_fails(
+        &StartFlags::new().run_kvorum(&["--listen-client-urls", "http://example.com:1"]),
         1,
         &["example.com"],
     );
@@ -80,15 +88,15 @@ fn start_refuses_invalid_url() {
 fn start_refuses_port_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("it is bound").to_string();
-    let output = StartFlags::new().run(&["--listen-client-urls", &format!("http://{address}")]);
-    assert_fails(&output, 1, &[&address]);
+    let output = StartFlags::new().run_kvorum(&["--listen-client-urls", &format!("http://{address}")]);
+    assert_start_fails(&output, 1, &[&address]);
 }
 
 #[test]
 fn start_refuses_locked_data_dir() {
-    let node = Node::start(&Program::kvorum().expect("our binary"), &[]).expect("it starts");
+    let node = StandaloneServer::start(&ServerBinary::kvorum().expect("our binary"), &[]).expect("it starts");
     let dir = node.data_dir().display().to_string();
-    assert_fails(&StartFlags::new().run(&["--data-dir", &dir]), 1, &[&dir, "in use"]);
+    assert_start_fails(&StartFlags::new().run_kvorum(&["--data-dir", &dir]), 1, &[&dir, "in use"]);
 }
 
 #[test]
@@ -97,18 +105,19 @@ fn start_refuses_data_dir_with_foreign_files() {
     let dir = Path::new(&start.data_dir()).join("member");
     fs::create_dir_all(&dir).expect("a directory");
     fs::write(dir.join("thesis.txt"), "years of work").expect("a file");
-    assert_fails(&start.run(&[]), 1, &["thesis.txt"]);
+    assert_start_fails(&start.run_kvorum(&[]), 1, &["thesis.txt"]);
     assert_eq!(list_files(&dir), ["thesis.txt"]);
 }
 
 #[test]
 fn start_refuses_data_dir_of_newer_format() {
-    let mut node = Node::start(&Program::kvorum().expect("our binary"), &[]).expect("it starts");
+    let mut node =
+        StandaloneServer::start(&ServerBinary::kvorum().expect("our binary"), &[]).expect("it starts");
     node.kill().expect("it runs");
     let format = node.data_dir().join("member/format");
     fs::write(&format, "kvorum 4711\n").expect("the format file can be written");
     let dir = node.data_dir().display().to_string();
-    assert_fails(&StartFlags::new().run(&["--data-dir", &dir]), 1, &[&dir, "4711"]);
+    assert_start_fails(&StartFlags::new().run_kvorum(&["--data-dir", &dir]), 1, &[&dir, "4711"]);
 }
 
 /// All paths below a directory, sorted.

@@ -4,14 +4,14 @@ use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 
 use ::tests::etcdctl::kvorumctl_path;
-use ::tests::{Client, Node, Program};
+use ::tests::{Client, ServerBinary, StandaloneServer};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// A member, and a directory in which kvorumctl has all its names.
 struct CliFixture {
-    node: Node,
+    node: StandaloneServer,
     dir: TempDir,
 }
 
@@ -21,11 +21,11 @@ impl CliFixture {
         for name in ["kvorumctl", "etcdctl", "etcdutl"] {
             symlink(kvorumctl_path()?, dir.path().join(name))?;
         }
-        Ok(Self { node: Node::start(&Program::kvorum()?, &["--enable-v2=true"])?, dir })
+        Ok(Self { node: StandaloneServer::start(&ServerBinary::kvorum()?, &["--enable-v2=true"])?, dir })
     }
 
     /// Returns stdout and stderr.
-    fn output(&self, program: &str, arguments: &[&str]) -> anyhow::Result<(String, String)> {
+    fn run_program(&self, program: &str, arguments: &[&str]) -> anyhow::Result<(String, String)> {
         let mut command = Command::new(program);
         command.env_clear().env("PATH", format!("{}:/usr/bin:/bin", self.dir.path().display()));
         command.env("ETCDCTL_ENDPOINTS", self.node.url()).current_dir(self.dir.path()).stdin(Stdio::null());
@@ -33,14 +33,14 @@ impl CliFixture {
         Ok((String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?))
     }
 
-    fn run(&self, line: &str) -> anyhow::Result<(String, String)> {
-        self.output("sh", &["-c", line])
+    fn run_shell_line(&self, line: &str) -> anyhow::Result<(String, String)> {
+        self.run_program("sh", &["-c", line])
     }
 
     /// What a narrow terminal shows.
     fn run_on_terminal(&self, line: &str) -> anyhow::Result<String> {
         Ok(self
-            .output(
+            .run_program(
                 "script",
                 &["--quiet", "--command", &format!("TERM=xterm COLUMNS=40 {line}"), "/dev/null"],
             )?
@@ -67,7 +67,7 @@ fn etcdctl_output_on_a_terminal_has_no_colors() -> anyhow::Result<()> {
 
 #[test]
 fn etcdctl_error_is_the_last_stderr_line() -> anyhow::Result<()> {
-    let (_, stderr) = CliFixture::start()?.run("etcdctl get a --rev=99")?;
+    let (_, stderr) = CliFixture::start()?.run_shell_line("etcdctl get a --rev=99")?;
     ensure!(
         stderr.ends_with("\nError: etcdserver: mvcc: required revision is a future revision\n"),
         "{stderr}"
@@ -78,7 +78,7 @@ fn etcdctl_error_is_the_last_stderr_line() -> anyhow::Result<()> {
 #[test]
 fn snapshot_commands_print_log_lines_and_storage_version() -> anyhow::Result<()> {
     let tools = CliFixture::start()?;
-    let (stdout, stderr) = tools.run("etcdctl snapshot save file")?;
+    let (stdout, stderr) = tools.run_shell_line("etcdctl snapshot save file")?;
     ensure!(stdout == "Snapshot saved at file\nServer version 3.6.0\n", "{stdout}");
     let lines: Vec<Value> = stderr.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let messages: Vec<&str> = lines.iter().filter_map(|line| line["msg"].as_str()).collect();
@@ -86,7 +86,7 @@ fn snapshot_commands_print_log_lines_and_storage_version() -> anyhow::Result<()>
         messages == ["created temporary db file", "fetching snapshot", "fetched snapshot", "saved"],
         "{stderr}"
     );
-    let quiet = tools.run("kvorumctl snapshot save file")?;
+    let quiet = tools.run_shell_line("kvorumctl snapshot save file")?;
     ensure!(quiet == ("Snapshot saved at file\n".to_owned(), String::new()), "{quiet:?}");
     for (form, part) in [
         ("simple", ", 3.6.0\n"),
@@ -94,20 +94,20 @@ fn snapshot_commands_print_log_lines_and_storage_version() -> anyhow::Result<()>
         ("fields", "\n\"Version\" : 3.6.0\n"),
         ("table", " | VERSION |\n"),
     ] {
-        let (stdout, _) = tools.run(&format!("etcdutl snapshot status file -w {form}"))?;
+        let (stdout, _) = tools.run_shell_line(&format!("etcdutl snapshot status file -w {form}"))?;
         ensure!(stdout.contains(part), "{form}: {stdout}");
     }
-    let (_, stderr) = tools.run("etcdutl snapshot restore file --data-dir new")?;
+    let (_, stderr) = tools.run_shell_line("etcdutl snapshot restore file --data-dir new")?;
     let messages: Vec<&str> = stderr.lines().filter_map(|line| line.split('\t').nth(3)).collect();
     ensure!(messages == ["restoring snapshot", "restored snapshot"], "{stderr}");
     Ok(())
 }
 
 #[test]
-fn output_has_the_additions_of_the_newest_etcdctl() -> anyhow::Result<()> {
+fn kvorumctl_prints_the_fields_added_by_etcdctl_3_7() -> anyhow::Result<()> {
     let tools = CliFixture::start()?;
     let client = Client::new(tools.node.address())?;
-    let (member, lease) = (client.id()?, client.grant(600)?);
+    let (member, lease) = (client.member_id()?, client.grant_lease(600)?);
     client.put_with_lease("a", lease)?;
     let add = format!("member add new --learner --peer-urls=http://127.0.0.1:{}", ::tests::free_port()?);
     for (line, part) in [
@@ -120,7 +120,7 @@ fn output_has_the_additions_of_the_newest_etcdctl() -> anyhow::Result<()> {
         ("get a --min-mod-rev=3 --max-mod-rev=2 2>&1", "Error: getMinModRev(=3) > getMaxModRev(=2)\n"),
         (&add, " added as learner to cluster "),
     ] {
-        let output = tools.run(&format!("etcdctl {line}"))?;
+        let output = tools.run_shell_line(&format!("etcdctl {line}"))?;
         ensure!(output.0.contains(part), "{line}: {output:?}");
     }
     Ok(())

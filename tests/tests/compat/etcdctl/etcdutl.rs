@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
-use ::tests::{Cluster, Program, Release};
+use ::tests::{Cluster, EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
 
 /// The arguments. They run in a directory with the snapshot `file` and a non-empty directory `taken`.
@@ -82,7 +82,7 @@ fn lossy_text(bytes: &[u8]) -> String {
 #[test]
 fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
     // Kvorum's snapshots have a storage version, which only newer versions of etcdutl show.
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::etcd_release(Release::V3_5)?, 1))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::etcd_release(EtcdRelease::V3_5)?, 1))?;
     let endpoints = format!("--endpoints={}", cluster.member(0).setup.client_url());
     for value in ["1", "2"] {
         kvorumctl(&[&endpoints, "put", "foo", value])?;
@@ -93,7 +93,7 @@ fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
     kvorumctl(&[&endpoints, "snapshot", "save", &snapshot.display().to_string()])?;
     cluster.mark_passed()?;
     symlink(kvorumctl_path()?, at("etcdutl"))?;
-    let etcd = Etcdutl::new(Release::V3_5.program("etcdutl")?, at("etcd"), &snapshot)?;
+    let etcd = Etcdutl::new(EtcdRelease::V3_5.program("etcdutl")?, at("etcd"), &snapshot)?;
     let ours = Etcdutl::new(at("etcdutl"), at("ours"), &snapshot)?;
     for line in COMMAND_LINES {
         let (expected, found) = (etcd.run_line(line)?, ours.run_line(line)?);

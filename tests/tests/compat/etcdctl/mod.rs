@@ -16,7 +16,7 @@ mod session;
 use std::collections::BTreeMap;
 use std::env;
 
-use ::tests::Release;
+use ::tests::EtcdRelease;
 use ::tests::allowed_differences::{self, AllowedDifference, Difference};
 use ::tests::comparable_response::{ComparableResponse, differences};
 use anyhow::ensure;
@@ -32,7 +32,7 @@ const WORKERS: usize = 4;
 
 /// The results of a comparison.
 #[derive(Debug, Default)]
-struct Comparison {
+struct ComparisonResults {
     commands: usize,
     mismatches: Vec<String>,
     allowed_hits: BTreeMap<usize, usize>,
@@ -45,19 +45,19 @@ const PERFORMANCE_CHECKS: &str = "check";
 fn etcdctl_and_kvorumctl_show_only_the_listed_differences() -> anyhow::Result<()> {
     let only = env::var("ETCDCTL_ONLY").ok();
     let is_wanted = |name: &str| only.as_ref().map_or(name != PERFORMANCE_CHECKS, |only| only == name);
-    compare(&runner::run_all(is_wanted, WORKERS)?, only.is_none())
+    compare_runs(&runner::run_scripts(is_wanted, WORKERS)?, only.is_none())
 }
 
 #[test]
 fn performance_checks_run_to_completion() -> anyhow::Result<()> {
-    compare(&runner::run_all(|name| name == PERFORMANCE_CHECKS, 2)?, false)
+    compare_runs(&runner::run_scripts(|name| name == PERFORMANCE_CHECKS, 2)?, false)
 }
 
 /// Compares etcd with Kvorum, and etcdctl with kvorumctl. If the run `is_full_run`, each allowed difference must occur.
-fn compare(results: &RunResults, is_full_run: bool) -> anyhow::Result<()> {
-    type ClientServerPairsFn = fn(Release) -> [ClientServerPair; 2];
-    type ComparedOutputFn = fn(&CommandResult) -> ComparableResponse;
-    let comparisons: [(&str, ClientServerPairsFn, ComparedOutputFn); 2] = [
+fn compare_runs(results: &RunResults, is_full_run: bool) -> anyhow::Result<()> {
+    type PairsForReleaseFn = fn(EtcdRelease) -> [ClientServerPair; 2];
+    type ComparableOutputFn = fn(&CommandResult) -> ComparableResponse;
+    let comparisons: [(&str, PairsForReleaseFn, ComparableOutputFn); 2] = [
         (
             "## Differences that etcdctl shows",
             |release| [ClientServerPair::Etcd(release), ClientServerPair::Kvorum(release)],
@@ -66,17 +66,17 @@ fn compare(results: &RunResults, is_full_run: bool) -> anyhow::Result<()> {
         (
             "## Differences between etcdctl and kvorumctl",
             |release| [ClientServerPair::Kvorum(release), ClientServerPair::Kvorumctl],
-            stable_output,
+            output_used_by_scripts,
         ),
     ];
     let mut report = Vec::new();
     for (heading, sides, parts) in comparisons {
         let allowed = allowed_differences::load(heading)?;
-        let mut comparison = Comparison::default();
+        let mut comparison = ComparisonResults::default();
         for script in &results.scripts {
             for release in runner::etcdctl_releases(script) {
                 let name = format!("etcdctl {} {}", release.version(), script.name);
-                let sides = sides(release).map(|combination| results.results(script, combination));
+                let sides = sides(release).map(|combination| results.script_results(script, combination));
                 let [Ok(theirs), Ok(ours)] = sides else {
                     record_run_errors(&mut comparison, &name, sides);
                     continue;
@@ -115,29 +115,33 @@ fn compare(results: &RunResults, is_full_run: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn record_run_errors(comparison: &mut Comparison, name: &str, sides: [Result<&[CommandResult], &str>; 2]) {
+fn record_run_errors(
+    comparison: &mut ComparisonResults,
+    name: &str,
+    sides: [Result<&[CommandResult], &str>; 2],
+) {
     let errors = sides.into_iter().filter_map(Result::err);
     comparison.mismatches.extend(errors.map(|error| format!("{name}: {error}")));
 }
 
 /// The parts that scripts use: stdout, the exit status, and the message after `Error: `. The rest of stderr may
 /// differ.
-fn stable_output(done: &CommandResult) -> ComparableResponse {
+fn output_used_by_scripts(done: &CommandResult) -> ComparableResponse {
     let mut output = ComparableResponse::default();
     for (part, value) in done.answer.parts() {
         if part == "stderr" {
             let error =
                 value.lines().find(|line| line.starts_with("Error: ") || line.starts_with("Error:  "));
-            output.add("error", error.unwrap_or_default());
+            output.add_part("error", error.unwrap_or_default());
         } else {
-            output.add(part, value);
+            output.add_part(part, value);
         }
     }
     output
 }
 
 fn compare_command(
-    comparison: &mut Comparison,
+    comparison: &mut ComparisonResults,
     name: &str,
     allowed: &[AllowedDifference],
     done: &CommandResult,
@@ -148,7 +152,10 @@ fn compare_command(
     let request = format!("{name}: {}", done.command);
     let mut refused = Vec::new();
     for (part, etcd, ours) in differences(theirs, ours) {
-        match allowed_differences::find(allowed, Difference { request: &request, part, etcd, ours }) {
+        match allowed_differences::find_matching_row(
+            allowed,
+            Difference { request: &request, part, etcd, ours },
+        ) {
             Some(row) => *comparison.allowed_hits.entry(row).or_default() += 1,
             None => refused.push(format!("\n  {part}\n    etcd   {etcd:?}\n    Kvorum {ours:?}")),
         }

@@ -41,10 +41,10 @@ const NUMERIC_COMMANDS: [&str; 3] = ["endpoint status", "endpoint hashkv", "snap
 const UNORDERED_COMMANDS: [&str; 5] = ["member ", "endpoint ", "alarm list", "watch -i", "timetolive"];
 
 /// The client and peer ports of the servers, which are replaced.
-pub(crate) type Ports = Vec<(u16, &'static str)>;
+pub(crate) type PortPlaceholders = Vec<(u16, &'static str)>;
 
 /// Replaces the values that always differ in the output of a command.
-pub(crate) fn mask_output(command: &str, ports: &Ports, output: &str) -> String {
+pub(crate) fn mask_output(command: &str, ports: &PortPlaceholders, output: &str) -> String {
     let numbers = NUMERIC_COMMANDS.iter().any(|known| command.contains(known));
     // etcdctl 3.4 panics if a response has no header. The stack trace differs between runs.
     let mut text = output.split("goroutine 1 [running]").next().unwrap_or_default().to_owned();

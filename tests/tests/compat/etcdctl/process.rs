@@ -19,14 +19,14 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The path of etcdctl, and the API version that it uses.
 #[derive(Clone, Debug)]
-pub(crate) struct Etcdctl {
+pub(crate) struct EtcdctlBinary {
     pub(crate) path: PathBuf,
     pub(crate) api: &'static str,
 }
 
 /// The output of a process and its exit status.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Output {
+pub(crate) struct ProcessOutput {
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: Vec<u8>,
     /// The exit code, or the signal that stopped it.
@@ -34,7 +34,7 @@ pub(crate) struct Output {
 }
 
 /// A running process.
-pub(crate) struct Process {
+pub(crate) struct EtcdctlProcess {
     child: Child,
     input: Option<ChildStdin>,
     stdout: PipeReader,
@@ -49,9 +49,9 @@ struct PipeReader {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Process {
+impl EtcdctlProcess {
     /// Starts etcdctl with these arguments in this directory.
-    pub(crate) fn start(program: &Etcdctl, words: &[String], dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(program: &EtcdctlBinary, words: &[String], dir: &Path) -> anyhow::Result<Self> {
         // Streams are stopped with SIGINT, which is ignored in tests that run in the background unless it is reset.
         let mut child = Command::new("/usr/bin/env")
             .arg("--default-signal=INT")
@@ -72,14 +72,14 @@ impl Process {
     }
 
     /// Writes to its input. An error because the process has exited is ignored: its output contains the reason.
-    pub(crate) fn write(&mut self, text: &str) -> anyhow::Result<()> {
+    pub(crate) fn write_stdin(&mut self, text: &str) -> anyhow::Result<()> {
         let input = self.input.as_mut().context("its input is closed")?;
         let _gone = input.write_all(text.as_bytes()).and_then(|()| input.flush());
         Ok(())
     }
 
     /// Waits until it has printed this text, after the part that was already waited for.
-    pub(crate) fn expect(&mut self, text: &str, timeout: Duration) -> anyhow::Result<()> {
+    pub(crate) fn wait_for_stdout(&mut self, text: &str, timeout: Duration) -> anyhow::Result<()> {
         let found = until(timeout, || {
             let printed = self.stdout.text();
             let at = printed.get(self.consumed..)?.find(text)?;
@@ -109,27 +109,27 @@ impl Process {
     }
 
     /// Closes its input and waits until it exits.
-    pub(crate) fn close(mut self, timeout: Duration) -> anyhow::Result<Output> {
+    pub(crate) fn close_stdin_and_wait(mut self, timeout: Duration) -> anyhow::Result<ProcessOutput> {
         drop(self.input.take());
-        self.finish(timeout)
+        self.wait_for_exit(timeout)
     }
 
     /// Waits until it exits, with its input open.
-    pub(crate) fn finish(mut self, timeout: Duration) -> anyhow::Result<Output> {
+    pub(crate) fn wait_for_exit(mut self, timeout: Duration) -> anyhow::Result<ProcessOutput> {
         let status = until(timeout, || self.child.try_wait().ok().flatten());
         if status.is_none() {
             self.child.kill().context("kill the process")?;
         }
-        let (stdout, stderr) = (self.stdout.finish(), self.stderr.finish());
+        let (stdout, stderr) = (self.stdout.join_and_take_bytes(), self.stderr.join_and_take_bytes());
         let show = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let status = status.with_context(|| {
             format!("it did not exit within {timeout:?}: {}{}", show(&stdout), show(&stderr))
         })?;
-        Ok(Output { stdout, stderr, exit_status: status.to_string() })
+        Ok(ProcessOutput { stdout, stderr, exit_status: status.to_string() })
     }
 }
 
-impl Drop for Process {
+impl Drop for EtcdctlProcess {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             let ended = self.child.kill().and_then(|()| self.child.wait());
@@ -160,7 +160,7 @@ impl PipeReader {
         String::from_utf8_lossy(&self.bytes.lock().expect("no reader panics")).into_owned()
     }
 
-    fn finish(&mut self) -> Vec<u8> {
+    fn join_and_take_bytes(&mut self) -> Vec<u8> {
         if let Some(thread) = self.thread.take() {
             thread.join().expect("no reader panics");
         }
@@ -169,15 +169,15 @@ impl PipeReader {
 }
 
 /// Runs etcdctl until it exits.
-pub(crate) fn run(
-    program: &Etcdctl,
+pub(crate) fn run_etcdctl(
+    program: &EtcdctlBinary,
     words: &[String],
     dir: &Path,
     input: &str,
     timeout: Duration,
-) -> anyhow::Result<Output> {
+) -> anyhow::Result<ProcessOutput> {
     ensure!(!words.is_empty(), "a command without words");
-    let mut process = Process::start(program, words, dir)?;
-    process.write(input)?;
-    process.close(timeout)
+    let mut process = EtcdctlProcess::start(program, words, dir)?;
+    process.write_stdin(input)?;
+    process.close_stdin_and_wait(timeout)
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::sync::Mutex;
 use std::{env, fs, thread};
 
-use ::tests::{Program, Release, etcdctl};
+use ::tests::{EtcdRelease, ServerBinary, etcdctl};
 use anyhow::Context;
 
 use crate::etcdctl::script::{self, Script};
@@ -15,9 +15,9 @@ use crate::etcdctl::session::{self, CommandResult, ScriptSession};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ClientServerPair {
     /// etcdctl and etcd, both of this version.
-    Etcd(Release),
+    Etcd(EtcdRelease),
     /// etcdctl of this version and Kvorum.
-    Kvorum(Release),
+    Kvorum(EtcdRelease),
     /// kvorumctl and Kvorum.
     Kvorumctl,
 }
@@ -30,7 +30,7 @@ pub(crate) struct RunResults {
 
 impl RunResults {
     /// The results of a script, or why it failed.
-    pub(crate) fn results(
+    pub(crate) fn script_results(
         &self,
         script: &Script,
         combination: ClientServerPair,
@@ -44,13 +44,13 @@ impl RunResults {
 }
 
 /// The versions of etcdctl that run a script. v2 is only tested with one.
-pub(crate) fn etcdctl_releases(script: &Script) -> Vec<Release> {
-    Release::ALL.into_iter().filter(|release| !script.is_v2() || *release == Release::V3_4).collect()
+pub(crate) fn etcdctl_releases(script: &Script) -> Vec<EtcdRelease> {
+    EtcdRelease::ALL.into_iter().filter(|release| !script.is_v2() || *release == EtcdRelease::V3_4).collect()
 }
 
 /// Runs the wanted scripts, `workers` at a time.
-pub(crate) fn run_all(is_wanted: impl Fn(&str) -> bool, workers: usize) -> anyhow::Result<RunResults> {
-    let mut scripts = script::load_all(&::tests::repository_root().join("tests/etcdctl"))?;
+pub(crate) fn run_scripts(is_wanted: impl Fn(&str) -> bool, workers: usize) -> anyhow::Result<RunResults> {
+    let mut scripts = script::load_scripts(&::tests::repository_root().join("tests/etcdctl"))?;
     scripts.retain(|script| is_wanted(&script.name));
     let mut waiting = VecDeque::new();
     for script in &scripts {
@@ -83,15 +83,15 @@ pub(crate) fn run_all(is_wanted: impl Fn(&str) -> bool, workers: usize) -> anyho
 
 fn run_script(script: &Script, combination: ClientServerPair) -> anyhow::Result<Vec<CommandResult>> {
     let ours = || match env::var("CLUSTER_OF").as_deref() {
-        Ok("etcd") => Program::etcd_release(Release::V3_5),
-        _ => Program::kvorum(),
+        Ok("etcd") => ServerBinary::etcd_release(EtcdRelease::V3_5),
+        _ => ServerBinary::kvorum(),
     };
     let (server, tool, release, name) = match combination {
         ClientServerPair::Etcd(release) => {
-            (Program::etcd_release(release)?, release.program("etcdctl")?, release, "etcd")
+            (ServerBinary::etcd_release(release)?, release.program("etcdctl")?, release, "etcd")
         }
         ClientServerPair::Kvorum(release) => (ours()?, release.program("etcdctl")?, release, "kvorum"),
-        ClientServerPair::Kvorumctl => (ours()?, etcdctl::kvorumctl_path()?, Release::V3_5, "kvorumctl"),
+        ClientServerPair::Kvorumctl => (ours()?, etcdctl::kvorumctl_path()?, EtcdRelease::V3_5, "kvorumctl"),
     };
     let done = ScriptSession::start(script, &server, tool, release.version())?.run_script(script)?;
     save_transcript(&format!("{}-{}.{name}.txt", script.name, release.version()), &done)?;

@@ -26,7 +26,7 @@ use anyhow::{Context, bail, ensure};
 
 /// How a command is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RunMode {
+pub(crate) enum CommandRunMode {
     /// Run once and compare the output.
     Once,
     /// Repeat until the exit code is zero.
@@ -37,9 +37,9 @@ pub(crate) enum RunMode {
 
 /// The action of a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum LineAction {
     /// Runs a command with this input.
-    Run { mode: RunMode, command: String, input: String },
+    Run { mode: CommandRunMode, command: String, input: String },
     /// Starts a stream.
     Spawn { stream: char, command: String },
     /// Sends a line to a stream.
@@ -54,13 +54,13 @@ pub(crate) enum Action {
 
 /// A line of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Step {
+pub(crate) struct ScriptLine {
     /// The line number.
     pub(crate) line: usize,
     /// The only version of etcdctl that runs this line.
     pub(crate) only_version: Option<String>,
     /// The action.
-    pub(crate) action: Action,
+    pub(crate) action: LineAction,
 }
 
 /// A data file.
@@ -73,7 +73,7 @@ pub(crate) struct Script {
     /// Whether a separate server runs next to the cluster.
     pub(crate) mirror: bool,
     /// The lines of the script.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<ScriptLine>,
 }
 
 impl Script {
@@ -84,15 +84,15 @@ impl Script {
 }
 
 /// All scripts, sorted by name.
-pub(crate) fn load_all(dir: &Path) -> anyhow::Result<Vec<Script>> {
+pub(crate) fn load_scripts(dir: &Path) -> anyhow::Result<Vec<Script>> {
     let entries = fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))?;
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
     files.sort();
-    files.iter().map(|file| read(file)).collect()
+    files.iter().map(|file| read_script(file)).collect()
 }
 
-fn read(file: &Path) -> anyhow::Result<Script> {
+fn read_script(file: &Path) -> anyhow::Result<Script> {
     let name = file.file_stem().context("a file name")?.to_string_lossy().into_owned();
     let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
     parse(&name, &text)
@@ -116,7 +116,7 @@ fn parse_line(script: &mut Script, line: usize, text: &str) -> anyhow::Result<()
     }
     if let Some(more) = text.strip_prefix('|') {
         let last = script.steps.last_mut().context("input before a command")?;
-        let Action::Run { input, .. } = &mut last.action else { bail!("this line does not take input") };
+        let LineAction::Run { input, .. } = &mut last.action else { bail!("this line does not take input") };
         input.push_str(more.strip_prefix(' ').unwrap_or(more));
         input.push('\n');
         return Ok(());
@@ -124,16 +124,18 @@ fn parse_line(script: &mut Script, line: usize, text: &str) -> anyhow::Result<()
     let version = text.split_once(": ").filter(|(version, _)| ["3.4", "3.5"].contains(version));
     let (only_version, text) =
         version.map_or((None, text), |(version, text)| (Some(version.to_owned()), text.trim_start()));
-    script.steps.push(Step { line, only_version, action: parse_action(text)? });
+    script.steps.push(ScriptLine { line, only_version, action: parse_action(text)? });
     Ok(())
 }
 
-fn parse_action(text: &str) -> anyhow::Result<Action> {
-    for (sign, mode) in
-        [("> ", RunMode::Once), ("~> ", RunMode::UntilSuccess), ("%> ", RunMode::IgnoreNumbers)]
-    {
+fn parse_action(text: &str) -> anyhow::Result<LineAction> {
+    for (sign, mode) in [
+        ("> ", CommandRunMode::Once),
+        ("~> ", CommandRunMode::UntilSuccess),
+        ("%> ", CommandRunMode::IgnoreNumbers),
+    ] {
         if let Some(command) = text.strip_prefix(sign) {
-            return Ok(Action::Run { mode, command: command.to_owned(), input: String::new() });
+            return Ok(LineAction::Run { mode, command: command.to_owned(), input: String::new() });
         }
     }
     let mut chars = text.chars();
@@ -142,11 +144,11 @@ fn parse_action(text: &str) -> anyhow::Result<Action> {
     let rest = chars.as_str();
     let text = rest.strip_prefix(' ').unwrap_or(rest).to_owned();
     Ok(match sign {
-        '>' => Action::Spawn { stream, command: text },
-        '|' => Action::Input { stream, text },
-        '?' => Action::Expect { stream, text },
-        '^' => Action::Interrupt { stream },
-        '.' => Action::Close { stream },
+        '>' => LineAction::Spawn { stream, command: text },
+        '|' => LineAction::Input { stream, text },
+        '?' => LineAction::Expect { stream, text },
+        '^' => LineAction::Interrupt { stream },
+        '.' => LineAction::Close { stream },
         _ => bail!("`{sign}` is not an action for a stream"),
     })
 }
@@ -181,10 +183,10 @@ mod tests {
         let text = "# remark\nservers 3\n> txn -i\n| a\n|\n3.5: a> watch foo\na? foo\na^\n";
         let script = parse("s", text).expect("well-formed");
         assert_eq!((script.servers, script.mirror, script.steps.len()), (3, false, 4));
-        let Action::Run { input, .. } = &script.steps[0].action else { panic!("a command") };
+        let LineAction::Run { input, .. } = &script.steps[0].action else { panic!("a command") };
         assert_eq!(input, "a\n\n");
         assert_eq!(script.steps[1].only_version.as_deref(), Some("3.5"));
-        assert_eq!(script.steps[2].action, Action::Expect { stream: 'a', text: "foo".to_owned() });
+        assert_eq!(script.steps[2].action, LineAction::Expect { stream: 'a', text: "foo".to_owned() });
         assert!(parse("s", "nonsense").is_err() && parse("s", "| x").is_err());
         assert_eq!(split_words(r#"put a "b c" '' x"#).expect("closed"), ["put", "a", "b c", "", "x"]);
     }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::comparable_response::ComparableResponse;
-use ::tests::{Cluster, Program, grpc, text, until};
+use ::tests::{Cluster, ServerBinary, grpc, text, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-use crate::etcdctl::normalize::{self, Ports};
-use crate::etcdctl::process::{self, Etcdctl, Output, Process};
-use crate::etcdctl::script::{Action, RunMode, Script, Step, split_words};
+use crate::etcdctl::normalize::{self, PortPlaceholders};
+use crate::etcdctl::process::{self, EtcdctlBinary, EtcdctlProcess, ProcessOutput};
+use crate::etcdctl::script::{CommandRunMode, LineAction, Script, ScriptLine, split_words};
 
 /// Timeout for a command; `check perf` takes a minute.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,27 +29,27 @@ pub(crate) struct CommandResult {
 
 /// The servers of a running script.
 pub(crate) struct ScriptSession {
-    etcdctl: Etcdctl,
+    etcdctl: EtcdctlBinary,
     version: &'static str,
     cluster: Cluster,
     mirror: Option<Cluster>,
     dir: TempDir,
-    ports: Ports,
+    ports: PortPlaceholders,
     placeholders: BTreeMap<&'static str, String>,
-    streams: BTreeMap<char, (String, Process)>,
+    streams: BTreeMap<char, (String, EtcdctlProcess)>,
 }
 
 impl ScriptSession {
     /// Starts the servers that the script needs.
     pub(crate) fn start(
         script: &Script,
-        server: &Program,
+        server: &ServerBinary,
         etcdctl: PathBuf,
         version: &'static str,
     ) -> anyhow::Result<Self> {
         let cluster = Cluster::start(&ClusterConfig::new(server, script.servers))?;
         let mirror = script.mirror.then(|| Cluster::start(&ClusterConfig::new(server, 1))).transpose()?;
-        let mut ports = Ports::new();
+        let mut ports = PortPlaceholders::new();
         for cluster in [Some(&cluster), mirror.as_ref()].into_iter().flatten() {
             for number in 0..cluster.len() {
                 let setup = &cluster.member(number).setup;
@@ -58,7 +58,7 @@ impl ScriptSession {
         }
         let dir = tempfile::tempdir().context("make a directory")?;
         let mut session = Self {
-            etcdctl: Etcdctl { path: etcdctl, api: if script.is_v2() { "2" } else { "3" } },
+            etcdctl: EtcdctlBinary { path: etcdctl, api: if script.is_v2() { "2" } else { "3" } },
             version,
             cluster,
             mirror,
@@ -89,49 +89,54 @@ impl ScriptSession {
         Ok(done)
     }
 
-    fn run_step(&mut self, step: &Step) -> anyhow::Result<Option<CommandResult>> {
+    fn run_step(&mut self, step: &ScriptLine) -> anyhow::Result<Option<CommandResult>> {
         match &step.action {
-            Action::Run { mode, command, input } => {
-                let output = self.run(*mode, command, input)?;
-                return self.command_result(step.line, command, *mode, &output).map(Some);
+            LineAction::Run { mode, command, input } => {
+                let output = self.run_command(*mode, command, input)?;
+                return self.normalize_result(step.line, command, *mode, &output).map(Some);
             }
-            Action::Spawn { stream, command } => {
-                let words = self.arguments(command)?;
-                let process = Process::start(&self.etcdctl, &words, self.dir.path())?;
+            LineAction::Spawn { stream, command } => {
+                let words = self.command_arguments(command)?;
+                let process = EtcdctlProcess::start(&self.etcdctl, &words, self.dir.path())?;
                 let before = self.streams.insert(*stream, (command.clone(), process));
                 ensure!(before.is_none(), "there is another stream `{stream}`");
             }
-            Action::Input { stream, text } => {
-                let text = self.substitute(text)?;
-                self.stream(*stream)?.write(&format!("{text}\n"))?;
+            LineAction::Input { stream, text } => {
+                let text = self.substitute_placeholders(text)?;
+                self.background_process(*stream)?.write_stdin(&format!("{text}\n"))?;
             }
-            Action::Expect { stream, text } => {
-                let text = self.substitute(text)?;
-                self.stream(*stream)?.expect(&text, TIMEOUT)?;
+            LineAction::Expect { stream, text } => {
+                let text = self.substitute_placeholders(text)?;
+                self.background_process(*stream)?.wait_for_stdout(&text, TIMEOUT)?;
             }
-            Action::Interrupt { stream } => {
+            LineAction::Interrupt { stream } => {
                 let (command, process) = self.streams.remove(stream).context("no such stream")?;
                 process.interrupt()?;
-                let output = process.finish(TIMEOUT)?;
-                return self.command_result(step.line, &command, RunMode::Once, &output).map(Some);
+                let output = process.wait_for_exit(TIMEOUT)?;
+                return self.normalize_result(step.line, &command, CommandRunMode::Once, &output).map(Some);
             }
-            Action::Close { stream } => {
+            LineAction::Close { stream } => {
                 let (command, process) = self.streams.remove(stream).context("no such stream")?;
-                let output = process.close(TIMEOUT)?;
-                return self.command_result(step.line, &command, RunMode::Once, &output).map(Some);
+                let output = process.close_stdin_and_wait(TIMEOUT)?;
+                return self.normalize_result(step.line, &command, CommandRunMode::Once, &output).map(Some);
             }
         }
         Ok(None)
     }
 
-    fn run(&mut self, mode: RunMode, command: &str, input: &str) -> anyhow::Result<Output> {
-        let (words, input) = (self.arguments(command)?, self.substitute(input)?);
+    fn run_command(
+        &mut self,
+        mode: CommandRunMode,
+        command: &str,
+        input: &str,
+    ) -> anyhow::Result<ProcessOutput> {
+        let (words, input) = (self.command_arguments(command)?, self.substitute_placeholders(input)?);
         let (etcdctl, dir) = (self.etcdctl.clone(), self.dir.path().to_owned());
-        let once = |timeout: Duration| process::run(&etcdctl, &words, &dir, &input, timeout);
+        let once = |timeout: Duration| process::run_etcdctl(&etcdctl, &words, &dir, &input, timeout);
         let output = match mode {
-            RunMode::Once => once(TIMEOUT)?,
-            RunMode::IgnoreNumbers => once(LONG_TIMEOUT)?,
-            RunMode::UntilSuccess => {
+            CommandRunMode::Once => once(TIMEOUT)?,
+            CommandRunMode::IgnoreNumbers => once(LONG_TIMEOUT)?,
+            CommandRunMode::UntilSuccess => {
                 let mut last = None;
                 let found = until(TIMEOUT, || match once(TIMEOUT) {
                     Ok(output) if output.exit_status == "exit status: 0" => Some(output),
@@ -147,12 +152,12 @@ impl ScriptSession {
         Ok(output)
     }
 
-    fn command_result(
+    fn normalize_result(
         &self,
         line: usize,
         command: &str,
-        mode: RunMode,
-        output: &Output,
+        mode: CommandRunMode,
+        output: &ProcessOutput,
     ) -> anyhow::Result<CommandResult> {
         let show = |bytes: &[u8]| -> anyhow::Result<String> {
             let text = match protobuf_method(command) {
@@ -161,38 +166,38 @@ impl ScriptSession {
             };
             let text = normalize::mask_output(command, &self.ports, &text);
             let text = text.replace(&self.dir.path().display().to_string(), "<folder>");
-            Ok(if mode == RunMode::IgnoreNumbers { normalize::mask_measurements(&text) } else { text })
+            Ok(if mode == CommandRunMode::IgnoreNumbers { normalize::mask_measurements(&text) } else { text })
         };
         let mut answer = ComparableResponse::default();
-        answer.add("stdout", &show(&output.stdout)?);
-        answer.add(
+        answer.add_part("stdout", &show(&output.stdout)?);
+        answer.add_part(
             "stderr",
             &normalize::mask_output(command, &self.ports, &String::from_utf8_lossy(&output.stderr)),
         );
-        let ended = if mode == RunMode::IgnoreNumbers {
+        let ended = if mode == CommandRunMode::IgnoreNumbers {
             "exit status: <measured>"
         } else {
             output.exit_status.as_str()
         };
-        answer.add("exit", ended);
+        answer.add_part("exit", ended);
         Ok(CommandResult { line, command: command.to_owned(), answer })
     }
 
-    fn stream(&mut self, stream: char) -> anyhow::Result<&mut Process> {
+    fn background_process(&mut self, stream: char) -> anyhow::Result<&mut EtcdctlProcess> {
         let (_, process) = self.streams.get_mut(&stream).with_context(|| format!("no stream `{stream}`"))?;
         Ok(process)
     }
 
     /// The arguments of a command, with the endpoints first, unless it has its own.
-    fn arguments(&mut self, command: &str) -> anyhow::Result<Vec<String>> {
-        let given = split_words(&self.substitute(command)?)?;
+    fn command_arguments(&mut self, command: &str) -> anyhow::Result<Vec<String>> {
+        let given = split_words(&self.substitute_placeholders(command)?)?;
         let mut all = Vec::new();
         if self.etcdctl.api == "2" {
             // The default of two seconds can be too short to check a password on a busy machine.
             all.extend(["--timeout=20s", "--total-timeout=60s"].map(str::to_owned));
         }
         if !given.iter().any(|word| word.starts_with("--endpoints")) {
-            all.push(format!("--endpoints={}", self.placeholder("urls")));
+            all.push(format!("--endpoints={}", self.placeholder_value("urls")));
         }
         if given.iter().any(|word| word.starts_with("--user")) {
             // The same for v3 commands with a password.
@@ -202,15 +207,15 @@ impl ScriptSession {
         Ok(all)
     }
 
-    fn substitute(&mut self, text: &str) -> anyhow::Result<String> {
+    fn substitute_placeholders(&mut self, text: &str) -> anyhow::Result<String> {
         if text.contains("${leader}") || text.contains("${follower") {
             self.set_leader_placeholders()?;
         }
-        let text = text::substitute(text, &self.placeholders);
-        text::expand_repeats(&text)
+        let text = text::substitute_variables(text, &self.placeholders);
+        text::expand_repeat_macros(&text)
     }
 
-    fn placeholder(&self, name: &str) -> &str {
+    fn placeholder_value(&self, name: &str) -> &str {
         self.placeholders.get(name).map_or("", String::as_str)
     }
 
@@ -222,7 +227,7 @@ impl ScriptSession {
             self.placeholders.insert(name, url);
         }
         for (number, name) in (0..self.cluster.len()).zip(["id1", "id2", "id3"]) {
-            let id = self.cluster.member(number).client()?.id()?;
+            let id = self.cluster.member(number).client()?.member_id()?;
             self.placeholders.insert(name, format!("{id:x}"));
         }
         for (number, name) in (0..self.cluster.len()).zip(["peer1", "peer2", "peer3"]) {
@@ -238,7 +243,7 @@ impl ScriptSession {
         let all: Vec<usize> = (0..self.cluster.len()).collect();
         let leader = self.cluster.wait_leader_among(&all)?;
         let follower = self.cluster.other_members(leader).first().copied().context("more than one member")?;
-        let id = self.cluster.member(follower).client()?.id()?;
+        let id = self.cluster.member(follower).client()?.member_id()?;
         self.placeholders.insert("leader", self.cluster.member(leader).setup.client_url());
         self.placeholders.insert("follower", self.cluster.member(follower).setup.client_url());
         self.placeholders.insert("follower-id", format!("{id:x}"));
@@ -288,7 +293,7 @@ fn protobuf_method(command: &str) -> Option<&'static str> {
 }
 
 fn decode_protobuf(method: &str, bytes: &[u8]) -> anyhow::Result<String> {
-    let method = grpc::method(method).with_context(|| format!("there is no method {method}"))?;
+    let method = grpc::method_by_name(method).with_context(|| format!("there is no method {method}"))?;
     let mut kind = method.output();
     if method.parent_service().name() == "Lease" {
         // For lease commands, etcdctl prints only the header, without a frame.

@@ -11,11 +11,11 @@ use anyhow::{Context, bail, ensure};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Metric families by name.
-pub(crate) type Families = BTreeMap<String, Family>;
+pub(crate) type MetricFamilies = BTreeMap<String, MetricFamily>;
 
 /// The common properties of all samples of a metric.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Family {
+pub(crate) struct MetricFamily {
     pub(crate) kind: String,
     /// The label names, except `le` and `quantile`.
     pub(crate) labels: BTreeSet<String>,
@@ -26,15 +26,16 @@ pub(crate) struct Family {
 }
 
 /// Reads the metrics of a server.
-pub(crate) fn scrape(address: SocketAddr) -> anyhow::Result<Families> {
-    let request = http1::request("GET", "/metrics", &[], None);
-    let text = http1::exchange(address, &request, TIMEOUT).context("ask for metrics")?.body_text();
+pub(crate) fn scrape(address: SocketAddr) -> anyhow::Result<MetricFamilies> {
+    let request = http1::encode_request("GET", "/metrics", &[], None);
+    let text =
+        http1::send_on_new_connection(address, &request, TIMEOUT).context("ask for metrics")?.body_text();
     parse(&text)
 }
 
 /// Merges the metrics of several servers.
-pub(crate) fn merge(all: Vec<Families>) -> Families {
-    let mut merged = Families::new();
+pub(crate) fn merge_families(all: Vec<MetricFamilies>) -> MetricFamilies {
+    let mut merged = MetricFamilies::new();
     for (name, family) in all.into_iter().flatten() {
         let known = merged.entry(name).or_default();
         if !known.has_samples {
@@ -44,11 +45,12 @@ pub(crate) fn merge(all: Vec<Families>) -> Families {
     merged
 }
 
-fn parse(text: &str) -> anyhow::Result<Families> {
-    let mut families = Families::new();
+fn parse(text: &str) -> anyhow::Result<MetricFamilies> {
+    let mut families = MetricFamilies::new();
     for line in text.lines() {
         if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|head| head.split_once(' ')) {
-            families.insert(name.to_owned(), Family { kind: kind.to_owned(), ..Family::default() });
+            families
+                .insert(name.to_owned(), MetricFamily { kind: kind.to_owned(), ..MetricFamily::default() });
         } else if !line.starts_with('#') {
             parse_sample(&mut families, line).with_context(|| line.to_owned())?;
         }
@@ -56,7 +58,7 @@ fn parse(text: &str) -> anyhow::Result<Families> {
     Ok(families)
 }
 
-fn parse_sample(families: &mut Families, line: &str) -> anyhow::Result<()> {
+fn parse_sample(families: &mut MetricFamilies, line: &str) -> anyhow::Result<()> {
     let end = line.find(['{', ' ']).context("a row has a name and a value")?;
     let (name, rest) = line.split_at(end);
     let ends = ["", "_bucket", "_sum", "_count"];

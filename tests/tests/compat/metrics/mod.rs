@@ -10,10 +10,10 @@ mod workload;
 use std::collections::BTreeSet;
 use std::fs;
 
-use ::tests::{Program, Release};
+use ::tests::{EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
 
-use crate::metrics::exposition::{Families, Family};
+use crate::metrics::exposition::{MetricFamilies, MetricFamily};
 
 const BBOLT_ONLY: &str = "a phase of a bbolt commit; Kvorum does not use bbolt";
 const PROXY_ONLY: &str = "only a proxy has it, and the gRPC proxy has no cache";
@@ -93,19 +93,19 @@ const QUERIED: [&str; 27] = [
 const GO_PREFIXES: [&str; 3] = ["go_", "promhttp_", "process_network_"];
 
 /// Reads the list of all metrics that etcd has ever had.
-fn load_etcd_families() -> anyhow::Result<Families> {
+fn load_etcd_families() -> anyhow::Result<MetricFamilies> {
     let text = fs::read_to_string(::tests::repository_root().join("tests/compat/metrics.names"))?;
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| parse_family(line).with_context(|| line.to_owned())).collect()
 }
 
 /// Parses `name;type;labels;versions;buckets`.
-fn parse_family(line: &str) -> anyhow::Result<(String, Family)> {
+fn parse_family(line: &str) -> anyhow::Result<(String, MetricFamily)> {
     let parts: Vec<&str> = line.split(';').collect();
     let [name, kind, labels, _, bounds] = parts.as_slice() else { anyhow::bail!("not five parts") };
     let labels = labels.split(',').filter(|label| !label.is_empty()).map(str::to_owned).collect();
     let family =
-        Family { kind: (*kind).to_owned(), labels, bounds: parse_buckets(bounds)?, has_samples: true };
+        MetricFamily { kind: (*kind).to_owned(), labels, bounds: parse_buckets(bounds)?, has_samples: true };
     Ok(((*name).to_owned(), family))
 }
 
@@ -122,7 +122,7 @@ fn parse_buckets(text: &str) -> anyhow::Result<Vec<f64>> {
 
 /// Describes the first difference between two families that should be equal. If one has no samples, only the types
 /// are compared.
-fn first_difference(ours: &Family, theirs: &Family) -> Option<String> {
+fn first_family_difference(ours: &MetricFamily, theirs: &MetricFamily) -> Option<String> {
     let near = |(one, other): (&f64, &f64)| (one - other).abs() <= other * 1e-9;
     if ours.kind != theirs.kind {
         return Some(format!("is a {}, and a {} in etcd", ours.kind, theirs.kind));
@@ -138,14 +138,19 @@ fn first_difference(ours: &Family, theirs: &Family) -> Option<String> {
 }
 
 /// Compares every etcd family with those of a program, considering those that may be absent.
-fn compare(ours: &Families, theirs: &Families, absent: &BTreeSet<&str>, wrong: &mut Vec<String>) {
+fn compare_families(
+    ours: &MetricFamilies,
+    theirs: &MetricFamilies,
+    absent: &BTreeSet<&str>,
+    wrong: &mut Vec<String>,
+) {
     for (name, family) in theirs {
         if GO_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             continue;
         }
         match ours.get(name) {
             Some(found) => {
-                wrong.extend(first_difference(found, family).map(|how| format!("{name} {how}")));
+                wrong.extend(first_family_difference(found, family).map(|how| format!("{name} {how}")));
                 if absent.contains(name.as_str()) {
                     wrong.push(format!("{name} exists, but is listed as absent"));
                 }
@@ -158,11 +163,11 @@ fn compare(ours: &Families, theirs: &Families, absent: &BTreeSet<&str>, wrong: &
 
 #[test]
 fn etcd_metrics_are_exported_or_listed_as_absent() -> anyhow::Result<()> {
-    let ours = workload::run_and_scrape(&Program::kvorum()?)?;
+    let ours = workload::run_and_scrape(&ServerBinary::kvorum()?)?;
     let known = load_etcd_families()?;
     let absent: BTreeSet<&str> = ABSENT.iter().map(|(name, _)| *name).collect();
     let mut wrong = Vec::new();
-    compare(&ours, &known, &absent, &mut wrong);
+    compare_families(&ours, &known, &absent, &mut wrong);
     let mut queried: BTreeSet<String> = QUERIED.iter().map(ToString::to_string).collect();
     for file in ["prometheus/alerts.yaml", "grafana/dashboards/kvorum.json"] {
         let text = fs::read_to_string(::tests::repository_root().join("docker").join(file))?;
@@ -177,13 +182,13 @@ fn etcd_metrics_are_exported_or_listed_as_absent() -> anyhow::Result<()> {
     }
     let missing = queried.iter().filter(|name| !ours.contains_key(*name));
     wrong.extend(missing.map(|name| format!("{name} is used by dashboards or alerts, but is missing")));
-    for release in Release::ALL {
-        let theirs = workload::run_and_scrape(&Program::etcd_release(release)?)?;
+    for release in EtcdRelease::ALL {
+        let theirs = workload::run_and_scrape(&ServerBinary::etcd_release(release)?)?;
         let before = wrong.len();
-        compare(&ours, &theirs, &absent, &mut wrong);
+        compare_families(&ours, &theirs, &absent, &mut wrong);
         // The list contains only etcd's own families, not those of gRPC and the process.
         let own = theirs.into_iter().filter(|(name, _)| name.starts_with("etcd_")).collect();
-        compare(&known, &own, &BTreeSet::new(), &mut wrong);
+        compare_families(&known, &own, &BTreeSet::new(), &mut wrong);
         for line in wrong.iter_mut().skip(before) {
             *line = format!("{line} ({})", release.version());
         }
@@ -195,12 +200,12 @@ fn etcd_metrics_are_exported_or_listed_as_absent() -> anyhow::Result<()> {
 }
 
 #[test]
-fn comparison_detects_other_type_labels_and_buckets() -> anyhow::Result<()> {
+fn comparison_detects_different_metric_type_labels_or_buckets() -> anyhow::Result<()> {
     let (_, family) = parse_family("a;histogram;To;all;E(0.1,2,3)")?;
-    let seen = |change: fn(&mut Family)| {
+    let seen = |change: fn(&mut MetricFamily)| {
         let mut other = family.clone();
         change(&mut other);
-        first_difference(&other, &family).is_some()
+        first_family_difference(&other, &family).is_some()
     };
     ensure!(!seen(|_| ()) && !seen(|family| family.bounds = vec![0.1, 0.2, 0.4]), "equal families differ");
     ensure!(seen(|family| family.kind = "gauge".to_owned()), "another kind");

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, http1, operator};
+use ::tests::{Cluster, ServerBinary, http1, operator_actions};
 use anyhow::{Context, ensure};
 
-use crate::metrics::exposition::{self, Families};
+use crate::metrics::exposition::{self, MetricFamilies};
 
 /// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ const REQUESTS: [(&str, &str); 12] = [
 ];
 
 /// The merged metrics of all members at the end.
-pub(crate) fn run_and_scrape(program: &Program) -> anyhow::Result<Families> {
+pub(crate) fn run_and_scrape(program: &ServerBinary) -> anyhow::Result<MetricFamilies> {
     let settings = ClusterConfig::new(program, 3).with_flags(&["--enable-v2=true", "--metrics=extensive"]);
     let mut cluster = Cluster::start(&settings)?;
     for number in 0..3 {
@@ -51,7 +51,7 @@ pub(crate) fn run_and_scrape(program: &Program) -> anyhow::Result<Families> {
         );
     }
     let leader = cluster.wait_leader()?;
-    operator::expose_alarm_metric(cluster.member(leader).address())?;
+    operator_actions::expose_alarm_metric(cluster.member(leader).address())?;
     let follower = *cluster.other_members(leader).first().context("three members")?;
     cluster.member_mut(follower).kill()?;
     // The other members notice the failure when they continue.
@@ -60,17 +60,17 @@ pub(crate) fn run_and_scrape(program: &Program) -> anyhow::Result<Families> {
         "a put failed"
     );
     cluster.restart(follower)?;
-    let newcomer = operator::add_member(&mut cluster, &[leader])?;
+    let newcomer = operator_actions::add_member(&mut cluster, &[leader])?;
     let members = [0, 1, 2, newcomer];
     cluster.wait_equal_hashes(&members)?;
     let response = members.iter().map(|number| exposition::scrape(cluster.member(*number).address()));
-    let response = exposition::merge(response.collect::<anyhow::Result<_>>()?);
+    let response = exposition::merge_families(response.collect::<anyhow::Result<_>>()?);
     cluster.mark_passed()?;
     Ok(response)
 }
 
 fn http_status(address: SocketAddr, method: &str, path: &str, body: Option<&str>) -> anyhow::Result<u16> {
-    let request = http1::request(method, path, &[], body.map(str::as_bytes));
-    let reply = http1::exchange(address, &request, TIMEOUT).with_context(|| path.to_owned())?;
+    let request = http1::encode_request(method, path, &[], body.map(str::as_bytes));
+    let reply = http1::send_on_new_connection(address, &request, TIMEOUT).with_context(|| path.to_owned())?;
     Ok(reply.status)
 }

@@ -3,7 +3,7 @@
 use std::env;
 use std::fmt::Write as _;
 
-use ::tests::client::{channel, runtime};
+use ::tests::client::{lazy_channel, runtime};
 use ::tests::{Cluster, etcdctl};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -35,15 +35,16 @@ pub(crate) fn run_kvorumctl(cluster: &Cluster, words: &[&str]) -> anyhow::Result
 
 /// Creates keys with a history, deletes, transactions, leases, a compaction, users and roles, and enables
 /// authentication.
-pub(crate) fn fill(cluster: &Cluster) -> anyhow::Result<Dataset> {
+pub(crate) fn write_dataset(cluster: &Cluster) -> anyhow::Result<Dataset> {
     let client = cluster.member(0).client()?;
-    let mut kv = KvClient::new(channel(cluster.member(0).address(), Duration::from_mins(1))?);
+    let mut kv = KvClient::new(lazy_channel(cluster.member(0).address(), Duration::from_mins(1))?);
     let mut txn = |operations: Vec<Request>| -> anyhow::Result<i64> {
         let success = operations.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
         let reply = runtime().block_on(kv.txn(TxnRequest { success, ..TxnRequest::default() }))?.into_inner();
         Ok(reply.header.context("a header")?.revision)
     };
-    let leases: Vec<i64> = (0..20).map(|number| client.grant(50_000 + number)).collect::<Result<_, _>>()?;
+    let leases: Vec<i64> =
+        (0..20).map(|number| client.grant_lease(50_000 + number)).collect::<Result<_, _>>()?;
     let put = |key: usize, value: String, lease: i64| {
         Request::RequestPut(PutRequest {
             key: format!("key/{key:06}").into(),
@@ -138,7 +139,7 @@ pub(crate) fn dump_state(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result
 }
 
 /// Granted TTL and keys of the leases.
-pub(crate) fn leases(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+pub(crate) fn dump_leases(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let list = run_kvorumctl(cluster, &[ROOT, "lease", "list"])?;
     let mut shown = Vec::new();
     // They are listed by expiry.
@@ -160,7 +161,7 @@ pub(crate) fn leases(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 }
 
 /// Checks the permissions of users.
-pub(crate) fn check_auth(cluster: &Cluster) -> anyhow::Result<()> {
+pub(crate) fn check_user_permissions(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(run_kvorumctl(cluster, &["--user=ana:word", "get", "key/000001"])?.starts_with("key/000001\n"));
     run_kvorumctl(cluster, &["--user=ana:word", "put", "from1", "x"])?;
     for words in [
@@ -175,7 +176,7 @@ pub(crate) fn check_auth(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// The hashes of the history up to each revision.
-pub(crate) fn hashes(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result<Vec<(u32, i64)>> {
+pub(crate) fn kv_hashes(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result<Vec<(u32, i64)>> {
     let hash = |revision: &i64| -> anyhow::Result<(u32, i64)> {
         let revision = format!("--rev={revision}");
         let output = run_kvorumctl(cluster, &[ROOT, "endpoint", "hashkv", &revision, "-w", "json"])?;
@@ -187,6 +188,6 @@ pub(crate) fn hashes(cluster: &Cluster, dataset: &Dataset) -> anyhow::Result<Vec
     dataset.revisions.iter().map(hash).collect()
 }
 
-pub(crate) fn first_difference<'a>(found: &'a str, expected: &'a str) -> Option<(&'a str, &'a str)> {
+pub(crate) fn first_differing_line<'a>(found: &'a str, expected: &'a str) -> Option<(&'a str, &'a str)> {
     found.lines().zip(expected.lines()).find(|(found, expected)| found != expected)
 }

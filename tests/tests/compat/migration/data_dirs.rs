@@ -6,10 +6,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Release, http1};
+use ::tests::{Cluster, EtcdRelease, http1};
 use anyhow::{Context, ensure};
 
-use crate::migration::data::{Dataset, check_auth, dump_state, fill, first_difference, hashes, leases};
+use crate::migration::data::{
+    Dataset, check_user_permissions, dump_leases, dump_state, first_differing_line, kv_hashes, write_dataset,
+};
 use crate::migration::server_kind::ServerKind;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,8 +42,8 @@ fn fill_v2_users(address: SocketAddr) -> anyhow::Result<()> {
         ("users/root", r#"{"user":"root","password":"secret"}"#),
         ("users/ana", r#"{"user":"ana","password":"word","roles":["reader"]}"#),
     ] {
-        let request = http1::request("PUT", &format!("/v2/auth/{path}"), &[], Some(body.as_bytes()));
-        let reply = http1::exchange(address, &request, TIMEOUT)?;
+        let request = http1::encode_request("PUT", &format!("/v2/auth/{path}"), &[], Some(body.as_bytes()));
+        let reply = http1::send_on_new_connection(address, &request, TIMEOUT)?;
         ensure!(reply.status < 300, "{path}: {}", reply.body_text());
     }
     Ok(())
@@ -57,7 +59,11 @@ fn dump_v2(address: SocketAddr) -> anyhow::Result<String> {
         "/v2/auth/roles/reader",
         "/v2/auth/enable",
     ] {
-        let reply = http1::exchange(address, &http1::request("GET", target, &[], None), TIMEOUT)?;
+        let reply = http1::send_on_new_connection(
+            address,
+            &http1::encode_request("GET", target, &[], None),
+            TIMEOUT,
+        )?;
         let mut body = reply.body_text();
         while let Some(at) = body.find("\"ttl\":") {
             let end =
@@ -72,7 +78,7 @@ fn dump_v2(address: SocketAddr) -> anyhow::Result<String> {
 }
 
 fn convert_and_start(dir: &Path) -> anyhow::Result<Cluster> {
-    let mut kvorum = Cluster::prepare(&ServerKind::Kvorum.settings()?)?;
+    let mut kvorum = Cluster::new_unstarted(&ServerKind::Kvorum.cluster_config()?)?;
     let setup = kvorum.member(0).setup.clone();
     restore_from_dir(
         dir,
@@ -118,11 +124,11 @@ fn ensure_wal_damage_detected(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_conversion(release: Release) -> anyhow::Result<()> {
-    let mut etcd = Cluster::start(&ServerKind::Etcd(release).settings()?)?;
+fn check_conversion(release: EtcdRelease) -> anyhow::Result<()> {
+    let mut etcd = Cluster::start(&ServerKind::Etcd(release).cluster_config()?)?;
     let address = etcd.member(0).address();
     fill_v2(address)?;
-    let dataset: Dataset = fill(&etcd)?;
+    let dataset: Dataset = write_dataset(&etcd)?;
     fill_v2_users(address)?;
     // The last writes are only in the WAL.
     fill_v2(address)?;
@@ -130,8 +136,8 @@ fn check_conversion(release: Release) -> anyhow::Result<()> {
         &etcd,
         &[crate::migration::data::ROOT, "put", "key/last", "in the log"],
     )?;
-    let (expected, leased) = (dump_state(&etcd, &dataset)?, leases(&etcd)?);
-    let (expected_v2, hashed) = (dump_v2(address)?, hashes(&etcd, &dataset)?);
+    let (expected, leased) = (dump_state(&etcd, &dataset)?, dump_leases(&etcd)?);
+    let (expected_v2, hashed) = (dump_v2(address)?, kv_hashes(&etcd, &dataset)?);
     let dir = etcd.member(0).data_dir();
     ensure_dir_refused(&dir, "is in use: stop etcd first")?;
     // Like a power failure: data that is not in the database is in the WAL.
@@ -141,16 +147,16 @@ fn check_conversion(release: Release) -> anyhow::Result<()> {
     let kvorum = convert_and_start(&dir)?;
     eprintln!("{} was converted and started: {:.1} s", release.version(), began.elapsed().as_secs_f64());
     let found = dump_state(&kvorum, &dataset)?;
-    ensure!(found == expected, "{:?}", first_difference(&found, &expected));
-    ensure!(leases(&kvorum)? == leased, "leases");
+    ensure!(found == expected, "{:?}", first_differing_line(&found, &expected));
+    ensure!(dump_leases(&kvorum)? == leased, "leases");
     // After restoring our snapshot, etcd calculates the same hashes of the history.
     let saved = ServerKind::Etcd(release).save_snapshot(&kvorum, "kvorum.db")?;
     let back = ServerKind::Etcd(release).restore_and_start(&saved, &[])?;
-    ensure!(hashes(&back, &dataset)? == hashed, "hashes");
+    ensure!(kv_hashes(&back, &dataset)? == hashed, "hashes");
     back.mark_passed()?;
     let found_v2 = dump_v2(kvorum.member(0).address())?;
-    ensure!(found_v2 == expected_v2, "{:?}", first_difference(&found_v2, &expected_v2));
-    check_auth(&kvorum)?;
+    ensure!(found_v2 == expected_v2, "{:?}", first_differing_line(&found_v2, &expected_v2));
+    check_user_permissions(&kvorum)?;
     // The converted cluster accepts writes.
     let mut v2 = V2Client::new(&[kvorum.member(0).address()], TIMEOUT);
     v2.request_with_retry("PUT", "/tree/1/1", &[("value", "here")])?;
@@ -160,10 +166,10 @@ fn check_conversion(release: Release) -> anyhow::Result<()> {
 
 #[test]
 fn etcd_3_4_data_dir_converts_without_loss() -> anyhow::Result<()> {
-    check_conversion(Release::V3_4)
+    check_conversion(EtcdRelease::V3_4)
 }
 
 #[test]
 fn etcd_3_5_data_dir_converts_without_loss() -> anyhow::Result<()> {
-    check_conversion(Release::V3_5)
+    check_conversion(EtcdRelease::V3_5)
 }

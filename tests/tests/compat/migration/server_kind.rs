@@ -4,22 +4,22 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, Release, etcdctl};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl};
 use anyhow::{Context, bail};
 
 /// The program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerKind {
     Kvorum,
-    Etcd(Release),
+    Etcd(EtcdRelease),
 }
 
 impl ServerKind {
-    pub(crate) fn settings(self) -> anyhow::Result<ClusterConfig> {
-        let (program, own): (Program, &[&str]) = match self {
-            Self::Kvorum => (Program::kvorum()?, &[]),
+    pub(crate) fn cluster_config(self) -> anyhow::Result<ClusterConfig> {
+        let (program, own): (ServerBinary, &[&str]) = match self {
+            Self::Kvorum => (ServerBinary::kvorum()?, &[]),
             Self::Etcd(release) => {
-                (Program::etcd_release(release)?, &["--enable-v2=true", "--snapshot-count=200"])
+                (ServerBinary::etcd_release(release)?, &["--enable-v2=true", "--snapshot-count=200"])
             }
         };
         // Each command checks a password, and the cost of that is not tested here.
@@ -48,7 +48,7 @@ impl ServerKind {
 
     /// Restores `file` with the program's own tool, and starts a server with it.
     pub(crate) fn restore_and_start(self, file: &Path, more: &[&str]) -> anyhow::Result<Cluster> {
-        let mut cluster = Cluster::prepare(&self.settings()?)?;
+        let mut cluster = Cluster::new_unstarted(&self.cluster_config()?)?;
         let (setup, dir) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
         let file = file.to_string_lossy().into_owned();
         let flags = [

@@ -5,10 +5,12 @@ use std::path::Path;
 use std::time::Instant;
 
 use ::tests::etcdctl::kvorumctl;
-use ::tests::{Cluster, Release};
+use ::tests::{Cluster, EtcdRelease};
 use anyhow::ensure;
 
-use crate::migration::data::{Dataset, check_auth, dump_state, fill, first_difference, hashes, leases};
+use crate::migration::data::{
+    Dataset, check_user_permissions, dump_leases, dump_state, first_differing_line, kv_hashes, write_dataset,
+};
 use crate::migration::server_kind::ServerKind;
 
 /// Prints how long something took, which is the interesting result of a large run.
@@ -18,13 +20,13 @@ fn print_elapsed(what: &str, since: Instant) {
 
 fn ensure_same_data(found: &Cluster, dataset: &Dataset, expected: (&str, &[String])) -> anyhow::Result<()> {
     let shown = dump_state(found, dataset)?;
-    ensure!(shown == expected.0, "{:?}", first_difference(&shown, expected.0));
-    ensure!(leases(found)? == expected.1, "leases: {:?} and {:?}", leases(found)?, expected.1);
+    ensure!(shown == expected.0, "{:?}", first_differing_line(&shown, expected.0));
+    ensure!(dump_leases(found)? == expected.1, "leases: {:?} and {:?}", dump_leases(found)?, expected.1);
     Ok(())
 }
 
 /// Checks that both tools print the same status of a file in all formats.
-fn ensure_same_status(system: ServerKind, file: &Path) -> anyhow::Result<()> {
+fn ensure_same_snapshot_status(system: ServerKind, file: &Path) -> anyhow::Result<()> {
     let file = file.to_string_lossy().into_owned();
     for form in ["simple", "json", "fields", "table"] {
         let words = ["snapshot", "status", &file, "-w", form];
@@ -52,21 +54,21 @@ fn ensure_same_hashes(file: &Path, dataset: &Dataset, hashed: &[(u32, i64)]) -> 
     Ok(())
 }
 
-fn check_round_trip(release: Release) -> anyhow::Result<()> {
+fn check_round_trip(release: EtcdRelease) -> anyhow::Result<()> {
     let system = ServerKind::Etcd(release);
     let mut began = Instant::now();
     let mut lap = |what: &str| {
         print_elapsed(&format!("{} {what}", release.version()), began);
         began = Instant::now();
     };
-    let mut etcd = Cluster::start(&system.settings()?)?;
-    let dataset = fill(&etcd)?;
+    let mut etcd = Cluster::start(&system.cluster_config()?)?;
+    let dataset = write_dataset(&etcd)?;
     lap("etcd was filled");
-    let (expected, leased) = (dump_state(&etcd, &dataset)?, leases(&etcd)?);
-    let hashed = hashes(&etcd, &dataset)?;
+    let (expected, leased) = (dump_state(&etcd, &dataset)?, dump_leases(&etcd)?);
+    let hashed = kv_hashes(&etcd, &dataset)?;
     let saved = system.save_snapshot(&etcd, "etcd.db")?;
     lap("etcd was read and saved");
-    ensure_same_status(system, &saved)?;
+    ensure_same_snapshot_status(system, &saved)?;
     ensure_same_hashes(&saved, &dataset, &hashed)?;
     lap("both tools read the file");
     let kvorum = ServerKind::Kvorum.restore_and_start(&saved, &[])?;
@@ -80,7 +82,7 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
     let status = |system: ServerKind| system.run_cli(&["snapshot", "status", &returned.to_string_lossy()]);
     let (own, real) = (status(ServerKind::Kvorum)?, status(system)?);
     ensure!(own == real.replace('\n', ", 3.6.0\n"), "{own} and {real}");
-    check_auth(&kvorum)?;
+    check_user_permissions(&kvorum)?;
     etcd.member_mut(0).terminate()?;
     let back = system.restore_and_start(&returned, &[])?;
     // The file was in its directory.
@@ -88,12 +90,16 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
     lap("etcd restored that and started");
     ensure_same_data(&back, &dataset, (&expected, &leased))?;
     // The history is identical, as etcd's hash shows.
-    ensure!(hashes(&back, &dataset)? == hashed, "hashes: {:?} and {hashed:?}", hashes(&back, &dataset)?);
-    check_auth(&back)?;
+    ensure!(
+        kv_hashes(&back, &dataset)? == hashed,
+        "hashes: {:?} and {hashed:?}",
+        kv_hashes(&back, &dataset)?
+    );
+    check_user_permissions(&back)?;
     lap("etcd shows the same data");
 
     // After etcd has written to the database, our own data in it is outdated and must be ignored.
-    let (changed, leased) = (dump_state(&back, &dataset)?, leases(&back)?);
+    let (changed, leased) = (dump_state(&back, &dataset)?, dump_leases(&back)?);
     let saved = system.save_snapshot(&back, "again.db")?;
     let again = ServerKind::Kvorum.restore_and_start(&saved, &[])?;
     back.mark_passed()?;
@@ -113,18 +119,18 @@ fn check_round_trip(release: Release) -> anyhow::Result<()> {
 
 #[test]
 fn etcd_3_4_snapshot_round_trips_through_kvorum() -> anyhow::Result<()> {
-    check_round_trip(Release::V3_4)
+    check_round_trip(EtcdRelease::V3_4)
 }
 
 #[test]
 fn etcd_3_5_snapshot_round_trips_through_kvorum() -> anyhow::Result<()> {
-    check_round_trip(Release::V3_5)
+    check_round_trip(EtcdRelease::V3_5)
 }
 
 #[test]
 fn restore_refuses_damaged_etcd_snapshot() -> anyhow::Result<()> {
-    let system = ServerKind::Etcd(Release::V3_4);
-    let etcd = Cluster::start(&system.settings()?)?;
+    let system = ServerKind::Etcd(EtcdRelease::V3_4);
+    let etcd = Cluster::start(&system.cluster_config()?)?;
     for number in 0..200 {
         etcd.member(0).client()?.put(&format!("{number}"), &"x".repeat(100))?;
     }

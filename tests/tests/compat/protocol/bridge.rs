@@ -8,30 +8,31 @@ use std::env;
 use std::fmt::Write as _;
 
 use ::tests::comparable_response::ComparableResponse;
-use ::tests::{Program, Release, allowed_differences};
+use ::tests::{EtcdRelease, ServerBinary, allowed_differences};
 use serde_json::Value;
 
-use crate::protocol::scenario::{self, RequestKind, Step};
-use crate::protocol::{Baseline, run_all};
+use crate::protocol::scenario::{self, RequestKind, RequestStep};
+use crate::protocol::{ComparisonSetup, run_scenarios};
 
 /// Minimum number of requests.
 const REQUESTS_MIN: usize = 500;
 
 #[test]
 fn bridge_matches_etcd_v2_except_listed_differences() {
-    if let Err(error) = compare() {
+    if let Err(error) = compare_bridge_with_etcd_v2() {
         panic!("{error:#}");
     }
 }
 
-fn compare() -> anyhow::Result<()> {
+fn compare_bridge_with_etcd_v2() -> anyhow::Result<()> {
     let only = env::var("COMPAT_ONLY").ok();
-    let mut scenarios = scenario::load_all(&tests::repository_root().join("tests/compat"))?;
+    let mut scenarios = scenario::load_scenarios(&tests::repository_root().join("tests/compat"))?;
     scenarios.retain(|scenario| is_keyspace_scenario(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
     let allowed = allowed_differences::load("## Allowed differences")?;
-    let baseline = Baseline { release: Release::V3_4, bridged: true };
-    let comparison = run_all(&scenarios, &allowed, &Program::etcd()?, &Program::kvorum()?, baseline);
+    let baseline = ComparisonSetup { release: EtcdRelease::V3_4, bridged: true };
+    let comparison =
+        run_scenarios(&scenarios, &allowed, &ServerBinary::etcd()?, &ServerBinary::kvorum()?, baseline);
     let mut report = comparison.mismatches.join("\n");
     if comparison.v2_requests < REQUESTS_MIN && only.is_none() {
         writeln!(report, "{} requests are fewer than {REQUESTS_MIN}", comparison.v2_requests)?;
@@ -48,13 +49,13 @@ fn is_keyspace_scenario(name: &str) -> bool {
 }
 
 /// Removes the documented differences of the bridge from a response.
-pub(crate) fn strip_differences(answer: &mut ComparableResponse, step: &Step) {
+pub(crate) fn strip_documented_differences(answer: &mut ComparableResponse, step: &RequestStep) {
     let is_wait = step.title.contains("wait=") || matches!(step.send, RequestKind::Stream { .. });
     if step.title.starts_with("HEAD ") {
         // The length of a body that is not sent, and that contains indexes of different lengths.
-        answer.rewrite("header content-length", |_| "<length>".to_owned());
+        answer.rewrite_part("header content-length", |_| "<length>".to_owned());
     }
-    answer.rewrite("body", |body| {
+    answer.rewrite_part("body", |body| {
         let lines =
             body.split_inclusive('\n').map(|line| match serde_json::from_str::<Value>(line.trim_end()) {
                 Ok(mut response @ Value::Object(_)) => {

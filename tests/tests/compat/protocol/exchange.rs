@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use ::tests::comparable_response::{ABSENT, ComparableResponse};
 use ::tests::node::ServerKind;
-use ::tests::{Client, Node, Program, grpc, http1, text, until};
+use ::tests::{Client, ServerBinary, StandaloneServer, grpc, http1, text, until};
 use anyhow::Context;
 use bytes::Bytes;
 use types::MemberId;
 
-use crate::protocol::scenario::{RequestKind, Step};
-use crate::protocol::streams::Streams;
+use crate::protocol::scenario::{RequestKind, RequestStep};
+use crate::protocol::streams::OpenStreams;
 
 /// Timeout for a response.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
@@ -24,21 +24,21 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 struct Placeholders(BTreeMap<String, String>);
 
 impl Placeholders {
-    fn new(node: &Node) -> Self {
+    fn new(node: &StandaloneServer) -> Self {
         let url = format!("http://127.0.0.1:{}", node.peer_port);
         let id = members::member_id(&[url], "etcd-cluster");
         let mut names = Self(BTreeMap::from([("peer".to_owned(), node.peer_port.to_string())]));
-        names.set_id(("member", "member-hex"), id);
+        names.set_member_id(("member", "member-hex"), id);
         names
     }
 
-    fn set_id(&mut self, (decimal, hex): (&str, &str), id: MemberId) {
+    fn set_member_id(&mut self, (decimal, hex): (&str, &str), id: MemberId) {
         self.0.insert(decimal.to_owned(), id.0.to_string());
         self.0.insert(hex.to_owned(), id.to_string());
     }
 
     /// Stores the added member's id or the new token, if this response to `asked` contains one.
-    fn capture(&mut self, asked: Option<&str>, body: &str) {
+    fn capture_from_response(&mut self, asked: Option<&str>, body: &str) {
         const ADDED: &str = "\"member\":{\"ID\":\"";
         let token = body.split_once("\"token\":\"").and_then(|(_, rest)| rest.split('"').next());
         if let Some(token) = token {
@@ -50,45 +50,45 @@ impl Placeholders {
         }
         let digits = body.split_once(ADDED).and_then(|(_, rest)| rest.split('"').next());
         if let Some(id) = digits.and_then(|digits| digits.parse().ok()) {
-            self.set_id(("added", "added-hex"), MemberId(id));
+            self.set_member_id(("added", "added-hex"), MemberId(id));
         }
     }
 }
 
 /// A server, its placeholders and open streams.
 pub(crate) struct TestServer {
-    node: Node,
+    node: StandaloneServer,
     placeholders: Placeholders,
-    streams: Streams,
+    streams: OpenStreams,
 }
 
 impl TestServer {
     /// Starts a new server.
-    pub(crate) fn start(program: &Program) -> anyhow::Result<Self> {
-        Ok(Self::new(Node::start(program, &[])?))
+    pub(crate) fn start(program: &ServerBinary) -> anyhow::Result<Self> {
+        Ok(Self::new(StandaloneServer::start(program, &[])?))
     }
 
     /// Starts a new server whose v2 API is a view of v3 keys. Its first writes raise the revision to the initial
     /// index of a v2 keyspace.
-    pub(crate) fn start_with_bridge(program: &Program) -> anyhow::Result<Self> {
-        let node = Node::start(program, &["--v2-bridge-prefix=/reg/"])?;
+    pub(crate) fn start_with_bridge(program: &ServerBinary) -> anyhow::Result<Self> {
+        let node = StandaloneServer::start(program, &["--v2-bridge-prefix=/reg/"])?;
         let client = Client::new(node.address())?;
         while client.put("elsewhere", "x")? < 3 {}
         Ok(Self::new(node))
     }
 
-    fn new(node: Node) -> Self {
-        Self { placeholders: Placeholders::new(&node), streams: Streams::default(), node }
+    fn new(node: StandaloneServer) -> Self {
+        Self { placeholders: Placeholders::new(&node), streams: OpenStreams::default(), node }
     }
 
     /// Sends the request and returns the normalised response.
-    pub(crate) fn send(&mut self, step: &Step) -> anyhow::Result<ComparableResponse> {
+    pub(crate) fn send(&mut self, step: &RequestStep) -> anyhow::Result<ComparableResponse> {
         send_step(&self.node, step, &mut self.placeholders, &mut self.streams)
     }
 }
 
 /// Whether the step may change the member list.
-fn changes_members(step: &Step) -> bool {
+fn may_change_membership(step: &RequestStep) -> bool {
     match &step.send {
         RequestKind::Http { method, target } => method != "GET" && target.contains("/member"),
         RequestKind::Grpc { method } => method.contains("Member"),
@@ -101,29 +101,29 @@ fn changes_members(step: &Step) -> bool {
 /// another change that is proposed in that moment, and never answers it: of 5,000 changes without a pause on a busy
 /// machine, hundreds got no response, and none if a linearizable read came before each. The result of the read is
 /// ignored: it can fail without a token or quorum.
-fn wait_applied(node: &Node) {
-    let read = http1::request("POST", "/v3/kv/range", &[], Some(br#"{"key": "YQ=="}"#));
-    http1::exchange(node.address(), &read, TIMEOUT).ok();
+fn wait_member_change_applied(node: &StandaloneServer) {
+    let read = http1::encode_request("POST", "/v3/kv/range", &[], Some(br#"{"key": "YQ=="}"#));
+    http1::send_on_new_connection(node.address(), &read, TIMEOUT).ok();
 }
 
 /// Sends the request and returns the normalised response. A connection that is closed without a response also counts
 /// as one.
 fn send_step(
-    node: &Node,
-    step: &Step,
+    node: &StandaloneServer,
+    step: &RequestStep,
     names: &mut Placeholders,
-    streams: &mut Streams,
+    streams: &mut OpenStreams,
 ) -> anyhow::Result<ComparableResponse> {
     let mut step = step.clone();
-    step.body = step.body.map(|body| text::substitute(&body, &names.0));
+    step.body = step.body.map(|body| text::substitute_variables(&body, &names.0));
     if let RequestKind::Http { target, .. } = &mut step.send {
-        *target = text::substitute(target, &names.0);
+        *target = text::substitute_variables(target, &names.0);
     }
     for (_, value) in &mut step.headers {
-        *value = text::substitute(value, &names.0);
+        *value = text::substitute_variables(value, &names.0);
     }
-    if changes_members(&step) {
-        wait_applied(node);
+    if may_change_membership(&step) {
+        wait_member_change_applied(node);
     }
     let mut answer = if let RequestKind::Stream { name, act } = &step.send {
         streams.run_action(node.address(), name, act, &step)?
@@ -133,13 +133,13 @@ fn send_step(
         }
         send_until_expected_status(node, &step)?
     };
-    if node.flavor() == ServerKind::Etcd && answer.part("body").starts_with("{\"") {
-        answer.rewrite("body", strip_json_spaces);
+    if node.server_kind() == ServerKind::Etcd && answer.part("body").starts_with("{\"") {
+        answer.rewrite_part("body", strip_json_spaces);
     }
-    names.capture(step.body.as_deref(), answer.part("body"));
+    names.capture_from_response(step.body.as_deref(), answer.part("body"));
     answer.normalise((node.address().port(), node.peer_port));
     for (name, id) in names.0.iter().filter(|(name, _)| *name != "peer") {
-        answer.mask("body", id, &format!("<{name}>"));
+        answer.mask_text("body", id, &format!("<{name}>"));
     }
     Ok(answer)
 }
@@ -157,7 +157,10 @@ fn strip_json_spaces(json: &str) -> String {
     json.chars().filter(keep).collect()
 }
 
-fn send_until_expected_status(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
+fn send_until_expected_status(
+    node: &StandaloneServer,
+    step: &RequestStep,
+) -> anyhow::Result<ComparableResponse> {
     if !step.until {
         return send_once(node, step);
     }
@@ -177,7 +180,7 @@ fn send_until_expected_status(node: &Node, step: &Step) -> anyhow::Result<Compar
 }
 
 /// The status that is compared with the one in the data file.
-pub(crate) fn response_status<'a>(answer: &'a ComparableResponse, step: &Step) -> &'a str {
+pub(crate) fn response_status<'a>(answer: &'a ComparableResponse, step: &RequestStep) -> &'a str {
     match step.send {
         RequestKind::Grpc { .. } | RequestKind::GrpcBytes { .. } => answer.part("trailer grpc-status"),
         RequestKind::Stream { .. } if answer.part("trailer grpc-status") != ABSENT => {
@@ -187,21 +190,22 @@ pub(crate) fn response_status<'a>(answer: &'a ComparableResponse, step: &Step) -
     }
 }
 
-fn send_once(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
-    let body = step.body.as_deref().map(text::expand_repeats).transpose()?;
+fn send_once(node: &StandaloneServer, step: &RequestStep) -> anyhow::Result<ComparableResponse> {
+    let body = step.body.as_deref().map(text::expand_repeat_macros).transpose()?;
     Ok(match &step.send {
         RequestKind::Http { method, target } => {
-            let body = body.as_deref().map(text::encode_bytes).transpose()?;
-            let target = text::expand_repeats(target)?;
-            let bytes = http1::request(method, &target, &step.headers, body.as_deref().map(str::as_bytes));
-            http_answer(node, &bytes)
+            let body = body.as_deref().map(text::base64_encode_byte_literals).transpose()?;
+            let target = text::expand_repeat_macros(target)?;
+            let bytes =
+                http1::encode_request(method, &target, &step.headers, body.as_deref().map(str::as_bytes));
+            send_http_step(node, &bytes)
         }
         RequestKind::Bytes => {
             let lines: Vec<&str> = body.as_deref().unwrap_or_default().lines().collect();
-            http_answer(node, &text::unescape(&lines.join("\r\n"))?)
+            send_http_step(node, &text::unescape(&lines.join("\r\n"))?)
         }
         RequestKind::Stream { .. } => anyhow::bail!("a step of a stream cannot be repeated"),
-        RequestKind::Grpc { method } => grpc_answer(node, step, method, &body.unwrap_or_default())?,
+        RequestKind::Grpc { method } => send_grpc_step(node, step, method, &body.unwrap_or_default())?,
         RequestKind::GrpcBytes { path } => {
             let message = text::unescape(&body.unwrap_or_default())?;
             let output = grpc::method_by_path(path).map(|method| method.output());
@@ -216,27 +220,32 @@ fn send_once(node: &Node, step: &Step) -> anyhow::Result<ComparableResponse> {
     })
 }
 
-fn http_answer(node: &Node, bytes: &[u8]) -> ComparableResponse {
-    let reply = match http1::exchange(node.address(), bytes, TIMEOUT) {
+fn send_http_step(node: &StandaloneServer, bytes: &[u8]) -> ComparableResponse {
+    let reply = match http1::send_on_new_connection(node.address(), bytes, TIMEOUT) {
         Ok(reply) => reply,
         Err(error) => return response_for_error(&error.into()),
     };
     let mut answer = ComparableResponse::default();
-    answer.add("status", &reply.status.to_string());
+    answer.add_part("status", &reply.status.to_string());
     for (name, value) in &reply.headers {
-        answer.add(&format!("header {}", name.to_ascii_lowercase()), value);
+        answer.add_part(&format!("header {}", name.to_ascii_lowercase()), value);
     }
     for (name, value) in &reply.trailers {
-        answer.add(&format!("trailer {}", name.to_ascii_lowercase()), value);
+        answer.add_part(&format!("trailer {}", name.to_ascii_lowercase()), value);
     }
-    answer.add("body", &printable_body(&reply.body));
-    answer.add("body length", &reply.body.len().to_string());
+    answer.add_part("body", &printable_body(&reply.body));
+    answer.add_part("body length", &reply.body.len().to_string());
     answer
 }
 
-fn grpc_answer(node: &Node, step: &Step, name: &str, json: &str) -> anyhow::Result<ComparableResponse> {
-    let method = grpc::method(name).with_context(|| format!("there is no method {name}"))?;
-    let message = grpc::encode(method.input(), &text::encode_bytes(json)?)?;
+fn send_grpc_step(
+    node: &StandaloneServer,
+    step: &RequestStep,
+    name: &str,
+    json: &str,
+) -> anyhow::Result<ComparableResponse> {
+    let method = grpc::method_by_name(name).with_context(|| format!("there is no method {name}"))?;
+    let message = grpc::encode(method.input(), &text::base64_encode_byte_literals(json)?)?;
     match grpc::call(node.address(), &grpc::method_path(&method), &step.headers, &message, TIMEOUT) {
         Ok(reply) => comparable_grpc_response(&reply, |message| grpc::decode(method.output(), message)),
         Err(error) => Ok(response_for_error(&error)),
@@ -250,20 +259,20 @@ fn comparable_grpc_response(
     decode: impl Fn(&[u8]) -> anyhow::Result<String>,
 ) -> anyhow::Result<ComparableResponse> {
     let mut answer = ComparableResponse::default();
-    answer.add("status", &reply.http_status.to_string());
+    answer.add_part("status", &reply.http_status.to_string());
     for (name, value) in &reply.headers {
         let kind = if name.starts_with("grpc-") { "trailer" } else { "header" };
-        answer.add(&format!("{kind} {name}"), value);
+        answer.add_part(&format!("{kind} {name}"), value);
     }
     for (name, value) in &reply.trailers {
-        answer.add(&format!("trailer {name}"), value);
+        answer.add_part(&format!("trailer {name}"), value);
     }
     let show = |message: &Option<Bytes>| match message {
         Some(message) => decode(message),
         None => Ok("(compressed)".to_owned()),
     };
     let messages: Vec<String> = reply.messages.iter().map(show).collect::<Result<_, _>>()?;
-    answer.add("body", &printable_body(messages.join("\n").as_bytes()));
+    answer.add_part("body", &printable_body(messages.join("\n").as_bytes()));
     Ok(answer)
 }
 
@@ -275,7 +284,7 @@ fn response_for_error(error: &anyhow::Error) -> ComparableResponse {
             || cause.is::<tokio::time::error::Elapsed>()
     });
     let mut answer = ComparableResponse::default();
-    answer.add("status", if waited { "no answer, and not closed" } else { "closed without an answer" });
+    answer.add_part("status", if waited { "no answer, and not closed" } else { "closed without an answer" });
     answer
 }
 

@@ -19,11 +19,11 @@ use std::{env, fs, thread};
 
 use ::tests::allowed_differences::{self, AllowedDifference, Difference};
 use ::tests::comparable_response::{ComparableResponse, differences};
-use ::tests::{Program, Release};
+use ::tests::{EtcdRelease, ServerBinary};
 use anyhow::Context;
 
 use crate::protocol::exchange::TestServer;
-use crate::protocol::scenario::{Scenario, Step};
+use crate::protocol::scenario::{RequestStep, Scenario};
 
 /// Minimum number of v2 and v3 requests, for each version of etcd.
 const V2_REQUESTS_MIN: usize = 400;
@@ -37,15 +37,15 @@ const SHOWN_MAX: usize = 600;
 
 /// What Kvorum is compared with.
 #[derive(Clone, Copy, Debug)]
-struct Baseline {
-    release: Release,
+struct ComparisonSetup {
+    release: EtcdRelease,
     /// Whether Kvorum shows v3 keys in v2.
     bridged: bool,
 }
 
 /// The results of a run.
 #[derive(Debug, Default)]
-struct Comparison {
+struct ComparisonResults {
     v2_requests: usize,
     v3_requests: usize,
     other_requests: usize,
@@ -55,20 +55,20 @@ struct Comparison {
 
 #[test]
 fn answers_match_etcd_3_4_except_listed_differences() {
-    if let Err(error) = compare_all(Release::V3_4, "## Allowed differences") {
+    if let Err(error) = compare_with_etcd_release(EtcdRelease::V3_4, "## Allowed differences") {
         panic!("{error:#}");
     }
 }
 
 #[test]
 fn answers_match_etcd_3_5_except_listed_differences() {
-    if let Err(error) = compare_all(Release::V3_5, "## Allowed differences from 3.5.16") {
+    if let Err(error) = compare_with_etcd_release(EtcdRelease::V3_5, "## Allowed differences from 3.5.16") {
         panic!("{error:#}");
     }
 }
 
-impl Comparison {
-    fn request_counter(&mut self, scenario: &str) -> &mut usize {
+impl ComparisonResults {
+    fn request_count_mut(&mut self, scenario: &str) -> &mut usize {
         if scenario.starts_with("v2-") {
             &mut self.v2_requests
         } else if V3_PREFIXES.iter().any(|begin| scenario.starts_with(begin)) {
@@ -78,7 +78,7 @@ impl Comparison {
         }
     }
 
-    fn add(&mut self, run: Self) {
+    fn merge(&mut self, run: Self) {
         self.v2_requests = self.v2_requests.saturating_add(run.v2_requests);
         self.v3_requests = self.v3_requests.saturating_add(run.v3_requests);
         self.other_requests = self.other_requests.saturating_add(run.other_requests);
@@ -90,23 +90,23 @@ impl Comparison {
     }
 }
 
-fn compare_all(release: Release, heading: &str) -> anyhow::Result<()> {
-    let etcd = Program::etcd_release(release)?;
+fn compare_with_etcd_release(release: EtcdRelease, heading: &str) -> anyhow::Result<()> {
+    let etcd = ServerBinary::etcd_release(release)?;
     let itself = env::var("CLUSTER_OF").as_deref() == Ok("etcd");
-    let ours = if itself { etcd.clone() } else { Program::kvorum()? };
+    let ours = if itself { etcd.clone() } else { ServerBinary::kvorum()? };
     let only = env::var("COMPAT_ONLY").ok();
-    let mut scenarios = scenario::load_all(&tests::repository_root().join("tests/compat"))?;
+    let mut scenarios = scenario::load_scenarios(&tests::repository_root().join("tests/compat"))?;
     // Scenarios that are neither about v2 nor v3 test the HTTP behaviour of 3.4.
-    scenarios.retain(|scenario| release == Release::V3_4 || runs_on_3_5(&scenario.name));
+    scenarios.retain(|scenario| release == EtcdRelease::V3_4 || applies_to_etcd_3_5(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
     // Differences from 3.4 are also allowed for 3.5.
     let mut allowed = allowed_differences::load(heading)?;
     let own = allowed.len();
-    if release != Release::V3_4 {
+    if release != EtcdRelease::V3_4 {
         allowed.extend(allowed_differences::load("## Allowed differences")?);
     }
-    let baseline = Baseline { release, bridged: false };
-    let comparison = run_all(&scenarios, &allowed, &etcd, &ours, baseline);
+    let baseline = ComparisonSetup { release, bridged: false };
+    let comparison = run_scenarios(&scenarios, &allowed, &etcd, &ours, baseline);
 
     let mut report = comparison.mismatches.join("\n");
     let unused =
@@ -138,29 +138,29 @@ const ONLY_3_4: [&str; 2] = ["v2-dirs-update", "stream-malformed-json"];
 /// Prefixes of the names of v3 scenarios.
 const V3_PREFIXES: [&str; 3] = ["json-", "grpc-", "stream-"];
 
-fn runs_on_3_5(name: &str) -> bool {
+fn applies_to_etcd_3_5(name: &str) -> bool {
     let is_api = V3_PREFIXES.iter().chain(&["v2-"]).any(|begin| name.starts_with(begin));
     is_api && !ONLY_3_4.contains(&name)
 }
 
-fn run_all(
+fn run_scenarios(
     scenarios: &[Scenario],
     allowed: &[AllowedDifference],
-    etcd: &Program,
-    kvorum: &Program,
-    baseline: Baseline,
-) -> Comparison {
+    etcd: &ServerBinary,
+    kvorum: &ServerBinary,
+    baseline: ComparisonSetup,
+) -> ComparisonResults {
     let next = AtomicUsize::new(0);
-    let comparison = Mutex::new(Comparison::default());
+    let comparison = Mutex::new(ComparisonResults::default());
     thread::scope(|scope| {
         let work = || {
             while let Some(scenario) = scenarios.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let run = run(scenario, allowed, etcd, kvorum, baseline);
-                let run = run.unwrap_or_else(|error| Comparison {
+                let run = run_scenario(scenario, allowed, etcd, kvorum, baseline);
+                let run = run.unwrap_or_else(|error| ComparisonResults {
                     mismatches: vec![format!("{}: {error:#}", scenario.name)],
-                    ..Comparison::default()
+                    ..ComparisonResults::default()
                 });
-                comparison.lock().expect("no worker panics while holding the lock").add(run);
+                comparison.lock().expect("no worker panics while holding the lock").merge(run);
             }
         };
         for _ in 0..WORKERS {
@@ -172,27 +172,27 @@ fn run_all(
     comparison
 }
 
-fn run(
+fn run_scenario(
     scenario: &Scenario,
     allowed: &[AllowedDifference],
-    etcd: &Program,
-    kvorum: &Program,
-    baseline: Baseline,
-) -> anyhow::Result<Comparison> {
-    let Baseline { release, bridged } = baseline;
+    etcd: &ServerBinary,
+    kvorum: &ServerBinary,
+    baseline: ComparisonSetup,
+) -> anyhow::Result<ComparisonResults> {
+    let ComparisonSetup { release, bridged } = baseline;
     let kvorum = if bridged { TestServer::start_with_bridge(kvorum) } else { TestServer::start(kvorum) };
     let (mut etcd, mut kvorum) = (TestServer::start(etcd)?, kvorum?);
-    let mut comparison = Comparison::default();
+    let mut comparison = ComparisonResults::default();
     let mut transcripts = [String::new(), String::new()];
     for step in &scenario.steps {
         let place = format!("{}.txt:{}", scenario.name, step.line);
         let mut theirs = etcd.send(step).with_context(|| format!("{place} to etcd"))?;
         let mut ours = kvorum.send(step).with_context(|| format!("{place} to Kvorum"))?;
         if bridged {
-            bridge::strip_differences(&mut theirs, step);
-            bridge::strip_differences(&mut ours, step);
+            bridge::strip_documented_differences(&mut theirs, step);
+            bridge::strip_documented_differences(&mut ours, step);
         }
-        let requests = comparison.request_counter(&scenario.name);
+        let requests = comparison.request_count_mut(&scenario.name);
         *requests = requests.saturating_add(1);
         let status = exchange::response_status(&theirs, step);
         let expected = step.expected_status(release);
@@ -203,7 +203,7 @@ fn run(
         }
         compare_step(&mut comparison, scenario, step, allowed, (&theirs, &ours))?;
         for (transcript, answer) in transcripts.iter_mut().zip([&theirs, &ours]) {
-            write_answer(transcript, step, answer)?;
+            append_to_transcript(transcript, step, answer)?;
         }
     }
     let version = release.version();
@@ -214,16 +214,19 @@ fn run(
 }
 
 fn compare_step(
-    comparison: &mut Comparison,
+    comparison: &mut ComparisonResults,
     scenario: &Scenario,
-    step: &Step,
+    step: &RequestStep,
     allowed: &[AllowedDifference],
     (theirs, ours): (&ComparableResponse, &ComparableResponse),
 ) -> anyhow::Result<()> {
     let request = format!("{}: {}", scenario.name, step.title);
     let mut refused = String::new();
     for (part, etcd, ours) in differences(theirs, ours) {
-        match allowed_differences::find(allowed, Difference { request: &request, part, etcd, ours }) {
+        match allowed_differences::find_matching_row(
+            allowed,
+            Difference { request: &request, part, etcd, ours },
+        ) {
             Some(row) => {
                 let times = comparison.allowed_hits.entry(row).or_default();
                 *times = times.saturating_add(1);
@@ -231,8 +234,8 @@ fn compare_step(
             None => write!(
                 refused,
                 "\n  {part}\n    etcd   {}\n    Kvorum {}",
-                abbreviate(etcd),
-                abbreviate(ours)
+                truncate_for_report(etcd),
+                truncate_for_report(ours)
             )?,
         }
     }
@@ -242,12 +245,16 @@ fn compare_step(
     Ok(())
 }
 
-fn abbreviate(value: &str) -> String {
+fn truncate_for_report(value: &str) -> String {
     let cut: String = value.chars().take(SHOWN_MAX).collect();
     format!("{cut:?}")
 }
 
-fn write_answer(transcript: &mut String, step: &Step, answer: &ComparableResponse) -> anyhow::Result<()> {
+fn append_to_transcript(
+    transcript: &mut String,
+    step: &RequestStep,
+    answer: &ComparableResponse,
+) -> anyhow::Result<()> {
     writeln!(
         transcript,
         "{}: {}\n  status of the file: {}",
@@ -256,7 +263,7 @@ fn write_answer(transcript: &mut String, step: &Step, answer: &ComparableRespons
         exchange::response_status(answer, step)
     )?;
     for (part, value) in answer.parts() {
-        writeln!(transcript, "  {part}: {}", abbreviate(value))?;
+        writeln!(transcript, "  {part}: {}", truncate_for_report(value))?;
     }
     Ok(())
 }

@@ -29,7 +29,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ::tests::Release;
+use ::tests::EtcdRelease;
 use anyhow::{Context, bail};
 
 /// How a request is sent.
@@ -47,13 +47,13 @@ pub(crate) enum RequestKind {
     Stream { name: String, act: StreamAction },
 }
 
-impl Step {
+impl RequestStep {
     /// The status that this version of etcd returns.
-    pub(crate) fn expected_status(&self, release: Release) -> &str {
+    pub(crate) fn expected_status(&self, release: EtcdRelease) -> &str {
         let (older, newer) = self.status.split_once('/').unwrap_or((&self.status, &self.status));
         match release {
-            Release::V3_4 => older,
-            Release::V3_5 => newer,
+            EtcdRelease::V3_4 => older,
+            EtcdRelease::V3_5 => newer,
         }
     }
 }
@@ -79,7 +79,7 @@ pub(crate) enum StreamAction {
 
 /// A request of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Step {
+pub(crate) struct RequestStep {
     /// Its line number in the file.
     pub(crate) line: usize,
     /// Its first line, which identifies it in reports and in the list of allowed differences.
@@ -104,26 +104,26 @@ pub(crate) struct Scenario {
     /// The file name without extension.
     pub(crate) name: String,
     /// Its requests.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<RequestStep>,
 }
 
 /// All scenarios, sorted by name.
-pub(crate) fn load_all(dir: &Path) -> anyhow::Result<Vec<Scenario>> {
+pub(crate) fn load_scenarios(dir: &Path) -> anyhow::Result<Vec<Scenario>> {
     let entries = fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))?;
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
     files.sort();
-    files.iter().map(|file| read(file)).collect()
+    files.iter().map(|file| read_scenario(file)).collect()
 }
 
-fn read(file: &Path) -> anyhow::Result<Scenario> {
+fn read_scenario(file: &Path) -> anyhow::Result<Scenario> {
     let name = file.file_stem().context("a file name")?.to_string_lossy().into_owned();
     let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
     parse(&name, &text)
 }
 
 pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Scenario> {
-    let mut steps: Vec<Step> = Vec::new();
+    let mut steps: Vec<RequestStep> = Vec::new();
     for (line, text) in (1..).zip(text.lines()) {
         if let Some(first) = text.strip_prefix(">>> ") {
             steps.push(parse_first_line(line, first).with_context(|| format!("{name}.txt:{line}"))?);
@@ -139,7 +139,7 @@ pub(crate) fn parse(name: &str, text: &str) -> anyhow::Result<Scenario> {
     Ok(Scenario { name: name.to_owned(), steps })
 }
 
-fn parse_first_line(line: usize, text: &str) -> anyhow::Result<Step> {
+fn parse_first_line(line: usize, text: &str) -> anyhow::Result<RequestStep> {
     let (title, status) = text.rsplit_once(" => ").context("no ` => STATUS` at the end")?;
     let (until, title) = title.strip_prefix("until ").map_or((false, title), |title| (true, title));
     let (times, title) = match title.split_once(" times ") {
@@ -169,14 +169,23 @@ fn parse_first_line(line: usize, text: &str) -> anyhow::Result<Step> {
         _ => bail!("`{title}` is not a request"),
     };
     let status = status.trim().to_owned();
-    Ok(Step { line, title: title.to_owned(), send, until, times, status, headers: Vec::new(), body: None })
+    Ok(RequestStep {
+        line,
+        title: title.to_owned(),
+        send,
+        until,
+        times,
+        status,
+        headers: Vec::new(),
+        body: None,
+    })
 }
 
 fn stream_request(name: &str, act: StreamAction) -> RequestKind {
     RequestKind::Stream { name: name.to_owned(), act }
 }
 
-fn parse_next_line(step: &mut Step, text: &str) {
+fn parse_next_line(step: &mut RequestStep, text: &str) {
     if step.body.is_none() && step.send != RequestKind::Bytes {
         if let Some((name, value)) = parse_header(text) {
             step.headers.push((name.to_owned(), value.to_owned()));

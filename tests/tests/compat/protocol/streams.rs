@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use prost_reflect::MethodDescriptor;
 
 use crate::protocol::exchange::TIMEOUT;
-use crate::protocol::scenario::{Step, StreamAction};
+use crate::protocol::scenario::{RequestStep, StreamAction};
 
 /// The status of steps whose messages are received, but not compared.
 const UNREAD: &str = "unread";
@@ -24,34 +24,34 @@ const SILENCE_WAIT: Duration = Duration::from_millis(250);
 
 /// The open streams of one server, by name.
 #[derive(Default)]
-pub(crate) struct Streams(BTreeMap<String, Stream>);
+pub(crate) struct OpenStreams(BTreeMap<String, OpenStream>);
 
-enum Stream {
+enum OpenStream {
     Grpc { method: MethodDescriptor, call: grpc::Stream },
     Http { lines: http1::LineStream },
 }
 
-impl Streams {
+impl OpenStreams {
     /// Performs the action of a step.
     pub(crate) fn run_action(
         &mut self,
         address: SocketAddr,
         name: &str,
         act: &StreamAction,
-        step: &Step,
+        step: &RequestStep,
     ) -> anyhow::Result<ComparableResponse> {
-        let messages = text::expand_repeats(step.body.as_deref().unwrap_or_default())?;
-        let messages = text::encode_bytes(&messages)?;
+        let messages = text::expand_repeat_macros(step.body.as_deref().unwrap_or_default())?;
+        let messages = text::base64_encode_byte_literals(&messages)?;
         let mut answer = ComparableResponse::default();
         match act {
             StreamAction::Open { target } => {
-                let stream = Stream::open(address, target, step, &messages)?;
+                let stream = OpenStream::open(address, target, step, &messages)?;
                 ensure!(self.0.insert(name.to_owned(), stream).is_none(), "{name} is open");
-                answer.add("status", "open");
+                answer.add_part("status", "open");
             }
             StreamAction::Send => {
                 self.get(name)?.send(&messages)?;
-                answer.add("status", "open");
+                answer.add_part("status", "open");
             }
             StreamAction::Receive { messages } => {
                 let stream = self.get(name)?;
@@ -62,64 +62,64 @@ impl Streams {
                             if error.downcast_ref().map(io::Error::kind)
                                 == Some(io::ErrorKind::UnexpectedEof) =>
                         {
-                            answer.add("ended", "broken");
+                            answer.add_part("ended", "broken");
                             break;
                         }
                         next => next.with_context(|| format!("after {received:?}"))?,
                     };
                     let Some(message) = next else {
-                        answer.add("ended", "early");
+                        answer.add_part("ended", "early");
                         break;
                     };
                     received.push(message);
                 }
-                answer.add("status", &step.status);
+                answer.add_part("status", &step.status);
                 if step.status != UNREAD {
-                    answer.add("body", &received.join("\n"));
+                    answer.add_part("body", &received.join("\n"));
                 }
             }
             StreamAction::End => {
                 let mut stream = self.0.remove(name).with_context(|| format!("{name} is not open"))?;
                 let mut received = Vec::new();
-                if let Stream::Grpc { call, .. } = &mut stream {
+                if let OpenStream::Grpc { call, .. } = &mut stream {
                     call.half_close();
                 }
                 while let Some(message) = stream.receive().with_context(|| format!("after {received:?}"))? {
                     received.push(message);
                 }
-                stream.add_status(&mut answer);
-                answer.add("body", &received.join("\n"));
+                stream.add_status_to_response(&mut answer);
+                answer.add_part("body", &received.join("\n"));
             }
             StreamAction::Head => {
-                let Stream::Http { lines } = self.get(name)? else { bail!("only for HTTP streams") };
+                let OpenStream::Http { lines } = self.get(name)? else { bail!("only for HTTP streams") };
                 lines.read_head().context("no headers received")?;
-                self.get(name)?.add_status(&mut answer);
+                self.get(name)?.add_status_to_response(&mut answer);
             }
             StreamAction::Silent => {
-                let Stream::Http { lines } = self.get(name)? else { bail!("only for HTTP streams") };
+                let OpenStream::Http { lines } = self.get(name)? else { bail!("only for HTTP streams") };
                 let line = lines.receive_with_timeout(SILENCE_WAIT)?;
-                answer.add("status", if line.is_some() { "told" } else { "silent" });
+                answer.add_part("status", if line.is_some() { "told" } else { "silent" });
                 if let Some(line) = line {
-                    answer.add("body", &line);
+                    answer.add_part("body", &line);
                 }
             }
             StreamAction::Cancel => {
                 self.0.remove(name).with_context(|| format!("{name} is not open"))?;
-                answer.add("status", "open");
+                answer.add_part("status", "open");
             }
         }
         Ok(answer)
     }
 
-    fn get(&mut self, name: &str) -> anyhow::Result<&mut Stream> {
+    fn get(&mut self, name: &str) -> anyhow::Result<&mut OpenStream> {
         self.0.get_mut(name).with_context(|| format!("{name} is not open"))
     }
 }
 
-impl Stream {
-    fn open(address: SocketAddr, target: &str, step: &Step, messages: &str) -> anyhow::Result<Self> {
+impl OpenStream {
+    fn open(address: SocketAddr, target: &str, step: &RequestStep, messages: &str) -> anyhow::Result<Self> {
         if let Some(name) = target.strip_prefix("grpc ") {
-            let method = grpc::method(name).with_context(|| format!("there is no method {name}"))?;
+            let method = grpc::method_by_name(name).with_context(|| format!("there is no method {name}"))?;
             let path = grpc::method_path(&method);
             let call = client::runtime().block_on(grpc::Stream::open(address, &path, &step.headers))?;
             let mut stream = Self::Grpc { method, call };
@@ -133,7 +133,7 @@ impl Stream {
             return Ok(stream);
         }
         let (verb, path) = target.split_once(' ').context("a method and a path")?;
-        let request = http1::request(verb, path, &step.headers, Some(messages.as_bytes()));
+        let request = http1::encode_request(verb, path, &step.headers, Some(messages.as_bytes()));
         Ok(Self::Http {
             lines: http1::LineStream::open(address, &request, TIMEOUT).context("open a stream")?,
         })
@@ -161,20 +161,20 @@ impl Stream {
         }
     }
 
-    fn add_status(&self, answer: &mut ComparableResponse) {
+    fn add_status_to_response(&self, answer: &mut ComparableResponse) {
         match self {
             Self::Grpc { call, .. } => {
-                answer.add("status", &call.reply.http_status.to_string());
+                answer.add_part("status", &call.reply.http_status.to_string());
                 for (name, value) in call.reply.headers.iter().chain(&call.reply.trailers) {
                     let kind = if name.starts_with("grpc-") { "trailer" } else { "header" };
-                    answer.add(&format!("{kind} {name}"), value);
+                    answer.add_part(&format!("{kind} {name}"), value);
                 }
             }
             Self::Http { lines } => {
                 let Some(reply) = &lines.reply else { return };
-                answer.add("status", &reply.status.to_string());
+                answer.add_part("status", &reply.status.to_string());
                 for (name, value) in &reply.headers {
-                    answer.add(&format!("header {}", name.to_ascii_lowercase()), value);
+                    answer.add_part(&format!("header {}", name.to_ascii_lowercase()), value);
                 }
             }
         }

@@ -6,7 +6,7 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::node::cache_dir;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
@@ -16,23 +16,23 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[test]
 fn etcd3gw_documentation_examples_work() {
-    run("gateway.py").unwrap_or_else(|error| panic!("{error:#}"));
+    run_python_script("gateway.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
 fn etcd3_documentation_examples_work() {
-    run("grpc_client.py").unwrap_or_else(|error| panic!("{error:#}"));
+    run_python_script("grpc_client.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
 fn python_etcd_documentation_examples_work() {
-    run("v2_client.py").unwrap_or_else(|error| panic!("{error:#}"));
+    run_python_script("v2_client.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
-fn run(script: &str) -> anyhow::Result<()> {
+fn run_python_script(script: &str) -> anyhow::Result<()> {
     let python = cache_dir()?.join("python-clients/bin/python");
     ensure!(python.is_file(), "there is no {}; run `make test`, which installs it", python.display());
-    let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address().to_string());
     let mut child = Command::new(python)
         .arg(tests::repository_root().join("tests/tests/compat/python").join(script))

@@ -2,7 +2,7 @@
 //!
 //! `CLUSTER_OF=etcd` runs the same with etcd, to check the test.
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::{Cluster, client};
 use anyhow::{Context, ensure};
 use etcd_client::{
@@ -13,13 +13,14 @@ use etcd_client::{
 
 #[test]
 fn etcd_client_documentation_examples_work() {
-    let cluster = Cluster::start(&ClusterConfig::new(&program().expect("a program"), 3)).expect("it starts");
+    let cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test().expect("a program"), 3)).expect("it starts");
     let members: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
-    client::runtime().block_on(check_all(&members)).unwrap_or_else(|error| panic!("{error:#}"));
+    client::runtime().block_on(check_all_apis(&members)).unwrap_or_else(|error| panic!("{error:#}"));
     cluster.mark_passed().expect("the end");
 }
 
-async fn check_all(members: &[String]) -> anyhow::Result<()> {
+async fn check_all_apis(members: &[String]) -> anyhow::Result<()> {
     let mut client = Client::connect(members, None).await.context("connect")?;
     check_kv(&mut client).await.context("keys")?;
     check_watches(&mut client).await.context("watches")?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ::tests::{Node, Program, etcdctl, http1};
+use ::tests::{ServerBinary, StandaloneServer, etcdctl, http1};
 use anyhow::ensure;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,13 +12,16 @@ use serde_json::{Value, json};
 const HASH: &str = "$2a$04$abcdefghijklmnopqrstuu3Pu20TXel8FhhEnNrY5yjlYxuoMtNsa";
 
 #[test]
-fn hashed_password_sets_the_password_or_changes_nothing() -> anyhow::Result<()> {
-    let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
+fn hashed_password_field_sets_password_and_invalid_hash_is_refused() -> anyhow::Result<()> {
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4"])?;
     let call = |path: &str, token: &str, body: Value| -> anyhow::Result<Value> {
         let headers = [("Authorization".to_owned(), token.to_owned())];
         let body = body.to_string();
-        let request = http1::request("POST", &format!("/v3/auth/{path}"), &headers, Some(body.as_bytes()));
-        Ok(serde_json::from_slice(&http1::exchange(node.address(), &request, Duration::from_mins(1))?.body)?)
+        let request =
+            http1::encode_request("POST", &format!("/v3/auth/{path}"), &headers, Some(body.as_bytes()));
+        Ok(serde_json::from_slice(
+            &http1::send_on_new_connection(node.address(), &request, Duration::from_mins(1))?.body,
+        )?)
     };
     let token = |name: &str, password: &str| {
         let reply = call("authenticate", "", json!({"name": name, "password": password})).ok()?;

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ::tests::cluster::{ClusterConfig, program};
-use ::tests::{Cluster, Node, Program, Release};
+use ::tests::cluster::{ClusterConfig, program_under_test};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, StandaloneServer};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -17,7 +17,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::auth::caller::{User, enable_auth, json_bytes};
+use crate::auth::user_client::{UserClient, base64_json_value, enable_auth};
 
 /// Each signing method, with the openssl arguments that create its key.
 const METHODS: [(&str, &[&str]); 13] = [
@@ -47,7 +47,7 @@ const NOT_IN_ETCD_3_5: &str = "EdDSA";
 /// Number of methods that are tested in parallel.
 const WORKERS: usize = 3;
 
-fn openssl(dir: &Path, arguments: &[&str]) -> anyhow::Result<()> {
+fn run_openssl(dir: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     let output = Command::new("openssl").args(arguments).current_dir(dir).output().context("run openssl")?;
     ensure!(output.status.success(), "openssl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
@@ -58,11 +58,11 @@ fn generate_keys(dir: &Path, name: &str, method: &str) -> anyhow::Result<String>
     let make = METHODS.iter().find(|(known, _)| *known == method).context("a method")?.1;
     let (private, public) = (format!("{name}.key"), format!("{name}.pub"));
     let (command, more) = make.split_first().context("a command")?;
-    openssl(dir, &[&[*command, "-out", &private], more].concat())?;
+    run_openssl(dir, &[&[*command, "-out", &private], more].concat())?;
     let path = |file: &str| dir.join(file).display().to_string();
     let mut flag = format!("--auth-token=jwt,priv-key={},sign-method={method},ttl=10m", path(&private));
     if make != HMAC_KEYGEN {
-        openssl(dir, &["pkey", "-in", &private, "-pubout", "-out", &public])?;
+        run_openssl(dir, &["pkey", "-in", &private, "-pubout", "-out", &public])?;
         flag = format!("{flag},pub-key={}", path(&public));
     }
     Ok(flag)
@@ -73,29 +73,32 @@ fn temp_dir() -> anyhow::Result<TempDir> {
 }
 
 /// Creates the users at a new member and logs in as alice.
-fn set_up_alice(node: &Node) -> anyhow::Result<User> {
+fn set_up_alice(node: &StandaloneServer) -> anyhow::Result<UserClient> {
     enable_auth(node.address(), "root-password", "alice-password")?;
-    User::log_in(node.address(), "alice", "alice-password")
+    UserClient::log_in(node.address(), "alice", "alice-password")
 }
 
 fn check_signing_method(method: &str) -> anyhow::Result<()> {
     let dir = temp_dir()?;
     let flag = generate_keys(dir.path(), "own", method)?;
-    let ours = Node::start(&Program::kvorum()?, &[&flag, "--bcrypt-cost=4"])?;
+    let ours = StandaloneServer::start(&ServerBinary::kvorum()?, &[&flag, "--bcrypt-cost=4"])?;
     let alice = set_up_alice(&ours)?;
     ensure!(alice.put("a")?.code == 0 && alice.put("b")?.code == 7, "{method}: wrong permissions");
     let token = alice.token.as_deref().context("a token")?;
     let head = token.split('.').next().map(|head| URL_SAFE_NO_PAD.decode(head)).context("a head")??;
     ensure!(serde_json::from_slice::<Value>(&head)?["alg"] == method, "{method}: {token}");
-    let forged = User { token: Some(replace_token_user(token, "root")?), ..alice.clone() };
+    let forged = UserClient { token: Some(replace_token_user(token, "root")?), ..alice.clone() };
     ensure!(forged.put("b")?.code == 16, "{method}: an altered name is accepted");
     if method == NOT_IN_ETCD_3_5 {
         return Ok(());
     }
-    let etcd = Node::start(&Program::etcd_release(Release::V3_5)?, &[&flag, "--bcrypt-cost=4"])?;
+    let etcd = StandaloneServer::start(
+        &ServerBinary::etcd_release(EtcdRelease::V3_5)?,
+        &[&flag, "--bcrypt-cost=4"],
+    )?;
     let their_alice = set_up_alice(&etcd)?;
     for (user, at) in [(&alice, &etcd), (&their_alice, &ours)] {
-        let user = user.on_member(at.address());
+        let user = user.with_member_address(at.address());
         let result = (user.put("a")?.code, user.put("b")?.code);
         ensure!(result == (0, 7), "{method}: a token of {:?} at the other server: {result:?}", user.address);
     }
@@ -132,8 +135,8 @@ fn tokens_of_every_method_interoperate_with_etcd() {
 fn forge_tokens(dir: &Path, revision: u64) -> anyhow::Result<BTreeMap<&'static str, String>> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let claims = |user: &str, exp: u64| json!({"username": user, "revision": revision, "exp": exp});
-    let own = EncodingKey::from_ec_der(&pkcs8(dir, "own")?);
-    let other = EncodingKey::from_ec_der(&pkcs8(dir, "other")?);
+    let own = EncodingKey::from_ec_der(&pkcs8_private_key(dir, "own")?);
+    let other = EncodingKey::from_ec_der(&pkcs8_private_key(dir, "other")?);
     let public = fs::read(dir.join("own.pub"))?;
     let sign = |algorithm, claims: &Value, key: &EncodingKey| {
         jsonwebtoken::encode(&Header::new(algorithm), claims, key).context("sign")
@@ -176,9 +179,9 @@ fn forge_tokens(dir: &Path, revision: u64) -> anyhow::Result<BTreeMap<&'static s
     ]))
 }
 
-fn pkcs8(dir: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
+fn pkcs8_private_key(dir: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
     let (key, out) = (format!("{name}.key"), format!("{name}.pkcs8"));
-    openssl(dir, &["pkcs8", "-topk8", "-nocrypt", "-outform", "DER", "-in", &key, "-out", &out])?;
+    run_openssl(dir, &["pkcs8", "-topk8", "-nocrypt", "-outform", "DER", "-in", &key, "-out", &out])?;
     Ok(fs::read(dir.join(out))?)
 }
 
@@ -187,24 +190,28 @@ fn all_members_accept_valid_token_and_refuse_forged_ones() -> anyhow::Result<()>
     let dir = temp_dir()?;
     let flag = generate_keys(dir.path(), "own", "ES256")?;
     generate_keys(dir.path(), "other", "ES256")?;
-    let cluster =
-        Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&[&flag, "--bcrypt-cost=4"]))?;
-    let etcd = Node::start(&Program::etcd_release(Release::V3_5)?, &[&flag, "--bcrypt-cost=4"])?;
+    let cluster = Cluster::start(
+        &ClusterConfig::new(&program_under_test()?, 3).with_flags(&[&flag, "--bcrypt-cost=4"]),
+    )?;
+    let etcd = StandaloneServer::start(
+        &ServerBinary::etcd_release(EtcdRelease::V3_5)?,
+        &[&flag, "--bcrypt-cost=4"],
+    )?;
     set_up_alice(&etcd)?;
     let first = cluster.member(0).address();
     enable_auth(first, "root-password", "alice-password")?;
-    let alice = User::log_in(first, "alice", "alice-password")?;
-    let root = User::log_in(first, "root", "root-password")?;
-    let revision = root.call_json("Auth/AuthStatus", &json!({}))?.ok()?["authRevision"].clone();
+    let alice = UserClient::log_in(first, "alice", "alice-password")?;
+    let root = UserClient::log_in(first, "root", "root-password")?;
+    let revision = root.call_json("Auth/AuthStatus", &json!({}))?.into_body()?["authRevision"].clone();
     let revision: u64 = revision.as_str().context("a revision")?.parse()?;
     let addresses: Vec<_> = (0..3).map(|number| cluster.member(number).address()).collect();
     for address in &addresses {
         // This member may not have applied the last changes yet. A linearizable read waits for them.
-        alice.on_member(*address).get("a")?.ok()?;
-        ensure!(alice.on_member(*address).put("b")?.code == 7, "her permissions differ here");
+        alice.with_member_address(*address).get("a")?.into_body()?;
+        ensure!(alice.with_member_address(*address).put("b")?.code == 7, "her permissions differ here");
     }
     for (name, token) in forge_tokens(dir.path(), revision)? {
-        let with = |address| User { address, token: Some(token.clone()) };
+        let with = |address| UserClient { address, token: Some(token.clone()) };
         for address in &addresses {
             let result = with(*address).get("b")?;
             ensure!((result.code == 0) == (name == "good"), "{name}: {result:?}");
@@ -219,11 +226,13 @@ fn all_members_accept_valid_token_and_refuse_forged_ones() -> anyhow::Result<()>
         }
     }
     // A token contains the auth revision, so it is no longer valid after a change.
-    root.call_json("Auth/RoleAdd", &json!({"name": "new"}))?.ok()?;
+    root.call_json("Auth/RoleAdd", &json!({"name": "new"}))?.into_body()?;
     for address in &addresses {
-        let result = alice.on_member(*address).call_json("KV/Put", &json!({"key": json_bytes("a")}))?;
+        let result = alice
+            .with_member_address(*address)
+            .call_json("KV/Put", &json!({"key": base64_json_value("a")}))?;
         ensure!(result.text == "etcdserver: revision of auth store is old", "{result:?}");
-        User::log_in(*address, "alice", "alice-password")?.put("a")?.ok()?;
+        UserClient::log_in(*address, "alice", "alice-password")?.put("a")?.into_body()?;
     }
     cluster.mark_passed()
 }

@@ -2,12 +2,12 @@
 //! that received a snapshot, and in running watches. Passwords and tokens must not appear in anything that members
 //! write.
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::{Cluster, client, grpc, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::json;
 
-use crate::auth::caller::{TIMEOUT, User, enable_auth, json_bytes};
+use crate::auth::user_client::{TIMEOUT, UserClient, base64_json_value, enable_auth};
 
 const ROOT: &str = "root-Password-3141";
 const ALICE: &str = "alice-Password-2718";
@@ -15,10 +15,15 @@ const CHANGED: &str = "alice-Password-1618";
 const WRONG: &str = "wrong-Password-1414";
 
 /// Checks that alice may do what her role allows at each member, and nothing else.
-fn check_permissions(cluster: &Cluster, alice: &User, root: &User, when: &str) -> anyhow::Result<()> {
+fn check_permissions(
+    cluster: &Cluster,
+    alice: &UserClient,
+    root: &UserClient,
+    when: &str,
+) -> anyhow::Result<()> {
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
-        let (alice, root) = (alice.on_member(address), root.on_member(address));
+        let (alice, root) = (alice.with_member_address(address), root.with_member_address(address));
         let expected =
             [(0, ""), (7, "etcdserver: permission denied"), (0, ""), (3, "etcdserver: user name is empty")];
         let mut seen = Vec::new();
@@ -27,7 +32,7 @@ fn check_permissions(cluster: &Cluster, alice: &User, root: &User, when: &str) -
                 alice.put(&format!("a{number}")),
                 alice.put("b"),
                 root.put("b"),
-                User::anonymous(address).get(&format!("a{number}")),
+                UserClient::anonymous(address).get(&format!("a{number}")),
             ];
             seen = asked
                 .map(|result| {
@@ -38,18 +43,22 @@ fn check_permissions(cluster: &Cluster, alice: &User, root: &User, when: &str) -
             seen.iter().map(|(code, text)| (*code, text.as_str())).eq(expected).then_some(())
         });
         agrees.with_context(|| format!("{when}, member {number}: {seen:?}"))?;
-        ensure!(alice.get(&format!("a{number}"))?.ok()?["count"] == "1", "{when}: what she wrote is missing");
+        ensure!(
+            alice.get(&format!("a{number}"))?.into_body()?["count"] == "1",
+            "{when}: what she wrote is missing"
+        );
     }
     Ok(())
 }
 
 #[test]
 fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--bcrypt-cost=4"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--bcrypt-cost=4"]))?;
     let first = cluster.member(0).address();
     enable_auth(first, ROOT, ALICE)?;
-    let root = User::log_in(first, "root", ROOT)?;
-    let alice = User::log_in(cluster.member(1).address(), "alice", ALICE)?;
+    let root = UserClient::log_in(first, "root", ROOT)?;
+    let alice = UserClient::log_in(cluster.member(1).address(), "alice", ALICE)?;
     check_permissions(&cluster, &alice, &root, "at first")?;
     check_revoke_cancels_watches(&cluster, &alice, &root)?;
 
@@ -58,18 +67,25 @@ fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<
     cluster.member_mut(leader).kill()?;
     let left = cluster.other_members(leader);
     let elsewhere = cluster.member(left[0]).address();
-    let found = until(TIMEOUT, || alice.on_member(elsewhere).put("a").ok().filter(|result| result.code == 0));
+    let found = until(TIMEOUT, || {
+        alice.with_member_address(elsewhere).put("a").ok().filter(|result| result.code == 0)
+    });
     found.context("her token is not valid after the leader's failure")?;
-    ensure!(alice.on_member(elsewhere).put("b")?.code == 7, "she may do more after the leader's failure");
+    ensure!(
+        alice.with_member_address(elsewhere).put("b")?.code == 7,
+        "she may do more after the leader's failure"
+    );
     cluster.restart(leader)?;
-    let (again, root) = (User::log_in(elsewhere, "alice", ALICE)?, User::log_in(elsewhere, "root", ROOT)?);
+    let (again, root) =
+        (UserClient::log_in(elsewhere, "alice", ALICE)?, UserClient::log_in(elsewhere, "root", ROOT)?);
     check_permissions(&cluster, &again, &root, "after the leader came back")?;
 
     for number in 0..cluster.len() {
         cluster.member_mut(number).kill()?;
     }
     cluster.start_all()?;
-    let (again, root) = (User::log_in(first, "alice", ALICE)?, User::log_in(first, "root", ROOT)?);
+    let (again, root) =
+        (UserClient::log_in(first, "alice", ALICE)?, UserClient::log_in(first, "root", ROOT)?);
     check_permissions(&cluster, &again, &root, "after a restart of all")?;
 
     check_new_member(&mut cluster, &root)?;
@@ -81,23 +97,28 @@ fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<
 }
 
 /// The number of the leader. Only authenticated users can query it.
-fn find_leader(cluster: &Cluster, root: &User) -> anyhow::Result<usize> {
+fn find_leader(cluster: &Cluster, root: &UserClient) -> anyhow::Result<usize> {
     let leads = |number: &usize| -> anyhow::Result<bool> {
         let status = root
-            .on_member(cluster.member(*number).address())
+            .with_member_address(cluster.member(*number).address())
             .call_json("Maintenance/Status", &json!({}))?
-            .ok()?;
+            .into_body()?;
         Ok(status["leader"] == status["header"]["member_id"])
     };
     until(TIMEOUT, || (0..cluster.len()).find(|number| leads(number).unwrap_or(false))).context("no leader")
 }
 
-fn check_revoke_cancels_watches(cluster: &Cluster, alice: &User, root: &User) -> anyhow::Result<()> {
-    let method = grpc::method("Watch/Watch").context("a method")?;
+fn check_revoke_cancels_watches(
+    cluster: &Cluster,
+    alice: &UserClient,
+    root: &UserClient,
+) -> anyhow::Result<()> {
+    let method = grpc::method_by_name("Watch/Watch").context("a method")?;
     let mut streams = Vec::new();
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
-        let create = json!({"create_request": {"key": json_bytes("a"), "range_end": json_bytes("b")}});
+        let create =
+            json!({"create_request": {"key": base64_json_value("a"), "range_end": base64_json_value("b")}});
         let create = grpc::encode(method.input(), &create.to_string())?;
         let mut stream = client::runtime().block_on(async {
             let stream =
@@ -106,72 +127,77 @@ fn check_revoke_cancels_watches(cluster: &Cluster, alice: &User, root: &User) ->
             stream.send(&create).await?;
             anyhow::Ok(stream)
         })?;
-        ensure!(next_message(&mut stream)?.contains("\"created\":true"), "the watch is not created");
+        ensure!(next_watch_response(&mut stream)?.contains("\"created\":true"), "the watch is not created");
         streams.push(stream);
     }
-    root.put("a-watched")?.ok()?;
+    root.put("a-watched")?.into_body()?;
     for stream in &mut streams {
         ensure!(
-            next_message(stream)?.contains("\"events\""),
+            next_watch_response(stream)?.contains("\"events\""),
             "the watch does not report a key that she may read"
         );
     }
-    let own = json!({"role": "own", "key": json_bytes("a"), "range_end": json_bytes("b")});
-    root.call_json("Auth/RoleRevokePermission", &own)?.ok()?;
-    root.put("a-watched")?.ok()?;
+    let own = json!({"role": "own", "key": base64_json_value("a"), "range_end": base64_json_value("b")});
+    root.call_json("Auth/RoleRevokePermission", &own)?.into_body()?;
+    root.put("a-watched")?.into_body()?;
     for stream in &mut streams {
-        let result = next_message(stream)?;
+        let result = next_watch_response(stream)?;
         ensure!(
             result.contains("\"canceled\":true") && result.contains("permission denied"),
             "the watch continues: {result}"
         );
     }
-    let permission = json!({"permType": "READWRITE", "key": json_bytes("a"), "range_end": json_bytes("b")});
-    root.call_json("Auth/RoleGrantPermission", &json!({"name": "own", "perm": permission}))?.ok()?;
+    let permission =
+        json!({"permType": "READWRITE", "key": base64_json_value("a"), "range_end": base64_json_value("b")});
+    root.call_json("Auth/RoleGrantPermission", &json!({"name": "own", "perm": permission}))?.into_body()?;
     Ok(())
 }
 
-fn next_message(stream: &mut grpc::Stream) -> anyhow::Result<String> {
-    let method = grpc::method("Watch/Watch").context("a method")?;
+fn next_watch_response(stream: &mut grpc::Stream) -> anyhow::Result<String> {
+    let method = grpc::method_by_name("Watch/Watch").context("a method")?;
     let message =
         client::runtime().block_on(async { tokio::time::timeout(TIMEOUT, stream.receive()).await })??;
     grpc::decode(method.output(), &message.context("the stream ended")?)
 }
 
 /// A new member receives a snapshot, because an initial member's log starts after the first writes.
-fn check_new_member(cluster: &mut Cluster, root: &User) -> anyhow::Result<()> {
+fn check_new_member(cluster: &mut Cluster, root: &UserClient) -> anyhow::Result<()> {
     let number = cluster.add_process("existing")?;
     let url = cluster.member(number).setup.peer_url();
     let add = json!({"peerURLs": [url]});
     // After a start, this is rejected until the other members have been connected for some time.
-    until(TIMEOUT, || root.call_grpc("Cluster/MemberAdd", &add).ok()?.ok().ok())
+    until(TIMEOUT, || root.call_grpc("Cluster/MemberAdd", &add).ok()?.into_body().ok())
         .context("it cannot be added")?;
     cluster.restart(number)?;
     cluster.member(number).wait_log_text(&["fetched a snapshot"])?;
     let address = cluster.member(number).address();
     // Simple tokens are not part of snapshots, so alice has to log in again for this member.
-    let fresh = User::log_in(address, "alice", ALICE)?;
+    let fresh = UserClient::log_in(address, "alice", ALICE)?;
     ensure!(fresh.put("a")?.code == 0 && fresh.put("b")?.code == 7, "the new member does not know her role");
-    ensure!(User::anonymous(address).get("a")?.code == 3, "the new member does not require authentication");
+    ensure!(
+        UserClient::anonymous(address).get("a")?.code == 3,
+        "the new member does not require authentication"
+    );
     Ok(())
 }
 
-fn check_password_change(cluster: &Cluster, alice: &User, root: &User) -> anyhow::Result<()> {
-    root.call_json("Auth/UserChangePassword", &json!({"name": "alice", "password": CHANGED}))?.ok()?;
+fn check_password_change(cluster: &Cluster, alice: &UserClient, root: &UserClient) -> anyhow::Result<()> {
+    root.call_json("Auth/UserChangePassword", &json!({"name": "alice", "password": CHANGED}))?.into_body()?;
     for number in 0..cluster.len() {
         let address = cluster.member(number).address();
-        let gone =
-            until(TIMEOUT, || alice.on_member(address).get("a").ok().filter(|result| result.code == 16));
+        let gone = until(TIMEOUT, || {
+            alice.with_member_address(address).get("a").ok().filter(|result| result.code == 16)
+        });
         gone.with_context(|| format!("her old token is still valid at member {number}"))?;
         for wrong in [ALICE, WRONG] {
-            let result = User::anonymous(address)
+            let result = UserClient::anonymous(address)
                 .call_grpc("Auth/Authenticate", &json!({"name": "alice", "password": wrong}))?;
             ensure!(
                 result.text == "etcdserver: authentication failed, invalid user ID or password",
                 "{result:?}"
             );
         }
-        User::log_in(address, "alice", CHANGED)?;
+        UserClient::log_in(address, "alice", CHANGED)?;
     }
     Ok(())
 }
@@ -184,7 +210,11 @@ fn check_no_secret_leaks(cluster: &Cluster, secrets: &[String]) -> anyhow::Resul
         for path in
             ["/metrics", "/debug/vars", "/health", "/debug/requests", "/debug/pprof/cmdline", "/config"]
         {
-            let reply = http1::exchange(member.address(), &http1::request("GET", path, &[], None), TIMEOUT)?;
+            let reply = http1::send_on_new_connection(
+                member.address(),
+                &http1::encode_request("GET", path, &[], None),
+                TIMEOUT,
+            )?;
             written.push((path.to_owned(), reply.body));
         }
         ensure!(

@@ -2,7 +2,6 @@
 //! members, and what others may not do.
 
 mod advisories;
-mod caller;
 mod generator;
 mod hashed_password;
 mod jwt;
@@ -10,4 +9,5 @@ mod members;
 mod model;
 mod model_v2;
 mod permissions;
+mod user_client;
 mod watch_order;

@@ -6,7 +6,7 @@
 
 use std::env;
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::{Cluster, client, grpc, http1};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
@@ -16,10 +16,13 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use crate::auth::caller::{CallResult, TIMEOUT, User, header, json_bytes, json_path, parse_grpc, parse_json};
 use crate::auth::generator::{random_name, random_range};
 use crate::auth::model_v2;
-use crate::auth::permissions::{Grant, KeySpan, ModelUser};
+use crate::auth::permissions::{KeySpan, ModelUser, RangePermission};
+use crate::auth::user_client::{
+    ApiResponse, TIMEOUT, UserClient, base64_json_value, header_pair, json_api_path, parse_grpc_response,
+    parse_json_response,
+};
 
 /// Number of attempts in `make test`.
 const COMBINATIONS: usize = 2_500;
@@ -31,7 +34,7 @@ const CALLS_PER_ROUND: usize = 150;
 const USERS: [&str; 4] = ["alice", "ben", "carol", "dave"];
 
 /// The caller of a request.
-enum Identity {
+enum CallerIdentity {
     Root,
     Anonymous,
     /// With an invalid token.
@@ -69,12 +72,12 @@ struct RandomCall {
     may_write: bool,
 }
 
-fn expected_outcome(who: &Identity, need: &RequiredPermission) -> AuthOutcome {
+fn expected_outcome(who: &CallerIdentity, need: &RequiredPermission) -> AuthOutcome {
     let known = match who {
-        Identity::Root => return AuthOutcome::Served,
-        Identity::Anonymous => return AuthOutcome::NoName,
-        Identity::BadToken => return AuthOutcome::BadToken,
-        Identity::User(known) => known,
+        CallerIdentity::Root => return AuthOutcome::Served,
+        CallerIdentity::Anonymous => return AuthOutcome::NoName,
+        CallerIdentity::BadToken => return AuthOutcome::BadToken,
+        CallerIdentity::User(known) => known,
     };
     let may = match need {
         RequiredPermission::Nothing => true,
@@ -87,7 +90,7 @@ fn expected_outcome(who: &Identity, need: &RequiredPermission) -> AuthOutcome {
 }
 
 /// The verdict of a response. Errors that are not about permissions count as served.
-pub(crate) fn actual_outcome(result: &CallResult) -> AuthOutcome {
+pub(crate) fn actual_outcome(result: &ApiResponse) -> AuthOutcome {
     // Locks and elections return these texts with a different code, as in etcd.
     match result.text.as_str() {
         "etcdserver: invalid auth token" => AuthOutcome::BadToken,
@@ -99,28 +102,28 @@ pub(crate) fn actual_outcome(result: &CallResult) -> AuthOutcome {
 
 /// A member with users, and the test's model of them.
 struct TestMember {
-    root: User,
+    root: UserClient,
     json: http1::Connection,
     grpc: grpc::Connection,
-    users: Vec<(ModelUser, User)>,
+    users: Vec<(ModelUser, UserClient)>,
     leases: Vec<i64>,
     /// The last revision that was seen.
     revision: i64,
 }
 
 impl TestMember {
-    fn open(cluster: &Cluster) -> anyhow::Result<Self> {
+    fn set_up(cluster: &Cluster) -> anyhow::Result<Self> {
         let address = cluster.member(0).address();
-        let anonymous = User::anonymous(address);
-        anonymous.call_json("Auth/UserAdd", &json!({"name": "root", "password": "root"}))?.ok()?;
-        anonymous.call_json("Auth/UserGrantRole", &json!({"user": "root", "role": "root"}))?.ok()?;
+        let anonymous = UserClient::anonymous(address);
+        anonymous.call_json("Auth/UserAdd", &json!({"name": "root", "password": "root"}))?.into_body()?;
+        anonymous.call_json("Auth/UserGrantRole", &json!({"user": "root", "role": "root"}))?.into_body()?;
         for name in USERS {
-            anonymous.call_json("Auth/UserAdd", &json!({"name": name, "password": name}))?.ok()?;
+            anonymous.call_json("Auth/UserAdd", &json!({"name": name, "password": name}))?.into_body()?;
         }
-        anonymous.call_json("Auth/AuthEnable", &json!({}))?.ok()?;
+        anonymous.call_json("Auth/AuthEnable", &json!({}))?.into_body()?;
         let grpc = client::runtime().block_on(grpc::Connection::open(address))?;
         Ok(Self {
-            root: User::log_in(address, "root", "root")?,
+            root: UserClient::log_in(address, "root", "root")?,
             json: http1::Connection::new(address, TIMEOUT),
             grpc,
             users: Vec::new(),
@@ -131,28 +134,28 @@ impl TestMember {
 
     fn call_as_root(&mut self, method: &'static str, body: &Value) -> anyhow::Result<Value> {
         let root = self.root.clone();
-        self.call_json(&root, method, body)?.ok().with_context(|| format!("{method} {body}"))
+        self.call_json(&root, method, body)?.into_body().with_context(|| format!("{method} {body}"))
     }
 
-    fn call_json(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
+    fn call_json(&mut self, user: &UserClient, method: &str, body: &Value) -> anyhow::Result<ApiResponse> {
         let body = body.to_string();
-        let request = http1::request(
+        let request = http1::encode_request(
             "POST",
-            &json_path(method)?,
+            &json_api_path(method)?,
             &user.auth_headers("Authorization"),
             Some(body.as_bytes()),
         );
-        parse_json(&self.json.request(&request)?)
+        parse_json_response(&self.json.send_request(&request)?)
     }
 
-    fn call_grpc(&mut self, user: &User, method: &str, body: &Value) -> anyhow::Result<CallResult> {
-        let known = grpc::method(method).with_context(|| format!("there is no method {method}"))?;
+    fn call_grpc(&mut self, user: &UserClient, method: &str, body: &Value) -> anyhow::Result<ApiResponse> {
+        let known = grpc::method_by_name(method).with_context(|| format!("there is no method {method}"))?;
         let message = grpc::encode(known.input(), &body.to_string())?;
         let (path, credentials) = (grpc::method_path(&known), user.auth_headers("token"));
         let reply = client::runtime().block_on(async {
             tokio::time::timeout(TIMEOUT, self.grpc.call(&path, &credentials, &message)).await
         })?;
-        parse_grpc(method, &reply?)
+        parse_grpc_response(method, &reply?)
     }
 
     /// Gives all users new roles, and creates leases with keys.
@@ -161,7 +164,7 @@ impl TestMember {
         for role in old["roles"].as_array().into_iter().flatten() {
             self.call_as_root("Auth/RoleDelete", &json!({"role": role}))?;
         }
-        let mut roles: Vec<(String, Vec<Grant>)> = Vec::new();
+        let mut roles: Vec<(String, Vec<RangePermission>)> = Vec::new();
         for number in 0..4 {
             let role = format!("r{round}-{number}");
             self.call_as_root("Auth/RoleAdd", &json!({"name": role}))?;
@@ -172,10 +175,10 @@ impl TestMember {
                     continue;
                 }
                 let kind = *["READ", "WRITE", "READWRITE"].choose(rng).expect("not empty");
-                let perm = json!({"permType": kind, "key": json_bytes(&span.key), "range_end": json_bytes(&span.end)});
+                let perm = json!({"permType": kind, "key": base64_json_value(&span.key), "range_end": base64_json_value(&span.end)});
                 self.call_as_root("Auth/RoleGrantPermission", &json!({"name": role, "perm": perm}))?;
-                grants.retain(|old: &Grant| old.span.key != span.key || old.span.end != span.end);
-                grants.push(Grant { reads: kind != "WRITE", writes: kind != "READ", span });
+                grants.retain(|old: &RangePermission| old.span.key != span.key || old.span.end != span.end);
+                grants.push(RangePermission { reads: kind != "WRITE", writes: kind != "READ", span });
             }
             roles.push((role, grants));
         }
@@ -189,7 +192,7 @@ impl TestMember {
                     known.grants.extend(grants.iter().cloned());
                 }
             }
-            self.users.push((known, User::log_in(self.root.address, name, name)?));
+            self.users.push((known, UserClient::log_in(self.root.address, name, name)?));
         }
         self.create_leases(rng)
     }
@@ -204,14 +207,13 @@ impl TestMember {
             let result = self.call_as_root("Lease/LeaseGrant", &json!({"TTL": 100_000}))?;
             let lease: i64 = result["ID"].as_str().context("an id")?.parse()?;
             for _ in 0..rng.random_range(0..3) {
-                let put =
-                    json!({"key": json_bytes(&random_name(rng)), "value": json_bytes("v"), "lease": lease});
+                let put = json!({"key": base64_json_value(&random_name(rng)), "value": base64_json_value("v"), "lease": lease});
                 self.call_as_root("KV/Put", &put)?;
             }
             self.leases.push(lease);
         }
-        let result = self.call_as_root("KV/Range", &json!({"key": json_bytes("a")}))?;
-        self.revision = revision(&result).context("a revision")?;
+        let result = self.call_as_root("KV/Range", &json!({"key": base64_json_value("a")}))?;
+        self.revision = header_revision(&result).context("a revision")?;
         Ok(())
     }
 
@@ -233,7 +235,7 @@ impl TestMember {
         let prev_kv = rng.random_ratio(1, 3);
         let lease =
             if rng.random_ratio(1, 4) { self.leases[rng.random_range(0..self.leases.len())] } else { 0 };
-        let put = json!({"key": json_bytes(&span.key), "value": json_bytes("v"), "prev_kv": prev_kv, "lease": lease});
+        let put = json!({"key": base64_json_value(&span.key), "value": base64_json_value("v"), "prev_kv": prev_kv, "lease": lease});
         if prev_kv {
             needs.push((false, span.clone()));
         }
@@ -282,7 +284,7 @@ impl TestMember {
         Ok(json!({"compare": compares, "success": success, "failure": failure}))
     }
 
-    fn random_call(&mut self, rng: &mut StdRng, who: &Identity) -> anyhow::Result<RandomCall> {
+    fn random_call(&mut self, rng: &mut StdRng, who: &CallerIdentity) -> anyhow::Result<RandomCall> {
         let lease = self.leases[rng.random_range(0..self.leases.len())];
         let all = self.leases.clone();
         let call = |method, body, need| RandomCall { method, body, need, may_write: false };
@@ -329,7 +331,7 @@ impl TestMember {
                 let span = KeySpan { key: format!("{name}/"), end: format!("{name}0") };
                 call(
                     "Election/Leader",
-                    json!({"name": json_bytes(&name)}),
+                    json!({"name": base64_json_value(&name)}),
                     RequiredPermission::Keys(vec![(false, span)]),
                 )
             }
@@ -337,7 +339,7 @@ impl TestMember {
                 let span = KeySpan { key: random_name(rng), end: String::new() };
                 change(
                     "Lock/Unlock",
-                    json!({"key": json_bytes(&span.key)}),
+                    json!({"key": base64_json_value(&span.key)}),
                     RequiredPermission::Keys(vec![(true, span)]),
                 )
             }
@@ -361,7 +363,7 @@ impl TestMember {
                 }
             }
             _ => {
-                let (method, body) = random_root_call(rng, matches!(who, Identity::Root));
+                let (method, body) = random_root_call(rng, matches!(who, CallerIdentity::Root));
                 call(method, body, RequiredPermission::Root)
             }
         })
@@ -371,12 +373,15 @@ impl TestMember {
     fn check_random_call(&mut self, rng: &mut StdRng) -> anyhow::Result<AuthOutcome> {
         let address = self.root.address;
         let (who, user) = match rng.random_range(0..12) {
-            0 => (Identity::Root, self.root.clone()),
-            1 => (Identity::Anonymous, User::anonymous(address)),
-            2 => (Identity::BadToken, User { address, token: Some("ghostInTheShell1.7".to_owned()) }),
+            0 => (CallerIdentity::Root, self.root.clone()),
+            1 => (CallerIdentity::Anonymous, UserClient::anonymous(address)),
+            2 => (
+                CallerIdentity::BadToken,
+                UserClient { address, token: Some("ghostInTheShell1.7".to_owned()) },
+            ),
             _ => {
                 let (known, user) = self.users.choose(rng).expect("not empty").clone();
-                (Identity::User(known), user)
+                (CallerIdentity::User(known), user)
             }
         };
         let call = self.random_call(rng, &who)?;
@@ -395,7 +400,7 @@ impl TestMember {
         let is_none = result.text.contains("duplicate key given in txn request");
         let got = if is_none { expected } else { actual_outcome(&result) };
         ensure!(got == expected, "{}: {result:?}, expected is {expected:?}", describe());
-        if let Identity::User(known) = &who
+        if let CallerIdentity::User(known) = &who
             && call.method.starts_with("KV/")
         {
             let mut seen = Vec::new();
@@ -409,7 +414,7 @@ impl TestMember {
                 );
             }
         }
-        if let Some(now) = revision(&result.body) {
+        if let Some(now) = header_revision(&result.body) {
             let may_rise = i64::from(call.may_write && result.code == 0);
             ensure!(
                 (self.revision..=self.revision + may_rise).contains(&now),
@@ -427,12 +432,12 @@ impl TestMember {
         let (known, user) = self.users.choose(rng).expect("not empty").clone();
         let span = random_range(rng);
         let expected = expected_outcome(
-            &Identity::User(known.clone()),
+            &CallerIdentity::User(known.clone()),
             &RequiredPermission::Keys(vec![(false, span.clone())]),
         );
         let create = json!({"create_request": span.to_json()});
         let body = if rng.random_ratio(1, 2) {
-            let method = grpc::method("Watch/Watch").context("a method")?;
+            let method = grpc::method_by_name("Watch/Watch").context("a method")?;
             let message = grpc::encode(method.input(), &create.to_string())?;
             let first = client::runtime().block_on(async {
                 let (path, credentials) = (grpc::method_path(&method), user.auth_headers("token"));
@@ -443,7 +448,7 @@ impl TestMember {
             grpc::decode(method.output(), &first.context("an answer")?)?
         } else {
             let body = create.to_string();
-            let request = http1::request(
+            let request = http1::encode_request(
                 "POST",
                 "/v3/watch",
                 &user.auth_headers("Authorization"),
@@ -458,7 +463,7 @@ impl TestMember {
     }
 }
 
-impl Identity {
+impl CallerIdentity {
     fn name(&self) -> &str {
         match self {
             Self::Root => "root",
@@ -488,7 +493,7 @@ fn random_root_call(rng: &mut StdRng, is_root: bool) -> (&'static str, Value) {
         ("Maintenance/HashKV", json!({})),
         ("Maintenance/Hash", json!({})),
     ];
-    let perm = json!({"permType": "READWRITE", "key": json_bytes("\0"), "range_end": json_bytes("\0")});
+    let perm = json!({"permType": "READWRITE", "key": base64_json_value("\0"), "range_end": base64_json_value("\0")});
     let harmful = [
         ("KV/Compact", json!({"revision": 1})),
         ("Cluster/MemberAdd", json!({"peerURLs": ["http://127.0.0.1:1"]})),
@@ -510,7 +515,7 @@ fn random_root_call(rng: &mut StdRng, is_root: bool) -> (&'static str, Value) {
         ("Auth/RoleAdd", json!({"name": "eve"})),
         ("Auth/RoleDelete", json!({"role": "eve"})),
         ("Auth/RoleGrantPermission", json!({"name": "eve", "perm": perm})),
-        ("Auth/RoleRevokePermission", json!({"role": "eve", "key": json_bytes("a")})),
+        ("Auth/RoleRevokePermission", json!({"role": "eve", "key": base64_json_value("a")})),
     ];
     let mut all = harmless.to_vec();
     if !is_root {
@@ -519,7 +524,7 @@ fn random_root_call(rng: &mut StdRng, is_root: bool) -> (&'static str, Value) {
     all.choose(rng).expect("not empty").clone()
 }
 
-fn revision(body: &Value) -> Option<i64> {
+fn header_revision(body: &Value) -> Option<i64> {
     body["header"]["revision"].as_str()?.parse().ok()
 }
 
@@ -547,10 +552,11 @@ fn random_calls_are_authorized_as_the_model_predicts() -> anyhow::Result<()> {
     eprintln!("AUTH_SEED={seed} AUTH_COMBINATIONS={combinations}");
     let rng = &mut StdRng::seed_from_u64(seed as u64);
     let cluster = Cluster::start(
-        &ClusterConfig::new(&program()?, 1).with_flags(&["--bcrypt-cost=4", "--auth-token-ttl=36000"]),
+        &ClusterConfig::new(&program_under_test()?, 1)
+            .with_flags(&["--bcrypt-cost=4", "--auth-token-ttl=36000"]),
     )?;
-    let mut v2 = model_v2::TestMember::open(cluster.member(0).address())?;
-    let mut member = TestMember::open(&cluster)?;
+    let mut v2 = model_v2::TestMember::set_up(cluster.member(0).address())?;
+    let mut member = TestMember::set_up(&cluster)?;
     let mut counts = [0_usize; 4];
     for tried in 0..combinations {
         if tried % CALLS_PER_ROUND == 0 {
@@ -559,7 +565,7 @@ fn random_calls_are_authorized_as_the_model_predicts() -> anyhow::Result<()> {
         }
         let verdict = match rng.random_range(0..20) {
             0 => member.check_watch(rng),
-            1..=4 => v2.check(rng),
+            1..=4 => v2.check_random_request(rng),
             _ => member.check_random_call(rng),
         };
         let verdict = verdict.with_context(|| format!("combination {tried} of seed {seed}"))?;
@@ -572,5 +578,5 @@ fn random_calls_are_authorized_as_the_model_predicts() -> anyhow::Result<()> {
 
 /// The `Authorization` header for v2.
 pub(crate) fn basic_auth(name: &str, password: &str) -> Vec<(String, String)> {
-    vec![header("Authorization", &format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))))]
+    vec![header_pair("Authorization", &format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))))]
 }

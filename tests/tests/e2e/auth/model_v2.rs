@@ -10,8 +10,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
-use crate::auth::caller::TIMEOUT;
 use crate::auth::model::{AuthOutcome, basic_auth};
+use crate::auth::user_client::TIMEOUT;
 
 const USERS: [&str; 2] = ["ann", "bea"];
 
@@ -58,7 +58,7 @@ impl Role {
 }
 
 impl TestMember {
-    pub(crate) fn open(address: SocketAddr) -> anyhow::Result<Self> {
+    pub(crate) fn set_up(address: SocketAddr) -> anyhow::Result<Self> {
         let connection = http1::Connection::new(address, TIMEOUT);
         let mut member = Self { connection, guest: Role::default(), users: Vec::new() };
         member.put_as_root("users/root", &json!({"user": "root", "password": "root"}).to_string())?;
@@ -74,13 +74,13 @@ impl TestMember {
     }
 
     fn put_as_root(&mut self, path: &str, body: &str) -> anyhow::Result<()> {
-        let request = http1::request(
+        let request = http1::encode_request(
             "PUT",
             &format!("/v2/auth/{path}"),
             &basic_auth("root", "root"),
             Some(body.as_bytes()),
         );
-        let reply = self.connection.request(&request)?;
+        let reply = self.connection.send_request(&request)?;
         ensure!(reply.status < 300, "PUT {path} {body}: {} {}", reply.status, reply.body_text());
         Ok(())
     }
@@ -116,7 +116,7 @@ impl TestMember {
     }
 
     /// Makes a random request, and checks whether it was denied.
-    pub(crate) fn check(&mut self, rng: &mut StdRng) -> anyhow::Result<AuthOutcome> {
+    pub(crate) fn check_random_request(&mut self, rng: &mut StdRng) -> anyhow::Result<AuthOutcome> {
         let (who, role, credentials, verdict) = match rng.random_range(0..8) {
             0 => ("root", None, basic_auth("root", "root"), AuthOutcome::Served),
             1 => ("a stranger", None, basic_auth("ann", "wrong"), AuthOutcome::BadToken),
@@ -136,8 +136,8 @@ impl TestMember {
         };
         let query = if recursive { "?recursive=true" } else { "" };
         let may = who == "root" || role.as_ref().is_some_and(|role| role.permits(write, recursive, &key));
-        let request = http1::request(method, &format!("/v2/keys{key}{query}"), &credentials, body);
-        let reply = self.connection.request(&request)?;
+        let request = http1::encode_request(method, &format!("/v2/keys{key}{query}"), &credentials, body);
+        let reply = self.connection.send_request(&request)?;
         ensure!(
             (reply.status != 401) == may,
             "{method} {key}{query} as {who}: {} {}; the role is {role:?}",

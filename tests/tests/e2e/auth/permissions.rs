@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::auth::caller::json_bytes;
+use crate::auth::user_client::base64_json_value;
 
 /// A range as in requests.
 #[derive(Clone, Debug)]
@@ -21,12 +21,12 @@ impl KeySpan {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        json!({"key": json_bytes(&self.key), "range_end": json_bytes(&self.end)})
+        json!({"key": base64_json_value(&self.key), "range_end": base64_json_value(&self.end)})
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Grant {
+pub(crate) struct RangePermission {
     pub(crate) reads: bool,
     pub(crate) writes: bool,
     pub(crate) span: KeySpan,
@@ -37,11 +37,11 @@ pub(crate) struct Grant {
 pub(crate) struct ModelUser {
     pub(crate) name: String,
     pub(crate) roles: Vec<String>,
-    pub(crate) grants: Vec<Grant>,
+    pub(crate) grants: Vec<RangePermission>,
 }
 
 /// At least one key from each interval between two range ends that the names above can form.
-pub(crate) fn all_keys() -> Vec<String> {
+pub(crate) fn representative_keys() -> Vec<String> {
     let letters = ["a", "b", "c", "d"];
     let mut keys = vec!["\0".to_owned()];
     for first in letters {
@@ -55,12 +55,13 @@ pub(crate) fn all_keys() -> Vec<String> {
 
 impl ModelUser {
     pub(crate) fn permits(&self, write: bool, key: &str) -> bool {
-        let fits = |grant: &&Grant| if write { grant.writes } else { grant.reads };
+        let fits = |grant: &&RangePermission| if write { grant.writes } else { grant.reads };
         self.grants.iter().filter(fits).any(|grant| grant.span.contains(key))
     }
 
     pub(crate) fn permits_span(&self, write: bool, span: &KeySpan) -> bool {
-        let inside = all_keys().into_iter().filter(|key| !span.end.is_empty() && span.contains(key));
+        let inside =
+            representative_keys().into_iter().filter(|key| !span.end.is_empty() && span.contains(key));
         self.permits(write, &span.key) && inside.into_iter().all(|key| self.permits(write, &key))
     }
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Client, Cluster, Node, Program, etcdctl, http1, until};
+use ::tests::{Client, Cluster, ServerBinary, StandaloneServer, etcdctl, http1, until};
 use anyhow::{Context, ensure};
 
 use crate::support::KillOnDrop;
@@ -22,7 +22,7 @@ struct DiscoveryService {
 }
 
 impl DiscoveryService {
-    fn start(keys: &Node) -> anyhow::Result<Self> {
+    fn start(keys: &StandaloneServer) -> anyhow::Result<Self> {
         let port = ::tests::free_port()?;
         let child = Command::new(SERVICE_PROGRAM)
             .args(["--etcd", &keys.url(), "--host", &format!("http://127.0.0.1:{port}")])
@@ -38,8 +38,9 @@ impl DiscoveryService {
     /// Creates a discovery URL for a cluster of `size`.
     fn url(&self, size: usize) -> anyhow::Result<String> {
         let address = ([127, 0, 0, 1], self.port).into();
-        let request = http1::request("GET", &format!("/new?size={size}"), &[], None);
-        let reply = until(TIMEOUT, || http1::exchange(address, &request, Duration::from_secs(5)).ok());
+        let request = http1::encode_request("GET", &format!("/new?size={size}"), &[], None);
+        let reply =
+            until(TIMEOUT, || http1::send_on_new_connection(address, &request, Duration::from_secs(5)).ok());
         let url = reply.context("the service does not answer")?.body_text();
         ensure!(url.starts_with("http://127.0.0.1:"), "this is not a URL: {url}");
         Ok(url)
@@ -48,7 +49,7 @@ impl DiscoveryService {
 
 /// Three members form a cluster with these flags. A fourth finds the cluster full.
 fn form_cluster(flags: &[&str]) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let fourth = cluster.add_process("new")?;
     for number in 0..=fourth {
         let setup = &mut cluster.member_mut(number).setup;
@@ -56,7 +57,7 @@ fn form_cluster(flags: &[&str]) -> anyhow::Result<Cluster> {
         setup.flags.extend(flags.iter().map(ToString::to_string));
     }
     for number in 0..3 {
-        cluster.spawn(number)?;
+        cluster.spawn_member(number)?;
     }
     for number in 0..3 {
         cluster.member_mut(number).wait_ready()?;
@@ -69,10 +70,14 @@ fn form_cluster(flags: &[&str]) -> anyhow::Result<Cluster> {
     names.sort_unstable();
     ensure!(names == ["m1", "m2", "m3"], "{names:?}");
 
-    cluster.spawn(fourth)?;
-    expect_exit(&mut cluster, fourth, "failed to join discovery cluster (discovery: cluster is full); ")?;
+    cluster.spawn_member(fourth)?;
+    expect_exit_with_log_text(
+        &mut cluster,
+        fourth,
+        "failed to join discovery cluster (discovery: cluster is full); ",
+    )?;
     cluster.member_mut(1).kill()?;
-    cluster.spawn(1)?;
+    cluster.spawn_member(1)?;
     cluster.member_mut(1).wait_ready().context("a member with its data does not need the service")?;
     Ok(cluster)
 }
@@ -82,12 +87,16 @@ fn check_discovery(url: &str) -> anyhow::Result<()> {
     let mut cluster = form_cluster(&["--discovery", url])?;
     cluster.member_mut(1).kill()?;
     cluster.member(1).wipe()?;
-    cluster.spawn(1)?;
-    expect_exit(&mut cluster, 1, "failed to join discovery cluster (discovery: found duplicate id); ")?;
+    cluster.spawn_member(1)?;
+    expect_exit_with_log_text(
+        &mut cluster,
+        1,
+        "failed to join discovery cluster (discovery: found duplicate id); ",
+    )?;
     cluster.mark_passed()
 }
 
-fn expect_exit(cluster: &mut Cluster, number: usize, words: &str) -> anyhow::Result<()> {
+fn expect_exit_with_log_text(cluster: &mut Cluster, number: usize, words: &str) -> anyhow::Result<()> {
     let status = cluster.member_mut(number).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
     cluster.member(number).wait_log_text(&[words])
@@ -95,8 +104,8 @@ fn expect_exit(cluster: &mut Cluster, number: usize, words: &str) -> anyhow::Res
 
 #[test]
 fn v3_discovery_works_with_kvorum_and_etcd_as_service() -> anyhow::Result<()> {
-    for program in [Program::kvorum()?, Program::etcd()?] {
-        let service = Node::start(&program, &["--bcrypt-cost=4"])?;
+    for program in [ServerBinary::kvorum()?, ServerBinary::etcd()?] {
+        let service = StandaloneServer::start(&program, &["--bcrypt-cost=4"])?;
         Client::new(service.address())?.put("/_etcd/registry/here/_config/size", "3")?;
         etcdctl::create_users(|words| etcdctl::run(&service.url(), words).map(drop))?;
         let endpoints = format!("--discovery-endpoints={}", service.url());
@@ -107,8 +116,8 @@ fn v3_discovery_works_with_kvorum_and_etcd_as_service() -> anyhow::Result<()> {
             ("--discovery-user=root:wrong", "authentication failed"),
         ] {
             cluster.member_mut(3).setup.flags.push(flag.to_owned());
-            cluster.spawn(3)?;
-            expect_exit(&mut cluster, 3, words)?;
+            cluster.spawn_member(3)?;
+            expect_exit_with_log_text(&mut cluster, 3, words)?;
         }
         cluster.mark_passed()?;
     }
@@ -118,7 +127,7 @@ fn v3_discovery_works_with_kvorum_and_etcd_as_service() -> anyhow::Result<()> {
 /// An HTTP proxy gets the whole URL in the request line, which a member accepts as well. So it can be its own proxy.
 #[test]
 fn discovery_proxy_is_used_without_resolving_the_service() -> anyhow::Result<()> {
-    let keys = start_with_size_key()?;
+    let keys = start_node_with_discovery_size_key()?;
     form_cluster(&[
         "--discovery=http://discovery.invalid/v2/keys/_etcd/registry/here",
         "--discovery-proxy",
@@ -128,33 +137,33 @@ fn discovery_proxy_is_used_without_resolving_the_service() -> anyhow::Result<()>
 }
 
 /// A node with the v2 key that announces three members.
-fn start_with_size_key() -> anyhow::Result<Node> {
-    let keys = Node::start(&Program::kvorum()?, &[])?;
-    let size = http1::request(
+fn start_node_with_discovery_size_key() -> anyhow::Result<StandaloneServer> {
+    let keys = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
+    let size = http1::encode_request(
         "PUT",
         "/v2/keys/_etcd/registry/here/_config/size",
         &[("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned())],
         Some(b"value=3"),
     );
-    let reply = http1::exchange(keys.address(), &size, TIMEOUT)?;
+    let reply = http1::send_on_new_connection(keys.address(), &size, TIMEOUT)?;
     ensure!(reply.status == 201, "{}", reply.body_text());
     Ok(keys)
 }
 
 #[test]
 fn v2_discovery_works_with_a_key_in_kvorum() -> anyhow::Result<()> {
-    let keys = start_with_size_key()?;
+    let keys = start_node_with_discovery_size_key()?;
     check_discovery(&format!("{}/v2/keys/_etcd/registry/here", keys.url()))
 }
 
 #[test]
 fn v2_discovery_works_with_service_backed_by_kvorum() -> anyhow::Result<()> {
-    let keys = Node::start(&Program::kvorum()?, &[])?;
+    let keys = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
     check_discovery(&DiscoveryService::start(&keys)?.url(3)?)
 }
 
 #[test]
 fn v2_discovery_works_with_service_backed_by_etcd() -> anyhow::Result<()> {
-    let keys = Node::start(&Program::etcd()?, &[])?;
+    let keys = StandaloneServer::start(&ServerBinary::etcd()?, &[])?;
     check_discovery(&DiscoveryService::start(&keys)?.url(3)?)
 }

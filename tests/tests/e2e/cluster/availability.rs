@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
 use ::tests::Cluster;
-use ::tests::cluster::{ClusterConfig, Writer, program};
+use ::tests::cluster::{BackgroundWriter, ClusterConfig, program_under_test};
 use anyhow::{Context, ensure};
 
 /// A timeout that covers an election.
@@ -19,7 +19,7 @@ const LARGE_BYTES: usize = 1 << 20;
 
 #[test]
 fn acknowledged_write_is_visible_on_every_member() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     let clients = (0..3).map(|number| cluster.member(number).client()).collect::<anyhow::Result<Vec<_>>>()?;
     for round in 0..60 {
         let value = round.to_string();
@@ -40,14 +40,18 @@ fn acknowledged_write_is_visible_on_every_member() -> anyhow::Result<()> {
 
 #[test]
 fn rolling_restart_fails_no_request_at_other_members() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     let mut reports = Vec::new();
     for number in 0..3 {
         let others = cluster.other_members(number);
         let writers = others
             .iter()
             .map(|other| {
-                Writer::start(cluster.member(*other).address(), &format!("{number}-{other}-"), TIMEOUT)
+                BackgroundWriter::start(
+                    cluster.member(*other).address(),
+                    &format!("{number}-{other}-"),
+                    TIMEOUT,
+                )
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
         let led = cluster.wait_leader()? == number;
@@ -67,7 +71,7 @@ fn rolling_restart_fails_no_request_at_other_members() -> anyhow::Result<()> {
     }
     for report in &reports {
         report.check_no_failures()?;
-        report.check(&cluster.member(0).client()?)?;
+        report.check_no_lost_writes(&cluster.member(0).client()?)?;
     }
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.mark_passed()
@@ -75,10 +79,10 @@ fn rolling_restart_fails_no_request_at_other_members() -> anyhow::Result<()> {
 
 #[test]
 fn killing_all_members_loses_no_acknowledged_write() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).on_disk())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).on_disk())?;
     let mut reports = Vec::new();
     for round in 0..3 {
-        let writer = Writer::start(cluster.member(round).address(), &format!("{round}-"), TIMEOUT)?;
+        let writer = BackgroundWriter::start(cluster.member(round).address(), &format!("{round}-"), TIMEOUT)?;
         writer.wait_more_writes(100)?;
         for number in 0..3 {
             cluster.member_mut(number).kill()?;
@@ -86,7 +90,7 @@ fn killing_all_members_loses_no_acknowledged_write() -> anyhow::Result<()> {
         reports.push(writer.finish()?);
         cluster.start_all()?;
         for report in &reports {
-            report.check(&cluster.member(2).client()?)?;
+            report.check_no_lost_writes(&cluster.member(2).client()?)?;
         }
         cluster.wait_equal_hashes(&[0, 1, 2])?;
     }
@@ -96,7 +100,7 @@ fn killing_all_members_loses_no_acknowledged_write() -> anyhow::Result<()> {
 #[test]
 fn lagging_member_catches_up_from_a_snapshot() -> anyhow::Result<()> {
     // etcd keeps a fixed number of entries. With this flag, it discards those that the stopped member needs.
-    let settings = ClusterConfig::new(&program()?, 3).with_flags(&["--snapshot-count=10"]);
+    let settings = ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--snapshot-count=10"]);
     let mut cluster = Cluster::start(&settings)?;
     cluster.member_mut(2).kill()?;
     cluster.wait_leader()?;
@@ -105,11 +109,11 @@ fn lagging_member_catches_up_from_a_snapshot() -> anyhow::Result<()> {
     for number in 0..LARGE_KEYS {
         client.put(&format!("large-{number:04}"), &large)?;
     }
-    let writer = Writer::start(cluster.member(1).address(), "k", TIMEOUT)?;
+    let writer = BackgroundWriter::start(cluster.member(1).address(), "k", TIMEOUT)?;
     cluster.restart(2)?;
     writer.wait_more_writes(20)?;
     let report = writer.finish()?;
-    report.check(&cluster.member(2).client()?)?;
+    report.check_no_lost_writes(&cluster.member(2).client()?)?;
     let (revision, _) = cluster.wait_equal_hashes(&[0, 1, 2])?;
     ensure!(revision > LARGE_KEYS as i64, "revision {revision}");
     // Data from the snapshot and later writes must survive a power failure.

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, WriteReport, Writer, is_etcd, program};
-use ::tests::{Cluster, operator};
+use ::tests::cluster::{BackgroundWriter, ClusterConfig, WriteReport, is_etcd, program_under_test};
+use ::tests::{Cluster, operator_actions};
 use anyhow::{Context, ensure};
 
 /// A timeout that covers an election.
@@ -14,8 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Three members with data in their WALs. The last one is stopped.
 fn start_with_data() -> anyhow::Result<(Cluster, WriteReport)> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
-    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
+    let writer = BackgroundWriter::start(cluster.member(0).address(), "k", TIMEOUT)?;
     writer.wait_more_writes(200)?;
     let report = writer.finish()?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
@@ -25,9 +25,9 @@ fn start_with_data() -> anyhow::Result<(Cluster, WriteReport)> {
 
 /// Rebuilds a member: removes it, deletes its data, and adds it again as a new one.
 fn rebuild_member(mut cluster: Cluster, id: u64, report: &WriteReport) -> anyhow::Result<()> {
-    operator::remove_member(&cluster, &[0, 1], id)?;
-    let new = operator::add_member(&mut cluster, &[0, 1])?;
-    report.check(&cluster.member(new).client()?)?;
+    operator_actions::remove_member(&cluster, &[0, 1], id)?;
+    let new = operator_actions::add_member(&mut cluster, &[0, 1])?;
+    report.check_no_lost_writes(&cluster.member(new).client()?)?;
     cluster.wait_equal_hashes(&[0, 1, new])?;
     cluster.mark_passed()
 }
@@ -38,7 +38,7 @@ fn bit_flip_in_wal_stops_the_member() -> anyhow::Result<()> {
     let id = stopped_member_id(&cluster, 2)?;
     let file = largest_file(&cluster.member(2).data_dir().join("member/wal"))?;
     flip_bit(&file)?;
-    cluster.spawn(2)?;
+    cluster.spawn_member(2)?;
     let status = cluster.member_mut(2).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
     cluster.member(2).wait_log_text(&["crc mismatch", "damaged", "checksum", "corrupt"])?;
@@ -48,7 +48,7 @@ fn bit_flip_in_wal_stops_the_member() -> anyhow::Result<()> {
 #[test]
 fn bit_flip_in_database_stops_the_member() -> anyhow::Result<()> {
     ensure!(
-        !is_etcd(&program()?),
+        !is_etcd(&program_under_test()?),
         "etcd 3.4 has no checksums in its database: a flipped bit is not detected"
     );
     let (mut cluster, report) = start_with_data()?;
@@ -57,7 +57,7 @@ fn bit_flip_in_database_stops_the_member() -> anyhow::Result<()> {
     cluster.member_mut(2).terminate()?;
     let file = largest_sst(&cluster.member(2).data_dir().join("member"))?;
     flip_bit(&file)?;
-    cluster.spawn(2)?;
+    cluster.spawn_member(2)?;
     let status = cluster.member_mut(2).wait_exit()?;
     ensure!(!status.success(), "it exited with {status}");
     cluster.member(2).wait_log_text(&["damaged", "checksum", "corrupt", "Corruption"])?;

@@ -18,7 +18,7 @@ const RESET: u8 = 5;
 
 /// A record as described in docs/FORMATS.md, without its checksums.
 #[derive(Clone, Debug)]
-struct Record {
+struct WalRecord {
     synced: u32,
     kind: u8,
     payload: Vec<u8>,
@@ -29,7 +29,7 @@ struct Record {
 /// The decoded first segment of a WAL.
 struct Segment {
     crc_seed: u32,
-    records: Vec<Record>,
+    records: Vec<WalRecord>,
 }
 
 impl Segment {
@@ -49,7 +49,7 @@ impl Segment {
                 break;
             }
             let payload = behind.get(..length).context("a record is whole")?.to_vec();
-            records.push(Record { synced: u32_at(head, 12), kind, payload, claimed_length: None });
+            records.push(WalRecord { synced: u32_at(head, 12), kind, payload, claimed_length: None });
             rest = rest.get((HEAD_BYTES + length).next_multiple_of(8)..).context("a record is whole")?;
         }
         let segment = Self { crc_seed, records };
@@ -87,9 +87,9 @@ impl Segment {
         (u64_at(payload, 0), u64_at(payload, 8))
     }
 
-    fn push(&mut self, kind: u8, payload: Vec<u8>) {
+    fn push_record(&mut self, kind: u8, payload: Vec<u8>) {
         let synced = self.records.last().map_or(0, |record| record.synced);
-        self.records.push(Record { synced, kind, payload, claimed_length: None });
+        self.records.push(WalRecord { synced, kind, payload, claimed_length: None });
     }
 
     fn push_entry(&mut self, ahead: u64, term: u64, kind: u8, data: &[u8]) {
@@ -100,7 +100,7 @@ impl Segment {
             &[0, 0, 0, 0, kind, 0, 0, 0],
             data,
         ];
-        self.push(ENTRY, entry.concat());
+        self.push_record(ENTRY, entry.concat());
     }
 }
 
@@ -153,28 +153,32 @@ const FORGERIES: [ForgedWalCase; 12] = [
         },
         "a record of unknown kind or layout",
     ),
-    ("a kind that nobody knows", |log| log.push(9, vec![0; 40]), "a record of unknown kind or layout"),
+    ("a kind that nobody knows", |log| log.push_record(9, vec![0; 40]), "a record of unknown kind or layout"),
     (
         "a hard state that is cut",
-        |log| log.push(HARD_STATE, vec![1; 23]),
+        |log| log.push_record(HARD_STATE, vec![1; 23]),
         "a record of unknown kind or layout",
     ),
-    ("a cut beyond the end", |log| log.push(CUT, encode_position(u64::MAX, 1)), "a cut beyond the end"),
+    (
+        "a cut beyond the end",
+        |log| log.push_record(CUT, encode_position(u64::MAX, 1)),
+        "a cut beyond the end",
+    ),
     (
         "a beginning at the end of all",
-        |log| log.push(RESET, encode_position(u64::MAX, 1)),
+        |log| log.push_record(RESET, encode_position(u64::MAX, 1)),
         "an index above the valid maximum",
     ),
     (
         "a start in the middle",
-        |log| log.push(START, log.records[0].payload.clone()),
+        |log| log.push_record(START, log.records[0].payload.clone()),
         "a start record inside a segment",
     ),
 ];
 
 #[test]
 fn cve_2020_15112_forged_wal_is_refused_with_its_reason() -> anyhow::Result<()> {
-    let program = ::tests::Program::kvorum()?;
+    let program = ::tests::ServerBinary::kvorum()?;
     let mut cluster = Cluster::start(&ClusterConfig::new(&program, 1))?;
     let client = cluster.member(0).client()?;
     for number in 0..20 {
@@ -190,7 +194,7 @@ fn cve_2020_15112_forged_wal_is_refused_with_its_reason() -> anyhow::Result<()> 
         let mut forged = segment.encode();
         forged.resize(before.len().max(forged.len()), 0);
         fs::write(&file, &forged)?;
-        expect_exit(&mut cluster, what, &[expect, "00000001.seg at byte"])?;
+        expect_start_failure(&mut cluster, what, &[expect, "00000001.seg at byte"])?;
         ensure!(fs::read(&file)? == forged, "{what}: the failed start changed the log");
         fs::write(&file, &before)?;
     }
@@ -200,7 +204,7 @@ fn cve_2020_15112_forged_wal_is_refused_with_its_reason() -> anyhow::Result<()> 
     let mut forged = segment.encode();
     forged.resize(before.len(), 0);
     fs::write(&file, &forged)?;
-    expect_exit(
+    expect_start_failure(
         &mut cluster,
         "an entry that is no command",
         &["a log entry does not contain a valid command"],
@@ -213,9 +217,9 @@ fn cve_2020_15112_forged_wal_is_refused_with_its_reason() -> anyhow::Result<()> 
 }
 
 /// Starts the member, which must exit with these error messages.
-fn expect_exit(cluster: &mut Cluster, what: &str, expect: &[&str]) -> anyhow::Result<()> {
+fn expect_start_failure(cluster: &mut Cluster, what: &str, expect: &[&str]) -> anyhow::Result<()> {
     let logged = cluster.member(0).log().len();
-    cluster.spawn(0)?;
+    cluster.spawn_member(0)?;
     let status = cluster.member_mut(0).wait_exit().with_context(|| what.to_owned())?;
     ensure!(!status.success(), "{what}: it exited with {status}");
     let log = cluster.member(0).log();

@@ -7,8 +7,8 @@ use std::fs;
 use std::time::Duration;
 
 use ::tests::Cluster;
-use ::tests::cluster::{ClusterConfig, Writer};
-use ::tests::disk::Disk;
+use ::tests::cluster::{BackgroundWriter, ClusterConfig};
+use ::tests::disk::TmpfsDisk;
 use ::tests::until;
 use anyhow::{Context, ensure};
 
@@ -24,9 +24,9 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// space is freed.
 #[test]
 fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
-    let program = ::tests::Program::kvorum()?;
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program, 1))?;
-    let disk = Disk::mount(&cluster.member(0).dir().join("disk"), DISK_BYTES)?;
+    let program = ::tests::ServerBinary::kvorum()?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program, 1))?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), DISK_BYTES)?;
     let snapshots = disk.dir().join("snapshots");
     let flags = &mut cluster.member_mut(0).setup.flags;
     flags.push("--data-dir=disk/data".to_owned());
@@ -55,7 +55,7 @@ fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
     cluster.member(0).wait_log_text(&["the disk is almost full"])?;
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "an alarm was raised");
     let check = || -> anyhow::Result<()> {
-        let kept = client.list("k")?.kvs.len();
+        let kept = client.get_prefix("k")?.kvs.len();
         ensure!(kept as u32 == acknowledged, "{kept} of {acknowledged} keys exist");
         Ok(())
     };
@@ -63,7 +63,7 @@ fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
     cluster.etcdctl(&[0], &["compact", "50"])?;
     cluster.member(0).wait_log_text(&["cannot write an automatic snapshot"])?;
     check()?;
-    disk.free_space()?;
+    disk.remove_filler()?;
     let again = until(2 * TIMEOUT, || put(acknowledged).ok());
     ensure!(again.is_some(), "writes are still refused:\n{}", cluster.member(0).log_tail());
     acknowledged += 1;
@@ -79,7 +79,7 @@ fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
     );
     cluster.member_mut(0).kill()?;
     cluster.restart(0)?;
-    let kept = cluster.member(0).client()?.list("k")?.kvs.len();
+    let kept = cluster.member(0).client()?.get_prefix("k")?.kvs.len();
     ensure!(kept as u32 == acknowledged, "{kept} of {acknowledged} keys exist after a crash");
     cluster.member_mut(0).kill()?;
     drop(disk);
@@ -87,10 +87,10 @@ fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
 }
 
 /// Three members, the third with its data on a small disk.
-fn start_with_one_small_disk() -> anyhow::Result<(Cluster, Disk)> {
-    let program = ::tests::Program::kvorum()?;
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program, 3))?;
-    let disk = Disk::mount(&cluster.member(2).dir().join("disk"), DISK_BYTES)?;
+fn start_with_one_small_disk() -> anyhow::Result<(Cluster, TmpfsDisk)> {
+    let program = ::tests::ServerBinary::kvorum()?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program, 3))?;
+    let disk = TmpfsDisk::mount(&cluster.member(2).dir().join("disk"), DISK_BYTES)?;
     // The last `--data-dir` counts.
     cluster.member_mut(2).setup.flags.push("--data-dir=disk/data".to_owned());
     cluster.start_all()?;
@@ -108,7 +108,7 @@ fn write_large_values(cluster: &Cluster) -> anyhow::Result<u32> {
 }
 
 /// The last number that was written, as this member has it.
-fn last_large_value(cluster: &Cluster, number: usize) -> anyhow::Result<u32> {
+fn read_last_write_number(cluster: &Cluster, number: usize) -> anyhow::Result<u32> {
     let value = cluster.member(number).client()?.get("large")?.context("the large key is there")?;
     value.split(' ').next().unwrap_or_default().parse().context("a number")
 }
@@ -120,7 +120,7 @@ fn full_follower_blocks_no_writes_and_catches_up_needs_root() -> anyhow::Result<
     if cluster.wait_leader()? == 2 {
         make_leader(&mut cluster, 0)?;
     }
-    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    let writer = BackgroundWriter::start(cluster.member(0).address(), "k", TIMEOUT)?;
     writer.wait_more_writes(50)?;
     disk.fill()?;
     cluster.member(2).wait_log_text(&["the disk is full"])?;
@@ -129,12 +129,12 @@ fn full_follower_blocks_no_writes_and_catches_up_needs_root() -> anyhow::Result<
     ensure!(cluster.member_mut(2).is_running(), "it ended:\n{}", cluster.member(2).log_tail());
     let known = cluster.etcdctl(&[2], &["get", "k", "--prefix", "--keys-only", "--consistency=s"])?;
     ensure!(!known.is_empty(), "it serves no reads");
-    disk.free_space()?;
+    disk.remove_filler()?;
     writer.wait_more_writes(50)?;
     let report = writer.finish()?;
     report.check_no_failures()?;
-    report.check(&cluster.member(2).client()?)?;
-    ensure!(last_large_value(&cluster, 2)? == written, "{written} was acknowledged");
+    report.check_no_lost_writes(&cluster.member(2).client()?)?;
+    ensure!(read_last_write_number(&cluster, 2)? == written, "{written} was acknowledged");
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.member_mut(2).kill()?;
     drop(disk);
@@ -147,7 +147,7 @@ fn full_follower_blocks_no_writes_and_catches_up_needs_root() -> anyhow::Result<
 fn full_leader_transfers_leadership_and_recovers_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disk) = start_with_one_small_disk()?;
     make_leader(&mut cluster, 2)?;
-    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    let writer = BackgroundWriter::start(cluster.member(0).address(), "k", TIMEOUT)?;
     disk.fill()?;
     cluster.wait_leader_among(&[0, 1])?;
     let client = cluster.member(2).client()?;
@@ -159,16 +159,16 @@ fn full_leader_transfers_leadership_and_recovers_needs_root() -> anyhow::Result<
     writer.wait_more_writes(50)?;
     cluster.member_mut(2).kill()?;
     disk.fill()?;
-    cluster.spawn(2)?;
+    cluster.spawn_member(2)?;
     let ended = until(4 * TIMEOUT, || (!cluster.member_mut(2).is_running()).then_some(()));
     ensure!(ended.is_some(), "it keeps running on a full disk:\n{}", cluster.member(2).log_tail());
     cluster.member_mut(2).wait_exit()?;
-    disk.free_space()?;
+    disk.remove_filler()?;
     cluster.restart(2)?;
     writer.wait_more_writes(50)?;
     let report = writer.finish()?;
-    report.check(&cluster.member(2).client()?)?;
-    ensure!(last_large_value(&cluster, 2)? == written, "{written} was acknowledged");
+    report.check_no_lost_writes(&cluster.member(2).client()?)?;
+    ensure!(read_last_write_number(&cluster, 2)? == written, "{written} was acknowledged");
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.member_mut(2).kill()?;
     drop(disk);

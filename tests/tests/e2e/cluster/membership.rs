@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, Writer, program};
+use ::tests::cluster::{BackgroundWriter, ClusterConfig, program_under_test};
 use ::tests::until;
-use ::tests::{Cluster, operator};
+use ::tests::{Cluster, operator_actions};
 use anyhow::{Context, ensure};
 
 use crate::support::make_leader;
@@ -14,11 +14,11 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[test]
 fn cluster_grows_to_five_members_and_shrinks_to_one() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
-    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 1))?;
+    let writer = BackgroundWriter::start(cluster.member(0).address(), "k", TIMEOUT)?;
     let mut alive = vec![0];
     for _ in 0..4 {
-        let added = operator::add_member(&mut cluster, &alive)?;
+        let added = operator_actions::add_member(&mut cluster, &alive)?;
         alive.push(added);
         writer.wait_more_writes(10)?;
     }
@@ -29,14 +29,14 @@ fn cluster_grows_to_five_members_and_shrinks_to_one() -> anyhow::Result<()> {
         // Removes the leader, unless the writer uses that member.
         let leader = cluster.wait_leader_among(&alive)?;
         let victim = if leader == 0 { *alive.last().context("more than one")? } else { leader };
-        let id = cluster.member(victim).client()?.id()?;
+        let id = cluster.member(victim).client()?.member_id()?;
         alive.retain(|number| *number != victim);
-        operator::remove_member(&cluster, &alive, id)?;
+        operator_actions::remove_member(&cluster, &alive, id)?;
         wait_removed_member_stops(&mut cluster, victim)?;
         writer.wait_more_writes(10)?;
     }
     let report = writer.finish()?;
-    report.check(&cluster.member(0).client()?)?;
+    report.check_no_lost_writes(&cluster.member(0).client()?)?;
     ensure!(cluster.member(0).client()?.members()?.len() == 1, "more than one member is left");
     cluster.mark_passed()
 }
@@ -57,27 +57,27 @@ fn wait_removed_member_stops(cluster: &mut Cluster, number: usize) -> anyhow::Re
 
 #[test]
 fn dead_member_is_replaced() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
-    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
-    let id = cluster.member(2).client()?.id()?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
+    let writer = BackgroundWriter::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    let id = cluster.member(2).client()?.member_id()?;
     cluster.member_mut(2).kill()?;
     cluster.member(2).wipe()?;
     writer.wait_more_writes(10)?;
-    let output = operator::remove_member(&cluster, &[0, 1], id)?;
+    let output = operator_actions::remove_member(&cluster, &[0, 1], id)?;
     ensure!(output.contains("removed from cluster"), "{output}");
-    let new = operator::add_member(&mut cluster, &[0, 1])?;
+    let new = operator_actions::add_member(&mut cluster, &[0, 1])?;
     writer.wait_more_writes(10)?;
     let report = writer.finish()?;
-    report.check(&cluster.member(new).client()?)?;
+    report.check_no_lost_writes(&cluster.member(new).client()?)?;
     cluster.wait_equal_hashes(&[0, 1, new])?;
     cluster.mark_passed()
 }
 
 #[test]
 fn learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     cluster.member(0).client()?.put("k", "1")?;
-    let learner = operator::register_member(&mut cluster, &[0, 1, 2], &["--learner"])?;
+    let learner = operator_actions::register_member(&mut cluster, &[0, 1, 2], &["--learner"])?;
     let list = cluster.etcdctl(&[0], &["member", "list"])?;
     let line = list.lines().find(|line| line.ends_with(", true")).with_context(|| list.clone())?.to_owned();
     ensure!(line.contains(", unstarted, "), "a learner that was never started: {line}");
@@ -85,8 +85,8 @@ fn learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
     let early = cluster.etcdctl(&[0, 1, 2], &["member", "promote", &id]);
     let early = early.err().context("a learner that was never started was promoted")?.to_string();
     ensure!(early.contains("can only promote a learner member which is in sync with leader"), "{early}");
-    cluster.spawn(learner)?;
-    let output = operator::etcdctl_with_retry(&cluster, &[0, 1, 2], &["member", "promote", &id])?;
+    cluster.spawn_member(learner)?;
+    let output = operator_actions::etcdctl_with_retry(&cluster, &[0, 1, 2], &["member", "promote", &id])?;
     ensure!(output.contains("promoted in cluster"), "{output}");
     cluster.member_mut(learner).wait_ready()?;
     ensure!(cluster.member(learner).client()?.get("k")?.as_deref() == Some("1"), "it reads");
@@ -96,8 +96,8 @@ fn learner_catches_up_and_is_promoted() -> anyhow::Result<()> {
 
 #[test]
 fn member_moves_to_another_peer_url() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
-    let id = cluster.member(1).client()?.id()?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
+    let id = cluster.member(1).client()?.member_id()?;
     // Uses the free port of a process that is never started.
     let unstarted = cluster.add_process("existing")?;
     let port = cluster.member(unstarted).setup.peer_port;
@@ -119,14 +119,14 @@ fn member_moves_to_another_peer_url() -> anyhow::Result<()> {
 
 #[test]
 fn restarted_member_finds_leader_at_its_new_peer_url() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     cluster.member_mut(2).terminate()?;
-    let id = cluster.member(1).client()?.id()?;
+    let id = cluster.member(1).client()?.member_id()?;
     // Uses the free port of a process that is never started.
     let unstarted = cluster.add_process("existing")?;
     let port = cluster.member(unstarted).setup.peer_port;
     let urls = format!("--peer-urls=http://127.0.0.1:{port}");
-    operator::etcdctl_with_retry(&cluster, &[0], &["member", "update", &format!("{id:x}"), &urls])?;
+    operator_actions::etcdctl_with_retry(&cluster, &[0], &["member", "update", &format!("{id:x}"), &urls])?;
     cluster.member_mut(1).terminate()?;
     let setup = &mut cluster.member_mut(1).setup;
     (setup.peer_port, setup.advertised_port) = (port, port);
@@ -140,7 +140,7 @@ fn restarted_member_finds_leader_at_its_new_peer_url() -> anyhow::Result<()> {
 
 #[test]
 fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     let all = [0, 1, 2];
     cluster.member(0).client()?.put("k", "1")?;
     cluster.wait_equal_hashes(&all)?;
@@ -159,8 +159,9 @@ fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
 
     let old = cluster.wait_leader()?;
     let target = cluster.other_members(old)[0];
-    let writer = Writer::start(cluster.member(cluster.other_members(old)[1]).address(), "w", TIMEOUT)?;
-    let id = format!("{:x}", cluster.member(target).client()?.id()?);
+    let writer =
+        BackgroundWriter::start(cluster.member(cluster.other_members(old)[1]).address(), "w", TIMEOUT)?;
+    let id = format!("{:x}", cluster.member(target).client()?.member_id()?);
     let elsewhere = cluster.etcdctl(&[target], &["move-leader", &id]);
     ensure!(elsewhere.is_err(), "another member accepted move-leader");
     let output = cluster.etcdctl(&[old], &["move-leader", &id])?;

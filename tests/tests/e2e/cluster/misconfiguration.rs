@@ -1,7 +1,7 @@
 //! Operator mistakes: each leads to a message that names the mistake, and none harms the cluster.
 
-use ::tests::cluster::{ClusterConfig, is_etcd, program};
-use ::tests::{Cluster, operator};
+use ::tests::cluster::{ClusterConfig, is_etcd, program_under_test};
+use ::tests::{Cluster, operator_actions};
 use anyhow::ensure;
 
 /// Fails unless member `number` exits with an error status and one of these messages.
@@ -14,28 +14,28 @@ fn expect_exit(cluster: &mut Cluster, number: usize, words: &[&str]) -> anyhow::
 
 #[test]
 fn peer_url_missing_from_initial_cluster_is_refused() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 3))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program_under_test()?, 3))?;
     cluster.member_mut(0).setup.advertised_port = cluster.member(1).setup.peer_port;
-    cluster.spawn(0)?;
+    cluster.spawn_member(0)?;
     expect_exit(&mut cluster, 0, &["but missing from --initial-advertise-peer-urls"])?;
     cluster.mark_passed()
 }
 
 #[test]
 fn duplicate_peer_url_is_refused() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 2))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program_under_test()?, 2))?;
     let url = cluster.member(0).setup.peer_url();
     cluster.member_mut(0).setup.initial_cluster = format!("m1={url},m2={url}");
-    cluster.spawn(0)?;
+    cluster.spawn_member(0)?;
     expect_exit(&mut cluster, 0, &["has duplicate url", "duplicate"])?;
     cluster.mark_passed()
 }
 
 #[test]
 fn join_without_member_add_is_refused() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 1))?;
     let outsider = cluster.add_process("existing")?;
-    cluster.spawn(outsider)?;
+    cluster.spawn_member(outsider)?;
     expect_exit(&mut cluster, outsider, &["member count is unequal"])?;
     ensure!(cluster.member(0).is_healthy(), "the cluster is not healthy");
     cluster.mark_passed()
@@ -43,11 +43,11 @@ fn join_without_member_add_is_refused() -> anyhow::Result<()> {
 
 #[test]
 fn removed_member_cannot_rejoin() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
-    let id = cluster.member(2).client()?.id()?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
+    let id = cluster.member(2).client()?.member_id()?;
     cluster.member_mut(2).kill()?;
-    operator::remove_member(&cluster, &[0, 1], id)?;
-    cluster.spawn(2)?;
+    operator_actions::remove_member(&cluster, &[0, 1], id)?;
+    cluster.spawn_member(2)?;
     cluster.member(2).wait_log_text(&["removed"])?;
     ensure!(!cluster.member(2).is_healthy(), "a removed member serves");
     cluster.member(0).client()?.put("k", "1")?;
@@ -57,19 +57,19 @@ fn removed_member_cannot_rejoin() -> anyhow::Result<()> {
 
 #[test]
 fn data_dir_of_another_cluster_is_refused() -> anyhow::Result<()> {
-    let settings = ClusterConfig::new(&program()?, 1);
-    let mut foreign = Cluster::prepare(&settings)?;
+    let settings = ClusterConfig::new(&program_under_test()?, 1);
+    let mut foreign = Cluster::new_unstarted(&settings)?;
     foreign.member_mut(0).setup.token = "another".to_owned();
     foreign.start_all()?;
     foreign.member(0).client()?.put("k", "foreign")?;
     foreign.member_mut(0).terminate()?;
 
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     cluster.member_mut(2).terminate()?;
     cluster.member(2).wipe()?;
     copy_dir(&foreign.member(0).data_dir(), &cluster.member(2).data_dir())?;
-    cluster.spawn(2)?;
-    if is_etcd(&program()?) {
+    cluster.spawn_member(2)?;
+    if is_etcd(&program_under_test()?) {
         // etcd accepts the directory and serves its content, separate from the cluster.
         cluster.member(0).wait_log_text(&["cluster ID mismatch"])?;
     } else {
@@ -83,10 +83,10 @@ fn data_dir_of_another_cluster_is_refused() -> anyhow::Result<()> {
 #[test]
 fn peer_of_another_cluster_is_rejected_and_logged() -> anyhow::Result<()> {
     const ALREADY_RUNNING: &str = "a cluster without this member is already running";
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 3))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program_under_test()?, 3))?;
     cluster.member_mut(2).setup.token = "another".to_owned();
     for number in 0..3 {
-        cluster.spawn(number)?;
+        cluster.spawn_member(number)?;
     }
     cluster.member_mut(0).wait_ready()?;
     // If it starts late, it finds a cluster that does not have it.

@@ -7,9 +7,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::v2::V2Client;
-use ::tests::{Client, Cluster, Program, client, until};
+use ::tests::{Client, Cluster, ServerBinary, client, until};
 use anyhow::{Context, bail, ensure};
 
 /// How often the leader is paused.
@@ -46,7 +46,7 @@ fn pause_leader(
 }
 
 /// The number of correct responses of leaders that were paused, and a list of stale ones.
-fn read_from_paused_leaders(program: &Program) -> anyhow::Result<(usize, Vec<String>)> {
+fn read_from_paused_leaders(program: &ServerBinary) -> anyhow::Result<(usize, Vec<String>)> {
     let mut cluster = Cluster::start(&ClusterConfig::new(program, 3).with_timing(50, 500))?;
     let (mut right, mut stale) = (0, Vec::new());
     for cycle in 0..CYCLES {
@@ -83,7 +83,7 @@ fn read_from_paused_leaders(program: &Program) -> anyhow::Result<(usize, Vec<Str
 
 #[test]
 fn paused_leader_serves_no_stale_read() -> anyhow::Result<()> {
-    let (right, stale) = read_from_paused_leaders(&program()?)?;
+    let (right, stale) = read_from_paused_leaders(&program_under_test()?)?;
     ensure!(stale.is_empty(), "stale reads: {stale:?}");
     ensure!(right >= CYCLES, "only {right} reads were answered");
     Ok(())
@@ -91,7 +91,7 @@ fn paused_leader_serves_no_stale_read() -> anyhow::Result<()> {
 
 #[test]
 fn paused_leader_expires_no_renewed_v2_key() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_timing(50, 500))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_timing(50, 500))?;
     // On a busy machine the key can expire before it is renewed. That proves nothing, so the TTL is doubled.
     for ttl in [2, 4, 8, 16, 32] {
         let leader = cluster.wait_leader()?;
@@ -136,14 +136,14 @@ fn v2_client(cluster: &Cluster, number: usize) -> V2Client {
 
 #[test]
 fn paused_leader_revokes_no_renewed_lease() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_timing(50, 500))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_timing(50, 500))?;
     for cycle in 0..CYCLES {
         let leader = cluster.wait_leader()?;
         let client = cluster.member(leader).client()?;
         let (key, witness) = (format!("leased-{cycle}"), format!("witness-{cycle}"));
-        let lease = client.grant(LEASE_TTL)?;
+        let lease = client.grant_lease(LEASE_TTL)?;
         client.put_with_lease(&key, lease)?;
-        client.put_with_lease(&witness, client.grant(LEASE_TTL)?)?;
+        client.put_with_lease(&witness, client.grant_lease(LEASE_TTL)?)?;
         let renew = |cluster: &Cluster, number: usize| {
             cluster.etcdctl(&[number], &["lease", "keep-alive", "--once", &format!("{lease:x}")])
         };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, LagInjector, Writer};
+use ::tests::cluster::{BackgroundWriter, ClusterConfig, LagInjector};
 use ::tests::{Cluster, json};
 use anyhow::ensure;
 
@@ -17,10 +17,10 @@ const SYNC_DELAY: Duration = Duration::from_millis(200);
 const WRITES: u64 = 200;
 
 /// Three members, the last one with a slow disk.
-fn with_slow_disk() -> anyhow::Result<Cluster> {
-    let program = ::tests::Program::kvorum()?;
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program, 3))?;
-    let lag = LagInjector::build(cluster.dir())?;
+fn start_cluster_with_one_slow_disk() -> anyhow::Result<Cluster> {
+    let program = ::tests::ServerBinary::kvorum()?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program, 3))?;
+    let lag = LagInjector::compile_library(cluster.dir())?;
     lag.delay_syncs(&mut cluster.member_mut(2).setup, SYNC_DELAY);
     cluster.start_all()?;
     Ok(cluster)
@@ -28,16 +28,17 @@ fn with_slow_disk() -> anyhow::Result<Cluster> {
 
 /// How often the slow member has synced its WAL.
 fn sync_count(cluster: &Cluster) -> anyhow::Result<u64> {
-    Ok(json::metric(cluster.member(2).address(), "etcd_disk_wal_fsync_duration_seconds_count", "")? as u64)
+    Ok(json::metric_sum(cluster.member(2).address(), "etcd_disk_wal_fsync_duration_seconds_count", "")?
+        as u64)
 }
 
 /// Writes through member 0 while `leader` leads. Writes must not wait for the slow disk, and its member must not be
 /// considered dead.
 fn check_writes_skip_slow_disk(leader: usize) -> anyhow::Result<()> {
-    let mut cluster = with_slow_disk()?;
+    let mut cluster = start_cluster_with_one_slow_disk()?;
     make_leader(&mut cluster, leader)?;
     let term = cluster.member(0).client()?.status()?.raft_term;
-    let writer = Writer::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    let writer = BackgroundWriter::start(cluster.member(0).address(), "k", TIMEOUT)?;
     let before = sync_count(&cluster)?;
     writer.wait_more_writes(WRITES)?;
     let synced = sync_count(&cluster)? - before;
@@ -46,7 +47,7 @@ fn check_writes_skip_slow_disk(leader: usize) -> anyhow::Result<()> {
     ensure!(synced < WRITES / 2, "{WRITES} writes waited for {synced} syncs of the slow disk");
     report.check_no_failures()?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
-    report.check(&cluster.member(2).client()?)?;
+    report.check_no_lost_writes(&cluster.member(2).client()?)?;
     ensure!(cluster.wait_leader()? == leader, "the slow disk led to another leader");
     ensure!(cluster.member(0).client()?.status()?.raft_term == term, "the slow disk caused elections");
     // It lags behind, and loses nothing when it is killed now.

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use ::tests::Cluster;
-use ::tests::cluster::{ClusterConfig, LagInjector, Link};
-use ::tests::{client, operator, until};
+use ::tests::cluster::{ClusterConfig, LagInjector, LinkState};
+use ::tests::{client, operator_actions, until};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -22,31 +22,31 @@ const SYNC_DELAY: Duration = Duration::from_millis(150);
 const VALUES: usize = 20;
 const VALUE_BYTES: usize = 256 << 10;
 /// Delay for every 64 KiB.
-const SLOW_LINK: Link = Link::Slow(Duration::from_millis(10));
+const SLOW_LINK: LinkState = LinkState::Slow(Duration::from_millis(10));
 /// In seconds.
 const TTL: i64 = 600;
 
 #[test]
 fn heartbeats_are_answered_while_a_snapshot_is_installed_needs_cc() -> anyhow::Result<()> {
-    let program = ::tests::Program::kvorum()?;
+    let program = ::tests::ServerBinary::kvorum()?;
     let mut cluster = Cluster::start(&ClusterConfig::new(&program, 3).with_links())?;
-    let lag = LagInjector::build(cluster.dir())?;
+    let lag = LagInjector::compile_library(cluster.dir())?;
     let leader = cluster.wait_leader()?;
-    let lease = write(&cluster, leader)?;
-    let newcomer = operator::register_member(&mut cluster, &[leader], &[])?;
+    let lease = write_large_values_and_lease(&cluster, leader)?;
+    let newcomer = operator_actions::register_member(&mut cluster, &[leader], &[])?;
     cluster.links().set_both_directions(leader, newcomer, SLOW_LINK);
     lag.delay_syncs(&mut cluster.member_mut(newcomer).setup, SYNC_DELAY);
-    cluster.spawn(newcomer)?;
-    wait_logged(&cluster, newcomer, "fetching a snapshot")?;
+    cluster.spawn_member(newcomer)?;
+    wait_for_log_text(&cluster, newcomer, "fetching a snapshot")?;
     // Three of the four members are a majority, including the new one. If it is silent for an election timeout, the
     // leader has to step down.
     let idle =
         *cluster.other_members(leader).iter().find(|other| **other != newcomer).context("four members")?;
     let term = cluster.member(leader).client()?.status()?.raft_term;
     cluster.member(idle).pause()?;
-    cluster.links().set_both_directions(leader, newcomer, Link::Open);
-    wait_logged(&cluster, newcomer, "fetched a snapshot")?;
-    wait_logged(&cluster, newcomer, "it will replace this member's state")?;
+    cluster.links().set_both_directions(leader, newcomer, LinkState::Open);
+    wait_for_log_text(&cluster, newcomer, "fetched a snapshot")?;
+    wait_for_log_text(&cluster, newcomer, "it will replace this member's state")?;
     cluster.member_mut(newcomer).wait_ready()?;
     let now = cluster.member(leader).client()?.status()?;
     ensure!(now.raft_term == term, "terms went from {term} to {} during an install", now.raft_term);
@@ -62,17 +62,17 @@ fn heartbeats_are_answered_while_a_snapshot_is_installed_needs_cc() -> anyhow::R
 }
 
 /// Writes large values, one of them twice, and a lease with a key.
-fn write(cluster: &Cluster, leader: usize) -> anyhow::Result<i64> {
+fn write_large_values_and_lease(cluster: &Cluster, leader: usize) -> anyhow::Result<i64> {
     let client = cluster.member(leader).client()?;
     for number in 0..VALUES {
         client.put(&format!("k{}", number % (VALUES - 1)), &"x".repeat(VALUE_BYTES))?;
     }
-    let lease = client.grant(TTL)?;
+    let lease = client.grant_lease(TTL)?;
     client.put_with_lease("leased", lease)?;
     Ok(lease)
 }
 
-fn wait_logged(cluster: &Cluster, number: usize, words: &str) -> anyhow::Result<()> {
+fn wait_for_log_text(cluster: &Cluster, number: usize, words: &str) -> anyhow::Result<()> {
     let output = until(TIMEOUT, || cluster.member(number).log().contains(words).then_some(()));
     output.with_context(|| format!("{words:?} is not in the log\n{}", cluster.logs()))
 }
@@ -81,7 +81,7 @@ fn wait_logged(cluster: &Cluster, number: usize, words: &str) -> anyhow::Result<
 /// watch at the new member gets every revision since the first.
 fn check_leases_and_history(cluster: &mut Cluster, newcomer: usize, lease: i64) -> anyhow::Result<()> {
     let revision = i64::try_from(VALUES)? + 2;
-    let response = client::runtime().block_on(watch_revisions(cluster, newcomer, revision))?;
+    let response = client::runtime().block_on(collect_watch_revisions(cluster, newcomer, revision))?;
     ensure!(response == (2..=revision).collect::<Vec<_>>(), "a watch from the beginning got {response:?}");
     let time = |cluster: &Cluster| -> anyhow::Result<()> {
         let id = format!("{lease:x}");
@@ -105,8 +105,8 @@ fn check_leases_and_history(cluster: &mut Cluster, newcomer: usize, lease: i64) 
 }
 
 /// The revisions that a watch at this member gets, from the first one to `last`.
-async fn watch_revisions(cluster: &Cluster, number: usize, last: i64) -> anyhow::Result<Vec<i64>> {
-    let channel = client::channel(cluster.member(number).address(), TIMEOUT)?;
+async fn collect_watch_revisions(cluster: &Cluster, number: usize, last: i64) -> anyhow::Result<Vec<i64>> {
+    let channel = client::lazy_channel(cluster.member(number).address(), TIMEOUT)?;
     let all = WatchCreateRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, Link};
-use ::tests::{Cluster, operator, until};
+use ::tests::cluster::{ClusterConfig, LinkState};
+use ::tests::{Cluster, operator_actions, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 
@@ -17,17 +17,17 @@ const VALUE_BYTES: usize = 512 << 10;
 /// How much must be received before the interruption.
 const PARTIAL_BYTES: u64 = 3 << 20;
 /// Delay for every 64 KiB: the whole transfer takes about five seconds.
-const SLOW_LINK: Link = Link::Slow(Duration::from_millis(15));
+const SLOW_LINK: LinkState = LinkState::Slow(Duration::from_millis(15));
 
 /// A new member that was added but not started, with a slow link to the leader.
-struct SlowJoin {
+struct SlowJoinFixture {
     cluster: Cluster,
     leader: usize,
     newcomer: usize,
 }
 
-fn prepare_join() -> anyhow::Result<SlowJoin> {
-    let program = ::tests::Program::kvorum()?;
+fn prepare_join() -> anyhow::Result<SlowJoinFixture> {
+    let program = ::tests::ServerBinary::kvorum()?;
     let mut cluster = Cluster::start(&ClusterConfig::new(&program, 3).with_links())?;
     let leader = cluster.wait_leader()?;
     let client = cluster.member(leader).client()?;
@@ -35,29 +35,29 @@ fn prepare_join() -> anyhow::Result<SlowJoin> {
         let value = Alphanumeric.sample_string(&mut rand::rng(), VALUE_BYTES);
         client.put(&format!("k{number}"), &value)?;
     }
-    let newcomer = operator::register_member(&mut cluster, &[leader], &[])?;
+    let newcomer = operator_actions::register_member(&mut cluster, &[leader], &[])?;
     cluster.links().set_both_directions(leader, newcomer, SLOW_LINK);
-    Ok(SlowJoin { cluster, leader, newcomer })
+    Ok(SlowJoinFixture { cluster, leader, newcomer })
 }
 
-impl SlowJoin {
+impl SlowJoinFixture {
     /// Waits until a part of the snapshot is received, but not all of it.
     fn wait_partial_snapshot(&self) -> anyhow::Result<()> {
         let dir = self.cluster.member(self.newcomer).data_dir().join("member/snap");
         let partial = until(TIMEOUT, || (received_bytes(&dir) >= PARTIAL_BYTES).then_some(()));
         partial.with_context(|| format!("no snapshot arrives\n{}", self.cluster.logs()))?;
-        ensure!(!self.log().contains("fetched a snapshot"), "the transfer was not interrupted");
+        ensure!(!self.new_member_log().contains("fetched a snapshot"), "the transfer was not interrupted");
         Ok(())
     }
 
-    fn log(&self) -> String {
+    fn new_member_log(&self) -> String {
         self.cluster.member(self.newcomer).log()
     }
 
     /// Checks that the transfer was resumed and completed.
-    fn finish(mut self) -> anyhow::Result<()> {
+    fn check_transfer_resumed(mut self) -> anyhow::Result<()> {
         self.cluster.member_mut(self.newcomer).wait_ready()?;
-        let log = self.log();
+        let log = self.new_member_log();
         let resumed = log.lines().find(|line| line.contains("resuming the transfer of a snapshot"));
         let resumed = resumed.with_context(|| format!("the transfer started from the beginning:\n{log}"))?;
         let there: serde_json::Value = serde_json::from_str(resumed).context("a line of JSON")?;
@@ -79,21 +79,21 @@ fn received_bytes(snap: &Path) -> u64 {
 #[test]
 fn transfer_resumes_after_a_broken_connection() -> anyhow::Result<()> {
     let mut join = prepare_join()?;
-    join.cluster.spawn(join.newcomer)?;
+    join.cluster.spawn_member(join.newcomer)?;
     join.wait_partial_snapshot()?;
-    join.cluster.links().set_both_directions(join.leader, join.newcomer, Link::Cut);
+    join.cluster.links().set_both_directions(join.leader, join.newcomer, LinkState::Cut);
     join.cluster.member(join.newcomer).wait_log_text(&["the transfer of the snapshot was interrupted"])?;
-    join.cluster.links().set_both_directions(join.leader, join.newcomer, Link::Open);
-    join.finish()
+    join.cluster.links().set_both_directions(join.leader, join.newcomer, LinkState::Open);
+    join.check_transfer_resumed()
 }
 
 #[test]
 fn transfer_resumes_after_the_receiver_is_killed() -> anyhow::Result<()> {
     let mut join = prepare_join()?;
-    join.cluster.spawn(join.newcomer)?;
+    join.cluster.spawn_member(join.newcomer)?;
     join.wait_partial_snapshot()?;
     join.cluster.member_mut(join.newcomer).kill()?;
-    join.cluster.links().set_both_directions(join.leader, join.newcomer, Link::Open);
-    join.cluster.spawn(join.newcomer)?;
-    join.finish()
+    join.cluster.links().set_both_directions(join.leader, join.newcomer, LinkState::Open);
+    join.cluster.spawn_member(join.newcomer)?;
+    join.check_transfer_resumed()
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
-use tests::{Program, etcdctl};
+use tests::{ServerBinary, etcdctl};
 
 /// Addresses in the files, in the order of the members, and their replacements.
 const ADDRESSES: [(&str, &str); 3] =
@@ -48,7 +48,7 @@ impl Sandbox {
         }
         fs::create_dir_all(dir.join("bin"))?;
         for name in ["etcd", "kvorum"] {
-            symlink(Program::kvorum()?.path, dir.join("bin").join(name))?;
+            symlink(ServerBinary::kvorum()?.path, dir.join("bin").join(name))?;
         }
         Ok(Self { dir: dir.to_owned(), ports })
     }
@@ -117,7 +117,7 @@ impl Deployment {
     }
 
     /// Our own static pod, with the certificates that kubeadm creates.
-    pub(crate) fn shipped_pod() -> anyhow::Result<Self> {
+    pub(crate) fn shipped_static_pod() -> anyhow::Result<Self> {
         let mut deployment = Self { certificates: Self::read("kubeadm")?.certificates, ..Self::default() };
         deployment.parse_manifest(&fs::read_to_string(
             tests::repository_root().join("docker/kubernetes/static-pod.yaml"),

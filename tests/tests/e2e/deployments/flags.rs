@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 
-use ::tests::{Program, Release};
+use ::tests::{EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
 
 /// Flags with their defaults, from lines like `  --name 'default'`.
-fn flags_in_help(program: &Program) -> anyhow::Result<BTreeMap<String, String>> {
+fn flags_in_help(program: &ServerBinary) -> anyhow::Result<BTreeMap<String, String>> {
     let output = Command::new(&program.path).arg("--help").env_clear().output().context("ask for help")?;
     let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
@@ -20,7 +20,7 @@ fn flags_in_help(program: &Program) -> anyhow::Result<BTreeMap<String, String>> 
 }
 
 /// Whether a member accepts this argument.
-fn try_flag(program: &Program, word: &str) -> anyhow::Result<Result<(), String>> {
+fn check_flag_accepted(program: &ServerBinary, word: &str) -> anyhow::Result<Result<(), String>> {
     let output = Command::new(&program.path).args(["config", "show", word]).env_clear().output()?;
     Ok(if output.status.success() {
         Ok(())
@@ -31,7 +31,7 @@ fn try_flag(program: &Program, word: &str) -> anyhow::Result<Result<(), String>>
 
 #[test]
 fn every_etcd_flag_is_accepted() -> anyhow::Result<()> {
-    let own = Program::kvorum()?;
+    let own = ServerBinary::kvorum()?;
     let ours = flags_in_help(&own)?;
     let list = fs::read_to_string(::tests::repository_root().join("tests/compat/flags.names"))?;
     let lines = list.lines().filter(|line| !line.starts_with('#'));
@@ -46,10 +46,10 @@ fn every_etcd_flag_is_accepted() -> anyhow::Result<()> {
                 continue;
             }
         };
-        wrong.extend(try_flag(&own, &word)?.err().map(|why| format!("{word}: {why}")));
+        wrong.extend(check_flag_accepted(&own, &word)?.err().map(|why| format!("{word}: {why}")));
     }
-    for release in Release::ALL {
-        let theirs = flags_in_help(&Program::etcd_release(release)?)?;
+    for release in EtcdRelease::ALL {
+        let theirs = flags_in_help(&ServerBinary::etcd_release(release)?)?;
         ensure!(theirs.len() > 60, "the help of etcd {} was not understood: {theirs:?}", release.version());
         let unknown = theirs.keys().filter(|name| !known.contains_key(name.as_str()));
         wrong.extend(unknown.map(|name| format!("etcd {} has --{name}", release.version())));

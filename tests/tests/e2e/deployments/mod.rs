@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use deployment::{Deployment, Sandbox};
-use tests::{Program, Release, until};
+use tests::{EtcdRelease, ServerBinary, until};
 
 use crate::support::KillOnDrop;
 
@@ -23,12 +23,12 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum number of starts, each with new ports, if another process takes a port first.
 const STARTS_MAX: usize = 3;
 
-struct Member {
+struct MemberProcess {
     child: KillOnDrop,
     log: std::path::PathBuf,
 }
 
-impl Member {
+impl MemberProcess {
     fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
@@ -38,7 +38,11 @@ impl Member {
     }
 }
 
-fn start(deployment: &Deployment, sandbox: &Sandbox, notify: &Path) -> anyhow::Result<Vec<Member>> {
+fn spawn_members(
+    deployment: &Deployment,
+    sandbox: &Sandbox,
+    notify: &Path,
+) -> anyhow::Result<Vec<MemberProcess>> {
     let mut members = Vec::new();
     for number in 0..deployment.commands.len() {
         let mut command = deployment.command(sandbox, number)?;
@@ -46,19 +50,19 @@ fn start(deployment: &Deployment, sandbox: &Sandbox, notify: &Path) -> anyhow::R
         let file = File::options().create(true).append(true).open(&log)?;
         command.env("NOTIFY_SOCKET", notify);
         let child = command.stdout(file.try_clone()?).stderr(file).spawn().context("start a shell")?;
-        members.push(Member { child: KillOnDrop(child), log });
+        members.push(MemberProcess { child: KillOnDrop(child), log });
     }
     Ok(members)
 }
 
 /// Runs etcdctl with one member.
-fn etcdctl(
+fn run_etcdctl(
     deployment: &Deployment,
     sandbox: &Sandbox,
     number: usize,
     words: &[&str],
 ) -> anyhow::Result<Output> {
-    let mut command = Command::new(Release::V3_4.program("etcdctl")?);
+    let mut command = Command::new(EtcdRelease::V3_4.program("etcdctl")?);
     command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &deployment.url(sandbox, number)]);
     if deployment.is_secure() {
         let certs = sandbox.dir.join("certs");
@@ -71,10 +75,10 @@ fn etcdctl(
 
 /// Starts the members of a file, writes through each member, and reads the value from each. Returns the logs.
 fn check_deployment(name: &str) -> anyhow::Result<Vec<String>> {
-    run(name, &Deployment::read(name)?)
+    run_deployment(name, &Deployment::read(name)?)
 }
 
-fn run(name: &str, deployment: &Deployment) -> anyhow::Result<Vec<String>> {
+fn run_deployment(name: &str, deployment: &Deployment) -> anyhow::Result<Vec<String>> {
     for round in 1.. {
         let dir = tempfile::Builder::new().prefix("kvorum-shape-").tempdir()?;
         let sandbox = Sandbox::new(dir.path())?;
@@ -82,14 +86,14 @@ fn run(name: &str, deployment: &Deployment) -> anyhow::Result<Vec<String>> {
         let notify = dir.path().join("notify");
         let manager = UnixDatagram::bind(&notify)?;
         manager.set_read_timeout(Some(TIMEOUT))?;
-        let mut members = start(deployment, &sandbox, &notify)?;
-        let logs = |members: &[Member]| members.iter().map(Member::log).collect::<Vec<_>>();
+        let mut members = spawn_members(deployment, &sandbox, &notify)?;
+        let logs = |members: &[MemberProcess]| members.iter().map(MemberProcess::log).collect::<Vec<_>>();
         let mut ended = false;
         let serving = until(TIMEOUT, || {
-            ended = members.iter_mut().any(Member::has_exited);
+            ended = members.iter_mut().any(MemberProcess::has_exited);
             let all = 0..deployment.commands.len();
             let healthy = |number| {
-                let response = etcdctl(deployment, &sandbox, number, &["endpoint", "health"]);
+                let response = run_etcdctl(deployment, &sandbox, number, &["endpoint", "health"]);
                 response.is_ok_and(|response| response.status.success())
             };
             (ended || all.into_iter().all(healthy)).then_some(())
@@ -107,10 +111,10 @@ fn run(name: &str, deployment: &Deployment) -> anyhow::Result<Vec<String>> {
         }
         for number in 0..deployment.commands.len() {
             let value = format!("through {number}");
-            let put = etcdctl(deployment, &sandbox, number, &["put", "key", &value])?;
+            let put = run_etcdctl(deployment, &sandbox, number, &["put", "key", &value])?;
             ensure!(put.status.success(), "{name}: {}", String::from_utf8_lossy(&put.stderr));
             for reader in 0..deployment.commands.len() {
-                let got = etcdctl(deployment, &sandbox, reader, &["get", "key", "--print-value-only"])?;
+                let got = run_etcdctl(deployment, &sandbox, reader, &["get", "key", "--print-value-only"])?;
                 ensure!(String::from_utf8_lossy(&got.stdout).trim() == value, "{name}: {got:?}");
             }
         }
@@ -150,7 +154,7 @@ fn systemd_units_of_etcd_start_members() -> anyhow::Result<()> {
 }
 
 #[test]
-fn manifests_and_containers_of_etcd_start_members() -> anyhow::Result<()> {
+fn etcd_pod_manifests_and_container_commands_start_members() -> anyhow::Result<()> {
     for name in ["kubeadm", "kubeadm-new", "stateful-set", "container"] {
         check_deployment(name)?;
     }
@@ -175,15 +179,15 @@ fn conflicting_variable_and_flag_only_log_a_warning() -> anyhow::Result<()> {
 
 #[test]
 fn shipped_unit_and_static_pod_start_members() -> anyhow::Result<()> {
-    run("kvorum.service", &Deployment::shipped_systemd_unit()?)?;
-    run("static-pod.yaml", &Deployment::shipped_pod()?).map(drop)
+    run_deployment("kvorum.service", &Deployment::shipped_systemd_unit()?)?;
+    run_deployment("static-pod.yaml", &Deployment::shipped_static_pod()?).map(drop)
 }
 
 #[test]
 fn shipped_unit_passes_systemd_analyze() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let unit = fs::read_to_string(tests::repository_root().join("docker/systemd/kvorum.service"))?;
-    let program = Program::kvorum()?.path.display().to_string();
+    let program = ServerBinary::kvorum()?.path.display().to_string();
     let path = dir.path().join("kvorum.service");
     fs::write(&path, unit.replace("/usr/bin/kvorum", &program))?;
     let response = Command::new("systemd-analyze")

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Node, Program, etcdctl, http1, repository_root};
+use ::tests::{Cluster, ServerBinary, StandaloneServer, etcdctl, http1, repository_root};
 use anyhow::ensure;
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::kvorumctl::TIMEOUT;
 
 fn start_cluster(flags: &[&str]) -> anyhow::Result<Cluster> {
     // Chromium's start must not cause an election.
-    Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_timing(100, 3000).with_flags(flags))
+    Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_timing(100, 3000).with_flags(flags))
 }
 
 fn run_in_browser(cluster: Cluster, leader: usize, script: &str) -> anyhow::Result<()> {
@@ -24,7 +24,7 @@ fn run_in_browser(cluster: Cluster, leader: usize, script: &str) -> anyhow::Resu
     cluster.mark_passed()
 }
 
-fn run(script: &str, flags: &[&str]) -> anyhow::Result<()> {
+fn run_browser_test(script: &str, flags: &[&str]) -> anyhow::Result<()> {
     let mut cluster = start_cluster(flags)?;
     let leader = cluster.wait_leader()?;
     run_in_browser(cluster, leader, script)
@@ -32,27 +32,27 @@ fn run(script: &str, flags: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn editor_keeps_concurrent_changes_and_binary_data() -> anyhow::Result<()> {
-    run("edit.js", &[])
+    run_browser_test("edit.js", &[])
 }
 
 #[test]
 fn pages_show_v2_locks_snapshot_and_leader_at_length() -> anyhow::Result<()> {
-    run("browse.js", &[])
+    run_browser_test("browse.js", &[])
 }
 
 #[test]
 fn live_view_updates_through_failover_at_length() -> anyhow::Result<()> {
-    run("failover.js", &[])
+    run_browser_test("failover.js", &[])
 }
 
 #[test]
 fn load_page_shows_queues_and_heaviest_clients_at_length() -> anyhow::Result<()> {
-    run("load.js", &[])
+    run_browser_test("load.js", &[])
 }
 
 #[test]
 fn console_clears_nospace_alarm_at_length() -> anyhow::Result<()> {
-    run("nospace.js", &["--quota-backend-bytes=4MiB"])
+    run_browser_test("nospace.js", &["--quota-backend-bytes=4MiB"])
 }
 
 #[test]
@@ -66,11 +66,11 @@ fn restricted_user_gets_only_her_permissions_at_length() -> anyhow::Result<()> {
 
 #[test]
 fn console_redirects_only_browsers_and_can_be_disabled() -> anyhow::Result<()> {
-    let get = |node: &Node, path: &str, accept: &str| {
-        let request = http1::request("GET", path, &[("Accept".to_owned(), accept.to_owned())], None);
-        http1::exchange(node.address(), &request, TIMEOUT)
+    let get = |node: &StandaloneServer, path: &str, accept: &str| {
+        let request = http1::encode_request("GET", path, &[("Accept".to_owned(), accept.to_owned())], None);
+        http1::send_on_new_connection(node.address(), &request, TIMEOUT)
     };
-    let with = Node::start(&Program::kvorum()?, &[])?;
+    let with = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
     ensure!(get(&with, "/", "text/html,*/*")?.header("location") == Some("ui/"));
     ensure!(get(&with, "/", "*/*")?.status == 404);
     let page = get(&with, "/ui/", "*/*")?;
@@ -79,7 +79,7 @@ fn console_redirects_only_browsers_and_can_be_disabled() -> anyhow::Result<()> {
         policy.starts_with("default-src 'none'") && policy.contains("frame-ancestors 'none'"),
         "{policy}"
     );
-    let without = Node::start(&Program::kvorum()?, &["--enable-ui=false"])?;
+    let without = StandaloneServer::start(&ServerBinary::kvorum()?, &["--enable-ui=false"])?;
     for path in ["/", "/ui", "/ui/", "/ui/main.js", "/ui/api/session"] {
         ensure!(get(&without, path, "text/html")?.status == 404, "{path}");
     }

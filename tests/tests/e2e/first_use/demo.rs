@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use ::tests::etcdctl::kvorumctl;
-use ::tests::{Program, until};
+use ::tests::{ServerBinary, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -15,7 +15,7 @@ use crate::kvorumctl::TIMEOUT;
 #[test]
 fn demo_fails_over_and_leaves_nothing_behind() -> anyhow::Result<()> {
     let temporary = tempfile::tempdir()?;
-    let mut demo = Command::new(Program::kvorum()?.path)
+    let mut demo = Command::new(ServerBinary::kvorum()?.path)
         .arg("demo")
         .env("TMPDIR", temporary.path())
         .stdin(Stdio::piped())

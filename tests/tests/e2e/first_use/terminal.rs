@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 
-use ::tests::{Node, Program, etcdctl, free_port};
+use ::tests::{ServerBinary, StandaloneServer, etcdctl, free_port};
 use anyhow::{Context, ensure};
 
 /// The exit code that `script` reports for a process that ends by SIGINT.
@@ -34,12 +34,12 @@ fn run_on_terminal(command: &str, marker: &str, keys: &str, code: i32) -> anyhow
 }
 
 #[test]
-fn member_prints_a_summary_unless_etcds_log_is_asked_for() -> anyhow::Result<()> {
+fn terminal_shows_startup_summary_unless_etcd_logging_is_requested() -> anyhow::Result<()> {
     let (client, peer) = (format!("http://127.0.0.1:{}", free_port()?), free_port()?);
     let flags = format!(
         "--listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls=http://127.0.0.1:{peer}"
     );
-    let program = Program::kvorum()?.path.display().to_string();
+    let program = ServerBinary::kvorum()?.path.display().to_string();
     let summary = run_on_terminal(&format!("{program} {flags}"), "Ctrl-C", "\x03", INTERRUPTED)?;
     ensure!(summary.contains(&format!("Console   {client}/ui/")) && !summary.contains('{'), "{summary}");
     for first in ["etcd", "--log-level=info"] {
@@ -56,7 +56,7 @@ fn member_prints_a_summary_unless_etcds_log_is_asked_for() -> anyhow::Result<()>
 
 #[test]
 fn top_exits_cleanly_on_q() -> anyhow::Result<()> {
-    let node = Node::start(&Program::kvorum()?, &[])?;
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
     run_on_terminal(
         &format!("{} --endpoints={} top", etcdctl::kvorumctl_path()?.display(), node.url()),
         "leader",

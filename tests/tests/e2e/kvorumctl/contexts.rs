@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::ensure;
 
-use crate::kvorumctl::{DEAD_URL, TestMember, run_with_env, stderr, stdout};
+use crate::kvorumctl::{DEAD_URL, TestMember, run_with_env, stderr_text, stdout_text};
 
 #[test]
 fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
@@ -28,39 +28,52 @@ fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
         "--command-timeout=20s",
         "--cacert=ca.crt",
     ])?;
-    ensure!(added.status.success() && stdout(&added) == "Context here added\n", "{added:?}");
+    ensure!(added.status.success() && stdout_text(&added) == "Context here added\n", "{added:?}");
     at(&["context", "add", "dead", &dead, "--command-timeout=1s"])?;
     let file = dir.path().join(".config/kvorumctl/contexts.json");
     ensure!(fs::metadata(&file)?.mode() & 0o777 == 0o600, "others can access the file");
     ensure!(fs::read_to_string(&file)?.contains("secret"), "the password is not stored");
 
     let shown = at(&["context", "list"])?;
-    ensure!(!stdout(&shown).contains("secret") && stdout(&shown).contains("--user=ana"), "{shown:?}");
     ensure!(
-        stdout(&shown).contains(&format!("--cacert={}", std::env::current_dir()?.join("ca.crt").display())),
+        !stdout_text(&shown).contains("secret") && stdout_text(&shown).contains("--user=ana"),
         "{shown:?}"
     );
-    let json = stdout(&at(&["context", "show", "here", "-w", "json"])?);
+    ensure!(
+        stdout_text(&shown)
+            .contains(&format!("--cacert={}", std::env::current_dir()?.join("ca.crt").display())),
+        "{shown:?}"
+    );
+    let json = stdout_text(&at(&["context", "show", "here", "-w", "json"])?);
     ensure!(!json.contains("secret") && json.contains("\"endpoints\""), "{json}");
 
     // No context is selected yet, so 127.0.0.1:2379 would be used.
-    ensure!(stdout(&at(&["context", "use", "here"])?).contains("now the current one"), "the output is wrong");
+    ensure!(
+        stdout_text(&at(&["context", "use", "here"])?).contains("now the current one"),
+        "the output is wrong"
+    );
     ensure!(at(&["put", "context/a", "1"])?.status.success(), "the context's endpoints are not used");
-    ensure!(stdout(&at(&["get", "context/a"])?) == "context/a\n1\n", "the value is missing");
+    ensure!(stdout_text(&at(&["get", "context/a"])?) == "context/a\n1\n", "the value is missing");
     let named = at(&["--context=dead", "get", "context/a"])?;
-    ensure!(named.status.code() == Some(1) && stderr(&named).contains(DEAD_URL), "wrong context: {named:?}");
+    ensure!(
+        named.status.code() == Some(1) && stderr_text(&named).contains(DEAD_URL),
+        "wrong context: {named:?}"
+    );
 
     // Flags and variables take precedence. Then the context's password is not sent to their endpoints.
     let elsewhere = at(&[&dead, "--command-timeout=1s", "get", "context/a"])?;
-    ensure!(!elsewhere.status.success() && stderr(&elsewhere).contains(DEAD_URL), "{elsewhere:?}");
+    ensure!(!elsewhere.status.success() && stderr_text(&elsewhere).contains(DEAD_URL), "{elsewhere:?}");
     let variable = with(&["--command-timeout=1s", "get", "context/a"], &[("ETCDCTL_ENDPOINTS", DEAD_URL)])?;
-    ensure!(!variable.status.success() && stderr(&variable).contains(DEAD_URL), "{variable:?}");
+    ensure!(!variable.status.success() && stderr_text(&variable).contains(DEAD_URL), "{variable:?}");
     let mixed = at(&["--context=dead", &here, "--command-timeout=20s", "get", "context/a"])?;
-    ensure!(stdout(&mixed) == "context/a\n1\n", "a flag does not take precedence over --context: {mixed:?}");
+    ensure!(
+        stdout_text(&mixed) == "context/a\n1\n",
+        "a flag does not take precedence over --context: {mixed:?}"
+    );
 
     let unknown = at(&["--context=nope", "get", "context/a"])?;
     ensure!(
-        unknown.status.code() == Some(128) && stderr(&unknown).contains("existing contexts: dead, here"),
+        unknown.status.code() == Some(128) && stderr_text(&unknown).contains("existing contexts: dead, here"),
         "{unknown:?}"
     );
     ensure!(at(&["context", "remove", "here"])?.status.success(), "it fails");
@@ -68,5 +81,5 @@ fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
     ensure!(gone.status.code() == Some(128), "a deleted context can be used: {gone:?}");
     let empty = at(&["context", "add", "nothing"])?;
     ensure!(empty.status.code() == Some(128), "an empty context can be created: {empty:?}");
-    member.finish()
+    member.mark_passed()
 }

@@ -6,9 +6,9 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, Link};
+use ::tests::cluster::{ClusterConfig, LinkState};
 use ::tests::etcdctl::{create_users, kvorumctl};
-use ::tests::{Cluster, Program, operator, until};
+use ::tests::{Cluster, ServerBinary, operator_actions, until};
 use anyhow::{Context, ensure};
 
 use crate::kvorumctl::TIMEOUT;
@@ -40,7 +40,7 @@ impl WatchProcess {
     }
 }
 
-fn endpoints(cluster: &Cluster, members: &[usize]) -> String {
+fn endpoints_flag(cluster: &Cluster, members: &[usize]) -> String {
     let urls: Vec<String> = members.iter().map(|number| cluster.member(*number).setup.client_url()).collect();
     format!("--endpoints={}", urls.join(","))
 }
@@ -52,8 +52,8 @@ fn watch_with_password_resumes_after_restart() -> anyhow::Result<()> {
     fs::write(&secret, "0123456789abcdef0123456789abcdef")?;
     // Its expiry is rounded down to a second, so a shorter token could expire before its first use.
     let token = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl=4s", secret.display());
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&[&token]))?;
-    let endpoints = endpoints(&cluster, &[0]);
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&[&token]))?;
+    let endpoints = endpoints_flag(&cluster, &[0]);
     create_users(|words| kvorumctl(&[&[endpoints.as_str()], words].concat()).map(drop))?;
     let root = [endpoints.as_str(), "--user=root:secret"];
     let put = |key| kvorumctl(&[&root, &["--command-timeout=20s", "put", key, "1"][..]].concat());
@@ -71,13 +71,13 @@ fn watch_with_password_resumes_after_restart() -> anyhow::Result<()> {
 
 #[test]
 fn watch_leaves_a_member_without_leader() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
     cluster.wait_leader()?;
     cluster.member(0).client()?.put("seen/a", "1")?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
-    let watch = WatchProcess::start(&[&endpoints(&cluster, &[0, 1, 2])])?;
+    let watch = WatchProcess::start(&[&endpoints_flag(&cluster, &[0, 1, 2])])?;
     watch.wait_for_key("seen/a")?;
-    cluster.links().partition(&[0], &[1, 2], Link::Cut);
+    cluster.links().partition(&[0], &[1, 2], LinkState::Cut);
     cluster.wait_leader_among(&[1, 2])?;
     cluster.member(1).client()?.put("seen/b", "1")?;
     watch.wait_for_key("seen/b")?;
@@ -87,18 +87,18 @@ fn watch_leaves_a_member_without_leader() -> anyhow::Result<()> {
 
 #[test]
 fn learner_endpoint_is_skipped() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    let learner = operator::register_member(&mut cluster, &[0], &["--learner"])?;
-    cluster.spawn(learner)?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    let learner = operator_actions::register_member(&mut cluster, &[0], &["--learner"])?;
+    cluster.spawn_member(learner)?;
     let answers = || cluster.member(learner).client().ok()?.status().ok();
     until(TIMEOUT, answers).context("the learner does not answer")?;
-    let both = endpoints(&cluster, &[learner, 0]);
+    let both = endpoints_flag(&cluster, &[learner, 0]);
     kvorumctl(&[&both, "put", "k", "1"])?;
     for _ in 0..2 {
         let output = kvorumctl(&[&both, "get", "k", "--print-value-only"])?;
         ensure!(output == "1\n", "{output}");
     }
-    let refused = kvorumctl(&[&endpoints(&cluster, &[learner]), "get", "k"]);
+    let refused = kvorumctl(&[&endpoints_flag(&cluster, &[learner]), "get", "k"]);
     let refused = refused.err().context("a learner answered")?.to_string();
     ensure!(refused.contains("rpc not supported for learner"), "{refused}");
     cluster.mark_passed()

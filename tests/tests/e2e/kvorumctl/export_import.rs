@@ -6,7 +6,7 @@ use std::io::Write as _;
 use ::tests::Client;
 use anyhow::{Context, ensure};
 
-use crate::kvorumctl::{TestMember, stderr, stdout};
+use crate::kvorumctl::{TestMember, stderr_text, stdout_text};
 
 #[test]
 fn import_restores_exported_keys() -> anyhow::Result<()> {
@@ -20,21 +20,21 @@ fn import_restores_exported_keys() -> anyhow::Result<()> {
     let bytes = dir.path().join("bytes");
     fs::write(&bytes, b"\xff\x00\n")?;
     ensure!(
-        member.run(&["put", "out/words", "two\nlines \"quoted\""])?.status.success(),
+        member.run_kvorumctl(&["put", "out/words", "two\nlines \"quoted\""])?.status.success(),
         "a value with a line feed was not written"
     );
     let revision = client.put("out/last", "x")?;
     let file = path("out.jsonl");
-    let done = member.run(&["export", "--prefix", "out/", &file])?;
-    ensure!(done.status.success() && stderr(&done).contains("exported 452 keys"), "{done:?}");
+    let done = member.run_kvorumctl(&["export", "--prefix", "out/", &file])?;
+    ensure!(done.status.success() && stderr_text(&done).contains("exported 452 keys"), "{done:?}");
     ensure!(fs::read_dir(dir.path())?.count() == 2, "other files are left behind");
 
     // Later changes: one key is created, one updated, one deleted.
     client.put("out/more", "x")?;
     client.put("out/0007", "other")?;
     client.delete("out/0008")?;
-    let rehearsed = member.run(&["import", "--dry-run", "--delete", &file])?;
-    let output = stdout(&rehearsed);
+    let rehearsed = member.run_kvorumctl(&["import", "--dry-run", "--delete", &file])?;
+    let output = stdout_text(&rehearsed);
     for line in [
         "~ \"out/0007\"",
         "+ \"out/0008\"",
@@ -47,36 +47,39 @@ fn import_restores_exported_keys() -> anyhow::Result<()> {
         !output.contains("value") && client.get("out/0007")?.as_deref() == Some("other"),
         "a dry run shows values or changes keys"
     );
-    let done = member.run(&["import", "--delete", "-w", "json", &file])?;
+    let done = member.run_kvorumctl(&["import", "--delete", "-w", "json", &file])?;
     let report: serde_json::Value = serde_json::from_slice(&done.stdout)?;
     ensure!((report["created"] == 1) && (report["updated"] == 1) && (report["deleted"] == 1), "{report}");
     ensure!(
         client.get("out/0007")?.as_deref() == Some("value 7") && client.get("out/more")?.is_none(),
         "the old state was not restored"
     );
-    let again = member.run(&["import", "--delete", &file])?;
-    ensure!(stdout(&again).starts_with("0 created, 0 updated, 0 deleted, 452 unchanged"), "{again:?}");
+    let again = member.run_kvorumctl(&["import", "--delete", &file])?;
+    ensure!(stdout_text(&again).starts_with("0 created, 0 updated, 0 deleted, 452 unchanged"), "{again:?}");
 
     check_streamed_get(&member, &client)?;
 
-    check_wrong_prefixes_and_large_values(&member, &client, &file, &path("large.jsonl"))?;
+    check_import_prefix_guards_and_large_values(&member, &client, &file, &path("large.jsonl"))?;
 
     // Import under another prefix, and export an old revision.
     ensure!(
-        member.run(&["import", "--prefix", "out/", "--dest-prefix", "in/", &file])?.status.success(),
+        member
+            .run_kvorumctl(&["import", "--prefix", "out/", "--dest-prefix", "in/", &file])?
+            .status
+            .success(),
         "the import failed"
     );
-    ensure!(client.list("in/")?.kvs.len() == 452, "keys are missing");
+    ensure!(client.get_prefix("in/")?.kvs.len() == 452, "keys are missing");
     ensure!(client.get("in/words")?.as_deref() == Some("two\nlines \"quoted\""), "the value has changed");
-    let old = member.run(&["export", "--prefix", "out/", "--rev", &(revision - 1).to_string()])?;
+    let old = member.run_kvorumctl(&["export", "--prefix", "out/", "--rev", &(revision - 1).to_string()])?;
     ensure!(
-        stdout(&old).lines().count() == 451 + 2 && !stdout(&old).contains("out/last"),
+        stdout_text(&old).lines().count() == 451 + 2 && !stdout_text(&old).contains("out/last"),
         "the export does not have one key less, and two extra lines"
     );
-    member.finish()
+    member.mark_passed()
 }
 
-fn check_wrong_prefixes_and_large_values(
+fn check_import_prefix_guards_and_large_values(
     member: &TestMember,
     client: &Client,
     file: &str,
@@ -84,15 +87,16 @@ fn check_wrong_prefixes_and_large_values(
 ) -> anyhow::Result<()> {
     // Somebody meant --dest-prefix.
     client.put("precious/1", "x")?;
-    let refused = member.run(&["import", "--delete", "--prefix", "precious/", file])?;
+    let refused = member.run_kvorumctl(&["import", "--delete", "--prefix", "precious/", file])?;
     ensure!(
-        !refused.status.success() && stderr(&refused).contains("--dest-prefix"),
+        !refused.status.success() && stderr_text(&refused).contains("--dest-prefix"),
         "other keys would be deleted: {refused:?}"
     );
     // A variable for the prefix was not set.
-    let refused = member.run(&["import", "--delete", "--prefix", "out/", "--dest-prefix", "", file])?;
+    let refused =
+        member.run_kvorumctl(&["import", "--delete", "--prefix", "out/", "--dest-prefix", "", file])?;
     ensure!(
-        !refused.status.success() && stderr(&refused).contains("all other keys"),
+        !refused.status.success() && stderr_text(&refused).contains("all other keys"),
         "everything else would be deleted: {refused:?}"
     );
     ensure!(client.get("precious/1")?.is_some(), "other keys were deleted");
@@ -101,9 +105,9 @@ fn check_wrong_prefixes_and_large_values(
     for name in ["large/1", "large/2"] {
         client.put(name, &"x".repeat(900_000))?;
     }
-    ensure!(member.run(&["export", "--prefix", "large/", large])?.status.success(), "not exported");
-    let done = member.run(&["import", "--dest-prefix", "copied/", "--prefix", "large/", large])?;
-    ensure!(stdout(&done).starts_with("2 created"), "{done:?}");
+    ensure!(member.run_kvorumctl(&["export", "--prefix", "large/", large])?.status.success(), "not exported");
+    let done = member.run_kvorumctl(&["import", "--dest-prefix", "copied/", "--prefix", "large/", large])?;
+    ensure!(stdout_text(&done).starts_with("2 created"), "{done:?}");
     Ok(())
 }
 
@@ -114,11 +118,11 @@ fn check_streamed_get(member: &TestMember, client: &Client) -> anyhow::Result<()
     }
     let (export, pieces) = (["get", "out/", "--prefix"], ["get", "out/", "--prefix", "--stream"]);
     ensure!(
-        stdout(&member.run(&export)?) == stdout(&member.run(&pieces)?)
-            && member.run(&pieces)?.status.success(),
+        stdout_text(&member.run_kvorumctl(&export)?) == stdout_text(&member.run_kvorumctl(&pieces)?)
+            && member.run_kvorumctl(&pieces)?.status.success(),
         "the output differs"
     );
-    let some = member.run(&[
+    let some = member.run_kvorumctl(&[
         "get",
         "out/",
         "--prefix",
@@ -129,8 +133,11 @@ fn check_streamed_get(member: &TestMember, client: &Client) -> anyhow::Result<()
         "-w",
         "jsonl",
     ])?;
-    ensure!(stdout(&some).lines().count() == 1100, "the limit is not respected");
-    ensure!(member.run(&["del", "out/more/", "--prefix"])?.status.success(), "the keys were not deleted");
+    ensure!(stdout_text(&some).lines().count() == 1100, "the limit is not respected");
+    ensure!(
+        member.run_kvorumctl(&["del", "out/more/", "--prefix"])?.status.success(),
+        "the keys were not deleted"
+    );
     Ok(())
 }
 
@@ -141,7 +148,7 @@ fn import_refuses_damaged_or_truncated_file() -> anyhow::Result<()> {
     for number in 0..5 {
         client.put(&format!("torn/{number}"), "x")?;
     }
-    let export = stdout(&member.run(&["export", "--prefix", "torn/"])?);
+    let export = stdout_text(&member.run_kvorumctl(&["export", "--prefix", "torn/"])?);
     client.delete("torn/0")?;
     let dir = tempfile::tempdir()?;
     let lines: Vec<&str> = export.lines().collect();
@@ -167,8 +174,8 @@ fn import_refuses_damaged_or_truncated_file() -> anyhow::Result<()> {
     for (reason, text) in cases {
         let path = dir.path().join("file");
         fs::File::create(&path)?.write_all(text.as_bytes())?;
-        let refused = member.run(&["import", &path.display().to_string()])?;
-        let output = stderr(&refused);
+        let refused = member.run_kvorumctl(&["import", &path.display().to_string()])?;
+        let output = stderr_text(&refused);
         ensure!(refused.status.code() == Some(3) && output.contains(reason), "{reason}: {refused:?}");
         ensure!(client.get("torn/0")?.is_none(), "{reason}: nothing was imported");
     }
@@ -185,21 +192,21 @@ fn import_refuses_damaged_or_truncated_file() -> anyhow::Result<()> {
     for text in texts.map(String::into_bytes).into_iter().chain([utf_16]) {
         let path = dir.path().join("file");
         fs::write(&path, &text)?;
-        let imported = member.run(&["import", &path.display().to_string()])?;
+        let imported = member.run_kvorumctl(&["import", &path.display().to_string()])?;
         ensure!(imported.status.success() && client.get("torn/0")?.is_some(), "{text:?}: {imported:?}");
         client.delete("torn/0")?;
     }
-    member.finish()
+    member.mark_passed()
 }
 
 #[test]
-fn edited_export_is_imported_with_the_flag_that_the_error_names() -> anyhow::Result<()> {
+fn edited_export_is_refused_until_suggested_flag_is_given() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     let client = member.client()?;
     for key in ["app/changed", "app/kept", "app/removed", "other"] {
         client.put(key, "old")?;
     }
-    let export = stdout(&member.run(&["export", "--prefix", "app/"])?);
+    let export = stdout_text(&member.run_kvorumctl(&["export", "--prefix", "app/"])?);
     let [head, changed, kept, _, end] = export.lines().collect::<Vec<_>>()[..] else {
         anyhow::bail!("{export}")
     };
@@ -208,12 +215,12 @@ fn edited_export_is_imported_with_the_flag_that_the_error_names() -> anyhow::Res
     let path = dir.path().join("file").display().to_string();
     let import = |lines: &[&str], flags: &[&str]| {
         fs::write(&path, lines.join("\n"))?;
-        member.run(&[&["import", "--delete", &path], flags].concat())
+        member.run_kvorumctl(&[&["import", "--delete", &path], flags].concat())
     };
     let edited = [head, &changed, "", kept, end, r#"{"key": "app/added", "value": "1"}"#];
     let refused = import(&edited, &[])?;
     ensure!(
-        refused.status.code() == Some(3) && stderr(&refused).contains("add --skip-hash-check"),
+        refused.status.code() == Some(3) && stderr_text(&refused).contains("add --skip-hash-check"),
         "{refused:?}"
     );
     for (lines, reason) in [
@@ -225,17 +232,20 @@ fn edited_export_is_imported_with_the_flag_that_the_error_names() -> anyhow::Res
     ] {
         let refused = import(&lines, &["--skip-hash-check"])?;
         ensure!(
-            refused.status.code() == Some(3) && stderr(&refused).contains(reason),
+            refused.status.code() == Some(3) && stderr_text(&refused).contains(reason),
             "{reason}: {refused:?}"
         );
     }
     let pipe = dir.path().join("pipe").display().to_string();
     ensure!(std::process::Command::new("mkfifo").arg(&pipe).status()?.success());
-    ensure!(stderr(&member.run(&["import", "--delete", &pipe])?).contains("must be a regular file"));
+    ensure!(
+        stderr_text(&member.run_kvorumctl(&["import", "--delete", &pipe])?)
+            .contains("must be a regular file")
+    );
 
     let done = import(&edited, &["--skip-hash-check"])?;
-    ensure!(stdout(&done) == "1 created, 1 updated, 1 deleted, 1 unchanged\n", "{done:?}");
-    let all = stdout(&member.run(&["get", "", "--prefix"])?);
+    ensure!(stdout_text(&done) == "1 created, 1 updated, 1 deleted, 1 unchanged\n", "{done:?}");
+    let all = stdout_text(&member.run_kvorumctl(&["get", "", "--prefix"])?);
     ensure!(all == "app/added\n1\napp/changed\nnew\napp/kept\nold\nother\nold\n", "{all}");
-    member.finish()
+    member.mark_passed()
 }

@@ -5,13 +5,13 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::disk::Disk;
-use ::tests::{Client, Cluster, Program, until};
+use ::tests::disk::TmpfsDisk;
+use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::kvorumctl::interruptions::spawn_ctl;
-use crate::kvorumctl::{TIMEOUT, TestMember, run_with_env, stderr};
+use crate::kvorumctl::{TIMEOUT, TestMember, run_with_env, stderr_text};
 use crate::support::file_names;
 
 /// Enough for the first WAL segments of a member, and little more.
@@ -22,8 +22,8 @@ const VALUE_BYTES: usize = 100_000;
 
 #[test]
 fn commands_report_full_disk_and_leave_no_files_needs_root() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    let disk = Disk::mount(&cluster.member(0).dir().join("disk"), DISK_BYTES)?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), DISK_BYTES)?;
     // The last `--data-dir` counts.
     cluster.member_mut(0).setup.flags.push("--data-dir=disk/data".to_owned());
     cluster.start_all()?;
@@ -35,10 +35,10 @@ fn commands_report_full_disk_and_leave_no_files_needs_root() -> anyhow::Result<(
     check_file_commands(&member, dir.path(), disk.dir())?;
     let url = cluster.member(0).setup.client_url();
     check_write_commands(&member, dir.path(), &target, &url)?;
-    check_mirror_waits(&member, &disk, &target, &url)?;
+    check_mirror_waits_for_disk_space(&member, &disk, &target, &url)?;
     cluster.member_mut(0).kill()?;
     drop(disk);
-    member.finish()?;
+    member.mark_passed()?;
     cluster.mark_passed()
 }
 
@@ -55,7 +55,7 @@ fn create_keys_and_files(member: &TestMember, dir: &Path) -> anyhow::Result<()> 
         &["export", "--prefix=full/", &lines],
         &["snapshot", "restore", &snapshot, "--data-dir", &data],
     ] {
-        let done = member.run(words)?;
+        let done = member.run_kvorumctl(words)?;
         ensure!(done.status.success(), "{words:?}: {done:?}");
     }
     let set = run_with_env(&["--endpoints", &member.url(), "set", "/full/a", "1"], &[("ETCDCTL_API", "2")])?;
@@ -83,8 +83,8 @@ fn check_file_commands(member: &TestMember, dir: &Path, full: &Path) -> anyhow::
         ),
     ];
     for (words, sentence) in cases {
-        let output = member.run(words)?;
-        let text = stderr(&output);
+        let output = member.run_kvorumctl(words)?;
+        let text = stderr_text(&output);
         ensure!(!output.status.success() && text.contains(&sentence), "{words:?}: {output:?}");
         ensure!(text.to_lowercase().contains("no space left on device"), "no reason in {words:?}: {text}");
         ensure!(file_names(full)? == before, "{words:?} leaves {:?}", file_names(full)?);
@@ -106,7 +106,7 @@ fn check_write_commands(member: &TestMember, dir: &Path, target: &Client, url: &
         (&[from.as_str(), "make-mirror", "--prefix=full/", url], "nothing was written or deleted"),
     ] {
         let output = run_with_env(&[&["--command-timeout=60s"], words].concat(), &[])?;
-        let text = stderr(&output);
+        let text = stderr_text(&output);
         ensure!(output.status.code() == Some(1) && text.contains(sentence), "{words:?}: {output:?}");
         ensure!(text.starts_with("Error: etcdserver: mvcc: database space exceeded\n"), "{words:?}: {text}");
         ensure!(text.contains("hint: the database is full"), "{words:?}: {text}");
@@ -115,7 +115,12 @@ fn check_write_commands(member: &TestMember, dir: &Path, target: &Client, url: &
 }
 
 /// A mirror that stores its position reports the error and waits until space is freed.
-fn check_mirror_waits(member: &TestMember, disk: &Disk, target: &Client, url: &str) -> anyhow::Result<()> {
+fn check_mirror_waits_for_disk_space(
+    member: &TestMember,
+    disk: &TmpfsDisk,
+    target: &Client,
+    url: &str,
+) -> anyhow::Result<()> {
     let from = format!("--endpoints={}", member.url());
     let words =
         [from.as_str(), "--command-timeout=60s", "make-mirror", "--prefix=full/", "--position=mirror", url];
@@ -124,8 +129,8 @@ fn check_mirror_waits(member: &TestMember, disk: &Disk, target: &Client, url: &s
     let response = lines.by_ref().map_while(Result::ok).find(|line| line.contains("does not accept writes"));
     let response = response.context("it does not report that it waits")?;
     ensure!(response.contains("database space exceeded"), "{response}");
-    disk.free_space()?;
-    let there = until(TIMEOUT, || target.list("full/").ok().filter(|list| list.kvs.len() == KEYS));
+    disk.remove_filler()?;
+    let there = until(TIMEOUT, || target.get_prefix("full/").ok().filter(|list| list.kvs.len() == KEYS));
     there.context("it does not continue after space was freed")?;
     kill_process(Pid::from_child(&mirror), Signal::INT)?;
     ensure!(mirror.wait()?.code() == Some(130), "it does not exit on a signal");

@@ -8,11 +8,11 @@ use std::process::Command;
 use ::tests::etcdctl::kvorumctl_path as kvorumctl;
 use anyhow::{Context, ensure};
 
-use crate::kvorumctl::{run_with_env, stderr, stdout};
+use crate::kvorumctl::{run_with_env, stderr_text, stdout_text};
 
 #[test]
 fn help_fits_a_terminal_and_lists_every_command() -> anyhow::Result<()> {
-    let help = stdout(&run_with_env(&["--help"], &[])?);
+    let help = stdout_text(&run_with_env(&["--help"], &[])?);
     ensure!(help.contains("Cluster:") && help.contains("Examples:") && !help.contains("More:"), "{help}");
     ensure!(help.lines().all(|line| line.chars().count() <= 80) && !help.contains('\u{1b}'), "{help}");
     let dir = tempfile::tempdir()?;
@@ -23,20 +23,20 @@ fn help_fits_a_terminal_and_lists_every_command() -> anyhow::Result<()> {
         help.lines().filter_map(|line| line.strip_prefix("  ")).filter(|line| !line.starts_with("kvorumctl"));
     let verbs: Vec<&str> = verbs.filter_map(|line| line.split(' ').next()).collect();
     ensure!(verbs.len() >= 33, "{verbs:?}");
-    let script = stdout(&run_with_env(&["completion", "bash"], &[])?);
+    let script = stdout_text(&run_with_env(&["completion", "bash"], &[])?);
     for verb in &verbs {
         let page = std::fs::read_to_string(pages.join(format!("kvorumctl-{verb}.1")))
             .with_context(|| (*verb).to_owned())?;
         ensure!(page.contains(".SH SYNOPSIS") || page.contains(".SH NAME"), "{verb}");
         ensure!(script.contains(verb), "{verb} is not completed");
-        let one = stdout(&run_with_env(&[verb, "--help"], &[("COLUMNS", "80")])?);
+        let one = stdout_text(&run_with_env(&[verb, "--help"], &[("COLUMNS", "80")])?);
         ensure!(one.contains("Usage: kvorumctl") && !one.contains('\u{1b}'), "{verb}: {one}");
     }
     ensure!(
         pages.join("kvorumctl-snapshot-save.1").is_file() && pages.join("kvorumctl.1").is_file(),
         "subcommands are not completed"
     );
-    let options = stdout(&run_with_env(&["options"], &[])?);
+    let options = stdout_text(&run_with_env(&["options"], &[])?);
     ensure!(options.contains("--endpoints") && options.contains("--auth-jwt-token"), "{options}");
     Ok(())
 }
@@ -60,7 +60,7 @@ fn help_lists_every_flag_of_etcds_tools() -> anyhow::Result<()> {
         command.env_clear().envs(variables.iter().copied()).args(verb.split_whitespace());
         // `options` prints these flags itself.
         let help = if verb == "options" { command.output()? } else { command.arg("--help").output()? };
-        let text = stdout(&help);
+        let text = stdout_text(&help);
         ensure!(help.status.success() && text.contains("Usage: ") != (verb == "options"), "{verb}: {help:?}");
         let words: Vec<&str> = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').collect();
         for flag in flags.split_whitespace() {
@@ -75,15 +75,15 @@ fn help_lists_every_flag_of_etcds_tools() -> anyhow::Result<()> {
 #[test]
 fn unknown_command_gets_a_hint() -> anyhow::Result<()> {
     let wrong = run_with_env(&["snapshto"], &[])?;
-    ensure!(wrong.status.code() == Some(1) && stderr(&wrong).contains("hint: "), "{wrong:?}");
-    ensure!(!stderr(&wrong).contains('\u{1b}'), "colours without a terminal");
+    ensure!(wrong.status.code() == Some(1) && stderr_text(&wrong).contains("hint: "), "{wrong:?}");
+    ensure!(!stderr_text(&wrong).contains('\u{1b}'), "colours without a terminal");
     for (word, hint) in [
         ("restore", "hint: did you mean snapshot restore?\n"),
         ("disable", "hint: did you mean auth disable?\n"),
         ("passwd", "hint: did you mean user passwd?\n"),
         ("add", "hint: did you mean member add or user add or role add or context add?\n"),
     ] {
-        let wrong = stderr(&run_with_env(&[word], &[])?);
+        let wrong = stderr_text(&run_with_env(&[word], &[])?);
         ensure!(wrong.starts_with("Error: unknown command ") && wrong.ends_with(hint), "{wrong}");
     }
     let twice = run_with_env(&["--hex", "--command-timeout=1s", "--command-timeout=2s", "version"], &[])?;

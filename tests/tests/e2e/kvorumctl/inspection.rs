@@ -1,21 +1,21 @@
 //! `keys stat`, `doctor` and `top`: they must show the correct state and no secrets.
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, Release, until};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, until};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with_env, stderr, stdout};
+use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with_env, stderr_text, stdout_text};
 
 #[test]
-fn keys_are_counted_below_each_prefix() -> anyhow::Result<()> {
+fn keys_stat_counts_keys_per_prefix() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     let client = member.client()?;
     for (key, value) in [("/stat/a/1", "12345"), ("/stat/a/2", "1"), ("/stat/b/x/1", "1"), ("/stat/c", "")] {
         client.put(key, value)?;
     }
     client.put("/stat/a/1", "123456")?;
-    let json = member.run(&["keys", "stat", "--prefix", "/stat/", "-w", "json"])?;
+    let json = member.run_kvorumctl(&["keys", "stat", "--prefix", "/stat/", "-w", "json"])?;
     let output: Value = serde_json::from_slice(&json.stdout).with_context(|| format!("{json:?}"))?;
     let groups = output["groups"].as_array().context("groups")?;
     let names: Vec<&str> = groups.iter().filter_map(|group| group["prefix"].as_str()).collect();
@@ -23,18 +23,19 @@ fn keys_are_counted_below_each_prefix() -> anyhow::Result<()> {
     let first = &groups[0];
     ensure!((first["keys"] == 2) && (first["valueBytes"] == 7) && (first["versions"] == 3), "{output}");
     ensure!((output["all"]["keys"] == 4) && (output["all"]["keyBytes"] == 36), "{output}");
-    let deeper =
-        stdout(&member.run(&["keys", "stat", "--prefix", "/stat/", "--depth", "2", "--limit", "1"])?);
+    let deeper = stdout_text(
+        &member.run_kvorumctl(&["keys", "stat", "--prefix", "/stat/", "--depth", "2", "--limit", "1"])?,
+    );
     ensure!(
         deeper.lines().count() == 3 && deeper.contains("/stat/b/x/") != deeper.contains("/stat/a/1"),
         "{deeper}"
     );
-    member.finish()
+    member.mark_passed()
 }
 
 #[test]
 fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
-    let program = Program::kvorum()?;
+    let program = ServerBinary::kvorum()?;
     let mut three = Cluster::start(&ClusterConfig::new(&program, 3))?;
     let urls: Vec<String> = (0..3).map(|at| three.member(at).setup.client_url()).collect();
     let endpoints = format!("--endpoints={}", urls.join(","));
@@ -64,7 +65,7 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
     let gone = three.other_members(leader)[0];
     three.member_mut(gone).kill()?;
     let bad = run_with_env(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], &[])?;
-    let text = stdout(&bad);
+    let text = stdout_text(&bad);
     ensure!(
         bad.status.code() == Some(1) && text.contains("does not answer") && text.contains("hint: "),
         "{bad:?}"
@@ -73,22 +74,25 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
         ensure!(!text.contains(secret) && !printed.to_string().contains(secret), "{secret}");
     }
     let silent = run_with_env(&["--endpoints", DEAD_URL, "--command-timeout=1s", "doctor"], &[])?;
-    ensure!(silent.status.code() == Some(1) && stdout(&silent).starts_with("bad "), "{silent:?}");
+    ensure!(silent.status.code() == Some(1) && stdout_text(&silent).starts_with("bad "), "{silent:?}");
     let width = |columns: &[(&str, &str)]| -> anyhow::Result<usize> {
         let printed =
-            stdout(&run_with_env(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], columns)?);
+            stdout_text(&run_with_env(&[endpoints.as_str(), "--command-timeout=3s", "doctor"], columns)?);
         printed.lines().map(|line| line.chars().count()).max().context("lines")
     };
     let (usual, wide) = (width(&[])?, width(&[("COLUMNS", "120")])?);
     ensure!(usual <= 80 && wide > 80 && wide <= 120, "{usual} columns, and {wide} of 120");
 
     // It also works with etcd.
-    let etcd = Cluster::start(&ClusterConfig::new(&Program::etcd_release(Release::V3_4)?, 1))?;
+    let etcd = Cluster::start(&ClusterConfig::new(&ServerBinary::etcd_release(EtcdRelease::V3_4)?, 1))?;
     let theirs = run_with_env(
         &["--endpoints", &etcd.member(0).setup.client_url(), "--command-timeout=20s", "doctor"],
         &[],
     )?;
-    ensure!(stdout(&theirs).contains("3.4.23") && stdout(&theirs).contains("log syncs"), "{theirs:?}");
+    ensure!(
+        stdout_text(&theirs).contains("3.4.23") && stdout_text(&theirs).contains("log syncs"),
+        "{theirs:?}"
+    );
     etcd.mark_passed()?;
     check_member_replace(&mut three, gone, &endpoints)?;
     three.mark_passed()
@@ -102,9 +106,9 @@ fn check_member_replace(three: &mut Cluster, gone: usize, endpoints: &str) -> an
     let replace =
         |name: &str| run_with_env(&[endpoints, "--command-timeout=20s", "member", "replace", name], &[]);
     let alive = replace(&names[1])?;
-    ensure!(alive.status.code() == Some(1) && stderr(&alive).contains("still answers"), "{alive:?}");
+    ensure!(alive.status.code() == Some(1) && stderr_text(&alive).contains("still answers"), "{alive:?}");
     let replaced = until(TIMEOUT, || replace(&names[0]).ok().filter(|output| output.status.success()));
-    let printed = stdout(&replaced.context("the member was not replaced")?);
+    let printed = stdout_text(&replaced.context("the member was not replaced")?);
     let cluster = printed.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let initial = cluster.with_context(|| printed.clone())?.trim_matches('"').to_owned();
     three.member(gone).wipe()?;
@@ -116,15 +120,15 @@ fn check_member_replace(three: &mut Cluster, gone: usize, endpoints: &str) -> an
 #[test]
 fn top_shows_members_and_rates() -> anyhow::Result<()> {
     let member = TestMember::start()?;
-    let once = member.run(&["top", "--once"])?;
-    let output = stdout(&once);
+    let once = member.run_kvorumctl(&["top", "--once"])?;
+    let output = stdout_text(&once);
     ensure!(
         once.status.success() && output.starts_with("revision ") && output.contains("leader"),
         "{once:?}"
     );
     ensure!(!output.contains('\u{1b}'), "colours or cursor movements without a terminal: {output}");
     ensure!(output.lines().all(|line| line.chars().count() <= 100), "{output}");
-    let json = member.run(&["top", "--once", "-w", "json"])?;
+    let json = member.run_kvorumctl(&["top", "--once", "-w", "json"])?;
     let output: Value = serde_json::from_slice(&json.stdout)?;
     ensure!(
         output["members"][0]["role"] == "leader" && output["members"][0]["putsPerSecond"].is_number(),
@@ -132,5 +136,5 @@ fn top_shows_members_and_rates() -> anyhow::Result<()> {
     );
     let unreachable = run_with_env(&["--endpoints", DEAD_URL, "--command-timeout=1s", "top", "--once"], &[])?;
     ensure!(unreachable.status.code() == Some(1), "{unreachable:?}");
-    member.finish()
+    member.mark_passed()
 }

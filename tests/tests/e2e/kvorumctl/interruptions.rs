@@ -10,7 +10,7 @@ use ::tests::until;
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with_env, stderr};
+use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with_env, stderr_text};
 use crate::support::file_names;
 
 /// Starts kvorumctl so that Ctrl-C stops it, as in a terminal.
@@ -27,7 +27,7 @@ pub(crate) fn spawn_ctl(words: &[&str]) -> anyhow::Result<Child> {
     child.context("start kvorumctl")
 }
 
-fn interrupt(child: Child) -> anyhow::Result<Output> {
+fn interrupt_and_wait(child: Child) -> anyhow::Result<Output> {
     kill_process(Pid::from_child(&child), Signal::INT)?;
     Ok(child.wait_with_output()?)
 }
@@ -52,25 +52,26 @@ fn ctrl_c_reports_progress_and_leaves_no_files() -> anyhow::Result<()> {
     let mut watch = spawn_ctl(&[&endpoints, "watch", "stop/", "--prefix", "--rev=1"])?;
     let mut out = BufReader::new(watch.stdout.take().context("it was piped")?).lines();
     ensure!(out.any(|line| line.is_ok_and(|line| line == "stop/a")), "the event is not shown");
-    let output = interrupt(watch)?;
+    let output = interrupt_and_wait(watch)?;
     let sentence = format!(
         "watch stopped after 1 event, the last at revision {revision}; continue with --rev={}\n",
         revision + 1
     );
-    ensure!(output.status.code() == Some(130) && stderr(&output) == sentence, "{output:?}");
+    ensure!(output.status.code() == Some(130) && stderr_text(&output) == sentence, "{output:?}");
     let mut check = spawn_ctl(&[&endpoints, "check", "perf"])?;
-    let wrote = || client.list("/etcdctl-check-perf/").ok().filter(|list| list.kvs.len() > 10).map(drop);
+    let wrote =
+        || client.get_prefix("/etcdctl-check-perf/").ok().filter(|list| list.kvs.len() > 10).map(drop);
     until(TIMEOUT, wrote).context("it writes")?;
     ensure!(check.try_wait()?.is_none(), "it ended too early");
-    let output = interrupt(check)?;
-    let text = stderr(&output);
+    let output = interrupt_and_wait(check)?;
+    let text = stderr_text(&output);
     ensure!(
         output.status.code() == Some(130)
             && text.contains("check stopped after ")
             && text.contains("its keys were deleted"),
         "{output:?}"
     );
-    ensure!(client.list("/etcdctl-check-perf/")?.kvs.is_empty(), "the keys were not deleted");
+    ensure!(client.get_prefix("/etcdctl-check-perf/")?.kvs.is_empty(), "the keys were not deleted");
 
     // The other commands wait for a member that does not respond.
     frozen.member().pause()?;
@@ -89,22 +90,22 @@ fn ctrl_c_reports_progress_and_leaves_no_files() -> anyhow::Result<()> {
             [endpoints.as_str(), "--command-timeout=300s"].into_iter().chain(words.iter().copied()).collect();
         let child = spawn_ctl(&all)?;
         // It handles signals once it is connected. The kernel accepts connections for the paused member.
-        until(TIMEOUT, || is_connected(child.id()).then_some(()))
+        until(TIMEOUT, || has_tcp_connection(child.id()).then_some(()))
             .with_context(|| format!("{words:?} does not connect"))?;
-        let output = interrupt(child)?;
+        let output = interrupt_and_wait(child)?;
         ensure!(
-            output.status.code() == Some(status) && stderr(&output).contains(sentence),
+            output.status.code() == Some(status) && stderr_text(&output).contains(sentence),
             "{words:?}: {output:?}"
         );
         ensure!(file_names(dir.path())? == ["in.jsonl"], "{words:?} leaves {:?}", file_names(dir.path())?);
     }
     frozen.member().resume()?;
-    member.finish()?;
-    frozen.finish()
+    member.mark_passed()?;
+    frozen.mark_passed()
 }
 
 /// Whether a process has an established TCP connection, so that it has started its work.
-fn is_connected(id: u32) -> bool {
+fn has_tcp_connection(id: u32) -> bool {
     let (Ok(files), Ok(table)) =
         (fs::read_dir(format!("/proc/{id}/fd")), fs::read_to_string("/proc/net/tcp"))
     else {
@@ -126,7 +127,10 @@ fn error_names_the_dead_endpoint() -> anyhow::Result<()> {
     let file = |name: &str| dir.path().join(name).display().to_string();
     let lines = file("in.jsonl");
     member.client()?.put("stop/a", "1")?;
-    ensure!(member.run(&["export", "--prefix=stop/", &lines])?.status.success(), "something to import");
+    ensure!(
+        member.run_kvorumctl(&["export", "--prefix=stop/", &lines])?.status.success(),
+        "something to import"
+    );
     let (saved, exported) = (file("save.db"), file("out.jsonl"));
     let cases: [(&[&str], &str); 8] = [
         (&["snapshot", "save", &saved], "nothing was saved"),
@@ -144,7 +148,7 @@ fn error_names_the_dead_endpoint() -> anyhow::Result<()> {
             .chain(words.iter().copied())
             .collect();
         let output = run_with_env(&all, &[])?;
-        let text = stderr(&output);
+        let text = stderr_text(&output);
         ensure!(
             !output.status.success() && text.contains(sentence) && text.contains(DEAD_URL),
             "{words:?}: {output:?}"
@@ -155,7 +159,7 @@ fn error_names_the_dead_endpoint() -> anyhow::Result<()> {
     member.client()?.put("here", "1")?;
     let words = ["--endpoints", &member.url(), "--command-timeout=1s", "make-mirror", DEAD_URL];
     let output = run_with_env(&words, &[])?;
-    let text = stderr(&output);
+    let text = stderr_text(&output);
     ensure!(
         !output.status.success() && text.contains("nothing was written") && text.contains(DEAD_URL),
         "{output:?}"
@@ -168,7 +172,7 @@ fn error_names_the_dead_endpoint() -> anyhow::Result<()> {
     kill_process(Pid::from_child(&watch), Signal::INT)?;
     let last = lines.map_while(Result::ok).last().unwrap_or_default();
     ensure!(watch.wait()?.code() == Some(130) && last == "watch stopped: no events were received", "{last}");
-    member.finish()
+    member.mark_passed()
 }
 
 /// Simulates a full disk with a limit on the file size, which needs no root privileges.
@@ -185,7 +189,7 @@ fn full_disk_leaves_no_partial_file() -> anyhow::Result<()> {
         let line = format!("trap '' XFSZ; ulimit -f 64; exec \"$0\" --endpoints={} {words}", member.url());
         let output =
             Command::new("sh").args(["-c", &line]).arg(kvorumctl()?).current_dir(dir.path()).output()?;
-        let text = stderr(&output);
+        let text = stderr_text(&output);
         ensure!(!output.status.success() && text.contains("File too large"), "{words}: {output:?}");
         ensure!(
             text.contains("nothing") && file_names(dir.path())?.is_empty(),
@@ -195,6 +199,6 @@ fn full_disk_leaves_no_partial_file() -> anyhow::Result<()> {
     }
     let line = format!("exec \"$0\" --endpoints={} export --prefix=full/ > /dev/full", member.url());
     let output = Command::new("sh").args(["-c", &line]).arg(kvorumctl()?).output()?;
-    ensure!(output.status.code() == Some(6) && stderr(&output).contains("No space left"), "{output:?}");
-    member.finish()
+    ensure!(output.status.code() == Some(6) && stderr_text(&output).contains("No space left"), "{output:?}");
+    member.mark_passed()
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::etcdctl::kvorumctl_path as kvorumctl;
-use ::tests::{Client, Cluster, Program};
+use ::tests::{Client, Cluster, ServerBinary};
 use anyhow::Context;
 
 /// Timeout for anything on a busy machine.
@@ -31,7 +31,7 @@ pub(crate) struct TestMember(Cluster);
 
 impl TestMember {
     pub(crate) fn start() -> anyhow::Result<Self> {
-        Ok(Self(Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?))
+        Ok(Self(Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?))
     }
 
     pub(crate) fn url(&self) -> String {
@@ -48,12 +48,12 @@ impl TestMember {
     }
 
     /// Runs kvorumctl with this member.
-    pub(crate) fn run<W: AsRef<OsStr>>(&self, words: &[W]) -> anyhow::Result<Output> {
+    pub(crate) fn run_kvorumctl<W: AsRef<OsStr>>(&self, words: &[W]) -> anyhow::Result<Output> {
         run_with_env(words, &[("ETCDCTL_ENDPOINTS", &self.url())])
     }
 
     /// Ends a successful test.
-    pub(crate) fn finish(self) -> anyhow::Result<()> {
+    pub(crate) fn mark_passed(self) -> anyhow::Result<()> {
         self.0.mark_passed()
     }
 }
@@ -68,10 +68,10 @@ pub(crate) fn run_with_env<W: AsRef<OsStr>>(
     command.output().context("run kvorumctl")
 }
 
-pub(crate) fn stdout(output: &Output) -> String {
+pub(crate) fn stdout_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-pub(crate) fn stderr(output: &Output) -> String {
+pub(crate) fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }

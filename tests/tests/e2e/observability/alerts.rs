@@ -8,15 +8,15 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, Link};
-use ::tests::disk::Disk;
+use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, LinkState};
+use ::tests::disk::TmpfsDisk;
 use ::tests::json::{self, base64};
-use ::tests::{Cluster, Program, free_port, repository_root, until};
+use ::tests::{Cluster, ServerBinary, free_port, repository_root, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use serde_json::json;
 
-use super::prometheus::{Prometheus, TIMEOUT};
+use super::prometheus::{PrometheusProcess, TIMEOUT};
 use super::usage::fill_upload_queue;
 
 const MEMBER_DOWN: &[&str] = &["etcdMembersDown warning"];
@@ -51,14 +51,14 @@ const MAINTENANCE_DUE: &[&str] = &[
 const NO_SCENARIO: &[&str] = &["etcdDatabaseHighFragmentationRatio warning"];
 
 /// Alerts, each as its name and severity.
-type Alerts = BTreeSet<String>;
+type AlertSet = BTreeSet<String>;
 
-fn rules() -> anyhow::Result<String> {
+fn read_alert_rules() -> anyhow::Result<String> {
     Ok(fs::read_to_string(repository_root().join("docker/prometheus/alerts.yaml"))?)
 }
 
-fn start_prometheus(cluster: &Cluster) -> anyhow::Result<Prometheus> {
-    let rules = rules()?;
+fn start_prometheus(cluster: &Cluster) -> anyhow::Result<PrometheusProcess> {
+    let rules = read_alert_rules()?;
     let lines =
         rules.lines().map(|line| if line.trim().starts_with("for: ") { "        for: 1s" } else { line });
     let mut rules =
@@ -68,11 +68,11 @@ fn start_prometheus(cluster: &Cluster) -> anyhow::Result<Prometheus> {
     }
     let targets: Vec<SocketAddr> =
         (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
-    Prometheus::start(&targets, &rules, "500ms")
+    PrometheusProcess::start(&targets, &rules, "500ms")
 }
 
-fn firing_alerts(prometheus: &Prometheus) -> Option<Alerts> {
-    let data = prometheus.get("/api/v1/alerts").ok()?;
+fn firing_alerts(prometheus: &PrometheusProcess) -> Option<AlertSet> {
+    let data = prometheus.get_json("/api/v1/alerts").ok()?;
     let alerts = data["alerts"].as_array()?.iter().filter(|alert| alert["state"] == "firing");
     let label =
         |alert: &serde_json::Value, name: &str| alert["labels"][name].as_str().unwrap_or_default().to_owned();
@@ -80,7 +80,11 @@ fn firing_alerts(prometheus: &Prometheus) -> Option<Alerts> {
 }
 
 /// Repeats `act` until each of the alerts has fired. Returns all that have.
-fn expect_alerts(prometheus: &Prometheus, alerts: &[&str], mut act: impl FnMut()) -> anyhow::Result<Alerts> {
+fn expect_alerts(
+    prometheus: &PrometheusProcess,
+    alerts: &[&str],
+    mut act: impl FnMut(),
+) -> anyhow::Result<AlertSet> {
     let mut fired = BTreeSet::new();
     let all = until(TIMEOUT, || {
         act();
@@ -92,9 +96,9 @@ fn expect_alerts(prometheus: &Prometheus, alerts: &[&str], mut act: impl FnMut()
 }
 
 /// Waits for a whole range of the rules in which the members serve, and no alert is even pending.
-fn expect_no_alerts(prometheus: &Prometheus, cluster: &Cluster) -> anyhow::Result<()> {
+fn expect_no_alerts(prometheus: &PrometheusProcess, cluster: &Cluster) -> anyhow::Result<()> {
     let silent = until(TIMEOUT, || {
-        (0..cluster.len()).for_each(|number| put(cluster, number));
+        (0..cluster.len()).for_each(|number| try_put(cluster, number));
         let scraped = prometheus.count_series("sum_over_time(up[10s]) >= 15").ok()?;
         (scraped == cluster.len() && prometheus.count_series("count_over_time(ALERTS[5s])").ok()? == 0)
             .then_some(())
@@ -102,9 +106,9 @@ fn expect_no_alerts(prometheus: &Prometheus, cluster: &Cluster) -> anyhow::Resul
     silent.with_context(|| format!("alerts on a healthy cluster: {:?}", firing_alerts(prometheus)))
 }
 
-fn put(cluster: &Cluster, number: usize) {
+fn try_put(cluster: &Cluster, number: usize) {
     let body = json!({"key": base64("key")});
-    drop(json::call_with_timeout(
+    drop(json::call_v3_with_timeout(
         cluster.member(number).address(),
         "kv/put",
         &body,
@@ -112,8 +116,8 @@ fn put(cluster: &Cluster, number: usize) {
     ));
 }
 
-fn settings(size: usize) -> anyhow::Result<ClusterConfig> {
-    Ok(ClusterConfig::new(&Program::kvorum()?, size).on_disk().with_flags(&["--metrics=extensive"]))
+fn cluster_config(size: usize) -> anyhow::Result<ClusterConfig> {
+    Ok(ClusterConfig::new(&ServerBinary::kvorum()?, size).on_disk().with_flags(&["--metrics=extensive"]))
 }
 
 /// Defines a test for each scenario, which fails unless its alerts have fired, and `EXPECTED` with the alerts of all.
@@ -135,9 +139,9 @@ macro_rules! scenarios {
 
 scenarios! {
     alerts_are_silent_until_a_member_and_then_the_majority_is_down:
-        stop_members => MEMBER_DOWN, NO_MAJORITY;
+        trigger_member_down_alerts => MEMBER_DOWN, NO_MAJORITY;
     alerts_fire_for_slowness_elections_and_clock_drift_needs_cc:
-        degrade_cluster => SLOW_DISK, SLOW_NETWORK, LEADER_CHANGES, WRONG_CLOCK;
+        trigger_slow_cluster_alerts => SLOW_DISK, SLOW_NETWORK, LEADER_CHANGES, WRONG_CLOCK;
     alerts_fire_while_the_quota_fills: fill_quota => QUOTA;
     alerts_fire_while_the_disk_fills_needs_root: fill_disk => FULL_DISK;
     alerts_fire_while_requests_wait: overload_member => OVERLOAD;
@@ -146,42 +150,42 @@ scenarios! {
 
 #[test]
 fn every_shipped_alert_has_a_scenario() -> anyhow::Result<()> {
-    let rules = rules()?;
+    let rules = read_alert_rules()?;
     let name = |rule: &str| {
         Some(format!("{} {}", rule.lines().next()?, rule.split_once("{severity: ")?.1.split_once('}')?.0))
     };
-    let shipped: Alerts = rules.split("- alert: ").skip(1).filter_map(name).collect();
+    let shipped: AlertSet = rules.split("- alert: ").skip(1).filter_map(name).collect();
     let tested = EXPECTED.concat().into_iter().chain(NO_SCENARIO.iter().copied());
     assert_eq!(shipped, tested.map(str::to_owned).collect());
     Ok(())
 }
 
-fn stop_members() -> anyhow::Result<Alerts> {
-    let mut cluster = Cluster::start(&settings(3)?)?;
+fn trigger_member_down_alerts() -> anyhow::Result<AlertSet> {
+    let mut cluster = Cluster::start(&cluster_config(3)?)?;
     let prometheus = start_prometheus(&cluster)?;
     expect_no_alerts(&prometheus, &cluster)?;
     cluster.member_mut(2).kill()?;
-    let mut fired = expect_alerts(&prometheus, MEMBER_DOWN, || put(&cluster, 0))?;
+    let mut fired = expect_alerts(&prometheus, MEMBER_DOWN, || try_put(&cluster, 0))?;
     ensure!(!fired.contains(NO_MAJORITY[0]), "{fired:?}");
     cluster.member_mut(1).kill()?;
-    let clients = || thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(|| put(&cluster, 0)))));
+    let clients = || thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(|| try_put(&cluster, 0)))));
     fired.extend(expect_alerts(&prometheus, NO_MAJORITY, clients)?);
     cluster.mark_passed().map(|()| fired)
 }
 
-fn degrade_cluster() -> anyhow::Result<Alerts> {
-    let mut cluster = Cluster::prepare(&settings(3)?.with_links())?;
-    LagInjector::build(cluster.dir())?.preload(&mut cluster.member_mut(2).setup);
+fn trigger_slow_cluster_alerts() -> anyhow::Result<AlertSet> {
+    let mut cluster = Cluster::new_unstarted(&cluster_config(3)?.with_links())?;
+    LagInjector::compile_library(cluster.dir())?.set_ld_preload(&mut cluster.member_mut(2).setup);
     cluster.start_all()?;
     let prometheus = start_prometheus(&cluster)?;
     cluster.member(2).inject_lag(LagKind::SyncLag, Duration::from_millis(1200))?;
-    let mut fired = expect_alerts(&prometheus, SLOW_DISK, || put(&cluster, 0))?;
+    let mut fired = expect_alerts(&prometheus, SLOW_DISK, || try_put(&cluster, 0))?;
     cluster.member(2).inject_lag(LagKind::SyncLag, Duration::ZERO)?;
-    cluster.links().set_both_directions(0, 2, Link::Slow(Duration::from_millis(120)));
+    cluster.links().set_both_directions(0, 2, LinkState::Slow(Duration::from_millis(120)));
     fired.extend(expect_alerts(&prometheus, SLOW_NETWORK, || {})?);
     cluster.links().heal();
     let clients = [cluster.member(0).client()?, cluster.member(1).client()?, cluster.member(2).client()?];
-    let ids = [clients[1].id()?, clients[2].id()?, clients[0].id()?];
+    let ids = [clients[1].member_id()?, clients[2].member_id()?, clients[0].member_id()?];
     let pass_on = || clients.iter().zip(ids).for_each(|(client, next)| drop(client.move_leader(next)));
     let during_elections = expect_alerts(&prometheus, LEADER_CHANGES, pass_on)?;
     ensure!(!during_elections.contains(WRONG_CLOCK[0]), "{during_elections:?}");
@@ -194,8 +198,8 @@ fn degrade_cluster() -> anyhow::Result<Alerts> {
     cluster.mark_passed().map(|()| fired)
 }
 
-fn fill_quota() -> anyhow::Result<Alerts> {
-    let cluster = Cluster::start(&settings(3)?.with_flags(&["--quota-backend-bytes=3000000"]))?;
+fn fill_quota() -> anyhow::Result<AlertSet> {
+    let cluster = Cluster::start(&cluster_config(3)?.with_flags(&["--quota-backend-bytes=3000000"]))?;
     let prometheus = start_prometheus(&cluster)?;
     expect_no_alerts(&prometheus, &cluster)?;
     let client = cluster.member(0).client()?;
@@ -206,9 +210,9 @@ fn fill_quota() -> anyhow::Result<Alerts> {
     cluster.mark_passed().map(|()| fired)
 }
 
-fn fill_disk() -> anyhow::Result<Alerts> {
-    let mut cluster = Cluster::prepare(&settings(1)?)?;
-    let disk = Disk::mount(&cluster.member(0).data_dir(), 256 << 20)?;
+fn fill_disk() -> anyhow::Result<AlertSet> {
+    let mut cluster = Cluster::new_unstarted(&cluster_config(1)?)?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).data_dir(), 256 << 20)?;
     cluster.start_all()?;
     let prometheus = start_prometheus(&cluster)?;
     let mut fired = expect_alerts(&prometheus, &FULL_DISK[1..], || {})?;
@@ -218,14 +222,14 @@ fn fill_disk() -> anyhow::Result<Alerts> {
     cluster.mark_passed().map(|()| fired)
 }
 
-fn overload_member() -> anyhow::Result<Alerts> {
-    let cluster = Cluster::start(&settings(1)?)?;
+fn overload_member() -> anyhow::Result<AlertSet> {
+    let cluster = Cluster::start(&cluster_config(1)?)?;
     let prometheus = start_prometheus(&cluster)?;
     let address = cluster.member(0).address();
     let mut uploads = fill_upload_queue(address)?;
     // The member ends uploads that stall for long.
     let fired = expect_alerts(&prometheus, OVERLOAD, || {
-        if json::metric(address, "kvorum_queue_length", "uploads").is_ok_and(|waiting| waiting < 1.0) {
+        if json::metric_sum(address, "kvorum_queue_length", "uploads").is_ok_and(|waiting| waiting < 1.0) {
             uploads.extend(fill_upload_queue(address).into_iter().flatten());
         }
     })?;
@@ -234,9 +238,9 @@ fn overload_member() -> anyhow::Result<Alerts> {
     cluster.mark_passed().map(|()| fired)
 }
 
-fn trigger_maintenance_alerts() -> anyhow::Result<Alerts> {
+fn trigger_maintenance_alerts() -> anyhow::Result<AlertSet> {
     let (metrics, https) = (free_port()?, free_port()?);
-    let mut cluster = Cluster::prepare(&settings(1)?.with_flags(&[
+    let mut cluster = Cluster::new_unstarted(&cluster_config(1)?.with_flags(&[
         &format!("--listen-metrics-urls=http://127.0.0.1:{metrics},https://127.0.0.1:{https}"),
         "--cert-file=cert.pem",
         "--key-file=key.pem",
@@ -254,11 +258,11 @@ fn trigger_maintenance_alerts() -> anyhow::Result<Alerts> {
     let mut leaked: VecDeque<_> = (0..270).map(|_| TcpStream::connect(("127.0.0.1", metrics))).collect();
     let fired = expect_alerts(&prometheus, MAINTENANCE_DUE, || {
         drop(fs::remove_dir_all(dir.join("archive")).and_then(|()| fs::write(dir.join("archive"), "")));
-        put(&cluster, 0);
+        try_put(&cluster, 0);
         leaked.pop_front();
         leaked.push_back(TcpStream::connect(("127.0.0.1", metrics)));
         // A member logs each defragmentation.
-        drop(json::call(cluster.member(0).address(), "maintenance/defragment", &json!({})));
+        drop(json::call_v3(cluster.member(0).address(), "maintenance/defragment", &json!({})));
     })?;
     cluster.member(0).wait_log_text(&["reached the limit of connections"])?;
     cluster.mark_passed().map(|()| fired)

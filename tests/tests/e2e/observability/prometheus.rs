@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, http1, operator, repository_root, until};
+use ::tests::{Cluster, ServerBinary, http1, operator_actions, repository_root, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
@@ -23,20 +23,20 @@ const STARTS_MAX: usize = 3;
 const TLS_METRIC: &str = "kvorum_tls_certificate_not_after_seconds";
 
 /// A Prometheus process, which is stopped when this is dropped.
-pub(super) struct Prometheus {
+pub(super) struct PrometheusProcess {
     child: KillOnDrop,
     address: SocketAddr,
     _folder: tempfile::TempDir,
 }
 
-impl Prometheus {
+impl PrometheusProcess {
     /// Starts Prometheus and waits until it responds.
     pub(super) fn start(targets: &[SocketAddr], rules: &str, interval: &str) -> anyhow::Result<Self> {
         for _ in 0..STARTS_MAX {
             let mut server = Self::spawn(targets, rules, interval)?;
             let answers = until(TIMEOUT, || {
                 let ended = server.child.0.try_wait().ok().flatten().is_some();
-                let answers = !ended && server.get("/api/v1/status/runtimeinfo").is_ok();
+                let answers = !ended && server.get_json("/api/v1/status/runtimeinfo").is_ok();
                 (ended || answers).then_some(answers)
             });
             if answers == Some(true) {
@@ -71,9 +71,9 @@ impl Prometheus {
         Ok(Self { child: KillOnDrop(child), address, _folder: dir })
     }
 
-    pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
-        let request = http1::request("GET", path, &[], None);
-        let reply = http1::exchange(self.address, &request, TIMEOUT)?;
+    pub(super) fn get_json(&self, path: &str) -> anyhow::Result<Value> {
+        let request = http1::encode_request("GET", path, &[], None);
+        let reply = http1::send_on_new_connection(self.address, &request, TIMEOUT)?;
         let body: Value = serde_json::from_slice(&reply.body).with_context(|| reply.body_text())?;
         ensure!(body["status"] == "success", "{path}: {body}");
         Ok(body["data"].clone())
@@ -84,7 +84,7 @@ impl Prometheus {
         let digit = |digit: u8| char::from_digit(digit.into(), 16).unwrap_or_default();
         let escaped = query.bytes().flat_map(|byte| ['%', digit(byte >> 4), digit(byte & 15)]);
         let escaped: String = escaped.collect();
-        let data = self.get(&format!("/api/v1/query?query={escaped}"))?;
+        let data = self.get_json(&format!("/api/v1/query?query={escaped}"))?;
         // A scalar is returned as a time and a value.
         Ok(data["result"].as_array().map_or(0, Vec::len))
     }
@@ -164,21 +164,22 @@ fn expected_alert(case: &str) -> Option<&str> {
 fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().display());
-    let settings = ClusterConfig::new(&Program::kvorum()?, 3).with_flags(&["--metrics=extensive", &archive]);
+    let settings =
+        ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&["--metrics=extensive", &archive]);
     let mut cluster = Cluster::start(&settings)?;
-    operator::expose_alarm_metric(cluster.member(0).address())?;
+    operator_actions::expose_alarm_metric(cluster.member(0).address())?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let leader = cluster.wait_leader()?;
     let load = || -> anyhow::Result<()> {
         for number in 0..10 {
             cluster.member(number % 3).client()?.put(&format!("key-{number}"), "value")?;
         }
-        let set = http1::request("PUT", "/v2/keys/a", &[], Some(b"value=1"));
-        http1::exchange(addresses[leader], &set, TIMEOUT)?;
+        let set = http1::encode_request("PUT", "/v2/keys/a", &[], Some(b"value=1"));
+        http1::send_on_new_connection(addresses[leader], &set, TIMEOUT)?;
         Ok(())
     };
     load()?;
-    let server = Prometheus::start(
+    let server = PrometheusProcess::start(
         &addresses,
         &fs::read_to_string(repository_root().join("docker/prometheus/alerts.yaml"))?,
         "3s",
@@ -188,8 +189,8 @@ fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
         let rows = server.count_series("count_over_time(up{job=\"etcd\"}[1m]) > 1 and up == 1").ok()?;
         (rows == 3).then_some(())
     });
-    scraped.with_context(|| format!("not all targets are up: {:?}", server.get("/api/v1/targets")))?;
-    let known = server.get("/api/v1/label/__name__/values")?;
+    scraped.with_context(|| format!("not all targets are up: {:?}", server.get_json("/api/v1/targets")))?;
+    let known = server.get_json("/api/v1/label/__name__/values")?;
     let known: BTreeSet<&str> = known.as_array().context("names")?.iter().filter_map(Value::as_str).collect();
     let queried = queried_metrics()?;
     let missing: Vec<&String> =
@@ -204,7 +205,7 @@ fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
         };
         until(TIMEOUT, is_filled).with_context(|| format!("the panel {panel:?} is empty: {query}"))?;
     }
-    let rules = server.get("/api/v1/rules")?.to_string();
+    let rules = server.get_json("/api/v1/rules")?.to_string();
     ensure!(rules.contains("etcdInsufficientMembers") && !rules.contains("\"health\":\"err\""), "{rules}");
     drop(server);
     cluster.mark_passed()

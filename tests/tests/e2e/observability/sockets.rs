@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, Release};
+use ::tests::{Cluster, EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
 
 /// Runs this version of etcdctl with an endpoint.
-fn etcdctl(release: Release, dir: &Path, endpoint: &str, words: &[&str]) -> anyhow::Result<String> {
+fn run_etcdctl(release: EtcdRelease, dir: &Path, endpoint: &str, words: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(release.program("etcdctl")?)
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoint, "--command-timeout=20s", "--dial-timeout=20s"])
@@ -23,7 +23,7 @@ fn etcdctl(release: Release, dir: &Path, endpoint: &str, words: &[&str]) -> anyh
 
 #[test]
 fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let dir = cluster.member(0).dir().to_owned();
     let url = cluster.member(0).setup.client_url();
     let other = dir.join("other.socket");
@@ -36,15 +36,15 @@ fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
     // As in etcd, the part after `unix://` is a file in the member's working directory.
     let socket = dir.join("localhost:1234");
     ensure!(socket.exists() && other.exists(), "there is no file");
-    for release in Release::ALL {
+    for release in EtcdRelease::ALL {
         // Each of these becomes another `:authority`, and only the last one is valid.
         for endpoint in
             [format!("{url}/"), format!("unix://{}", other.display()), "unix://localhost:1234".to_owned()]
         {
-            etcdctl(release, &dir, &endpoint, &["put", "greeting", &endpoint])?;
-            let value = etcdctl(release, &dir, &endpoint, &["get", "greeting", "--print-value-only"])?;
+            run_etcdctl(release, &dir, &endpoint, &["put", "greeting", &endpoint])?;
+            let value = run_etcdctl(release, &dir, &endpoint, &["get", "greeting", "--print-value-only"])?;
             ensure!(value.trim() == endpoint, "{value}");
-            etcdctl(release, &dir, &endpoint, &["endpoint", "status"])?;
+            run_etcdctl(release, &dir, &endpoint, &["endpoint", "status"])?;
         }
     }
     let curl = Command::new("curl")
@@ -59,12 +59,12 @@ fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
     cluster.member_mut(0).kill()?;
     ensure!(socket.exists(), "the socket does not exist after kill -9");
     cluster.restart(0)?;
-    etcdctl(Release::V3_4, &dir, "unix://localhost:1234", &["get", "greeting"])?;
+    run_etcdctl(EtcdRelease::V3_4, &dir, "unix://localhost:1234", &["get", "greeting"])?;
     cluster.member_mut(0).terminate()?;
     ensure!(!socket.exists() && !other.exists(), "a file is left behind");
     // A file that is not a socket is not replaced.
     std::fs::write(&socket, "mine")?;
-    cluster.spawn(0)?;
+    cluster.spawn_member(0)?;
     let status = cluster.member_mut(0).wait_exit()?;
     ensure!(!status.success() && std::fs::read(&socket)? == b"mine", "{status}");
     cluster.member(0).wait_log_text(&["cannot listen on unix://localhost:1234"])?;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, client, http1, until};
+use ::tests::{Cluster, ServerBinary, client, http1, until};
 use anyhow::{Context, ensure};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
@@ -26,12 +26,12 @@ const PARENT_ID: &str = "00f067aa0ba902b7";
 
 /// A collector that stores the spans it receives.
 #[derive(Clone, Default)]
-struct Collector {
+struct FakeOtlpCollector {
     exports: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
 }
 
 #[tonic::async_trait]
-impl TraceService for Collector {
+impl TraceService for FakeOtlpCollector {
     async fn export(
         &self,
         request: Request<ExportTraceServiceRequest>,
@@ -41,7 +41,7 @@ impl TraceService for Collector {
     }
 }
 
-impl Collector {
+impl FakeOtlpCollector {
     fn serve(&self) -> anyhow::Result<SocketAddr> {
         let service = TraceServiceServer::new(self.clone());
         client::runtime().block_on(async {
@@ -60,7 +60,7 @@ impl Collector {
     }
 
     /// The resource attributes of the exporter.
-    fn resource(&self) -> String {
+    fn resource_attributes(&self) -> String {
         let response = self.exports.lock().expect("nobody panics");
         response.first().map(|request| format!("{:?}", request.resource_spans)).unwrap_or_default()
     }
@@ -75,17 +75,17 @@ impl Collector {
     }
 }
 
-fn put(address: SocketAddr, traced: bool) -> anyhow::Result<()> {
+fn put_with_optional_traceparent(address: SocketAddr, traced: bool) -> anyhow::Result<()> {
     let parent = ("traceparent".to_owned(), format!("00-{TRACE_ID}-{PARENT_ID}-01"));
     let headers = if traced { vec![parent] } else { Vec::new() };
     let body = br#"{"key":"c2VjcmV0","value":"c2VjcmV0"}"#;
-    let request = http1::request("POST", "/v3/kv/put", &headers, Some(body));
-    let reply = http1::exchange(address, &request, TIMEOUT)?;
+    let request = http1::encode_request("POST", "/v3/kv/put", &headers, Some(body));
+    let reply = http1::send_on_new_connection(address, &request, TIMEOUT)?;
     ensure!(reply.status == 200, "{}", reply.body_text());
     Ok(())
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn encode_hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
@@ -97,34 +97,41 @@ fn is_nested_span(inner: &Span, outer: &Span) -> bool {
 
 #[test]
 fn traced_request_exports_a_span_per_stage() -> anyhow::Result<()> {
-    let collector = Collector::default();
+    let collector = FakeOtlpCollector::default();
     let address = collector.serve()?;
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&[
-        "--experimental-enable-distributed-tracing=true",
-        "--experimental-distributed-tracing-service-name=shop",
-        "--experimental-distributed-tracing-instance-id=one",
-        &format!("--experimental-distributed-tracing-address={address}"),
-    ]))?;
+    let mut cluster =
+        Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&[
+            "--experimental-enable-distributed-tracing=true",
+            "--experimental-distributed-tracing-service-name=shop",
+            "--experimental-distributed-tracing-instance-id=one",
+            &format!("--experimental-distributed-tracing-address={address}"),
+        ]))?;
     let delay = ("OTEL_BSP_SCHEDULE_DELAY".to_owned(), "50".to_owned());
     cluster.member_mut(0).setup.environment.push(delay);
     cluster.start_all()?;
     // With etcd's default sampling rate, a request without a trace id is not exported.
-    put(cluster.member(0).address(), false)?;
-    put(cluster.member(0).address(), true)?;
+    put_with_optional_traceparent(cluster.member(0).address(), false)?;
+    put_with_optional_traceparent(cluster.member(0).address(), true)?;
     let root = collector.wait_for_span("POST /v3/kv/put")?;
     let consensus = collector.wait_for_span("consensus")?;
     let (log, apply) = (collector.wait_for_span("log")?, collector.wait_for_span("apply")?);
-    ensure!(hex(&root.trace_id) == TRACE_ID && hex(&root.parent_span_id) == PARENT_ID, "{root:?}");
+    ensure!(
+        encode_hex(&root.trace_id) == TRACE_ID && encode_hex(&root.parent_span_id) == PARENT_ID,
+        "{root:?}"
+    );
     for span in [&consensus, &log, &apply] {
-        ensure!(hex(&span.trace_id) == TRACE_ID, "{span:?}");
+        ensure!(encode_hex(&span.trace_id) == TRACE_ID, "{span:?}");
         ensure!(is_nested_span(span, &root), "{span:?} is not within {root:?}");
     }
     ensure!(consensus.parent_span_id == root.span_id && apply.parent_span_id == root.span_id, "{apply:?}");
     ensure!(log.parent_span_id == consensus.span_id && is_nested_span(&log, &consensus), "{log:?}");
     ensure!(apply.start_time_unix_nano >= consensus.end_time_unix_nano, "{apply:?}");
     let spans = collector.spans();
-    ensure!(spans.iter().all(|span| hex(&span.trace_id) == TRACE_ID), "a span of another request: {spans:?}");
-    let resource = collector.resource();
+    ensure!(
+        spans.iter().all(|span| encode_hex(&span.trace_id) == TRACE_ID),
+        "a span of another request: {spans:?}"
+    );
+    let resource = collector.resource_attributes();
     for word in ["shop", "service.instance.id", "one"] {
         ensure!(resource.contains(word), "no {word} in {resource}");
     }
@@ -134,10 +141,10 @@ fn traced_request_exports_a_span_per_stage() -> anyhow::Result<()> {
 
 #[test]
 fn otel_variables_enable_tracing_and_dead_collector_is_harmless() -> anyhow::Result<()> {
-    let collector = Collector::default();
+    let collector = FakeOtlpCollector::default();
     let address = collector.serve()?;
     let away = SocketAddr::from((Ipv4Addr::LOCALHOST, ::tests::free_port()?));
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let variables = |address: SocketAddr| {
         let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned(), format!("http://{address}"));
         vec![endpoint, ("OTEL_BSP_SCHEDULE_DELAY".to_owned(), "50".to_owned())]
@@ -145,7 +152,7 @@ fn otel_variables_enable_tracing_and_dead_collector_is_harmless() -> anyhow::Res
     cluster.member_mut(0).setup.environment = variables(away);
     cluster.start_all()?;
     for _ in 0..20 {
-        put(cluster.member(0).address(), false)?;
+        put_with_optional_traceparent(cluster.member(0).address(), false)?;
     }
     cluster.member_mut(0).terminate()?;
     cluster.member_mut(0).setup.environment = variables(address);
@@ -153,6 +160,6 @@ fn otel_variables_enable_tracing_and_dead_collector_is_harmless() -> anyhow::Res
     cluster.member(0).client()?.put("a", "b")?;
     // Everything is sampled, unless OTEL_TRACES_SAMPLER says otherwise.
     collector.wait_for_span("etcdserverpb.KV/Put")?;
-    ensure!(collector.resource().contains("kvorum"), "{}", collector.resource());
+    ensure!(collector.resource_attributes().contains("kvorum"), "{}", collector.resource_attributes());
     cluster.mark_passed()
 }

@@ -1,14 +1,14 @@
 //! `kvorumctl doctor`, `status` and `top` through proxies.
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, etcdctl};
+use ::tests::{Cluster, ServerBinary, etcdctl};
 use anyhow::ensure;
 
-use crate::proxy::{Proxy, ProxyKind, error_text};
+use crate::proxy::{Proxy, ProxyKind, expect_error_text};
 
 #[test]
 fn kvorumctl_distinguishes_proxies_from_members() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     cluster.wait_leader()?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let run = |endpoints: &str, words: &[&str]| {
@@ -22,7 +22,7 @@ fn kvorumctl_distinguishes_proxies_from_members() -> anyhow::Result<()> {
     ensure!(report.contains("is a gRPC proxy") && report.contains("linearizable read"), "{report}");
     ensure!(!report.contains("voter") && !report.contains("another member"), "{report}");
     for command in [&["status"][..], &["top", "--once"]] {
-        let error = error_text(run(&hiding.url(), command))?;
+        let error = expect_error_text(run(&hiding.url(), command))?;
         ensure!(error.contains("is a gRPC proxy"), "{error}");
     }
 

@@ -7,7 +7,7 @@ use std::{env, fs, thread};
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::node::cache_dir;
-use ::tests::{Cluster, Program, free_port, http1, until};
+use ::tests::{Cluster, ServerBinary, free_port, http1, until};
 use anyhow::{Context, ensure};
 
 use crate::proxy::tls::{CERTIFICATES, run_script};
@@ -48,7 +48,7 @@ fn check_python_etcd() -> anyhow::Result<()> {
         let trusted = format!("--trusted-ca-file={files}ca.pem");
         [format!("--cert-file={files}{name}.pem"), format!("--key-file={files}{name}.key"), trusted]
     };
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let ports = [free_port()?, free_port()?, free_port()?];
     for (number, port) in ports.iter().enumerate() {
         let (setup, url) = (&mut cluster.member_mut(number).setup, format!("https://127.0.0.1:{port}"));
@@ -71,7 +71,7 @@ fn check_python_etcd() -> anyhow::Result<()> {
     let mut script = ChildProcess::start(&mut command).context("start Python; `make test` installs it")?;
     script.wait_for_output("before: 10")?;
     // The worst case: the proxy stays with the leader.
-    let used = super::v2::member_in_use(&cluster, ([127, 0, 0, 1], monitor).into())?;
+    let used = super::v2::proxied_member_index(&cluster, ([127, 0, 0, 1], monitor).into())?;
     make_leader(&mut cluster, used)?;
     let leader = cluster.member(used);
     drop_packets(&[ports[used], leader.setup.client_port, leader.setup.peer_port])?;
@@ -107,8 +107,8 @@ fn gateway_closes_connections_to_unreachable_member_needs_root() -> anyhow::Resu
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.read_to_end(&mut Vec::new()).context("the connection hangs")?;
         for _ in 0..4 {
-            let request = http1::request("GET", "/v2/keys/off", &[], None);
-            ensure!(http1::exchange(proxy.address, &request, TIMEOUT)?.status == 404);
+            let request = http1::encode_request("GET", "/v2/keys/off", &[], None);
+            ensure!(http1::send_on_new_connection(proxy.address, &request, TIMEOUT)?.status == 404);
         }
         Ok(())
     })

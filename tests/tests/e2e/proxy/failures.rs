@@ -8,10 +8,10 @@ use std::thread;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::v2::V2Client;
-use ::tests::{Client, Cluster, Node, Program, operator, until};
+use ::tests::{Client, Cluster, ServerBinary, StandaloneServer, operator_actions, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http_request, start_node};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, expect_error_text, http_request, start_node};
 use crate::support::make_leader;
 
 /// Writes values that count up, each to a key of its own.
@@ -36,7 +36,7 @@ impl ProxyWriter<'_> {
 
 fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(
-        &ClusterConfig::new(&Program::kvorum()?, 3).with_flags(&["--strict-reconfig-check=false"]),
+        &ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&["--strict-reconfig-check=false"]),
     )?;
     let setups = (0..3).map(|number| &cluster.member(number).setup);
     let urls: Vec<String> = setups
@@ -54,31 +54,31 @@ fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
     };
     let proxy = Proxy::start(kind, &urls, flags)?;
     proxy.put("/first", "")?;
-    let watcher = ChildProcess::start(proxy.command().args(watch))?;
+    let watcher = ChildProcess::start(proxy.etcdctl_command().args(watch))?;
     let mut writes = ProxyWriter { proxy: &proxy, count: 0 };
     writes.write_three_times()?;
     watcher.wait_for_output(&format!("value-{}.", writes.count))?;
 
     let leader = cluster.wait_leader()?;
-    let (dead, others) = (cluster.member(leader).client()?.id()?, cluster.other_members(leader));
+    let (dead, others) = (cluster.member(leader).client()?.member_id()?, cluster.other_members(leader));
     cluster.member_mut(leader).kill()?;
     writes.write_three_times()?;
     let new = if kind == ProxyKind::Gateway {
         // It knows only addresses.
-        operator::replace_member(&mut cluster, leader)?;
+        operator_actions::replace_member(&mut cluster, leader)?;
         cluster.member_mut(leader).wait_ready()?;
         leader
     } else {
-        operator::remove_member(&cluster, &others, dead)?;
-        let new = operator::add_member(&mut cluster, &others)?;
+        operator_actions::remove_member(&cluster, &others, dead)?;
+        let new = operator_actions::add_member(&mut cluster, &others)?;
         proxy.process.wait_for_output(&cluster.member(new).setup.client_url())?;
         new
     };
     // In the end, the watch and the writes can only be at the new member.
     for other in others {
-        let id = cluster.member(other).client()?.id()?;
+        let id = cluster.member(other).client()?.member_id()?;
         make_leader(&mut cluster, new)?;
-        operator::remove_member(&cluster, &[new], id)?;
+        operator_actions::remove_member(&cluster, &[new], id)?;
         cluster.member_mut(other).kill()?;
         writes.write_three_times()?;
     }
@@ -87,7 +87,7 @@ fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
         let listed = V2Client::new(&[cluster.member(new).address()], TIMEOUT).request("GET", "/k", &[])?;
         listed.nodes().into_iter().map(|(_, value, index)| (index, value)).collect()
     } else {
-        let pairs = cluster.member(new).client()?.list("/k")?.kvs.into_iter();
+        let pairs = cluster.member(new).client()?.get_prefix("/k")?.kvs.into_iter();
         pairs.map(|kv| (kv.mod_revision as u64, String::from_utf8_lossy(&kv.value).into_owned())).collect()
     };
     stored.sort();
@@ -102,8 +102,12 @@ fn check_member_replacement(kind: ProxyKind) -> anyhow::Result<()> {
     });
     let mut output = output.with_context(|| watcher.output())?;
     if let Some(next) = revisions.get(output.matches("value-").count()).filter(|_| has_exited(&output)) {
-        let again =
-            ChildProcess::start(proxy.command().args(["watch", &format!("--rev={next}"), "--prefix", "/k"]))?;
+        let again = ChildProcess::start(proxy.etcdctl_command().args([
+            "watch",
+            &format!("--rev={next}"),
+            "--prefix",
+            "/k",
+        ]))?;
         again.wait_for_output(last)?;
         output += &again.output();
     }
@@ -131,7 +135,7 @@ fn grpc_proxy_survives_replacement_of_all_members() -> anyhow::Result<()> {
 fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
     let mut node = start_node()?;
     let kinds = [ProxyKind::V2, ProxyKind::Gateway, ProxyKind::Grpc];
-    let start_all = |node: &Node| {
+    let start_all = |node: &StandaloneServer| {
         kinds
             .map(|kind| Proxy::start_for_node(kind, node, &[]))
             .into_iter()
@@ -150,7 +154,7 @@ fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
             "{number}: {}",
             health.body_text()
         );
-        let error = error_text(proxy.put("/k", "during"))?;
+        let error = expect_error_text(proxy.put("/k", "during"))?;
         // etcdctl for v2 prints only the status.
         let expect = if proxy.kind == ProxyKind::V2 { "client: etcd member" } else { expect };
         ensure!(error.contains(expect), "{number}: {error}");
@@ -165,7 +169,7 @@ fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
 
 /// Forwards connections to `node`. While `is_armed`, it passes the next request that contains `cut-here` to the member,
 /// and disconnects its client before the response.
-fn spawn_relay(listener: TcpListener, node: &Node, is_armed: &Arc<AtomicBool>) {
+fn spawn_relay(listener: TcpListener, node: &StandaloneServer, is_armed: &Arc<AtomicBool>) {
     let (address, is_armed) = (node.address(), Arc::clone(is_armed));
     let forward = move |mut client: TcpStream, is_armed: Arc<AtomicBool>| -> io::Result<()> {
         let mut member = TcpStream::connect(address)?;
@@ -199,7 +203,8 @@ fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
     let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
     let urls = listeners.iter().map(|listener| Ok(format!("http://{}", listener.local_addr()?)));
     let urls = urls.collect::<io::Result<Vec<String>>>()?;
-    let node = Node::start(&Program::kvorum()?, &["--advertise-client-urls", &urls.join(",")])?;
+    let node =
+        StandaloneServer::start(&ServerBinary::kvorum()?, &["--advertise-client-urls", &urls.join(",")])?;
     let is_armed = Arc::new(AtomicBool::new(false));
     for listener in listeners {
         spawn_relay(listener, &node, &is_armed);
@@ -211,10 +216,11 @@ fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
 
     let proxy = Proxy::start(ProxyKind::Grpc, &urls, &[])?;
     arm()?;
-    let error = error_text(proxy.put("cut-here", "once"))?;
+    let error = expect_error_text(proxy.put("cut-here", "once"))?;
     ensure!(error.contains("may have been executed"), "{error}");
     let direct = Client::new(node.address())?;
-    let stored = until(TIMEOUT, || direct.list("cut-here").ok()?.kvs.pop()).context("it was executed")?;
+    let stored =
+        until(TIMEOUT, || direct.get_prefix("cut-here").ok()?.kvs.pop()).context("it was executed")?;
     ensure!(stored.version == 1, "{stored:?}");
     arm()?;
     ensure!(Client::new(proxy.address)?.get("cut-here")?.as_deref() == Some("once"));

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use ::tests::client::{channel, runtime};
-use ::tests::{Client, Program, until};
+use ::tests::client::{lazy_channel, runtime};
+use ::tests::{Client, ServerBinary, until};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::LeaseKeepAliveRequest;
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -16,7 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::proxy::{
-    ChildProcess, Proxy, ProxyKind, TIMEOUT, error_text, http_request, start_node, wait_metric,
+    ChildProcess, Proxy, ProxyKind, TIMEOUT, expect_error_text, http_request, start_node,
+    wait_for_metric_line,
 };
 
 #[test]
@@ -24,31 +25,35 @@ fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
     let node = start_node()?;
     let proxy =
         Proxy::start_for_node(ProxyKind::Grpc, &node, &["--max-send-bytes=1000", "--max-recv-bytes=100000"])?;
-    let lease = format!("{:x}", Client::new(proxy.address)?.grant(60)?);
-    proxy.etcdctl(&["put", "k", "v", "--lease", &lease])?;
-    ChildProcess::start(proxy.command().args(["lease", "keep-alive", &lease]))?
+    let lease = format!("{:x}", Client::new(proxy.address)?.grant_lease(60)?);
+    proxy.run_etcdctl(&["put", "k", "v", "--lease", &lease])?;
+    ChildProcess::start(proxy.etcdctl_command().args(["lease", "keep-alive", &lease]))?
         .wait_for_output("keepalived with TTL(60)")?;
-    ensure!(proxy.etcdctl(&["lock", "l", "echo", "locked"])?.contains("locked"));
-    ensure!(proxy.etcdctl(&["endpoint", "status"])?.contains(", true, "));
+    ensure!(proxy.run_etcdctl(&["lock", "l", "echo", "locked"])?.contains("locked"));
+    ensure!(proxy.run_etcdctl(&["endpoint", "status"])?.contains(", true, "));
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("snapshot").display().to_string();
-    proxy.etcdctl(&["snapshot", "save", &file])?;
+    proxy.run_etcdctl(&["snapshot", "save", &file])?;
     ensure!(
-        proxy.etcdctl(&["snapshot", "status", &file])?.contains(", 4, "),
+        proxy.run_etcdctl(&["snapshot", "status", &file])?.contains(", 4, "),
         "the revision after put, lock and unlock"
     );
 
     // kube-apiserver looks for this code and text.
-    let error = error_text(proxy.put("k", &"x".repeat(1000)))?;
+    let error = expect_error_text(proxy.put("k", &"x".repeat(1000)))?;
     ensure!(
         error.contains("ResourceExhausted desc = trying to send message larger than max (1006 vs. 1000)"),
         "{error}"
     );
     Client::new(node.address())?.put("large", &"x".repeat(100_000))?;
-    ensure!(error_text(proxy.etcdctl(&["get", "large"]))?.contains("larger than max"));
+    ensure!(expect_error_text(proxy.run_etcdctl(&["get", "large"]))?.contains("larger than max"));
     let labels = r#"grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
-    wait_metric(proxy.address, "/proxy/metrics", &format!("grpc_server_handled_total{{{labels}}} 1"))?;
-    wait_metric(proxy.address, "/metrics", "etcd_server_has_leader 1")
+    wait_for_metric_line(
+        proxy.address,
+        "/proxy/metrics",
+        &format!("grpc_server_handled_total{{{labels}}} 1"),
+    )?;
+    wait_for_metric_line(proxy.address, "/metrics", "etcd_server_has_leader 1")
 }
 
 #[test]
@@ -57,32 +62,32 @@ fn namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
     let (proxy, direct) =
         (Proxy::start_for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
     let watcher =
-        ChildProcess::start(proxy.command().args(["watch", "--rev=1", "--prev-kv", "--prefix", ""]))?;
-    let lease = direct.grant(60)?;
+        ChildProcess::start(proxy.etcdctl_command().args(["watch", "--rev=1", "--prev-kv", "--prefix", ""]))?;
+    let lease = direct.grant_lease(60)?;
     for outside in ["app", "app0", "z"] {
         direct.put_with_lease(outside, lease)?;
     }
     let hex = format!("{lease:x}");
     proxy.put("a", "1")?;
-    ensure!(proxy.etcdctl(&["put", "a", "2", "--prev-kv", "--lease", &hex])? == "OK\na\n1\n");
+    ensure!(proxy.run_etcdctl(&["put", "a", "2", "--prev-kv", "--lease", &hex])? == "OK\na\n1\n");
     ensure!(direct.get("app/a")?.as_deref() == Some("2"));
     for all in [&["get", "", "--prefix"], &["get", "a", "--from-key"], &["get", "a", "zz"]] {
-        ensure!(proxy.etcdctl(all)? == "a\n2\n", "{all:?}");
+        ensure!(proxy.run_etcdctl(all)? == "a\n2\n", "{all:?}");
     }
-    ensure!(proxy.etcdctl(&["lease", "timetolive", "--keys", &hex])?.contains("attached keys([a])"));
+    ensure!(proxy.run_etcdctl(&["lease", "timetolive", "--keys", &hex])?.contains("attached keys([a])"));
     let script = r#"printf 'value("a") = "2"\n\nget a\nput b 3\n\n\n' | etcdctl --endpoints "$0" txn"#;
     let txn = Command::new("sh").args(["-c", script, &proxy.url()]).env("ETCDCTL_API", "3").output()?;
     ensure!(txn.stdout == b"SUCCESS\n\na\n2\n\nOK\n", "{txn:?}");
-    ensure!(proxy.etcdctl(&["del", "", "--prefix", "--prev-kv"])? == "2\na\n2\nb\n3\n");
-    ensure!(direct.list("app")?.count == 2 && direct.get("z")?.is_some());
-    ensure!(error_text(proxy.put("", "v"))?.contains("key is not provided"));
+    ensure!(proxy.run_etcdctl(&["del", "", "--prefix", "--prev-kv"])? == "2\na\n2\nb\n3\n");
+    ensure!(direct.get_prefix("app")?.count == 2 && direct.get("z")?.is_some());
+    ensure!(expect_error_text(proxy.put("", "v"))?.contains("key is not provided"));
     watcher.wait_for_output("DELETE\nb\n3\nb\n")?;
     ensure!(watcher.output().starts_with("PUT\na\n1\nPUT\na\n1\na\n2\n"), "{}", watcher.output());
 
-    let channel = channel(proxy.address, TIMEOUT)?;
+    let channel = lazy_channel(proxy.address, TIMEOUT)?;
     let (mut locks, mut elections) = (LockClient::new(channel.clone()), ElectionClient::new(channel));
     let key = runtime().block_on(locks.lock(LockRequest { name: "lock".into(), lease }))?.into_inner().key;
-    ensure!(key.starts_with(b"lock/") && direct.list("app/lock/")?.count == 1, "{key:?}");
+    ensure!(key.starts_with(b"lock/") && direct.get_prefix("app/lock/")?.count == 1, "{key:?}");
     runtime().block_on(async {
         locks.unlock(UnlockRequest { key }).await?;
         let campaign = CampaignRequest { name: "vote".into(), lease, value: "1".into() };
@@ -94,7 +99,7 @@ fn namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
         elections.resign(ResignRequest { leader }).await?;
         Ok(())
     })?;
-    ensure!(direct.list("app/")?.count == 0);
+    ensure!(direct.get_prefix("app/")?.count == 0);
     Ok(())
 }
 
@@ -111,7 +116,7 @@ fn empty_key_in_txn_maps_to_the_namespace_prefix() -> anyhow::Result<()> {
     ];
     let success = success.map(|request| RequestOp { request: Some(request) }).into();
     let txn = TxnRequest { compare: vec![Compare::default()], success, failure: Vec::new() };
-    let mut kv = proto::etcdserverpb::kv_client::KvClient::new(channel(proxy.address, TIMEOUT)?);
+    let mut kv = proto::etcdserverpb::kv_client::KvClient::new(lazy_channel(proxy.address, TIMEOUT)?);
     let listed = runtime().block_on(kv.txn(txn))?.into_inner().responses.pop().and_then(|op| op.response);
     let Some(proto::etcdserverpb::response_op::Response::ResponseRange(range)) = listed else {
         anyhow::bail!("{listed:?}")
@@ -127,7 +132,7 @@ fn burst_of_canceled_calls_does_not_end_other_calls() -> anyhow::Result<()> {
     const CALLS: usize = 1500;
     let node = start_node()?;
     let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
-    let id = Client::new(node.address())?.grant(60)?;
+    let id = Client::new(node.address())?.grant_lease(60)?;
     let keep_alive = async |mut client: LeaseClient<Channel>| {
         let (requests, receiver) = mpsc::channel(1);
         requests.send(LeaseKeepAliveRequest { id }).await?;
@@ -136,7 +141,7 @@ fn burst_of_canceled_calls_does_not_end_other_calls() -> anyhow::Result<()> {
         anyhow::Ok((requests, responses))
     };
     let (requests, mut responses) =
-        runtime().block_on(keep_alive(LeaseClient::new(channel(proxy.address, TIMEOUT)?)))?;
+        runtime().block_on(keep_alive(LeaseClient::new(lazy_channel(proxy.address, TIMEOUT)?)))?;
     // The connection ends with its runtime.
     let connection = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let client = connection.block_on(LeaseClient::connect(proxy.url()))?;
@@ -180,7 +185,7 @@ fn member_list_returns_the_proxies() -> anyhow::Result<()> {
         .context("both are listed")?;
     drop(one);
     until(TIMEOUT, || (urls(&two).ok()? == ["two.test:1"]).then_some(())).context("one is left")?;
-    ensure!(Client::new(node.address())?.list("proxies/")?.count == 1);
+    ensure!(Client::new(node.address())?.get_prefix("proxies/")?.count == 1);
     Ok(())
 }
 
@@ -192,7 +197,7 @@ fn flags_without_effect_are_logged_or_refused() -> anyhow::Result<()> {
         &["--enable-pprof", "--tls-min-version=TLS1.3"],
     )?;
     ensure!(proxy.process.output().matches("flag has no effect").count() == 2, "{}", proxy.process.output());
-    let output = Program::kvorum()?.run(&["grpc-proxy", "start", "--experimental-leasing-prefix=x"])?;
+    let output = ServerBinary::kvorum()?.run(&["grpc-proxy", "start", "--experimental-leasing-prefix=x"])?;
     ensure!(
         !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("has no cache"),
         "{output:?}"

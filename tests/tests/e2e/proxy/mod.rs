@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ::tests::{Node, Program, etcdctl, free_port, http1, until};
+use ::tests::{ServerBinary, StandaloneServer, etcdctl, free_port, http1, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
@@ -65,7 +65,7 @@ struct Proxy {
 impl Proxy {
     /// `members` are peer URLs for the v2 proxy, and client URLs for the others.
     fn start(kind: ProxyKind, members: &[String], flags: &[&str]) -> anyhow::Result<Self> {
-        Self::start_with_command(Command::new(Program::kvorum()?.path), kind, members, flags)
+        Self::start_with_command(Command::new(ServerBinary::kvorum()?.path), kind, members, flags)
     }
 
     fn start_with_command(
@@ -99,7 +99,7 @@ impl Proxy {
         Ok(Self { kind, address, process })
     }
 
-    fn start_for_node(kind: ProxyKind, node: &Node, flags: &[&str]) -> anyhow::Result<Self> {
+    fn start_for_node(kind: ProxyKind, node: &StandaloneServer, flags: &[&str]) -> anyhow::Result<Self> {
         let url = if kind == ProxyKind::V2 { peer_url(node) } else { node.url() };
         Self::start(kind, &[url], flags)
     }
@@ -109,7 +109,7 @@ impl Proxy {
     }
 
     /// etcdctl for this proxy, with the API that it serves.
-    fn command(&self) -> Command {
+    fn etcdctl_command(&self) -> Command {
         let mut command = Command::new("etcdctl");
         command.args(["--endpoints", &self.url()]);
         match self.kind {
@@ -122,14 +122,14 @@ impl Proxy {
 
     fn put(&self, key: &str, value: &str) -> anyhow::Result<()> {
         let output = self
-            .command()
+            .etcdctl_command()
             .args([if self.kind == ProxyKind::V2 { "set" } else { "put" }, key, value])
             .output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
 
-    fn etcdctl(&self, arguments: &[&str]) -> anyhow::Result<String> {
+    fn run_etcdctl(&self, arguments: &[&str]) -> anyhow::Result<String> {
         etcdctl::run(&self.url(), arguments)
     }
 
@@ -138,20 +138,20 @@ impl Proxy {
     }
 }
 
-fn start_node() -> anyhow::Result<Node> {
-    Node::start(&Program::kvorum()?, &[])
+fn start_node() -> anyhow::Result<StandaloneServer> {
+    StandaloneServer::start(&ServerBinary::kvorum()?, &[])
 }
 
-fn peer_url(node: &Node) -> String {
+fn peer_url(node: &StandaloneServer) -> String {
     format!("http://127.0.0.1:{}", node.peer_port)
 }
 
 fn http_request(address: SocketAddr, method: &str, target: &str) -> anyhow::Result<http1::Reply> {
-    Ok(http1::exchange(address, &http1::request(method, target, &[], None), TIMEOUT)?)
+    Ok(http1::send_on_new_connection(address, &http1::encode_request(method, target, &[], None), TIMEOUT)?)
 }
 
 /// Waits until a page of metrics has this line.
-fn wait_metric(address: SocketAddr, path: &str, line: &str) -> anyhow::Result<()> {
+fn wait_for_metric_line(address: SocketAddr, path: &str, line: &str) -> anyhow::Result<()> {
     let mut page = String::new();
     let found = until(TIMEOUT, || {
         page = http_request(address, "GET", path).ok()?.body_text();
@@ -164,7 +164,7 @@ fn wait_metric(address: SocketAddr, path: &str, line: &str) -> anyhow::Result<()
 }
 
 /// The text of the error that `result` must be.
-fn error_text<T: std::fmt::Debug>(result: anyhow::Result<T>) -> anyhow::Result<String> {
+fn expect_error_text<T: std::fmt::Debug>(result: anyhow::Result<T>) -> anyhow::Result<String> {
     match result {
         Ok(value) => anyhow::bail!("it succeeds: {value:?}"),
         Err(error) => Ok(format!("{error:#}")),

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use ::tests::client::{channel, runtime};
-use ::tests::cluster::{ClusterConfig, Link};
-use ::tests::{Client, Cluster, Node, Program, until};
+use ::tests::client::{lazy_channel, runtime};
+use ::tests::cluster::{ClusterConfig, LinkState};
+use ::tests::{Client, Cluster, ServerBinary, StandaloneServer, until};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -31,7 +31,7 @@ use tonic::{Code, Streaming};
 use crate::proxy::{Proxy, ProxyKind, TIMEOUT, start_node};
 
 fn start_cluster_and_proxy() -> anyhow::Result<(Cluster, Proxy)> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
     cluster.wait_leader()?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let proxy = Proxy::start(ProxyKind::Grpc, &urls, &[])?;
@@ -40,7 +40,7 @@ fn start_cluster_and_proxy() -> anyhow::Result<(Cluster, Proxy)> {
 
 fn member_index(cluster: &Cluster, id: u64) -> anyhow::Result<usize> {
     let has_id = |number: &usize| {
-        cluster.member(*number).client().and_then(|client| client.id()).is_ok_and(|own| own == id)
+        cluster.member(*number).client().and_then(|client| client.member_id()).is_ok_and(|own| own == id)
     };
     (0..cluster.len()).find(has_id).context("it is no member")
 }
@@ -59,7 +59,7 @@ fn serializable_read_goes_to_the_member_of_the_last_write() -> anyhow::Result<()
     let mut compared = 0;
     for number in 0..30 {
         // A new connection each time, as with etcdctl.
-        let mut kv = KvClient::new(channel(proxy.address, TIMEOUT)?);
+        let mut kv = KvClient::new(lazy_channel(proxy.address, TIMEOUT)?);
         let (key, before) = (format!("k{number}"), failures());
         let put = runtime().block_on(kv.put(PutRequest { key: key.clone().into(), ..Default::default() }))?;
         let read = read_serializable(&mut kv, &key)?;
@@ -80,10 +80,11 @@ fn frozen_member_gets_no_calls_and_its_range_stream_ends() -> anyhow::Result<()>
     // More than all windows on the way.
     (0..16)
         .try_for_each(|number| client.put(&format!("large/{number}"), &"v".repeat(1_000_000)).map(drop))?;
-    let mut kv = KvClient::new(channel(proxy.address, TIMEOUT)?);
+    let mut kv = KvClient::new(lazy_channel(proxy.address, TIMEOUT)?);
     let list = RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
-    let mut parts =
-        runtime().block_on(KvClient::new(channel(proxy.address, TIMEOUT)?).range_stream(list))?.into_inner();
+    let mut parts = runtime()
+        .block_on(KvClient::new(lazy_channel(proxy.address, TIMEOUT)?).range_stream(list))?
+        .into_inner();
     let first = runtime().block_on(parts.message())?.and_then(|part| part.range_response?.header);
     let id = first.context("a header")?.member_id;
     let frozen = cluster.member(member_index(&cluster, id)?);
@@ -113,12 +114,12 @@ fn frozen_member_gets_no_calls_and_its_range_stream_ends() -> anyhow::Result<()>
 }
 
 /// A stream of keep-alives that does not ask for a leader.
-struct KeepAlive {
+struct KeepAliveStream {
     requests: mpsc::Sender<LeaseKeepAliveRequest>,
     responses: Streaming<LeaseKeepAliveResponse>,
 }
 
-impl KeepAlive {
+impl KeepAliveStream {
     fn open(channel: Channel) -> anyhow::Result<Self> {
         let (requests, receiver) = mpsc::channel(8);
         let opened =
@@ -142,14 +143,14 @@ impl KeepAlive {
 }
 
 #[test]
-fn keep_alives_leave_a_member_that_is_cut_off_frozen_or_killed() -> anyhow::Result<()> {
+fn keep_alives_fail_over_from_partitioned_frozen_or_killed_member() -> anyhow::Result<()> {
     let (mut cluster, proxy) = start_cluster_and_proxy()?;
     let client = Client::with_timeout(proxy.address, TIMEOUT)?;
-    let ids = [client.grant(600)?, client.grant(600)?, client.grant(600)?];
-    let mut stream = KeepAlive::open(channel(proxy.address, TIMEOUT)?)?;
+    let ids = [client.grant_lease(600)?, client.grant_lease(600)?, client.grant_lease(600)?];
+    let mut stream = KeepAliveStream::open(lazy_channel(proxy.address, TIMEOUT)?)?;
     let mut at = member_index(&cluster, stream.renew(&ids)?)?;
 
-    cluster.links().partition(&[at], &cluster.other_members(at), Link::Silent);
+    cluster.links().partition(&[at], &cluster.other_members(at), LinkState::Silent);
     let id = stream.renew(&ids)?;
     cluster.links().heal();
     ensure!(std::mem::replace(&mut at, member_index(&cluster, id)?) != at);
@@ -163,7 +164,7 @@ fn keep_alives_leave_a_member_that_is_cut_off_frozen_or_killed() -> anyhow::Resu
 
     cluster.member_mut(at).kill()?;
     stream.renew(&ids)?;
-    let KeepAlive { requests, mut responses } = stream;
+    let KeepAliveStream { requests, mut responses } = stream;
     drop(requests);
     ensure!(runtime().block_on(responses.message())?.is_none(), "there are more responses than requests");
     cluster.mark_passed()
@@ -172,7 +173,7 @@ fn keep_alives_leave_a_member_that_is_cut_off_frozen_or_killed() -> anyhow::Resu
 #[test]
 fn idle_watch_survives_quorum_loss_after_compaction() -> anyhow::Result<()> {
     let (mut cluster, proxy) = start_cluster_and_proxy()?;
-    let channel = channel(proxy.address, TIMEOUT)?;
+    let channel = lazy_channel(proxy.address, TIMEOUT)?;
     let watch = |requires_leader: bool| {
         let create =
             RequestUnion::CreateRequest(WatchCreateRequest { key: "idle".into(), ..Default::default() });
@@ -196,7 +197,7 @@ fn idle_watch_survives_quorum_loss_after_compaction() -> anyhow::Result<()> {
     cluster.other_members(at).into_iter().try_for_each(|other| cluster.member_mut(other).kill())?;
     let ended = runtime().block_on(async { timeout(TIMEOUT, strict.message()).await })?;
     ensure!(ended.is_err_and(|error| error.code() == Code::Unavailable));
-    cluster.other_members(at).into_iter().try_for_each(|other| cluster.spawn(other))?;
+    cluster.other_members(at).into_iter().try_for_each(|other| cluster.spawn_member(other))?;
     until(TIMEOUT, || direct.put("idle", "news").ok()).context("the quorum is not back")?;
     let response =
         runtime().block_on(async { timeout(TIMEOUT, patient.message()).await })??.context("a response")?;
@@ -206,11 +207,12 @@ fn idle_watch_survives_quorum_loss_after_compaction() -> anyhow::Result<()> {
 
 #[test]
 fn streams_beyond_max_concurrent_streams_block_no_call() -> anyhow::Result<()> {
-    let node = Node::start(&Program::kvorum()?, &["--max-concurrent-streams=128"])?;
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--max-concurrent-streams=128"])?;
     let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
-    let (id, channel) = (Client::new(node.address())?.grant(600)?, channel(proxy.address, TIMEOUT)?);
+    let (id, channel) =
+        (Client::new(node.address())?.grant_lease(600)?, lazy_channel(proxy.address, TIMEOUT)?);
     let mut streams =
-        (0..300).map(|_| KeepAlive::open(channel.clone())).collect::<anyhow::Result<Vec<_>>>()?;
+        (0..300).map(|_| KeepAliveStream::open(channel.clone())).collect::<anyhow::Result<Vec<_>>>()?;
     streams.iter_mut().try_for_each(|stream| stream.renew(&[id]).map(drop))?;
     proxy.put("k", "v")
 }
@@ -270,7 +272,7 @@ fn spawn_relay(listener: TcpListener, target: SocketAddr, fault: RelayFault) -> 
     is_armed
 }
 
-fn listen() -> anyhow::Result<(TcpListener, String)> {
+fn listen_on_free_port() -> anyhow::Result<(TcpListener, String)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
     Ok((listener, url))
@@ -278,7 +280,7 @@ fn listen() -> anyhow::Result<(TcpListener, String)> {
 
 #[test]
 fn write_rejected_by_goaway_is_retried() -> anyhow::Result<()> {
-    let (node, (listener, url)) = (start_node()?, listen()?);
+    let (node, (listener, url)) = (start_node()?, listen_on_free_port()?);
     let is_armed = spawn_relay(listener, node.address(), RelayFault::GoAway);
     let proxy = Proxy::start(ProxyKind::Grpc, &[url], &[])?;
     for _ in 0..3 {
@@ -286,17 +288,19 @@ fn write_rejected_by_goaway_is_retried() -> anyhow::Result<()> {
         Client::with_timeout(proxy.address, TIMEOUT)?.put("marked", "v")?;
         ensure!(!is_armed.load(Ordering::SeqCst), "there was no GOAWAY");
     }
-    let stored = Client::new(node.address())?.list("marked")?.kvs;
+    let stored = Client::new(node.address())?.get_prefix("marked")?.kvs;
     ensure!(stored.len() == 1 && stored[0].version == 3, "{stored:?}");
     Ok(())
 }
 
 #[test]
-fn calls_of_locks_and_elections_are_not_repeated() -> anyhow::Result<()> {
-    let (node, (first, first_url), (second, second_url)) = (start_node()?, listen()?, listen()?);
+fn lock_and_election_calls_are_not_retried() -> anyhow::Result<()> {
+    let (node, (first, first_url), (second, second_url)) =
+        (start_node()?, listen_on_free_port()?, listen_on_free_port()?);
     let armed = [first, second].map(|listener| spawn_relay(listener, node.address(), RelayFault::Disconnect));
     let proxy = Proxy::start(ProxyKind::Grpc, &[first_url, second_url], &[])?;
-    let (lease, channel) = (Client::new(node.address())?.grant(600)?, channel(proxy.address, TIMEOUT)?);
+    let (lease, channel) =
+        (Client::new(node.address())?.grant_lease(600)?, lazy_channel(proxy.address, TIMEOUT)?);
     let (mut locks, mut elections) = (LockClient::new(channel.clone()), ElectionClient::new(channel));
     for call in ["Lock", "Unlock", "Campaign"] {
         for is_armed in &armed {
@@ -320,13 +324,13 @@ fn calls_of_locks_and_elections_are_not_repeated() -> anyhow::Result<()> {
 
 #[test]
 fn endpoint_that_loops_back_is_not_used() -> anyhow::Result<()> {
-    let (node, (listener, url)) = (start_node()?, listen()?);
+    let (node, (listener, url)) = (start_node()?, listen_on_free_port()?);
     let proxy = Proxy::start(ProxyKind::Grpc, &[url, node.url()], &[])?;
     spawn_relay(listener, proxy.address, RelayFault::Disconnect);
     proxy.process.wait_for_output("leads back to this proxy")?;
     for _ in 0..4 {
         proxy.put("k", "v")?;
-        proxy.etcdctl(&["endpoint", "status"])?;
+        proxy.run_etcdctl(&["endpoint", "status"])?;
     }
     Ok(())
 }

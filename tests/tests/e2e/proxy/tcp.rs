@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::{io, thread};
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, free_port, until};
+use ::tests::{Cluster, ServerBinary, free_port, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{Proxy, ProxyKind, TIMEOUT, http_request, start_node, wait_metric};
+use crate::proxy::{Proxy, ProxyKind, TIMEOUT, http_request, start_node, wait_for_metric_line};
 
 #[test]
 fn cve_2020_15114_proxy_refuses_to_be_its_own_endpoint() -> anyhow::Result<()> {
@@ -16,7 +16,7 @@ fn cve_2020_15114_proxy_refuses_to_be_its_own_endpoint() -> anyhow::Result<()> {
         let port = free_port()?;
         let flags =
             [format!("--listen-addr=127.0.0.1:{port}"), format!("--endpoints=http://localhost:{port}")];
-        let output = Program::kvorum()?.run(&[command, "start", &flags[0], &flags[1]])?;
+        let output = ServerBinary::kvorum()?.run(&[command, "start", &flags[0], &flags[1]])?;
         ensure!(String::from_utf8_lossy(&output.stderr).contains("should not resolve to"), "{output:?}");
         ensure!(output.status.code() == Some(1));
     }
@@ -32,7 +32,7 @@ fn gateway_serves_metrics_and_health_on_a_separate_port() -> anyhow::Result<()> 
         proxy.http_request("GET", "/version")?.status == 200
             && http_request(monitor, "GET", "/health")?.status == 200
     );
-    wait_metric(monitor, "/metrics", r#"kvorum_proxy_tcp_connections_total{result="forwarded"} 1"#)?;
+    wait_for_metric_line(monitor, "/metrics", r#"kvorum_proxy_tcp_connections_total{result="forwarded"} 1"#)?;
     node.kill()?;
     ensure!(http_request(monitor, "GET", "/health")?.status == 503);
     Ok(())
@@ -83,7 +83,7 @@ fn forwarding_loop_after_start_opens_few_connections() -> anyhow::Result<()> {
 }
 
 #[test]
-fn probes_of_a_healthy_member_do_not_reach_its_process() -> anyhow::Result<()> {
+fn gateway_probes_do_not_complete_connections_to_healthy_member() -> anyhow::Result<()> {
     let (member, closed) = (TcpListener::bind("127.0.0.1:0")?, format!("127.0.0.1:{}", free_port()?));
     let proxy = Proxy::start(ProxyKind::Gateway, &[member.local_addr()?.to_string(), closed.clone()], &[])?;
     // The first probe, which a member with TLS ends like this.
@@ -109,7 +109,7 @@ fn probes_of_a_healthy_member_do_not_reach_its_process() -> anyhow::Result<()> {
 
 #[test]
 fn gateway_stops_using_a_frozen_member() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let proxy = Proxy::start(ProxyKind::Gateway, &urls, &[])?;
     cluster.member(0).pause()?;

@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::Command;
 
-use ::tests::{Program, etcdctl, free_port};
+use ::tests::{ServerBinary, etcdctl, free_port};
 use anyhow::ensure;
 use tempfile::TempDir;
 
-use crate::proxy::{ChildProcess, Proxy, ProxyKind, error_text, start_node};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, expect_error_text, start_node};
 
 /// Creates a CA, and certificates for 127.0.0.1: `member`, `root`, and `nameless` without a common name.
 pub(super) const CERTIFICATES: &str = r#"
@@ -41,7 +41,7 @@ impl TlsMember {
         run_script(&dir, CERTIFICATES)?;
         let url = || anyhow::Ok(format!("https://127.0.0.1:{}", free_port()?));
         let this = Self { dir, url: url()?, peer_url: url()? };
-        let mut command = Command::new(Program::kvorum()?.path);
+        let mut command = Command::new(ServerBinary::kvorum()?.path);
         command.args([
             "--listen-client-urls",
             &format!("{},{}", this.url, this.socket_url()),
@@ -69,7 +69,7 @@ impl TlsMember {
         format!("unixs://{}", self.dir.path().join("127.0.0.1:1").display())
     }
 
-    fn flags(&self, flags: [&str; 3], name: &str) -> Vec<String> {
+    fn cert_file_flags(&self, flags: [&str; 3], name: &str) -> Vec<String> {
         let files = [format!("{name}.pem"), format!("{name}.key"), "ca.pem".to_owned()];
         let flag = |(flag, file)| format!("--{flag}={}", self.dir.path().join::<String>(file).display());
         flags.into_iter().zip(files).map(flag).collect()
@@ -77,19 +77,19 @@ impl TlsMember {
 
     fn server_flags(&self, side: &str, name: &str) -> Vec<String> {
         let flags = ["cert-file", "key-file", "trusted-ca-file"].map(|flag| format!("{side}{flag}"));
-        self.flags(flags.each_ref().map(String::as_str), name)
+        self.cert_file_flags(flags.each_ref().map(String::as_str), name)
     }
 
     fn client_flags(&self, name: &str) -> Vec<String> {
-        self.flags(["cert", "key", "cacert"], name)
+        self.cert_file_flags(["cert", "key", "cacert"], name)
     }
 
-    pub(super) fn etcdctl(&self, url: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    pub(super) fn run_etcdctl(&self, url: &str, arguments: &[&str]) -> anyhow::Result<String> {
         etcdctl::run(url, &[&as_strs(&self.client_flags("root")), arguments].concat())
     }
 
     /// The output of curl, with the certificate of `root` or without one.
-    fn curl(&self, with_certificate: bool, arguments: &[&str]) -> anyhow::Result<String> {
+    fn run_curl(&self, with_certificate: bool, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new("curl");
         command.current_dir(&self.dir).args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", "ca.pem"]);
         if with_certificate {
@@ -119,13 +119,13 @@ fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()
     let proxy = Proxy::start(ProxyKind::Grpc, &[secured.url.replace("https://", "")], &as_strs(&flags))?;
     let unconnected = Proxy::start(ProxyKind::Grpc, &[secured.socket_url()], &as_strs(&flags))?;
     let url = format!("https://{}", proxy.address);
-    etcdctl::create_users(|arguments| secured.etcdctl(&url, arguments).map(drop))?;
-    secured.etcdctl(&url, &["--user=root:secret", "put", "key-a", "1"])?;
-    ensure!(secured.etcdctl(&url, &["--user=ana:word", "get", "key-a"])? == "key-a\n1\n");
-    ensure!(secured.curl(true, &[&format!("{url}/health")])?.contains(r#""health":"true""#));
-    error_text(secured.curl(false, &[&format!("{url}/health")]))?;
+    etcdctl::create_users(|arguments| secured.run_etcdctl(&url, arguments).map(drop))?;
+    secured.run_etcdctl(&url, &["--user=root:secret", "put", "key-a", "1"])?;
+    ensure!(secured.run_etcdctl(&url, &["--user=ana:word", "get", "key-a"])? == "key-a\n1\n");
+    ensure!(secured.run_curl(true, &[&format!("{url}/health")])?.contains(r#""health":"true""#));
+    expect_error_text(secured.run_curl(false, &[&format!("{url}/health")]))?;
     // The certificate of root works at the member, but neither from a client of the proxy nor from the proxy itself.
-    secured.etcdctl(&secured.url, &["get", "key-a"])?;
+    secured.run_etcdctl(&secured.url, &["get", "key-a"])?;
     let top = ["--endpoints", &secured.url, "--command-timeout=1m", "top", "--once"];
     let text = etcdctl::kvorumctl(&[&top[..], &as_strs(&secured.client_flags("root"))].concat())?;
     ensure!(text.contains(r#"user "root""#), "{text}");
@@ -134,17 +134,17 @@ fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()
         fs::copy(file("root"), file("nameless"))?;
     }
     for url in [url, format!("https://{}", unconnected.address)] {
-        let error = error_text(secured.etcdctl(&url, &["get", "key-a"]))?;
+        let error = expect_error_text(secured.run_etcdctl(&url, &["get", "key-a"]))?;
         ensure!(error.contains("user name is empty"), "{error}");
         fs::write(secured.file_path("empty-message"), [0; 5])?;
         let call = ["-i", "-H", "Content-Type: application/grpc", "--data-binary", "@empty-message"];
         let usage =
-            secured.curl(true, &[&call[..], &[&format!("{url}/kvorumpb.Admission/Usage")]].concat())?;
+            secured.run_curl(true, &[&call[..], &[&format!("{url}/kvorumpb.Admission/Usage")]].concat())?;
         ensure!(usage.contains("user name is empty"), "{usage}");
     }
     let listen = format!("--listen-addr=127.0.0.1:{}", free_port()?);
     let start = ["grpc-proxy", "start", &listen, "--endpoints", &secured.url];
-    let output = Program::kvorum()?.run(&[&start[..], &as_strs(&flags)].concat())?;
+    let output = ServerBinary::kvorum()?.run(&[&start[..], &as_strs(&flags)].concat())?;
     ensure!(
         String::from_utf8_lossy(&output.stderr).contains("cert has non empty Common Name (root)"),
         "{output:?}"
@@ -165,9 +165,9 @@ fn proxies_refuse_a_revoked_client_certificate() -> anyhow::Result<()> {
     let flags = [secured.server_flags("peer-", "member"), listener, listen].concat();
     let _v2 = Proxy::start(ProxyKind::V2, std::slice::from_ref(&secured.peer_url), &as_strs(&flags))?;
     for url in [format!("https://{}/health", grpc.address), format!("{v2_url}/health")] {
-        let valid = secured.curl(false, &["--cert", "member.pem", "--key", "member.key", &url])?;
+        let valid = secured.run_curl(false, &["--cert", "member.pem", "--key", "member.key", &url])?;
         ensure!(valid.contains(r#""health":"true""#), "{url}: {valid}");
-        error_text(secured.curl(true, &[&url]))?;
+        expect_error_text(secured.run_curl(true, &[&url]))?;
     }
     Ok(())
 }
@@ -194,8 +194,8 @@ fn gateway_passes_tls_through() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     let proxy = Proxy::start(ProxyKind::Gateway, std::slice::from_ref(&secured.url), &[])?;
     let url = format!("https://{}", proxy.address);
-    etcdctl::create_users(|arguments| secured.etcdctl(&url, arguments).map(drop))?;
-    ensure!(secured.etcdctl(&url, &["put", "k", "by the certificate of root"])? == "OK\n");
+    etcdctl::create_users(|arguments| secured.run_etcdctl(&url, arguments).map(drop))?;
+    ensure!(secured.run_etcdctl(&url, &["put", "k", "by the certificate of root"])? == "OK\n");
     Ok(())
 }
 
@@ -209,8 +209,8 @@ fn v2_proxy_uses_tls_on_both_sides() -> anyhow::Result<()> {
     let peers = std::slice::from_ref(&secured.peer_url);
     let _proxy = Proxy::start(ProxyKind::V2, peers, &as_strs(&flags))?;
     let key = format!("{url}/v2/keys/k");
-    ensure!(secured.curl(true, &["-XPUT", "-dvalue=1", &key])?.contains(r#""action":"set""#));
-    error_text(secured.curl(false, &[&key]))?;
+    ensure!(secured.run_curl(true, &["-XPUT", "-dvalue=1", &key])?.contains(r#""action":"set""#));
+    expect_error_text(secured.run_curl(false, &[&key]))?;
     // As on hosts with Flannel: plain HTTP for local clients, and the peer certificate for the members.
     let local = Proxy::start(ProxyKind::V2, peers, &as_strs(&secured.server_flags("peer-", "member")))?;
     ensure!(local.http_request("GET", "/v2/keys/k")?.body_text().contains(r#""value":"1""#));
@@ -223,7 +223,7 @@ fn cve_2018_16886_v2_proxy_does_not_forward_the_console() -> anyhow::Result<()> 
     let peers = std::slice::from_ref(&secured.peer_url);
     let proxy = Proxy::start(ProxyKind::V2, peers, &as_strs(&secured.server_flags("peer-", "root")))?;
     let url = format!("http://{}", proxy.address);
-    let get = |version, target| secured.curl(false, &["-i", version, "--request-target", target, &url]);
+    let get = |version, target| secured.run_curl(false, &["-i", version, "--request-target", target, &url]);
     for version in ["--http1.1", "--http2-prior-knowledge"] {
         for target in [
             "/ui",
@@ -267,7 +267,7 @@ fn early_refusal_reaches_a_client_that_is_still_uploading() -> anyhow::Result<()
     ];
     for (arguments, url, expected) in cases {
         let upload = ["-i", "--data-binary", "@large", "--write-out", "uploaded %{size_upload}", &url];
-        let answer = secured.curl(true, &[arguments, &upload].concat())?;
+        let answer = secured.run_curl(true, &[arguments, &upload].concat())?;
         ensure!(answer.contains(expected) && answer.ends_with("uploaded 8388608"), "{url}: {answer}");
     }
     Ok(())
@@ -298,12 +298,12 @@ fn other_origins_cannot_use_a_client_certificate_at_proxies() -> anyhow::Result<
     ];
     for request in requests {
         for header in ["Origin: https://wiki.example", "Sec-Fetch-Site: cross-site"] {
-            let answer = secured.curl(true, &[&["-i", "-H", header], request].concat())?;
+            let answer = secured.run_curl(true, &[&["-i", "-H", header], request].concat())?;
             ensure!(answer.contains(CORS_ERROR), "{header} {request:?}: {answer}");
         }
     }
-    ensure!(secured.curl(true, &[&key])?.contains("Key not found"));
+    ensure!(secured.run_curl(true, &[&key])?.contains("Key not found"));
     let named = ["-H", "Origin: https://app.example", "-H", "Sec-Fetch-Site: cross-site"];
-    ensure!(secured.curl(true, &[&named, requests[0]].concat())?.contains(r#""action":"set""#));
+    ensure!(secured.run_curl(true, &[&named, requests[0]].concat())?.contains(r#""action":"set""#));
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! A member's heaviest clients and prefixes through the proxies, which add no permission.
 
-use ::tests::{Node, Program, etcdctl, grpc, http1, json};
+use ::tests::{ServerBinary, StandaloneServer, etcdctl, grpc, http1, json};
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 
@@ -10,8 +10,8 @@ use crate::proxy::{Proxy, ProxyKind, TIMEOUT};
 fn fetch_usage(proxy: &Proxy, token: Option<&str>) -> anyhow::Result<String> {
     let headers: Vec<_> = token.iter().map(|token| ("authorization".to_owned(), token.to_string())).collect();
     if proxy.kind == ProxyKind::V2 {
-        let request = http1::request("POST", "/v3/admission/usage", &headers, Some(b"{}"));
-        let text = http1::exchange(proxy.address, &request, TIMEOUT)?.body_text();
+        let request = http1::encode_request("POST", "/v3/admission/usage", &headers, Some(b"{}"));
+        let text = http1::send_on_new_connection(proxy.address, &request, TIMEOUT)?.body_text();
         return Ok(text.replace(&json::base64("secret/plans/"), "secret/plans/"));
     }
     Ok(format!("{:?}", grpc::call(proxy.address, "/kvorumpb.Admission/Usage", &headers, b"", TIMEOUT)?)
@@ -19,8 +19,8 @@ fn fetch_usage(proxy: &Proxy, token: Option<&str>) -> anyhow::Result<String> {
 }
 
 #[test]
-fn proxies_pass_the_usage_to_root_only_and_never_through_a_namespace() -> anyhow::Result<()> {
-    let node = Node::start(&Program::kvorum()?, &["--bcrypt-cost=4"])?;
+fn proxies_forward_usage_report_only_to_root_and_not_with_namespace() -> anyhow::Result<()> {
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4"])?;
     let proxies = [
         Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?,
         Proxy::start_for_node(ProxyKind::V2, &node, &[])?,
@@ -32,7 +32,7 @@ fn proxies_pass_the_usage_to_root_only_and_never_through_a_namespace() -> anyhow
     etcdctl::create_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
     let token = |name: &str, password: &str| {
         let reply =
-            json::call(node.address(), "auth/authenticate", &json!({"name": name, "password": password}))?;
+            json::call_v3(node.address(), "auth/authenticate", &json!({"name": name, "password": password}))?;
         anyhow::Ok(reply["token"].as_str().context("a token")?.to_owned())
     };
     let (ana, root) = (token("ana", "word")?, token("root", "secret")?);

@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 
-use ::tests::cluster::{ClusterConfig, Link};
-use ::tests::{Cluster, Node, Program, Release, free_port, http1, until};
+use ::tests::cluster::{ClusterConfig, LinkState};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, StandaloneServer, free_port, http1, until};
 use anyhow::{Context, ensure};
 
-use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, http_request, start_node, wait_metric};
+use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, http_request, start_node, wait_for_metric_line};
 
 #[test]
 fn readonly_proxy_forwards_only_reads() -> anyhow::Result<()> {
@@ -31,18 +31,18 @@ fn readonly_proxy_forwards_only_reads() -> anyhow::Result<()> {
     let endpoints = proxy.http_request("GET", "/v2/config/local/proxy")?.body_text();
     ensure!(endpoints == format!(r#"{{"endpoints":["{}"]}}"#, node.url()), "{endpoints}");
     proxy.process.wait_for_output("quota-backend-bytes")?;
-    wait_metric(proxy.address, "/metrics", r#"etcd_proxy_requests_total{method="GET"} 1"#)
+    wait_for_metric_line(proxy.address, "/metrics", r#"etcd_proxy_requests_total{method="GET"} 1"#)
 }
 
 #[test]
-fn raw_quotes_and_number_signs_reach_the_member() -> anyhow::Result<()> {
+fn unescaped_quotes_and_hash_signs_in_url_reach_the_member() -> anyhow::Result<()> {
     let node = start_node()?;
     let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
     let mut connection = http1::Connection::new(proxy.address, TIMEOUT);
     for (target, status) in
         [(r#"/v2/keys/a#b?value="1""#, 201), (r#"/v2/keys/a#b?prevValue="1"&value=2"#, 200)]
     {
-        let reply = connection.request(&http1::request("PUT", target, &[], None))?;
+        let reply = connection.send_request(&http1::encode_request("PUT", target, &[], None))?;
         ensure!(reply.status == status && reply.body_text().contains("/a#b"), "{}", reply.body_text());
     }
     Ok(())
@@ -50,10 +50,10 @@ fn raw_quotes_and_number_signs_reach_the_member() -> anyhow::Result<()> {
 
 #[test]
 fn event_stream_continues_while_each_member_dies() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let proxy = Proxy::start(ProxyKind::V2, &[cluster.member(0).setup.peer_url()], &[])?;
     let wait = |query: &str| {
-        let request = http1::request("GET", &format!("/v2/keys/{query}"), &[], None);
+        let request = http1::encode_request("GET", &format!("/v2/keys/{query}"), &[], None);
         let mut lines = http1::LineStream::open(proxy.address, &request, TIMEOUT)?;
         lines.read_head().map(|()| lines)
     };
@@ -80,7 +80,7 @@ fn surplus_discovery_member_permanently_becomes_a_proxy() -> anyhow::Result<()> 
     let mut service = start_node()?;
     http_request(service.address(), "PUT", "/v2/keys/token/_config/size?value=1")?;
     let discovery = format!("--discovery={}/v2/keys/token", service.url());
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let surplus = cluster.add_process("new")?;
     for number in [0, surplus] {
         let setup = &mut cluster.member_mut(number).setup;
@@ -112,7 +112,7 @@ fn surplus_discovery_member_permanently_becomes_a_proxy() -> anyhow::Result<()> 
 fn proxy_without_members_does_not_start() -> anyhow::Result<()> {
     let listen = format!("--listen-client-urls=http://127.0.0.1:{}", free_port()?);
     let mut process =
-        ChildProcess::start(Command::new(Program::kvorum()?.path).args(["--proxy=on", &listen]))?;
+        ChildProcess::start(Command::new(ServerBinary::kvorum()?.path).args(["--proxy=on", &listen]))?;
     process.wait_for_output("a proxy needs the peer URLs of members")?;
     ensure!(process.child.0.wait()?.code() == Some(1));
     Ok(())
@@ -123,7 +123,7 @@ fn read_timeout_ends_an_unanswered_request() -> anyhow::Result<()> {
     // It accepts connections, and never reads.
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let advertised = format!("--advertise-client-urls=http://{}", silent.local_addr()?);
-    let node = Node::start(&Program::kvorum()?, &[&advertised])?;
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &[&advertised])?;
     let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &["--proxy-read-timeout=200"])?;
     let write = proxy.http_request("PUT", "/v2/keys/k?value=1")?;
     ensure!(
@@ -141,7 +141,7 @@ fn read_timeout_ends_an_unanswered_request() -> anyhow::Result<()> {
 }
 
 /// The number of the member that the proxy at `address` stays with.
-pub(super) fn member_in_use(cluster: &Cluster, address: SocketAddr) -> anyhow::Result<usize> {
+pub(super) fn proxied_member_index(cluster: &Cluster, address: SocketAddr) -> anyhow::Result<usize> {
     // etcd's answer is empty while one of its rates is infinite.
     let stats = || {
         Some(http_request(address, "GET", "/v2/stats/self").ok()?.body_text()).filter(|text| !text.is_empty())
@@ -152,7 +152,7 @@ pub(super) fn member_in_use(cluster: &Cluster, address: SocketAddr) -> anyhow::R
     (0..cluster.len()).find(is_named).context(text)
 }
 
-fn start_cluster_and_proxy(program: &Program) -> anyhow::Result<(Cluster, Proxy)> {
+fn start_cluster_and_proxy(program: &ServerBinary) -> anyhow::Result<(Cluster, Proxy)> {
     let mut cluster =
         Cluster::start(&ClusterConfig::new(program, 3).with_links().with_flags(&["--enable-v2"]))?;
     cluster.wait_leader()?;
@@ -162,11 +162,11 @@ fn start_cluster_and_proxy(program: &Program) -> anyhow::Result<(Cluster, Proxy)
 
 #[test]
 fn proxy_stays_with_its_member_despite_client_errors() -> anyhow::Result<()> {
-    let (cluster, proxy) = start_cluster_and_proxy(&Program::kvorum()?)?;
+    let (cluster, proxy) = start_cluster_and_proxy(&ServerBinary::kvorum()?)?;
     let failures = || proxy.process.output().matches("marked endpoint unavailable").count();
     let mut compared = 0;
     for number in 0..20 {
-        let (before, used) = (failures(), member_in_use(&cluster, proxy.address)?);
+        let (before, used) = (failures(), proxied_member_index(&cluster, proxy.address)?);
         let key = format!("/v2/keys/k{number}");
         let statuses = [
             proxy.http_request("PUT", &format!("{key}?value=1"))?.status,
@@ -174,7 +174,7 @@ fn proxy_stays_with_its_member_despite_client_errors() -> anyhow::Result<()> {
             proxy.http_request("POST", "/v3/lease/revoke")?.status,
             proxy.http_request("GET", &key)?.status,
         ];
-        let after = member_in_use(&cluster, proxy.address)?;
+        let after = proxied_member_index(&cluster, proxy.address)?;
         // On a busy machine, a probe can fail.
         if failures() == before {
             ensure!(statuses == [201, 400, 404, 200] && after == used, "{statuses:?}");
@@ -187,23 +187,24 @@ fn proxy_stays_with_its_member_despite_client_errors() -> anyhow::Result<()> {
 
 #[test]
 fn status_500_does_not_mark_the_member_unavailable() -> anyhow::Result<()> {
-    let node = Node::start(&Program::etcd()?, &["--enable-v2"])?;
+    let node = StandaloneServer::start(&ServerBinary::etcd()?, &["--enable-v2"])?;
     let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
     // The lease does not exist.
-    let request = http1::request("POST", "/v3/lock/lock", &[], Some(br#"{"name":"aw==","lease":"7"}"#));
-    let reply = http1::exchange(proxy.address, &request, TIMEOUT)?;
+    let request =
+        http1::encode_request("POST", "/v3/lock/lock", &[], Some(br#"{"name":"aw==","lease":"7"}"#));
+    let reply = http1::send_on_new_connection(proxy.address, &request, TIMEOUT)?;
     ensure!(reply.status == 500, "{} {}", reply.status, reply.body_text());
     ensure!(!proxy.process.output().contains("status 500"), "{}", proxy.process.output());
     Ok(())
 }
 
-fn check_failover(program: &Program) -> anyhow::Result<()> {
+fn check_failover(program: &ServerBinary) -> anyhow::Result<()> {
     let (mut cluster, proxy) = start_cluster_and_proxy(program)?;
-    let request = http1::request("GET", "/v2/keys/k?wait=true&stream=true", &[], None);
+    let request = http1::encode_request("GET", "/v2/keys/k?wait=true&stream=true", &[], None);
     let mut stream = http1::LineStream::open(proxy.address, &request, TIMEOUT)?;
     stream.read_head()?;
     for (value, reason) in [("cut-off", "health"), ("frozen", "no answer within")] {
-        let (used, logged) = (member_in_use(&cluster, proxy.address)?, proxy.process.output().len());
+        let (used, logged) = (proxied_member_index(&cluster, proxy.address)?, proxy.process.output().len());
         let (member, others) = (cluster.member(used), cluster.other_members(used));
         if value == "frozen" {
             member.pause()?;
@@ -211,7 +212,7 @@ fn check_failover(program: &Program) -> anyhow::Result<()> {
             let write = proxy.http_request("POST", "/v2/keys/once?value=1")?;
             ensure!(write.status == 201 || write.status >= 500, "{}", write.body_text());
         } else {
-            cluster.links().partition(&[used], &others, Link::Silent);
+            cluster.links().partition(&[used], &others, LinkState::Silent);
         }
         let is_about_it = |line: &str| line.contains(&member.setup.client_url()) && line.contains(reason);
         until(TIMEOUT, || proxy.process.output()[logged..].lines().any(is_about_it).then_some(()))
@@ -221,7 +222,7 @@ fn check_failover(program: &Program) -> anyhow::Result<()> {
         let event = stream.receive()?.context("an event")?;
         ensure!(event.contains(&format!(r#""node":{{"key":"/k","value":"{value}""#)), "{event}");
         ensure!(proxy.http_request("GET", "/v2/keys/k?quorum=true")?.body_text().contains(value));
-        ensure!(member_in_use(&cluster, proxy.address)? != used);
+        ensure!(proxied_member_index(&cluster, proxy.address)? != used);
         member.resume()?;
         cluster.links().heal();
         cluster.wait_ready()?;
@@ -232,23 +233,25 @@ fn check_failover(program: &Program) -> anyhow::Result<()> {
 }
 
 #[test]
-fn waits_and_requests_leave_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
-    check_failover(&Program::kvorum()?)
+fn watches_and_requests_fail_over_from_partitioned_or_frozen_member() -> anyhow::Result<()> {
+    check_failover(&ServerBinary::kvorum()?)
 }
 
 #[test]
-fn waits_and_requests_leave_an_etcd_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
-    check_failover(&Program::etcd()?)
+fn watches_and_requests_fail_over_from_partitioned_or_frozen_etcd() -> anyhow::Result<()> {
+    check_failover(&ServerBinary::etcd()?)
 }
 
 #[test]
 fn member_with_auth_and_nospace_alarm_counts_as_available() -> anyhow::Result<()> {
-    for program in [Program::kvorum()?, Program::etcd()?, Program::etcd_release(Release::V3_5)?] {
-        let mut node = Node::start(&program, &["--enable-v2"])?;
+    for program in
+        [ServerBinary::kvorum()?, ServerBinary::etcd()?, ServerBinary::etcd_release(EtcdRelease::V3_5)?]
+    {
+        let mut node = StandaloneServer::start(&program, &["--enable-v2"])?;
         let send = |method, target, body: &str| {
             let headers = [("Content-Type".to_owned(), "application/json".to_owned())];
-            let request = http1::request(method, target, &headers, Some(body.as_bytes()));
-            let reply = http1::exchange(node.address(), &request, TIMEOUT)?;
+            let request = http1::encode_request(method, target, &headers, Some(body.as_bytes()));
+            let reply = http1::send_on_new_connection(node.address(), &request, TIMEOUT)?;
             ensure!(reply.status < 300, "{target}: {}", reply.body_text());
             Ok(())
         };
@@ -278,7 +281,7 @@ fn endpoint_that_loops_back_is_not_used() -> anyhow::Result<()> {
     )?;
     let by_name = own.replace("127.0.0.1", "localhost");
     let loops = format!("--advertise-client-urls=http://{by_name},http://{monitor},http://{balancer}");
-    let node = Node::start(&Program::kvorum()?, &[&loops])?;
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &[&loops])?;
     let flags =
         [format!("--listen-client-urls=http://{own}"), format!("--listen-metrics-urls=http://{monitor}")];
     let proxy =
@@ -297,9 +300,9 @@ fn oversized_write_gets_the_same_error_as_from_a_member() -> anyhow::Result<()> 
     let node = start_node()?;
     let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
     let headers = [("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned())];
-    let request = http1::request("PUT", "/v2/keys/k", &headers, Some(&vec![b'v'; (10 << 20) + 1]));
+    let request = http1::encode_request("PUT", "/v2/keys/k", &headers, Some(&vec![b'v'; (10 << 20) + 1]));
     let answer = |address| {
-        let reply = http1::exchange(address, &request, TIMEOUT)?;
+        let reply = http1::send_on_new_connection(address, &request, TIMEOUT)?;
         anyhow::Ok((reply.status, serde_json::from_slice::<serde_json::Value>(&reply.body)?))
     };
     let (direct, through) = (answer(node.address())?, answer(proxy.address)?);
@@ -308,17 +311,17 @@ fn oversized_write_gets_the_same_error_as_from_a_member() -> anyhow::Result<()> 
 }
 
 #[test]
-fn wait_older_than_the_history_fails_on_failover() -> anyhow::Result<()> {
-    let (cluster, proxy) = start_cluster_and_proxy(&Program::kvorum()?)?;
-    let request = http1::request("GET", "/v2/keys/k?wait=true", &[], None);
+fn watch_behind_event_history_fails_on_failover() -> anyhow::Result<()> {
+    let (cluster, proxy) = start_cluster_and_proxy(&ServerBinary::kvorum()?)?;
+    let request = http1::encode_request("GET", "/v2/keys/k?wait=true", &[], None);
     let mut wait = http1::LineStream::open(proxy.address, &request, TIMEOUT)?;
     wait.read_head()?;
     // Members remember 1,000 events.
     let mut connection = http1::Connection::new(cluster.member(0).address(), TIMEOUT);
     for _ in 0..1100 {
-        connection.request(&http1::request("PUT", "/v2/keys/other?value=1", &[], None))?;
+        connection.send_request(&http1::encode_request("PUT", "/v2/keys/other?value=1", &[], None))?;
     }
-    let used = cluster.member(member_in_use(&cluster, proxy.address)?);
+    let used = cluster.member(proxied_member_index(&cluster, proxy.address)?);
     used.pause()?;
     let error = wait.receive().err().context("an empty response would hide that events may be missing")?;
     ensure!(!matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "it hangs");

@@ -1,8 +1,8 @@
 //! Shared watches of the gRPC proxy.
 
-use ::tests::client::{channel, runtime};
-use ::tests::cluster::{ClusterConfig, Link, Writer};
-use ::tests::{Client, Cluster, Node, Program, Release, etcdctl};
+use ::tests::client::{lazy_channel, runtime};
+use ::tests::cluster::{BackgroundWriter, ClusterConfig, LinkState};
+use ::tests::{Client, Cluster, EtcdRelease, ServerBinary, StandaloneServer, etcdctl};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::auth_client::AuthClient;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -16,7 +16,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::proxy::{Proxy, ProxyKind, TIMEOUT, error_text, http_request, peer_url, start_node, wait_metric};
+use crate::proxy::{
+    Proxy, ProxyKind, TIMEOUT, expect_error_text, http_request, peer_url, start_node, wait_for_metric_line,
+};
 
 /// A watch stream on a connection of its own. It does not reconnect, so that it shows what the proxy does.
 struct WatchStream {
@@ -32,7 +34,7 @@ impl WatchStream {
             request.metadata_mut().insert(*name, value.parse()?);
         }
         let mut client =
-            WatchClient::new(channel(proxy.address, TIMEOUT)?).max_decoding_message_size(usize::MAX);
+            WatchClient::new(lazy_channel(proxy.address, TIMEOUT)?).max_decoding_message_size(usize::MAX);
         Ok(Self { requests, responses: runtime().block_on(client.watch(request))?.into_inner() })
     }
 
@@ -46,7 +48,7 @@ impl WatchStream {
         next??.context("the stream has ended")
     }
 
-    fn create(&mut self, create: WatchCreateRequest) -> anyhow::Result<WatchResponse> {
+    fn create_watch(&mut self, create: WatchCreateRequest) -> anyhow::Result<WatchResponse> {
         self.send(RequestUnion::CreateRequest(create))?;
         let response = self.receive()?;
         ensure!(response.created, "{response:?}");
@@ -74,47 +76,51 @@ impl WatchStream {
 }
 
 /// A watch of all keys that start with `key-`.
-fn prefix_watch(start_revision: i64) -> WatchCreateRequest {
+fn prefix_watch_request(start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: "key-".into(), range_end: "key.".into(), start_revision, ..Default::default() }
 }
 
-fn key_watch(key: &str, start_revision: i64) -> WatchCreateRequest {
+fn key_watch_request(key: &str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: key.to_owned().into(), start_revision, ..Default::default() }
 }
 
 /// A new stream with one watch.
 fn start_watch(proxy: &Proxy, create: WatchCreateRequest) -> anyhow::Result<WatchStream> {
     let mut stream = WatchStream::open(proxy, &[])?;
-    let response = stream.create(create)?;
+    let response = stream.create_watch(create)?;
     ensure!(!response.canceled, "{response:?}");
     Ok(stream)
 }
 
 /// Kvorum and etcd 3.5.
-fn server_programs() -> anyhow::Result<[Program; 2]> {
-    Ok([Program::kvorum()?, Program::etcd_release(Release::V3_5)?])
+fn kvorum_and_etcd_programs() -> anyhow::Result<[ServerBinary; 2]> {
+    Ok([ServerBinary::kvorum()?, ServerBinary::etcd_release(EtcdRelease::V3_5)?])
 }
 
-fn compact(node: &Node, revision: i64) -> anyhow::Result<()> {
+fn compact(node: &StandaloneServer, revision: i64) -> anyhow::Result<()> {
     let request = CompactionRequest { revision, physical: true };
-    runtime().block_on(KvClient::new(channel(node.address(), TIMEOUT)?).compact(request))?;
+    runtime().block_on(KvClient::new(lazy_channel(node.address(), TIMEOUT)?).compact(request))?;
     Ok(())
 }
 
-fn wait_member_streams(node: &Node, count: usize) -> anyhow::Result<()> {
-    wait_metric(node.address(), "/metrics", &format!("etcd_debugging_mvcc_watch_stream_total {count}"))
+fn wait_member_watch_stream_count(node: &StandaloneServer, count: usize) -> anyhow::Result<()> {
+    wait_for_metric_line(
+        node.address(),
+        "/metrics",
+        &format!("etcd_debugging_mvcc_watch_stream_total {count}"),
+    )
 }
 
 /// Two streams with one token.
 fn log_in(proxy: &Proxy, name: &str, password: &str) -> anyhow::Result<[WatchStream; 2]> {
     let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-    let mut client = AuthClient::new(channel(proxy.address, TIMEOUT)?);
+    let mut client = AuthClient::new(lazy_channel(proxy.address, TIMEOUT)?);
     let token = runtime().block_on(client.authenticate(request))?.into_inner().token;
     Ok([WatchStream::open(proxy, &[("token", &token)])?, WatchStream::open(proxy, &[("token", &token)])?])
 }
 
 fn wait_upstream_watches(proxy: &Proxy, count: usize) -> anyhow::Result<()> {
-    wait_metric(proxy.address, "/proxy/metrics", &format!("kvorum_proxy_upstream_watches {count}"))
+    wait_for_metric_line(proxy.address, "/proxy/metrics", &format!("kvorum_proxy_upstream_watches {count}"))
 }
 
 #[test]
@@ -125,14 +131,14 @@ fn ten_thousand_watchers_need_one_watch_at_the_member() -> anyhow::Result<()> {
     let mut streams = (0..10).map(|_| WatchStream::open(&proxy, &[])).collect::<anyhow::Result<Vec<_>>>()?;
     for stream in &mut streams {
         (0..WATCHES_PER_STREAM)
-            .try_for_each(|_| stream.send(RequestUnion::CreateRequest(prefix_watch(0))))?;
+            .try_for_each(|_| stream.send(RequestUnion::CreateRequest(prefix_watch_request(0))))?;
         for id in 0..WATCHES_PER_STREAM as i64 {
             let response = stream.receive()?;
             ensure!(response.created && !response.canceled && response.watch_id == id, "{response:?}");
         }
     }
-    wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 1")?;
-    wait_metric(proxy.address, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total 9999")?;
+    wait_for_metric_line(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 1")?;
+    wait_for_metric_line(proxy.address, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total 9999")?;
     let revision = client.put("key-a", "1")?;
     for stream in &mut streams {
         let mut ids = Vec::new();
@@ -152,30 +158,30 @@ fn ten_thousand_watchers_need_one_watch_at_the_member() -> anyhow::Result<()> {
     }
     drop(streams);
     wait_upstream_watches(&proxy, 0)?;
-    wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")
+    wait_for_metric_line(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")
 }
 
 #[test]
 fn watch_gets_each_event_once_while_each_member_dies() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let proxy = Proxy::start(ProxyKind::Grpc, &urls, &[])?;
     let mut streams = [WatchStream::open(&proxy, &[])?, WatchStream::open(&proxy, &[])?];
     for stream in &mut streams {
-        stream.create(WatchCreateRequest {
+        stream.create_watch(WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
             ..Default::default()
         })?;
     }
-    let writer = Writer::start(proxy.address, "key-", TIMEOUT)?;
+    let writer = BackgroundWriter::start(proxy.address, "key-", TIMEOUT)?;
     for number in 0..3 {
         writer.wait_more_writes(10)?;
         cluster.member_mut(number).kill()?;
         writer.wait_more_writes(10)?;
         cluster.restart(number)?;
     }
-    writer.finish()?.check(&cluster.member(0).client()?)?;
+    writer.finish()?.check_no_lost_writes(&cluster.member(0).client()?)?;
     let last = cluster.member(0).client()?.put("key-last", "")?;
     for stream in &mut streams {
         let seen = stream.receive_revisions(last)?;
@@ -189,8 +195,8 @@ fn slow_watcher_delays_no_other_and_catches_up() -> anyhow::Result<()> {
     let node = start_node()?;
     let (proxy, client) = (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
     let [mut slow, mut fast] = [WatchStream::open(&proxy, &[])?, WatchStream::open(&proxy, &[])?];
-    slow.create(prefix_watch(0))?;
-    fast.create(prefix_watch(0))?;
+    slow.create_watch(prefix_watch_request(0))?;
+    fast.create_watch(prefix_watch_request(0))?;
     // More than the log of a shared watch and all buffers hold.
     let (value, mut last) = ("x".repeat(1 << 20), 0);
     for _ in 0..40 {
@@ -215,12 +221,12 @@ fn unread_watch_is_closed_upstream_until_it_is_read() -> anyhow::Result<()> {
     let node = start_node()?;
     let (proxy, client) = (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
     let mut stream = WatchStream::open(&proxy, &[])?;
-    stream.create(prefix_watch(0))?;
+    stream.create_watch(prefix_watch_request(0))?;
     let value = "x".repeat(1 << 20);
     for _ in 2..=16 {
         client.put("key-large", &value)?;
     }
-    wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")?;
+    wait_for_metric_line(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")?;
     ensure!(stream.receive_revisions(16)?.into_iter().eq(2..=16));
     Ok(())
 }
@@ -232,16 +238,16 @@ fn shared_watches_start_and_end_independently() -> anyhow::Result<()> {
     let open = || WatchStream::open(&proxy, &[]);
     let [mut first, mut now, mut past, mut future, mut compacted] =
         [open()?, open()?, open()?, open()?, open()?];
-    first.create(prefix_watch(0))?;
+    first.create_watch(prefix_watch_request(0))?;
     for _ in 2..=5 {
         client.put("key-a", "")?;
     }
     let compaction = CompactionRequest { revision: 3, physical: false };
-    runtime().block_on(KvClient::new(channel(proxy.address, TIMEOUT)?).compact(compaction))?;
-    ensure!(now.create(prefix_watch(0))?.header.context("a header")?.revision == 5);
-    past.create(prefix_watch(4))?;
-    future.create(prefix_watch(7))?;
-    compacted.create(prefix_watch(2))?;
+    runtime().block_on(KvClient::new(lazy_channel(proxy.address, TIMEOUT)?).compact(compaction))?;
+    ensure!(now.create_watch(prefix_watch_request(0))?.header.context("a header")?.revision == 5);
+    past.create_watch(prefix_watch_request(4))?;
+    future.create_watch(prefix_watch_request(7))?;
+    compacted.create_watch(prefix_watch_request(2))?;
     let end = compacted.receive()?;
     ensure!(end.canceled && end.compact_revision == 3, "{end:?}");
     for _ in 6..=7 {
@@ -253,10 +259,10 @@ fn shared_watches_start_and_end_independently() -> anyhow::Result<()> {
     wait_upstream_watches(&proxy, 1)?;
 
     let other = |watch_id| WatchCreateRequest { key: "other".into(), watch_id, ..Default::default() };
-    ensure!(now.create(other(9))?.watch_id == 9);
-    ensure!(now.create(other(9))?.cancel_reason.contains("duplicate watch ID"));
+    ensure!(now.create_watch(other(9))?.watch_id == 9);
+    ensure!(now.create_watch(other(9))?.cancel_reason.contains("duplicate watch ID"));
     ensure!(
-        now.create(WatchCreateRequest { range_end: "a".into(), ..other(0) })?
+        now.create_watch(WatchCreateRequest { range_end: "a".into(), ..other(0) })?
             .cancel_reason
             .contains("range is empty")
     );
@@ -273,26 +279,33 @@ fn shared_watches_start_and_end_independently() -> anyhow::Result<()> {
 fn shared_watch_checks_each_users_permissions() -> anyhow::Result<()> {
     let node = start_node()?;
     let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
-    etcdctl::create_users(|arguments| proxy.etcdctl(arguments).map(drop))?;
-    let root = |arguments: &[&str]| proxy.etcdctl(&[&["--user=root:secret"], arguments].concat());
+    etcdctl::create_users(|arguments| proxy.run_etcdctl(arguments).map(drop))?;
+    let root = |arguments: &[&str]| proxy.run_etcdctl(&[&["--user=root:secret"], arguments].concat());
     root(&["user", "add", "bob:none"])?;
     let open = |name, password| log_in(&proxy, name, password);
     let ([mut of_root, _], [mut ana, mut ana_again]) = (open("root", "secret")?, open("ana", "word")?);
     for stream in [&mut of_root, &mut ana, &mut ana_again] {
-        ensure!(!stream.create(prefix_watch(0))?.canceled);
+        ensure!(!stream.create_watch(prefix_watch_request(0))?.canceled);
     }
     wait_upstream_watches(&proxy, 2)?;
-    wait_member_streams(&node, 2)?;
+    wait_member_watch_stream_count(&node, 2)?;
     let [mut bob, _] = open("bob", "none")?;
-    ensure!(bob.create(prefix_watch(0))?.cancel_reason.contains("permission denied"));
+    ensure!(bob.create_watch(prefix_watch_request(0))?.cancel_reason.contains("permission denied"));
     ensure!(
-        WatchStream::open(&proxy, &[])?.create(prefix_watch(0))?.cancel_reason.contains("user name is empty")
+        WatchStream::open(&proxy, &[])?
+            .create_watch(prefix_watch_request(0))?
+            .cancel_reason
+            .contains("user name is empty")
     );
     root(&["put", "key-a", "1"])?;
     ensure!(ana.receive_revisions(2)? == [2] && ana_again.receive_revisions(2)? == [2]);
-    ensure!(error_text(proxy.etcdctl(&["--user=bob:none", "get", "key-a"]))?.contains("permission denied"));
     ensure!(
-        error_text(proxy.etcdctl(&["--user=ana:word", "put", "key-a", "2"]))?.contains("permission denied")
+        expect_error_text(proxy.run_etcdctl(&["--user=bob:none", "get", "key-a"]))?
+            .contains("permission denied")
+    );
+    ensure!(
+        expect_error_text(proxy.run_etcdctl(&["--user=ana:word", "put", "key-a", "2"]))?
+            .contains("permission denied")
     );
     ensure!(proxy.http_request("GET", "/health")?.status == 200);
 
@@ -302,7 +315,7 @@ fn shared_watch_checks_each_users_permissions() -> anyhow::Result<()> {
     for stream in [&mut ana, &mut ana_again] {
         let end = stream.receive()?;
         ensure!(end.canceled && end.events.is_empty(), "{end:?}");
-        ensure!(stream.create(prefix_watch(0))?.cancel_reason.contains("permission denied"));
+        ensure!(stream.create_watch(prefix_watch_request(0))?.cancel_reason.contains("permission denied"));
     }
     Ok(())
 }
@@ -310,17 +323,17 @@ fn shared_watch_checks_each_users_permissions() -> anyhow::Result<()> {
 /// etcd does not end a watch whose permission is revoked.
 #[test]
 fn revoked_user_can_neither_join_nor_resume_a_watch_at_etcd() -> anyhow::Result<()> {
-    let mut node = Node::start(&Program::etcd()?, &["--bcrypt-cost=4"])?;
+    let mut node = StandaloneServer::start(&ServerBinary::etcd()?, &["--bcrypt-cost=4"])?;
     let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
-    etcdctl::create_users(|arguments| proxy.etcdctl(arguments).map(drop))?;
+    etcdctl::create_users(|arguments| proxy.run_etcdctl(arguments).map(drop))?;
     let [mut early, mut late] = log_in(&proxy, "ana", "word")?;
-    ensure!(!early.create(prefix_watch(0))?.canceled);
-    proxy.etcdctl(&["--user=root:secret", "user", "revoke-role", "ana", "reader"])?;
-    ensure!(late.create(prefix_watch(0))?.cancel_reason.contains("permission denied"));
+    ensure!(!early.create_watch(prefix_watch_request(0))?.canceled);
+    proxy.run_etcdctl(&["--user=root:secret", "user", "revoke-role", "ana", "reader"])?;
+    ensure!(late.create_watch(prefix_watch_request(0))?.cancel_reason.contains("permission denied"));
     wait_upstream_watches(&proxy, 1)?;
     node.kill()?;
     node.spawn()?;
-    let error = error_text(early.receive())?;
+    let error = expect_error_text(early.receive())?;
     ensure!(error.contains("the watch cannot continue"), "{error}");
     Ok(())
 }
@@ -331,14 +344,14 @@ fn outage_fails_only_new_and_leader_requiring_watches() -> anyhow::Result<()> {
     let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
     let [mut patient, mut strict] =
         [WatchStream::open(&proxy, &[])?, WatchStream::open(&proxy, &[("hasleader", "true")])?];
-    patient.create(prefix_watch(0))?;
-    strict.create(prefix_watch(0))?;
+    patient.create_watch(prefix_watch_request(0))?;
+    strict.create_watch(prefix_watch_request(0))?;
     node.kill()?;
     ensure!(
-        error_text(WatchStream::open(&proxy, &[])?.create(prefix_watch(0)))?
+        expect_error_text(WatchStream::open(&proxy, &[])?.create_watch(prefix_watch_request(0)))?
             .contains("no member is reachable")
     );
-    ensure!(error_text(strict.receive())?.contains("etcdserver: no leader"));
+    ensure!(expect_error_text(strict.receive())?.contains("etcdserver: no leader"));
     node.restart()?;
     let revision = Client::new(node.address())?.put("key-a", "")?;
     ensure!(patient.receive_revisions(revision)? == [revision]);
@@ -353,7 +366,7 @@ fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<
     let backup = dir.path().join("backup").display().to_string();
     etcdctl::kvorumctl(&["--endpoints", &node.url(), "snapshot", "save", &backup])?;
     let [mut old, mut confirmed] =
-        [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, prefix_watch(0))?];
+        [start_watch(&proxy, prefix_watch_request(0))?, start_watch(&proxy, prefix_watch_request(0))?];
     for key in ["other", "other", "key-a", "other", "other"] {
         client.put(key, "")?;
     }
@@ -372,11 +385,11 @@ fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<
     ];
     etcdctl::kvorumctl(&["snapshot", "restore", &backup, &flags[0], &flags[1], &flags[2]])?;
     node.restart()?;
-    wait_member_streams(&node, 1)?;
-    let (mut new, client) = (start_watch(&proxy, prefix_watch(0))?, Client::new(node.address())?);
+    wait_member_watch_stream_count(&node, 1)?;
+    let (mut new, client) = (start_watch(&proxy, prefix_watch_request(0))?, Client::new(node.address())?);
     ensure!(new.request_progress()? == 1);
     ensure!(client.put("key-b", "")? == 2 && new.receive_revisions(2)? == [2]);
-    let mut listed = start_watch(&proxy, prefix_watch(2))?;
+    let mut listed = start_watch(&proxy, prefix_watch_request(2))?;
     for _ in 3..=8 {
         client.put("key-b", "")?;
     }
@@ -389,11 +402,11 @@ fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<
 
 #[test]
 fn watch_resumes_after_its_last_progress_revision() -> anyhow::Result<()> {
-    for program in server_programs()? {
-        let mut node = Node::start(&program, &[])?;
+    for program in kvorum_and_etcd_programs()? {
+        let mut node = StandaloneServer::start(&program, &[])?;
         let (proxy, client) =
             (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
-        let mut stream = start_watch(&proxy, prefix_watch(0))?;
+        let mut stream = start_watch(&proxy, prefix_watch_request(0))?;
         for _ in 2..=6 {
             client.put("other", "")?;
         }
@@ -410,8 +423,8 @@ fn watch_resumes_after_its_last_progress_revision() -> anyhow::Result<()> {
 #[test]
 fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::Result<()> {
     const COUNT: i64 = 600;
-    for program in server_programs()? {
-        let mut node = Node::start(&program, &[])?;
+    for program in kvorum_and_etcd_programs()? {
+        let mut node = StandaloneServer::start(&program, &[])?;
         let (proxy, client) =
             (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
         for _ in 2..=4 {
@@ -419,22 +432,24 @@ fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::
         }
         compact(&node, 3)?;
         let mut many = WatchStream::open(&proxy, &[])?;
-        (0..COUNT)
-            .try_for_each(|id| many.send(RequestUnion::CreateRequest(key_watch(&id.to_string(), 5))))?;
+        (0..COUNT).try_for_each(|id| {
+            many.send(RequestUnion::CreateRequest(key_watch_request(&id.to_string(), 5)))
+        })?;
         for id in 0..COUNT {
             let response = many.receive()?;
             ensure!(response.created && !response.canceled && response.watch_id == id, "{response:?}");
         }
-        let mut future = start_watch(&proxy, key_watch("7", 1000))?;
-        let _other_future = start_watch(&proxy, key_watch("future", 1000))?;
-        let mut failing = start_watch(&proxy, key_watch("past", 2))?;
+        let mut future = start_watch(&proxy, key_watch_request("7", 1000))?;
+        let _other_future = start_watch(&proxy, key_watch_request("future", 1000))?;
+        let mut failing = start_watch(&proxy, key_watch_request("past", 2))?;
         ensure!(failing.receive()?.compact_revision == 3);
-        let refusal = failing.create(WatchCreateRequest { range_end: "a".into(), ..key_watch("b", 0) })?;
+        let refusal = failing
+            .create_watch(WatchCreateRequest { range_end: "a".into(), ..key_watch_request("b", 0) })?;
         ensure!(refusal.cancel_reason.contains("range is empty"), "{refusal:?}");
-        wait_member_streams(&node, 1)?;
+        wait_member_watch_stream_count(&node, 1)?;
 
         // The answer comes behind the history, and only to the stream that has asked.
-        let mut past = start_watch(&proxy, key_watch("past", 3))?;
+        let mut past = start_watch(&proxy, key_watch_request("past", 3))?;
         past.send(RequestUnion::ProgressRequest(WatchProgressRequest {}))?;
         ensure!(past.receive()?.events.len() == 2 && past.receive()?.watch_id == -1);
         ensure!(many.request_progress()? == 4);
@@ -451,19 +466,21 @@ fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::
         future.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 }))?;
         ensure!(future.receive()?.canceled);
         drop(many);
-        wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 2")?;
+        wait_for_metric_line(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 2")?;
     }
     Ok(())
 }
 
 #[test]
 fn paused_and_historical_watches_leave_the_shared_stream() -> anyhow::Result<()> {
-    for program in server_programs()? {
-        let node = Node::start(&program, &[])?;
+    for program in kvorum_and_etcd_programs()? {
+        let node = StandaloneServer::start(&program, &[])?;
         let (proxy, client) =
             (Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?, Client::new(node.address())?);
-        let [mut paused, mut other] =
-            [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, key_watch("other", 0))?];
+        let [mut paused, mut other] = [
+            start_watch(&proxy, prefix_watch_request(0))?,
+            start_watch(&proxy, key_watch_request("other", 0))?,
+        ];
         let (value, mut large) = ("x".repeat(1 << 20), Vec::new());
         for _ in 0..15 {
             large.push(client.put("key-large", &value)?);
@@ -472,11 +489,11 @@ fn paused_and_historical_watches_leave_the_shared_stream() -> anyhow::Result<()>
                 other.receive_revisions(revision)? == [revision] && other.request_progress()? == revision
             );
         }
-        wait_metric(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 1")?;
+        wait_for_metric_line(node.address(), "/metrics", "etcd_debugging_mvcc_watcher_total 1")?;
         let last = large[large.len() - 1];
-        let mut history = start_watch(&proxy, key_watch("key-large", 1))?;
+        let mut history = start_watch(&proxy, key_watch_request("key-large", 1))?;
         ensure!(history.receive_revisions(last)? == large);
-        wait_member_streams(&node, 2)?;
+        wait_member_watch_stream_count(&node, 2)?;
         ensure!(paused.receive_revisions(last)? == large);
     }
     Ok(())
@@ -484,15 +501,17 @@ fn paused_and_historical_watches_leave_the_shared_stream() -> anyhow::Result<()>
 
 #[test]
 fn oversized_message_ends_only_its_own_stream() -> anyhow::Result<()> {
-    let node = Node::start(&Program::kvorum()?, &["--max-request-bytes=100000"])?;
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--max-request-bytes=100000"])?;
     let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &["--max-recv-bytes=10000"])?;
     let client = Client::new(node.address())?;
     let [mut large, mut other] =
-        [start_watch(&proxy, prefix_watch(0))?, start_watch(&proxy, key_watch("other", 0))?];
-    let error = error_text(WatchStream::open(&proxy, &[])?.create(key_watch(&"k".repeat(1 << 20), 0)))?;
+        [start_watch(&proxy, prefix_watch_request(0))?, start_watch(&proxy, key_watch_request("other", 0))?];
+    let error = expect_error_text(
+        WatchStream::open(&proxy, &[])?.create_watch(key_watch_request(&"k".repeat(1 << 20), 0)),
+    )?;
     ensure!(error.contains("message larger than max"), "{error}");
     client.put("key-large", &"x".repeat(20_000))?;
-    let error = error_text(large.receive())?;
+    let error = expect_error_text(large.receive())?;
     ensure!(error.contains("received message larger than max"), "{error}");
     let revision = client.put("other", "")?;
     ensure!(other.receive_revisions(revision)? == [revision]);
@@ -500,11 +519,11 @@ fn oversized_message_ends_only_its_own_stream() -> anyhow::Result<()> {
 }
 
 #[test]
-fn watch_leaves_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
+fn watch_fails_over_from_partitioned_or_frozen_member() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
     let urls: Vec<String> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let proxy = Proxy::start(ProxyKind::Grpc, &urls, &["--dial-keepalive-time=1h"])?;
-    let mut stream = start_watch(&proxy, prefix_watch(0))?;
+    let mut stream = start_watch(&proxy, prefix_watch_request(0))?;
     for is_frozen in [false, true] {
         let serves = |number: &usize| {
             let page = http_request(cluster.member(*number).address(), "GET", "/metrics");
@@ -515,14 +534,18 @@ fn watch_leaves_a_member_that_is_cut_off_or_frozen() -> anyhow::Result<()> {
         if is_frozen {
             cluster.member(lost).pause()?;
         } else {
-            cluster.links().partition(&[lost], &others, Link::Cut);
+            cluster.links().partition(&[lost], &others, LinkState::Cut);
         }
         let leader = cluster.wait_leader_among(&others)?;
         let revision = cluster.member(leader).client()?.put("key-a", "")?;
         ensure!(stream.receive_revisions(revision)? == [revision]);
         cluster.links().heal();
         cluster.member(lost).resume()?;
-        wait_metric(cluster.member(lost).address(), "/metrics", "etcd_debugging_mvcc_watcher_total 0")?;
+        wait_for_metric_line(
+            cluster.member(lost).address(),
+            "/metrics",
+            "etcd_debugging_mvcc_watcher_total 0",
+        )?;
         cluster.wait_equal_hashes(&[0, 1, 2])?;
     }
     cluster.mark_passed()
@@ -533,8 +556,9 @@ fn empty_watch_key_maps_to_the_namespace_prefix() -> anyhow::Result<()> {
     let node = start_node()?;
     let (proxy, client) =
         (Proxy::start_for_node(ProxyKind::Grpc, &node, &["--namespace=app/"])?, Client::new(node.address())?);
-    let mut one = start_watch(&proxy, key_watch("", 0))?;
-    let mut all = start_watch(&proxy, WatchCreateRequest { range_end: "\0".into(), ..key_watch("", 0) })?;
+    let mut one = start_watch(&proxy, key_watch_request("", 0))?;
+    let mut all =
+        start_watch(&proxy, WatchCreateRequest { range_end: "\0".into(), ..key_watch_request("", 0) })?;
     for key in ["app0", "app/\0", "app/a", "app/"] {
         client.put(key, "")?;
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, Release, until};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, until};
 use anyhow::{Context, ensure};
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 const QUOTA_BYTES: i64 = 4 << 20;
 
 fn start_etcd() -> anyhow::Result<Cluster> {
-    let program = Program::etcd_release(Release::V3_5)?;
+    let program = ServerBinary::etcd_release(EtcdRelease::V3_5)?;
     Cluster::start(
         &ClusterConfig::new(&program, 1).with_flags(&[&format!("--quota-backend-bytes={QUOTA_BYTES}")]),
     )
@@ -22,12 +22,12 @@ fn start_etcd() -> anyhow::Result<Cluster> {
 
 fn switch_to_kvorum(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.member_mut(0).terminate()?;
-    cluster.member_mut(0).set_program(&Program::kvorum()?);
+    cluster.member_mut(0).set_program(&ServerBinary::kvorum()?);
     cluster.restart(0)
 }
 
 #[test]
-fn long_keys_fit_and_can_be_written_up_to_the_quota() -> anyhow::Result<()> {
+fn converted_long_keys_fit_in_quota_and_writes_continue_up_to_it() -> anyhow::Result<()> {
     const KEY_BYTES: i64 = 20_000;
     let mut random = StdRng::seed_from_u64(1);
     let mut key = || Alphanumeric.sample_string(&mut random, KEY_BYTES as usize / 2).replace("", "\0");

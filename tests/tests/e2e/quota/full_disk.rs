@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::disk::Disk;
-use ::tests::{Cluster, Program, until};
+use ::tests::disk::TmpfsDisk;
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
@@ -14,11 +14,11 @@ use rand::{RngExt as _, SeedableRng as _};
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Members with a small disk each.
-fn start_on_small_disks(size: usize) -> anyhow::Result<(Cluster, Vec<Disk>)> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, size))?;
+fn start_on_small_disks(size: usize) -> anyhow::Result<(Cluster, Vec<TmpfsDisk>)> {
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, size))?;
     let mut disks = Vec::new();
     for number in 0..size {
-        disks.push(Disk::mount(&cluster.member(number).dir().join("disk"), 500 << 20)?);
+        disks.push(TmpfsDisk::mount(&cluster.member(number).dir().join("disk"), 500 << 20)?);
         cluster.member_mut(number).setup.flags.push("--data-dir=disk/data".to_owned());
     }
     cluster.start_all()?;
@@ -26,16 +26,16 @@ fn start_on_small_disks(size: usize) -> anyhow::Result<(Cluster, Vec<Disk>)> {
 }
 
 /// Writes this many megabytes through the first member, and returns the last revision.
-fn write(cluster: &Cluster, megabytes: usize) -> anyhow::Result<i64> {
+fn write_megabytes(cluster: &Cluster, megabytes: usize) -> anyhow::Result<i64> {
     let (client, mut random) = (cluster.member(0).client()?, StdRng::seed_from_u64(1));
     let value = Alphanumeric.sample_string(&mut random, 500_000);
     (0..2 * megabytes).try_fold(0, |_, _| client.put(&format!("k/{}", random.random::<u32>()), &value))
 }
 
 #[test]
-fn snapshot_on_full_disk_has_unflushed_writes_needs_root() -> anyhow::Result<()> {
+fn snapshot_on_full_disk_includes_unflushed_writes_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disks) = start_on_small_disks(1)?;
-    let revision = write(&cluster, 3)?;
+    let revision = write_megabytes(&cluster, 3)?;
     disks[0].fill()?;
     let hash = cluster.member(0).client()?.hash_kv(revision)?.hash;
     let (file, restored) = (cluster.dir().join("snapshot.db"), cluster.member(0).dir().join("restored"));
@@ -62,18 +62,18 @@ fn snapshot_on_full_disk_has_unflushed_writes_needs_root() -> anyhow::Result<()>
 }
 
 #[test]
-fn member_that_fell_behind_gives_no_outdated_snapshot_needs_root() -> anyhow::Result<()> {
+fn lagging_member_refuses_to_save_outdated_snapshot_needs_root() -> anyhow::Result<()> {
     let (cluster, disks) = start_on_small_disks(3)?;
     disks[2].fill()?;
     cluster.member(2).wait_log_text(&["the disk is full"])?;
     cluster.wait_leader_among(&[0, 1])?;
     // More than the preallocated WAL, and than RocksDB keeps in memory unless its flushes are paused.
-    write(&cluster, 60)?;
+    write_megabytes(&cluster, 60)?;
     let file = cluster.dir().join("snapshot.db");
     let saved = cluster.etcdctl(&[2], &["snapshot", "save", &file.to_string_lossy()]);
     let refused = saved.err().context("the snapshot is saved")?.to_string();
     ensure!(refused.contains("this member lacks recent writes"), "{refused}");
-    disks[2].free_space()?;
+    disks[2].remove_filler()?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     drop(disks);
     cluster.mark_passed()
@@ -82,7 +82,7 @@ fn member_that_fell_behind_gives_no_outdated_snapshot_needs_root() -> anyhow::Re
 #[test]
 fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disks) = start_on_small_disks(1)?;
-    write(&cluster, 10)?;
+    write_megabytes(&cluster, 10)?;
     cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
     let client = cluster.member(0).client()?;
     disks[0].fill()?;
@@ -94,9 +94,9 @@ fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Resu
     ensure!(client.status()?.db_size < 1 << 20, "the keys still take space");
 
     // The WAL continues past the segment that was removed.
-    disks[0].free_space()?;
+    disks[0].remove_filler()?;
     until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;
-    let revision = write(&cluster, 45)?;
+    let revision = write_megabytes(&cluster, 45)?;
     cluster.member_mut(0).kill()?;
     cluster.restart(0)?;
     ensure!(cluster.wait_equal_hashes(&[0])?.0 == revision, "writes are lost");
@@ -107,7 +107,7 @@ fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Resu
 #[test]
 fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow::Result<()> {
     let (cluster, disks) = start_on_small_disks(3)?;
-    write(&cluster, 100)?;
+    write_megabytes(&cluster, 100)?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     // Afterwards the databases have nothing left to rewrite, which would take the free space for a while.
     cluster.etcdctl(&[0, 1, 2], &["--command-timeout=1m", "defrag"])?;

@@ -11,7 +11,7 @@ mod reclaim;
 use std::time::Duration;
 
 use ::tests::Cluster;
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::until;
 use anyhow::{Context, ensure};
 
@@ -22,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 fn auto_compaction_removes_old_revisions() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&[RETENTION]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&[RETENTION]))?;
     cluster.wait_leader()?;
     let client = cluster.member(0).client()?;
     let old = client.put("a", "1")?.to_string();
@@ -43,11 +44,11 @@ fn auto_compaction_removes_old_revisions() -> anyhow::Result<()> {
 
 #[test]
 fn auto_disarm_clears_nospace_after_compaction() -> anyhow::Result<()> {
-    let program = ::tests::Program::kvorum()?;
+    let program = ::tests::ServerBinary::kvorum()?;
     let settings = ClusterConfig::new(&program, 1).with_flags(&[nospace::QUOTA, "--auto-disarm"]);
     let cluster = Cluster::start(&settings)?;
     nospace::fill_quota(&cluster, 0)?;
-    let revision = nospace::revision(&cluster)?;
+    let revision = nospace::current_revision(&cluster)?;
     cluster.etcdctl(&[0], &["compact", &revision])?;
     let is_back = until(TIMEOUT, || cluster.etcdctl(&[0], &["put", "again", "1"]).ok());
     ensure!(is_back.is_some(), "writes do not work again:\n{}", cluster.member(0).log_tail());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, is_etcd, program};
+use ::tests::cluster::{ClusterConfig, is_etcd, program_under_test};
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
@@ -53,13 +53,13 @@ fn fill_to_size(cluster: &Cluster, bytes: i64) -> anyhow::Result<()> {
 }
 
 /// Reads the current revision as in the documented steps.
-pub(crate) fn revision(cluster: &Cluster) -> anyhow::Result<String> {
+pub(crate) fn current_revision(cluster: &Cluster) -> anyhow::Result<String> {
     let output = cluster.etcdctl(&[0], &["get", "/load/0/key", "--keys-only", "--write-out=json"])?;
     let output: serde_json::Value = serde_json::from_str(&output)?;
     Ok(output["header"]["revision"].as_i64().context("no revision")?.to_string())
 }
 
-fn ensure_no_space(cluster: &Cluster, at: usize, arguments: &[&str]) -> anyhow::Result<()> {
+fn ensure_nospace_error(cluster: &Cluster, at: usize, arguments: &[&str]) -> anyhow::Result<()> {
     let error = match cluster.etcdctl(&[at], arguments) {
         Ok(output) => anyhow::bail!("{arguments:?} succeeds at {at}: {output}"),
         Err(error) => error.to_string(),
@@ -68,8 +68,8 @@ fn ensure_no_space(cluster: &Cluster, at: usize, arguments: &[&str]) -> anyhow::
     Ok(())
 }
 
-fn check_recovery(size: usize) -> anyhow::Result<()> {
-    let program = program()?;
+fn check_nospace_recovery(size: usize) -> anyhow::Result<()> {
+    let program = program_under_test()?;
     let cluster =
         Cluster::start(&ClusterConfig::new(&program, size).with_flags(&[QUOTA, "--enable-v2=true"]))?;
     let all: Vec<usize> = (0..size).collect();
@@ -100,22 +100,22 @@ fn check_recovery(size: usize) -> anyhow::Result<()> {
         ensure!(cluster.etcdctl(&[*at], &["alarm", "list"])?.contains("alarm:NOSPACE"), "no alarm at {at}");
         let response = cluster.etcdctl(&[*at], &["endpoint", "status", "--write-out=json"])?;
         ensure!(response.contains("alarm:NOSPACE"), "status at {at}: {response}");
-        ensure_no_space(&cluster, *at, &["put", "b", "1"])?;
-        ensure_no_space(&cluster, *at, &["lease", "grant", "60"])?;
+        ensure_nospace_error(&cluster, *at, &["put", "b", "1"])?;
+        ensure_nospace_error(&cluster, *at, &["lease", "grant", "60"])?;
         ensure!(cluster.etcdctl(&[*at], &["get", "/load/1/key"])?.len() > VALUE_BYTES, "reads do not work");
     }
     ensure!(cluster.etcdctl(&all, &["del", "/load/2/key"])?.trim() == "1", "deletes do not work");
     let mut v2 = V2Client::new(&[cluster.member(0).address()], Duration::from_secs(10));
     ensure!(v2.request("PUT", "/a", &[("value", "1")])?.status == 201, "a v2 write failed: v2 has no quota");
 
-    cluster.etcdctl(&all, &["compact", &revision(&cluster)?])?;
+    cluster.etcdctl(&all, &["compact", &current_revision(&cluster)?])?;
     cluster.etcdctl(&all, &["defrag"])?;
     for at in &all {
         let status = cluster.member(*at).client()?.status()?;
         ensure!(status.db_size < QUOTA_BYTES / 4, "{} bytes at {at}", status.db_size);
         ensure!(status.db_size_in_use * 3 > status.db_size, "{status:?}");
         // Free space alone is not enough: the alarm must be disarmed.
-        ensure_no_space(&cluster, *at, &["put", "b", "1"])?;
+        ensure_nospace_error(&cluster, *at, &["put", "b", "1"])?;
     }
     ensure!(cluster.etcdctl(&[0], &["alarm", "disarm"])?.contains("alarm:NOSPACE"), "no alarm is disarmed");
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "an alarm is still active");
@@ -128,10 +128,10 @@ fn check_recovery(size: usize) -> anyhow::Result<()> {
 
 #[test]
 fn single_member_recovers_from_nospace() -> anyhow::Result<()> {
-    check_recovery(1)
+    check_nospace_recovery(1)
 }
 
 #[test]
 fn three_members_recover_from_nospace() -> anyhow::Result<()> {
-    check_recovery(3)
+    check_nospace_recovery(3)
 }

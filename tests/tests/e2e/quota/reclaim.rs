@@ -4,9 +4,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::disk::Disk;
+use ::tests::disk::TmpfsDisk;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, json, until};
+use ::tests::{Cluster, ServerBinary, json, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
@@ -15,9 +15,9 @@ use rand::{RngExt as _, SeedableRng as _};
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A member with 100 MB of keys in random order, on a disk that has `free_mib` left.
-fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    let disk = Disk::mount(&cluster.member(0).dir().join("disk"), 600 << 20)?;
+fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, TmpfsDisk)> {
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), 600 << 20)?;
     // The WAL is elsewhere, because it prepares and removes segments at times of its own.
     cluster.member_mut(0).setup.flags.extend(["--data-dir=disk/data", "--wal-dir=wal"].map(str::to_owned));
     cluster.start_all()?;
@@ -35,7 +35,7 @@ fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, Disk)> {
     let used = until(TIMEOUT, used).context("the replaced files stay")?;
     let size = format!("remount,size={}", used + (free_mib << 20));
     ensure!(Command::new("mount").args(["-o", &size]).arg(disk.dir()).status()?.success());
-    let free = || json::metric(cluster.member(0).address(), "kvorum_disk_free_bytes", "").ok();
+    let free = || json::metric_sum(cluster.member(0).address(), "kvorum_disk_free_bytes", "").ok();
     until(TIMEOUT, || free().filter(|free| *free < 1e8)).context("the member does not notice")?;
     Ok((cluster, disk))
 }
@@ -67,9 +67,9 @@ fn defrag_without_space_is_refused_and_writes_continue_needs_root() -> anyhow::R
 }
 
 #[test]
-fn full_v2_keyspace_stops_neither_v3_nor_deletes() -> anyhow::Result<()> {
+fn v2_quota_exhaustion_blocks_neither_v3_writes_nor_deletes() -> anyhow::Result<()> {
     let cluster = Cluster::start(
-        &ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&["--quota-backend-bytes=4MiB"]),
+        &ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&["--quota-backend-bytes=4MiB"]),
     )?;
     let mut v2 = V2Client::new(&[cluster.member(0).address()], TIMEOUT);
     let value = Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), 100_000);

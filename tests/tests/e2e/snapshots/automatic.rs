@@ -10,28 +10,28 @@ use std::time::Duration;
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, json, until};
+use ::tests::{Cluster, ServerBinary, json, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-use crate::snapshots::state::{hash, run_kvorumctl};
+use crate::snapshots::state::{latest_revision_and_hash, run_kvorumctl};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-fn start(dir: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
+fn start_member_with_archive(dir: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
     let place = format!("--archive-dir={}", dir.path().join("kept").display());
-    Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&[&place]).with_flags(flags))
+    Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&[&place]).with_flags(flags))
 }
 
 /// The value of one of the member's metrics.
-pub(super) fn metric(cluster: &Cluster, name: &str) -> Option<f64> {
-    json::metric(cluster.member(0).address(), name, "").ok()
+pub(super) fn read_metric(cluster: &Cluster, name: &str) -> Option<f64> {
+    json::metric_sum(cluster.member(0).address(), name, "").ok()
 }
 
 /// Waits until everything that was applied is in the archive.
 pub(super) fn wait_entries_archived(cluster: &Cluster) -> anyhow::Result<()> {
-    let applied = metric(cluster, "etcd_server_proposals_applied_total").context("applied")?;
-    let archived = || metric(cluster, "kvorum_archive_index").filter(|archived| *archived >= applied);
+    let applied = read_metric(cluster, "etcd_server_proposals_applied_total").context("applied")?;
+    let archived = || read_metric(cluster, "kvorum_archive_index").filter(|archived| *archived >= applied);
     until(TIMEOUT, archived).map(drop).context("the archive does not catch up")
 }
 
@@ -50,10 +50,10 @@ pub(super) fn files_with_extension(dir: &Path, end: &str) -> anyhow::Result<Vec<
 fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let kept = dir.path().join("kept");
-    let mut cluster = start(&dir, &["--snapshot-every=1s", "--snapshot-keep=2"])?;
+    let mut cluster = start_member_with_archive(&dir, &["--snapshot-every=1s", "--snapshot-keep=2"])?;
     let client = cluster.member(0).client()?;
     let saved = |more: f64| {
-        let number = || metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= more);
+        let number = || read_metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= more);
         client.put("key", &more.to_string())?;
         until(TIMEOUT, number).context("no snapshot is written")
     };
@@ -71,7 +71,7 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
     };
     until(TIMEOUT, || blocked().ok()).context("the directory cannot be replaced")?;
     cluster.member(0).wait_log_text(&["cannot write an automatic snapshot"])?;
-    let failed = || metric(&cluster, "kvorum_snapshots_failed_total").filter(|failed| *failed >= 1.0);
+    let failed = || read_metric(&cluster, "kvorum_snapshots_failed_total").filter(|failed| *failed >= 1.0);
     until(TIMEOUT, failed).context("the failure is not counted")?;
     client.put("key", "meanwhile")?;
     fs::remove_file(&kept)?;
@@ -79,7 +79,7 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
         fs::rename(&aside, &kept).or_else(|_| fs::remove_dir_all(&kept).and(Err(io::ErrorKind::Other.into())))
     };
     until(TIMEOUT, || given_back().ok()).context("the directory cannot be restored")?;
-    let before = metric(&cluster, "kvorum_snapshots_saved_total").context("a number")?;
+    let before = read_metric(&cluster, "kvorum_snapshots_saved_total").context("a number")?;
     saved(before + 1.0)?;
 
     cluster.member_mut(0).terminate()?;
@@ -115,7 +115,7 @@ fn write_concurrently(cluster: &Cluster, round: usize) -> anyhow::Result<()> {
 
 /// Starts a member with the data that `snapshot restore` creates with these arguments.
 pub(crate) fn restore_and_start(words: &[&str]) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let setup = cluster.member(0).setup.clone();
     let flags = [
         format!("--name={}", setup.name),
@@ -141,7 +141,7 @@ pub(super) fn ensure_restore_refused(dir: &TempDir, words: &[&str], reason: &str
 
 /// The current time, once it is later than the second in which the first snapshot was created.
 fn time_after_snapshot(cluster: &Cluster) -> anyhow::Result<String> {
-    let saved = metric(cluster, "kvorum_snapshot_last_timestamp_seconds").unwrap_or_default();
+    let saved = read_metric(cluster, "kvorum_snapshot_last_timestamp_seconds").unwrap_or_default();
     let date = |form: &str| -> anyhow::Result<String> {
         let output = Command::new("date").args(["-u", form]).output()?;
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
@@ -155,8 +155,8 @@ fn time_after_snapshot(cluster: &Cluster) -> anyhow::Result<String> {
 fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let kept = dir.path().join("kept");
-    let mut cluster = start(&dir, &["--snapshot-every=1h"])?;
-    let until_saved = || metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= 1.0);
+    let mut cluster = start_member_with_archive(&dir, &["--snapshot-every=1h"])?;
+    let until_saved = || read_metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= 1.0);
     until(TIMEOUT, until_saved).context("the first snapshot")?;
     let (mut hashes, mut moments) = (Vec::new(), Vec::new());
     for round in 0..2 {
@@ -166,7 +166,7 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
             "/tree/a",
             &[("value", "x")],
         )?;
-        hashes.push(hash(&cluster, 0)?);
+        hashes.push(latest_revision_and_hash(&cluster, 0)?);
         wait_entries_archived(&cluster)?;
         moments.push(time_after_snapshot(&cluster)?);
         // The restarted member must continue the archive where it was killed.
@@ -188,15 +188,18 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
     let archive = format!("--archive-dir={}", kept.display());
     for (revision, hash_there) in hashes {
         let copy = restore_and_start(&[&archive, &format!("--to-revision={revision}")])?;
-        ensure!(hash(&copy, 0)? == (revision, hash_there), "revision {revision} is another");
+        ensure!(
+            latest_revision_and_hash(&copy, 0)? == (revision, hash_there),
+            "revision {revision} is another"
+        );
         copy.mark_passed()?;
     }
     // Restore the state at a time between the two rounds.
     let copy = restore_and_start(&[&archive, &format!("--to-time={}", between.0)])?;
-    ensure!(hash(&copy, 0)? == between.1, "{} is another state", between.0);
+    ensure!(latest_revision_and_hash(&copy, 0)? == between.1, "{} is another state", between.0);
     copy.mark_passed()?;
     let copy = restore_and_start(&[&archive, "--to-time=2100-01-01T00:00:00Z"])?;
-    ensure!(hash(&copy, 0)?.0 == last, "not everything was restored");
+    ensure!(latest_revision_and_hash(&copy, 0)?.0 == last, "not everything was restored");
     copy.mark_passed()?;
     ensure_restore_refused(
         &dir,
@@ -214,7 +217,7 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", dir.path().join("kept").display());
     let flags = [&archive, "--snapshot-every=1h"];
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_flags(&flags))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&flags))?;
     cluster.member(0).client()?.put("before", "1")?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     cluster.member_mut(0).terminate()?;
@@ -230,7 +233,7 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
     cluster.restart(0)?;
     cluster.member(0).client()?.put("after", "1")?;
-    let until_saved = || metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= 1.0);
+    let until_saved = || read_metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= 1.0);
     until(TIMEOUT, until_saved).context("no snapshot of the new history")?;
     cluster.member(0).client()?.put("after", "2")?;
     wait_entries_archived(&cluster)?;
@@ -238,7 +241,7 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     let client = copy.member(0).client()?;
     ensure!(client.get("before")? == Some("1".to_owned()), "the beginning is missing");
     ensure!(client.get("after")? == Some("2".to_owned()), "what the survivor wrote is missing");
-    ensure!(client.list("lost")?.kvs.is_empty(), "what was lost has come back");
+    ensure!(client.get_prefix("lost")?.kvs.is_empty(), "what was lost has come back");
     copy.mark_passed()?;
     cluster.mark_passed()
 }
@@ -264,7 +267,7 @@ fn ensure_damage_reported(dir: &TempDir, kept: &Path, archive: &str) -> anyhow::
 
 #[test]
 fn killed_or_failed_restore_leaves_no_partial_data_dir() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let client = cluster.member(0).client()?;
     for number in 0..200 {
         client.put(&format!("key-{number}"), &"x".repeat(20_000))?;

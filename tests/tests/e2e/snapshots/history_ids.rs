@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
 use super::automatic::{
-    ensure_restore_refused, files_with_extension, metric, restore_and_start, wait_entries_archived,
+    ensure_restore_refused, files_with_extension, read_metric, restore_and_start, wait_entries_archived,
 };
-use super::disaster::restore_snapshot;
+use super::disaster_recovery::restore_snapshot;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Members that are not started yet. They share one archive, and keep two snapshots each.
 fn prepare_cluster(archive: &TempDir, size: usize, every: &str) -> anyhow::Result<Cluster> {
     let flags = [&archive_flag(archive), &format!("--snapshot-every={every}"), "--snapshot-keep=2"];
-    Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, size).with_flags(&flags))
+    Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, size).with_flags(&flags))
 }
 
 fn archive_flag(archive: &TempDir) -> String {
@@ -29,13 +29,13 @@ fn archive_flag(archive: &TempDir) -> String {
 
 /// Waits until the first member has written more snapshots than it keeps, and has archived everything.
 fn wait_snapshots_pruned(cluster: &Cluster) -> anyhow::Result<()> {
-    let saved = || metric(cluster, "kvorum_snapshots_saved_total").unwrap_or_default();
+    let saved = || read_metric(cluster, "kvorum_snapshots_saved_total").unwrap_or_default();
     let before = saved();
     until(TIMEOUT, || (saved() >= before + 4.0).then_some(())).context("no snapshots are written")?;
     wait_entries_archived(cluster)
 }
 
-fn stop(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
+fn stop_members(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     members.iter().try_for_each(|number| cluster.member_mut(*number).terminate().map(drop))
 }
 
@@ -51,9 +51,9 @@ fn ensure_files_unchanged(files: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<
 }
 
 /// The keys after a restore with these arguments.
-fn restored_keys(words: &[&str]) -> anyhow::Result<Vec<String>> {
+fn restore_and_list_keys(words: &[&str]) -> anyhow::Result<Vec<String>> {
     let copy = restore_and_start(words)?;
-    let keys = copy.member(0).client()?.list("/")?.kvs;
+    let keys = copy.member(0).client()?.get_prefix("/")?.kvs;
     copy.mark_passed()?;
     Ok(keys.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
 }
@@ -71,7 +71,7 @@ fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
         let mut cluster = prepare_cluster(&archive, size, "1s")?;
         let mut live = |key: &str| {
             running.iter().try_for_each(|number| cluster.member(*number).wipe())?;
-            running.iter().try_for_each(|number| cluster.spawn(*number))?;
+            running.iter().try_for_each(|number| cluster.spawn_member(*number))?;
             running.iter().try_for_each(|number| cluster.member_mut(*number).wait_ready())?;
             cluster.member(0).client()?.put(key, "1")?;
             wait_snapshots_pruned(&cluster)?;
@@ -79,7 +79,7 @@ fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
             for number in 0..key.len() * 2 {
                 cluster.member(0).client()?.put("counter", &number.to_string())?;
             }
-            stop(&mut cluster, running)
+            stop_members(&mut cluster, running)
         };
         live("/old")?;
         let (old_files, old) = (read_files(archive.path())?, files_with_extension(archive.path(), ".db")?);
@@ -92,7 +92,7 @@ fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
         let flag = archive_flag(&archive);
         for (snapshots, key) in [(&old, "/old"), (&new, "/after-the-loss")] {
             let snapshot = snapshots.last().context("a snapshot")?.to_string_lossy();
-            assert_eq!(restored_keys(&[&snapshot, &flag])?, [key]);
+            assert_eq!(restore_and_list_keys(&[&snapshot, &flag])?, [key]);
         }
         if size == 1 {
             cluster.member(0).wait_log_text(&["found snapshots of another history"])?;
@@ -112,7 +112,7 @@ fn each_restore_gets_a_new_history_id() -> anyhow::Result<()> {
     cluster.etcdctl(&[0], &["snapshot", "save", &file.to_string_lossy()])?;
     cluster.member(0).client()?.put("/original", "1")?;
     for key in ["/first", "/second"] {
-        stop(&mut cluster, &[0])?;
+        stop_members(&mut cluster, &[0])?;
         let files = read_files(archive.path())?;
         cluster.member(0).wipe()?;
         restore_snapshot(&cluster, 0, &file, &token)?;
@@ -121,9 +121,9 @@ fn each_restore_gets_a_new_history_id() -> anyhow::Result<()> {
         wait_snapshots_pruned(&cluster)?;
         ensure_files_unchanged(&files)?;
     }
-    stop(&mut cluster, &[0])?;
+    stop_members(&mut cluster, &[0])?;
     let flag = archive_flag(&archive);
-    assert_eq!(restored_keys(&[&file.to_string_lossy(), &flag])?, ["/original", "/saved"]);
+    assert_eq!(restore_and_list_keys(&[&file.to_string_lossy(), &flag])?, ["/original", "/saved"]);
 
     // With the files of a single history, no snapshot needs to be named, and that of another one is refused.
     let newest = files_with_extension(archive.path(), ".db")?
@@ -136,7 +136,7 @@ fn each_restore_gets_a_new_history_id() -> anyhow::Result<()> {
     {
         fs::remove_file(path)?;
     }
-    assert_eq!(restored_keys(&[&flag])?, ["/saved", "/second"]);
+    assert_eq!(restore_and_list_keys(&[&flag])?, ["/saved", "/second"]);
     ensure_restore_refused(
         &archive,
         &[&file.to_string_lossy(), &flag],
@@ -151,12 +151,12 @@ fn force_new_cluster_on_a_copy_keeps_the_original_backups() -> anyhow::Result<()
     cluster.start_all()?;
     cluster.member(0).client()?.put("/before", "1")?;
     wait_snapshots_pruned(&cluster)?;
-    stop(&mut cluster, &[0])?;
+    stop_members(&mut cluster, &[0])?;
     let (data, copy) = (cluster.member(0).data_dir(), cluster.dir().join("copy"));
     ensure!(std::process::Command::new("cp").arg("-a").args([&data, &copy]).status()?.success());
     cluster.restart(0)?;
     cluster.member(0).client()?.put("/lost", "1")?;
-    stop(&mut cluster, &[0])?;
+    stop_members(&mut cluster, &[0])?;
     let files = read_files(archive.path())?;
 
     cluster.member(0).wipe()?;
@@ -165,9 +165,9 @@ fn force_new_cluster_on_a_copy_keeps_the_original_backups() -> anyhow::Result<()
     cluster.restart(0)?;
     cluster.member(0).client()?.put("/after", "1")?;
     wait_snapshots_pruned(&cluster)?;
-    stop(&mut cluster, &[0])?;
+    stop_members(&mut cluster, &[0])?;
     ensure_files_unchanged(&files)?;
-    assert_eq!(restored_keys(&[&archive_flag(&archive)])?, ["/after", "/before"]);
+    assert_eq!(restore_and_list_keys(&[&archive_flag(&archive)])?, ["/after", "/before"]);
     Ok(())
 }
 
@@ -179,12 +179,12 @@ fn archive_continues_from_provisional_to_shared_history_id() -> anyhow::Result<(
     let snapshots = |count| {
         until(TIMEOUT, || files_with_extension(archive.path(), ".db").ok().filter(|all| all.len() >= count))
     };
-    cluster.spawn(1)?;
+    cluster.spawn_member(1)?;
     cluster.restart(0)?;
     let provisional = snapshots(2).context("no snapshots below level 3")?;
     cluster.member(0).client()?.put("/provisional", "1")?;
     wait_entries_archived(&cluster)?;
-    assert_eq!(restored_keys(&[&flag])?, ["/provisional"]);
+    assert_eq!(restore_and_list_keys(&[&flag])?, ["/provisional"]);
 
     cluster.restart(2)?;
     let is_shared = || {
@@ -196,14 +196,14 @@ fn archive_continues_from_provisional_to_shared_history_id() -> anyhow::Result<(
     cluster.member(0).client()?.put("/shared", "1")?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     // The last entry is only in the files of the others.
-    stop(&mut cluster, &[0])?;
+    stop_members(&mut cluster, &[0])?;
     cluster.wait_leader_among(&[1, 2])?;
     cluster.member(1).client()?.put("/without-the-first", "1")?;
-    stop(&mut cluster, &[1, 2])?;
+    stop_members(&mut cluster, &[1, 2])?;
     let all = ["/provisional", "/shared", "/without-the-first"];
-    assert_eq!(restored_keys(&[&flag])?, all);
+    assert_eq!(restore_and_list_keys(&[&flag])?, all);
     for snapshot in provisional {
-        assert_eq!(restored_keys(&[&snapshot.to_string_lossy(), &flag])?, all);
+        assert_eq!(restore_and_list_keys(&[&snapshot.to_string_lossy(), &flag])?, all);
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
-use ::tests::{Client, Node, Program, http1, json};
+use ::tests::{Client, ServerBinary, StandaloneServer, http1, json};
 use anyhow::{Context, ensure};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -17,23 +17,23 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const APIS: [&str; 4] = ["2", "3", "2", "3"];
 
 /// Writes, compacts and defragments, so that the files of the database keep being replaced.
-fn write_compact_and_defragment(node: &Node, is_done: &AtomicBool) -> anyhow::Result<()> {
+fn write_compact_and_defragment(node: &StandaloneServer, is_done: &AtomicBool) -> anyhow::Result<()> {
     const ROUNDS_MAX: usize = 500;
     let client = Client::new(node.address())?;
     for _ in (0..ROUNDS_MAX).take_while(|_| !is_done.load(Ordering::Relaxed)) {
         let revision = client.put("churn", &"x".repeat(64 << 10))?;
-        json::call(node.address(), "kv/compaction", &serde_json::json!({"revision": revision}))?;
-        json::call(node.address(), "maintenance/defragment", &serde_json::json!({}))?;
+        json::call_v3(node.address(), "kv/compaction", &serde_json::json!({"revision": revision}))?;
+        json::call_v3(node.address(), "maintenance/defragment", &serde_json::json!({}))?;
     }
     Ok(())
 }
 
-fn v2_request(node: &Node, method: &str, body: Option<&str>) -> anyhow::Result<String> {
-    let request = http1::request(method, "/v2/keys/round", &[], body.map(str::as_bytes));
-    Ok(http1::exchange(node.address(), &request, TIMEOUT)?.body_text())
+fn v2_request(node: &StandaloneServer, method: &str, body: Option<&str>) -> anyhow::Result<String> {
+    let request = http1::encode_request(method, "/v2/keys/round", &[], body.map(str::as_bytes));
+    Ok(http1::send_on_new_connection(node.address(), &request, TIMEOUT)?.body_text())
 }
 
-fn back_up(node: &Node, dir: &Path) -> anyhow::Result<()> {
+fn write_and_back_up_per_api(node: &StandaloneServer, dir: &Path) -> anyhow::Result<()> {
     for (round, api) in APIS.into_iter().enumerate() {
         Client::new(node.address())?.put("round", &round.to_string())?;
         v2_request(node, "PUT", Some(&format!("value={round}")))?;
@@ -47,12 +47,12 @@ fn back_up(node: &Node, dir: &Path) -> anyhow::Result<()> {
 
 #[test]
 fn backup_of_running_member_has_every_earlier_write() -> anyhow::Result<()> {
-    let mut node = Node::start(&Program::kvorum()?, &["--enable-v2=true"])?;
+    let mut node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--enable-v2=true"])?;
     let dir = node.data_dir().with_file_name("backups");
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         let churning = scope.spawn(|| write_compact_and_defragment(&node, &is_done));
-        let backed_up = back_up(&node, &dir);
+        let backed_up = write_and_back_up_per_api(&node, &dir);
         is_done.store(true, Ordering::Relaxed);
         churning.join().expect("it does not panic").and(backed_up)
     })?;

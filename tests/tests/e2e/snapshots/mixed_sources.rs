@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::{Cluster, Program, Release, until};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, until};
 use anyhow::{Context, ensure};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -25,9 +25,9 @@ fn data_dir_restore_args(path: &Path) -> RestoreArgs {
 
 /// A cluster that is not started yet. A member with an empty source is not restored.
 fn restore_members(sources: &[&RestoreArgs]) -> anyhow::Result<Cluster> {
-    let settings =
-        ClusterConfig::new(&Program::kvorum()?, sources.len()).with_flags(&["--corrupt-check-time=500ms"]);
-    let cluster = Cluster::prepare(&settings)?;
+    let settings = ClusterConfig::new(&ServerBinary::kvorum()?, sources.len())
+        .with_flags(&["--corrupt-check-time=500ms"]);
+    let cluster = Cluster::new_unstarted(&settings)?;
     for (number, source) in sources.iter().enumerate().filter(|(_, source)| !source.is_empty()) {
         let (setup, data) = (&cluster.member(number).setup, cluster.member(number).data_dir());
         let flags = [
@@ -44,23 +44,23 @@ fn restore_members(sources: &[&RestoreArgs]) -> anyhow::Result<Cluster> {
 }
 
 /// Writes `key`, and `leased` with a lease that it returns.
-fn fill(cluster: &Cluster) -> anyhow::Result<i64> {
+fn write_plain_and_leased_key(cluster: &Cluster) -> anyhow::Result<i64> {
     let client = cluster.member(0).client()?;
-    let lease = client.grant(3600)?;
+    let lease = client.grant_lease(3600)?;
     client.put("key", "value")?;
     client.put_with_lease("leased", lease)?;
     Ok(lease)
 }
 
 /// Adds entries that leave the data as it is.
-fn advance_log(cluster: &Cluster) -> anyhow::Result<()> {
+fn append_no_op_entries(cluster: &Cluster) -> anyhow::Result<()> {
     (0..20).try_for_each(|_| cluster.member(0).client()?.delete("absent").map(drop))
 }
 
 /// Starts two members, and then the last one. All must serve, and go on in the same way.
-fn ensure_all_serve(sources: &[&RestoreArgs; 3], lease: i64) -> anyhow::Result<()> {
+fn restore_and_ensure_all_members_serve(sources: &[&RestoreArgs; 3], lease: i64) -> anyhow::Result<()> {
     let mut cluster = restore_members(sources)?;
-    cluster.spawn(0)?;
+    cluster.spawn_member(0)?;
     cluster.restart(1)?;
     cluster.member(1).client()?.put("later", "write")?;
     cluster.restart(2)?;
@@ -81,17 +81,17 @@ fn ensure_all_serve(sources: &[&RestoreArgs; 3], lease: i64) -> anyhow::Result<(
 
 #[test]
 fn equal_data_at_different_indexes_and_terms_forms_a_cluster() -> anyhow::Result<()> {
-    let newest_etcd = Program::etcd_release(Release::V3_5)?;
-    for program in [Program::kvorum()?, newest_etcd] {
+    let newest_etcd = ServerBinary::etcd_release(EtcdRelease::V3_5)?;
+    for program in [ServerBinary::kvorum()?, newest_etcd] {
         let mut source = Cluster::start(&ClusterConfig::new(&program, 1))?;
-        let lease = fill(&source)?;
+        let lease = write_plain_and_leased_key(&source)?;
         let early = save_snapshot(&source, "early.db")?;
         source.member_mut(0).terminate()?;
         source.restart(0)?;
-        advance_log(&source)?;
+        append_no_op_entries(&source)?;
         let late = save_snapshot(&source, "late.db")?;
-        ensure_all_serve(&[&early, &early, &late], lease)?;
-        ensure_all_serve(&[&late, &early, &early], lease)?;
+        restore_and_ensure_all_members_serve(&[&early, &early, &late], lease)?;
+        restore_and_ensure_all_members_serve(&[&late, &early, &early], lease)?;
         source.mark_passed()?;
     }
     Ok(())
@@ -99,27 +99,27 @@ fn equal_data_at_different_indexes_and_terms_forms_a_cluster() -> anyhow::Result
 
 #[test]
 fn directories_of_members_that_stopped_one_by_one_form_a_cluster() -> anyhow::Result<()> {
-    for program in [Program::kvorum()?, Program::etcd()?] {
+    for program in [ServerBinary::kvorum()?, ServerBinary::etcd()?] {
         let mut source = Cluster::start(&ClusterConfig::new(&program, 3))?;
-        let lease = fill(&source)?;
+        let lease = write_plain_and_leased_key(&source)?;
         source.wait_equal_hashes(&[0, 1, 2])?;
         source.member_mut(2).terminate()?;
         source.wait_leader_among(&[0, 1])?;
-        advance_log(&source)?;
+        append_no_op_entries(&source)?;
         source.member_mut(1).kill()?;
         source.member_mut(0).kill()?;
         let dirs = [2, 1, 0].map(|number| data_dir_restore_args(&source.member(number).data_dir()));
-        ensure_all_serve(&dirs.each_ref(), lease)?;
+        restore_and_ensure_all_members_serve(&dirs.each_ref(), lease)?;
     }
     Ok(())
 }
 
 #[test]
 fn empty_member_gets_the_data_of_restored_members() -> anyhow::Result<()> {
-    let source = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    let lease = fill(&source)?;
+    let source = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    let lease = write_plain_and_leased_key(&source)?;
     let saved = save_snapshot(&source, "saved.db")?;
-    ensure_all_serve(&[&saved, &saved, &RestoreArgs::new()], lease)?;
+    restore_and_ensure_all_members_serve(&[&saved, &saved, &RestoreArgs::new()], lease)?;
     source.mark_passed()
 }
 
@@ -133,8 +133,8 @@ fn ensure_member_exits(cluster: &mut Cluster, number: usize) -> anyhow::Result<(
 
 #[test]
 fn member_restored_from_different_data_exits_with_reason() -> anyhow::Result<()> {
-    let source = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    fill(&source)?;
+    let source = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    write_plain_and_leased_key(&source)?;
     let early = save_snapshot(&source, "early.db")?;
     // The same keys and revision.
     source.etcdctl(&[0], &["role", "add", "reader"])?;
@@ -151,8 +151,8 @@ fn member_restored_from_different_data_exits_with_reason() -> anyhow::Result<()>
     ] {
         let mut cluster = restore_members(&[odd, most, most])?;
         // These two would be a majority.
-        cluster.spawn(0)?;
-        cluster.spawn(1)?;
+        cluster.spawn_member(0)?;
+        cluster.spawn_member(1)?;
         cluster.member(1).wait_log_text(&["but not restored from the same data"])?;
         cluster.restart(2)?;
         ensure_member_exits(&mut cluster, 0)?;
@@ -162,8 +162,8 @@ fn member_restored_from_different_data_exits_with_reason() -> anyhow::Result<()>
 
     // Without a majority for either, nobody serves.
     let mut cluster = restore_members(&[&early, &late])?;
-    cluster.spawn(0)?;
-    cluster.spawn(1)?;
+    cluster.spawn_member(0)?;
+    cluster.spawn_member(1)?;
     let has_stopped = |number: &usize| cluster.member(*number).log().contains("this member was not restored");
     let stopped = until(TIMEOUT, || (0..2).find(has_stopped)).context("both wait without an error")?;
     ensure_member_exits(&mut cluster, stopped)?;

@@ -2,7 +2,7 @@
 //! data after a restore is compared with the data at the time of the snapshot.
 
 mod automatic;
-mod disaster;
+mod disaster_recovery;
 mod history_ids;
 mod live_backup;
 mod mixed_sources;

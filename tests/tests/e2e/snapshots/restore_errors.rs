@@ -6,20 +6,20 @@ use std::path::Path;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::{Cluster, Program};
+use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context, ensure};
 
 use crate::snapshots::state::run_kvorumctl;
 use crate::support::file_names;
 
 /// The error message of a command.
-fn command_error(words: &[&str]) -> anyhow::Result<String> {
+fn expect_kvorumctl_error(words: &[&str]) -> anyhow::Result<String> {
     Ok(kvorumctl(words).err().with_context(|| format!("{words:?} is not refused"))?.to_string())
 }
 
 #[test]
 fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     run_kvorumctl(&cluster, &[0], &["put", "foo", "bar"])?;
     let dir = tempfile::tempdir()?;
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
@@ -59,7 +59,7 @@ fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
         for verb in ["status", "restore"] {
             let data = format!("--data-dir={}", at("data"));
             let words = ["snapshot", verb, &at(name), &data];
-            let refused = command_error(&words[..if verb == "status" { 3 } else { 4 }])?;
+            let refused = expect_kvorumctl_error(&words[..if verb == "status" { 3 } else { 4 }])?;
             ensure!(refused.contains(what) && refused.contains(&at(name)), "{verb} {name}: {refused}");
             ensure!(refused.contains("exit status: 1"), "{verb} {name}: {refused}");
         }
@@ -70,12 +70,12 @@ fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
 
 #[test]
 fn restore_refuses_non_empty_dirs_and_invalid_flags() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let dir = tempfile::tempdir()?;
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     run_kvorumctl(&cluster, &[0], &["snapshot", "save", &at("file")])?;
     let file = at("file");
-    let restore = |more: &[&str]| command_error(&[&["snapshot", "restore", &file], more].concat());
+    let restore = |more: &[&str]| expect_kvorumctl_error(&[&["snapshot", "restore", &file], more].concat());
     let data = format!("--data-dir={}", at("data"));
 
     fs::create_dir(at("data"))?;

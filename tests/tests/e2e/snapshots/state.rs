@@ -25,13 +25,13 @@ pub(crate) fn run_kvorumctl(cluster: &Cluster, members: &[usize], words: &[&str]
 }
 
 /// Writes v3 keys with a history and leases, v2 keys, and users and roles of both. Then enables authentication.
-pub(crate) fn populate(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
+pub(crate) fn write_keys_and_enable_auth(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     let client = cluster.member(at).client()?;
     for number in 0..100 {
         client.put(&format!("key-{}", number % 40), &format!("value {number}"))?;
     }
     for number in 0..10 {
-        let lease = client.grant(3600 + number)?;
+        let lease = client.grant_lease(3600 + number)?;
         client.put_with_lease(&format!("leased-{number}"), lease)?;
     }
     client.delete("key-7")?;
@@ -52,8 +52,11 @@ pub(crate) fn populate(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
         (format!("{users}root"), r#"{"user":"root","password":"secret"}"#),
         (format!("{users}ana"), r#"{"user":"ana","password":"word"}"#),
     ] {
-        let reply =
-            http1::exchange(address, &http1::request("PUT", &path, &[], Some(body.as_bytes())), TIMEOUT)?;
+        let reply = http1::send_on_new_connection(
+            address,
+            &http1::encode_request("PUT", &path, &[], Some(body.as_bytes())),
+            TIMEOUT,
+        )?;
         ensure!(reply.status < 300, "{path}: {}", reply.body_text());
     }
     etcdctl::create_users(|words| run_kvorumctl(cluster, &[at], words).map(drop))
@@ -104,7 +107,7 @@ pub(crate) fn dump_state(cluster: &Cluster, at: usize) -> anyhow::Result<String>
 }
 
 /// The latest revision and its v3 hash.
-pub(crate) fn hash(cluster: &Cluster, at: usize) -> anyhow::Result<(i64, u32)> {
+pub(crate) fn latest_revision_and_hash(cluster: &Cluster, at: usize) -> anyhow::Result<(i64, u32)> {
     let output = run_kvorumctl(cluster, &[at], &[ROOT, "endpoint", "hashkv", "-w", "json"])?;
     let output: Value = serde_json::from_str(&output)?;
     let answer = &output[0]["HashKV"];
@@ -115,7 +118,8 @@ pub(crate) fn hash(cluster: &Cluster, at: usize) -> anyhow::Result<(i64, u32)> {
 /// Waits until these members have the same hash at the same revision, and returns both.
 pub(crate) fn wait_equal_hashes(cluster: &Cluster, members: &[usize]) -> anyhow::Result<(i64, u32)> {
     let equal = until(TIMEOUT, || {
-        let hashes: Vec<(i64, u32)> = members.iter().filter_map(|at| hash(cluster, *at).ok()).collect();
+        let hashes: Vec<(i64, u32)> =
+            members.iter().filter_map(|at| latest_revision_and_hash(cluster, *at).ok()).collect();
         let first = hashes.first().copied()?;
         (hashes.len() == members.len() && hashes.iter().all(|hash| *hash == first)).then_some(first)
     });
@@ -131,7 +135,7 @@ pub(crate) fn member_ids(cluster: &Cluster, at: usize) -> anyhow::Result<Vec<u64
 }
 
 /// Checks the permissions: ana may read her keys, and all other requests fail.
-pub(crate) fn check_auth(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
+pub(crate) fn check_user_permissions(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
     ensure!(run_kvorumctl(cluster, &[at], &["--user=ana:word", "get", "key-1"])?.starts_with("key-1\n"));
     for words in [
         &["get", "key-1"][..],
@@ -146,7 +150,8 @@ pub(crate) fn check_auth(cluster: &Cluster, at: usize) -> anyhow::Result<()> {
 
 /// A response body and its index, without the remaining TTL, which depends on the clock.
 fn read_v2(address: SocketAddr, target: &str) -> anyhow::Result<String> {
-    let reply = http1::exchange(address, &http1::request("GET", target, &[], None), TIMEOUT)?;
+    let reply =
+        http1::send_on_new_connection(address, &http1::encode_request("GET", target, &[], None), TIMEOUT)?;
     let index = reply.header("x-etcd-index").unwrap_or_default();
     let mut body = reply.body_text();
     while let Some(at) = body.find("\"ttl\":") {

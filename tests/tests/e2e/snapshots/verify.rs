@@ -8,17 +8,19 @@ use std::process::Command;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::{Cluster, Program};
+use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use snap::{SnapshotHeader, SnapshotId};
 use types::{ClusterId, Index, MemberId, Revision, Term};
 
-use crate::snapshots::state::{ROOT, dump_state, hash, populate, run_kvorumctl};
+use crate::snapshots::state::{
+    ROOT, dump_state, latest_revision_and_hash, run_kvorumctl, write_keys_and_enable_auth,
+};
 
 /// The exit status and report of `kvorum verify` for a directory.
-fn verify(dir: &Path) -> anyhow::Result<(i32, Value)> {
-    let output = Command::new(Program::kvorum()?.path)
+fn run_verify_command(dir: &Path) -> anyhow::Result<(i32, Value)> {
+    let output = Command::new(ServerBinary::kvorum()?.path)
         .env_clear()
         .args(["verify", "--write-out=json", "--data-dir"])
         .arg(dir)
@@ -47,9 +49,9 @@ fn read_files(dir: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
 }
 
 /// A stopped member that was restored from a snapshot, with data of every kind in its database, and more in its WAL.
-fn stopped_member() -> anyhow::Result<(Cluster, String, (i64, u32))> {
-    let first = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    populate(&first, 0)?;
+fn stopped_member_with_data() -> anyhow::Result<(Cluster, String, (i64, u32))> {
+    let first = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    write_keys_and_enable_auth(&first, 0)?;
     let file = first.dir().join("whole.db").display().to_string();
     run_kvorumctl(&first, &[0], &[ROOT, "snapshot", "save", &file])?;
     let mut cluster = crate::snapshots::automatic::restore_and_start(&[&file])?;
@@ -57,8 +59,8 @@ fn stopped_member() -> anyhow::Result<(Cluster, String, (i64, u32))> {
     for number in 0..20 {
         run_kvorumctl(&cluster, &[0], &[ROOT, "put", &format!("later-{number}"), "x"])?;
     }
-    let (shown, hashed) = (dump_state(&cluster, 0)?, hash(&cluster, 0)?);
-    let (status, output) = verify(&cluster.member(0).data_dir())?;
+    let (shown, hashed) = (dump_state(&cluster, 0)?, latest_revision_and_hash(&cluster, 0)?);
+    let (status, output) = run_verify_command(&cluster.member(0).data_dir())?;
     ensure!(status == 2 && output.as_str().is_some_and(|output| output.contains("is in use by")), "{output}");
     cluster.member_mut(0).kill()?;
     Ok((cluster, shown, hashed))
@@ -94,7 +96,7 @@ impl DataDirCopy {
 
 /// Checks that the report names this part and file as damaged.
 fn ensure_damage_reported(copy: &DataDirCopy, part: &str, file: &str) -> anyhow::Result<Value> {
-    let (status, output) = verify(&copy.path())?;
+    let (status, output) = run_verify_command(&copy.path())?;
     ensure!(status == 1 && output["whole"] == false, "{file}: {status} {output}");
     let damages = output["damages"].as_array().context("a list")?;
     let is_it = |damage: &Value| {
@@ -107,10 +109,10 @@ fn ensure_damage_reported(copy: &DataDirCopy, part: &str, file: &str) -> anyhow:
 
 #[test]
 fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
-    let (cluster, ..) = stopped_member()?;
+    let (cluster, ..) = stopped_member_with_data()?;
     let dir = cluster.member(0).data_dir();
     let intact = read_files(&dir)?;
-    let (status, output) = verify(&dir)?;
+    let (status, output) = run_verify_command(&dir)?;
     ensure!(status == 0 && output["whole"] == true, "{output}");
     ensure!(output["database"]["rows"]["v2"].as_u64() > Some(100), "the v2 tree was not read: {output}");
     ensure!(output["database"]["rows"]["keys"].as_u64() > Some(60), "and v3: {output}");
@@ -153,7 +155,7 @@ fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
     fs::create_dir(copy.path().join("member/wal"))?;
     ensure_damage_reported(&copy, "log", "member/wal")?;
 
-    let (status, output) = verify(&dir.join("nowhere"))?;
+    let (status, output) = run_verify_command(&dir.join("nowhere"))?;
     ensure!(
         status == 2 && output.as_str().is_some_and(|output| output.contains("there is no member data")),
         "{output}"
@@ -163,14 +165,14 @@ fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
 
 #[test]
 fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
-    let (cluster, shown, hashed) = stopped_member()?;
+    let (cluster, shown, hashed) = stopped_member_with_data()?;
     let dir = cluster.member(0).data_dir();
     let intact = read_files(&dir)?;
     let from = |path: &Path| format!("--from-data-dir={}", path.display());
 
     // An intact directory can be restored directly, and the directory of a stopped member can be backed up.
     let copy = crate::snapshots::automatic::restore_and_start(&[&from(&dir)])?;
-    ensure!(hash(&copy, 0)? == hashed, "the hash differs");
+    ensure!(latest_revision_and_hash(&copy, 0)? == hashed, "the hash differs");
     ensure!(dump_state(&copy, 0)? == shown, "other data differs");
     copy.mark_passed()?;
     let kept = cluster.dir().join("backup");
@@ -179,7 +181,7 @@ fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
     kvorumctl(&words.map(String::as_str))?;
     let refused = kvorumctl(&words.map(String::as_str)).err().context("no error")?.to_string();
     ensure!(refused.contains("not empty"), "{refused}");
-    let (status, output) = verify(&kept)?;
+    let (status, output) = run_verify_command(&kept)?;
     ensure!(status == 0 && output["database"]["revision"] == hashed.0, "{output}");
     let target = kept.display().to_string();
     let output = kvorumctl(&["migrate", "--data-dir", &target, "--target-version=3.6"])?;
@@ -203,7 +205,7 @@ fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
     let refused = kvorumctl(&without).err().context("the damage is ignored")?.to_string();
     ensure!(refused.contains("kvorum verify") && !Path::new(&target).exists(), "{refused}");
     kvorumctl(&words)?;
-    let (status, output) = verify(Path::new(&target))?;
+    let (status, output) = run_verify_command(Path::new(&target))?;
     ensure!(status == 0, "{output}");
     ensure!(output["database"]["revision"] == hashed.0 - 11, "data before the damage is missing: {output}");
     cluster.mark_passed()
@@ -211,7 +213,7 @@ fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
 
 #[test]
 fn restore_from_data_dir_keeps_the_last_acknowledged_write() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let leader = cluster.wait_leader()?;
     let client = cluster.member(leader).client()?;
     for number in 0..10 {
@@ -232,16 +234,16 @@ fn restore_from_data_dir_keeps_the_last_acknowledged_write() -> anyhow::Result<(
 #[test]
 #[expect(deprecated, reason = "the archive format is still read")]
 fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
-    populate(&cluster, 0)?;
-    let (shown, hashed) = (dump_state(&cluster, 0)?, hash(&cluster, 0)?);
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    write_keys_and_enable_auth(&cluster, 0)?;
+    let (shown, hashed) = (dump_state(&cluster, 0)?, latest_revision_and_hash(&cluster, 0)?);
     let at = |name: &str| cluster.dir().join(name);
     let new = at("new.db").display().to_string();
     run_kvorumctl(&cluster, &[0], &[ROOT, "snapshot", "save", &new])?;
     // Pack the database like the old version.
     let dir = at("unpacked").display().to_string();
     kvorumctl(&["snapshot", "restore", &new, "--data-dir", &dir])?;
-    let (_, output) = verify(&at("unpacked"))?;
+    let (_, output) = run_verify_command(&at("unpacked"))?;
     let number = |value: &Value| value.as_u64().with_context(|| format!("a number in {output}"));
     let database = at("unpacked").join(output["database"]["path"].as_str().context("a path")?);
     for entry in fs::read_dir(&database)? {
@@ -272,7 +274,7 @@ fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
     let output: Value = serde_json::from_str(&kvorumctl(&["hashkv", &old, "-w", "json"])?)?;
     ensure!(output["hash"] == hashed.1 && output["hashRevision"] == hashed.0, "{output}");
     let copy = crate::snapshots::automatic::restore_and_start(&[&old])?;
-    ensure!(hash(&copy, 0)? == hashed, "the hash differs");
+    ensure!(latest_revision_and_hash(&copy, 0)? == hashed, "the hash differs");
     ensure!(dump_state(&copy, 0)? == shown, "other data differs");
     copy.mark_passed()?;
     cluster.mark_passed()

@@ -8,23 +8,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::disk::Disk;
+use ::tests::disk::TmpfsDisk;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, Release, http1, until};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, http1, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, checksums, copy_dir, try_start_member};
+use super::{TIMEOUT, copy_dir, file_checksums, try_start_member};
 
 /// The newest etcd that the tests have.
-pub(super) const NEWEST: Release = Release::V3_5;
+pub(super) const NEWEST: EtcdRelease = EtcdRelease::V3_5;
 
 /// A value that occurs nowhere else in a database.
 const MARKER: &str = "a value to be changed: ---";
 
 /// A running etcd cluster with a v3 key in two versions, and a v2 key.
-pub(super) fn start_etcd(release: Release, size: usize, flags: &[&str]) -> anyhow::Result<Cluster> {
+pub(super) fn start_etcd(release: EtcdRelease, size: usize, flags: &[&str]) -> anyhow::Result<Cluster> {
     let cluster =
-        Cluster::start(&ClusterConfig::new(&Program::etcd_release(release)?, size).with_flags(flags))?;
+        Cluster::start(&ClusterConfig::new(&ServerBinary::etcd_release(release)?, size).with_flags(flags))?;
     for value in ["old", "new"] {
         cluster.member(0).client()?.put("key", value)?;
     }
@@ -40,7 +40,7 @@ pub(super) fn start_etcd(release: Release, size: usize, flags: &[&str]) -> anyho
 pub(super) fn switch_to_kvorum(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     for number in members {
         cluster.member_mut(*number).kill()?;
-        cluster.member_mut(*number).set_program(&Program::kvorum()?);
+        cluster.member_mut(*number).set_program(&ServerBinary::kvorum()?);
     }
     Ok(())
 }
@@ -51,15 +51,17 @@ pub(super) fn wait_etcd_persisted(cluster: &Cluster) -> anyhow::Result<[usize; 3
     let mut members = Vec::new();
     for number in 0..3 {
         let member = cluster.member(number);
-        until(TIMEOUT, || find_marker(&fs::read(member.data_dir().join("member/snap/db")).ok()?))
-            .context("no commit")?;
+        until(TIMEOUT, || {
+            find_marker_value_offset(&fs::read(member.data_dir().join("member/snap/db")).ok()?)
+        })
+        .context("no commit")?;
         members.push((member.client()?.status()?.header.context("a header")?.member_id, number));
     }
     members.sort_unstable();
     Ok([0, 1, 2].map(|rank| members[rank].1))
 }
 
-fn find_marker(database: &[u8]) -> Option<usize> {
+fn find_marker_value_offset(database: &[u8]) -> Option<usize> {
     database.windows(MARKER.len()).position(|bytes| bytes == MARKER.as_bytes())
 }
 
@@ -67,20 +69,20 @@ fn find_marker(database: &[u8]) -> Option<usize> {
 pub(super) fn alter_stored_value(member: &Member, letters: &str) -> anyhow::Result<()> {
     let path = member.data_dir().join("member/snap/db");
     let mut database = fs::read(&path)?;
-    while let Some(at) = find_marker(&database) {
+    while let Some(at) = find_marker_value_offset(&database) {
         database[at..][MARKER.len() - 3..MARKER.len()].copy_from_slice(letters.as_bytes());
     }
     Ok(fs::write(path, database)?)
 }
 
-fn get(address: SocketAddr, path: &str) -> std::io::Result<http1::Reply> {
-    http1::exchange(address, &http1::request("GET", path, &[], None), TIMEOUT)
+fn http_get(address: SocketAddr, path: &str) -> std::io::Result<http1::Reply> {
+    http1::send_on_new_connection(address, &http1::encode_request("GET", path, &[], None), TIMEOUT)
 }
 
 /// Waits until `member` has logged `words`, and its data directory is as it was.
 fn ensure_member_waits(member: &Member, words: &str, files: &BTreeMap<PathBuf, u32>) -> anyhow::Result<()> {
     member.wait_log_text(&[words])?;
-    until(TIMEOUT, || (checksums(&member.data_dir()).ok()? == *files).then_some(()))
+    until(TIMEOUT, || (file_checksums(&member.data_dir()).ok()? == *files).then_some(()))
         .context("files have changed")?;
     let line = member.log().lines().find(|line| line.contains(words)).map(str::to_owned).unwrap_or_default();
     ensure!(line.contains("--force-new-cluster") && !member.is_healthy(), "{line}");
@@ -100,15 +102,15 @@ pub(super) fn ensure_data_intact(cluster: &Cluster, number: usize) -> anyhow::Re
 }
 
 #[test]
-fn kill_at_any_step_loses_nothing_and_etcd_fails_afterwards() -> anyhow::Result<()> {
+fn kill_at_any_conversion_step_loses_nothing_and_etcd_cannot_restart() -> anyhow::Result<()> {
     for (release, flags) in
-        [(NEWEST, &[][..]), (NEWEST, &["--wal-dir=wal"]), (Release::V3_4, &["--wal-dir=wal"])]
+        [(NEWEST, &[][..]), (NEWEST, &["--wal-dir=wal"]), (EtcdRelease::V3_4, &["--wal-dir=wal"])]
     {
         let mut cluster = start_etcd(release, 1, flags)?;
         switch_to_kvorum(&mut cluster, &[0])?;
         let (data, wal) = (cluster.member(0).data_dir(), cluster.member(0).dir().join("wal"));
         fs::create_dir_all(&wal)?;
-        let (files, log) = (checksums(&data.join("member"))?, checksums(&wal)?);
+        let (files, log) = (file_checksums(&data.join("member"))?, file_checksums(&wal)?);
         let member = cluster.member_mut(0);
         for step in ["amid-conversion", "before-exchange", "after-exchange"] {
             member.setup.environment = vec![("KVORUM_FAILPOINT".to_owned(), format!("{step}:1"))];
@@ -119,14 +121,14 @@ fn kill_at_any_step_loses_nothing_and_etcd_fails_afterwards() -> anyhow::Result<
         member.start()?;
         member.client()?.put("later", "write")?;
         member.kill()?;
-        ensure!(checksums(&data.join("etcd-backup/member"))? == files, "etcd's files have changed");
-        let now = checksums(&wal)?;
+        ensure!(file_checksums(&data.join("etcd-backup/member"))? == files, "etcd's files have changed");
+        let now = file_checksums(&wal)?;
         ensure!(log.iter().all(|(name, sum)| now.get(name) == Some(sum)), "etcd's log has changed");
 
-        member.set_program(&Program::etcd_release(release)?);
+        member.set_program(&ServerBinary::etcd_release(release)?);
         member.spawn()?;
         ensure!(!member.wait_exit()?.success(), "etcd accepts the converted directory");
-        member.set_program(&Program::kvorum()?);
+        member.set_program(&ServerBinary::kvorum()?);
         member.start()?;
         ensure!(member.client()?.get("later")?.as_deref() == Some("write"));
         ensure_data_intact(&cluster, 0)?;
@@ -139,16 +141,16 @@ fn kill_at_any_step_loses_nothing_and_etcd_fails_afterwards() -> anyhow::Result<
 fn conversion_is_refused_while_etcd_runs_here_or_on_a_peer() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     let data = cluster.member(0).data_dir();
-    let output = Program::kvorum()?.run(&[&format!("--data-dir={}", data.display())])?;
+    let output = ServerBinary::kvorum()?.run(&[&format!("--data-dir={}", data.display())])?;
     let printed = String::from_utf8_lossy(&output.stderr);
     ensure!(printed.contains("another process still runs on it: stop etcd on all machines"), "{printed}");
 
     switch_to_kvorum(&mut cluster, &[0])?;
-    let files = checksums(&data)?;
+    let files = file_checksums(&data)?;
     let printed = try_start_member(&mut cluster, &[])?.unwrap_or_default();
     ensure!(printed.contains("still runs etcd, and a cluster cannot have both"), "{printed}");
     ensure!(printed.contains("If this is a rolling update, stop it now"), "{printed}");
-    ensure!(checksums(&data)? == files, "files have changed");
+    ensure!(file_checksums(&data)? == files, "files have changed");
     cluster.mark_passed()
 }
 
@@ -159,7 +161,7 @@ fn switch_with_lagging_member(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.member(0).client()?.put("missed", MARKER)?;
     for number in [0, 1] {
         let path = cluster.member(number).data_dir().join("member/snap/db");
-        until(TIMEOUT, || find_marker(&fs::read(&path).ok()?)).context("no commit")?;
+        until(TIMEOUT, || find_marker_value_offset(&fs::read(&path).ok()?)).context("no commit")?;
     }
     switch_to_kvorum(cluster, &[0, 1])
 }
@@ -168,10 +170,10 @@ fn switch_with_lagging_member(cluster: &mut Cluster) -> anyhow::Result<()> {
 fn members_without_a_common_entry_wait_and_answer_probes() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     switch_with_lagging_member(&mut cluster)?;
-    let files = checksums(&cluster.member(1).data_dir())?;
+    let files = file_checksums(&cluster.member(1).data_dir())?;
     let monitor = SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
     cluster.member_mut(1).setup.flags.push(format!("--listen-metrics-urls=http://{monitor}"));
-    cluster.spawn(1)?;
+    cluster.spawn_member(1)?;
     ensure_member_waits(
         cluster.member(1),
         "waiting for a majority of the members to start on etcd's data",
@@ -185,17 +187,17 @@ fn members_without_a_common_entry_wait_and_answer_probes() -> anyhow::Result<()>
             ("/health", 503),
             ("/readyz", 503),
         ] {
-            let answer = get(address, path)?;
+            let answer = http_get(address, path)?;
             ensure!(answer.status == status, "{path}: {}", answer.status);
         }
     }
-    cluster.spawn(2)?;
+    cluster.spawn_member(2)?;
     ensure_member_waits(
         cluster.member(1),
         "cannot compare etcd's data, because one is too far behind",
         &files,
     )?;
-    cluster.spawn(0)?;
+    cluster.spawn_member(0)?;
     cluster.wait_ready()?;
     for number in 0..3 {
         ensure_data_intact(&cluster, number)?;
@@ -207,20 +209,20 @@ fn members_without_a_common_entry_wait_and_answer_probes() -> anyhow::Result<()>
     // It has served, and may have voted.
     cluster.member_mut(2).kill()?;
     cluster.member(2).wipe()?;
-    cluster.spawn(2)?;
+    cluster.spawn_member(2)?;
     cluster.member(2).wait_log_text(&["has already been bootstrapped"])?;
     cluster.mark_passed()
 }
 
 #[test]
-fn diverged_members_wait_until_one_is_forced() -> anyhow::Result<()> {
+fn diverged_members_wait_until_one_gets_force_new_cluster() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     wait_etcd_persisted(&cluster)?;
     switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
     alter_stored_value(cluster.member(1), "one")?;
     alter_stored_value(cluster.member(2), "two")?;
-    let files = [0, 1, 2].map(|number| checksums(&cluster.member(number).data_dir()));
-    (0..3).try_for_each(|number| cluster.spawn(number))?;
+    let files = [0, 1, 2].map(|number| file_checksums(&cluster.member(number).data_dir()));
+    (0..3).try_for_each(|number| cluster.spawn_member(number))?;
     for (number, files) in files.into_iter().enumerate() {
         ensure_member_waits(cluster.member(number), "etcd's data differs between the members", &files?)?;
         ensure!(cluster.member(number).log().contains(": keys"), "the log does not say what differs");
@@ -233,7 +235,7 @@ fn diverged_members_wait_until_one_is_forced() -> anyhow::Result<()> {
 }
 
 #[test]
-fn majority_of_old_copies_does_not_outvote_committed_entries() -> anyhow::Result<()> {
+fn majority_with_stale_data_dirs_cannot_discard_committed_entries() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
@@ -244,13 +246,13 @@ fn majority_of_old_copies_does_not_outvote_committed_entries() -> anyhow::Result
     cluster.start_all()?;
     wait_etcd_persisted(&cluster)?;
     switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
-    let files = checksums(&cluster.member(0).data_dir())?;
-    cluster.spawn(0)?;
+    let files = file_checksums(&cluster.member(0).data_dir())?;
+    cluster.spawn_member(0)?;
     cluster.member(0).wait_log_text(&["found etcd's data directory"])?;
     for number in [1, 2] {
         cluster.member(number).wipe()?;
         fs::rename(old(&cluster, number), cluster.member(number).data_dir())?;
-        cluster.spawn(number)?;
+        cluster.spawn_member(number)?;
     }
     ensure_member_waits(cluster.member(0), "has committed entries that the majority lacks", &files)?;
     cluster.member(2).wait_log_text(&["has committed entries that the majority lacks"])?;
@@ -258,20 +260,20 @@ fn majority_of_old_copies_does_not_outvote_committed_entries() -> anyhow::Result
 }
 
 #[test]
-fn conversion_vote_of_0_2_holds_until_candidate_reports_etcd_data() -> anyhow::Result<()> {
+fn conversion_vote_from_version_0_2_holds_until_candidate_reports_etcd_data() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     wait_etcd_persisted(&cluster)?;
     let candidate = cluster.member(2).client()?.status()?.header.context("a header")?.member_id;
     switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
-    cluster.spawn(0)?;
+    cluster.spawn_member(0)?;
     let peer = ([127, 0, 0, 1], cluster.member(0).setup.peer_port).into();
     let report = until(TIMEOUT, || {
-        serde_json::from_slice::<serde_json::Value>(&get(peer, "/kvorum/conversion").ok()?.body).ok()
+        serde_json::from_slice::<serde_json::Value>(&http_get(peer, "/kvorum/conversion").ok()?.body).ok()
     });
     let last = &report.context("no report")?["etcd"]["log"]["last"];
     let vote = serde_json::json!({ "last": [last["term"], last["index"]], "vote": { "member": candidate, "attempt": 1 } });
     fs::write(cluster.member(0).data_dir().join("conversion-vote"), vote.to_string())?;
-    cluster.spawn(1)?;
+    cluster.spawn_member(1)?;
     cluster
         .member(0)
         .wait_log_text(&["the member that was chosen to convert etcd's data does not answer"])?;
@@ -293,7 +295,7 @@ fn second_conversion_keeps_the_backup_of_the_first() -> anyhow::Result<()> {
             symlink(dir.join("volume"), data.join("member"))?;
         }
         for round in 0..3 {
-            let mut before = checksums(&dir)?;
+            let mut before = file_checksums(&dir)?;
             // These are the member's own files, and what the operator has put back.
             before.retain(|name, _| {
                 name.components().any(|part| part.as_os_str().to_string_lossy().contains("kvorum"))
@@ -307,7 +309,7 @@ fn second_conversion_keeps_the_backup_of_the_first() -> anyhow::Result<()> {
             cluster.restart(0)?;
             ensure!(cluster.member(0).client()?.get("later")?.is_some(), "round {round} has lost a write");
             cluster.member_mut(0).kill()?;
-            let now = checksums(&dir)?;
+            let now = file_checksums(&dir)?;
             ensure!(round == 0 || !before.is_empty());
             let changed: Vec<_> = before.iter().filter(|(name, sum)| now.get(*name) != Some(sum)).collect();
             ensure!(changed.is_empty(), "round {round} has changed {changed:?}");
@@ -324,8 +326,8 @@ fn second_conversion_keeps_the_backup_of_the_first() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn restore(snapshot: &Path, directories: &[(&str, &Path)]) -> anyhow::Result<()> {
-    let mut command = Command::new(Program::kvorum()?.path.with_file_name("kvorumctl"));
+fn restore_snapshot(snapshot: &Path, directories: &[(&str, &Path)]) -> anyhow::Result<()> {
+    let mut command = Command::new(ServerBinary::kvorum()?.path.with_file_name("kvorumctl"));
     command.args(["snapshot", "restore"]).arg(snapshot);
     for (flag, path) in directories {
         command.arg(flag).arg(path);
@@ -344,11 +346,11 @@ fn conversion_backup_does_not_block_a_restore() -> anyhow::Result<()> {
     cluster.etcdctl(&[0], &["snapshot", "save", &snapshot.display().to_string()])?;
     cluster.member_mut(0).kill()?;
     fs::remove_dir_all(data.join("member"))?;
-    let files = checksums(&data.join("etcd-backup"))?;
-    restore(&snapshot, &[("--data-dir", &data)])?;
+    let files = file_checksums(&data.join("etcd-backup"))?;
+    restore_snapshot(&snapshot, &[("--data-dir", &data)])?;
     cluster.restart(0)?;
     ensure_data_intact(&cluster, 0)?;
-    ensure!(checksums(&data.join("etcd-backup"))? == files, "the backup has changed");
+    ensure!(file_checksums(&data.join("etcd-backup"))? == files, "the backup has changed");
     cluster.mark_passed()
 }
 
@@ -368,7 +370,7 @@ fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::R
     [&data, &log].into_iter().try_for_each(fs::remove_dir_all)?;
     let output = try_start_member(&mut cluster, &[])?.unwrap_or_default();
     ensure!(output.contains("member/snap/db leads nowhere"), "{output}");
-    restore(&snapshot, &[("--data-dir", &data), ("--wal-dir", &log)])?;
+    restore_snapshot(&snapshot, &[("--data-dir", &data), ("--wal-dir", &log)])?;
     cluster.restart(0)?;
     ensure_data_intact(&cluster, 0)?;
     ensure!(cluster.member(0).client()?.get("later")?.is_none());
@@ -379,15 +381,15 @@ fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::R
 fn damaged_wal_of_single_member_is_refused_with_a_remedy() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
     cluster.member_mut(0).terminate()?;
-    cluster.member_mut(0).set_program(&Program::kvorum()?);
+    cluster.member_mut(0).set_program(&ServerBinary::kvorum()?);
     let data = cluster.member(0).data_dir();
     let log =
         fs::File::options().write(true).open(data.join(format!("member/wal/{0:016x}-{0:016x}.wal", 0)))?;
     log.write_all_at(b"damage", 200)?;
-    let files = checksums(&data)?;
+    let files = file_checksums(&data)?;
     let output = try_start_member(&mut cluster, &[])?.unwrap_or_default();
     ensure!(output.contains("the log is damaged") && output.contains("--skip-hash-check"), "{output}");
-    ensure!(checksums(&data)? == files, "files have changed");
+    ensure!(file_checksums(&data)? == files, "files have changed");
     cluster.mark_passed()
 }
 
@@ -396,7 +398,7 @@ fn packaged_data_dir_default_does_not_hide_etcds_data_dir() -> anyhow::Result<()
     let dir = tempfile::tempdir()?;
     fs::create_dir_all(dir.path().join("default.etcd/member/snap"))?;
     fs::write(dir.path().join("default.etcd/member/snap/db"), "")?;
-    let mut kvorum = Command::new(Program::kvorum()?.path);
+    let mut kvorum = Command::new(ServerBinary::kvorum()?.path);
     // Without the check, this address ends the start with another error.
     kvorum.arg("--listen-peer-urls=unix:///dev/null/socket").env("KVORUM_DEFAULT_DATA_DIR", "ours");
     let output = String::from_utf8(kvorum.current_dir(dir.path()).output()?.stderr)?;
@@ -412,10 +414,10 @@ fn linked_database_file_is_refused_with_nothing_changed() -> anyhow::Result<()> 
     let (data, moved) = (cluster.member(0).data_dir(), cluster.dir().join("db"));
     fs::rename(data.join("member/snap/db"), &moved)?;
     symlink(&moved, data.join("member/snap/db"))?;
-    let files = checksums(&data)?;
+    let files = file_checksums(&data)?;
     let output = try_start_member(&mut cluster, &[])?.unwrap_or_default();
     ensure!(output.contains("member/snap/db is a link or a mount point"), "{output}");
-    ensure!(checksums(&data)? == files, "files have changed");
+    ensure!(file_checksums(&data)? == files, "files have changed");
     cluster.mark_passed()
 }
 
@@ -447,11 +449,11 @@ fn one_survivor_starts_with_force_new_cluster() -> anyhow::Result<()> {
 
 #[test]
 fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()> {
-    for (release, tool) in [(Release::V3_4, "etcdctl"), (NEWEST, "etcdutl")] {
+    for (release, tool) in [(EtcdRelease::V3_4, "etcdctl"), (NEWEST, "etcdutl")] {
         let source = start_etcd(release, 1, &[])?;
         let snapshot = source.dir().join("snapshot.db").display().to_string();
         source.etcdctl(&[0], &["snapshot", "save", &snapshot])?;
-        let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+        let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
         for member in (0..3).map(|number| cluster.member(number)) {
             let output = Command::new(release.program(tool)?)
                 .args(["snapshot", "restore", &snapshot, "--name", &member.setup.name, "--data-dir"])
@@ -476,14 +478,14 @@ fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()
 fn conversion_on_full_disk_changes_nothing_needs_root() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
     switch_to_kvorum(&mut cluster, &[0])?;
-    let disk = Disk::mount(&cluster.dir().join("disk"), 200 << 20)?;
+    let disk = TmpfsDisk::mount(&cluster.dir().join("disk"), 200 << 20)?;
     let data = disk.dir().join("data");
     copy_dir(&cluster.member(0).data_dir(), &data)?;
     disk.fill()?;
-    let (files, flag) = (checksums(&data)?, format!("--data-dir={}", data.display()));
+    let (files, flag) = (file_checksums(&data)?, format!("--data-dir={}", data.display()));
     let output = try_start_member(&mut cluster, &[&flag])?.unwrap_or_default();
     ensure!(output.contains("MiB are free: free some space"), "{output}");
-    ensure!(checksums(&data)? == files, "files have changed");
+    ensure!(file_checksums(&data)? == files, "files have changed");
     drop(disk);
     cluster.mark_passed()
 }

@@ -6,14 +6,14 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use ::tests::cluster::Member;
-use ::tests::disk::Disk;
+use ::tests::disk::TmpfsDisk;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
 
 use super::conversion::{
     NEWEST, alter_stored_value, ensure_data_intact, start_etcd, switch_to_kvorum, wait_etcd_persisted,
 };
-use super::{TIMEOUT, checksums, copy_dir};
+use super::{TIMEOUT, copy_dir, file_checksums};
 
 #[derive(Clone, Copy, Debug)]
 struct DirLayout {
@@ -67,14 +67,14 @@ impl DirLayout {
     }
 
     /// Moves the parts to their disks.
-    fn move_files_to_disks(self, member: &Member) -> anyhow::Result<Vec<Disk>> {
+    fn move_files_to_disks(self, member: &Member) -> anyhow::Result<Vec<TmpfsDisk>> {
         let mut disks = Vec::new();
         for (number, part) in self.external_dirs.iter().enumerate() {
             let (path, volume) = (member.data_dir().join(part), member.dir().join(format!("volume{number}")));
             fs::create_dir_all(&path)?;
             fs::rename(&path, &volume)?;
             if self.is_mounted {
-                disks.push(Disk::mount(&path, 1 << 30)?);
+                disks.push(TmpfsDisk::mount(&path, 1 << 30)?);
                 copy_dir(&volume.join("."), &path)?;
                 fs::remove_dir_all(&volume)?;
             } else {
@@ -85,7 +85,7 @@ impl DirLayout {
     }
 
     /// If database and WAL are both on other disks, deletes all else, as a container loses it.
-    fn delete_outside_volumes(self, dir: &Path, below: &Path) -> anyhow::Result<()> {
+    fn delete_files_outside_volumes(self, dir: &Path, below: &Path) -> anyhow::Result<()> {
         if !self.external_dirs.iter().any(|part| Path::new("member/snap").starts_with(part)) {
             return Ok(());
         }
@@ -93,7 +93,7 @@ impl DirLayout {
             let name = below.join(entry?.file_name());
             match self.external_dirs.iter().map(Path::new).find(|part| part.starts_with(&name)) {
                 Some(part) if part == name => {}
-                Some(_) => self.delete_outside_volumes(dir, &name)?,
+                Some(_) => self.delete_files_outside_volumes(dir, &name)?,
                 None => {
                     fs::remove_file(dir.join(&name)).or_else(|_| fs::remove_dir_all(dir.join(&name)))?;
                 }
@@ -126,15 +126,15 @@ fn damage_member(member: &Member, layout: DirLayout, fault: MemberFault) -> anyh
 }
 
 /// Starts the members as the fault requires. Returns the one that has not started, or has ended.
-fn start(
+fn start_members_with_fault(
     cluster: &mut Cluster,
     [bad, good, last]: [usize; 3],
     fault: MemberFault,
 ) -> anyhow::Result<Option<usize>> {
     match fault {
         MemberFault::Late | MemberFault::EmptyLast => {
-            cluster.spawn(good)?;
-            cluster.spawn(last)?;
+            cluster.spawn_member(good)?;
+            cluster.spawn_member(last)?;
             return Ok(Some(bad));
         }
         MemberFault::Killed(failpoint) => {
@@ -145,8 +145,8 @@ fn start(
                 cluster.member_mut(*number).setup.environment = vec![variable];
             }
             // Without the third, a majority needs both.
-            cluster.spawn(bad)?;
-            cluster.spawn(good)?;
+            cluster.spawn_member(bad)?;
+            cluster.spawn_member(good)?;
             let ended =
                 until(TIMEOUT, || armed.iter().copied().find(|one| !cluster.member_mut(*one).is_running()));
             let ended = ended.context("the failpoint is not reached")?;
@@ -155,31 +155,31 @@ fn start(
             for number in armed {
                 cluster.member_mut(*number).setup.environment.clear();
             }
-            cluster.spawn(last)?;
+            cluster.spawn_member(last)?;
             return Ok(Some(ended));
         }
         MemberFault::EmptyFirst => {
-            cluster.spawn(bad)?;
+            cluster.spawn_member(bad)?;
             cluster.member(bad).wait_log_text(&["now serving peer/client/metrics"])?;
-            cluster.spawn(good)?;
+            cluster.spawn_member(good)?;
         }
         MemberFault::EmptySecond => {
-            cluster.spawn(good)?;
+            cluster.spawn_member(good)?;
             cluster.member(good).wait_log_text(&["found etcd's data directory"])?;
-            cluster.spawn(bad)?;
+            cluster.spawn_member(bad)?;
             cluster.member(bad).wait_log_text(&["waiting for the others to convert etcd's"])?;
         }
         MemberFault::Diverged => {
-            cluster.spawn(bad)?;
-            cluster.spawn(good)?;
+            cluster.spawn_member(bad)?;
+            cluster.spawn_member(good)?;
             cluster.member(bad).wait_log_text(&["etcd's data differs between the members"])?;
         }
         MemberFault::None | MemberFault::DamagedDatabase | MemberFault::DamagedWal => {
-            cluster.spawn(bad)?;
-            cluster.spawn(good)?;
+            cluster.spawn_member(bad)?;
+            cluster.spawn_member(good)?;
         }
     }
-    cluster.spawn(last)?;
+    cluster.spawn_member(last)?;
     Ok(None)
 }
 
@@ -197,18 +197,18 @@ fn check_conversion(layout: DirLayout, fault: MemberFault, is_converter: bool) -
     let (mut disks, mut etcds_files) = (Vec::new(), Vec::new());
     for member in (0..3).map(|number| cluster.member(number)) {
         disks.extend(layout.move_files_to_disks(member)?);
-        let files = checksums(member.dir())?.into_iter();
+        let files = file_checksums(member.dir())?.into_iter();
         let is_data = |name: &Path| name.ends_with("db") || name.extension().is_some_and(|end| end == "wal");
         etcds_files
             .push(files.filter(|(name, _)| is_data(name)).map(|(_, sum)| sum).collect::<BTreeSet<_>>());
     }
 
-    let absent = start(&mut cluster, order, fault)?;
+    let absent = start_members_with_fault(&mut cluster, order, fault)?;
     let writer = order[2];
     cluster.member_mut(writer).wait_ready()?;
     cluster.member(writer).client()?.put("later", "write")?;
     if let Some(absent) = absent {
-        cluster.spawn(absent)?;
+        cluster.spawn_member(absent)?;
     }
     cluster.wait_ready()?;
     if matches!(fault, MemberFault::DamagedDatabase | MemberFault::DamagedWal | MemberFault::Diverged) {
@@ -222,10 +222,10 @@ fn check_conversion(layout: DirLayout, fault: MemberFault, is_converter: bool) -
         cluster.member_mut(number).kill()?;
     }
     for (member, etcds) in (0..3).map(|number| cluster.member(number)).zip(etcds_files) {
-        layout.delete_outside_volumes(&member.data_dir(), Path::new(""))?;
-        let now: BTreeSet<u32> = checksums(member.dir())?.into_values().collect();
+        layout.delete_files_outside_volumes(&member.data_dir(), Path::new(""))?;
+        let now: BTreeSet<u32> = file_checksums(member.dir())?.into_values().collect();
         ensure!(etcds.is_subset(&now), "{}: a file of etcd was changed or deleted", member.setup.name);
-        let log = checksums(&layout.wal_path(member))?;
+        let log = file_checksums(&layout.wal_path(member))?;
         ensure!(
             log.keys().any(|name| name.ends_with("meta")),
             "the new log is not where etcd's was: {log:?}"

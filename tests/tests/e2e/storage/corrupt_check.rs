@@ -2,7 +2,7 @@
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, http1, operator, until};
+use ::tests::{Cluster, ServerBinary, http1, operator_actions, until};
 use anyhow::{Context, ensure};
 use store::{Direction, Family, Options, Span, Store};
 
@@ -10,17 +10,21 @@ use super::TIMEOUT;
 
 /// Three members with every kind of content. The last one is stopped, and has lost its first row with this prefix.
 fn cluster_with_missing_row(family: Family, prefix: &[u8], flags: &[&str]) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3).with_flags(flags))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(flags))?;
     let (client, address) = (cluster.member(0).client()?, cluster.member(0).address());
     // Raising the level is followed by a check, which must be over before the row is lost.
     let hashed = || {
-        let metrics =
-            http1::exchange(address, &http1::request("GET", "/metrics", &[], None), TIMEOUT).ok()?;
+        let metrics = http1::send_on_new_connection(
+            address,
+            &http1::encode_request("GET", "/metrics", &[], None),
+            TIMEOUT,
+        )
+        .ok()?;
         metrics.body_text().contains("kvorum_cluster_level 3").then_some(())
     };
     until(TIMEOUT, hashed).context("the level is not raised")?;
     client.put("key", "value")?;
-    client.grant(3600)?;
+    client.grant_lease(3600)?;
     V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/node", &[("value", "x")])?;
     cluster.etcdctl(&[0], &["role", "add", "reader"])?;
     cluster.member(2).client()?.get("key")?;
@@ -38,7 +42,7 @@ fn cluster_with_missing_row(family: Family, prefix: &[u8], flags: &[&str]) -> an
 fn wait_corrupt_alarm(cluster: Cluster) -> anyhow::Result<()> {
     let alarms =
         until(TIMEOUT, || cluster.etcdctl(&[0], &["alarm", "list"]).ok().filter(|alarms| !alarms.is_empty()));
-    let id = operator::member_id(&cluster, &[0], &cluster.member(2).setup.name)?;
+    let id = operator_actions::member_id(&cluster, &[0], &cluster.member(2).setup.name)?;
     ensure!(alarms.as_deref().map(str::trim) == Some(&format!("memberID:{id} alarm:CORRUPT")), "{alarms:?}");
     cluster.mark_passed()
 }
@@ -46,7 +50,7 @@ fn wait_corrupt_alarm(cluster: Cluster) -> anyhow::Result<()> {
 #[test]
 fn periodic_check_finds_a_lost_key() -> anyhow::Result<()> {
     let mut cluster = cluster_with_missing_row(Family::Keys, b"key", &["--corrupt-check-time=500ms"])?;
-    cluster.spawn(2)?;
+    cluster.spawn_member(2)?;
     wait_corrupt_alarm(cluster)
 }
 
@@ -54,16 +58,17 @@ fn periodic_check_finds_a_lost_key() -> anyhow::Result<()> {
 fn initial_check_finds_a_lost_role_before_any_client_is_served() -> anyhow::Result<()> {
     let mut cluster =
         cluster_with_missing_row(Family::Meta, b"auth/role/", &["--feature-gates=InitialCorruptCheck=true"])?;
-    cluster.spawn(2)?;
-    let request = http1::request("GET", "/v2/keys/node", &[], None);
-    let first = until(TIMEOUT, || http1::exchange(cluster.member(2).address(), &request, TIMEOUT).ok());
+    cluster.spawn_member(2)?;
+    let request = http1::encode_request("GET", "/v2/keys/node", &[], None);
+    let first =
+        until(TIMEOUT, || http1::send_on_new_connection(cluster.member(2).address(), &request, TIMEOUT).ok());
     let first = first.context("no response")?.body_text();
     ensure!(first.contains("corrupt"), "{first}");
     wait_corrupt_alarm(cluster)
 }
 
 #[test]
-fn check_after_a_compaction_finds_a_lost_lease() -> anyhow::Result<()> {
+fn compact_hash_check_finds_a_lost_lease() -> anyhow::Result<()> {
     let flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=100ms"];
     let mut cluster = cluster_with_missing_row(Family::Meta, b"lease/", &flags)?;
     cluster.restart(2)?;
@@ -73,7 +78,7 @@ fn check_after_a_compaction_finds_a_lost_lease() -> anyhow::Result<()> {
 
 #[test]
 fn hash_at_a_revision_survives_its_compaction_and_a_restart() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     for revision in [4, 7] {
         let client = cluster.member(0).client()?;
         // More than one step of the hash that precedes the sweep.

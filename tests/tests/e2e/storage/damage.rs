@@ -7,10 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, checksums, copy_dir, prepare_single_member, try_start_member};
+use super::{TIMEOUT, copy_dir, file_checksums, prepare_single_member, try_start_member};
 
 /// Keys per run of the member. Three runs fill the WAL's first segment, and leave table files.
 const KEYS: usize = 10;
@@ -19,7 +19,7 @@ const RUNS: usize = 3;
 const MARKER: &str = "end-of-value";
 
 #[derive(Clone, Copy, Debug)]
-enum Damage {
+enum FileDamage {
     Deleted,
     Emptied,
     Truncated,
@@ -28,13 +28,13 @@ enum Damage {
     OtherMembersCopy,
 }
 
-const DAMAGES: [Damage; 6] = [
-    Damage::Deleted,
-    Damage::Emptied,
-    Damage::Truncated,
-    Damage::BitFlipped,
-    Damage::OlderCopy,
-    Damage::OtherMembersCopy,
+const DAMAGES: [FileDamage; 6] = [
+    FileDamage::Deleted,
+    FileDamage::Emptied,
+    FileDamage::Truncated,
+    FileDamage::BitFlipped,
+    FileDamage::OlderCopy,
+    FileDamage::OtherMembersCopy,
 ];
 
 #[test]
@@ -59,7 +59,7 @@ fn large_marked_value(number: usize) -> String {
 }
 
 /// Writes keys in several runs. Leaves the data in `intact`, and a copy from before the last run in `older`.
-fn write_history(is_killed: bool) -> anyhow::Result<Cluster> {
+fn write_keys_across_restarts(is_killed: bool) -> anyhow::Result<Cluster> {
     let mut cluster = prepare_single_member()?;
     let (data, dir) = (cluster.member(0).data_dir(), cluster.dir().to_owned());
     for run in 0..RUNS {
@@ -77,7 +77,7 @@ fn write_history(is_killed: bool) -> anyhow::Result<Cluster> {
         (run * KEYS..(run + 1) * KEYS)
             .try_for_each(|key| client.put(&format!("k{key}"), &large_marked_value(key)).map(drop))?;
         if is_last && is_killed {
-            until(TIMEOUT, || is_last_write_recorded(&data).ok()?.then_some(()))
+            until(TIMEOUT, || control_file_covers_last_write(&data).ok()?.then_some(()))
                 .context("the control file stays behind")?;
             cluster.member_mut(0).kill()?;
         } else {
@@ -89,7 +89,7 @@ fn write_history(is_killed: bool) -> anyhow::Result<Cluster> {
 }
 
 /// Whether the control file covers the last value: docs/FORMATS.md states the window before that.
-fn is_last_write_recorded(data: &Path) -> anyhow::Result<bool> {
+fn control_file_covers_last_write(data: &Path) -> anyhow::Result<bool> {
     let control = fs::read_to_string(data.join("member/control"))?;
     let [_, _, _, _, _, segment, offset, ..] = control.split(' ').collect::<Vec<_>>()[..] else {
         return Ok(false);
@@ -100,17 +100,18 @@ fn is_last_write_recorded(data: &Path) -> anyhow::Result<bool> {
 }
 
 fn check_damage_matrix(is_killed: bool, is_chosen: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
-    let (mut cluster, other) = (write_history(is_killed)?, write_history(is_killed)?);
+    let (mut cluster, other) =
+        (write_keys_across_restarts(is_killed)?, write_keys_across_restarts(is_killed)?);
     let (data, intact) = (cluster.member(0).data_dir(), cluster.dir().join("intact"));
     let copies = [cluster.dir().join("older"), other.dir().join("intact")];
     let (mut served, mut refused) = (0, 0);
-    for file in checksums(&intact)?.into_keys().filter(|file| is_chosen(file)) {
+    for file in file_checksums(&intact)?.into_keys().filter(|file| is_chosen(file)) {
         for damage in DAMAGES {
             cluster.member(0).wipe()?;
             copy_dir(&intact, &data)?;
             if damage.apply_to_file(&data.join(&file), &copies.each_ref().map(|copy| copy.join(&file)))? {
                 let case = || format!("{}, {damage:?}, killed: {is_killed}", file.display());
-                *(if serves_after_two_starts(&mut cluster).with_context(case)? {
+                *(if check_serves_or_refuses_twice(&mut cluster).with_context(case)? {
                     &mut served
                 } else {
                     &mut refused
@@ -123,7 +124,7 @@ fn check_damage_matrix(is_killed: bool, is_chosen: impl Fn(&Path) -> bool) -> an
     other.mark_passed().and(cluster.mark_passed())
 }
 
-impl Damage {
+impl FileDamage {
     /// Returns `false` if this damage does not apply to the file.
     fn apply_to_file(self, file: &Path, [older, other]: &[PathBuf; 2]) -> anyhow::Result<bool> {
         let intact = fs::read(file)?;
@@ -150,11 +151,11 @@ impl Damage {
 }
 
 /// Returns whether the member served.
-fn serves_after_two_starts(cluster: &mut Cluster) -> anyhow::Result<bool> {
+fn check_serves_or_refuses_twice(cluster: &mut Cluster) -> anyhow::Result<bool> {
     let data = cluster.member(0).data_dir();
-    let before = checksums(&data)?;
+    let before = file_checksums(&data)?;
     let is_verified =
-        Program::kvorum()?.run(&["verify", "--data-dir", &data.to_string_lossy()])?.status.success();
+        ServerBinary::kvorum()?.run(&["verify", "--data-dir", &data.to_string_lossy()])?.status.success();
     for _ in 0..2 {
         if let Some(cause) = try_start_member(cluster, &[])? {
             ensure!(!is_verified, "verify found nothing, but: {cause}");
@@ -162,7 +163,7 @@ fn serves_after_two_starts(cluster: &mut Cluster) -> anyhow::Result<bool> {
                 cause.contains("kvorum verify") || cause.contains("nothing was changed"),
                 "no next step: {cause}"
             );
-            ensure!(checksums(&data)? == before, "files were changed: {cause}");
+            ensure!(file_checksums(&data)? == before, "files were changed: {cause}");
             continue;
         }
         ensure!(is_verified, "it serves data in which verify found damage");

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use ::tests::{Cluster, Program, Release};
+use ::tests::{Cluster, EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
 
-use super::{checksums, copy_dir, prepare_single_member, try_start_member};
+use super::{copy_dir, file_checksums, prepare_single_member, try_start_member};
 
 const ORIGINAL: [&str; 2] = ["--data-dir=live/data", "--wal-dir=live/wal"];
 
@@ -26,11 +26,11 @@ fn ensure_key_survives(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<
 }
 
 #[test]
-fn copy_never_writes_to_the_wal_of_its_original() -> anyhow::Result<()> {
+fn copied_data_dir_never_writes_to_the_original_wal() -> anyhow::Result<()> {
     let mut cluster = stopped_member_with_wal_dir()?;
     let dir = cluster.member(0).dir().to_owned();
     copy_dir(&dir.join("live"), &dir.join("copy"))?;
-    let before = checksums(&dir.join("live"))?;
+    let before = file_checksums(&dir.join("live"))?;
     for flags in [&["--data-dir=copy/data"][..], &["--data-dir=copy/data", "--wal-dir=live/wal"]] {
         let cause = try_start_member(&mut cluster, flags)?.context("the copy serves")?;
         ensure!(cause.contains("it is a copy of"), "{cause}");
@@ -38,13 +38,13 @@ fn copy_never_writes_to_the_wal_of_its_original() -> anyhow::Result<()> {
     ensure_key_survives(&mut cluster, &["--data-dir=copy/data", "--wal-dir=copy/wal"])?;
     cluster.member(0).client()?.delete("precious")?;
     cluster.member_mut(0).terminate()?;
-    ensure!(checksums(&dir.join("live"))? == before, "the original was changed");
+    ensure!(file_checksums(&dir.join("live"))? == before, "the original was changed");
     ensure_key_survives(&mut cluster, &ORIGINAL)?;
     cluster.mark_passed()
 }
 
 #[test]
-fn moved_directories_start_together_or_one_at_a_time() -> anyhow::Result<()> {
+fn member_starts_after_moving_data_dir_wal_dir_or_both() -> anyhow::Result<()> {
     let mut cluster = stopped_member_with_wal_dir()?;
     let dir = cluster.member(0).dir().to_owned();
     for (source, target, flags) in [
@@ -78,16 +78,16 @@ fn start_refuses_unmounted_wal_or_data_dir() -> anyhow::Result<()> {
 #[test]
 fn etcd_refuses_kvorum_data_dir_and_leaves_it_intact() -> anyhow::Result<()> {
     let mut cluster = stopped_member_with_wal_dir()?;
-    for release in Release::ALL {
+    for release in EtcdRelease::ALL {
         let member = cluster.member_mut(0);
-        member.set_program(&Program::etcd_release(release)?);
+        member.set_program(&ServerBinary::etcd_release(release)?);
         let logged = member.log().len();
         member.spawn()?;
         ensure!(member.wait_exit()?.code() == Some(1), "{}", member.log_tail());
         // etcd takes this file for a WAL that it must not replace, and then cannot read it.
         let log = &member.log()[logged..];
         ensure!(log.contains("not-for-etcd.wal") && log.contains("wal: file not found"), "{log}");
-        member.set_program(&Program::kvorum()?);
+        member.set_program(&ServerBinary::kvorum()?);
         ensure_key_survives(&mut cluster, &ORIGINAL)?;
         cluster.member_mut(0).kill()?;
     }

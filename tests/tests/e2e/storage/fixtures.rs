@@ -8,10 +8,10 @@ use std::process::Command;
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, repository_root, until};
+use ::tests::{Cluster, ServerBinary, repository_root, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, checksums, prepare_single_member, try_start_member};
+use super::{TIMEOUT, file_checksums, prepare_single_member, try_start_member};
 
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
@@ -21,7 +21,7 @@ const FULL_FIXTURES: [&str; 2] = ["format-2-ac9e4cb", "format-3"];
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
 /// Unpacks a fixture into `dir`. `options` are for tar.
-fn unpack(fixture: &str, dir: &Path, options: &[&str]) -> anyhow::Result<()> {
+fn unpack_fixture(fixture: &str, dir: &Path, options: &[&str]) -> anyhow::Result<()> {
     let archive = repository_root().join(format!("tests/fixtures/{fixture}.tar.gz"));
     let mut tar = Command::new("tar");
     ensure!(
@@ -33,11 +33,15 @@ fn unpack(fixture: &str, dir: &Path, options: &[&str]) -> anyhow::Result<()> {
 /// A member that is not started yet, with the files of a fixture in its directory.
 fn prepare_fixture(fixture: &str) -> anyhow::Result<Cluster> {
     let cluster = prepare_single_member()?;
-    unpack(fixture, cluster.member(0).dir(), &[])?;
+    unpack_fixture(fixture, cluster.member(0).dir(), &[])?;
     Ok(cluster)
 }
 
-fn start_and_check(cluster: &mut Cluster, flags: &[&str], last: Option<&str>) -> anyhow::Result<()> {
+fn start_and_check_fixture_data(
+    cluster: &mut Cluster,
+    flags: &[&str],
+    last: Option<&str>,
+) -> anyhow::Result<()> {
     let refused = try_start_member(cluster, flags)?;
     ensure!(refused.is_none(), "{flags:?}: {refused:?}");
     check_fixture_data(cluster, 0, last).with_context(|| format!("{flags:?}"))
@@ -63,7 +67,7 @@ fn check_fixture_data(cluster: &Cluster, number: usize, last: Option<&str>) -> a
 }
 
 /// Checks the data that [`SMALL_FIXTURES`] lack.
-fn check_full_data(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+fn check_full_fixture_data(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     let (ctl, address) =
         (|words: &[&str]| cluster.etcdctl(&[number], words), cluster.member(number).address());
     assert_eq!(ctl(&["get", "--prefix", "txn/"])?, "txn/1\none\ntxn/2\ntwo\n");
@@ -74,13 +78,13 @@ fn check_full_data(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     ensure!(ctl(&["role", "get", "reader"])?.contains("txn/"), "the permission");
     let expiring = V2Client::new(&[address], TIMEOUT).request_with_retry("GET", "/expiring", &[])?;
     ensure!(expiring.node("ttl").as_i64() > Some(0), "{expiring:?}");
-    let request = ::tests::http1::request("GET", "/v2/auth/users/bo", &[], None);
-    let user = ::tests::http1::exchange(address, &request, TIMEOUT)?.body_text();
+    let request = ::tests::http1::encode_request("GET", "/v2/auth/users/bo", &[], None);
+    let user = ::tests::http1::send_on_new_connection(address, &request, TIMEOUT)?.body_text();
     ensure!(user.contains("/dir/*"), "the v2 user: {user}");
     Ok(())
 }
 
-fn restore(cluster: &Cluster, source: &[&str], into: &str) -> anyhow::Result<()> {
+fn restore_fixture_backup(cluster: &Cluster, source: &[&str], into: &str) -> anyhow::Result<()> {
     let (member, peer) = (cluster.member(0), cluster.member(0).setup.peer_url());
     let identity = [
         format!("--name={}", member.setup.name),
@@ -98,8 +102,8 @@ fn files_of_every_format_open_intact() -> anyhow::Result<()> {
         let mut cluster = prepare_fixture(fixture)?;
         let dir = cluster.member(0).dir().to_owned();
         let path = |name: &str| dir.join(name).display().to_string();
-        restore(&cluster, &[&path("snapshot.db")], "from-snapshot")?;
-        restore(&cluster, &["--archive-dir", &path("archive")], "from-archive")?;
+        restore_fixture_backup(&cluster, &[&path("snapshot.db")], "from-snapshot")?;
+        restore_fixture_backup(&cluster, &["--archive-dir", &path("archive")], "from-archive")?;
         for (flags, last) in [
             (&["--data-dir=killed"][..], Some("write")),
             (&["--data-dir=killed-data", "--wal-dir=killed-wal"], Some("write")),
@@ -108,9 +112,9 @@ fn files_of_every_format_open_intact() -> anyhow::Result<()> {
         ] {
             // The second start reads what this version has made of it.
             for _ in 0..2 {
-                start_and_check(&mut cluster, flags, last)?;
+                start_and_check_fixture_data(&mut cluster, flags, last)?;
                 if FULL_FIXTURES.contains(&fixture) {
-                    check_full_data(&cluster, 0)?;
+                    check_full_fixture_data(&cluster, 0)?;
                 }
                 cluster.member_mut(0).terminate()?;
             }
@@ -124,11 +128,11 @@ fn files_of_every_format_open_intact() -> anyhow::Result<()> {
 }
 
 #[test]
-fn data_dirs_from_restore_force_new_cluster_bridge_and_auth_open_intact() -> anyhow::Result<()> {
+fn released_data_dirs_of_every_origin_open_without_data_loss() -> anyhow::Result<()> {
     for fixture in FULL_FIXTURES {
         let mut cluster = prepare_fixture(fixture)?;
         let archive = cluster.member(0).dir().join("forced-archive");
-        restore(&cluster, &["--archive-dir", &archive.to_string_lossy()], "from-forced")?;
+        restore_fixture_backup(&cluster, &["--archive-dir", &archive.to_string_lossy()], "from-forced")?;
         for (flags, last) in [
             (&["--data-dir=restored"][..], Some("write")),
             (&["--data-dir=restored-unused"], None),
@@ -136,13 +140,13 @@ fn data_dirs_from_restore_force_new_cluster_bridge_and_auth_open_intact() -> any
             (&["--data-dir=from-forced"], Some("write")),
             (&["--data-dir=bridged", "--v2-bridge-prefix=/v2"], Some("write")),
         ] {
-            start_and_check(&mut cluster, flags, last)?;
-            check_full_data(&cluster, 0)?;
+            start_and_check_fixture_data(&mut cluster, flags, last)?;
+            check_full_fixture_data(&cluster, 0)?;
             cluster.member_mut(0).terminate()?;
         }
         // With its alarm, it is never healthy.
         cluster.member_mut(0).setup.flags = vec!["--data-dir=guarded".to_owned()];
-        cluster.spawn(0)?;
+        cluster.spawn_member(0)?;
         let as_root = |words: &[&str]| cluster.etcdctl(&[0], &[&["--user=root:secret"], words].concat());
         let alarms = until(TIMEOUT, || as_root(&["alarm", "list"]).ok()).context("it does not serve")?;
         assert_eq!(alarms.trim(), "memberID:7 alarm:NOSPACE");
@@ -155,22 +159,22 @@ fn data_dirs_from_restore_force_new_cluster_bridge_and_auth_open_intact() -> any
 }
 
 #[test]
-fn automatic_snapshots_of_every_format_continue_with_their_archive() -> anyhow::Result<()> {
+fn automatic_snapshots_of_every_format_restore_with_their_wal_archive() -> anyhow::Result<()> {
     for fixture in FULL_FIXTURES {
         let mut cluster = prepare_fixture(fixture)?;
         let dir = cluster.member(0).dir().to_owned();
         let (snapshots, archive) = (dir.join("scheduled-snapshots"), dir.join("scheduled-archive"));
-        let names: Vec<_> = checksums(&snapshots)?.into_keys().collect();
+        let names: Vec<_> = file_checksums(&snapshots)?.into_keys().collect();
         ensure!(names.len() > 1, "{names:?}");
         for name in names {
             let (snapshot, into) = (snapshots.join(&name), format!("from-{}", name.display()));
-            restore(
+            restore_fixture_backup(
                 &cluster,
                 &[&snapshot.to_string_lossy(), "--archive-dir", &archive.to_string_lossy()],
                 &into,
             )?;
-            start_and_check(&mut cluster, &[&format!("--data-dir={into}")], Some("write"))?;
-            check_full_data(&cluster, 0)?;
+            start_and_check_fixture_data(&mut cluster, &[&format!("--data-dir={into}")], Some("write"))?;
+            check_full_fixture_data(&cluster, 0)?;
             cluster.member_mut(0).terminate()?;
         }
         cluster.mark_passed()?;
@@ -183,22 +187,22 @@ fn upgrade_keeps_backups_that_have_no_history_id() -> anyhow::Result<()> {
     for fixture in ["format-1", "format-2-ac9e4cb"] {
         let mut cluster = prepare_fixture(fixture)?;
         let archive = cluster.member(0).dir().join("archive");
-        let old = checksums(&archive)?;
+        let old = file_checksums(&archive)?;
         let flags =
             ["--data-dir=killed", "--archive-dir=archive", "--snapshot-every=1s", "--snapshot-keep=1"];
-        start_and_check(&mut cluster, &flags, Some("write"))?;
+        start_and_check_fixture_data(&mut cluster, &flags, Some("write"))?;
         let revision = cluster.member(0).client()?.put("last", "upgraded")? - 1;
         let is_pruned = || cluster.member(0).log().matches("wrote an automatic snapshot").nth(3).map(drop);
         until(TIMEOUT, is_pruned).context("no snapshots are written")?;
         cluster.member(0).wait_log_text(&["removed a file that is older"])?;
         cluster.member(0).client()?.put("last", "archived")?;
         cluster.member_mut(0).terminate()?;
-        let now = checksums(&archive)?;
+        let now = file_checksums(&archive)?;
         ensure!(old.iter().all(|(name, sum)| now.get(name) == Some(sum)), "{old:?} became {now:?}");
 
         let from = format!("--archive-dir={}", archive.display());
-        restore(&cluster, &[&from], "all")?;
-        restore(&cluster, &[&from, &format!("--to-revision={}", revision - 1)], "earlier")?;
+        restore_fixture_backup(&cluster, &[&from], "all")?;
+        restore_fixture_backup(&cluster, &[&from, &format!("--to-revision={}", revision - 1)], "earlier")?;
         for (flag, last) in [("--data-dir=all", Some("archived")), ("--data-dir=earlier", None)] {
             ensure!(try_start_member(&mut cluster, &[flag])?.is_none());
             assert_eq!(cluster.member(0).client()?.get("last")?.as_deref(), last);
@@ -219,10 +223,10 @@ fn single_member_resumes_conversion_begun_by_last_release() -> anyhow::Result<()
             // The links to the WAL must lead to where it is now.
             let relink = format!("--transform=s,^/srv/{case},{},RH", dir.display());
             let unwrap = format!("--transform=s,^{case},.,S");
-            unpack("conversions-ac9e4cb", dir, &["--absolute-names", &relink, &unwrap, &case])?;
+            unpack_fixture("conversions-ac9e4cb", dir, &["--absolute-names", &relink, &unwrap, &case])?;
             for _ in 0..2 {
-                start_and_check(&mut cluster, flags, Some("write")).context(case.clone())?;
-                check_full_data(&cluster, 0)?;
+                start_and_check_fixture_data(&mut cluster, flags, Some("write")).context(case.clone())?;
+                check_full_fixture_data(&cluster, 0)?;
                 cluster.member_mut(0).terminate()?;
             }
             cluster.mark_passed()?;
@@ -234,10 +238,10 @@ fn single_member_resumes_conversion_begun_by_last_release() -> anyhow::Result<()
 #[test]
 fn three_members_resume_conversion_begun_by_last_release() -> anyhow::Result<()> {
     for step in CONVERSION_STEPS {
-        let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+        let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
         for number in 0..3 {
             let dir = cluster.member(number).dir();
-            unpack(
+            unpack_fixture(
                 "conversions-ac9e4cb",
                 dir,
                 &["--strip-components=1", &format!("three-{step}/m{number}")],
@@ -258,7 +262,7 @@ fn three_members_resume_conversion_begun_by_last_release() -> anyhow::Result<()>
             cluster.start_all().context(step)?;
             for number in 0..3 {
                 check_fixture_data(&cluster, number, Some("write")).context(step)?;
-                check_full_data(&cluster, number)?;
+                check_full_fixture_data(&cluster, number)?;
             }
             (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
         }
@@ -275,7 +279,8 @@ fn snapshot_of_a_newer_format_is_refused() -> anyhow::Result<()> {
     let head = bytes.windows(9).rposition(|row| row == b"h\0\0\0\0\0\0\0\x01").expect("the header row");
     bytes[head + 8] = 99;
     fs::write(&path, bytes)?;
-    let refused = restore(&cluster, &[&path.to_string_lossy(), "--skip-hash-check"], "restored").err();
+    let refused =
+        restore_fixture_backup(&cluster, &[&path.to_string_lossy(), "--skip-hash-check"], "restored").err();
     ensure!(
         refused.as_ref().is_some_and(|error| error.to_string().contains("a newer Kvorum")),
         "{refused:?}"

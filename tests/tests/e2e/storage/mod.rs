@@ -16,14 +16,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A single member that is not started yet.
 fn prepare_single_member() -> anyhow::Result<Cluster> {
-    Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))
+    Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))
 }
 
 /// Starts the only member with these flags. Returns the last line of its log if it exits instead of serving.
@@ -49,13 +49,14 @@ fn copy_dir(source: &Path, target: &Path) -> anyhow::Result<()> {
 }
 
 /// The checksums of all files below `dir`, by their relative paths.
-fn checksums(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, u32>> {
+fn file_checksums(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, u32>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = PathBuf::from(entry.file_name());
         if entry.path().is_dir() {
-            found.extend(checksums(&entry.path())?.into_iter().map(|(path, sum)| (name.join(path), sum)));
+            found
+                .extend(file_checksums(&entry.path())?.into_iter().map(|(path, sum)| (name.join(path), sum)));
         } else {
             found.insert(name, crc32c::crc32c(&fs::read(entry.path())?));
         }

@@ -9,22 +9,22 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use ::tests::cluster::{ClusterConfig, Link};
-use ::tests::disk::Disk;
-use ::tests::rehearsal::{self, TrialServer, expect_report};
-use ::tests::{Cluster, Program, Release, etcdctl, free_port, operator, until};
+use ::tests::cluster::{ClusterConfig, LinkState};
+use ::tests::disk::TmpfsDisk;
+use ::tests::rehearsal::{self, RehearsalServer, run_and_check_report};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl, free_port, operator_actions, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{TIMEOUT, checksums, copy_dir};
+use super::{TIMEOUT, copy_dir, file_checksums};
 
-const NEWEST: Release = Release::V3_5;
+const NEWEST: EtcdRelease = EtcdRelease::V3_5;
 const READY: &str = "Verdict: READY";
 const LIKE_ETCD: &str = "like etcd's HashKV";
 
 /// No election on a busy machine, which would add to etcd's log.
-fn settings(release: Release, size: usize) -> anyhow::Result<ClusterConfig> {
-    Ok(ClusterConfig::new(&Program::etcd_release(release)?, size).with_timing(100, 3000))
+fn etcd_cluster_config(release: EtcdRelease, size: usize) -> anyhow::Result<ClusterConfig> {
+    Ok(ClusterConfig::new(&ServerBinary::etcd_release(release)?, size).with_timing(100, 3000))
 }
 
 /// A running etcd cluster at revision 5.
@@ -44,7 +44,7 @@ fn scratch_dir(cluster: &Cluster) -> PathBuf {
 }
 
 fn rehearse_command(cluster: &Cluster, number: usize) -> anyhow::Result<Command> {
-    rehearsal::command(cluster.member(number).pid(), &scratch_dir(cluster))
+    rehearsal::rehearsal_command_for_etcd(cluster.member(number).pid(), &scratch_dir(cluster))
 }
 
 fn list_dir(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
@@ -52,15 +52,15 @@ fn list_dir(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 #[test]
-fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> anyhow::Result<()> {
-    for release in Release::ALL {
-        let cluster = start_etcd(&settings(release, 3)?)?;
+fn rehearsal_leaves_etcd_unchanged_and_its_private_copy_starts() -> anyhow::Result<()> {
+    for release in EtcdRelease::ALL {
+        let cluster = start_etcd(&etcd_cluster_config(release, 3)?)?;
         let (member, client) = (cluster.member(1), cluster.member(1).client()?);
-        client.put_with_lease("leased", client.grant(600)?)?;
+        client.put_with_lease("leased", client.grant_lease(600)?)?;
         let (revision, hash) = cluster.wait_equal_hashes(&[0, 1, 2])?;
         // etcd itself commits to its database before it sends a snapshot.
         let files = || {
-            let mut files = checksums(&member.data_dir())?;
+            let mut files = file_checksums(&member.data_dir())?;
             files.remove(Path::new("member/snap/db")).map(|_| files).context("no database")
         };
         let (index, before) = (client.status()?.raft_index, files()?);
@@ -77,7 +77,7 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
             READY,
         ];
         expected.extend(passed.iter().map(String::as_str));
-        let report = expect_report(&mut rehearse_command(&cluster, 1)?, 0, &expected)?;
+        let report = run_and_check_report(&mut rehearse_command(&cluster, 1)?, 0, &expected)?;
         ensure!(client.status()?.raft_index == index, "something has entered etcd's log");
         ensure!(files()? == before, "etcd's files have changed");
         let [dir] = &list_dir(&scratch_dir(&cluster))?[..] else { panic!("not one directory") };
@@ -85,13 +85,13 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
         ensure!(list_dir(dir)? == [dir.join("data")], "{:?}", list_dir(dir));
 
         let stray = cluster.dir().join("backups");
-        let trial = TrialServer::start(&report, &[("ETCD_SNAPSHOT_DIR", &stray.display().to_string())])?;
-        ensure!(trial.read("")?.split_whitespace().eq(["key", "leased"]));
+        let trial = RehearsalServer::start(&report, &[("ETCD_SNAPSHOT_DIR", &stray.display().to_string())])?;
+        ensure!(trial.run_read_command("")?.split_whitespace().eq(["key", "leased"]));
         ensure!(etcdctl::run(trial.url()?, &["get", "key", "--rev=2"])? == "key\nold\n");
         etcdctl::run(trial.url()?, &["put", "key", "only in the copy"])?;
         ensure!(etcdctl::run(trial.url()?, &["member", "list"])?.lines().count() == 1);
         ensure!(client.get("key")?.as_deref() == Some("new") && !stray.exists());
-        trial.delete()?;
+        trial.stop_and_delete()?;
         ensure!(list_dir(&scratch_dir(&cluster))?.is_empty());
         cluster.mark_passed()?;
     }
@@ -100,7 +100,7 @@ fn rehearsal_only_reads_and_leaves_a_private_copy_that_starts_as_printed() -> an
 
 #[test]
 fn rehearsal_reports_wrong_directory_or_peer_url() -> anyhow::Result<()> {
-    let mut cluster = start_etcd(&settings(NEWEST, 3)?)?;
+    let mut cluster = start_etcd(&etcd_cluster_config(NEWEST, 3)?)?;
     let old = cluster.dir().join("old");
     cluster.member_mut(2).kill()?;
     copy_dir(&cluster.member(2).data_dir(), &old)?;
@@ -108,14 +108,14 @@ fn rehearsal_reports_wrong_directory_or_peer_url() -> anyhow::Result<()> {
     cluster.member_mut(2).setup.advertised_port = cluster.member(2).setup.peer_port;
     cluster.restart(2)?;
     cluster.member(2).client()?.put("later", "write")?;
-    expect_report(
+    run_and_check_report(
         &mut rehearse_command(&cluster, 2)?,
         1,
         &["it is that of m3", "the others must reach m3 at its stored peer URL"],
     )?;
     for (data_dir, reason) in [(old, "ends at entry"), (cluster.member(0).data_dir(), "belongs to member")] {
         let mut command = rehearse_command(&cluster, 2)?;
-        expect_report(
+        run_and_check_report(
             command.arg("--data-dir").arg(data_dir),
             1,
             &["the running etcd does not use it", reason],
@@ -126,10 +126,10 @@ fn rehearsal_reports_wrong_directory_or_peer_url() -> anyhow::Result<()> {
 
 #[test]
 fn rehearsal_detects_a_wrong_conversion() -> anyhow::Result<()> {
-    let cluster = start_etcd(&settings(NEWEST, 1)?)?;
+    let cluster = start_etcd(&etcd_cluster_config(NEWEST, 1)?)?;
     let mut command = rehearse_command(&cluster, 0)?;
     command.env("KVORUM_FAULT", "wrong-value-converted");
-    expect_report(
+    run_and_check_report(
         &mut command,
         1,
         &["FAILED conversion the converted data has the hash", "ok members", "NOT READY"],
@@ -140,8 +140,8 @@ fn rehearsal_detects_a_wrong_conversion() -> anyhow::Result<()> {
 
 #[test]
 fn rehearsal_hash_matches_etcd_in_every_compaction_state() -> anyhow::Result<()> {
-    for release in Release::ALL {
-        let cluster = start_etcd(&settings(release, 1)?)?;
+    for release in EtcdRelease::ALL {
+        let cluster = start_etcd(&etcd_cluster_config(release, 1)?)?;
         // Compacted before the end, at the end, at a deletion, and without any key before and after it.
         for step in [
             "compact 3",
@@ -155,7 +155,8 @@ fn rehearsal_hash_matches_etcd_in_every_compaction_state() -> anyhow::Result<()>
             let mut words: Vec<&str> = step.split(' ').collect();
             words.extend(step.starts_with("compact").then_some("--physical"));
             cluster.etcdctl(&[0], &words)?;
-            expect_report(&mut rehearse_command(&cluster, 0)?, 0, &[LIKE_ETCD, READY]).context(step)?;
+            run_and_check_report(&mut rehearse_command(&cluster, 0)?, 0, &[LIKE_ETCD, READY])
+                .context(step)?;
         }
         cluster.mark_passed()?;
     }
@@ -164,8 +165,8 @@ fn rehearsal_hash_matches_etcd_in_every_compaction_state() -> anyhow::Result<()>
 
 #[test]
 fn rehearsal_passes_during_writes_and_compactions() -> anyhow::Result<()> {
-    for release in Release::ALL {
-        let cluster = start_etcd(&settings(release, 3)?)?;
+    for release in EtcdRelease::ALL {
+        let cluster = start_etcd(&etcd_cluster_config(release, 3)?)?;
         let stop = AtomicBool::new(false);
         let write = || {
             let (client, mut previous) = (cluster.member(0).client()?, 1);
@@ -184,7 +185,8 @@ fn rehearsal_passes_during_writes_and_compactions() -> anyhow::Result<()> {
         thread::scope(|scope| {
             let writer = scope.spawn(write);
             let done = (0..6).try_for_each(|round| {
-                expect_report(&mut rehearse_command(&cluster, round % 3)?, 0, &["on m1, m2, m3"]).map(drop)
+                run_and_check_report(&mut rehearse_command(&cluster, round % 3)?, 0, &["on m1, m2, m3"])
+                    .map(drop)
             });
             stop.store(true, Ordering::Relaxed);
             writer.join().expect("no panic").and(done)
@@ -196,7 +198,7 @@ fn rehearsal_passes_during_writes_and_compactions() -> anyhow::Result<()> {
 
 /// A cluster whose members are restored by etcd's tool, each from its own snapshot.
 fn restore_cluster(snapshots: &[&str], more: &[&str]) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::prepare(&settings(NEWEST, snapshots.len())?)?;
+    let mut cluster = Cluster::new_unstarted(&etcd_cluster_config(NEWEST, snapshots.len())?)?;
     for (number, snapshot) in snapshots.iter().enumerate() {
         let member = cluster.member(number);
         let output = Command::new(NEWEST.program("etcdutl")?)
@@ -219,25 +221,25 @@ fn save_snapshot(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
 
 #[test]
 fn bumped_revision_passes_the_rehearsal() -> anyhow::Result<()> {
-    let source = start_etcd(&settings(NEWEST, 1)?)?;
+    let source = start_etcd(&etcd_cluster_config(NEWEST, 1)?)?;
     let cluster =
         restore_cluster(&[&save_snapshot(&source, "saved")?], &["--bump-revision=1000", "--mark-compacted"])?;
-    expect_report(&mut rehearse_command(&cluster, 0)?, 0, &["at revision 1005", READY])?;
+    run_and_check_report(&mut rehearse_command(&cluster, 0)?, 0, &["at revision 1005", READY])?;
     cluster.member(0).client()?.put("later", "write")?;
-    expect_report(&mut rehearse_command(&cluster, 0)?, 0, &["at revision 1006", READY])?;
+    run_and_check_report(&mut rehearse_command(&cluster, 0)?, 0, &["at revision 1006", READY])?;
     source.mark_passed().and(cluster.mark_passed())
 }
 
 #[test]
 fn diverged_member_is_reported_on_every_machine() -> anyhow::Result<()> {
-    let source = start_etcd(&settings(NEWEST, 1)?)?;
+    let source = start_etcd(&etcd_cluster_config(NEWEST, 1)?)?;
     let older = save_snapshot(&source, "older")?;
     source.member(0).client()?.put("lost", "by one")?;
     let newer = save_snapshot(&source, "newer")?;
     let cluster = restore_cluster(&[&newer, &older, &newer], &[])?;
     // All have the same hash at the older revision.
     for number in [0, 1] {
-        expect_report(
+        run_and_check_report(
             &mut rehearse_command(&cluster, number)?,
             1,
             &["FAILED members m2 has the revision 5", "NOT READY"],
@@ -245,7 +247,7 @@ fn diverged_member_is_reported_on_every_machine() -> anyhow::Result<()> {
     }
     // Now the member has a revision that the others have with other content.
     cluster.member(0).client()?.put("key", "newest")?;
-    expect_report(
+    run_and_check_report(
         &mut rehearse_command(&cluster, 1)?,
         1,
         &["FAILED members m1 has the hash", "FAILED members m3 has the hash"],
@@ -255,10 +257,10 @@ fn diverged_member_is_reported_on_every_machine() -> anyhow::Result<()> {
 
 #[test]
 fn rehearsal_reports_learners_stopped_members_and_alarms() -> anyhow::Result<()> {
-    for release in Release::ALL {
-        let mut cluster = start_etcd(&ClusterConfig::new(&Program::etcd_release(release)?, 3))?;
-        let learner = operator::register_member(&mut cluster, &[0], &["--learner"])?;
-        cluster.spawn(learner)?;
+    for release in EtcdRelease::ALL {
+        let mut cluster = start_etcd(&ClusterConfig::new(&ServerBinary::etcd_release(release)?, 3))?;
+        let learner = operator_actions::register_member(&mut cluster, &[0], &["--learner"])?;
+        cluster.spawn_member(learner)?;
         let has_started = || {
             cluster.member(0).client().ok()?.members().ok()?.into_iter().find(|member| member.name == "m4")
         };
@@ -267,17 +269,17 @@ fn rehearsal_reports_learners_stopped_members_and_alarms() -> anyhow::Result<()>
             cluster.member(learner).client().ok()?.status().ok().filter(|status| status.is_learner)
         })
         .context("no learner")?;
-        expect_report(
+        run_and_check_report(
             &mut rehearse_command(&cluster, 0)?,
             0,
             &["warning members m4 was not compared: it is a learner", READY],
         )?;
-        expect_report(
+        run_and_check_report(
             &mut rehearse_command(&cluster, learner)?,
             2,
             &["add --endpoint with the client URL of a voter"],
         )?;
-        expect_report(
+        run_and_check_report(
             rehearse_command(&cluster, learner)?.args(["--endpoint", &cluster.member(0).setup.client_url()]),
             0,
             &[READY],
@@ -285,17 +287,21 @@ fn rehearsal_reports_learners_stopped_members_and_alarms() -> anyhow::Result<()>
 
         cluster.member_mut(2).kill()?;
         cluster.wait_leader_among(&[0, 1])?;
-        expect_report(
+        run_and_check_report(
             &mut rehearse_command(&cluster, 0)?,
             2,
             &["UNCHECKED members m3 was not compared", "on m1, m2", LIKE_ETCD, "INCOMPLETE"],
         )?;
 
-        let id = cluster.member(1).client()?.id()?;
+        let id = cluster.member(1).client()?.member_id()?;
         let body = format!(r#"{{"action":"ACTIVATE","memberID":"{id}","alarm":"NOSPACE"}}"#);
-        let request = ::tests::http1::request("POST", "/v3/maintenance/alarm", &[], Some(body.as_bytes()));
-        ensure!(::tests::http1::exchange(cluster.member(0).address(), &request, TIMEOUT)?.status == 200);
-        expect_report(
+        let request =
+            ::tests::http1::encode_request("POST", "/v3/maintenance/alarm", &[], Some(body.as_bytes()));
+        ensure!(
+            ::tests::http1::send_on_new_connection(cluster.member(0).address(), &request, TIMEOUT)?.status
+                == 200
+        );
+        run_and_check_report(
             &mut rehearse_command(&cluster, 0)?,
             1,
             &["FAILED alarms NOSPACE for m2", "failed: alarms."],
@@ -307,7 +313,7 @@ fn rehearsal_reports_learners_stopped_members_and_alarms() -> anyhow::Result<()>
 
 #[test]
 fn rehearsal_reports_local_obstacles_to_the_swap() -> anyhow::Result<()> {
-    let mut cluster = start_etcd(&settings(NEWEST, 1)?)?;
+    let mut cluster = start_etcd(&etcd_cluster_config(NEWEST, 1)?)?;
     cluster.member(0).client()?.put(
         "large",
         &(0..50_000).map(|_| format!("{:x}", rand::random::<u32>())).collect::<Vec<_>>().concat(),
@@ -322,36 +328,36 @@ fn rehearsal_reports_local_obstacles_to_the_swap() -> anyhow::Result<()> {
         ("--scratch-dir=data/member", 2, &["it is in etcd's directory"]),
         ("--name=other", 0, &["warning flags no member is named \"other\""]),
     ] {
-        expect_report(rehearse_command(&cluster, 0)?.arg(flag), status, expected).context(flag)?;
+        run_and_check_report(rehearse_command(&cluster, 0)?.arg(flag), status, expected).context(flag)?;
     }
     ensure!(!cluster.member(0).dir().join("elsewhere").exists());
     let mut command = rehearse_command(&cluster, 0)?;
     command.current_dir(cluster.member(0).dir());
     cluster.member_mut(0).kill()?;
-    expect_report(&mut command, 2, &["cannot connect to etcd"])?;
-    cluster.member_mut(0).set_program(&Program::kvorum()?);
+    run_and_check_report(&mut command, 2, &["cannot connect to etcd"])?;
+    cluster.member_mut(0).set_program(&ServerBinary::kvorum()?);
     cluster.restart(0)?;
-    expect_report(&mut command, 2, &["the endpoint is Kvorum already"])?;
+    run_and_check_report(&mut command, 2, &["the endpoint is Kvorum already"])?;
     cluster.mark_passed()
 }
 
 #[test]
 fn rehearsal_accepts_env_config_file_unix_and_wildcard_listeners() -> anyhow::Result<()> {
     let all = format!("http://0.0.0.0:{}", free_port()?);
-    let mut cluster = Cluster::prepare(&settings(NEWEST, 1)?)?;
+    let mut cluster = Cluster::new_unstarted(&etcd_cluster_config(NEWEST, 1)?)?;
     let setup = &mut cluster.member_mut(0).setup;
     setup.flags.push(format!("--listen-client-urls={},{all},unix://etcd.sock:0", setup.client_url()));
     cluster.start_all()?;
     let dir = cluster.member(0).dir();
 
-    let mut command = rehearsal::bare_command(&scratch_dir(&cluster))?;
+    let mut command = rehearsal::bare_rehearsal_command(&scratch_dir(&cluster))?;
     command.env("ETCD_DATA_DIR", cluster.member(0).data_dir()).env("ETCD_NAME", "m1");
     command.env("ETCD_LISTEN_CLIENT_URLS", &all).env("ETCD_ADVERTISE_CLIENT_URLS", &all);
-    expect_report(&mut command, 0, &[&all.replace("0.0.0.0", "127.0.0.1"), "0 keys", READY])?;
+    run_and_check_report(&mut command, 0, &[&all.replace("0.0.0.0", "127.0.0.1"), "0 keys", READY])?;
 
     fs::write(dir.join("etcd.yml"), "name: m1\ndata-dir: data\nlisten-client-urls: unix://etcd.sock:0\n")?;
-    let mut command = rehearsal::bare_command(&scratch_dir(&cluster))?;
-    expect_report(
+    let mut command = rehearsal::bare_rehearsal_command(&scratch_dir(&cluster))?;
+    run_and_check_report(
         command.args(["--config-file", "etcd.yml"]).current_dir(dir),
         0,
         &["at unix://etcd.sock:0", READY],
@@ -361,11 +367,11 @@ fn rehearsal_accepts_env_config_file_unix_and_wildcard_listeners() -> anyhow::Re
 
 #[test]
 fn interrupted_rehearsal_leaves_no_files() -> anyhow::Result<()> {
-    let mut cluster = start_etcd(&ClusterConfig::new(&Program::etcd_release(NEWEST)?, 3).with_links())?;
+    let mut cluster = start_etcd(&ClusterConfig::new(&ServerBinary::etcd_release(NEWEST)?, 3).with_links())?;
     let leader = cluster.wait_leader()?;
     // The rehearsal has its snapshot, and waits for the member that is cut off.
     let cut_off = cluster.other_members(leader)[0];
-    cluster.links().partition(&[cut_off], &cluster.other_members(cut_off), Link::Silent);
+    cluster.links().partition(&[cut_off], &cluster.other_members(cut_off), LinkState::Silent);
     cluster.member(leader).client()?.put("missed", "by one")?;
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         let mut child = rehearse_command(&cluster, leader)?
@@ -387,19 +393,19 @@ fn interrupted_rehearsal_leaves_no_files() -> anyhow::Result<()> {
 
 #[test]
 fn rehearsal_refuses_to_fill_etcds_disk_needs_root() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&settings(NEWEST, 1)?)?;
-    let disk = Disk::mount(&cluster.dir().join("disk"), 450 << 20)?;
+    let mut cluster = Cluster::new_unstarted(&etcd_cluster_config(NEWEST, 1)?)?;
+    let disk = TmpfsDisk::mount(&cluster.dir().join("disk"), 450 << 20)?;
     cluster.member_mut(0).setup.flags.push(format!("--data-dir={}/data", disk.dir().display()));
     cluster.start_all()?;
     let (pid, scratch) = (cluster.member(0).pid(), disk.dir().join("scratch"));
-    expect_report(
-        &mut rehearsal::command(pid, &scratch)?,
+    run_and_check_report(
+        &mut rehearsal::rehearsal_command_for_etcd(pid, &scratch)?,
         2,
         &["must stay free for etcd", "choose another --scratch-dir"],
     )?;
     ensure!(list_dir(&scratch)?.is_empty());
     disk.fill()?;
-    expect_report(&mut rehearse_command(&cluster, 0)?, 1, &["FAILED space", LIKE_ETCD])?;
+    run_and_check_report(&mut rehearse_command(&cluster, 0)?, 1, &["FAILED space", LIKE_ETCD])?;
     drop(disk);
     cluster.mark_passed()
 }

@@ -1,12 +1,12 @@
 //! Client certificates in browsers: which of them are users in the console, and which pages may use them.
 
 use ::tests::etcdctl::create_users;
-use ::tests::{Program, Release, free_port};
+use ::tests::{EtcdRelease, ServerBinary, free_port};
 use anyhow::ensure;
 
-use crate::tls::member::{curl, etcdctl, start_single_member};
+use crate::tls::member::{run_curl, run_etcdctl, start_single_member};
 use crate::tls::pki::{KeyType, Pki};
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 const CORS_ERROR: &str = "unless --cors names that origin";
 const NOT_LISTED: &str = "only if --ui-cert-users lists";
@@ -21,19 +21,19 @@ fn curl_with_response_headers(
 ) -> anyhow::Result<String> {
     let headers = headers.iter().flat_map(|header| ["-H", header]);
     let arguments: Vec<&str> = headers.chain(["-i"]).chain(request.iter().copied()).collect();
-    Ok(curl(pki, Some(name), &arguments)?.body)
+    Ok(run_curl(pki, Some(name), &arguments)?.body)
 }
 
 #[test]
 fn allowed_certificate_authenticates_only_same_origin_requests() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     for name in ["ana", "root"] {
-        pki.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
+        pki.issue_certificate("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
     let flags = ["--bcrypt-cost=4", "--ui-cert-users=client, ana,*", "--cors=https://app.example"];
-    let member = start_single_member(&Program::kvorum()?, &pki, &flags)?;
+    let member = start_single_member(&ServerBinary::kvorum()?, &pki, &flags)?;
     let url = member.https_url();
-    create_users(|words| etcdctl(&pki, Release::V3_4, &url, words).map(drop))?;
+    create_users(|words| run_etcdctl(&pki, EtcdRelease::V3_4, &url, words).map(drop))?;
     let own = format!("Origin: {url}");
     // The keys are "key-" and "other".
     for (name, header, path, key, expected) in [
@@ -59,15 +59,15 @@ fn allowed_certificate_authenticates_only_same_origin_requests() -> anyhow::Resu
 #[test]
 fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    pki.sign("ca", "root", "client", &[""], KeyType::Ecdsa)?;
-    let member = start_single_member(&Program::kvorum()?, &pki, &["--bcrypt-cost=4"])?;
+    pki.issue_certificate("ca", "root", "client", &[""], KeyType::Ecdsa)?;
+    let member = start_single_member(&ServerBinary::kvorum()?, &pki, &["--bcrypt-cost=4"])?;
     let url = member.https_url();
     let call = |path: &str, header: &str, body: &str| {
         let target = format!("{url}/ui/api/v3/{path}");
-        anyhow::Ok(curl(&pki, Some("root"), &["-H", OWN_PAGE, "-H", header, &target, "-d", body])?.body)
+        anyhow::Ok(run_curl(&pki, Some("root"), &["-H", OWN_PAGE, "-H", header, &target, "-d", body])?.body)
     };
     ensure!(call("kv/range", "X: y", r#"{"key":"YQ=="}"#)?.contains("revision"), "without authentication");
-    create_users(|words| etcdctl(&pki, Release::V3_4, &url, words).map(drop))?;
+    create_users(|words| run_etcdctl(&pki, EtcdRelease::V3_4, &url, words).map(drop))?;
     for path in ["kv/range", "auth/user/list", "watch", "maintenance/snapshot", "cluster/reports"] {
         let answer = call(path, "X: y", "{}")?;
         ensure!(answer.contains(NOT_LISTED), "{path}: {answer}");
@@ -102,7 +102,7 @@ fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Resu
     // Certificates are required, but name no users.
     let flags = ["--client-cert-auth=false", "--cors=*,https://app.example"];
     let member = start_single_member(
-        &Program::kvorum()?,
+        &ServerBinary::kvorum()?,
         &pki,
         &[&flags[..], &[&format!("--listen-metrics-urls={metrics}")]].concat(),
     )?;

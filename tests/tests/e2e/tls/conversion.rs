@@ -4,18 +4,18 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ::tests::{Node, Program, Release, until};
+use ::tests::{EtcdRelease, ServerBinary, StandaloneServer, until};
 use anyhow::{Context, ensure};
 use client::{Client, Config, Credentials, Endpoint, Tls, TlsFiles};
 use proto::etcdserverpb::{HashKvRequest, MemberListRequest, PutRequest, RangeRequest};
 
-use crate::tls::disaster::{dump_state, fill};
+use crate::tls::disaster_recovery::{dump_state, write_test_data};
 use crate::tls::member::{TIMEOUT, start_three_members, wait_healthy};
 use crate::tls::pki::Pki;
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 /// A client of one member, as the user root.
-fn root_client(pki: &Pki, member: &Node) -> anyhow::Result<Client> {
+fn root_client(pki: &Pki, member: &StandaloneServer) -> anyhow::Result<Client> {
     let pair = Some((pki.path("client.pem"), pki.path("client-key.pem")));
     let files = TlsFiles { cacert: Some(pki.path("ca.pem")), pair, blindly: false, server_name: None };
     let _runtime = tests::client::runtime().enter();
@@ -27,20 +27,20 @@ fn root_client(pki: &Pki, member: &Node) -> anyhow::Result<Client> {
     }))
 }
 
-fn call<C: client::Call>(client: &Client, request: C) -> anyhow::Result<C::Reply> {
+fn call_blocking<C: client::Call>(client: &Client, request: C) -> anyhow::Result<C::Reply> {
     Ok(tests::client::runtime().block_on(client.call(request, Some(TIMEOUT)))?)
 }
 
 /// The id of the cluster, and the ids and URLs of its members.
 fn cluster_identity(client: &Client) -> anyhow::Result<String> {
-    let mut list = call(client, MemberListRequest::default())?;
+    let mut list = call_blocking(client, MemberListRequest::default())?;
     list.members.sort_by_key(|member| member.id);
     Ok(format!("{:?} {:?}", list.header.map(|header| header.cluster_id), list.members))
 }
 
 /// Writes through the first two members, and kills the last one, and later the others. Returns the acknowledged keys
 /// with their revisions.
-fn kill_under_load(pki: &Pki, members: &mut [Node]) -> anyhow::Result<Vec<(String, i64)>> {
+fn kill_under_load(pki: &Pki, members: &mut [StandaloneServer]) -> anyhow::Result<Vec<(String, i64)>> {
     let clients = [root_client(pki, &members[0])?, root_client(pki, &members[1])?];
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let write = |writer: usize| {
@@ -69,20 +69,20 @@ fn kill_under_load(pki: &Pki, members: &mut [Node]) -> anyhow::Result<Vec<(Strin
     })
 }
 
-fn check_conversion(release: Release) -> anyhow::Result<()> {
+fn check_conversion(release: EtcdRelease) -> anyhow::Result<()> {
     let pki = standard_pki()?;
     // Snapshots of the v2 tree are made and the WAL is truncated while the test runs.
     let mut members = start_three_members(
-        &Program::etcd_release(release)?,
+        &ServerBinary::etcd_release(release)?,
         &pki,
         &["--bcrypt-cost=4", "--snapshot-count=100"],
     )?;
-    fill(&pki, &members)?;
+    write_test_data(&pki, &members)?;
     let (before, ids) = (dump_state(&pki, &members[0])?, cluster_identity(&root_client(&pki, &members[0])?)?);
     let acknowledged = kill_under_load(&pki, &mut members)?;
 
     for member in members.iter_mut().rev() {
-        member.program = Program::kvorum()?;
+        member.program = ServerBinary::kvorum()?;
         member.spawn()?;
     }
     let mut hashes = Vec::new();
@@ -91,12 +91,12 @@ fn check_conversion(release: Release) -> anyhow::Result<()> {
         let client = root_client(&pki, member)?;
         ensure!(cluster_identity(&client)? == ids, "{} instead of {ids}", cluster_identity(&client)?);
         let load = RangeRequest { key: "load/".into(), range_end: "load0".into(), ..Default::default() };
-        let found = call(&client, load)?.kvs;
+        let found = call_blocking(&client, load)?.kvs;
         for (key, revision) in &acknowledged {
             let is_kept = found.iter().any(|kv| kv.key == key && kv.mod_revision == *revision);
             ensure!(is_kept, "{} lacks {key} at {revision}", member.name);
         }
-        let hash = call(&client, HashKvRequest::default())?;
+        let hash = call_blocking(&client, HashKvRequest::default())?;
         hashes.push((hash.header.map(|header| header.revision), hash.hash));
         let after = dump_state(&pki, member)?;
         // "bG9hZC" is "load/" in base64.
@@ -111,10 +111,10 @@ fn check_conversion(release: Release) -> anyhow::Result<()> {
 
 #[test]
 fn killed_etcd_3_4_members_restart_as_kvorum() -> anyhow::Result<()> {
-    check_conversion(Release::V3_4)
+    check_conversion(EtcdRelease::V3_4)
 }
 
 #[test]
 fn killed_etcd_3_5_members_restart_as_kvorum() -> anyhow::Result<()> {
-    check_conversion(Release::V3_5)
+    check_conversion(EtcdRelease::V3_5)
 }

@@ -3,13 +3,13 @@
 
 use std::net::TcpStream;
 
-use ::tests::{Node, Program, Release, until};
+use ::tests::{EtcdRelease, ServerBinary, StandaloneServer, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::tls::member::{TIMEOUT, curl, etcdctl, start_three_members};
+use crate::tls::member::{TIMEOUT, run_curl, run_etcdctl, start_three_members};
 use crate::tls::pki::Pki;
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 /// More than the member's limit of concurrent handshakes, and less than the number of files that a process may open.
 const HALF_OPEN: usize = 3000;
@@ -20,10 +20,10 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
     // The members inherit this limit.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
-    let members = start_three_members(&Program::kvorum()?, &pki, &[])?;
+    let members = start_three_members(&ServerBinary::kvorum()?, &pki, &[])?;
     let target = &members[0];
-    let terms = |member: &Node| -> anyhow::Result<String> {
-        let body = curl(
+    let terms = |member: &StandaloneServer| -> anyhow::Result<String> {
+        let body = run_curl(
             &pki,
             Some("client"),
             &["-X", "POST", &format!("{}/v3/maintenance/status", member.https_url()), "-d", "{}"],
@@ -43,14 +43,15 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
         open.push(TcpStream::connect(("127.0.0.1", target.client_port)).context("a half-open connection")?);
     }
     for _ in 0..5 {
-        let answer = curl(&pki, Some("client"), &[&format!("{}/v2/keys/x?quorum=true", target.https_url())])?;
+        let answer =
+            run_curl(&pki, Some("client"), &[&format!("{}/v2/keys/x?quorum=true", target.https_url())])?;
         ensure!(answer.code == 0, "{answer:?}");
     }
-    etcdctl(&pki, Release::V3_4, &target.https_url(), &["put", "under", "fire"])?;
+    run_etcdctl(&pki, EtcdRelease::V3_4, &target.https_url(), &["put", "under", "fire"])?;
     ensure!(terms(target)? == before, "there was an election");
     let counted = |outcome: &str| {
         let family = format!(r#"kvorum_tls_handshakes_total{{listener="client",outcome="{outcome}"}}"#);
-        let metrics = metrics(&pki, target).unwrap_or_default();
+        let metrics = scrape_metrics(&pki, target).unwrap_or_default();
         let value = metrics.lines().find_map(|line| line.strip_prefix(&family)?.trim().parse::<f64>().ok());
         value.unwrap_or_default() as usize
     };
@@ -65,6 +66,6 @@ fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<
     Ok(())
 }
 
-fn metrics(pki: &Pki, member: &Node) -> anyhow::Result<String> {
-    Ok(curl(pki, Some("client"), &[&format!("{}/metrics", member.https_url())])?.body)
+fn scrape_metrics(pki: &Pki, member: &StandaloneServer) -> anyhow::Result<String> {
+    Ok(run_curl(pki, Some("client"), &[&format!("{}/metrics", member.https_url())])?.body)
 }

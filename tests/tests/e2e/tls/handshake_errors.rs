@@ -2,21 +2,21 @@
 
 use std::fs;
 
-use ::tests::{Node, Program, Release, until};
+use ::tests::{EtcdRelease, ServerBinary, StandaloneServer, until};
 use anyhow::ensure;
 
 use crate::tls::member::{
-    CurlOutput, TIMEOUT, curl, etcdctl, prepare_member, spawn_cluster, spawn_single_member,
+    CurlOutput, TIMEOUT, prepare_member, run_curl, run_etcdctl, spawn_cluster, spawn_single_member,
     start_single_member,
 };
 use crate::tls::pki::{KeyType, Pki};
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 fn sign_bad_certificates(pki: &Pki) -> anyhow::Result<()> {
-    pki.sign("other", "alien", "client", &[""], KeyType::Ecdsa)?;
-    pki.sign("ca", "late", "short", &[""], KeyType::Ecdsa)?;
-    pki.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
-    pki.revoke("revoked")
+    pki.issue_certificate("other", "alien", "client", &[""], KeyType::Ecdsa)?;
+    pki.issue_certificate("ca", "late", "short", &[""], KeyType::Ecdsa)?;
+    pki.issue_certificate("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
+    pki.revoke_certificate("revoked")
 }
 
 /// The certificate, and the texts in our log. Their beginnings are etcd's.
@@ -40,8 +40,8 @@ const REFUSED_CLIENTS: [(Option<&str>, &[&str]); 5] = [
     (Some("revoked"), &["transport: certificate serial", "revoked by", "crl.der", "CN=revoked"]),
 ];
 
-fn get_version(pki: &Pki, member: &Node, who: Option<&str>) -> anyhow::Result<CurlOutput> {
-    curl(pki, who, &[&format!("{}/version", member.https_url())])
+fn get_version(pki: &Pki, member: &StandaloneServer, who: Option<&str>) -> anyhow::Result<CurlOutput> {
+    run_curl(pki, who, &[&format!("{}/version", member.https_url())])
 }
 
 #[test]
@@ -49,8 +49,8 @@ fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     sign_bad_certificates(&pki)?;
     let crl = ["--client-crl-file", &pki.path_arg("crl.der")];
-    let ours = start_single_member(&Program::kvorum()?, &pki, &crl)?;
-    let theirs = start_single_member(&Program::etcd()?, &pki, &crl)?;
+    let ours = start_single_member(&ServerBinary::kvorum()?, &pki, &crl)?;
+    let theirs = start_single_member(&ServerBinary::etcd()?, &pki, &crl)?;
     for (who, words) in REFUSED_CLIENTS {
         let (here, there) = (get_version(&pki, &ours, who)?, get_version(&pki, &theirs, who)?);
         // curl can notice the closed connection in HTTP/2 frames (16), in a truncated response (18), while it writes
@@ -63,42 +63,43 @@ fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
         theirs.wait_log_line(&["rejected connection"])?;
     }
     // etcdctl sends no certificate if the server does not accept its CA.
-    ensure!(etcdctl(&pki, Release::V3_4, &ours.https_url(), &["get", "x"]).is_ok());
+    ensure!(run_etcdctl(&pki, EtcdRelease::V3_4, &ours.https_url(), &["get", "x"]).is_ok());
 
     // A client that does not trust our CA, one without TLS, and one with an old TLS version.
     let url = format!("{}/version", ours.https_url());
     let other = pki.path_arg("other.pem");
-    let distrusting = |member: &Node| {
-        curl(&pki, Some("client"), &["--cacert", &other, &format!("{}/version", member.https_url())])
+    let distrusting = |member: &StandaloneServer| {
+        run_curl(&pki, Some("client"), &["--cacert", &other, &format!("{}/version", member.https_url())])
     };
     ensure!(distrusting(&ours)?.code == 60 && distrusting(&theirs)?.code == 60);
     ours.wait_log_line(&["rejected connection", "remote error: tls: unknown certificate authority"])?;
-    let plain = |member: &Node| curl(&pki, None, &[&member.url()]);
+    let plain = |member: &StandaloneServer| run_curl(&pki, None, &[&member.url()]);
     ensure!((plain(&ours)?.code, plain(&theirs)?.code) == (52, 52));
     ours.wait_log_line(&["rejected connection", "tls: first record does not look like a TLS handshake"])?;
-    ensure!(curl(&pki, Some("client"), &["--tls-max", "1.1", &url])?.code == 35);
+    ensure!(run_curl(&pki, Some("client"), &["--tls-max", "1.1", &url])?.code == 35);
     // curl itself detects a host name that is missing in the server's certificate.
     let elsewhere = format!("https://node3:{}/version", ours.client_port);
     let resolve = format!("node3:{}:127.0.0.1", ours.client_port);
-    ensure!(curl(&pki, Some("client"), &["--resolve", &resolve, &elsewhere])?.code == 60);
+    ensure!(run_curl(&pki, Some("client"), &["--resolve", &resolve, &elsewhere])?.code == 60);
     Ok(())
 }
 
 #[test]
 fn clients_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
-    check_allowed_name(
+    check_allowed_name_flag(
         ["--client-cert-allowed-hostname", "friend.example"],
         "it must be valid for friend.example",
     )?;
-    check_allowed_name(["--client-cert-allowed-cn", "friend"], "friend")
+    check_allowed_name_flag(["--client-cert-allowed-cn", "friend"], "friend")
 }
 
-fn check_allowed_name(rule: [&str; 2], reason: &str) -> anyhow::Result<()> {
+fn check_allowed_name_flag(rule: [&str; 2], reason: &str) -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    pki.sign("ca", "friend", "client", &["friend.example"], KeyType::Ecdsa)?;
-    let member = spawn_single_member(&Program::kvorum()?, &pki, &rule)?;
+    pki.issue_certificate("ca", "friend", "client", &["friend.example"], KeyType::Ecdsa)?;
+    let member = spawn_single_member(&ServerBinary::kvorum()?, &pki, &rule)?;
     let url = format!("{}/health", member.https_url());
-    let healthy = || curl(&pki, Some("friend"), &[&url]).ok().filter(|answer| answer.body.contains("true"));
+    let healthy =
+        || run_curl(&pki, Some("friend"), &[&url]).ok().filter(|answer| answer.body.contains("true"));
     ensure!(until(TIMEOUT, healthy).is_some(), "{}", member.log());
     ensure!(get_version(&pki, &member, Some("client"))?.code != 0);
     member.wait_log_line(&["client certificate authentication failed: ", reason, "CN=client"])?;
@@ -109,8 +110,8 @@ fn check_allowed_name(rule: [&str; 2], reason: &str) -> anyhow::Result<()> {
 fn peer_name_mismatch_logs_the_names_in_the_certificate() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     // b's certificate is valid for another address than the one a connects to.
-    pki.sign("ca", "elsewhere", "peer", &["10.0.0.1", "node1"], KeyType::Ecdsa)?;
-    let program = Program::kvorum()?;
+    pki.issue_certificate("ca", "elsewhere", "peer", &["10.0.0.1", "node1"], KeyType::Ecdsa)?;
+    let program = ServerBinary::kvorum()?;
     let member = |name: &str, certificate: &str| {
         let (cert, key) =
             (pki.path_arg(&format!("{certificate}.pem")), pki.path_arg(&format!("{certificate}-key.pem")));
@@ -141,10 +142,10 @@ fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<(
             &[&["--ciphers", "ECDHE-ECDSA-AES128-GCM-SHA256"], &["--tlsv1.3"]],
         ),
     ] {
-        let member = start_single_member(&Program::kvorum()?, &pki, flags)?;
+        let member = start_single_member(&ServerBinary::kvorum()?, &pki, flags)?;
         let asked = |more: &[&str]| {
             let url = format!("{}/version", member.https_url());
-            curl(&pki, Some("client"), &[more, &[&url]].concat())
+            run_curl(&pki, Some("client"), &[more, &[&url]].concat())
         };
         let answer = asked(accepted)?;
         ensure!(answer.code == 0 && answer.body.contains("etcdserver"), "{flags:?}: {answer:?}");
@@ -161,7 +162,7 @@ fn world_readable_key_logs_a_warning() -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let pki = standard_pki()?;
     fs::set_permissions(pki.path("server-key.pem"), fs::Permissions::from_mode(0o644))?;
-    let member = start_single_member(&Program::kvorum()?, &pki, &[])?;
+    let member = start_single_member(&ServerBinary::kvorum()?, &pki, &[])?;
     member.wait_log_line(&[
         "all users of this machine can read this private key",
         "server-key.pem",

@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use ::tests::{Node, Program, Release, etcdctl, until};
+use ::tests::{EtcdRelease, ServerBinary, StandaloneServer, etcdctl, until};
 use anyhow::{Context, ensure};
 
 use crate::tls::member::{TIMEOUT, spawn_cluster};
 
-fn init(dir: &Path, more: &[&str]) -> anyhow::Result<Output> {
+fn run_tls_init(dir: &Path, more: &[&str]) -> anyhow::Result<Output> {
     let words = [&["tls", "init", "--dir", "certs"][..], more].concat();
     Command::new(etcdctl::kvorumctl_path()?).args(words).current_dir(dir).output().context("run kvorumctl")
 }
@@ -24,7 +24,7 @@ fn printed_args(text: &str, program: &str) -> anyhow::Result<Vec<String>> {
 #[test]
 fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let made = init(dir.path(), &["--hosts", "127.0.0.1,node1.example"])?;
+    let made = run_tls_init(dir.path(), &["--hosts", "127.0.0.1,node1.example"])?;
     let text = String::from_utf8(made.stdout)?;
     ensure!(made.status.success(), "{text}{}", String::from_utf8_lossy(&made.stderr));
     for key in ["ca", "server", "peer", "client"] {
@@ -34,7 +34,7 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
     let flags = printed_args(&text, "kvorum")?;
     let mut members = Vec::new();
     for name in ["a", "b", "c"] {
-        members.push(Node::new(&Program::kvorum()?, name, |client, peer| {
+        members.push(StandaloneServer::new(&ServerBinary::kvorum()?, name, |client, peer| {
             // Replaces the ports by those of the test.
             let ported = |flag: &String| {
                 flag.replace(":2379", &format!(":{client}")).replace(":2380", &format!(":{peer}"))
@@ -56,8 +56,8 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
         };
         ensure!(until(TIMEOUT, healthy).is_some(), "{} is not ready:\n{}", member.name, member.log());
         for (program, name) in [
-            (Release::V3_4.program("etcdctl")?, "etcdctl"),
-            (Release::V3_5.program("etcdctl")?, "etcdctl"),
+            (EtcdRelease::V3_4.program("etcdctl")?, "etcdctl"),
+            (EtcdRelease::V3_5.program("etcdctl")?, "etcdctl"),
             (etcdctl::kvorumctl_path()?, "kvorumctl"),
         ] {
             let response = call(&program, &printed_args(&text, name)?)?;
@@ -95,18 +95,18 @@ fn tls_init_overwrites_no_file() -> anyhow::Result<()> {
         Ok(())
     };
     for host in ["https://10.0.0.1", "10.0.0.1:2379", ""] {
-        refused(init(dir.path(), &["--hosts", host])?, "is not a host name or IP address")?;
+        refused(run_tls_init(dir.path(), &["--hosts", host])?, "is not a host name or IP address")?;
     }
-    refused(init(dir.path(), &["--hosts", "10.0.0.1", "--client", "peer"])?, "on their peer port")?;
+    refused(run_tls_init(dir.path(), &["--hosts", "10.0.0.1", "--client", "peer"])?, "on their peer port")?;
     ensure!(!certs.exists(), "files were created");
-    ensure!(init(dir.path(), &["--hosts", "10.0.0.1"])?.status.success());
+    ensure!(run_tls_init(dir.path(), &["--hosts", "10.0.0.1"])?.status.success());
     let names = ["ca.pem", "ca-key.pem", "server.pem", "server-key.pem", "peer.pem", "client-key.pem"];
     let before = names.map(read).into_iter().collect::<anyhow::Result<Vec<_>>>()?;
     // Run it again for other hosts: existing files are kept, and missing ones are created with the existing CA.
     fs::remove_file(certs.join("client.pem"))?;
-    refused(init(dir.path(), &["--hosts", "10.0.0.2"])?, "client.pem")?;
+    refused(run_tls_init(dir.path(), &["--hosts", "10.0.0.2"])?, "client.pem")?;
     fs::rename(certs.join("client-key.pem"), certs.join("old"))?;
-    let made = init(dir.path(), &["--hosts", "10.0.0.2"])?;
+    let made = run_tls_init(dir.path(), &["--hosts", "10.0.0.2"])?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     ensure!(String::from_utf8_lossy(&made.stdout).matches("kept ").count() == 3);
     for (name, bytes) in names.iter().zip(&before).filter(|(name, _)| !name.starts_with("client")) {
@@ -123,5 +123,5 @@ fn tls_init_overwrites_no_file() -> anyhow::Result<()> {
     let request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=other", "-days", "9"];
     let files = ["-keyout", "ca-key.pem", "-out", "ca.pem"];
     ensure!(Command::new("openssl").args(request).args(files).current_dir(&certs).output()?.status.success());
-    refused(init(dir.path(), &["--hosts", "10.0.0.2"])?, "was created by another tool")
+    refused(run_tls_init(dir.path(), &["--hosts", "10.0.0.2"])?, "was created by another tool")
 }

@@ -4,7 +4,7 @@ use std::process::{Command, Output, Stdio};
 use std::slice;
 use std::time::Duration;
 
-use ::tests::{Node, Program, Release, until};
+use ::tests::{EtcdRelease, ServerBinary, StandaloneServer, until};
 use anyhow::{Context, ensure};
 
 use crate::tls::pki::Pki;
@@ -22,33 +22,45 @@ pub(crate) struct CurlOutput {
 /// Creates a member that requires certificates of the PKI on both ports, without starting it. `more` are additional
 /// flags.
 pub(crate) fn prepare_member(
-    program: &Program,
+    program: &ServerBinary,
     pki: &Pki,
     name: &str,
     more: &[&str],
-) -> anyhow::Result<Node> {
-    Node::new(program, name, |client, peer| {
+) -> anyhow::Result<StandaloneServer> {
+    StandaloneServer::new(program, name, |client, peer| {
         let more = more.iter().map(ToString::to_string).collect();
-        [client_flags(pki, client), peer_flags(pki, peer), more].concat()
+        [client_tls_flags(pki, client), peer_flags(pki, peer), more].concat()
     })
 }
 
 /// Starts a cluster of one such member, without waiting for it.
-pub(crate) fn spawn_single_member(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Node> {
+pub(crate) fn spawn_single_member(
+    program: &ServerBinary,
+    pki: &Pki,
+    more: &[&str],
+) -> anyhow::Result<StandaloneServer> {
     let mut member = prepare_member(program, pki, "single", more)?;
     spawn_cluster(slice::from_mut(&mut member), "https")?;
     Ok(member)
 }
 
 /// Like [`spawn_single_member`], and waits until it is healthy.
-pub(crate) fn start_single_member(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Node> {
+pub(crate) fn start_single_member(
+    program: &ServerBinary,
+    pki: &Pki,
+    more: &[&str],
+) -> anyhow::Result<StandaloneServer> {
     let member = spawn_single_member(program, pki, more)?;
     wait_healthy(pki, &member)?;
     Ok(member)
 }
 
 /// Starts a cluster of three such members, and waits until they are healthy.
-pub(crate) fn start_three_members(program: &Program, pki: &Pki, more: &[&str]) -> anyhow::Result<Vec<Node>> {
+pub(crate) fn start_three_members(
+    program: &ServerBinary,
+    pki: &Pki,
+    more: &[&str],
+) -> anyhow::Result<Vec<StandaloneServer>> {
     let members = ["a", "b", "c"].into_iter().map(|name| prepare_member(program, pki, name, more));
     let mut members = members.collect::<anyhow::Result<Vec<_>>>()?;
     spawn_cluster(&mut members, "https")?;
@@ -57,7 +69,7 @@ pub(crate) fn start_three_members(program: &Program, pki: &Pki, more: &[&str]) -
 }
 
 /// Starts members as a new cluster that uses this scheme between members.
-pub(crate) fn spawn_cluster(members: &mut [Node], scheme: &str) -> anyhow::Result<()> {
+pub(crate) fn spawn_cluster(members: &mut [StandaloneServer], scheme: &str) -> anyhow::Result<()> {
     let pairs: Vec<String> = members
         .iter()
         .map(|member| format!("{}={scheme}://127.0.0.1:{}", member.name, member.peer_port))
@@ -70,11 +82,11 @@ pub(crate) fn spawn_cluster(members: &mut [Node], scheme: &str) -> anyhow::Resul
 }
 
 /// Flags for HTTPS with required client certificates.
-pub(crate) fn client_flags(pki: &Pki, port: u16) -> Vec<String> {
+pub(crate) fn client_tls_flags(pki: &Pki, port: u16) -> Vec<String> {
     let url = format!("https://127.0.0.1:{port}");
     let words = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--client-cert-auth"];
     let mut flags: Vec<String> = words.map(str::to_owned).to_vec();
-    flags.extend(file_flags(
+    flags.extend(cert_file_flags(
         pki,
         [("cert-file", "server.pem"), ("key-file", "server-key.pem"), ("trusted-ca-file", "ca.pem")],
     ));
@@ -87,35 +99,39 @@ pub(crate) fn peer_flags(pki: &Pki, port: u16) -> Vec<String> {
     let words =
         ["--listen-peer-urls", &url, "--initial-advertise-peer-urls", &url, "--peer-client-cert-auth"];
     let mut flags: Vec<String> = words.map(str::to_owned).to_vec();
-    flags.extend(peer_files(pki));
+    flags.extend(peer_cert_flags(pki));
     flags
 }
 
 /// Flags for the certificates between members.
-pub(crate) fn peer_files(pki: &Pki) -> Vec<String> {
+pub(crate) fn peer_cert_flags(pki: &Pki) -> Vec<String> {
     let named = [
         ("peer-cert-file", "peer.pem"),
         ("peer-key-file", "peer-key.pem"),
         ("peer-trusted-ca-file", "ca.pem"),
     ];
-    file_flags(pki, named)
+    cert_file_flags(pki, named)
 }
 
-fn file_flags<const N: usize>(pki: &Pki, named: [(&str, &str); N]) -> Vec<String> {
+fn cert_file_flags<const N: usize>(pki: &Pki, named: [(&str, &str); N]) -> Vec<String> {
     named.into_iter().flat_map(|(flag, file)| [format!("--{flag}"), pki.path_arg(file)]).collect()
 }
 
 /// Waits until it is healthy for a client with the certificate `client`.
-pub(crate) fn wait_healthy(pki: &Pki, member: &Node) -> anyhow::Result<()> {
+pub(crate) fn wait_healthy(pki: &Pki, member: &StandaloneServer) -> anyhow::Result<()> {
     let url = format!("{}/health", member.https_url());
     let healthy =
-        || curl(pki, Some("client"), &[&url]).ok().filter(|answer| answer.body.contains("\"true\""));
+        || run_curl(pki, Some("client"), &[&url]).ok().filter(|answer| answer.body.contains("\"true\""));
     let found = until(TIMEOUT, healthy);
     found.map(drop).with_context(|| format!("{} is not ready:\n{}", member.name, member.log()))
 }
 
 /// Runs curl with the trusted CA and the certificate of this name.
-pub(crate) fn curl(pki: &Pki, certificate: Option<&str>, arguments: &[&str]) -> anyhow::Result<CurlOutput> {
+pub(crate) fn run_curl(
+    pki: &Pki,
+    certificate: Option<&str>,
+    arguments: &[&str],
+) -> anyhow::Result<CurlOutput> {
     let mut command = Command::new("curl");
     command.args(["-sS", "-m", "10", "--noproxy", "*", "--cacert", &pki.path_arg("ca.pem")]);
     if let Some(name) = certificate {
@@ -131,9 +147,9 @@ pub(crate) fn curl(pki: &Pki, certificate: Option<&str>, arguments: &[&str]) -> 
 }
 
 /// Runs etcdctl with the trusted CA and the certificate `client`.
-pub(crate) fn etcdctl(
+pub(crate) fn run_etcdctl(
     pki: &Pki,
-    release: Release,
+    release: EtcdRelease,
     endpoints: &str,
     arguments: &[&str],
 ) -> anyhow::Result<String> {
@@ -146,7 +162,7 @@ pub(crate) fn etcdctl(
 pub(crate) fn etcdctl_with_cert(
     pki: &Pki,
     name: &str,
-    release: Release,
+    release: EtcdRelease,
     endpoints: &str,
     arguments: &[&str],
 ) -> anyhow::Result<(bool, String)> {

@@ -4,13 +4,13 @@
 use std::process::{Command, Stdio};
 
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
-use ::tests::{Node, Program, until};
+use ::tests::{ServerBinary, StandaloneServer, until};
 use anyhow::{Context, ensure};
 
 use crate::support::KillOnDrop;
 use crate::tls::member::{TIMEOUT, start_single_member};
 use crate::tls::pki::Pki;
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 /// The flags for a PKI's certificates. `begin` is the prefix of the flags' names.
 fn tls_flags(pki: &Pki, begin: &str) -> [String; 3] {
@@ -18,14 +18,14 @@ fn tls_flags(pki: &Pki, begin: &str) -> [String; 3] {
     files.map(|(flag, file)| format!("--{begin}{flag}={}", pki.path_arg(file)))
 }
 
-fn run_kvorumctl(pki: &Pki, member: &Node, words: &[&str]) -> anyhow::Result<String> {
+fn run_kvorumctl(pki: &Pki, member: &StandaloneServer, words: &[&str]) -> anyhow::Result<String> {
     let (files, url) = (tls_flags(pki, ""), format!("--endpoints={}", member.https_url()));
     let flags = [url.as_str(), &files[0], &files[1], &files[2], "--command-timeout=30s"];
     kvorumctl(&[&flags, words].concat())
 }
 
 /// Creates users, grants `mirror_command` this permission for these prefixes, and enables authentication.
-fn enable_auth(pki: &Pki, member: &Node, may: &str, prefixes: &[&str]) -> anyhow::Result<()> {
+fn enable_auth(pki: &Pki, member: &StandaloneServer, may: &str, prefixes: &[&str]) -> anyhow::Result<()> {
     for words in [
         &["user", "add", "root:secret"][..],
         &["user", "grant-role", "root", "root"],
@@ -44,7 +44,7 @@ fn enable_auth(pki: &Pki, member: &Node, may: &str, prefixes: &[&str]) -> anyhow
 /// The command for a mirror, or for `--verify`.
 fn mirror_command(
     pkis: [&Pki; 2],
-    members: [&Node; 2],
+    members: [&StandaloneServer; 2],
     password: &str,
     more: &[&str],
 ) -> anyhow::Result<Command> {
@@ -61,7 +61,7 @@ fn mirror_command(
 #[test]
 fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> {
     let (here, there) = (standard_pki()?, standard_pki()?);
-    let program = Program::kvorum()?;
+    let program = ServerBinary::kvorum()?;
     let (source, target) =
         (start_single_member(&program, &here, &[])?, start_single_member(&program, &there, &[])?);
     for number in 0..30 {

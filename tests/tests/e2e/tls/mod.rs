@@ -2,22 +2,22 @@
 //!
 //! docs/operations/tls.md describes the same steps.
 
+mod certificate_names;
 mod console;
 mod conversion;
-mod disaster;
+mod disaster_recovery;
 mod floods;
 mod handshake_errors;
 mod init;
 mod listeners;
 mod member;
 mod mirror;
-mod names;
 mod peers;
 mod pki;
 mod reconfiguration;
 mod refused_bodies;
 mod rehearsal;
-mod serving;
 mod startup_errors;
 mod users;
 mod v2;
+mod valid_certificates;

@@ -4,15 +4,17 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use ::tests::{Node, Program, until};
+use ::tests::{ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 
-use crate::tls::member::{TIMEOUT, curl, prepare_member, spawn_cluster, start_single_member, wait_healthy};
+use crate::tls::member::{
+    TIMEOUT, prepare_member, run_curl, spawn_cluster, start_single_member, wait_healthy,
+};
 use crate::tls::pki::{KeyType, Pki};
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
-fn metric_sum(pki: &Pki, member: &Node, series: &str) -> Option<f64> {
-    let metrics = curl(pki, Some("client"), &[&format!("{}/metrics", member.https_url())]).ok()?.body;
+fn metric_sum(pki: &Pki, member: &StandaloneServer, series: &str) -> Option<f64> {
+    let metrics = run_curl(pki, Some("client"), &[&format!("{}/metrics", member.https_url())]).ok()?.body;
     let lines = metrics.lines().filter(|line| line.starts_with(series));
     lines.map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
 }
@@ -20,11 +22,11 @@ fn metric_sum(pki: &Pki, member: &Node, series: &str) -> Option<f64> {
 #[test]
 fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    pki.sign("ca", "doomed", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
-    pki.sign("ca", "unused", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
-    pki.revoke("unused")?;
+    pki.issue_certificate("ca", "doomed", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
+    pki.issue_certificate("ca", "unused", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
+    pki.revoke_certificate("unused")?;
     let flag = |flag: &str, file: &str| format!("--peer-{flag}-file={}", pki.path_arg(file));
-    let (program, crl) = (Program::kvorum()?, flag("crl", "crl.der"));
+    let (program, crl) = (ServerBinary::kvorum()?, flag("crl", "crl.der"));
     let mut members = [
         prepare_member(&program, &pki, "a", &[&crl])?,
         prepare_member(&program, &pki, "b", &[&crl])?,
@@ -33,17 +35,17 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
     ];
     spawn_cluster(&mut members, "https")?;
     members.iter().try_for_each(|member| wait_healthy(&pki, member))?;
-    pki.revoke("doomed")?;
+    pki.revoke_certificate("doomed")?;
     for (member, active) in members.iter().zip([1, 1, 0]) {
         let is_cut =
             || (metric_sum(&pki, member, "etcd_network_active_peers")? as u64 == active).then_some(());
         until(TIMEOUT, is_cut).with_context(|| format!("still connected:\n{}", member.log()))?;
     }
     members[0].wait_log_line(&["peer became inactive", "revoked by"])?;
-    let key = |member: &Node| format!("{}/v2/keys/later", member.https_url());
-    let put = || curl(&pki, Some("client"), &["-XPUT", &key(&members[0])]).ok();
+    let key = |member: &StandaloneServer| format!("{}/v2/keys/later", member.https_url());
+    let put = || run_curl(&pki, Some("client"), &["-XPUT", &key(&members[0])]).ok();
     until(TIMEOUT, || put().filter(|answer| answer.body.contains("modifiedIndex"))).context("no write")?;
-    let got = curl(&pki, Some("client"), &[&key(&members[2])])?;
+    let got = run_curl(&pki, Some("client"), &[&key(&members[2])])?;
     ensure!(got.body.contains("Key not found"), "{got:?}");
     Ok(())
 }
@@ -51,10 +53,10 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
 #[test]
 fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let member = start_single_member(&Program::kvorum()?, &pki, &[])?;
+    let member = start_single_member(&ServerBinary::kvorum()?, &pki, &[])?;
     let series = r#"kvorum_tls_certificate_not_after_seconds{listener="peer",file="cert"}"#;
     let before = metric_sum(&pki, &member, series).filter(|end| *end > 0.0).context("no expiry")?;
-    pki.openssl(&[
+    pki.run_openssl(&[
         "req",
         "-x509",
         "-key",
@@ -75,10 +77,10 @@ fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<
 #[test]
 fn wildcard_certificate_may_match_any_reverse_dns_name_needs_root() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    pki.sign("ca", "covering", "peer", &["*.peers.test"], KeyType::Ecdsa)?;
-    pki.sign("ca", "foreign", "peer", &["*.others.test"], KeyType::Ecdsa)?;
+    pki.issue_certificate("ca", "covering", "peer", &["*.peers.test"], KeyType::Ecdsa)?;
+    pki.issue_certificate("ca", "foreign", "peer", &["*.others.test"], KeyType::Ecdsa)?;
     fs::write(pki.path("hosts"), "127.0.0.1 m1.clients.test\n127.0.0.1 m1.peers.test\n")?;
-    let mut program = Program::kvorum()?;
+    let mut program = ServerBinary::kvorum()?;
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} /etc/hosts && exec \"$0\" \"$@\"' {} \"$@\"\n",
         pki.path_arg("hosts"),
@@ -90,7 +92,7 @@ fn wildcard_certificate_may_match_any_reverse_dns_name_needs_root() -> anyhow::R
     let member = start_single_member(&program, &pki, &[])?;
     let url = format!("https://127.0.0.1:{}/version", member.peer_port);
     let is_served =
-        |name| curl(&pki, Some(name), &[&url]).is_ok_and(|answer| answer.body.contains("etcdserver"));
+        |name| run_curl(&pki, Some(name), &[&url]).is_ok_and(|answer| answer.body.contains("etcdserver"));
     assert_eq!((is_served("covering"), is_served("foreign")), (true, false));
     Ok(())
 }

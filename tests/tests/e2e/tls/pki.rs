@@ -52,7 +52,7 @@ impl Pki {
 
     /// Creates the certificate `name.pem` and its key `name-key.pem`, with the common name `name`, signed by
     /// `authority`.
-    pub(crate) fn sign(
+    pub(crate) fn issue_certificate(
         &self,
         authority: &str,
         name: &str,
@@ -62,24 +62,24 @@ impl Pki {
     ) -> anyhow::Result<()> {
         let hosts: Vec<String> = hosts.iter().map(|host| format!("{host:?}")).collect();
         let request =
-            format!(r#"{{"CN": "{name}", "hosts": [{}], "key": {}}}"#, hosts.join(", "), key_json(key));
+            format!(r#"{{"CN": "{name}", "hosts": [{}], "key": {}}}"#, hosts.join(", "), cfssl_key_spec(key));
         fs::write(self.path("request.json"), request)?;
         let (ca, ca_key) = (format!("{authority}.pem"), format!("{authority}-key.pem"));
         let arguments = ["-ca", &ca, "-ca-key", &ca_key, "-config", "ca-config.json", "-profile", profile];
-        let made = self.cfssl(&[&["gencert"][..], &arguments, &["request.json"]].concat())?;
+        let made = self.run_cfssl(&[&["gencert"][..], &arguments, &["request.json"]].concat())?;
         self.write_pem_files(name, &made)
     }
 
     /// Revokes a certificate of `ca`, and writes the CRL `crl.der`.
-    pub(crate) fn revoke(&self, name: &str) -> anyhow::Result<()> {
-        let serial = self.openssl(&["x509", "-noout", "-serial", "-in", &format!("{name}.pem")])?;
+    pub(crate) fn revoke_certificate(&self, name: &str) -> anyhow::Result<()> {
+        let serial = self.run_openssl(&["x509", "-noout", "-serial", "-in", &format!("{name}.pem")])?;
         let serial = serial.trim().trim_start_matches("serial=").to_owned();
         // cfssl expects a decimal number.
         let bytes: Vec<u32> = serial.chars().filter_map(|digit| digit.to_digit(16)).collect();
         fs::write(self.path("serials"), hex_to_decimal(&bytes))?;
-        let list = self.cfssl(&["gencrl", "serials", "ca.pem", "ca-key.pem"])?;
+        let list = self.run_cfssl(&["gencrl", "serials", "ca.pem", "ca-key.pem"])?;
         fs::write(self.path("crl.base64"), list)?;
-        self.openssl(&["base64", "-d", "-A", "-in", "crl.base64", "-out", "crl.new"])?;
+        self.run_openssl(&["base64", "-d", "-A", "-in", "crl.base64", "-out", "crl.new"])?;
         Ok(fs::rename(self.path("crl.new"), self.path("crl.der"))?)
     }
 
@@ -90,39 +90,41 @@ impl Pki {
     }
 
     /// Runs openssl in the directory.
-    pub(crate) fn openssl(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        run(Command::new("openssl").args(arguments).current_dir(self.dir.path()))
+    pub(crate) fn run_openssl(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        run_for_stdout(Command::new("openssl").args(arguments).current_dir(self.dir.path()))
     }
 
     fn create_ca(&self, name: &str, common_name: &str, key: KeyType) -> anyhow::Result<()> {
-        let request = format!(r#"{{"CN": "{common_name}", "key": {}}}"#, key_json(key));
+        let request = format!(r#"{{"CN": "{common_name}", "key": {}}}"#, cfssl_key_spec(key));
         fs::write(self.path("request.json"), request)?;
-        let made = self.cfssl(&["gencert", "-initca", "request.json"])?;
+        let made = self.run_cfssl(&["gencert", "-initca", "request.json"])?;
         self.write_pem_files(name, &made)
     }
 
-    fn cfssl(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        run(Command::new("cfssl").args(arguments).current_dir(self.dir.path()))
+    fn run_cfssl(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        run_for_stdout(Command::new("cfssl").args(arguments).current_dir(self.dir.path()))
             .context("`make test` installs golang-cfssl")
     }
 
     /// Runs `cfssljson -bare`.
     fn write_pem_files(&self, name: &str, made: &str) -> anyhow::Result<()> {
         fs::write(self.path("made.json"), made)?;
-        run(Command::new("cfssljson").args(["-f", "made.json", "-bare", name]).current_dir(self.dir.path()))?;
+        run_for_stdout(
+            Command::new("cfssljson").args(["-f", "made.json", "-bare", name]).current_dir(self.dir.path()),
+        )?;
         ensure!(self.path(&format!("{name}.pem")).is_file(), "no certificate for {name}");
         Ok(())
     }
 }
 
-fn key_json(key: KeyType) -> &'static str {
+fn cfssl_key_spec(key: KeyType) -> &'static str {
     match key {
         KeyType::Rsa => r#"{"algo": "rsa", "size": 2048}"#,
         KeyType::Ecdsa => r#"{"algo": "ecdsa", "size": 256}"#,
     }
 }
 
-fn run(command: &mut Command) -> anyhow::Result<String> {
+fn run_for_stdout(command: &mut Command) -> anyhow::Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("run {command:?}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?} fails: {stderr}");

@@ -5,10 +5,10 @@
 use std::fs;
 
 use anyhow::ensure;
-use tests::Program;
+use tests::ServerBinary;
 
-use crate::tls::member::{curl, start_single_member};
-use crate::tls::serving::standard_pki;
+use crate::tls::member::{run_curl, start_single_member};
+use crate::tls::valid_certificates::standard_pki;
 
 /// More than the initial window of a stream.
 const BODY_BYTES: usize = 200 * 1024;
@@ -20,7 +20,7 @@ const ROUNDS: usize = 4;
 #[test]
 fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let member = start_single_member(&Program::kvorum()?, &pki, &[])?;
+    let member = start_single_member(&ServerBinary::kvorum()?, &pki, &[])?;
     fs::write(pki.path("body"), vec![b'x'; BODY_BYTES])?;
     fs::write(pki.path("huge"), vec![b'x'; TOO_MANY_BYTES])?;
     let (body, huge) = (format!("@{}", pki.path_arg("body")), format!("@{}", pki.path_arg("huge")));
@@ -49,7 +49,7 @@ fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
                 let url = member.https_url() + path;
                 let words = ["-X", method, version, "-o", "/dev/null", "-w", "%{http_code}", "--data-binary"];
                 let words = [&words[..], &[body, "-H", header, &url]].concat();
-                let answer = curl(&pki, Some("client"), &words)?;
+                let answer = run_curl(&pki, Some("client"), &words)?;
                 ensure!(
                     answer.code == 0 && answer.body == status,
                     "{method} {path} {version}: {answer:?}, expected {status}"

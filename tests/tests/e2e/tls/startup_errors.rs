@@ -4,9 +4,9 @@
 use std::fs;
 
 use anyhow::ensure;
-use tests::Program;
+use tests::ServerBinary;
 
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 #[test]
 fn invalid_tls_settings_fail_the_start_with_a_reason() -> anyhow::Result<()> {
@@ -48,7 +48,7 @@ fn invalid_tls_settings_fail_the_start_with_a_reason() -> anyhow::Result<()> {
             "cannot listen on TLS for https://127.0.0.1:3: KeyFile and CertFile are not presented",
         ),
     ];
-    let program = Program::kvorum()?;
+    let program = ServerBinary::kvorum()?;
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data").display().to_string();
     for (flags, expect) in table {

@@ -1,17 +1,17 @@
 //! Users identified by certificate: a common name identifies a user over gRPC, but not over JSON. Revoked
 //! certificates are rejected at all listeners.
 
-use ::tests::{Node, Program, Release, until};
+use ::tests::{EtcdRelease, ServerBinary, StandaloneServer, until};
 use anyhow::ensure;
 
 use crate::tls::member::{
-    TIMEOUT, curl, etcdctl_with_cert, prepare_member, start_single_member, wait_healthy,
+    TIMEOUT, etcdctl_with_cert, prepare_member, run_curl, start_single_member, wait_healthy,
 };
 use crate::tls::pki::{KeyType, Pki};
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 /// Creates the users root and alice, for certificates with these names. alice may write keys that start with `a`.
-fn create_users(pki: &Pki, member: &Node) -> anyhow::Result<()> {
+fn create_users(pki: &Pki, member: &StandaloneServer) -> anyhow::Result<()> {
     let commands: [&[&str]; 8] = [
         &["user", "add", "root:root-password"],
         &["user", "grant-role", "root", "root"],
@@ -23,7 +23,7 @@ fn create_users(pki: &Pki, member: &Node) -> anyhow::Result<()> {
         &["auth", "enable"],
     ];
     for command in commands {
-        let output = etcdctl_with_cert(pki, "client", Release::V3_5, &member.https_url(), command)?;
+        let output = etcdctl_with_cert(pki, "client", EtcdRelease::V3_5, &member.https_url(), command)?;
         ensure!(output.0, "{command:?}: {}", output.1);
     }
     Ok(())
@@ -35,15 +35,15 @@ fn create_users(pki: &Pki, member: &Node) -> anyhow::Result<()> {
 fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     for name in ["root", "alice"] {
-        pki.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
+        pki.issue_certificate("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
-    let programs = [Program::kvorum()?, Program::etcd_release(Release::V3_5)?];
+    let programs = [ServerBinary::kvorum()?, ServerBinary::etcd_release(EtcdRelease::V3_5)?];
     let mut response = Vec::new();
     for program in &programs {
         let member = start_single_member(program, &pki, &[])?;
         create_users(&pki, &member)?;
         let as_user = |name: &str, command: &[&str]| {
-            etcdctl_with_cert(&pki, name, Release::V3_5, &member.https_url(), command)
+            etcdctl_with_cert(&pki, name, EtcdRelease::V3_5, &member.https_url(), command)
                 .map(|(success, output)| (success, output.contains("permission denied")))
         };
         let seen = [
@@ -62,14 +62,14 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
         let body = r#"{"key": "Yg==", "value": "eA=="}"#;
         let mut answers = Vec::new();
         for extra in [&[][..], &["-H", "Grpc-Metadata-Grpcgateway-Accept: x"]] {
-            let answer = curl(&pki, Some("root"), &[extra, &["--http2", &url, "-d", body]].concat())?;
+            let answer = run_curl(&pki, Some("root"), &[extra, &["--http2", &url, "-d", body]].concat())?;
             ensure!(!answer.body.contains("revision"), "JSON accepts root's certificate: {answer:?}");
             answers.push(answer.body);
         }
         let kept = etcdctl_with_cert(
             &pki,
             "root",
-            Release::V3_5,
+            EtcdRelease::V3_5,
             &member.https_url(),
             &["get", "b", "--print-value-only"],
         )?;
@@ -85,12 +85,12 @@ fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
 #[test]
 fn ghsa_3wh4_j44w_pg92_every_listener_enforces_the_crl() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    pki.sign("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
-    pki.sign("ca", "neighbour", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
-    pki.revoke("revoked")?;
+    pki.issue_certificate("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;
+    pki.issue_certificate("ca", "neighbour", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
+    pki.revoke_certificate("revoked")?;
     let crl = pki.path_arg("crl.der");
     let flags = ["--client-crl-file", &crl, "--peer-crl-file", &crl];
-    let mut member = prepare_member(&Program::kvorum()?, &pki, "single", &flags)?;
+    let mut member = prepare_member(&ServerBinary::kvorum()?, &pki, "single", &flags)?;
     let listen =
         format!("--listen-client-urls={},https://127.0.0.2:{}", member.https_url(), member.client_port);
     member.flags.push(listen);
@@ -98,7 +98,7 @@ fn ghsa_3wh4_j44w_pg92_every_listener_enforces_the_crl() -> anyhow::Result<()> {
     wait_healthy(&pki, &member)?;
     let insecure = |who: &str, host: &str, port: u16| {
         // The server's certificate is not valid for this address, which is not tested here.
-        curl(&pki, Some(who), &["-k", &format!("https://{host}:{port}/version")])
+        run_curl(&pki, Some(who), &["-k", &format!("https://{host}:{port}/version")])
     };
     for host in ["127.0.0.1", "127.0.0.2"] {
         let (good, bad) =

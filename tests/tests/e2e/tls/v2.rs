@@ -2,24 +2,24 @@
 
 use std::process::{Command, Stdio};
 
-use ::tests::{Node, Program, until};
+use ::tests::{ServerBinary, StandaloneServer, until};
 use anyhow::{Context, ensure};
 
-use crate::tls::member::{CurlOutput, TIMEOUT, curl, start_single_member};
+use crate::tls::member::{CurlOutput, TIMEOUT, run_curl, start_single_member};
 use crate::tls::pki::{KeyType, Pki};
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 /// The header for `root:pw`, and for ann with a wrong password.
 const ROOT: &str = "Authorization: Basic cm9vdDpwdw==";
 const WRONG: &str = "Authorization: Basic YW5uOndyb25n";
 
-fn v2_put(pki: &Pki, member: &Node, path: &str, body: &str) -> anyhow::Result<CurlOutput> {
+fn v2_put(pki: &Pki, member: &StandaloneServer, path: &str, body: &str) -> anyhow::Result<CurlOutput> {
     let url = format!("{}/v2/{path}", member.https_url());
-    curl(pki, Some("client"), &["-w", " %{http_code}", "-X", "PUT", &url, "-d", body])
+    run_curl(pki, Some("client"), &["-w", " %{http_code}", "-X", "PUT", &url, "-d", body])
 }
 
 /// The responses to clients with these certificates.
-fn collect_responses(pki: &Pki, program: &Program) -> anyhow::Result<Vec<(String, String)>> {
+fn responses_per_certificate(pki: &Pki, program: &ServerBinary) -> anyhow::Result<Vec<(String, String)>> {
     let member = start_single_member(program, pki, &[])?;
     for (path, body) in [
         ("keys/own/a", "value=1"),
@@ -51,7 +51,7 @@ fn collect_responses(pki: &Pki, program: &Program) -> anyhow::Result<Vec<(String
                 let url = format!("{}/v2/{path}", member.https_url());
                 let mut arguments = vec!["-w", " %{http_code}", "-X", method, &url];
                 arguments.extend(header.into_iter().flat_map(|header| ["-H", header]));
-                let answer = curl(pki, Some(certificate), &arguments)?;
+                let answer = run_curl(pki, Some(certificate), &arguments)?;
                 response.push((format!("{certificate} {header:?} {method} {path}"), answer.body));
             }
         }
@@ -63,10 +63,10 @@ fn collect_responses(pki: &Pki, program: &Program) -> anyhow::Result<Vec<(String
 fn common_name_identifies_a_v2_user_as_in_etcd() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     for name in ["ann", "root"] {
-        pki.sign("ca", name, "client", &[""], KeyType::Ecdsa)?;
+        pki.issue_certificate("ca", name, "client", &[""], KeyType::Ecdsa)?;
     }
-    let ours = collect_responses(&pki, &Program::kvorum()?)?;
-    let theirs = collect_responses(&pki, &Program::etcd()?)?;
+    let ours = responses_per_certificate(&pki, &ServerBinary::kvorum()?)?;
+    let theirs = responses_per_certificate(&pki, &ServerBinary::etcd()?)?;
     for (ours, theirs) in ours.iter().zip(&theirs) {
         ensure!(ours == theirs, "{ours:?}, expected {theirs:?}");
     }
@@ -87,13 +87,13 @@ fn common_name_identifies_a_v2_user_as_in_etcd() -> anyhow::Result<()> {
 fn v2_tree_is_migrated_over_https() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let (source, target) = (
-        start_single_member(&Program::etcd()?, &pki, &[])?,
-        start_single_member(&Program::kvorum()?, &pki, &[])?,
+        start_single_member(&ServerBinary::etcd()?, &pki, &[])?,
+        start_single_member(&ServerBinary::kvorum()?, &pki, &[])?,
     );
     for (path, body) in [("keys/a/b", "value=1"), ("keys/c", "value=2&ttl=600"), ("keys/d", "dir=true")] {
         v2_put(&pki, &source, path, body)?;
     }
-    let program = Program::kvorum()?.path.with_file_name("kvorumctl");
+    let program = ServerBinary::kvorum()?.path.with_file_name("kvorumctl");
     ensure!(program.is_file(), "there is no {}; run `make test`, which builds it first", program.display());
     let output = Command::new(program)
         .args(["--endpoints", &source.https_url(), "--cacert", &pki.path_arg("ca.pem")])
@@ -106,7 +106,7 @@ fn v2_tree_is_migrated_over_https() -> anyhow::Result<()> {
     // The key is /v2/a/b.
     let url = format!("{}/v3/kv/range", target.https_url());
     let value = || {
-        let response = curl(&pki, Some("client"), &[&url, "-d", r#"{"key":"L3YyL2EvYg=="}"#]).ok()?;
+        let response = run_curl(&pki, Some("client"), &[&url, "-d", r#"{"key":"L3YyL2EvYg=="}"#]).ok()?;
         response.body.contains(r#""value":"MQ==""#).then_some(())
     };
     until(TIMEOUT, value).with_context(|| format!("the key is missing: {printed}"))

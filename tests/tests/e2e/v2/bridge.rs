@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use ::tests::client::{channel, runtime};
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::client::{lazy_channel, runtime};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::v2::{V2Client, V2Response};
 use ::tests::{Client, Cluster, until};
 use anyhow::{Context, ensure};
@@ -49,12 +49,13 @@ impl BridgedCluster {
 
 #[test]
 fn v2_and_v3_see_the_same_data_through_failures() -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true", BRIDGE]))?;
+    let mut cluster = Cluster::start(
+        &ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--enable-v2=true", BRIDGE]),
+    )?;
     let leader = cluster.wait_leader()?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
     let mut bridged = BridgedCluster { cluster, addresses };
-    check_values(&bridged)?;
+    check_writes_visible_in_both_apis(&bridged)?;
     check_watches(&bridged)?;
     check_concurrent_cas(&bridged)?;
     check_ttls(&bridged)?;
@@ -82,7 +83,7 @@ fn v2_and_v3_see_the_same_data_through_failures() -> anyhow::Result<()> {
     bridged.cluster.mark_passed()
 }
 
-fn check_values(bridged: &BridgedCluster) -> anyhow::Result<()> {
+fn check_writes_visible_in_both_apis(bridged: &BridgedCluster) -> anyhow::Result<()> {
     let (mut v2, v3) = (bridged.v2_client(0), bridged.v3_client(1)?);
     let response = v2.request_with_retry("PUT", "/app/config", &[("value", "one")])?;
     ensure!(response.status == 201 && response.index == response.modified_index(), "{response:?}");
@@ -99,7 +100,7 @@ fn check_values(bridged: &BridgedCluster) -> anyhow::Result<()> {
     ensure!(names == ["/app/config", "/app/deep"], "{response:?}");
     let response = v2.request_with_retry("DELETE", "/app?recursive=true", &[])?;
     ensure!(response.body["action"] == "delete" && response.node("dir") == true, "{response:?}");
-    ensure!(v3.list("/reg/app/")?.count == 0, "v3 still has the key");
+    ensure!(v3.get_prefix("/reg/app/")?.count == 0, "v3 still has the key");
     let response = v2.request_with_retry("POST", "/queue", &[("value", "job")])?;
     ensure!(response.node("key") == format!("/queue/{:020}", response.index).as_str(), "{response:?}");
     v3.put("/elsewhere", "x")?;
@@ -129,7 +130,7 @@ fn check_watches(bridged: &BridgedCluster) -> anyhow::Result<()> {
     let expect = [("set", "/w/a"), ("set", "/w/a"), ("create", "/w/b"), ("delete", "/w/a")];
     ensure!(response == expect.map(|(action, key)| (action.to_owned(), key.into())), "{response:?}");
     // A v3 watch gets the same four events in the same order.
-    let seen = watch_events(bridged.addresses[1], "/reg/w/", i64::try_from(index + 1)?, 4)?;
+    let seen = collect_v3_watch_events(bridged.addresses[1], "/reg/w/", i64::try_from(index + 1)?, 4)?;
     let expect = ["put /reg/w/a v3", "put /reg/w/a v2", "put /reg/w/b new", "delete /reg/w/a "];
     ensure!(seen == expect, "{seen:?}");
     // Wait for new events at other members than the writer's.
@@ -145,7 +146,12 @@ fn check_watches(bridged: &BridgedCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn watch_events(address: SocketAddr, prefix: &str, start: i64, count: usize) -> anyhow::Result<Vec<String>> {
+fn collect_v3_watch_events(
+    address: SocketAddr,
+    prefix: &str,
+    start: i64,
+    count: usize,
+) -> anyhow::Result<Vec<String>> {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().context("a prefix")? += 1;
     let create = WatchCreateRequest {
@@ -155,7 +161,7 @@ fn watch_events(address: SocketAddr, prefix: &str, start: i64, count: usize) -> 
         ..WatchCreateRequest::default()
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut client = WatchClient::new(channel(address, TIMEOUT)?);
+    let mut client = WatchClient::new(lazy_channel(address, TIMEOUT)?);
     runtime().block_on(async {
         let requests = tokio_stream::once(request);
         let mut replies = client
@@ -209,7 +215,7 @@ fn increment_via_v2(bridged: &BridgedCluster, member: usize) -> anyhow::Result<(
 }
 
 fn increment_via_v3(bridged: &BridgedCluster, member: usize) -> anyhow::Result<()> {
-    let mut client = KvClient::new(channel(bridged.addresses[member], TIMEOUT)?);
+    let mut client = KvClient::new(lazy_channel(bridged.addresses[member], TIMEOUT)?);
     let key = bytes::Bytes::from_static(b"/reg/counter");
     runtime().block_on(async {
         let mut done = 0;
@@ -243,7 +249,7 @@ fn check_ttls(bridged: &BridgedCluster) -> anyhow::Result<()> {
     let response = v2.request_with_retry("PUT", "/t/soon", &[("value", "x"), ("ttl", "2")])?;
     ensure!(response.node("ttl") == 2 && response.node("expiration").is_string(), "{response:?}");
     let index = response.modified_index();
-    let kv = v3.list("/reg/t/")?.kvs.into_iter().next().context("the key")?;
+    let kv = v3.get_prefix("/reg/t/")?.kvs.into_iter().next().context("the key")?;
     ensure!(kv.lease != 0, "the key has no lease in v3");
     let response = v2.request_with_retry("PUT", "/t/soon", &[("refresh", "true"), ("ttl", "3")])?;
     ensure!(response.body["prevNode"]["value"] == "x" && response.node("ttl") == 3, "{response:?}");
@@ -274,7 +280,7 @@ fn check_ttls(bridged: &BridgedCluster) -> anyhow::Result<()> {
     ensure!(v3.get("/reg/t/soon")?.is_none() && v3.get("/reg/t/dir/inside")?.is_none());
     // The directory is kept, as in v2.
     ensure!(v2.request_with_retry("GET", "/t?quorum=true", &[])?.node("dir") == true);
-    let lease = v3.grant(600)?;
+    let lease = v3.grant_lease(600)?;
     v3.put_with_lease("/reg/t/leased", lease)?;
     let response = v2.request_with_retry("GET", "/t/leased?quorum=true", &[])?;
     ensure!(response.node("ttl") == 600, "{response:?}");
@@ -304,8 +310,9 @@ fn check_leader_failure(bridged: &mut BridgedCluster, leader: usize) -> anyhow::
 
 #[test]
 fn differing_bridge_prefixes_warn_and_keep_state_equal() -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::prepare(&ClusterConfig::new(&program()?, 2).with_flags(&["--enable-v2=true"]))?;
+    let mut cluster = Cluster::new_unstarted(
+        &ClusterConfig::new(&program_under_test()?, 2).with_flags(&["--enable-v2=true"]),
+    )?;
     cluster.member_mut(0).setup.flags.push(BRIDGE.to_owned());
     cluster.start_all()?;
     cluster.wait_leader()?;
@@ -337,7 +344,7 @@ fn differing_bridge_prefixes_warn_and_keep_state_equal() -> anyhow::Result<()> {
 #[test]
 fn bridged_view_is_equal_after_a_snapshot_install() -> anyhow::Result<()> {
     let flags = ["--enable-v2=true", "--snapshot-count=10", BRIDGE];
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&flags))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&flags))?;
     let leader = cluster.wait_leader()?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
     let [one, other] = cluster.other_members(leader)[..] else { anyhow::bail!("three members") };

@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
-use ::tests::{Node, Program, Release, http1};
+use ::tests::{EtcdRelease, ServerBinary, StandaloneServer, http1};
 use anyhow::{Context, ensure};
 use serde_json::{Map, Value};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn variables(program: &Program) -> anyhow::Result<Map<String, Value>> {
-    let node = Node::start(program, &[])?;
-    let reply = http1::exchange(node.address(), &http1::request("GET", "/debug/vars", &[], None), TIMEOUT)?;
+fn fetch_debug_vars(program: &ServerBinary) -> anyhow::Result<Map<String, Value>> {
+    let node = StandaloneServer::start(program, &[])?;
+    let reply = http1::send_on_new_connection(
+        node.address(),
+        &http1::encode_request("GET", "/debug/vars", &[], None),
+        TIMEOUT,
+    )?;
     ensure!(reply.status == 200, "{reply:?}");
     ensure!(reply.header("content-type") == Some("application/json; charset=utf-8"), "{reply:?}");
     let text = reply.body_text();
@@ -24,8 +28,8 @@ fn field_names(value: &Value) -> Vec<&str> {
 
 #[test]
 fn debug_vars_have_the_same_fields_as_in_etcd() -> anyhow::Result<()> {
-    let etcd = variables(&Program::etcd_release(Release::V3_4)?)?;
-    let ours = variables(&Program::kvorum()?)?;
+    let etcd = fetch_debug_vars(&ServerBinary::etcd_release(EtcdRelease::V3_4)?)?;
+    let ours = fetch_debug_vars(&ServerBinary::kvorum()?)?;
     ensure!(etcd.keys().eq(ours.keys()), "{:?} and {:?}", etcd.keys(), ours.keys());
     let raft = |of: &Map<String, Value>| of["raft.status"].clone();
     ensure!(field_names(&raft(&etcd)) == field_names(&raft(&ours)), "{} and {}", raft(&etcd), raft(&ours));

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, until};
 use anyhow::{Context, bail, ensure};
@@ -32,7 +32,7 @@ const LEAD_TIME: Duration = Duration::from_secs(8);
 /// How long the test waits for the last expiry.
 const LATE_MAX: Duration = Duration::from_secs(30);
 
-fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
+fn member_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     (0..cluster.len()).map(|number| cluster.member(number).address()).collect()
 }
 
@@ -51,7 +51,7 @@ fn parse_expiration(text: &str) -> anyhow::Result<Duration> {
     Ok(Duration::new(seconds, nanos))
 }
 
-fn now() -> anyhow::Result<Duration> {
+fn unix_time_now() -> anyhow::Result<Duration> {
     Ok(SystemTime::now().duration_since(UNIX_EPOCH)?)
 }
 
@@ -71,7 +71,7 @@ fn write_nodes(
                 client.request("PUT", &path, &[("value", "x")])?;
                 continue;
             };
-            let left = end.saturating_sub(now()?).as_secs_f64().round().max(1.0).to_string();
+            let left = end.saturating_sub(unix_time_now()?).as_secs_f64().round().max(1.0).to_string();
             let response = client.request("PUT", &path, &[("value", "x"), ("ttl", &left)])?;
             ensure!(response.status == 201, "{response:?}");
             last =
@@ -94,8 +94,8 @@ fn write_expiring_nodes(addresses: &[SocketAddr]) -> anyhow::Result<Duration> {
     let calibration = began.elapsed();
     for factor in TIME_FACTORS {
         let writing = calibration * (NODES / CALIBRATION_NODES) as u32 * factor;
-        let last = write_nodes(addresses, "crowd", NODES, Some(now()? + writing + LEAD_TIME))?;
-        if last.saturating_sub(now()?) > Duration::from_secs(1) {
+        let last = write_nodes(addresses, "crowd", NODES, Some(unix_time_now()? + writing + LEAD_TIME))?;
+        if last.saturating_sub(unix_time_now()?) > Duration::from_secs(1) {
             return Ok(last);
         }
         // Some expired before the last one was written.
@@ -111,11 +111,12 @@ fn current_index(client: &mut V2Client) -> anyhow::Result<u64> {
 
 #[test]
 fn mass_expiry_reaches_all_members_at_length() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--enable-v2=true"]))?;
     cluster.wait_leader()?;
-    let addresses = addresses(&cluster);
+    let addresses = member_addresses(&cluster);
     let last = write_expiring_nodes(&addresses)?;
-    let ahead = last.saturating_sub(now()?);
+    let ahead = last.saturating_sub(unix_time_now()?);
     // Each expired node increases the index.
     let end = current_index(&mut V2Client::new(&addresses, TIMEOUT))? + NODES as u64;
     let mut gone = Vec::new();
@@ -126,9 +127,11 @@ fn mass_expiry_reaches_all_members_at_length() -> anyhow::Result<()> {
                 scope.spawn(move || -> anyhow::Result<Duration> {
                     let mut client = V2Client::new(&[*address], ahead + LATE_MAX + TIMEOUT);
                     // Reason to sleep: no node expires before, and requests would slow down the members.
-                    thread::sleep(last.saturating_sub(now()?).saturating_sub(Duration::from_millis(200)));
+                    thread::sleep(
+                        last.saturating_sub(unix_time_now()?).saturating_sub(Duration::from_millis(200)),
+                    );
                     let found = until(LATE_MAX + TIMEOUT, || match current_index(&mut client) {
-                        Ok(index) if index == end => now().ok(),
+                        Ok(index) if index == end => unix_time_now().ok(),
                         _ => None,
                     });
                     found.with_context(|| format!("{:?} of {end}", current_index(&mut client)))
@@ -160,9 +163,10 @@ fn mass_expiry_reaches_all_members_at_length() -> anyhow::Result<()> {
 
 #[test]
 fn ttls_keep_running_through_leader_changes_and_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
-    let addresses = addresses(&cluster);
+    let addresses = member_addresses(&cluster);
     let mut client = V2Client::new(&addresses, TIMEOUT);
     let began = Instant::now();
     for (path, ttl) in [("/soon/a", "4"), ("/later/b", "9"), ("/never/c", "3600")] {

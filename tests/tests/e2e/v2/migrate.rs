@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::v2::V2Client;
-use ::tests::{Client, Cluster, Node, Program};
+use ::tests::{Client, Cluster, ServerBinary, StandaloneServer};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
@@ -21,8 +21,8 @@ struct CliOutput {
     status: i32,
 }
 
-fn migrate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<CliOutput> {
-    let kvorum = Program::kvorum()?.path;
+fn run_migrate_command(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<CliOutput> {
+    let kvorum = ServerBinary::kvorum()?.path;
     let program = kvorum.with_file_name("kvorumctl");
     ensure!(program.is_file(), "there is no {}; run `make test`, which builds it first", program.display());
     let mut command = Command::new(program);
@@ -33,7 +33,7 @@ fn migrate(endpoint: SocketAddr, arguments: &[&str]) -> anyhow::Result<CliOutput
     Ok(CliOutput { out: text(&output.stdout), err: text(&output.stderr), status })
 }
 
-fn fill(address: SocketAddr) -> anyhow::Result<V2Client> {
+fn write_v2_tree(address: SocketAddr) -> anyhow::Result<V2Client> {
     let mut client = V2Client::new(&[address], TIMEOUT);
     for number in 0..150 {
         client.request_with_retry("PUT", &format!("/app/many/{number:03}"), &[("value", "some")])?;
@@ -70,12 +70,12 @@ fn read_tree(client: &mut V2Client) -> anyhow::Result<Value> {
 
 #[test]
 fn migrate_copies_a_tree_between_etcd_and_kvorum() -> anyhow::Result<()> {
-    let etcd = Node::start(&Program::etcd()?, &[])?;
-    let ours = Node::start(&Program::kvorum()?, &["--v2-bridge-prefix=/v2/"])?;
-    let mut source = fill(etcd.address())?;
+    let etcd = StandaloneServer::start(&ServerBinary::etcd()?, &[])?;
+    let ours = StandaloneServer::start(&ServerBinary::kvorum()?, &["--v2-bridge-prefix=/v2/"])?;
+    let mut source = write_v2_tree(etcd.address())?;
     let v3 = Client::new(ours.address())?;
     let to_us = format!("--dest-endpoints={}", ours.address());
-    let printed = migrate(etcd.address(), &[PREFIX, &to_us, "--dry-run"])?;
+    let printed = run_migrate_command(etcd.address(), &[PREFIX, &to_us, "--dry-run"])?;
     ensure!(
         printed.status == 0 && printed.out.contains("create /v2/app/one\n"),
         "{}{}",
@@ -83,9 +83,9 @@ fn migrate_copies_a_tree_between_etcd_and_kvorum() -> anyhow::Result<()> {
         printed.err
     );
     ensure!(printed.out.contains("would create 157 keys"), "{}", printed.out);
-    ensure!(v3.list("/v2/")?.count == 0, "a dry run has written keys");
+    ensure!(v3.get_prefix("/v2/")?.count == 0, "a dry run has written keys");
 
-    let printed = migrate(etcd.address(), &[PREFIX, &to_us])?;
+    let printed = run_migrate_command(etcd.address(), &[PREFIX, &to_us])?;
     ensure!(printed.status == 0, "{}{}", printed.out, printed.err);
     ensure!(
         printed.out.contains("read 155 files and 4 directories, 2 with a time to live"),
@@ -108,45 +108,45 @@ fn migrate_copies_a_tree_between_etcd_and_kvorum() -> anyhow::Result<()> {
     let ttl = target.request_with_retry("GET", "/leased", &[])?.node("ttl").as_i64().unwrap_or(0);
     ensure!((500..=600).contains(&ttl), "{ttl}");
     ensure!(v3.get("/v2/app/odd name+")?.as_deref() == Some("a&b=ä"));
-    let inside = v3.list("/v2/going/")?.kvs;
+    let inside = v3.get_prefix("/v2/going/")?.kvs;
     ensure!(inside.len() == 2 && inside.iter().all(|kv| kv.lease != 0), "{inside:?}");
 
     // Migrate again after changes on both sides.
     source.request_with_retry("PUT", "/app/one", &[("value", "2")])?;
     source.request_with_retry("PUT", "/app/new", &[("value", "n")])?;
-    let printed = migrate(etcd.address(), &[PREFIX, &to_us])?;
+    let printed = run_migrate_command(etcd.address(), &[PREFIX, &to_us])?;
     ensure!(printed.status == 1 && printed.err.contains("exists: /v2/app/one\n"), "{}", printed.err);
     ensure!(v3.get("/v2/app/new")?.is_none(), "keys were copied");
-    let printed = migrate(etcd.address(), &[PREFIX, &to_us, "--overwrite", "-w", "json"])?;
+    let printed = run_migrate_command(etcd.address(), &[PREFIX, &to_us, "--overwrite", "-w", "json"])?;
     let report: Value = serde_json::from_str(&printed.out).context(printed.err)?;
     ensure!(report["created"] == 1 && report["overwritten"] == 1 && report["same"] == 156, "{report}");
     ensure!(read_tree(&mut source)? == read_tree(&mut target)?);
-    let printed = migrate(etcd.address(), &[PREFIX, &to_us, "--path=/_hidden"])?;
+    let printed = run_migrate_command(etcd.address(), &[PREFIX, &to_us, "--path=/_hidden"])?;
     ensure!(printed.status == 0 && v3.get("/v2/_hidden/x")?.as_deref() == Some("h"), "{}", printed.err);
 
     // Migrate back: from our v2 API, which uses the bridge, to etcd's v3 keys.
     let to_etcd = format!("--dest-endpoints={}", etcd.address());
-    let printed = migrate(ours.address(), &[PREFIX, &to_etcd])?;
+    let printed = run_migrate_command(ours.address(), &[PREFIX, &to_etcd])?;
     ensure!(
         printed.status == 0 && printed.out.contains("created 158 keys"),
         "{}{}",
         printed.out,
         printed.err
     );
-    let back = Client::new(etcd.address())?.list("/v2/")?;
+    let back = Client::new(etcd.address())?.get_prefix("/v2/")?;
     ensure!(back.count == 158 && back.kvs.iter().filter(|kv| kv.lease != 0).count() == 3, "{}", back.count);
-    let absent = migrate(ours.address(), &[PREFIX, "--path=/absent"])?;
+    let absent = run_migrate_command(ours.address(), &[PREFIX, "--path=/absent"])?;
     ensure!(absent.status == 1 && absent.err.contains("Key not found"), "{}", absent.err);
     Ok(())
 }
 
 #[test]
 fn bridge_serves_the_tree_migrated_within_a_cluster() -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     cluster.start_all()?;
     let address = cluster.member(0).address();
-    let before = read_tree(&mut fill(address)?)?;
-    let printed = migrate(address, &[PREFIX])?;
+    let before = read_tree(&mut write_v2_tree(address)?)?;
+    let printed = run_migrate_command(address, &[PREFIX])?;
     ensure!(
         printed.status == 0 && printed.out.contains("verified 157 keys"),
         "{}{}",

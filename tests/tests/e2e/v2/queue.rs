@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
@@ -42,7 +42,7 @@ struct JobHistory {
     unanswered_deletes: BTreeSet<String>,
 }
 
-fn produce(
+fn produce_jobs(
     addresses: &[SocketAddr],
     producer: usize,
     jobs: usize,
@@ -75,7 +75,11 @@ fn produce(
     Ok(history)
 }
 
-fn consume(addresses: &[SocketAddr], consumer: usize, counts: &JobCounters) -> anyhow::Result<JobHistory> {
+fn consume_jobs(
+    addresses: &[SocketAddr],
+    consumer: usize,
+    counts: &JobCounters,
+) -> anyhow::Result<JobHistory> {
     let mut client = V2Client::new(addresses, TIMEOUT).with_first_member(consumer);
     let mut history = JobHistory::default();
     loop {
@@ -119,17 +123,19 @@ fn each_job_goes_to_one_consumer_at_length() -> anyhow::Result<()> {
 }
 
 fn run_queue(jobs: usize) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let counts = JobCounters::default();
     let history = thread::scope(|scope| -> anyhow::Result<JobHistory> {
         let (addresses, counts) = (&addresses, &counts);
         let producers: Vec<_> = (0..PRODUCERS)
-            .map(|number| scope.spawn(move || produce(addresses, number, jobs, counts)))
+            .map(|number| scope.spawn(move || produce_jobs(addresses, number, jobs, counts)))
             .collect();
-        let consumers: Vec<_> =
-            (0..CONSUMERS).map(|number| scope.spawn(move || consume(addresses, number, counts))).collect();
+        let consumers: Vec<_> = (0..CONSUMERS)
+            .map(|number| scope.spawn(move || consume_jobs(addresses, number, counts)))
+            .collect();
         let half =
             until(Duration::from_mins(5), || (counts.taken.load(Ordering::Relaxed) > jobs / 2).then_some(()));
         cluster.member_mut(leader).kill()?;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::v2::{V2Client, V2Response};
 use ::tests::{Cluster, until};
 use anyhow::{Context, bail, ensure};
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// State shared by all nodes and the test.
 #[derive(Default)]
-struct SharedProgress {
+struct SharedNodeState {
     leased: AtomicUsize,
     renewed: AtomicUsize,
     /// Tells the nodes to stop renewing.
@@ -34,10 +34,10 @@ struct SharedProgress {
     last_index: AtomicUsize,
 }
 
-type Leases = BTreeMap<String, String>;
+type SubnetLeases = BTreeMap<String, String>;
 
 /// Leases a free subnet for this node, and renews it until the end. Returns the subnet.
-fn lease_subnet(addresses: &[SocketAddr], node: usize, shared: &SharedProgress) -> anyhow::Result<String> {
+fn lease_subnet(addresses: &[SocketAddr], node: usize, shared: &SharedNodeState) -> anyhow::Result<String> {
     let mut client = V2Client::new(addresses, TIMEOUT).with_first_member(node);
     let name = format!("node-{node}");
     let (subnet, mut index) = loop {
@@ -87,15 +87,15 @@ fn lease_subnet(addresses: &[SocketAddr], node: usize, shared: &SharedProgress) 
 }
 
 /// Follows all leases with a listing and subsequent waits. Returns the final leases, and the number of listings.
-fn follow_leases(
+fn watch_subnet_leases(
     addresses: &[SocketAddr],
     node: usize,
-    shared: &SharedProgress,
-) -> anyhow::Result<(Leases, usize)> {
+    shared: &SharedNodeState,
+) -> anyhow::Result<(SubnetLeases, usize)> {
     // A wait can take long, and fails when its member is killed.
     let mut client = V2Client::new(addresses, Duration::from_secs(3)).with_first_member(node);
     let mut lists = 0_usize;
-    let mut known = Leases::new();
+    let mut known = SubnetLeases::new();
     let mut next = 0;
     loop {
         if next == 0 {
@@ -124,7 +124,7 @@ fn follow_leases(
     }
 }
 
-fn apply_event(known: &mut Leases, response: &V2Response) -> anyhow::Result<()> {
+fn apply_event(known: &mut SubnetLeases, response: &V2Response) -> anyhow::Result<()> {
     let key = response.node("key").as_str().context("a key")?.to_owned();
     match response.body["action"].as_str() {
         Some("delete" | "expire" | "compareAndDelete") => {
@@ -137,23 +137,25 @@ fn apply_event(known: &mut Leases, response: &V2Response) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn parse_leases(response: &V2Response) -> Leases {
+fn parse_leases(response: &V2Response) -> SubnetLeases {
     response.nodes().into_iter().map(|(key, value, _)| (key, value)).collect()
 }
 
 #[test]
 fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true"]))?;
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let mut client = V2Client::new(&addresses, TIMEOUT);
     client.request_with_retry("PUT", NETWORK, &[("value", "10.0.0.0%2F8")])?;
     client.request_with_retry("PUT", SUBNETS, &[("dir", "true")])?;
-    let shared = SharedProgress::default();
+    let shared = SharedNodeState::default();
     let (subnets, views) = thread::scope(|scope| -> anyhow::Result<_> {
         let (addresses, shared) = (&addresses, &shared);
-        let followers: Vec<_> =
-            (0..NODES).map(|node| scope.spawn(move || follow_leases(addresses, node, shared))).collect();
+        let followers: Vec<_> = (0..NODES)
+            .map(|node| scope.spawn(move || watch_subnet_leases(addresses, node, shared)))
+            .collect();
         let nodes: Vec<_> =
             (0..NODES).map(|node| scope.spawn(move || lease_subnet(addresses, node, shared))).collect();
         let many = |count: &AtomicUsize, least: usize| {
@@ -172,7 +174,7 @@ fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()
         let last = ended.as_ref().map_or(1, V2Response::modified_index);
         shared.last_index.store(usize::try_from(last)?, Ordering::Release);
         let views = followers.into_iter().map(|follower| follower.join().expect("a follower does not panic"));
-        let views: anyhow::Result<Vec<(Leases, usize)>> = views.collect();
+        let views: anyhow::Result<Vec<(SubnetLeases, usize)>> = views.collect();
         ended?;
         ensure!(half.is_some() && all.is_some() && renewed.is_some(), "the nodes are too slow");
         Ok((subnets?, views?))

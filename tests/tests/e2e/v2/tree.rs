@@ -7,9 +7,9 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, Program, http1, operator, until};
+use ::tests::{Cluster, ServerBinary, http1, operator_actions, until};
 use anyhow::{Context, ensure};
 
 use crate::support::write_until_wal_truncated;
@@ -28,7 +28,7 @@ const WAITS: [&str; 2] = ["/?recursive=true&", "/_hidden?recursive=true&"];
 const EVENTS_STEP: usize = 7;
 
 /// Writes nodes of all kinds, and more events than the history keeps.
-fn populate(addresses: &[SocketAddr]) -> anyhow::Result<()> {
+fn write_v2_tree(addresses: &[SocketAddr]) -> anyhow::Result<()> {
     let mut client = V2Client::new(addresses, TIMEOUT);
     let mut write = |method: &str, path: &str, form: &[(&str, &str)]| -> anyhow::Result<()> {
         let response = client.request_with_retry(method, path, form)?;
@@ -55,9 +55,9 @@ fn populate(addresses: &[SocketAddr]) -> anyhow::Result<()> {
 }
 
 /// A response body and its index, without the remaining TTL, which depends on the clock.
-fn read(address: SocketAddr, target: &str) -> anyhow::Result<String> {
-    let request = http1::request("GET", &format!("/v2/keys{target}"), &[], None);
-    let reply = http1::exchange(address, &request, TIMEOUT)?;
+fn get_without_ttl(address: SocketAddr, target: &str) -> anyhow::Result<String> {
+    let request = http1::encode_request("GET", &format!("/v2/keys{target}"), &[], None);
+    let reply = http1::send_on_new_connection(address, &request, TIMEOUT)?;
     let index = reply.header("x-etcd-index").unwrap_or_default();
     let mut parts = reply.body_text();
     while let Some(at) = parts.find("\"ttl\":") {
@@ -71,24 +71,29 @@ fn read(address: SocketAddr, target: &str) -> anyhow::Result<String> {
 fn dump_state(address: SocketAddr) -> anyhow::Result<String> {
     let mut state = String::new();
     for target in READS {
-        writeln!(state, "{}", read(address, target)?)?;
+        writeln!(state, "{}", get_without_ttl(address, target)?)?;
     }
     let index = V2Client::new(&[address], TIMEOUT).request("GET", "/none", &[])?.index;
     let oldest = index.saturating_sub(999);
     // The event before the oldest one is no longer available. The latest event is always read.
     for since in (oldest.saturating_sub(1)..=index).rev().step_by(EVENTS_STEP) {
-        writeln!(state, "{}", read(address, &format!("{}wait=true&waitIndex={since}", WAITS[0]))?)?;
+        writeln!(
+            state,
+            "{}",
+            get_without_ttl(address, &format!("{}wait=true&waitIndex={since}", WAITS[0]))?
+        )?;
     }
-    let compacted = read(address, &format!("{}wait=true&waitIndex={}", WAITS[0], oldest.saturating_sub(1)))?;
+    let compacted =
+        get_without_ttl(address, &format!("{}wait=true&waitIndex={}", WAITS[0], oldest.saturating_sub(1)))?;
     ensure!(compacted.contains(" 400 ") && compacted.contains("\"errorCode\":401"), "{compacted}");
-    let hidden = read(address, &format!("{}wait=true&waitIndex={oldest}", WAITS[1]))?;
+    let hidden = get_without_ttl(address, &format!("{}wait=true&waitIndex={oldest}", WAITS[1]))?;
     ensure!(hidden.contains("/_hidden/c"), "{hidden}");
     writeln!(state, "{compacted}\n{hidden}")?;
     Ok(state)
 }
 
 /// Waits until a member shows the expected state; otherwise reports the difference.
-fn wait_state(address: SocketAddr, expected: &str, after: &str) -> anyhow::Result<()> {
+fn wait_for_expected_tree(address: SocketAddr, expected: &str, after: &str) -> anyhow::Result<()> {
     let mut last = Ok(String::new());
     let same = until(TIMEOUT, || {
         last = dump_state(address);
@@ -104,8 +109,8 @@ fn wait_state(address: SocketAddr, expected: &str, after: &str) -> anyhow::Resul
 
 #[test]
 fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<()> {
-    let settings =
-        ClusterConfig::new(&program()?, 3).with_flags(&["--enable-v2=true", "--snapshot-count=10"]);
+    let settings = ClusterConfig::new(&program_under_test()?, 3)
+        .with_flags(&["--enable-v2=true", "--snapshot-count=10"]);
     let mut cluster = Cluster::start(&settings)?;
     let leader = cluster.wait_leader()?;
     let addresses: Vec<SocketAddr> =
@@ -113,22 +118,22 @@ fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<
     let [one, other] = cluster.other_members(leader)[..] else { anyhow::bail!("three members") };
     // This member gets everything as a snapshot, because the others truncate the log entries that it needs.
     cluster.member_mut(other).kill()?;
-    populate(&[addresses[leader], addresses[one]])?;
+    write_v2_tree(&[addresses[leader], addresses[one]])?;
     write_until_wal_truncated(&cluster, [one, leader])?;
     let expected = dump_state(addresses[leader])?;
     ensure!(expected.len() > 100_000, "{} bytes of an image", expected.len());
-    wait_state(addresses[one], &expected, "writing")?;
+    wait_for_expected_tree(addresses[one], &expected, "writing")?;
     cluster.restart(other)?;
-    wait_state(addresses[other], &expected, "a snapshot")?;
+    wait_for_expected_tree(addresses[other], &expected, "a snapshot")?;
     cluster.member(other).wait_log_text(&["installed a snapshot"])?;
 
     cluster.member_mut(one).kill()?;
     cluster.restart(one)?;
-    wait_state(addresses[one], &expected, "a restart")?;
+    wait_for_expected_tree(addresses[one], &expected, "a restart")?;
     cluster.member_mut(leader).kill()?;
     cluster.wait_leader_among(&[one, other])?;
     for member in [one, other] {
-        wait_state(addresses[member], &expected, "a change of the leader")?;
+        wait_for_expected_tree(addresses[member], &expected, "a change of the leader")?;
     }
     for member in [one, other] {
         cluster.member_mut(member).kill()?;
@@ -136,7 +141,7 @@ fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<
     cluster.start_all()?;
     cluster.wait_leader()?;
     for address in &addresses {
-        wait_state(*address, &expected, "a restart of all")?;
+        wait_for_expected_tree(*address, &expected, "a restart of all")?;
     }
     cluster.mark_passed()
 }
@@ -144,19 +149,19 @@ fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<
 #[test]
 fn restored_snapshot_has_the_tree_and_its_history() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(&["--enable-v2=true"]))?;
+        Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&["--enable-v2=true"]))?;
     cluster.wait_leader()?;
     let address = cluster.member(0).address();
-    populate(&[address])?;
+    write_v2_tree(&[address])?;
     let expected = dump_state(address)?;
     let file = cluster.dir().join("archive");
     cluster.etcdctl(&[0], &["snapshot", "save", &file.to_string_lossy()])?;
     V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/afterwards", &[("value", "1")])?;
     cluster.member_mut(0).kill()?;
     cluster.member(0).wipe()?;
-    operator::restore_snapshot(&cluster, 0, &file, "tests")?;
+    operator_actions::restore_snapshot(&cluster, 0, &file, "tests")?;
     cluster.restart(0)?;
-    wait_state(address, &expected, "a restore")?;
+    wait_for_expected_tree(address, &expected, "a restore")?;
     let response = V2Client::new(&[address], TIMEOUT).request("POST", "/queue", &[("value", "next")])?;
     ensure!(
         response.status == 201 && expected.contains(&format!(" {} ", response.index.saturating_sub(1))),

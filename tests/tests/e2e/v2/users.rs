@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context, ensure};
 
@@ -21,8 +21,8 @@ const ANN: &str = "Basic YW5uOnB3";
 fn http_status(address: SocketAddr, method: &str, path: &str, who: Option<&str>, body: Option<&str>) -> u16 {
     let headers: Vec<(String, String)> =
         who.map(|who| ("Authorization".to_owned(), who.to_owned())).into_iter().collect();
-    let request = http1::request(method, path, &headers, body.map(str::as_bytes));
-    http1::exchange(address, &request, TIMEOUT).map_or(0, |reply| reply.status)
+    let request = http1::encode_request(method, path, &headers, body.map(str::as_bytes));
+    http1::send_on_new_connection(address, &request, TIMEOUT).map_or(0, |reply| reply.status)
 }
 
 /// Creates users and roles, and enables authentication. Some requests need root's password afterwards.
@@ -74,7 +74,7 @@ fn check_permissions(cluster: &Cluster, when: &str) -> anyhow::Result<()> {
 #[test]
 fn permissions_are_equal_on_all_members_after_failures() -> anyhow::Result<()> {
     let mut cluster =
-        Cluster::start(&ClusterConfig::new(&program()?, 3).with_flags(&["--snapshot-count=10"]))?;
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--snapshot-count=10"]))?;
     let leader = cluster.wait_leader()?;
     let [one, other] = cluster.other_members(leader)[..] else { anyhow::bail!("three members") };
     // This member gets everything as a snapshot, because the others truncate the log entries that it needs.
@@ -105,14 +105,14 @@ fn next_event(stream: &mut http1::LineStream) -> anyhow::Result<Option<String>> 
 
 #[test]
 fn wait_stream_ends_when_read_permission_is_lost() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
+    let cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 1))?;
     let address = cluster.member(0).address();
     let wait = |who: Option<&str>| -> anyhow::Result<http1::LineStream> {
         let headers: Vec<_> =
             who.map(|who| ("Authorization".to_owned(), who.to_owned())).into_iter().collect();
         let target = "/v2/keys/own/a?wait=true&stream=true";
         let mut lines =
-            http1::LineStream::open(address, &http1::request("GET", target, &headers, None), TIMEOUT)?;
+            http1::LineStream::open(address, &http1::encode_request("GET", target, &headers, None), TIMEOUT)?;
         lines.read_head()?;
         Ok(lines)
     };

@@ -27,7 +27,7 @@ pub(crate) struct Engine {
     daemon: Option<(Child, TempDir)>,
     host: Option<String>,
     /// `docker compose` or `docker-compose`.
-    compose: Vec<&'static str>,
+    run_compose: Vec<&'static str>,
     compose_project: String,
 }
 
@@ -35,7 +35,7 @@ impl Engine {
     /// Finds a running engine, or installs and starts one.
     pub(crate) fn find_or_start() -> anyhow::Result<Self> {
         let compose_project = format!("kvorum-test-{}", std::process::id());
-        let mut engine = Self { daemon: None, host: None, compose: Vec::new(), compose_project };
+        let mut engine = Self { daemon: None, host: None, run_compose: Vec::new(), compose_project };
         ensure!(is_root()?, "building the base images needs root");
         if !engine.is_running() {
             install_docker().context("no Docker engine is running, and none can be installed")?;
@@ -43,9 +43,9 @@ impl Engine {
         }
         let candidates: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
         let works = |words: &&[&'static str]| {
-            engine.command(words).arg("version").output().is_ok_and(|out| out.status.success())
+            engine.build_command(words).arg("version").output().is_ok_and(|out| out.status.success())
         };
-        engine.compose =
+        engine.run_compose =
             candidates.into_iter().find(works).context("`docker compose` is not installed")?.to_vec();
         Ok(engine)
     }
@@ -57,8 +57,8 @@ impl Engine {
 
     /// Builds the base images, so that no registry is needed. On an existing engine, they get separate names.
     pub(crate) fn build_base_images(&self, program: &Path) -> anyhow::Result<()> {
-        let mut command = self.command(&["docker/stand-ins", "--program"]);
-        run(command.arg(program)).map(drop)
+        let mut command = self.build_command(&["docker/stand-ins", "--program"]);
+        run_command(command.arg(program)).map(drop)
     }
 
     /// Builds the image for Prometheus in compose.yaml from this machine's program.
@@ -71,22 +71,24 @@ impl Engine {
         );
         std::fs::write(dir.path().join("Dockerfile"), text).context("write its Dockerfile")?;
         let dir = dir.path().to_str().context("a directory's name is text")?;
-        self.docker(&["build", "--quiet", "--tag", PROMETHEUS_IMAGE, dir]).map(drop)
+        self.run_docker(&["build", "--quiet", "--tag", PROMETHEUS_IMAGE, dir]).map(drop)
     }
 
     /// Runs docker.
-    pub(crate) fn docker(&self, words: &[&str]) -> anyhow::Result<String> {
-        run(self.command(&["docker"]).args(words))
+    pub(crate) fn run_docker(&self, words: &[&str]) -> anyhow::Result<String> {
+        run_command(self.build_command(&["docker"]).args(words))
     }
 
     /// Runs compose on compose.yaml.
-    pub(crate) fn compose(&self, words: &[&str]) -> anyhow::Result<String> {
-        run(self.command(&self.compose).args(["--project-name", &self.compose_project]).args(words))
+    pub(crate) fn run_compose(&self, words: &[&str]) -> anyhow::Result<String> {
+        run_command(
+            self.build_command(&self.run_compose).args(["--project-name", &self.compose_project]).args(words),
+        )
     }
 
     /// The id of a service's container.
     pub(crate) fn container_id(&self, service: &str) -> anyhow::Result<String> {
-        let found = self.docker(&[
+        let found = self.run_docker(&[
             "ps",
             "--all",
             "--quiet",
@@ -99,7 +101,7 @@ impl Engine {
         Ok(found.trim().to_owned())
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn build_command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).current_dir(repository_root());
         match &self.host {
@@ -115,7 +117,7 @@ impl Engine {
     }
 
     fn is_running(&self) -> bool {
-        self.command(&["docker"]).arg("info").output().is_ok_and(|output| {
+        self.build_command(&["docker"]).arg("info").output().is_ok_and(|output| {
             let text = String::from_utf8_lossy(&output.stdout).into_owned();
             output.status.success() && text.contains("Server Version")
         })
@@ -177,16 +179,16 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        if !self.compose.is_empty() {
+        if !self.run_compose.is_empty() {
             // After a successful test, there is nothing left to remove.
-            let _ = self.compose(&["--profile", "monitoring", "down", "-v", "--timeout", "2"]);
+            let _ = self.run_compose(&["--profile", "monitoring", "down", "-v", "--timeout", "2"]);
         }
         self.stop();
     }
 }
 
 /// Runs a command; returns its output, or an error with everything it printed.
-pub(crate) fn run(command: &mut Command) -> anyhow::Result<String> {
+pub(crate) fn run_command(command: &mut Command) -> anyhow::Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("run {command:?}"))?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -201,10 +203,10 @@ pub(crate) fn print_uncaptured(line: &str) {
 }
 
 fn is_root() -> anyhow::Result<bool> {
-    Ok(run(Command::new("id").arg("-u"))?.trim() == "0")
+    Ok(run_command(Command::new("id").arg("-u"))?.trim() == "0")
 }
 
 /// Installs Debian's Docker engine and docker-compose, if necessary.
 fn install_docker() -> anyhow::Result<()> {
-    run(Command::new(".ci/prepare").arg("docker").current_dir(repository_root())).map(drop)
+    run_command(Command::new(".ci/prepare").arg("docker").current_dir(repository_root())).map(drop)
 }

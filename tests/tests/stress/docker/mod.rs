@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
-use tests::{Program, http1, until};
+use tests::{ServerBinary, http1, until};
 
 use crate::docker::engine::Engine;
 
@@ -35,8 +35,8 @@ fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Resu
         free.with_context(|| format!("port {port}, which compose.yaml publishes, is taken"))?;
     }
     let began = Instant::now();
-    engine.build_base_images(&Program::kvorum()?.path)?;
-    engine.compose(&["up", "-d", "--build"])?;
+    engine.build_base_images(&ServerBinary::kvorum()?.path)?;
+    engine.run_compose(&["up", "-d", "--build"])?;
     for (name, _) in MEMBERS {
         wait_healthy(&engine, name)?;
     }
@@ -51,26 +51,26 @@ fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Resu
     check_advertised_urls(&engine)?;
     check_prometheus(&engine)?;
 
-    put(&all_ports(), "before", "1")?;
-    let leader = leader()?;
-    let others: Vec<u16> = all_ports().into_iter().filter(|port| *port != MEMBERS[leader].1).collect();
+    put(&all_member_ports(), "before", "1")?;
+    let leader = leader_index()?;
+    let others: Vec<u16> = all_member_ports().into_iter().filter(|port| *port != MEMBERS[leader].1).collect();
     let container = engine.container_id(MEMBERS[leader].0)?;
-    engine.docker(&["kill", &container])?;
+    engine.run_docker(&["kill", &container])?;
     let killed = Instant::now();
     until(GAP_MAX, || put(&others, "during", "2").ok()).context("writes still fail")?;
     let gap = killed.elapsed();
     for number in 0..20 {
         put(&others, &format!("during-{number}"), "3")?;
     }
-    engine.docker(&["start", &container])?;
+    engine.run_docker(&["start", &container])?;
     wait_healthy(&engine, MEMBERS[leader].0)?;
     let port = MEMBERS[leader].1;
     until(TIMEOUT, || serializable_get(port, "during-19").filter(|value| value == "3"))
         .context("it lags behind")?;
     check_etcdctl_tables()?;
 
-    engine.compose(&["--profile", "monitoring", "down", "-v"])?;
-    let left = engine.docker(&[
+    engine.run_compose(&["--profile", "monitoring", "down", "-v"])?;
+    let left = engine.run_docker(&[
         "volume",
         "ls",
         "--quiet",
@@ -84,20 +84,20 @@ fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Resu
     Ok(())
 }
 
-fn all_ports() -> Vec<u16> {
+fn all_member_ports() -> Vec<u16> {
     MEMBERS.iter().map(|(_, port)| *port).collect()
 }
 
-fn endpoints(ports: &[u16]) -> String {
+fn endpoints_flag(ports: &[u16]) -> String {
     let urls: Vec<String> = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
     format!("--endpoints={}", urls.join(","))
 }
 
 fn etcdctl(ports: &[u16], words: &[&str]) -> anyhow::Result<String> {
-    let endpoints = endpoints(ports);
+    let endpoints = endpoints_flag(ports);
     let mut all = vec!["--dial-timeout=2s", "--command-timeout=5s", &endpoints];
     all.extend(words);
-    engine::run(std::process::Command::new("etcdctl").env("ETCDCTL_API", "3").args(all))
+    engine::run_command(std::process::Command::new("etcdctl").env("ETCDCTL_API", "3").args(all))
 }
 
 fn put(ports: &[u16], key: &str, value: &str) -> anyhow::Result<()> {
@@ -111,8 +111,8 @@ fn serializable_get(port: u16, key: &str) -> Option<String> {
 }
 
 /// The index in [`MEMBERS`] of the leader, if all members agree.
-fn leader() -> anyhow::Result<usize> {
-    let text = etcdctl(&all_ports(), &["endpoint", "status", "-w", "json"])?;
+fn leader_index() -> anyhow::Result<usize> {
+    let text = etcdctl(&all_member_ports(), &["endpoint", "status", "-w", "json"])?;
     let statuses: Vec<Value> = serde_json::from_str(&text).context("etcdctl prints JSON")?;
     let leads = |status: &Value| {
         status["Status"]["leader"] == status["Status"]["header"]["member_id"]
@@ -126,13 +126,13 @@ fn leader() -> anyhow::Result<usize> {
 
 /// The first commands from the documentation.
 fn check_etcdctl_tables() -> anyhow::Result<()> {
-    let status = etcdctl(&all_ports(), &["endpoint", "status", "-w", "table"])?;
+    let status = etcdctl(&all_member_ports(), &["endpoint", "status", "-w", "table"])?;
     for (_, port) in MEMBERS {
         ensure!(status.contains(&format!("http://127.0.0.1:{port} ")), "{status}");
     }
     let leaders = status.lines().filter(|line| line.split('|').any(|cell| cell.trim() == "true")).count();
     ensure!(leaders == 1, "one leads: {status}");
-    let members = etcdctl(&all_ports(), &["member", "list"])?;
+    let members = etcdctl(&all_member_ports(), &["member", "list"])?;
     for (number, (name, port)) in MEMBERS.into_iter().enumerate() {
         let row = format!("started, {name}, http://{name}:2380, http://172.30.79.1{number}:{port}, false");
         ensure!(members.contains(&row), "{row} is not in: {members}");
@@ -149,13 +149,16 @@ fn check_advertised_urls(engine: &Engine) -> anyhow::Result<()> {
         [("2", &["mk", "/k", "v"][..]), ("2", &["rm", "/k"]), ("3", &["endpoint", "health", "--cluster"])]
     {
         let inside = [&format!("ETCDCTL_API={api}"), "kvorum", "--endpoints=http://infra1:2379"];
-        engine.docker(&[&run[..], &inside, words].concat())?;
+        engine.run_docker(&[&run[..], &inside, words].concat())?;
         let words: Vec<String> = words.iter().map(|word| word.replace("/k", "/host")).collect();
-        engine::run(
-            std::process::Command::new("etcdctl").env("ETCDCTL_API", api).arg(endpoints(&[2379])).args(words),
+        engine::run_command(
+            std::process::Command::new("etcdctl")
+                .env("ETCDCTL_API", api)
+                .arg(endpoints_flag(&[2379]))
+                .args(words),
         )?;
     }
-    let status = engine.docker(&["exec", &engine.container_id("infra2")?, "kvorumctl", "status"])?;
+    let status = engine.run_docker(&["exec", &engine.container_id("infra2")?, "kvorumctl", "status"])?;
     ensure!(status.matches("follower").count() == 2, "{status}");
     Ok(())
 }
@@ -163,12 +166,14 @@ fn check_advertised_urls(engine: &Engine) -> anyhow::Result<()> {
 fn wait_healthy(engine: &Engine, name: &str) -> anyhow::Result<()> {
     let container = engine.container_id(name)?;
     let healthy = until(TIMEOUT, || {
-        let status = engine.docker(&["inspect", "--format", "{{.State.Health.Status}}", &container]).ok()?;
+        let status =
+            engine.run_docker(&["inspect", "--format", "{{.State.Health.Status}}", &container]).ok()?;
         (status.trim() == "healthy").then_some(())
     });
     if healthy.is_none() {
-        let log =
-            engine.docker(&["logs", "--tail", "20", &container]).unwrap_or_else(|error| error.to_string());
+        let log = engine
+            .run_docker(&["logs", "--tail", "20", &container])
+            .unwrap_or_else(|error| error.to_string());
         bail!("{name} does not become healthy; its log:\n{log}");
     }
     Ok(())
@@ -176,9 +181,9 @@ fn wait_healthy(engine: &Engine, name: &str) -> anyhow::Result<()> {
 
 /// Health checks and members must work although the image contains only kvorum.
 fn check_has_no_shell(engine: &Engine) -> anyhow::Result<()> {
-    let shell = engine.docker(&["run", "--rm", "--entrypoint", "/bin/sh", "kvorum", "-c", "true"]);
+    let shell = engine.run_docker(&["run", "--rm", "--entrypoint", "/bin/sh", "kvorum", "-c", "true"]);
     ensure!(shell.is_err(), "there is a shell in the image");
-    let version = engine.docker(&["run", "--rm", "kvorum", "--version"])?;
+    let version = engine.run_docker(&["run", "--rm", "kvorum", "--version"])?;
     ensure!(version.contains("Kvorum Version: "), "{version}");
     Ok(())
 }
@@ -186,7 +191,7 @@ fn check_has_no_shell(engine: &Engine) -> anyhow::Result<()> {
 /// Under etcd's names, the programs must print etcd's output.
 fn check_etcd_aliases(engine: &Engine) -> anyhow::Result<()> {
     let run = |name: &str, word: &str| {
-        engine.docker(&["run", "--rm", "--entrypoint", &format!("/usr/local/bin/{name}"), "kvorum", word])
+        engine.run_docker(&["run", "--rm", "--entrypoint", &format!("/usr/local/bin/{name}"), "kvorum", word])
     };
     let etcd = run("etcd", "--version")?;
     ensure!(etcd.starts_with("etcd Version: 3.") && etcd.contains("Go OS/Arch: "), "{etcd}");
@@ -195,9 +200,9 @@ fn check_etcd_aliases(engine: &Engine) -> anyhow::Result<()> {
     let etcdutl = run("etcdutl", "version")?;
     ensure!(etcdutl.starts_with("etcdutl version: 3."), "{etcdutl}");
     // etcd's documentation starts its image with the program's path, because that image has no entry point.
-    let etcd = engine.docker(&["run", "--rm", "kvorum", "/usr/local/bin/etcd", "--version"])?;
+    let etcd = engine.run_docker(&["run", "--rm", "kvorum", "/usr/local/bin/etcd", "--version"])?;
     ensure!(etcd.starts_with("etcd Version: 3."), "{etcd}");
-    let etcdctl = engine.docker(&["run", "--rm", "kvorum", "etcdctl", "version"])?;
+    let etcdctl = engine.run_docker(&["run", "--rm", "kvorum", "etcdctl", "version"])?;
     ensure!(etcdctl.starts_with("etcdctl version: 3."), "{etcdctl}");
     let own = run("kvorumctl", "version")?;
     ensure!(own.starts_with("kvorumctl version: "), "{own}");
@@ -206,13 +211,14 @@ fn check_etcd_aliases(engine: &Engine) -> anyhow::Result<()> {
 
 /// The process must run as an unprivileged user, and be able to write only to its volume.
 fn check_unprivileged(engine: &Engine, container: &str) -> anyhow::Result<()> {
-    let owners = engine.docker(&["top", container, "-eo", "pid,uid"])?;
+    let owners = engine.run_docker(&["top", container, "-eo", "pid,uid"])?;
     let owners: Vec<&str> =
         owners.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1)).collect();
     ensure!(!owners.is_empty() && owners.iter().all(|owner| *owner == "65532"), "it runs as {owners:?}");
-    let read_only = engine.docker(&["inspect", "--format", "{{.HostConfig.ReadonlyRootfs}}", container])?;
+    let read_only =
+        engine.run_docker(&["inspect", "--format", "{{.HostConfig.ReadonlyRootfs}}", container])?;
     ensure!(read_only.trim() == "true", "its root file system can be written to: {read_only}");
-    let copied = engine.docker(&["cp", "Cargo.toml", &format!("{container}:/usr/local/bin/")]);
+    let copied = engine.run_docker(&["cp", "Cargo.toml", &format!("{container}:/usr/local/bin/")]);
     ensure!(copied.is_err(), "its root file system was written to");
     Ok(())
 }
@@ -224,10 +230,12 @@ fn check_prometheus(engine: &Engine) -> anyhow::Result<()> {
     TcpListener::bind((Ipv4Addr::UNSPECIFIED, 9090))
         .context("port 9090, which compose.yaml publishes, is taken")?;
     engine.build_prometheus_image(program)?;
-    engine.compose(&["--profile", "monitoring", "up", "-d", "--no-build", "prometheus"])?;
+    engine.run_compose(&["--profile", "monitoring", "up", "-d", "--no-build", "prometheus"])?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 9090));
     let get = |path: &str| -> Option<Value> {
-        let reply = http1::exchange(address, &http1::request("GET", path, &[], None), GAP_MAX).ok()?;
+        let reply =
+            http1::send_on_new_connection(address, &http1::encode_request("GET", path, &[], None), GAP_MAX)
+                .ok()?;
         serde_json::from_str(&reply.body_text()).ok()
     };
     let up = until(TIMEOUT, || {
@@ -244,7 +252,7 @@ fn check_prometheus(engine: &Engine) -> anyhow::Result<()> {
 /// under etcd's name.
 fn check_hardened_container(engine: &Engine) -> anyhow::Result<()> {
     let name = format!("{}-strict", engine.compose_project());
-    let started = engine.docker(&[
+    let started = engine.run_docker(&[
         "run",
         "--detach",
         "--name",
@@ -261,16 +269,16 @@ fn check_hardened_container(engine: &Engine) -> anyhow::Result<()> {
     ]);
     let checked = started.and_then(|_| {
         let put = &["exec", &name, "/usr/local/bin/etcdctl", "put", "strict", "yes"];
-        let done = until(TIMEOUT, || engine.docker(put).ok());
-        done.with_context(|| engine.docker(&["logs", "--tail", "20", &name]).unwrap_or_default())?;
+        let done = until(TIMEOUT, || engine.run_docker(put).ok());
+        done.with_context(|| engine.run_docker(&["logs", "--tail", "20", &name]).unwrap_or_default())?;
         for path in ["/usr/local/bin/etcdctl", "/usr/local/bin/kvorumctl"] {
-            let get = engine.docker(&["exec", &name, path, "get", "strict", "--print-value-only"])?;
+            let get = engine.run_docker(&["exec", &name, path, "get", "strict", "--print-value-only"])?;
             ensure!(get.trim() == "yes", "{path}: {get}");
         }
         check_unprivileged(engine, &name)
     });
     // Clean up even after a failure, because the engine may not be ours.
-    drop(engine.docker(&["rm", "--force", &name]));
-    drop(engine.docker(&["volume", "rm", "--force", &name]));
+    drop(engine.run_docker(&["rm", "--force", &name]));
+    drop(engine.run_docker(&["volume", "rm", "--force", &name]));
     checked
 }

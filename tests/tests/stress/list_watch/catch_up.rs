@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::{Cluster, client};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -34,32 +34,33 @@ const TIMEOUT: Duration = Duration::from_mins(3);
 
 #[test]
 fn ten_thousand_watchers_catch_up() {
-    let cluster = Cluster::start(&ClusterConfig::new(&program().expect("a program"), 1)).expect("it starts");
+    let cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test().expect("a program"), 1)).expect("it starts");
     let run = client::runtime().block_on(async {
-        tokio::time::timeout(TIMEOUT, catch_up(&cluster)).await.context("it takes too long")?
+        tokio::time::timeout(TIMEOUT, check_watchers_catch_up(&cluster)).await.context("it takes too long")?
     });
     run.unwrap_or_else(|error| panic!("{error:#}"));
     cluster.mark_passed().expect("the end");
 }
 
-async fn catch_up(cluster: &Cluster) -> anyhow::Result<()> {
+async fn check_watchers_catch_up(cluster: &Cluster) -> anyhow::Result<()> {
     let address = cluster.member(0).address();
-    let channel = client::channel(address, TIMEOUT)?;
+    let channel = client::lazy_channel(address, TIMEOUT)?;
     let mut kv = KvClient::new(channel);
     for _ in 0..WRITES {
         for first in (0..KEYS).step_by(BATCH) {
-            let success =
-                (first..first + BATCH).map(|key| RequestOp { request: Some(Op::RequestPut(put(key))) });
+            let success = (first..first + BATCH)
+                .map(|key| RequestOp { request: Some(Op::RequestPut(put_request(key))) });
             kv.txn(TxnRequest { success: success.collect(), ..TxnRequest::default() })
                 .await
                 .context("write")?;
         }
     }
     let done = Arc::new(AtomicBool::new(false));
-    let beside = tokio::spawn(put_until_done(client::channel(address, TIMEOUT)?, Arc::clone(&done)));
+    let beside = tokio::spawn(put_until_done(client::lazy_channel(address, TIMEOUT)?, Arc::clone(&done)));
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
-        streams.push(tokio::spawn(check_stream(client::channel(address, TIMEOUT)?)));
+        streams.push(tokio::spawn(check_watch_stream(client::lazy_channel(address, TIMEOUT)?)));
     }
     for stream in streams {
         stream.await.context("a stream panicked")??;
@@ -69,7 +70,7 @@ async fn catch_up(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Runs one stream with its watches. Each must get all writes of its key in order.
-async fn check_stream(channel: Channel) -> anyhow::Result<()> {
+async fn check_watch_stream(channel: Channel) -> anyhow::Result<()> {
     let (requests, receiver) = mpsc::channel(WATCHES);
     for watch in 0..WATCHES {
         let create = WatchCreateRequest {
@@ -114,7 +115,7 @@ async fn put_until_done(channel: Channel, done: Arc<AtomicBool>) -> anyhow::Resu
     Ok(())
 }
 
-fn put(key: usize) -> PutRequest {
+fn put_request(key: usize) -> PutRequest {
     PutRequest { key: key_name(key).into(), value: "value".into(), ..PutRequest::default() }
 }
 

@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
-use crate::list_watch::{increment, store_max};
+use crate::list_watch::{increment_counter, store_max_revision};
 
 /// Number of objects per page.
 const PAGE_SIZE: i64 = 37;
@@ -48,7 +48,7 @@ pub(crate) type ObjectCache = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
 /// State shared by all clients.
 #[derive(Debug, Default)]
-pub(crate) struct SharedProgress {
+pub(crate) struct SharedLoadState {
     pub(crate) objects: usize,
     pub(crate) newest: AtomicI64,
     pub(crate) writes: AtomicU64,
@@ -66,7 +66,7 @@ pub(crate) struct SharedProgress {
     pub(crate) changed: Notify,
 }
 
-impl SharedProgress {
+impl SharedLoadState {
     /// Waits until the history is compacted beyond a revision.
     async fn wait_compacted(&self, revision: i64) {
         while self.compacted.load(Ordering::Relaxed) <= revision {
@@ -87,29 +87,29 @@ pub(crate) struct Informer {
     number: usize,
     kv: KvClient<Channel>,
     watch: WatchClient<Channel>,
-    shared: Arc<SharedProgress>,
+    shared: Arc<SharedLoadState>,
     state: ObjectCache,
     /// All events up to this revision are in the state.
     revision: i64,
 }
 
 impl Informer {
-    pub(crate) fn new(number: usize, channel: Channel, shared: Arc<SharedProgress>) -> Self {
+    pub(crate) fn new(number: usize, channel: Channel, shared: Arc<SharedLoadState>) -> Self {
         let (kv, watch) = (KvClient::new(channel.clone()), WatchClient::new(channel));
         Self { number, kv, watch, shared, state: ObjectCache::new(), revision: 0 }
     }
 
     /// The same as [`Informer::run`], but the client pauses twice until its revision is compacted: between two pages
     /// of its first list, and before its first watch.
-    pub(crate) async fn run_after_lagging(mut self) -> anyhow::Result<ObjectCache> {
+    pub(crate) async fn run_with_compacted_revisions(mut self) -> anyhow::Result<ObjectCache> {
         let (_, revision) = read_page(&mut self.kv, PREFIX.as_bytes(), 0).await?;
         self.shared.wait_compacted(revision).await;
         let Err(gone) = read_page(&mut self.kv, PREFIX.as_bytes(), revision).await else {
             bail!("a page at revision {revision}, which is compacted");
         };
         ensure!(gone.code() == Code::OutOfRange && gone.message() == COMPACTED, "{gone:?}");
-        increment(&self.shared.expired);
-        (self.state, self.revision) = list(&mut self.kv).await?;
+        increment_counter(&self.shared.expired);
+        (self.state, self.revision) = list_with_retry(&mut self.kv).await?;
         self.shared.wait_compacted(self.revision).await;
         // Another member answered the compaction. After a linearizable read, this one has applied it too.
         read_page(&mut self.kv, PREFIX.as_bytes(), 0).await?;
@@ -119,13 +119,13 @@ impl Informer {
             "a watch from {}, which is compacted",
             self.revision
         );
-        increment(&self.shared.relists);
+        increment_counter(&self.shared.relists);
         self.run().await
     }
 
     /// Receives the response that creates the watch, and the next one: `false` if the history was compacted.
     async fn is_watch_accepted(&mut self, stream: &mut Streaming<WatchResponse>) -> anyhow::Result<bool> {
-        Ok(self.receive(stream).await? && self.receive(stream).await?)
+        Ok(self.receive_watch_response(stream).await? && self.receive_watch_response(stream).await?)
     }
 
     /// Lists, watches and writes until told to stop, then receives the remaining events.
@@ -133,13 +133,13 @@ impl Informer {
         let mut turn = self.number;
         let mut done = false;
         'again: loop {
-            (self.state, self.revision) = list(&mut self.kv).await?;
+            (self.state, self.revision) = list_with_retry(&mut self.kv).await?;
             let (_requests, mut stream) = self.watch_from_revision(self.revision + 1).await?;
             loop {
                 let stopped = self.shared.stopped.load(Ordering::Relaxed);
                 if !stopped {
                     turn += 7;
-                    self.write(turn % self.shared.objects).await?;
+                    self.write_if_unchanged(turn % self.shared.objects).await?;
                 } else if !done {
                     done = true;
                     self.shared.ended.fetch_add(1, Ordering::Relaxed);
@@ -153,8 +153,8 @@ impl Informer {
                 }
                 // Events of this client's or of other writes are still missing.
                 if self.revision < newest {
-                    if !self.receive(&mut stream).await? {
-                        increment(&self.shared.relists);
+                    if !self.receive_watch_response(&mut stream).await? {
+                        increment_counter(&self.shared.relists);
                         continue 'again;
                     }
                 } else if done {
@@ -166,7 +166,10 @@ impl Informer {
     }
 
     /// Receives the next message; `false` if the history was compacted and a new list is needed.
-    async fn receive(&mut self, stream: &mut Streaming<WatchResponse>) -> anyhow::Result<bool> {
+    async fn receive_watch_response(
+        &mut self,
+        stream: &mut Streaming<WatchResponse>,
+    ) -> anyhow::Result<bool> {
         let next = tokio::time::timeout(SILENCE_MAX, stream.message()).await;
         let message = next.with_context(|| format!("nothing came after {}", self.revision))??;
         let message = message.context("the stream ended")?;
@@ -221,7 +224,7 @@ impl Informer {
 
     /// Writes an object if it has not changed. A change by another client is returned by the failed transaction, and
     /// also arrives as an event.
-    async fn write(&mut self, object: usize) -> anyhow::Result<()> {
+    async fn write_if_unchanged(&mut self, object: usize) -> anyhow::Result<()> {
         let key = object_key(object);
         let known = self.state.get(key.as_bytes()).map_or(0, |(_, revision)| *revision);
         let compare = Compare {
@@ -241,17 +244,20 @@ impl Informer {
         };
         let reply = self.kv.txn(txn).await.context("write over what was seen")?.into_inner();
         if reply.succeeded {
-            store_max(&self.shared.newest, reply.header.context("an answer without a header")?.revision);
-            increment(&self.shared.writes);
+            store_max_revision(
+                &self.shared.newest,
+                reply.header.context("an answer without a header")?.revision,
+            );
+            increment_counter(&self.shared.writes);
         } else {
-            increment(&self.shared.conflicts);
+            increment_counter(&self.shared.conflicts);
         }
         Ok(())
     }
 }
 
 /// Lists all objects in pages at the revision of the first page. Returns them with that revision.
-pub(crate) async fn list(kv: &mut KvClient<Channel>) -> anyhow::Result<(ObjectCache, i64)> {
+pub(crate) async fn list_with_retry(kv: &mut KvClient<Channel>) -> anyhow::Result<(ObjectCache, i64)> {
     loop {
         match list_pages(kv).await {
             Err(status) if status.code() == Code::OutOfRange => {}

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, program};
+use ::tests::cluster::{ClusterConfig, program_under_test};
 use ::tests::{Cluster, client};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
 use tokio::task::JoinSet;
 
-use crate::list_watch::informer::{Informer, SharedProgress};
+use crate::list_watch::informer::{Informer, SharedLoadState};
 
 /// Number of clients that list, watch and write.
 const CLIENTS: usize = 20;
@@ -37,7 +37,8 @@ const TIMEOUT: Duration = Duration::from_mins(3);
 
 #[test]
 fn twenty_informers_converge_to_the_same_state() {
-    let cluster = Cluster::start(&ClusterConfig::new(&program().expect("a program"), 3)).expect("it starts");
+    let cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test().expect("a program"), 3)).expect("it starts");
     let run = client::runtime().block_on(async {
         tokio::time::timeout(TIMEOUT, run_informers(&cluster)).await.context("it takes too long")?
     });
@@ -47,17 +48,20 @@ fn twenty_informers_converge_to_the_same_state() {
 
 async fn run_informers(cluster: &Cluster) -> anyhow::Result<()> {
     let channel =
-        |number: usize| client::channel(cluster.member(number % 3).address(), Duration::from_secs(20));
+        |number: usize| client::lazy_channel(cluster.member(number % 3).address(), Duration::from_secs(20));
     let mut first = KvClient::new(channel(0)?);
     for object in 0..OBJECTS {
-        first.put(PutRequest { value: "new".into(), ..put(object) }).await.context("make an object")?;
+        first
+            .put(PutRequest { value: "new".into(), ..put_request(object) })
+            .await
+            .context("make an object")?;
     }
-    let shared = Arc::new(SharedProgress { objects: OBJECTS, ..SharedProgress::default() });
+    let shared = Arc::new(SharedLoadState { objects: OBJECTS, ..SharedLoadState::default() });
     let mut clients = Vec::new();
     for number in 0..CLIENTS {
         let informer = Informer::new(number, channel(number)?, Arc::clone(&shared));
         clients.push(if number < LAGGING_CLIENTS {
-            tokio::spawn(informer.run_after_lagging())
+            tokio::spawn(informer.run_with_compacted_revisions())
         } else {
             tokio::spawn(informer.run())
         });
@@ -93,7 +97,7 @@ async fn run_informers(cluster: &Cluster) -> anyhow::Result<()> {
     while let Some(end) = ends.join_next().await {
         states.push(end??);
     }
-    let (state, revision) = informer::list(&mut first).await?;
+    let (state, revision) = informer::list_with_retry(&mut first).await?;
     ensure!(state.len() == OBJECTS, "{} objects of {OBJECTS} exist", state.len());
     for (number, other) in states {
         ensure!(other == state, "client {number} holds another state at revision {revision}");
@@ -109,16 +113,16 @@ async fn run_informers(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn put(object: usize) -> PutRequest {
+fn put_request(object: usize) -> PutRequest {
     PutRequest { key: informer::object_key(object).into(), ..PutRequest::default() }
 }
 
 /// Relaxed ordering is sufficient, because the counters are independent.
-fn store_max(newest: &AtomicI64, revision: i64) {
+fn store_max_revision(newest: &AtomicI64, revision: i64) {
     newest.fetch_max(revision, Ordering::Relaxed);
 }
 
 /// Increments a counter.
-fn increment(counter: &AtomicU64) {
+fn increment_counter(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, Program, Release, etcdctl, http1, until};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl, http1, until};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// Number of keys that are written.
 const KEYS: u64 = 40;
 
-fn urls(cluster: &Cluster) -> String {
+fn client_urls(cluster: &Cluster) -> String {
     let urls: Vec<String> = (0..cluster.len()).map(|at| cluster.member(at).setup.client_url()).collect();
     urls.join(",")
 }
@@ -37,9 +37,9 @@ impl Mirror {
         let words = ["make-mirror", "--prefix=load/", "--dest-prefix=copy/", "--position=mirror/load"];
         let child = Command::new(etcdctl::kvorumctl_path()?)
             .env_clear()
-            .arg(format!("--endpoints={}", urls(source)))
+            .arg(format!("--endpoints={}", client_urls(source)))
             .args(words)
-            .arg(urls(target))
+            .arg(client_urls(target))
             .stdout(Stdio::null())
             .stderr(Stdio::inherit())
             .spawn()
@@ -58,7 +58,7 @@ impl Drop for Mirror {
 
 /// Keys and values with a prefix. The keys are returned without it.
 fn read_prefix(cluster: &Cluster, prefix: &str) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
-    let reply = cluster.member(0).client()?.list(prefix)?;
+    let reply = cluster.member(0).client()?.get_prefix(prefix)?;
     let pair = |pair: proto::mvccpb::KeyValue| {
         let key = String::from_utf8_lossy(&pair.key).into_owned();
         (key.strip_prefix(prefix).map_or(key.clone(), str::to_owned), pair.value.to_vec())
@@ -96,7 +96,7 @@ fn write_until_done(source: &Cluster, done: &AtomicBool) -> anyhow::Result<u64> 
 
 #[test]
 fn mirror_resumes_after_kills() -> anyhow::Result<()> {
-    let settings = ClusterConfig::new(&Program::kvorum()?, 3);
+    let settings = ClusterConfig::new(&ServerBinary::kvorum()?, 3);
     let (mut source, mut target) = (Cluster::start(&settings)?, Cluster::start(&settings)?);
     // Keys in the mirrored prefix that the source does not have are deleted. Other keys are kept.
     target.member(0).client()?.put("copy/stray", "x")?;
@@ -122,7 +122,7 @@ fn mirror_resumes_after_kills() -> anyhow::Result<()> {
             if kill == KILLS / 2 {
                 // Compact the history that the mirror needs next.
                 let newest = source.member(0).client()?.put("elsewhere", "x")?;
-                etcdctl::run(&urls(&source), &["compaction", &newest.to_string()])?;
+                etcdctl::run(&client_urls(&source), &["compaction", &newest.to_string()])?;
             }
             Ok(())
         });
@@ -191,10 +191,10 @@ fn check_difference_is_reported(source: &Cluster, target: &Cluster) -> anyhow::R
 fn run_verify(source: &Cluster, target: &Cluster, words: &[&str]) -> anyhow::Result<serde_json::Value> {
     let output = Command::new(etcdctl::kvorumctl_path()?)
         .env_clear()
-        .arg(format!("--endpoints={}", urls(source)))
+        .arg(format!("--endpoints={}", client_urls(source)))
         .args(["-w", "json", "make-mirror", "--verify"])
         .args(words)
-        .arg(urls(target))
+        .arg(client_urls(target))
         .output()
         .context("run kvorumctl")?;
     let report: serde_json::Value =
@@ -209,8 +209,9 @@ fn run_verify(source: &Cluster, target: &Cluster, words: &[&str]) -> anyhow::Res
 /// Mirrors from etcd and to etcd: existing keys, new keys, transactions and deletes. Then it is stopped with Ctrl-C.
 #[test]
 fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
-    let start = |program: &Program| Cluster::start(&ClusterConfig::new(program, 1));
-    let (etcd, ours) = (start(&Program::etcd_release(Release::V3_4)?)?, start(&Program::kvorum()?)?);
+    let start = |program: &ServerBinary| Cluster::start(&ClusterConfig::new(program, 1));
+    let (etcd, ours) =
+        (start(&ServerBinary::etcd_release(EtcdRelease::V3_4)?)?, start(&ServerBinary::kvorum()?)?);
     for (source, target, prefix) in [(&etcd, &ours, "from/"), (&ours, &etcd, "back/")] {
         let client = source.member(0).client()?;
         let large = "x".repeat(60_000);
@@ -222,10 +223,10 @@ fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
             .arg("--default-signal=INT")
             .arg(etcdctl::kvorumctl_path()?)
             .env_clear()
-            .arg(format!("--endpoints={}", urls(source)))
+            .arg(format!("--endpoints={}", client_urls(source)))
             .arg("make-mirror")
             .args(words)
-            .arg(urls(target))
+            .arg(client_urls(target))
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
@@ -248,9 +249,9 @@ fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
                 line.strip_prefix("metrics: http://")?.strip_suffix("/metrics").map(str::to_owned)
             })
             .context("it does not print the address of its metrics")?;
-        let (request, address) = (http1::request("GET", "/metrics", &[], None), address.parse()?);
+        let (request, address) = (http1::encode_request("GET", "/metrics", &[], None), address.parse()?);
         let counted = until(TIMEOUT, || {
-            let reply = http1::exchange(address, &request, Duration::from_secs(10)).ok()?;
+            let reply = http1::send_on_new_connection(address, &request, Duration::from_secs(10)).ok()?;
             reply.body_text().contains("\nkvorumctl_mirror_keys_written_total 42\n").then_some(())
         });
         counted.context("the metrics do not show 42 changes")?;
@@ -273,7 +274,7 @@ fn check_no_value_regressed(target: &Cluster) -> anyhow::Result<()> {
     let mut watch = Command::new(etcdctl::kvorumctl_path()?)
         .env_clear()
         .args([
-            &format!("--endpoints={}", urls(target)),
+            &format!("--endpoints={}", client_urls(target)),
             "watch",
             "copy/",
             "--prefix",

@@ -18,7 +18,7 @@ use crate::overload::target::AttackTarget;
 
 /// The number of attackers of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AttackScale {
+pub(crate) struct AttackerCounts {
     /// Connections with an incomplete handshake.
     pub(crate) half_open: usize,
     /// Requests with a body that does not end.
@@ -43,7 +43,7 @@ pub(crate) struct AttackReport {
     pub(crate) longest_new: Duration,
 }
 
-impl AttackScale {
+impl AttackerCounts {
     pub(crate) const FULL: Self = Self { half_open: 10_000, slow: 1_000, large: 200 };
     pub(crate) const SMALL: Self = Self { half_open: 2_500, slow: 120, large: 20 };
 
@@ -68,17 +68,17 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts all clients, and waits for the responses to the large requests and, at full scale, for the end of the slow
 /// requests. Half-open connections stay open until they are dropped.
-pub(crate) fn attack(
+pub(crate) fn run_attack(
     target: &AttackTarget,
-    scale: AttackScale,
+    scale: AttackerCounts,
 ) -> anyhow::Result<(AttackReport, Vec<TcpStream>)> {
-    runtime().block_on(run(target.node.client_port, Arc::clone(&target.tls), scale))
+    runtime().block_on(run_all_clients(target.node.client_port, Arc::clone(&target.tls), scale))
 }
 
-async fn run(
+async fn run_all_clients(
     port: u16,
     tls: Arc<Client>,
-    scale: AttackScale,
+    scale: AttackerCounts,
 ) -> anyhow::Result<(AttackReport, Vec<TcpStream>)> {
     let over = Arc::new(AtomicBool::new(false));
     let good_client = tokio::spawn(run_good_client(port, Arc::clone(&tls), Arc::clone(&over)));
@@ -99,7 +99,7 @@ async fn run(
     let together = Arc::new(Barrier::new(scale.large));
     let mut large = JoinSet::new();
     for number in 0..scale.large {
-        large.spawn(large_put(port, Arc::clone(&tls), number, Arc::clone(&together)));
+        large.spawn(send_large_put(port, Arc::clone(&tls), number, Arc::clone(&together)));
     }
     let mut large_done = 0;
     while let Some(status) = large.join_next().await {
@@ -109,7 +109,7 @@ async fn run(
         }
     }
     let mut slow_ended = 0;
-    if scale.slow == AttackScale::FULL.slow {
+    if scale.slow == AttackerCounts::FULL.slow {
         while let Some(ended) = slow.join_next().await {
             slow_ended += usize::from(ended?);
         }
@@ -192,7 +192,7 @@ async fn send_slow_body(port: u16, tls: Arc<Client>) -> bool {
     tokio::time::timeout(SLOW_TIMEOUT, trickle).await.is_ok_and(|ended| ended.is_some())
 }
 
-async fn large_put(
+async fn send_large_put(
     port: u16,
     tls: Arc<Client>,
     number: usize,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{Cluster, ClusterConfig, program};
+use ::tests::cluster::{Cluster, ClusterConfig, program_under_test};
 use ::tests::{client, until};
 use anyhow::{Context, ensure};
 use prost::Message;
@@ -30,10 +30,10 @@ const COPYING_MEMORY_MAX: u64 = 512 << 20;
 
 #[test]
 fn ignore_value_puts_of_large_value_use_bounded_memory() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 1))?;
     cluster.wait_leader()?;
     cluster.member(0).client()?.put("large", &"v".repeat(VALUE_BYTES))?;
-    let kv = KvClient::new(client::channel(cluster.member(0).address(), TIMEOUT)?);
+    let kv = KvClient::new(client::lazy_channel(cluster.member(0).address(), TIMEOUT)?);
     let again = PutRequest { key: "large".into(), ignore_value: true, ..PutRequest::default() };
     client::runtime().block_on(async {
         let mut puts = JoinSet::new();
@@ -61,16 +61,18 @@ fn ignore_value_puts_of_large_value_use_bounded_memory() -> anyhow::Result<()> {
 
 #[test]
 fn txn_with_oversized_response_uses_bounded_memory() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     cluster.wait_leader()?;
     let client = cluster.member(0).client()?;
     for number in 0..VALUES {
         client.put(&format!("large/{number}"), &"v".repeat(VALUE_BYTES))?;
     }
-    let mut kv = KvClient::new(client::channel(cluster.member(0).address(), TIMEOUT)?);
+    let mut kv = KvClient::new(client::lazy_channel(cluster.member(0).address(), TIMEOUT)?);
     for number in 0..WRITES {
-        let refused =
-            client::runtime().block_on(kv.txn(write_and_read(number))).err().context("a response")?;
+        let refused = client::runtime()
+            .block_on(kv.txn(put_and_large_ranges_txn(number)))
+            .err()
+            .context("a response")?;
         ensure!(refused.code() == Code::ResourceExhausted, "{refused:?}");
         ensure!(refused.message().contains("the request was executed"), "{refused:?}");
     }
@@ -93,15 +95,16 @@ fn txn_with_oversized_response_uses_bounded_memory() -> anyhow::Result<()> {
 
 #[test]
 fn response_memory_flag_allows_larger_responses() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 1))?;
     let client = cluster.member(0).client()?;
     for number in 0..VALUES {
         client.put(&format!("large/{number}"), &"v".repeat(VALUE_BYTES))?;
     }
     let address = cluster.member(0).address();
     let ask = || {
-        let mut kv = KvClient::new(client::channel(address, TIMEOUT)?).max_decoding_message_size(usize::MAX);
-        anyhow::Ok(client::runtime().block_on(kv.txn(read_txn()))?.get_ref().encoded_len())
+        let mut kv =
+            KvClient::new(client::lazy_channel(address, TIMEOUT)?).max_decoding_message_size(usize::MAX);
+        anyhow::Ok(client::runtime().block_on(kv.txn(large_ranges_txn()))?.get_ref().encoded_len())
     };
     let refused = ask().err().context("it was answered with the default limit")?;
     ensure!(refused.to_string().contains("--response-memory"), "{refused}");
@@ -113,15 +116,15 @@ fn response_memory_flag_allows_larger_responses() -> anyhow::Result<()> {
     cluster.mark_passed()
 }
 
-fn read_txn() -> TxnRequest {
+fn large_ranges_txn() -> TxnRequest {
     let range = RangeRequest { key: "large/".into(), range_end: "large0".into(), ..RangeRequest::default() };
     let range = RequestOp { request: Some(Request::RequestRange(range)) };
     TxnRequest { success: vec![range; RANGES], ..TxnRequest::default() }
 }
 
-fn write_and_read(number: usize) -> TxnRequest {
+fn put_and_large_ranges_txn(number: usize) -> TxnRequest {
     let put = PutRequest { key: "written".into(), value: number.to_string().into(), ..PutRequest::default() };
-    let mut txn = read_txn();
+    let mut txn = large_ranges_txn();
     txn.success.push(RequestOp { request: Some(Request::RequestPut(put)) });
     txn
 }

@@ -23,7 +23,7 @@ use anyhow::ensure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tests::until;
 
-use attack::AttackScale;
+use attack::AttackerCounts;
 use target::AttackTarget;
 
 /// Maximum peak memory of the member in bytes.
@@ -37,12 +37,12 @@ fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     // The member inherits this limit.
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
-    let wanted = if is_full { AttackScale::FULL } else { AttackScale::SMALL };
+    let wanted = if is_full { AttackerCounts::FULL } else { AttackerCounts::SMALL };
     let scale = wanted.cap_to_open_file_limit(limit.maximum.unwrap_or(u64::MAX));
     ensure!(!is_full || scale == wanted, "{:?} open files are too few for {wanted:?}", limit.maximum);
     let mut target = AttackTarget::start()?;
     let before = target.election_count()?;
-    let (report, half_open) = attack::attack(&target, scale)?;
+    let (report, half_open) = attack::run_attack(&target, scale)?;
     let memory = target.memory_peak()?;
     eprintln!("{scale:?}: {report:?}, memory at most {} MiB", memory >> 20);
     ensure!(target.node.is_running(), "the member has exited:\n{}", target.node.log());
@@ -58,15 +58,15 @@ fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
     let crowded = r#"kvorum_tls_handshakes_total{listener="client",outcome="crowded"}"#;
     let late = r#"kvorum_tls_handshakes_total{listener="client",outcome="late"}"#;
     let ended = || {
-        let counted = target.counter(crowded).ok()? + target.counter(late).ok()?;
+        let counted = target.fetch_counter_metric(crowded).ok()? + target.fetch_counter_metric(late).ok()?;
         (counted >= scale.half_open as f64).then_some(())
     };
     ensure!(
         until(TIMEOUT, ended).is_some(),
         "of {} handshakes {} were evicted and {} timed out",
         scale.half_open,
-        target.counter(crowded)?,
-        target.counter(late)?
+        target.fetch_counter_metric(crowded)?,
+        target.fetch_counter_metric(late)?
     );
     drop(half_open);
     if is_full {
@@ -75,7 +75,8 @@ fn member_serves_good_client_under_attack() -> anyhow::Result<()> {
             r#"kvorum_gateway_limits_total{limit="slow-body"}"#,
             r#"kvorum_gateway_limits_total{limit="gave-way"}"#,
         ];
-        let counted = slow.iter().map(|name| target.counter(name)).sum::<anyhow::Result<f64>>()?;
+        let counted =
+            slow.iter().map(|name| target.fetch_counter_metric(name)).sum::<anyhow::Result<f64>>()?;
         ensure!(report.slow_ended > 0 && counted > 0.0, "no slow body was ended: {report:?}");
     }
     Ok(())

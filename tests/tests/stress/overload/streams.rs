@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use ::tests::cluster::{Cluster, ClusterConfig, program};
+use ::tests::cluster::{Cluster, ClusterConfig, program_under_test};
 use ::tests::{http1, until};
 use anyhow::{Context, ensure};
 use prost::Message;
@@ -34,18 +34,18 @@ const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 #[test]
 fn unread_grpc_request_data_uses_bounded_memory() -> anyhow::Result<()> {
     let body = [grpc_frame(&HealthCheckRequest::default()), vec![0; LARGE_BYTES]].concat();
-    Attack::new(HEALTH_WATCH, body).check_survived()
+    StreamFlood::new(HEALTH_WATCH, body).check_survived()
 }
 
 #[test]
 fn unread_json_request_data_uses_bounded_memory() -> anyhow::Result<()> {
     let body = [br#"{"name":"YQ=="}"#.to_vec(), vec![b' '; LARGE_BYTES]].concat();
-    Attack::new("/v3/election/observe", body).check_survived()
+    StreamFlood::new("/v3/election/observe", body).check_survived()
 }
 
 #[test]
-fn requests_held_by_streams_use_bounded_memory() -> anyhow::Result<()> {
-    Attack::new(HEALTH_WATCH, grpc_frame(&HealthCheckRequest { service: "s".repeat(LARGE_BYTES) }))
+fn requests_buffered_in_open_streams_use_bounded_memory() -> anyhow::Result<()> {
+    StreamFlood::new(HEALTH_WATCH, grpc_frame(&HealthCheckRequest { service: "s".repeat(LARGE_BYTES) }))
         .check_survived()
 }
 
@@ -53,37 +53,40 @@ fn requests_held_by_streams_use_bounded_memory() -> anyhow::Result<()> {
 fn unread_reflection_responses_use_bounded_memory() -> anyhow::Result<()> {
     let body = grpc_frame(&ServerReflectionRequest { host: "h".repeat(10_000), message_request: None });
     let path = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
-    Attack { calls: 300, ..Attack::new(path, body) }.check_survived()
+    StreamFlood { calls: 300, ..StreamFlood::new(path, body) }.check_survived()
 }
 
 #[test]
 fn unread_range_streams_use_bounded_memory() -> anyhow::Result<()> {
-    Attack { queue: Some("medium-responses"), ..Attack::new("/etcdserverpb.KV/RangeStream", range("large")) }
-        .check_survived()
+    StreamFlood {
+        queue: Some("medium-responses"),
+        ..StreamFlood::new("/etcdserverpb.KV/RangeStream", range_request_frame("large"))
+    }
+    .check_survived()
 }
 
 #[test]
 fn unread_small_responses_use_bounded_memory() -> anyhow::Result<()> {
-    Attack {
+    StreamFlood {
         calls: 500,
         end_stream: true,
         queue: Some("small-responses"),
-        ..Attack::new("/etcdserverpb.KV/Range", range("small"))
+        ..StreamFlood::new("/etcdserverpb.KV/Range", range_request_frame("small"))
     }
     .check_survived()
 }
 
 #[test]
 fn headers_of_bodyless_calls_use_bounded_memory() -> anyhow::Result<()> {
-    Attack { calls: 500, token_bytes: 16_000, ..Attack::new("/etcdserverpb.KV/Range", Vec::new()) }
+    StreamFlood { calls: 500, token_bytes: 16_000, ..StreamFlood::new("/etcdserverpb.KV/Range", Vec::new()) }
         .check_survived()
 }
 
 #[test]
 fn long_watch_keys_are_limited_and_short_ones_accepted() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 1))?;
     cluster.wait_leader()?;
-    let channel = ::tests::client::channel(cluster.member(0).address(), TIMEOUT)?;
+    let channel = ::tests::client::lazy_channel(cluster.member(0).address(), TIMEOUT)?;
     ::tests::client::runtime().block_on(async {
         let (requests, sent) = tokio::sync::mpsc::channel(1);
         let mut client = proto::etcdserverpb::watch_client::WatchClient::new(channel);
@@ -112,7 +115,7 @@ fn long_watch_keys_are_limited_and_short_ones_accepted() -> anyhow::Result<()> {
 }
 
 /// The same call, many times on each of a hundred connections.
-struct Attack {
+struct StreamFlood {
     path: &'static str,
     body: Vec<u8>,
     calls: u32,
@@ -123,13 +126,13 @@ struct Attack {
     queue: Option<&'static str>,
 }
 
-impl Attack {
+impl StreamFlood {
     fn new(path: &'static str, body: Vec<u8>) -> Self {
         Self { path, body, calls: 10, token_bytes: 1, end_stream: false, queue: None }
     }
 
     fn check_survived(&self) -> anyhow::Result<()> {
-        let mut cluster = Cluster::start(&ClusterConfig::new(&program()?, 1))?;
+        let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 1))?;
         cluster.wait_leader()?;
         let member = cluster.member(0);
         let (address, pid) = (member.address(), member.pid().context("it runs")?);
@@ -137,15 +140,16 @@ impl Attack {
             (::tests::client::Client::with_timeout(address, TIMEOUT)?, "v".repeat(LARGE_BYTES));
         client.put("large", &large)?;
         client.put("small", &large[..16_000])?;
-        let wait = http1::request("GET", "/v2/keys/bystander?wait=true", &[], None);
+        let wait = http1::encode_request("GET", "/v2/keys/bystander?wait=true", &[], None);
         let mut bystander = http1::LineStream::open(address, &wait, TIMEOUT)?;
         bystander.read_head()?;
 
-        let calls = self.frames();
-        let held = (0..100).map(|_| send(address, &calls)).collect::<anyhow::Result<Vec<_>>>()?;
+        let calls = self.encode_frames();
+        let held =
+            (0..100).map(|_| connect_and_send_calls(address, &calls)).collect::<anyhow::Result<Vec<_>>>()?;
         let is_over = || match self.queue {
             Some(queue) => {
-                metric(address, &format!(r#"kvorum_queue_length{{queue="{queue}"}}"#))
+                fetch_metric(address, &format!(r#"kvorum_queue_length{{queue="{queue}"}}"#))
                     >= Some(90 * u64::from(self.calls))
             }
             None => closed_connection_count(address) >= Some(50),
@@ -166,14 +170,18 @@ impl Attack {
         );
 
         client.put("large", &large)?;
-        http1::exchange(address, &http1::request("PUT", "/v2/keys/bystander", &[], Some(b"")), TIMEOUT)?;
+        http1::send_on_new_connection(
+            address,
+            &http1::encode_request("PUT", "/v2/keys/bystander", &[], Some(b"")),
+            TIMEOUT,
+        )?;
         ensure!(bystander.receive()?.is_some_and(|event| event.contains("/bystander")));
         drop(held);
         cluster.mark_passed()
     }
 
     /// One frame for each call in each round, so that the member can open the windows of the streams in between.
-    fn frames(&self) -> Vec<Vec<u8>> {
+    fn encode_frames(&self) -> Vec<Vec<u8>> {
         let kind = if self.path.starts_with("/v3/") { "application/json" } else { "application/grpc" };
         let token = "t".repeat(self.token_bytes);
         // `:method: POST` and `:scheme: http` are in HPACK's static table.
@@ -186,7 +194,7 @@ impl Attack {
             hpack_literal(&mut head, value);
         }
         let for_each_call = |kind, flags, payload: &[u8]| -> Vec<u8> {
-            (0..self.calls).flat_map(|number| frame(kind, flags, 2 * number + 1, payload)).collect()
+            (0..self.calls).flat_map(|number| http2_frame(kind, flags, 2 * number + 1, payload)).collect()
         };
         let mut rounds = vec![for_each_call(HEADERS, END_HEADERS, &head)];
         rounds.extend(self.body.chunks(FRAME_BYTES_MAX).map(|chunk| for_each_call(DATA, 0, chunk)));
@@ -196,13 +204,13 @@ impl Attack {
 }
 
 /// Sends `calls` on a new connection whose streams have no window, and waits until the member has received them.
-fn send(address: SocketAddr, calls: &[Vec<u8>]) -> anyhow::Result<TcpStream> {
+fn connect_and_send_calls(address: SocketAddr, calls: &[Vec<u8>]) -> anyhow::Result<TcpStream> {
     let mut socket = TcpStream::connect(address)?;
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
-    send_frames_and_ping(&mut socket, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
-    send_frames_and_ping(&mut socket, &frame(SETTINGS, 1, 0, &[]))?;
+    send_frames_and_ping(&mut socket, &http2_frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
+    send_frames_and_ping(&mut socket, &http2_frame(SETTINGS, 1, 0, &[]))?;
     // The member may close the connection at any time.
     drop(calls.iter().try_for_each(|round| send_frames_and_ping(&mut socket, round)));
     Ok(socket)
@@ -211,7 +219,7 @@ fn send(address: SocketAddr, calls: &[Vec<u8>]) -> anyhow::Result<TcpStream> {
 /// Sends `frames` and a ping, and reads until its answer.
 fn send_frames_and_ping(socket: &mut TcpStream, frames: &[u8]) -> std::io::Result<()> {
     socket.write_all(frames)?;
-    socket.write_all(&frame(PING, 0, 0, &[0; 8]))?;
+    socket.write_all(&http2_frame(PING, 0, 0, &[0; 8]))?;
     let mut head = [0; 9];
     while head[3] != PING {
         socket.read_exact(&mut head)?;
@@ -222,15 +230,17 @@ fn send_frames_and_ping(socket: &mut TcpStream, frames: &[u8]) -> std::io::Resul
 
 /// The number of connections that were closed because of their backlog.
 fn closed_connection_count(address: SocketAddr) -> Option<u64> {
-    metric(address, r#"kvorum_gateway_limits_total{limit="backlog-bytes"}"#)
+    fetch_metric(address, r#"kvorum_gateway_limits_total{limit="backlog-bytes"}"#)
 }
 
-fn metric(address: SocketAddr, name: &str) -> Option<u64> {
-    let metrics = http1::exchange(address, &http1::request("GET", "/metrics", &[], None), TIMEOUT).ok()?;
+fn fetch_metric(address: SocketAddr, name: &str) -> Option<u64> {
+    let metrics =
+        http1::send_on_new_connection(address, &http1::encode_request("GET", "/metrics", &[], None), TIMEOUT)
+            .ok()?;
     metrics.body_text().lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
@@ -247,6 +257,6 @@ fn grpc_frame(message: &impl Message) -> Vec<u8> {
     [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat()
 }
 
-fn range(key: &'static str) -> Vec<u8> {
+fn range_request_frame(key: &'static str) -> Vec<u8> {
     grpc_frame(&RangeRequest { key: key.into(), ..RangeRequest::default() })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use telemetry::Registry;
-use tests::{Node, Program, client, etcdctl, until};
+use tests::{ServerBinary, StandaloneServer, client, etcdctl, until};
 use tls::{AllowedNames, CertPair, Client, ClientSettings, PortKind, Protocol, Trust};
 
 use crate::overload::connection::TlsConnection;
@@ -15,13 +15,13 @@ const START_PATIENCE: Duration = Duration::from_secs(40);
 
 /// The attacked member; see the module documentation.
 pub(crate) struct AttackTarget {
-    pub(crate) node: Node,
+    pub(crate) node: StandaloneServer,
     pub(crate) tls: Arc<Client>,
 }
 
 impl AttackTarget {
     pub(crate) fn start() -> anyhow::Result<Self> {
-        let mut node = Node::new(&Program::kvorum()?, "default", |client, peer| {
+        let mut node = StandaloneServer::new(&ServerBinary::kvorum()?, "default", |client, peer| {
             let (url, peer) = (format!("https://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
             let flags = format!(
                 "--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer} \
@@ -45,13 +45,13 @@ impl AttackTarget {
         };
         let tls = Client::new(settings, &Registry::new())?;
         let target = Self { node, tls };
-        let healthy = || target.get("/health").ok().filter(|body| body.contains("true"));
+        let healthy = || target.http_get("/health").ok().filter(|body| body.contains("true"));
         ensure!(until(START_PATIENCE, healthy).is_some(), "it is not ready:\n{}", target.node.log());
         Ok(target)
     }
 
     /// Sends a GET request on a new connection.
-    pub(crate) fn get(&self, path: &str) -> anyhow::Result<String> {
+    pub(crate) fn http_get(&self, path: &str) -> anyhow::Result<String> {
         client::runtime().block_on(async {
             let mut line = TlsConnection::open(self.node.client_port, &self.tls).await?;
             Ok(line.request("GET", path, b"").await?.1)
@@ -59,14 +59,14 @@ impl AttackTarget {
     }
 
     /// The value of a counter; zero if it does not exist yet.
-    pub(crate) fn counter(&self, name: &str) -> anyhow::Result<f64> {
-        let metrics = self.get("/metrics")?;
+    pub(crate) fn fetch_counter_metric(&self, name: &str) -> anyhow::Result<f64> {
+        let metrics = self.http_get("/metrics")?;
         let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         Ok(value.unwrap_or_default())
     }
 
     pub(crate) fn election_count(&self) -> anyhow::Result<f64> {
-        self.counter("etcd_server_leader_changes_seen_total")
+        self.fetch_counter_metric("etcd_server_leader_changes_seen_total")
     }
 
     /// Its peak memory in bytes.

@@ -7,21 +7,21 @@
 //! kills is not reproducible.
 
 mod cluster;
-mod ledger;
 mod load;
 pub(crate) mod storage;
+mod write_tracker;
 
 use std::env;
 use std::fmt::Write as _;
 use std::thread;
 use std::time::Duration;
 
-use ::tests::{Node, Program};
+use ::tests::{ServerBinary, StandaloneServer};
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::torture::ledger::WriteLedger;
+use crate::torture::write_tracker::WriteTracker;
 
 /// Every this many rounds, it is also killed while it starts.
 const STARTS_KILLED_EVERY: usize = 7;
@@ -33,13 +33,13 @@ const COMPACTED_EVERY: usize = 5;
 const ACKNOWLEDGED_MIN: u64 = 50;
 const ACKNOWLEDGED_MAX: u64 = 600;
 
-fn env_number(name: &str) -> Option<u64> {
+fn number_from_env(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()
 }
 
 /// Runs `test` with `TORTURE_SEED` or a random seed, and adds the seed to its error.
 fn with_seed(test: impl FnOnce(u64) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
+    let seed = number_from_env("TORTURE_SEED").unwrap_or_else(rand::random);
     test(seed).with_context(|| format!("TORTURE_SEED={seed}"))
 }
 
@@ -54,7 +54,7 @@ fn acknowledged_writes_survive_a_hundred_kills() {
 }
 
 fn assert_survives_kills(rounds: usize) {
-    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
+    let seed = number_from_env("TORTURE_SEED").unwrap_or_else(rand::random);
     let mut report = String::new();
     if let Err(error) = run_kill_rounds(seed, rounds, &mut report) {
         panic!("TORTURE_SEED={seed}: {error:#}\nthe last rounds:\n{}", last_lines(&report));
@@ -64,8 +64,8 @@ fn assert_survives_kills(rounds: usize) {
 
 fn run_kill_rounds(seed: u64, rounds: usize, report: &mut String) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut node = Node::start(&Program::kvorum()?, &[])?;
-    let mut ledger = WriteLedger::default();
+    let mut node = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
+    let mut ledger = WriteTracker::default();
     for round in 1..=rounds {
         if round % COMPACTED_EVERY == 0 {
             load::compact(node.address(), ledger.revision_max())?;
@@ -77,7 +77,8 @@ fn run_kill_rounds(seed: u64, rounds: usize, report: &mut String) -> anyhow::Res
             kill_while_starting(&mut node, rng.random_range(0..120))?;
         }
         node.restart().with_context(|| format!("round {round}, restart"))?;
-        let found = load::read_all(node.address()).with_context(|| format!("round {round}, reading all"))?;
+        let found = load::read_recovered_data(node.address())
+            .with_context(|| format!("round {round}, reading all"))?;
         writeln!(
             report,
             "  round {round}: {acknowledged} acknowledged, revision {} (v2 index {}), {} keys",
@@ -85,13 +86,13 @@ fn run_kill_rounds(seed: u64, rounds: usize, report: &mut String) -> anyhow::Res
             found.v2_index,
             found.keys.len()
         )?;
-        ledger.reconcile(&found).with_context(|| format!("round {round}, after the restart"))?;
+        ledger.check_recovered_data(&found).with_context(|| format!("round {round}, after the restart"))?;
     }
     ensure!(ledger.revision_max() > 0, "nothing was ever written");
     Ok(())
 }
 
-fn kill_while_starting(node: &mut Node, milliseconds: u64) -> anyhow::Result<()> {
+fn kill_while_starting(node: &mut StandaloneServer, milliseconds: u64) -> anyhow::Result<()> {
     node.spawn().context("start, to be killed at once")?;
     // Reason to sleep: the process is killed at an arbitrary moment of its start.
     thread::sleep(Duration::from_millis(milliseconds));

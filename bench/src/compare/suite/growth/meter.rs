@@ -7,8 +7,8 @@ use tokio::time::{sleep, timeout};
 
 use super::probe::LatencyProbe;
 use crate::compare::table::kib_to_mib;
-use crate::proc::{self, CpuClock};
-use crate::stream::{Goal, Measurement};
+use crate::proc::{self, CpuTimeReading};
+use crate::stream::{Measurement, PerformanceGoal};
 
 pub(super) const CPU: &str = "server CPU ms";
 pub(super) const READ: &str = "read KiB";
@@ -28,7 +28,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOCK_LAG: Duration = Duration::from_millis(2);
 
 /// The meter of one server.
-pub(super) struct CostMeter<'a> {
+pub(super) struct OperationCostMeter<'a> {
     pub(super) pid: u32,
     pub(super) authority: String,
     /// Whether delays are measured instead of costs.
@@ -37,7 +37,7 @@ pub(super) struct CostMeter<'a> {
     pub(super) costs: &'a mut Vec<(&'static str, Vec<Measurement>)>,
 }
 
-impl CostMeter<'_> {
+impl OperationCostMeter<'_> {
     /// Measures an operation that is complete with its response.
     pub(super) async fn measure_read(
         &mut self,
@@ -74,15 +74,15 @@ impl CostMeter<'_> {
         } else {
             proc::reset_peak_memory(self.pid)?;
             let (memory, read, clock) =
-                (proc::memory(self.pid)?, proc::bytes_read(self.pid)?, CpuClock::read(self.pid)?);
+                (proc::memory_usage(self.pid)?, proc::bytes_read(self.pid)?, CpuTimeReading::read(self.pid)?);
             work.await?;
             if writes {
                 self.wait_until_idle().await?;
             } else {
                 sleep(CLOCK_LAG).await;
             }
-            let cpu = CpuClock::read(self.pid)?.since(&clock);
-            let peak_kib = proc::memory(self.pid)?.peak_kib;
+            let cpu = CpuTimeReading::read(self.pid)?.cpu_time_since(&clock);
+            let peak_kib = proc::memory_usage(self.pid)?.peak_kib;
             vec![
                 (CPU, cpu.as_secs_f64() * 1e3),
                 (READ, (proc::bytes_read(self.pid)? - read) as f64 / 1024.0),
@@ -90,7 +90,8 @@ impl CostMeter<'_> {
                 (PEAK, kib_to_mib(peak_kib)),
             ]
         };
-        let figures = figures.into_iter().map(|(name, value)| Measurement::new(name, value, Goal::Less));
+        let figures =
+            figures.into_iter().map(|(name, value)| Measurement::new(name, value, PerformanceGoal::Less));
         self.costs.push((title, figures.collect()));
         Ok(())
     }
@@ -99,9 +100,11 @@ impl CostMeter<'_> {
     pub(super) async fn wait_until_idle(&self) -> Result<()> {
         let begin = Instant::now();
         loop {
-            let before = CpuClock::read(self.pid)?;
+            let before = CpuTimeReading::read(self.pid)?;
             sleep(IDLE_INTERVAL).await;
-            if CpuClock::read(self.pid)?.since(&before) < IDLE_CPU || begin.elapsed() > IDLE_TIMEOUT {
+            if CpuTimeReading::read(self.pid)?.cpu_time_since(&before) < IDLE_CPU
+                || begin.elapsed() > IDLE_TIMEOUT
+            {
                 return Ok(());
             }
         }

@@ -10,14 +10,14 @@ mod table;
 
 use anyhow::Result;
 
-use self::meter::CostMeter;
+use self::meter::OperationCostMeter;
 pub(super) use self::table::render;
-use crate::compare::cases::system_order;
-use crate::compare::server::Server;
+use crate::compare::cases::rotated_system_order;
+use crate::compare::server::ServerProcess;
 use crate::compare::settings::Settings;
 use crate::compare::systems::ServerProgram;
-use crate::compare::table::{Results, ScenarioRun};
-use crate::stream::{Goal, Measurement};
+use crate::compare::table::{ComparisonResults, ScenarioRun};
+use crate::stream::{Measurement, PerformanceGoal};
 
 /// The larger size divided by the smaller one.
 const SIZE_FACTOR: u64 = 10;
@@ -28,15 +28,20 @@ fn measurement_name(name: &str, multiple: u64) -> String {
 }
 
 /// Measures all rounds and the pass with the probe, which is recorded as round zero.
-pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
+pub(super) async fn measure_suite(
+    settings: &Settings,
+    systems: &[ServerProgram],
+    results: &mut ComparisonResults,
+) {
     for round in (1..=settings.rounds).chain([0]) {
         for multiple in [1, SIZE_FACTOR] {
-            for turn in system_order(systems.len(), round as usize) {
+            for turn in rotated_system_order(systems.len(), round as usize) {
                 let (system, keys) = (&systems[turn], settings.size * multiple);
                 let pass = if round == 0 { "delays".to_owned() } else { format!("round {round}") };
                 eprintln!("bench: {pass}, {}, {keys} keys", system.name);
                 let mut costs = Vec::new();
-                if let Err(error) = measure_at_size(settings, system, keys, round == 0, &mut costs).await {
+                if let Err(error) = measure_at_key_count(settings, system, keys, round == 0, &mut costs).await
+                {
                     results.record_failure(
                         settings.storage_medium(),
                         &format!("{keys} keys"),
@@ -48,7 +53,7 @@ pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], resu
                     for figure in &mut figures {
                         figure.name = measurement_name(&figure.name, multiple);
                     }
-                    figures.push(Measurement::new(table::SIZE, settings.size as f64, Goal::More));
+                    figures.push(Measurement::new(table::SIZE, settings.size as f64, PerformanceGoal::More));
                     results.flows.push(ScenarioRun::new(settings, system, round, title, figures));
                 }
             }
@@ -56,7 +61,7 @@ pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], resu
     }
 }
 
-async fn measure_at_size(
+async fn measure_at_key_count(
     settings: &Settings,
     system: &ServerProgram,
     keys: u64,
@@ -67,9 +72,10 @@ async fn measure_at_size(
     let dir = settings.temp_dir(settings.storage_medium())?;
     let mut system = system.clone();
     system.flags.push(format!("--max-txn-ops={}", keys.max(128)));
-    let mut server = Server::start(&system, dir.path()).await?;
-    let mut meter = CostMeter { pid: server.pid(), authority: server.client_address(), probed, costs };
-    let done = Box::pin(operations::run_all(&mut meter, keys)).await;
+    let mut server = ServerProcess::start(&system, dir.path()).await?;
+    let mut meter =
+        OperationCostMeter { pid: server.pid(), authority: server.client_address(), probed, costs };
+    let done = Box::pin(operations::measure_all_operations(&mut meter, keys)).await;
     // If the server has exited, its log explains the error better than the broken connection.
     server.check_alive()?;
     done

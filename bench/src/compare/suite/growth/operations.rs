@@ -10,10 +10,10 @@ use proto::etcdserverpb::{
     RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
 };
 
-use super::meter::CostMeter;
-use crate::compare::prefill::Prefill;
+use super::meter::OperationCostMeter;
+use crate::compare::prefill::KeyPrefill;
 use crate::compare::suite::client::{
-    Client, Watch, header_revision, prefix_get, prefix_range, prefix_watch, put_op,
+    Client, WatchStream, header_revision, prefix_range, prefix_range_request, prefix_watch_request, put_op,
 };
 use crate::stream::HttpConnection;
 use crate::workload::{LoadKind, Rng};
@@ -29,18 +29,18 @@ const LEASE_SECONDS: i64 = 3600;
 const V2_CLIENTS: usize = 64;
 
 /// Measures all operations at the size of `keys`.
-pub(super) async fn run_all(meter: &mut CostMeter<'_>, keys: u64) -> Result<()> {
+pub(super) async fn measure_all_operations(meter: &mut OperationCostMeter<'_>, keys: u64) -> Result<()> {
     let data = Dataset { client: Client::connect(&meter.authority, None).await?, keys };
     // First, so that its compaction has no other history to delete.
-    measure_queue(meter, &data).await?;
-    let written = data.fill("/data", 0, 0).await?;
-    data.fill("/data", 0, 0).await?;
+    measure_range_after_deletes(meter, &data).await?;
+    let written = data.write_keys("/data", 0, 0).await?;
+    data.write_keys("/data", 0, 0).await?;
     meter.wait_until_idle().await?;
     measure_ranges(meter, &data, written.1).await?;
     measure_watches(meter, &data, written.0).await?;
     measure_maintenance(meter, &data).await?;
     measure_writes(meter, &data).await?;
-    measure_v2(meter, keys).await?;
+    measure_v2_requests(meter, keys).await?;
     measure_long_keys(meter, &data).await
 }
 
@@ -65,31 +65,31 @@ fn random_value(number: u64, bytes: usize) -> Bytes {
 
 impl Dataset {
     /// Executes `success` in one transaction; returns its revision.
-    async fn txn(&self, success: Vec<RequestOp>) -> Result<i64> {
+    async fn commit_txn(&self, success: Vec<RequestOp>) -> Result<i64> {
         let count = success.len();
         let response =
-            self.client.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await?.into_inner();
+            self.client.kv_client().txn(TxnRequest { success, ..TxnRequest::default() }).await?.into_inner();
         ensure!(response.responses.len() == count, "a transaction lacks responses");
         header_revision(response.header)
     }
 
-    fn batches(&self) -> impl Iterator<Item = std::ops::Range<u64>> {
+    fn key_batches(&self) -> impl Iterator<Item = std::ops::Range<u64>> {
         (0..self.keys).step_by(BATCH_KEYS as usize).map(|first| first..self.keys.min(first + BATCH_KEYS))
     }
 
     /// Writes all keys under `prefix` in order; returns the first and the last revision.
-    async fn fill(&self, prefix: &str, key_bytes: usize, lease: i64) -> Result<(i64, i64)> {
+    async fn write_keys(&self, prefix: &str, key_bytes: usize, lease: i64) -> Result<(i64, i64)> {
         let mut revisions = Vec::new();
-        for batch in self.batches() {
+        for batch in self.key_batches() {
             let puts = batch.map(|number| {
                 put_op(padded_key(prefix, number, key_bytes), random_value(number, VALUE_BYTES), lease)
             });
-            revisions.push(self.txn(puts.collect()).await?);
+            revisions.push(self.commit_txn(puts.collect()).await?);
         }
         revisions.first().copied().zip(revisions.last().copied()).context("there are no keys")
     }
 
-    async fn expect_range(&self, request: RangeRequest, pairs: u64) -> Result<()> {
+    async fn expect_range_count(&self, request: RangeRequest, pairs: u64) -> Result<()> {
         let response = self.client.range(request).await?;
         let found = (response.count as u64, response.kvs.len() as u64);
         ensure!(found == (self.keys, pairs), "the count is {}, with {} pairs", found.0, found.1);
@@ -97,23 +97,24 @@ impl Dataset {
     }
 
     /// Checks that the first key of the queue at `revision` is the item `number`.
-    async fn expect_queue_head(&self, revision: i64, number: u64) -> Result<()> {
-        let response = self.client.range(RangeRequest { limit: 1, revision, ..prefix_get("/queue") }).await?;
+    async fn expect_first_queue_key(&self, revision: i64, number: u64) -> Result<()> {
+        let response =
+            self.client.range(RangeRequest { limit: 1, revision, ..prefix_range_request("/queue") }).await?;
         let first = response.kvs.first().context("the queue is empty")?;
         ensure!(first.key == padded_key("/queue", number, 0), "the queue does not start with item {number}");
         Ok(())
     }
 
-    async fn delete(&self, (key, range_end): (Bytes, Bytes), count: u64) -> Result<()> {
+    async fn delete_range(&self, (key, range_end): (Bytes, Bytes), count: u64) -> Result<()> {
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        let deleted = self.client.kv().delete_range(request).await?.into_inner().deleted;
+        let deleted = self.client.kv_client().delete_range(request).await?.into_inner().deleted;
         ensure!(deleted as u64 == count, "{deleted} keys were deleted instead of {count}");
         Ok(())
     }
 }
 
 /// Receives `count` events in the order of their revisions, of which `with_previous` have a previous value.
-async fn expect_events(watch: &mut Watch, count: u64, with_previous: u64) -> Result<()> {
+async fn expect_events(watch: &mut WatchStream, count: u64, with_previous: u64) -> Result<()> {
     let (mut events, mut previous, mut revision) = (0, 0, 0);
     while events < count {
         for event in watch.next_events().await? {
@@ -132,10 +133,10 @@ async fn expect_events(watch: &mut Watch, count: u64, with_previous: u64) -> Res
 }
 
 /// A queue through which all keys have passed, so that its head is behind that many deleted keys.
-async fn measure_queue(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
+async fn measure_range_after_deletes(meter: &mut OperationCostMeter<'_>, data: &Dataset) -> Result<()> {
     let item = |number| padded_key("/queue", number, 0);
     let mut old = (0, 0);
-    for batch in data.batches() {
+    for batch in data.key_batches() {
         let first = batch.start;
         let consume = DeleteRangeRequest {
             key: item(first.saturating_sub(BATCH_KEYS)),
@@ -145,12 +146,12 @@ async fn measure_queue(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> 
         let consume =
             (first > 0).then_some(RequestOp { request: Some(Request::RequestDeleteRange(consume)) });
         let puts = batch.map(|number| put_op(item(number), random_value(number, VALUE_BYTES), 0));
-        let revision = data.txn(puts.chain(consume).collect()).await?;
+        let revision = data.commit_txn(puts.chain(consume).collect()).await?;
         if first <= data.keys / 2 {
             old = (revision, first);
         }
     }
-    let head = data.batches().last().context("there are no keys")?.start;
+    let head = data.key_batches().last().context("there are no keys")?.start;
     meter.wait_until_idle().await?;
     let cycles = async {
         for at in 0..data.keys / 100 {
@@ -159,38 +160,46 @@ async fn measure_queue(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> 
                 value: random_value(at, VALUE_BYTES),
                 ..PutRequest::default()
             };
-            data.client.kv().put(put).await?;
-            data.delete((item(head + at), Bytes::new()), 1).await?;
-            data.expect_queue_head(0, head + at + 1).await?;
+            data.client.kv_client().put(put).await?;
+            data.delete_range((item(head + at), Bytes::new()), 1).await?;
+            data.expect_first_queue_key(0, head + at + 1).await?;
         }
         Ok(())
     };
     meter.measure_write("queue: N/100 times put, delete, get first", cycles).await?;
-    meter.measure_read("queue: get first at an old revision", data.expect_queue_head(old.0, old.1)).await?;
-    let revision = data.client.revision().await?;
+    meter
+        .measure_read("queue: get first at an old revision", data.expect_first_queue_key(old.0, old.1))
+        .await?;
+    let revision = data.client.current_revision().await?;
     meter.measure_write("queue: physical compaction", data.client.compact(revision, true)).await
 }
 
 /// `old` is a revision at which all keys had their first version.
-async fn measure_ranges(meter: &mut CostMeter<'_>, data: &Dataset, old: i64) -> Result<()> {
-    let all = || prefix_get("/data");
-    meter.measure_read("range", data.expect_range(all(), data.keys)).await?;
+async fn measure_ranges(meter: &mut OperationCostMeter<'_>, data: &Dataset, old: i64) -> Result<()> {
+    let all = || prefix_range_request("/data");
+    meter.measure_read("range", data.expect_range_count(all(), data.keys)).await?;
     meter
         .measure_read(
             "range, keys only",
-            data.expect_range(RangeRequest { keys_only: true, ..all() }, data.keys),
+            data.expect_range_count(RangeRequest { keys_only: true, ..all() }, data.keys),
         )
         .await?;
     meter
-        .measure_read("range, count only", data.expect_range(RangeRequest { count_only: true, ..all() }, 0))
+        .measure_read(
+            "range, count only",
+            data.expect_range_count(RangeRequest { count_only: true, ..all() }, 0),
+        )
         .await?;
     let list = async {
         let mut listed = 0;
-        let pages = data.client.list(RangeRequest { limit: PAGE_KEYS, revision: old, ..all() }, |_, page| {
-            ensure!(page.kvs.iter().all(|pair| pair.version == 1), "a page has a newer version");
-            listed += page.kvs.len() as u64;
-            Ok(())
-        });
+        let pages = data.client.range_in_pages(
+            RangeRequest { limit: PAGE_KEYS, revision: old, ..all() },
+            |_, page| {
+                ensure!(page.kvs.iter().all(|pair| pair.version == 1), "a page has a newer version");
+                listed += page.kvs.len() as u64;
+                Ok(())
+            },
+        );
         pages.await?;
         ensure!(listed == data.keys, "{listed} keys were listed");
         Ok(())
@@ -199,7 +208,11 @@ async fn measure_ranges(meter: &mut CostMeter<'_>, data: &Dataset, old: i64) -> 
 }
 
 /// Each key was written twice since `start_revision`.
-async fn measure_watches(meter: &mut CostMeter<'_>, data: &Dataset, start_revision: i64) -> Result<()> {
+async fn measure_watches(
+    meter: &mut OperationCostMeter<'_>,
+    data: &Dataset,
+    start_revision: i64,
+) -> Result<()> {
     let catch_up = async |create, count, with_previous| {
         let mut watch = data.client.watch(WatchCreateRequest { start_revision, ..create }).await?;
         expect_events(&mut watch, count, with_previous).await
@@ -214,18 +227,18 @@ async fn measure_watches(meter: &mut CostMeter<'_>, data: &Dataset, start_revisi
     meter
         .measure_read("watch of one key from an old revision, prev_kv", catch_up(narrow(true), 2, 1))
         .await?;
-    let wide = WatchCreateRequest { prev_kv: false, ..prefix_watch("/data") };
+    let wide = WatchCreateRequest { prev_kv: false, ..prefix_watch_request("/data") };
     meter.measure_read("prefix watch catches up with 2 N events", catch_up(wide, 2 * data.keys, 0)).await
 }
 
-async fn measure_maintenance(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
+async fn measure_maintenance(meter: &mut OperationCostMeter<'_>, data: &Dataset) -> Result<()> {
     let hash = async {
-        data.client.maintenance().hash_kv(HashKvRequest { revision: 0 }).await?;
+        data.client.maintenance_client().hash_kv(HashKvRequest { revision: 0 }).await?;
         Ok(())
     };
     meter.measure_read("hashkv", hash).await?;
     let snapshot = async {
-        let mut chunks = data.client.maintenance().snapshot(SnapshotRequest {}).await?.into_inner();
+        let mut chunks = data.client.maintenance_client().snapshot(SnapshotRequest {}).await?.into_inner();
         let mut bytes = 0;
         while let Some(chunk) = chunks.message().await? {
             bytes += chunk.blob.len();
@@ -235,52 +248,55 @@ async fn measure_maintenance(meter: &mut CostMeter<'_>, data: &Dataset) -> Resul
     };
     meter.measure_write("snapshot", snapshot).await?;
     let defragment = async {
-        data.client.maintenance().defragment(DefragmentRequest {}).await?;
+        data.client.maintenance_client().defragment(DefragmentRequest {}).await?;
         Ok(())
     };
     meter.measure_write("defragment", defragment).await
 }
 
-async fn measure_writes(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
-    let lease = data.client.grant(LEASE_SECONDS).await?;
-    data.fill("/leased", 0, lease).await?;
-    data.fill("/watched", 0, 0).await?;
+async fn measure_writes(meter: &mut OperationCostMeter<'_>, data: &Dataset) -> Result<()> {
+    let lease = data.client.grant_lease(LEASE_SECONDS).await?;
+    data.write_keys("/leased", 0, lease).await?;
+    data.write_keys("/watched", 0, 0).await?;
     meter.wait_until_idle().await?;
 
     let puts = (0..data.keys / 10)
         .map(|number| put_op(padded_key("/txn", number, 0), random_value(number, TXN_VALUE_BYTES), 0));
     let puts = puts.collect();
-    meter.measure_write("transaction of N/10 puts", async { data.txn(puts).await.map(drop) }).await?;
-    meter.measure_write("prefix delete", data.delete(prefix_range("/data"), data.keys)).await?;
+    meter.measure_write("transaction of N/10 puts", async { data.commit_txn(puts).await.map(drop) }).await?;
+    meter.measure_write("prefix delete", data.delete_range(prefix_range("/data"), data.keys)).await?;
 
-    let mut watch = data.client.watch(prefix_watch("/watched")).await?;
+    let mut watch = data.client.watch(prefix_watch_request("/watched")).await?;
     let watched = async {
         let events = expect_events(&mut watch, data.keys, data.keys);
-        tokio::try_join!(data.delete(prefix_range("/watched"), data.keys), events).map(drop)
+        tokio::try_join!(data.delete_range(prefix_range("/watched"), data.keys), events).map(drop)
     };
     meter.measure_write("prefix delete under a prev_kv watch", watched).await?;
     drop(watch);
 
     let revoke = async {
-        data.client.lease().lease_revoke(LeaseRevokeRequest { id: lease }).await?;
+        data.client.lease_client().lease_revoke(LeaseRevokeRequest { id: lease }).await?;
         Ok(())
     };
     meter.measure_write("lease revoke", revoke).await?;
-    let left = data.client.range(RangeRequest { count_only: true, ..prefix_get("/leased") }).await?.count;
+    let left =
+        data.client.range(RangeRequest { count_only: true, ..prefix_range_request("/leased") }).await?.count;
     ensure!(left == 0, "{left} keys have outlived their lease");
     Ok(())
 }
 
 /// Last, because it fills a server's write buffers, and the next operation would pay for flushing them.
-async fn measure_long_keys(meter: &mut CostMeter<'_>, data: &Dataset) -> Result<()> {
-    data.fill("/long", LONG_KEY_BYTES, 0).await?;
+async fn measure_long_keys(meter: &mut OperationCostMeter<'_>, data: &Dataset) -> Result<()> {
+    data.write_keys("/long", LONG_KEY_BYTES, 0).await?;
     meter.wait_until_idle().await?;
-    meter.measure_write("prefix delete, keys of 1 KB", data.delete(prefix_range("/long"), data.keys)).await
+    meter
+        .measure_write("prefix delete, keys of 1 KB", data.delete_range(prefix_range("/long"), data.keys))
+        .await
 }
 
-async fn measure_v2(meter: &mut CostMeter<'_>, keys: u64) -> Result<()> {
+async fn measure_v2_requests(meter: &mut OperationCostMeter<'_>, keys: u64) -> Result<()> {
     let endpoints = vec![meter.authority.clone()];
-    Prefill {
+    KeyPrefill {
         kind: LoadKind::V2Fill,
         keys,
         clients: V2_CLIENTS,

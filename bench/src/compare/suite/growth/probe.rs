@@ -9,7 +9,7 @@ use proto::etcdserverpb::{PutRequest, WatchCreateRequest};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{sleep, timeout};
 
-use crate::compare::suite::client::{Client, Watch};
+use crate::compare::suite::client::{Client, WatchStream};
 
 const KEY: &str = "/probe";
 /// The pause between an event and the next put.
@@ -79,10 +79,13 @@ async fn run(
     }
 }
 
-async fn put_once(client: &Client, watch: &mut Watch) -> Result<MaxLatencies> {
+async fn put_once(client: &Client, watch: &mut WatchStream) -> Result<MaxLatencies> {
     let start = Instant::now();
     let put = async {
-        client.kv().put(PutRequest { key: KEY.into(), value: "x".into(), ..PutRequest::default() }).await?;
+        client
+            .kv_client()
+            .put(PutRequest { key: KEY.into(), value: "x".into(), ..PutRequest::default() })
+            .await?;
         anyhow::Ok(start.elapsed())
     };
     let event = async {

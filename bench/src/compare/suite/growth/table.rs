@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use super::meter::{CPU, PEAK, PUT_DELAY, READ, RSS_RISE, WATCH_DELAY};
 use super::{SIZE_FACTOR, measurement_name};
 use crate::compare::table::{
-    Results, ScenarioRun, TextTable, format_number, format_ratio, format_spread, median, to_strings,
+    ComparisonResults, ScenarioRun, TextTable, format_median_and_range, format_number, format_ratio, median,
+    to_strings,
 };
 
 /// The name of the figure that records N.
@@ -17,7 +18,7 @@ const COLUMNS: [(&str, f64); 6] =
     [(CPU, 0.1), (READ, 64.0), (RSS_RISE, 1.0), (PEAK, 1.0), (PUT_DELAY, 1.0), (WATCH_DELAY, 1.0)];
 
 /// Appends the table, with a row per operation and system.
-pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
+pub(in crate::compare::suite) fn render(results: &ComparisonResults, out: &mut String) {
     let (Some(first), Some((ours, _))) = (results.flows.first(), results.systems.first()) else { return };
     let size = median(&results.measured_values(&first.scenario, &first.system, SIZE));
     let _ = writeln!(
@@ -29,7 +30,7 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
     );
     let head = [&["operation", "system"], &COLUMNS.map(|(name, _)| name)[..], &["CPU ms at 10 N"]].concat();
     let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
-    for ScenarioRun { scenario, .. } in results.scenarios() {
+    for ScenarioRun { scenario, .. } in results.first_run_per_scenario() {
         let values = |system: &str, name, multiple| {
             results.measured_values(scenario, system, &measurement_name(name, multiple))
         };
@@ -38,7 +39,7 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
             row.extend(COLUMNS.map(|(name, floor)| {
                 format_cell(&values(system, name, 1), &values(system, name, SIZE_FACTOR), floor)
             }));
-            row.push(format_spread(&values(system, CPU, SIZE_FACTOR)));
+            row.push(format_median_and_range(&values(system, CPU, SIZE_FACTOR)));
             grid.rows.push(row);
         }
         for (other, _) in &results.systems[1..] {
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn factor_above_15_is_marked_unless_below_noise_floor() {
+    fn cell_flags_superlinear_cost_growth_above_noise_floor() {
         assert_eq!(format_cell(&[2.0], &[30.0], 1.0), "2.00 → 30.0, 15.0x");
         assert_eq!(format_cell(&[2.0, 9.0, 1.0], &[200.0], 1.0), "2.00 → 200, 100.0x **!**");
         assert_eq!(format_cell(&[0.0], &[3.0], 1.0), "0.00 → 3.00, 3.0x");

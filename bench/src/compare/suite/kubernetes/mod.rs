@@ -13,18 +13,18 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 
-use self::objects::Objects;
+use self::objects::ObjectGenerator;
 use self::requests::ApiServerModel;
-use super::client::{Client, prefix_watch};
-use crate::compare::cases::system_order;
+use super::client::{Client, prefix_watch_request};
+use crate::compare::cases::rotated_system_order;
 use crate::compare::certificates::Certificates;
 use crate::compare::cluster::Cluster;
 use crate::compare::server;
 use crate::compare::settings::Settings;
 use crate::compare::systems::ServerProgram;
-use crate::compare::table::{Results, ScenarioRun, kib_to_mib};
+use crate::compare::table::{ComparisonResults, ScenarioRun, kib_to_mib};
 use crate::proc;
-use crate::stream::{CpuMeter, Goal, Measurement};
+use crate::stream::{CpuMeter, Measurement, PerformanceGoal};
 use crate::workload::Rng;
 
 const MEMBERS: usize = 3;
@@ -61,18 +61,22 @@ fn request_kind(at: u64) -> RequestKind {
 }
 
 /// Measures every size on every system.
-pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
+pub(super) async fn measure_suite(
+    settings: &Settings,
+    systems: &[ServerProgram],
+    results: &mut ComparisonResults,
+) {
     for (at, &megabytes) in settings.megabytes.iter().enumerate() {
-        for turn in system_order(systems.len(), at) {
+        for turn in rotated_system_order(systems.len(), at) {
             let system = &systems[turn];
-            if let Err(error) = measure_at_size(settings, system, megabytes, &mut results.flows).await {
+            if let Err(error) = measure_at_data_size(settings, system, megabytes, &mut results.flows).await {
                 results.record_failure(settings.storage_medium(), &format!("{megabytes} MB"), system, &error);
             }
         }
     }
 }
 
-async fn measure_at_size(
+async fn measure_at_data_size(
     settings: &Settings,
     system: &ServerProgram,
     megabytes: u64,
@@ -87,16 +91,20 @@ async fn measure_at_size(
         let authority = server.tls_client_address().context("a member without TLS")?;
         clients.push(Client::connect(&authority, Some(&certificates.connector)).await?);
     }
-    let model = Rc::new(ApiServerModel::new(Objects::new(megabytes * 1_000_000)));
+    let model = Rc::new(ApiServerModel::new(ObjectGenerator::new(megabytes * 1_000_000)));
     let title =
         format!("{megabytes} MB, {} requests/s for {} s", settings.rate, settings.duration.as_secs_f64());
 
     eprintln!("bench: {}, writing {megabytes} MB in {} objects", system.name, model.objects.count);
     let begin = Instant::now();
-    fill(&model, &clients[cluster.leader().await?.index]).await.context("the fill failed")?;
+    create_objects(&model, &clients[cluster.leader().await?.index]).await.context("the fill failed")?;
     let filled = [
-        Measurement::new("fill s", begin.elapsed().as_secs_f64(), Goal::Less),
-        Measurement::new("peak RSS of the fill MiB", kib_to_mib(cluster.memory()?.peak_kib), Goal::Less),
+        Measurement::new("fill s", begin.elapsed().as_secs_f64(), PerformanceGoal::Less),
+        Measurement::new(
+            "peak RSS of the fill MiB",
+            kib_to_mib(cluster.memory_usage()?.peak_kib),
+            PerformanceGoal::Less,
+        ),
     ];
     server::wait_until_idle(cluster.servers()).await?;
 
@@ -117,13 +125,13 @@ async fn measure_at_size(
 
 /// Creates each object with its own transaction, as Kubernetes does. Batches would make etcd keep all values in its
 /// Raft log, which is limited by the number of entries.
-async fn fill(model: &Rc<ApiServerModel>, client: &Client) -> Result<()> {
+async fn create_objects(model: &Rc<ApiServerModel>, client: &Client) -> Result<()> {
     let mut fillers = JoinSet::new();
     for first in 0..FILLERS {
         let (model, client) = (Rc::clone(model), client.clone());
         fillers.spawn_local(async move {
             for number in (first..model.objects.count).step_by(FILLERS as usize) {
-                model.update(&client, number).await?;
+                model.update_object(&client, number).await?;
             }
             anyhow::Ok(())
         });
@@ -149,9 +157,10 @@ impl LoadDriver {
     async fn start_watches(&mut self) -> Result<()> {
         for client in &self.clients {
             // After a linearizable read, this member has applied the whole fill.
-            client.revision().await?;
-            for dir in Objects::resource_prefixes() {
-                let (model, watch) = (Rc::clone(&self.model), client.watch(prefix_watch(&dir)).await?);
+            client.current_revision().await?;
+            for dir in ObjectGenerator::resource_prefixes() {
+                let (model, watch) =
+                    (Rc::clone(&self.model), client.watch(prefix_watch_request(&dir)).await?);
                 self.watches.spawn_local(async move { model.check_events(watch).await });
             }
         }
@@ -160,8 +169,8 @@ impl LoadDriver {
 
     async fn run_round(&mut self, span: Duration) -> Result<Vec<Measurement>> {
         let term = self.cluster.leader().await?.term;
-        let start_revision = self.clients[0].revision().await?;
-        self.model.grant(&self.clients[0]).await?;
+        let start_revision = self.clients[0].current_revision().await?;
+        self.model.grant_event_lease(&self.clients[0]).await?;
         self.model.round.take();
         self.cluster.pids().into_iter().try_for_each(proc::reset_peak_memory)?;
         let meter = CpuMeter::start_for_pids(self.cluster.pids())?;
@@ -172,58 +181,74 @@ impl LoadDriver {
         let mut anon_peak_kib = 0;
         for at in 0..count {
             ticks.tick().await;
-            self.send(at, &mut requests);
+            self.spawn_request(at, &mut requests);
             if at == count / 10 {
                 let client = self.clients[0].clone();
                 requests.spawn_local(async move { client.compact(start_revision, false).await });
             }
             if at % MEMORY_SAMPLE_REQUESTS == 0 {
-                anon_peak_kib = anon_peak_kib.max(self.cluster.memory()?.anon_kib);
+                anon_peak_kib = anon_peak_kib.max(self.cluster.memory_usage()?.anon_kib);
             }
-            self.remove_finished(&mut requests)?;
+            self.reap_finished_requests(&mut requests)?;
             ensure!(requests.len() < IN_FLIGHT_MAX, "the cluster does not sustain this --rate");
         }
-        self.drain(&mut requests).await?;
+        self.wait_for_responses_and_events(&mut requests).await?;
 
-        let (used, memory) = (meter.usage()?, self.cluster.memory()?);
+        let (used, memory) = (meter.usage()?, self.cluster.memory_usage()?);
         ensure!(self.cluster.leader().await?.term == term, "the leader was lost");
         let round = self.model.round.take();
         let cpu_us = used.server_s * 1e6 / count.max(1) as f64;
-        let mut figures = vec![Measurement::new("server CPU us/request", cpu_us, Goal::Part(3.0))];
+        let mut figures = vec![Measurement::new("server CPU us/request", cpu_us, PerformanceGoal::Part(3.0))];
         for (timed, stats) in &round.latencies {
             let (name, latency) = (timed.name(), stats.latency());
-            figures.push(Measurement::new(&format!("{name} p50 ms"), latency.p50 / 1000.0, Goal::Less));
-            figures.push(Measurement::new(&format!("{name} p99 ms"), latency.p99 / 1000.0, Goal::Part(2.0)));
+            figures.push(Measurement::new(
+                &format!("{name} p50 ms"),
+                latency.p50 / 1000.0,
+                PerformanceGoal::Less,
+            ));
+            figures.push(Measurement::new(
+                &format!("{name} p99 ms"),
+                latency.p99 / 1000.0,
+                PerformanceGoal::Part(2.0),
+            ));
         }
         figures.extend([
-            Measurement::new("peak RSS MiB", kib_to_mib(memory.peak_kib), Goal::Less),
-            Measurement::new("final RSS MiB", kib_to_mib(memory.rss_kib), Goal::Less),
-            Measurement::new("peak anon MiB", kib_to_mib(anon_peak_kib.max(memory.anon_kib)), Goal::Less),
-            Measurement::new("final anon MiB", kib_to_mib(memory.anon_kib), Goal::Less),
-            Measurement::new("requests/s", count as f64 / used.seconds, Goal::More),
-            Measurement::new("expired keys", round.delete_events as f64 / MEMBERS as f64, Goal::More),
+            Measurement::new("peak RSS MiB", kib_to_mib(memory.peak_kib), PerformanceGoal::Less),
+            Measurement::new("final RSS MiB", kib_to_mib(memory.rss_kib), PerformanceGoal::Less),
+            Measurement::new(
+                "peak anon MiB",
+                kib_to_mib(anon_peak_kib.max(memory.anon_kib)),
+                PerformanceGoal::Less,
+            ),
+            Measurement::new("final anon MiB", kib_to_mib(memory.anon_kib), PerformanceGoal::Less),
+            Measurement::new("requests/s", count as f64 / used.seconds, PerformanceGoal::More),
+            Measurement::new(
+                "expired keys",
+                round.delete_events as f64 / MEMBERS as f64,
+                PerformanceGoal::More,
+            ),
         ]);
         figures.extend(used.measurements());
         Ok(figures)
     }
 
     /// Starts a request without waiting for earlier ones.
-    fn send(&mut self, at: u64, requests: &mut JoinSet<Result<()>>) {
+    fn spawn_request(&mut self, at: u64, requests: &mut JoinSet<Result<()>>) {
         let client = self.clients[at as usize % MEMBERS].clone();
         let (model, number) = (Rc::clone(&self.model), self.random.next_below(self.model.objects.count));
         requests.spawn_local(async move {
             match request_kind(at) {
-                RequestKind::Get => model.get(&client, number).await,
+                RequestKind::Get => model.get_object(&client, number).await,
                 RequestKind::Create => model.create_event(&client).await,
-                RequestKind::List => model.list(&client, number).await,
-                RequestKind::Grant => model.grant(&client).await,
-                RequestKind::Update => model.update(&client, number).await,
+                RequestKind::List => model.list_collection(&client, number).await,
+                RequestKind::Grant => model.grant_event_lease(&client).await,
+                RequestKind::Update => model.update_object(&client, number).await,
             }
         });
     }
 
     /// Removes finished requests; returns the first error of a request or a watch.
-    fn remove_finished(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
+    fn reap_finished_requests(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
         while let Some(ended) = requests.try_join_next().or_else(|| self.watches.try_join_next()) {
             ended??;
         }
@@ -231,10 +256,10 @@ impl LoadDriver {
     }
 
     /// Waits for all responses, and until each client has the event of each write.
-    async fn drain(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
+    async fn wait_for_responses_and_events(&mut self, requests: &mut JoinSet<Result<()>>) -> Result<()> {
         let begin = Instant::now();
         loop {
-            self.remove_finished(requests)?;
+            self.reap_finished_requests(requests)?;
             let (events, expected) = {
                 let round = self.model.round.borrow();
                 (round.put_events, round.sent.len() * MEMBERS)

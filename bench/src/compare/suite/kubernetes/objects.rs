@@ -36,12 +36,12 @@ const PHRASES: [&str; 8] = [
 const RANDOM_BYTES: usize = 16;
 
 /// All objects. Numbers below `count` are permanent objects; higher ones are events.
-pub(super) struct Objects {
+pub(super) struct ObjectGenerator {
     pub(super) count: u64,
     pool: Bytes,
 }
 
-impl Objects {
+impl ObjectGenerator {
     /// Objects whose values have about `bytes` in total.
     pub(super) fn new(bytes: u64) -> Self {
         let mut random = Rng(1);
@@ -61,20 +61,24 @@ impl Objects {
     }
 
     /// The key prefix of the resource and namespace of an object.
-    pub(super) fn prefix(&self, number: u64) -> String {
+    pub(super) fn collection_prefix(&self, number: u64) -> String {
         let collection = (number / COLLECTION_OBJECTS) as usize;
         let resource = if number < self.count { RESOURCES[collection % RESOURCES.len()] } else { EVENTS };
         format!("/registry/{resource}/production-tenant-{:05}", collection / RESOURCES.len())
     }
 
     /// The permanent objects with the prefix of `number`, in the order of their keys.
-    pub(super) fn collection(&self, number: u64) -> std::ops::Range<u64> {
+    pub(super) fn collection_range(&self, number: u64) -> std::ops::Range<u64> {
         let first = number - number % COLLECTION_OBJECTS;
         first..self.count.min(first + COLLECTION_OBJECTS)
     }
 
     pub(super) fn key(&self, number: u64) -> Bytes {
-        format!("{}/checkout-service-backend-7d9f8c6b54-{number:0NUMBER_DIGITS$}", self.prefix(number)).into()
+        format!(
+            "{}/checkout-service-backend-7d9f8c6b54-{number:0NUMBER_DIGITS$}",
+            self.collection_prefix(number)
+        )
+        .into()
     }
 
     /// An object keeps its size, and changes its content with each version.
@@ -107,7 +111,7 @@ mod tests {
 
     #[test]
     fn values_have_1_to_20_kb_and_add_up_to_the_requested_size() {
-        let objects = Objects::new(200_000_000);
+        let objects = ObjectGenerator::new(200_000_000);
         let sizes: Vec<usize> = (0..objects.count).map(|number| objects.value(number, 1).len()).collect();
         assert!(sizes.iter().all(|size| (1000..=20_000).contains(size)));
         assert!(sizes.iter().sum::<usize>().abs_diff(200_000_000) < 4_000_000);
@@ -115,17 +119,17 @@ mod tests {
 
     #[test]
     fn collection_has_one_prefix_and_sorted_keys() {
-        let objects = Objects::new(VALUE_BYTES_MEAN * 2000);
-        assert_eq!((objects.collection(7), objects.collection(1999)), (0..1500, 1500..2000));
-        assert!(objects.collection(7).map(|number| objects.key(number)).is_sorted());
-        assert_eq!(objects.prefix(0), objects.prefix(1499));
-        assert_ne!(objects.prefix(1499), objects.prefix(1500));
-        assert!(objects.prefix(2000).starts_with("/registry/events/"));
+        let objects = ObjectGenerator::new(VALUE_BYTES_MEAN * 2000);
+        assert_eq!((objects.collection_range(7), objects.collection_range(1999)), (0..1500, 1500..2000));
+        assert!(objects.collection_range(7).map(|number| objects.key(number)).is_sorted());
+        assert_eq!(objects.collection_prefix(0), objects.collection_prefix(1499));
+        assert_ne!(objects.collection_prefix(1499), objects.collection_prefix(1500));
+        assert!(objects.collection_prefix(2000).starts_with("/registry/events/"));
     }
 
     #[test]
-    fn check_refuses_the_value_of_another_version() {
-        let objects = Objects::new(1_000_000);
+    fn value_check_rejects_value_of_another_version() {
+        let objects = ObjectGenerator::new(1_000_000);
         let pair =
             KeyValue { key: objects.key(7), value: objects.value(7, 2), version: 2, ..KeyValue::default() };
         assert_eq!(objects.check_value(&pair).expect("the right value"), 7);

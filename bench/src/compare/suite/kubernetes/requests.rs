@@ -13,8 +13,8 @@ use proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
-use super::objects::Objects;
-use crate::compare::suite::client::{Client, Watch, header_revision, prefix_get, put_op};
+use super::objects::ObjectGenerator;
+use crate::compare::suite::client::{Client, WatchStream, header_revision, prefix_range_request, put_op};
 use crate::load::CallStats;
 
 const PAGE_KEYS: i64 = 500;
@@ -47,7 +47,7 @@ impl LatencyKind {
 
 /// The last acknowledged write of an object.
 #[derive(Clone, Copy, Default)]
-struct LastWrite {
+struct LastAckedWrite {
     version: i64,
     mod_revision: i64,
     in_flight: bool,
@@ -67,15 +67,15 @@ pub(super) struct RoundStats {
 
 /// What all API servers know about the cluster's content.
 pub(super) struct ApiServerModel {
-    pub(super) objects: Objects,
+    pub(super) objects: ObjectGenerator,
     pub(super) round: RefCell<RoundStats>,
-    written: RefCell<HashMap<u64, LastWrite>>,
+    written: RefCell<HashMap<u64, LastAckedWrite>>,
     next_event: Cell<u64>,
     lease: Cell<i64>,
 }
 
 impl ApiServerModel {
-    pub(super) fn new(objects: Objects) -> Self {
+    pub(super) fn new(objects: ObjectGenerator) -> Self {
         let next_event = Cell::new(objects.count);
         Self {
             objects,
@@ -91,28 +91,34 @@ impl ApiServerModel {
         round.latencies.entry(timed).or_insert_with(CallStats::new).add_success(start.elapsed(), 1, true);
     }
 
-    fn last_write(&self, number: u64) -> LastWrite {
+    fn last_write(&self, number: u64) -> LastAckedWrite {
         self.written.borrow().get(&number).copied().unwrap_or_default()
     }
 
     /// Creates or updates the first permanent object from `from` on that has no write in flight.
-    pub(super) async fn update(&self, client: &Client, from: u64) -> Result<()> {
+    pub(super) async fn update_object(&self, client: &Client, from: u64) -> Result<()> {
         let mut numbers = (from..self.objects.count).chain(0..from);
         let number =
             numbers.find(|&number| !self.last_write(number).in_flight).context("all objects are busy")?;
-        self.write(client, number, 0, LatencyKind::Update).await
+        self.compare_and_put(client, number, 0, LatencyKind::Update).await
     }
 
     /// Creates an event with the newest lease.
     pub(super) async fn create_event(&self, client: &Client) -> Result<()> {
         let number = self.next_event.replace(self.next_event.get() + 1);
-        self.write(client, number, self.lease.get(), LatencyKind::Create).await
+        self.compare_and_put(client, number, self.lease.get(), LatencyKind::Create).await
     }
 
     /// The API server's transaction: put if the key's revision is the known one, else get.
-    async fn write(&self, client: &Client, number: u64, lease: i64, timed: LatencyKind) -> Result<()> {
+    async fn compare_and_put(
+        &self,
+        client: &Client,
+        number: u64,
+        lease: i64,
+        timed: LatencyKind,
+    ) -> Result<()> {
         let last = self.last_write(number);
-        self.written.borrow_mut().insert(number, LastWrite { in_flight: true, ..last });
+        self.written.borrow_mut().insert(number, LastAckedWrite { in_flight: true, ..last });
         let (key, version) = (self.objects.key(number), last.version + 1);
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let request = TxnRequest {
@@ -127,15 +133,15 @@ impl ApiServerModel {
         };
         let start = Instant::now();
         self.round.borrow_mut().sent.insert((number, version), start);
-        let response = client.kv().txn(request).await?.into_inner();
+        let response = client.kv_client().txn(request).await?.into_inner();
         self.record_latency(timed, start);
         ensure!(response.succeeded, "the compare-and-swap of object {number} failed");
         let mod_revision = header_revision(response.header)?;
-        self.written.borrow_mut().insert(number, LastWrite { version, mod_revision, in_flight: false });
+        self.written.borrow_mut().insert(number, LastAckedWrite { version, mod_revision, in_flight: false });
         Ok(())
     }
 
-    pub(super) async fn get(&self, client: &Client, number: u64) -> Result<()> {
+    pub(super) async fn get_object(&self, client: &Client, number: u64) -> Result<()> {
         let (known, start) = (self.last_write(number).version, Instant::now());
         let response =
             client.range(RangeRequest { key: self.objects.key(number), ..RangeRequest::default() }).await?;
@@ -149,11 +155,14 @@ impl ApiServerModel {
     }
 
     /// Lists the collection of `number` in pages, at the revision of the first page.
-    pub(super) async fn list(&self, client: &Client, number: u64) -> Result<()> {
-        let mut expected = self.objects.collection(number);
-        let request = RangeRequest { limit: PAGE_KEYS, ..prefix_get(&self.objects.prefix(number)) };
+    pub(super) async fn list_collection(&self, client: &Client, number: u64) -> Result<()> {
+        let mut expected = self.objects.collection_range(number);
+        let request = RangeRequest {
+            limit: PAGE_KEYS,
+            ..prefix_range_request(&self.objects.collection_prefix(number))
+        };
         let mut start = Instant::now();
-        let listed = client.list(request, |revision, page| {
+        let listed = client.range_in_pages(request, |revision, page| {
             self.record_latency(LatencyKind::ListPage, start);
             ensure!(page.count as u64 == expected.end - expected.start, "a page has a wrong count");
             for pair in &page.kvs {
@@ -175,15 +184,15 @@ impl ApiServerModel {
     }
 
     /// Grants the lease for the following events.
-    pub(super) async fn grant(&self, client: &Client) -> Result<()> {
+    pub(super) async fn grant_event_lease(&self, client: &Client) -> Result<()> {
         let start = Instant::now();
-        self.lease.set(client.grant(LEASE_SECONDS).await?);
+        self.lease.set(client.grant_lease(LEASE_SECONDS).await?);
         self.record_latency(LatencyKind::Grant, start);
         Ok(())
     }
 
     /// Checks and counts the events of `watch`. Returns only with an error.
-    pub(super) async fn check_events(&self, mut watch: Watch) -> Result<()> {
+    pub(super) async fn check_events(&self, mut watch: WatchStream) -> Result<()> {
         let mut revision = 0;
         loop {
             for event in watch.next_events().await? {
@@ -230,7 +239,7 @@ mod tests {
 
     #[test]
     fn repeated_events_and_missing_previous_values_are_refused() {
-        let model = ApiServerModel::new(Objects::new(1_000_000));
+        let model = ApiServerModel::new(ObjectGenerator::new(1_000_000));
         let pair = |version| KeyValue {
             key: model.objects.key(3),
             value: model.objects.value(3, version),

@@ -3,9 +3,9 @@
 //! Each load runs on a new cluster. Failed calls, lost leases and elections are results here, not errors of the run.
 
 mod errors;
-mod loads;
 mod noisy_clients;
 mod quiet_client;
+mod scenarios;
 mod table;
 mod watcher;
 
@@ -15,20 +15,20 @@ use anyhow::{Context as _, Result};
 use tokio::time::{Instant, sleep};
 
 use self::errors::ErrorCount;
-use self::loads::{LOADS, Load};
 use self::noisy_clients::NoisyClients;
 use self::quiet_client::{QuietClient, RequestKind};
+use self::scenarios::{LOADS, OverloadScenario};
 pub(super) use self::table::render;
-use self::watcher::Watcher;
+use self::watcher::WatchLatencyProbe;
 use super::client::Client;
-use crate::compare::cases::system_order;
+use crate::compare::cases::rotated_system_order;
 use crate::compare::cluster::Cluster;
 use crate::compare::server;
 use crate::compare::settings::Settings;
 use crate::compare::systems::ServerProgram;
-use crate::compare::table::{Results, ScenarioRun, kib_to_mib};
-use crate::proc::{self, Memory};
-use crate::stream::{CpuMeter, Goal, Measurement};
+use crate::compare::table::{ComparisonResults, ScenarioRun, kib_to_mib};
+use crate::proc::{self, MemoryUsage};
+use crate::stream::{CpuMeter, Measurement, PerformanceGoal};
 
 /// A fill of this size leaves background work, which must end before the measurement.
 const SETTLE_BYTES: usize = 100_000_000;
@@ -36,20 +36,25 @@ const SETTLE_BYTES: usize = 100_000_000;
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The names of the loads, for the command line.
-pub(crate) fn load_names() -> [&'static str; LOADS.len()] {
+pub(crate) fn scenario_names() -> [&'static str; LOADS.len()] {
     LOADS.map(|load| load.name)
 }
 
 /// Measures every round of every selected load.
-pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], results: &mut Results) {
-    let wanted =
-        |load: &&Load| settings.loads.is_empty() || settings.loads.iter().any(|name| name == load.name);
+pub(super) async fn measure_suite(
+    settings: &Settings,
+    systems: &[ServerProgram],
+    results: &mut ComparisonResults,
+) {
+    let wanted = |load: &&OverloadScenario| {
+        settings.loads.is_empty() || settings.loads.iter().any(|name| name == load.name)
+    };
     for round in 1..=settings.rounds {
         for (at, load) in LOADS.iter().filter(wanted).enumerate() {
-            for turn in system_order(systems.len(), round as usize + at) {
+            for turn in rotated_system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
                 eprintln!("bench: round {round}, {}, {}", system.name, load.title);
-                match measure_load(settings, system, load).await {
+                match measure_scenario(settings, system, load).await {
                     Ok((figures, notes)) => {
                         results.flows.push(ScenarioRun {
                             notes,
@@ -66,10 +71,10 @@ pub(super) async fn measure(settings: &Settings, systems: &[ServerProgram], resu
 }
 
 /// Returns the figures, and the first error of each kind of client.
-async fn measure_load(
+async fn measure_scenario(
     settings: &Settings,
     system: &ServerProgram,
-    load: &'static Load,
+    load: &'static OverloadScenario,
 ) -> Result<(Vec<Measurement>, Vec<String>)> {
     // Dropped last: the servers must have exited before their directory is deleted.
     let dir = settings.temp_dir(settings.storage_medium())?;
@@ -78,17 +83,17 @@ async fn measure_load(
     // All clients use one member, so that they compete for its limits.
     let authority = cluster.servers()[leader.index].client_address();
     let client = Client::connect(&authority, None).await?;
-    load.fill(&client).await.context("the fill failed")?;
+    load.prefill_keys(&client).await.context("the fill failed")?;
     if load.data_bytes() >= SETTLE_BYTES {
         server::wait_until_idle(cluster.servers()).await?;
     }
     let noisy = NoisyClients::connect(load, &authority, load.shared.then_some(&client)).await?;
-    if noisy.is_unimplemented().await {
+    if noisy.is_rpc_unimplemented().await {
         return Ok((Vec::new(), vec!["has no RangeStream".to_owned()]));
     }
 
     let epoch = Instant::now();
-    let watcher = if load.shared { Some(Watcher::start(&client, epoch).await?) } else { None };
+    let watcher = if load.shared { Some(WatchLatencyProbe::start(&client, epoch).await?) } else { None };
     cluster.pids().into_iter().try_for_each(proc::reset_peak_memory)?;
     let quiet = QuietClient::start(&authority, load, epoch).await?;
     let meter = CpuMeter::start_for_pids(cluster.pids())?;
@@ -97,8 +102,8 @@ async fn measure_load(
     let quiet = quiet.stop().await?;
     let elections = cluster.leader().await?.term.saturating_sub(leader.term);
 
-    let less = |name: &str, value| Measurement::new(name, value, Goal::Less);
-    let more = |name: &str, value| Measurement::new(name, value, Goal::More);
+    let less = |name: &str, value| Measurement::new(name, value, PerformanceGoal::Less);
+    let more = |name: &str, value| Measurement::new(name, value, PerformanceGoal::More);
     let latency = quiet.all.latency();
     let mut figures = vec![
         more(table::SERVED, counts.served as f64),
@@ -116,7 +121,7 @@ async fn measure_load(
         less(table::SECONDS, used.seconds),
     ];
     for (kind, stats) in RequestKind::ALL.into_iter().zip(&quiet.by_kind) {
-        figures.push(less(&table::p99_name(kind), stats.latency().p99 / 1000.0));
+        figures.push(less(&table::p99_column_name(kind), stats.latency().p99 / 1000.0));
     }
     figures.extend(used.measurements());
     let mut watch_errors = ErrorCount::default();
@@ -137,16 +142,16 @@ async fn measure_load(
 async fn with_peak_memory<T>(
     cluster: &Cluster,
     work: impl Future<Output = Result<T>>,
-) -> Result<(T, Memory)> {
+) -> Result<(T, MemoryUsage)> {
     let mut work = std::pin::pin!(work);
-    let mut peak = Memory::default();
+    let mut peak = MemoryUsage::default();
     loop {
         let done = tokio::select! {
             done = &mut work => Some(done?),
             () = sleep(MEMORY_SAMPLE_INTERVAL) => None,
         };
         for server in cluster.servers() {
-            let memory = server.memory()?;
+            let memory = server.memory_usage()?;
             peak.peak_kib = peak.peak_kib.max(memory.peak_kib);
             peak.anon_kib = peak.anon_kib.max(memory.anon_kib);
         }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status};
 
 use super::errors::ErrorCount;
-use super::loads::{Load, NoisyCall, Request};
+use super::scenarios::{EncodedRequest, NoisyRequestKind, OverloadScenario};
 use crate::compare::suite::client::Client;
 
 /// The deadline of a call, as kube-apiserver's default.
@@ -34,15 +34,19 @@ pub(super) struct CallCounts {
 
 /// Connected noisy clients.
 pub(super) struct NoisyClients {
-    clients: Vec<(Client, Request)>,
-    call: NoisyCall,
+    clients: Vec<(Client, EncodedRequest)>,
+    call: NoisyRequestKind,
 }
 
 impl NoisyClients {
     /// Connects the clients of `load` to `authority`, unless they have a `shared` connection.
-    pub(super) async fn connect(load: &Load, authority: &str, shared: Option<&Client>) -> Result<Self> {
+    pub(super) async fn connect(
+        load: &OverloadScenario,
+        authority: &str,
+        shared: Option<&Client>,
+    ) -> Result<Self> {
         let mut clients = Vec::new();
-        for request in load.requests() {
+        for request in load.client_requests() {
             let client = match shared {
                 Some(client) => client.clone(),
                 None => Client::connect(authority, None).await?,
@@ -53,11 +57,12 @@ impl NoisyClients {
     }
 
     /// Whether the server lacks the call. Only RangeStream is not in every etcd.
-    pub(super) async fn is_unimplemented(&self) -> bool {
-        let (NoisyCall::RangeStream, Some((client, request))) = (self.call, self.clients.first()) else {
+    pub(super) async fn is_rpc_unimplemented(&self) -> bool {
+        let (NoisyRequestKind::RangeStream, Some((client, request))) = (self.call, self.clients.first())
+        else {
             return false;
         };
-        let error = call(client, request, None).await.err();
+        let error = call_and_read_response(client, request, None).await.err();
         error.is_some_and(|error| error.downcast_ref().map(Status::code) == Some(Code::Unimplemented))
     }
 
@@ -68,7 +73,7 @@ impl NoisyClients {
         let mut tasks = JoinSet::new();
         for (client, request) in self.clients {
             let counts = Rc::clone(&counts);
-            let paused_until = (self.call == NoisyCall::PausedList).then_some(end);
+            let paused_until = (self.call == NoisyRequestKind::PausedList).then_some(end);
             tasks
                 .spawn_local(async move { repeat_call(&client, &request, end, paused_until, &counts).await });
         }
@@ -81,7 +86,7 @@ impl NoisyClients {
 
 async fn repeat_call(
     client: &Client,
-    request: &Request,
+    request: &EncodedRequest,
     end: Instant,
     paused_until: Option<Instant>,
     counts: &RefCell<CallCounts>,
@@ -89,7 +94,7 @@ async fn repeat_call(
     let mut served = 0;
     while Instant::now() < end && served < request.served_max {
         let read_at = paused_until.map(|until| until.min(Instant::now() + READ_PAUSE_MAX));
-        match call(client, request, read_at).await {
+        match call_and_read_response(client, request, read_at).await {
             Ok(bytes) => {
                 served += 1;
                 let mut counts = counts.borrow_mut();
@@ -105,7 +110,11 @@ async fn repeat_call(
 }
 
 /// Makes one call, and reads its response, but not before `read_at`. Returns the size of the response.
-async fn call(client: &Client, request: &Request, read_at: Option<Instant>) -> Result<usize> {
+async fn call_and_read_response(
+    client: &Client,
+    request: &EncodedRequest,
+    read_at: Option<Instant>,
+) -> Result<usize> {
     let work = async {
         let (head, mut body) = client.call_encoded(request.path, request.body.clone()).await?.into_parts();
         // An error without a response has its status in the headers.

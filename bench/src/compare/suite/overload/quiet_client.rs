@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, timeout};
 
 use super::errors::ErrorCount;
-use super::loads::{Load, random_bytes};
+use super::scenarios::{OverloadScenario, random_bytes};
 use crate::compare::suite::client::Client;
 use crate::load::CallStats;
 
@@ -69,14 +69,18 @@ pub(super) struct QuietClient {
 
 impl QuietClient {
     /// Returns when the client has its keys and its lease. The times in its values count from `epoch`.
-    pub(super) async fn start(authority: &str, load: &'static Load, epoch: Instant) -> Result<Self> {
+    pub(super) async fn start(
+        authority: &str,
+        load: &'static OverloadScenario,
+        epoch: Instant,
+    ) -> Result<Self> {
         let (running, stop) = oneshot::channel();
         let (ready, started) = oneshot::channel();
         let (done, report) = oneshot::channel();
         let authority = authority.to_owned();
         std::thread::spawn(move || {
             let work = async {
-                let session = Session::open(&authority, load, epoch).await?;
+                let session = ClientWithLease::open(&authority, load, epoch).await?;
                 // Sending fails only if the measurement was abandoned, here and below.
                 let _ = ready.send(());
                 let mut report = run_open_loop(stop, |kind, due| session.clone().call(kind, due)).await?;
@@ -151,7 +155,7 @@ where
 }
 
 #[derive(Clone)]
-struct Session {
+struct ClientWithLease {
     client: Client,
     lease: i64,
     epoch: Instant,
@@ -159,14 +163,14 @@ struct Session {
     padding: Bytes,
 }
 
-impl Session {
-    async fn open(authority: &str, load: &Load, epoch: Instant) -> Result<Self> {
+impl ClientWithLease {
+    async fn open(authority: &str, load: &OverloadScenario, epoch: Instant) -> Result<Self> {
         let client = Client::connect(authority, None).await?;
         let value = random_bytes(load.quiet_get_bytes);
-        client.kv().put(PutRequest { key: GET_KEY.into(), value, ..PutRequest::default() }).await?;
+        client.kv_client().put(PutRequest { key: GET_KEY.into(), value, ..PutRequest::default() }).await?;
         let padding = random_bytes(load.quiet_put_bytes - size_of::<u64>());
-        let session = Self { lease: client.grant(LEASE_SECONDS).await?, client, epoch, padding };
-        session.client.kv().put(session.put(epoch)).await?;
+        let session = Self { lease: client.grant_lease(LEASE_SECONDS).await?, client, epoch, padding };
+        session.client.kv_client().put(session.put(epoch)).await?;
         Ok(session)
     }
 
@@ -180,18 +184,19 @@ impl Session {
         let get = RangeRequest { key: GET_KEY.into(), ..RangeRequest::default() };
         match kind {
             RequestKind::Put => {
-                let response = self.client.kv().put(self.put(due)).await?.into_inner();
+                let response = self.client.kv_client().put(self.put(due)).await?.into_inner();
                 ensure!(response.prev_kv.is_some(), "a put has no previous value");
             }
             RequestKind::Get => ensure!(self.client.range(get).await?.kvs.len() == 1, "a get finds no key"),
             RequestKind::Txn => {
                 let success = vec![RequestOp { request: Some(Request::RequestRange(get)) }];
-                let response = self.client.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await?;
+                let response =
+                    self.client.kv_client().txn(TxnRequest { success, ..TxnRequest::default() }).await?;
                 ensure!(response.into_inner().responses.len() == 1, "a transaction has no result");
             }
             RequestKind::KeepAlive => {
                 let request = tokio_stream::once(LeaseKeepAliveRequest { id: self.lease });
-                let mut responses = self.client.lease().lease_keep_alive(request).await?.into_inner();
+                let mut responses = self.client.lease_client().lease_keep_alive(request).await?.into_inner();
                 responses.message().await?.context("a keep-alive has no response")?;
                 // Leaving before the end of the stream would reset it.
                 ensure!(responses.message().await?.is_none(), "a keep-alive has two responses");
@@ -202,7 +207,7 @@ impl Session {
 
     async fn is_lease_lost(&self) -> Result<bool> {
         let request = LeaseTimeToLiveRequest { id: self.lease, keys: false };
-        Ok(self.client.lease().lease_time_to_live(request).await?.into_inner().ttl < 0)
+        Ok(self.client.lease_client().lease_time_to_live(request).await?.into_inner().ttl < 0)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::quiet_client::RequestKind;
-use crate::compare::table::{Results, TextTable, format_ratio, format_spread, median};
+use crate::compare::table::{ComparisonResults, TextTable, format_median_and_range, format_ratio, median};
 use crate::stream::OTHER_CPU;
 
 pub(super) const SERVED: &str = "served";
@@ -25,11 +25,11 @@ pub(super) const SECONDS: &str = "seconds";
 /// Figures that are added up over the rounds, because a median would hide a failure.
 const COUNTS: [&str; 6] = [SERVED, FAILED, QUIET_ERRORS, LEASES_LOST, WATCHES_LOST, ELECTIONS];
 
-pub(super) fn p99_name(kind: RequestKind) -> String {
+pub(super) fn p99_column_name(kind: RequestKind) -> String {
     format!("{} p99 ms", kind.name())
 }
 
-pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
+pub(in crate::compare::suite) fn render(results: &ComparisonResults, out: &mut String) {
     let seconds = results.seconds;
     let _ = writeln!(out, "## Overload for {seconds} s\n\nCounts are the sum of all rounds.\n");
     let main = [
@@ -52,14 +52,14 @@ pub(in crate::compare::suite) fn render(results: &Results, out: &mut String) {
         }
     }
     out.push_str("\n### Latencies and CPU time\n\n");
-    let kinds = RequestKind::ALL.map(p99_name);
+    let kinds = RequestKind::ALL.map(p99_column_name);
     let mut details = vec![QUIET_P50, QUIET_MAX];
     details.extend(kinds.iter().map(String::as_str));
     details.extend([EVENT_P99, SECONDS, "server CPU s", "generator CPU s", OTHER_CPU]);
     results_table(results, &details).render(out);
 }
 
-fn results_table(results: &Results, figures: &[&str]) -> TextTable {
+fn results_table(results: &ComparisonResults, figures: &[&str]) -> TextTable {
     let row = |load: &str, system: &str, cell: &dyn Fn(&str) -> String| {
         [load.to_owned(), system.to_owned()]
             .into_iter()
@@ -67,7 +67,7 @@ fn results_table(results: &Results, figures: &[&str]) -> TextTable {
             .collect()
     };
     let mut grid = TextTable { head: row("load", "system", &str::to_owned), rows: Vec::new() };
-    for load in results.scenarios() {
+    for load in results.first_run_per_scenario() {
         let values = |system: &str, figure: &str| results.measured_values(&load.scenario, system, figure);
         for (system, _) in &results.systems {
             let mut runs = results.flows.iter();
@@ -98,7 +98,7 @@ fn format_cell(figure: &str, rounds: &[f64]) -> String {
     if COUNTS.contains(&figure) && !rounds.is_empty() {
         return rounds.iter().sum::<f64>().to_string();
     }
-    format_spread(rounds)
+    format_median_and_range(rounds)
 }
 
 #[cfg(test)]

@@ -9,18 +9,18 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, timeout};
 
 use super::quiet_client::{PUT_KEY, due_time};
-use crate::compare::suite::client::{Client, Watch};
-use crate::load::{CallStats, Latency};
+use crate::compare::suite::client::{Client, WatchStream};
+use crate::load::{CallStats, LatencyPercentiles};
 
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running watch.
-pub(super) struct Watcher {
+pub(super) struct WatchLatencyProbe {
     client: Client,
-    task: JoinHandle<Result<Latency>>,
+    task: JoinHandle<Result<LatencyPercentiles>>,
 }
 
-impl Watcher {
+impl WatchLatencyProbe {
     /// Must be called before the quiet client starts with the same `epoch`.
     pub(super) async fn start(client: &Client, epoch: Instant) -> Result<Self> {
         let watch = client.watch(WatchCreateRequest { key: PUT_KEY.into(), ..WatchCreateRequest::default() });
@@ -28,14 +28,14 @@ impl Watcher {
     }
 
     /// Deletes the key, and waits for that event. Returns the times from when a put was due until its event.
-    pub(super) async fn stop(self) -> Result<Latency> {
+    pub(super) async fn stop(self) -> Result<LatencyPercentiles> {
         let delete = DeleteRangeRequest { key: PUT_KEY.into(), ..DeleteRangeRequest::default() };
-        self.client.kv().delete_range(delete).await?;
+        self.client.kv_client().delete_range(delete).await?;
         timeout(END_TIMEOUT, self.task).await.context("the last event did not arrive")??
     }
 }
 
-async fn check_events(mut watch: Watch, epoch: Instant) -> Result<Latency> {
+async fn check_events(mut watch: WatchStream, epoch: Instant) -> Result<LatencyPercentiles> {
     let mut delays = CallStats::new();
     let mut version = 0;
     loop {

@@ -4,14 +4,16 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use bootstrap::ClusterSource;
+use bootstrap::InitialClusterSource;
 use client::{Call, Client, ClientError, Code};
 use members::MemberUrl;
 use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusResponse};
 use stdx::error_chain;
 use telemetry::Registry;
 
-use super::connect::{Connection, connect, deduplicate, endpoints, own_endpoints};
+use super::connect::{
+    Connection, connect, dedup_keeping_order, local_member_endpoints, parse_endpoint_lists,
+};
 use super::error::Error;
 use super::options::Options;
 use super::report::{CheckOutcome, CheckReport, format_size, print_progress};
@@ -23,39 +25,41 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The oldest version whose files can be converted.
 const VERSION_MIN: (u32, u32) = (3, 4);
 
-pub(super) struct Cluster {
+pub(super) struct EtcdCluster {
     /// To the member that gives the snapshot.
     pub(super) source: Connection,
     /// The user of a login with a password.
     pub(super) user: Option<String>,
     status: StatusResponse,
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<EtcdMember>,
 }
 
-pub(super) struct Member {
+pub(super) struct EtcdMember {
     pub(super) record: pb::Member,
     /// A client and the first status, or why there are none.
     pub(super) connection: Result<(Client, StatusResponse), String>,
 }
 
-impl Member {
+impl EtcdMember {
     pub(super) fn name(&self) -> String {
         if self.record.name.is_empty() { format!("{:x}", self.record.id) } else { self.record.name.clone() }
     }
 }
 
-impl Cluster {
+impl EtcdCluster {
     pub(super) async fn connect(options: &Options, settings: &Settings) -> Result<Self, Error> {
         print_progress("connecting to etcd");
-        let source = connect(&own_endpoints(options, settings), options, settings).await;
+        let source = connect(&local_member_endpoints(options, settings), options, settings).await;
         let source = source.map_err(Error::Connect)?;
-        let status = call(&source.client, "Status", StatusRequest {}).await?;
+        let status = call_with_timeout(&source.client, "Status", StatusRequest {}).await?;
         let mut numbers = status.version.split('.').map(|number| number.parse::<u32>().ok());
         if numbers.next().flatten().zip(numbers.next().flatten()).is_some_and(|found| found < VERSION_MIN) {
             return Err(Error::TooOld(status.version));
         }
         let mut members = Vec::new();
-        for record in call(&source.client, "MemberList", MemberListRequest::default()).await?.members {
+        for record in
+            call_with_timeout(&source.client, "MemberList", MemberListRequest::default()).await?.members
+        {
             let connection = if record.id == cluster_and_member_id(&status).1 {
                 Ok((source.client.clone(), status.clone()))
             } else if record.is_learner {
@@ -63,9 +67,9 @@ impl Cluster {
             } else {
                 connect_member(&record, cluster_and_member_id(&status).0, options, settings).await
             };
-            members.push(Member { record, connection });
+            members.push(EtcdMember { record, connection });
         }
-        members.sort_by_key(Member::name);
+        members.sort_by_key(EtcdMember::name);
         let user = options.credentials.as_ref().map(|credentials| credentials.name.clone());
         Ok(Self { source, user, status, members })
     }
@@ -74,13 +78,13 @@ impl Cluster {
         self.status.db_size.unsigned_abs()
     }
 
-    pub(super) fn is_source_member(&self, member: &Member) -> bool {
+    pub(super) fn is_source_member(&self, member: &EtcdMember) -> bool {
         member.record.id == cluster_and_member_id(&self.status).1
     }
 
     /// The number of members whose peer URL has the same host as that of the source, including it.
     pub(super) fn members_on_host(&self) -> usize {
-        let host = |member: &Member| {
+        let host = |member: &EtcdMember| {
             let url = MemberUrl::parse(member.record.peer_ur_ls.first()?).ok()?;
             let is_loopback = url.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
             Some(if is_loopback || url.scheme().is_file() { "localhost" } else { url.host() }.to_owned())
@@ -90,8 +94,8 @@ impl Cluster {
     }
 
     /// Checks that the flags fit the cluster, and the alarms.
-    pub(super) fn check(&self, settings: &Settings, report: &mut CheckReport) {
-        let names: Vec<String> = self.members.iter().map(Member::name).collect();
+    pub(super) fn check_flags_and_alarms(&self, settings: &Settings, report: &mut CheckReport) {
+        let names: Vec<String> = self.members.iter().map(EtcdMember::name).collect();
         let text = format!(
             "{} at {}, a database of {}; members: {}",
             self.status.version,
@@ -114,7 +118,7 @@ impl Cluster {
         }
         // A status names the alarms too. Asking for their list would write to etcd's log.
         let statuses = self.members.iter().filter_map(|member| member.connection.as_ref().ok());
-        let errors = deduplicate(statuses.flat_map(|(_, status)| &status.errors));
+        let errors = dedup_keeping_order(statuses.flat_map(|(_, status)| &status.errors));
         let (alarms, others): (Vec<_>, Vec<_>) =
             errors.into_iter().partition(|error| error.contains("alarm:"));
         for alarm in &alarms {
@@ -138,12 +142,13 @@ impl Cluster {
         const PAUSE: Duration = Duration::from_millis(300);
         let mut reason = String::new();
         for _ in 0..ATTEMPTS {
-            let (cluster, id, last) = match etcdfolder::wal_end(wal_dir) {
+            let (cluster, id, last) = match etcdfolder::read_wal_owner_and_last_index(wal_dir) {
                 Ok(end) => end,
                 Err(error) => return report.add(CheckOutcome::Failed, "directory", &error_chain(&error)),
             };
-            let is_owner =
-                |member: &&Member| member.record.id == id.0 && (!is_source || self.is_source_member(member));
+            let is_owner = |member: &&EtcdMember| {
+                member.record.id == id.0 && (!is_source || self.is_source_member(member))
+            };
             let Some(member) = self
                 .members
                 .iter()
@@ -184,12 +189,16 @@ impl Cluster {
     /// Asks the running members for their version, on the peer port and with Kvorum's TLS. A certificate for
     /// `--peer-auto-tls` is generated in `scratch`.
     pub(super) async fn check_peers(&self, config: &Config, scratch: &Path, report: &mut CheckReport) {
-        let running: Vec<&Member> = self.members.iter().filter(|member| member.connection.is_ok()).collect();
+        let running: Vec<&EtcdMember> =
+            self.members.iter().filter(|member| member.connection.is_ok()).collect();
         if running.len() < 2 {
             return;
         }
-        let domain =
-            if let ClusterSource::Srv { domain, .. } = &config.initial { Some(domain.clone()) } else { None };
+        let domain = if let InitialClusterSource::Srv { domain, .. } = &config.initial {
+            Some(domain.clone())
+        } else {
+            None
+        };
         let tls = match config.peer_security.client_tls(
             &config.listen_peer_urls,
             scratch,
@@ -246,11 +255,12 @@ async fn connect_member(
     settings: &Settings,
 ) -> Result<(Client, StatusResponse), String> {
     let mut failures = Vec::new();
-    for endpoint in endpoints(record.client_ur_ls.iter().map(String::as_str)) {
+    for endpoint in parse_endpoint_lists(record.client_ur_ls.iter().map(String::as_str)) {
         let attempt = async {
             let client = connect(std::slice::from_ref(&endpoint), options, settings).await?.client;
-            let status =
-                call(&client, "Status", StatusRequest {}).await.map_err(|error| error.to_string())?;
+            let status = call_with_timeout(&client, "Status", StatusRequest {})
+                .await
+                .map_err(|error| error.to_string())?;
             if cluster_and_member_id(&status) != (cluster, record.id) {
                 return Err(format!("another member answers at {endpoint}"));
             }
@@ -269,7 +279,7 @@ fn cluster_and_member_id(status: &StatusResponse) -> (u64, u64) {
     status.header.as_ref().map_or((0, 0), |header| (header.cluster_id, header.member_id))
 }
 
-pub(super) async fn call<C: Call>(
+pub(super) async fn call_with_timeout<C: Call>(
     client: &Client,
     name: &'static str,
     request: C,

@@ -29,18 +29,18 @@ pub(super) struct Connection {
 }
 
 /// The endpoints of the member that `settings` describe, those on this machine first.
-pub(super) fn own_endpoints(options: &Options, settings: &Settings) -> Vec<Endpoint> {
+pub(super) fn local_member_endpoints(options: &Options, settings: &Settings) -> Vec<Endpoint> {
     if let Some(endpoint) = &options.endpoint {
         return vec![endpoint.clone()];
     }
     // The default of the advertised URLs could be another etcd on this machine.
     let advertised = Some("advertise-client-urls").filter(|flag| settings.is_set(flag));
     let lists = ["listen-client-urls"].into_iter().chain(advertised).map(|flag| settings.value(flag));
-    endpoints(lists)
+    parse_endpoint_lists(lists)
 }
 
 /// The endpoints in comma-separated lists of URLs. An address that stands for all is replaced by that of loopback.
-pub(super) fn endpoints<'a>(lists: impl IntoIterator<Item = &'a str>) -> Vec<Endpoint> {
+pub(super) fn parse_endpoint_lists<'a>(lists: impl IntoIterator<Item = &'a str>) -> Vec<Endpoint> {
     let urls = lists.into_iter().filter_map(|list| parse_urls(list).ok()).flatten();
     let texts = urls.map(|url| match url.host().parse::<IpAddr>() {
         Ok(address) if address.is_unspecified() => {
@@ -48,7 +48,7 @@ pub(super) fn endpoints<'a>(lists: impl IntoIterator<Item = &'a str>) -> Vec<End
         }
         _ => url.to_string(),
     });
-    deduplicate(texts.filter_map(|text| Endpoint::parse(&text).ok()))
+    dedup_keeping_order(texts.filter_map(|text| Endpoint::parse(&text).ok()))
 }
 
 /// Connects to the first endpoint that works. Otherwise returns what is wrong with each.
@@ -104,17 +104,17 @@ async fn connect_endpoint(
             Err(reason) => failures.push(reason),
         }
     }
-    Err(deduplicate(failures).join(", or "))
+    Err(dedup_keeping_order(failures).join(", or "))
 }
 
 /// The combinations of a CA and a client certificate, the most likely first.
 fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
-    let path = |flag: &str| settings.path(flag);
+    let path = |flag: &str| settings.path_value(flag);
     let pairs = if options.pair.is_some() {
         vec![options.pair.clone()]
     } else {
         let pair = |prefix| path(&format!("{prefix}cert-file")).zip(path(&format!("{prefix}key-file")));
-        deduplicate(CERT_FLAG_PREFIXES.into_iter().filter_map(pair).map(Some).chain([None]))
+        dedup_keeping_order(CERT_FLAG_PREFIXES.into_iter().filter_map(pair).map(Some).chain([None]))
     };
     // Nothing can verify what `--auto-tls` has generated.
     let blindly = options.cacert.is_none() && bool_flag(settings, "auto-tls") && path("cert-file").is_none();
@@ -123,7 +123,7 @@ fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
     } else {
         // The file of the certificate may have its CA too. `None` stands for those of the system.
         let files = ["trusted-ca-file", "peer-trusted-ca-file", "cert-file"].into_iter().filter_map(path);
-        deduplicate(files.map(Some).chain([None]))
+        dedup_keeping_order(files.map(Some).chain([None]))
     };
     let with_pairs = |cacert: Option<PathBuf>| {
         pairs.iter().map(move |pair| TlsFiles {
@@ -137,7 +137,7 @@ fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
 }
 
 /// Removes repetitions, and keeps the order.
-pub(super) fn deduplicate<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+pub(super) fn dedup_keeping_order<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut found = Vec::new();
     for item in items {
         if !found.contains(&item) {
@@ -155,7 +155,7 @@ mod tests {
     fn addresses_for_all_interfaces_become_loopback() {
         let lists =
             ["https://0.0.0.0:1", "http://[::]:2", "unix://a:3", "https://127.0.0.1:1", "https://10.0.0.0:4"];
-        let found: Vec<String> = endpoints(lists).iter().map(ToString::to_string).collect();
+        let found: Vec<String> = parse_endpoint_lists(lists).iter().map(ToString::to_string).collect();
         assert_eq!(found, ["https://127.0.0.1:1", "http://[::1]:2", "unix://a:3", "https://10.0.0.0:4"]);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use restore::RehearsalReport;
 
-use super::cluster::Cluster;
+use super::cluster::EtcdCluster;
 use super::report::format_size;
 use crate::flags::settings::Settings;
 
@@ -22,7 +22,7 @@ const START_TIME: Duration = Duration::from_millis(200);
 pub(super) fn downtime_text(
     converted: &RehearsalReport,
     wal_bytes: Option<u64>,
-    cluster: &Cluster,
+    cluster: &EtcdCluster,
     settings: &Settings,
 ) -> String {
     let at = |bytes: u64, speed: f64| Duration::from_secs_f64(bytes as f64 / speed);

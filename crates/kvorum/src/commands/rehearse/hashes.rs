@@ -16,7 +16,7 @@ use restore::EtcdSnapshot;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use types::Revision;
 
-use super::cluster::{CALL_TIMEOUT, Cluster, call, call_error};
+use super::cluster::{CALL_TIMEOUT, EtcdCluster, call_error, call_with_timeout};
 use super::error::Error;
 use super::report::{CheckOutcome, CheckReport, print_progress};
 use super::scratch::ScratchDir;
@@ -45,20 +45,20 @@ enum HashComparison {
 
 /// What every intact member reaches: when it has applied `index`, its revision is at least `revision`.
 #[derive(Clone, Copy, Default)]
-struct AppliedState {
+struct CatchUpTarget {
     index: u64,
     revision: i64,
 }
 
 /// Returns the snapshot, and the hash that its member has confirmed.
-pub(super) async fn compare(
-    cluster: &Cluster,
+pub(super) async fn compare_snapshot_with_members(
+    cluster: &EtcdCluster,
     scratch: &ScratchDir,
     report: &mut CheckReport,
 ) -> Result<(EtcdSnapshot, Option<u32>), Error> {
     let (began, mut attempts) = (Instant::now(), 0);
     let (snapshot, comparisons) = loop {
-        let (snapshot, comparisons) = compare_once(cluster, scratch).await?;
+        let (snapshot, comparisons) = fetch_snapshot_and_compare(cluster, scratch).await?;
         attempts += 1;
         let may_retry =
             attempts < ATTEMPTS_MIN || (attempts < ATTEMPTS_MAX && began.elapsed() < RETRY_TIME_MAX);
@@ -94,7 +94,7 @@ pub(super) async fn compare(
         report.add(outcome, "members", &format!("{name} was not compared: {reason}"));
     }
     if !equal.is_empty() {
-        let revision = snapshot.hash().etcd.last.0;
+        let revision = snapshot.history_hash().etcd.last.0;
         let text = format!("HashKV at revision {revision} equals the snapshot's on {}", equal.join(", "));
         report.add(CheckOutcome::Passed, "members", &text);
     }
@@ -102,24 +102,26 @@ pub(super) async fn compare(
 }
 
 /// Returns a new snapshot, and a comparison for each member.
-async fn compare_once(
-    cluster: &Cluster,
+async fn fetch_snapshot_and_compare(
+    cluster: &EtcdCluster,
     scratch: &ScratchDir,
 ) -> Result<(Arc<EtcdSnapshot>, Vec<HashComparison>), Error> {
-    let (path, cancel) = (scratch.path().join("snapshot.db"), scratch.progress());
+    let (path, cancel) = (scratch.path().join("snapshot.db"), scratch.cancel_handle());
     scratch.run_step("fetching a snapshot", fetch_snapshot(&cluster.source.client, &path)).await?;
     let snapshot = Arc::new(
         scratch.run_blocking_step("hashing the snapshot", move || EtcdSnapshot::open(&path, cancel)).await?,
     );
-    let (mut goal, mut clients) = (AppliedState::default(), Vec::new());
+    let (mut goal, mut clients) = (CatchUpTarget::default(), Vec::new());
     for member in &cluster.members {
         let answering = async {
             let (client, _) = member.connection.as_ref().map_err(String::clone)?;
-            let status = call(client, "Status", StatusRequest {}).await.map_err(|error| error.to_string())?;
+            let status = call_with_timeout(client, "Status", StatusRequest {})
+                .await
+                .map_err(|error| error.to_string())?;
             // etcd reads the revision first, so the committed index covers it.
-            goal = AppliedState {
+            goal = CatchUpTarget {
                 index: goal.index.max(status.raft_index),
-                revision: goal.revision.max(revision(&status)),
+                revision: goal.revision.max(status_revision(&status)),
             };
             Ok::<_, String>(client)
         };
@@ -129,7 +131,7 @@ async fn compare_once(
     let mut comparisons = Vec::new();
     for client in clients {
         comparisons.push(match client {
-            Ok(client) => match compare_member(client, goal, &snapshot).await {
+            Ok(client) => match compare_member_hash(client, goal, &snapshot).await {
                 Err(error @ (Error::Call { .. } | Error::Denied(_))) => {
                     HashComparison::Unavailable(error.to_string())
                 }
@@ -154,13 +156,13 @@ async fn fetch_snapshot(client: &Client, path: &Path) -> Result<(), Error> {
     file.flush().await.map_err(unwritable)
 }
 
-async fn compare_member(
+async fn compare_member_hash(
     client: &Client,
-    goal: AppliedState,
+    goal: CatchUpTarget,
     snapshot: &Arc<EtcdSnapshot>,
 ) -> Result<HashComparison, Error> {
     let began = Instant::now();
-    while call(client, "Status", StatusRequest {}).await?.raft_applied_index < goal.index {
+    while call_with_timeout(client, "Status", StatusRequest {}).await?.raft_applied_index < goal.index {
         if began.elapsed() > CATCH_UP_TIMEOUT {
             return Ok(HashComparison::Unavailable(format!(
                 "it lags behind, and has not applied entry {}",
@@ -170,14 +172,14 @@ async fn compare_member(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // A hash at an old revision would not show that later ones are missing.
-    let reached = revision(&call(client, "Status", StatusRequest {}).await?);
+    let reached = status_revision(&call_with_timeout(client, "Status", StatusRequest {}).await?);
     if reached < goal.revision {
         return Ok(HashComparison::Differs(format!(
             "has the revision {reached} after log entry {}, and another member {}",
             goal.index, goal.revision
         )));
     }
-    let own = snapshot.hash().etcd;
+    let own = snapshot.history_hash().etcd;
     let at = own.last.to_wire();
     // For its compacted revision, 3.4 has no hash, and 3.5 one from before the compaction. 0 is the current revision.
     let is_current = own.compacted == Some(own.last);
@@ -205,6 +207,6 @@ async fn compare_member(
     })
 }
 
-fn revision(status: &StatusResponse) -> i64 {
+fn status_revision(status: &StatusResponse) -> i64 {
     status.header.as_ref().map_or(0, |header| header.revision)
 }

@@ -9,13 +9,13 @@ use stdx::error_chain;
 use telemetry::Registry;
 
 use super::report::{CheckOutcome, CheckReport, format_size};
-use crate::commands::config::{notices, validate};
+use crate::commands::config::{settings_notices, validate};
 use crate::config::Config;
 use crate::flags::settings::Settings;
 
 /// The data directory, and the directory of the WAL if it is given.
 pub(super) fn data_and_wal_dirs(settings: &Settings) -> (PathBuf, Option<PathBuf>) {
-    let wal_dir = settings.path("wal-dir");
+    let wal_dir = settings.path_value("wal-dir");
     (crate::flags::precedence::data_dir(settings), wal_dir)
 }
 
@@ -44,7 +44,7 @@ pub(super) fn check_flags(
             report.add(CheckOutcome::Failed, "flags", &format!("Kvorum would not start: {reason}"));
         }
     }
-    for (_, notice) in notices(settings).into_iter().filter(|(is_warning, _)| *is_warning) {
+    for (_, notice) in settings_notices(settings).into_iter().filter(|(is_warning, _)| *is_warning) {
         report.add(CheckOutcome::Warning, "flags", &notice);
     }
     config.ok()
@@ -89,7 +89,7 @@ pub(super) fn check_directories(settings: &Settings, report: &mut CheckReport) -
         Ok(text) => report.add(CheckOutcome::Passed, check, &text),
         Err(error) => report.add(CheckOutcome::Failed, check, &error_chain(&error)),
     };
-    match DirLayout::find(&data_dir, wal_dir.as_deref()) {
+    match DirLayout::resolve(&data_dir, wal_dir.as_deref()) {
         Ok(placement) => {
             let real = |path: PathBuf| path.canonicalize().unwrap_or(path);
             let (database, log) = (real(placement.database_dir()), real(placement.wal_dir()));
@@ -97,7 +97,7 @@ pub(super) fn check_directories(settings: &Settings, report: &mut CheckReport) -
                 "placement",
                 Ok(format!("the database goes to {}, the log to {}", database.display(), log.display())),
             );
-            add("file system", placement.file_system());
+            add("file system", placement.check_file_system());
             let user = rustix::process::geteuid().as_raw();
             add("access", placement.check_access().map(|()| format!("user {user} may read and write there")));
             let needed = format_size(restore::space_needed(database_bytes, wal_bytes));

@@ -22,22 +22,22 @@ use restore::{RehearsalError, RehearsalReport};
 use stdx::error_chain;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::cluster::Cluster;
+use self::cluster::EtcdCluster;
 use self::error::Error;
 use self::options::Options;
 use self::report::{CheckOutcome, CheckReport, format_size};
 use self::scratch::ScratchDir;
 use self::trial::TrialCluster;
-use crate::commands::process::{Invocation, exit_by_signal, print_stdout, write};
+use crate::commands::process::{Invocation, exit_by_signal, print_stdout, write_ignoring_errors};
 use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
 use crate::flags::settings::Settings;
 
 /// Runs the subcommand. `invocation` has the arguments after `rehearse`.
 pub(super) fn run(mut invocation: Invocation) -> ExitCode {
-    let options = match Options::extract(&mut invocation.arguments, &invocation.environment) {
+    let options = match Options::extract_from_arguments(&mut invocation.arguments, &invocation.environment) {
         Ok(options) => options,
         Err(error) => {
-            write(&mut io::stderr(), &format!("kvorum: {error}\n{}", options::usage()));
+            write_ignoring_errors(&mut io::stderr(), &format!("kvorum: {error}\n{}", options::usage()));
             return ExitCode::from(report::INCOMPLETE);
         }
     };
@@ -59,8 +59,8 @@ pub(super) fn run(mut invocation: Invocation) -> ExitCode {
             return report.finish(None);
         }
     };
-    crate::runtime::failpoint::arm(&invocation.environment);
-    crate::runtime::rlimit::raise_to_max();
+    crate::runtime::failpoint::enable_from_env(&invocation.environment);
+    crate::runtime::rlimit::raise_open_files_limit();
     let mut rehearsal = Rehearsal { options, settings, report, scratch: None };
     let ending = rehearsal.run_until_signal(&invocation.environment);
     let Rehearsal { mut report, scratch, .. } = rehearsal;
@@ -71,7 +71,10 @@ pub(super) fn run(mut invocation: Invocation) -> ExitCode {
         }
         (Ok(RehearsalResult::Signal(signal)), scratch) => {
             drop(scratch);
-            write(&mut io::stderr(), "kvorum: the rehearsal was interrupted; nothing is left\n");
+            write_ignoring_errors(
+                &mut io::stderr(),
+                "kvorum: the rehearsal was interrupted; nothing is left\n",
+            );
             // As process 1 of a container, it returns from this call.
             let _: ExitCode = exit_by_signal(signal);
             return ExitCode::from(report::INCOMPLETE);
@@ -118,7 +121,7 @@ impl Rehearsal {
                 Some(signal) = hangup => Ok(RehearsalResult::Signal(signal)),
             }
         });
-        self.scratch.iter().for_each(|scratch| scratch.progress().stop());
+        self.scratch.iter().for_each(|scratch| scratch.cancel_handle().stop());
         // Waits for the blocking tasks.
         drop(runtime);
         ending
@@ -128,8 +131,8 @@ impl Rehearsal {
         let Self { options, settings, report, scratch } = self;
         let config = host::check_flags(settings, environment, report);
         let wal_bytes = host::check_directories(settings, report);
-        let cluster = Cluster::connect(options, settings).await?;
-        cluster.check(settings, report);
+        let cluster = EtcdCluster::connect(options, settings).await?;
+        cluster.check_flags_and_alarms(settings, report);
         if wal_bytes.is_some_and(|bytes| bytes > 0) {
             cluster.check_wal(&host::etcd_wal_dir(settings), options.endpoint.is_none(), report).await;
         }
@@ -137,12 +140,15 @@ impl Rehearsal {
         if let Some(config) = config.filter(|_| wal_bytes.is_some()) {
             cluster.check_peers(&config, scratch.path(), report).await;
         }
-        let (snapshot, source_hash) = hashes::compare(&cluster, scratch, report).await?;
+        let (snapshot, source_hash) =
+            hashes::compare_snapshot_with_members(&cluster, scratch, report).await?;
 
         let trial = TrialCluster::new(scratch.path(), &cluster, settings)?;
-        let (expected, plan) = (snapshot.hash(), trial.restore_plan());
+        let (expected, plan) = (snapshot.history_hash(), trial.restore_plan());
         let converted = scratch
-            .run_blocking_step("converting and verifying the copy", move || snapshot.convert(&plan))
+            .run_blocking_step("converting and verifying the copy", move || {
+                snapshot.convert_to_data_dir(&plan)
+            })
             .await?;
         let (found, revision) = (converted.hash.etcd, expected.etcd.last);
         let wanted = (expected.without_empty_rows, revision, expected.etcd.compacted);
@@ -167,14 +173,14 @@ impl Rehearsal {
             report.add(CheckOutcome::Warning, "scratch", text);
         }
         let pause = estimate::downtime_text(&converted, wal_bytes, &cluster, settings);
-        Ok(RehearsalResult::Verified(format!("{pause}\n{}", trial.instructions(&cluster))))
+        Ok(RehearsalResult::Verified(format!("{pause}\n{}", trial.start_instructions(&cluster))))
     }
 }
 
 fn check_quota(settings: &Settings, converted: &RehearsalReport, report: &mut CheckReport) {
     const WARNING_PERCENT: u64 = 80;
     let bytes = converted.counted_bytes;
-    let Some(quota) = crate::config::storage::quota(settings) else {
+    let Some(quota) = crate::config::storage::backend_quota_bytes(settings) else {
         return report.add(
             CheckOutcome::Passed,
             "quota",

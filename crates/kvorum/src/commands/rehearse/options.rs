@@ -47,7 +47,7 @@ pub(super) fn usage() -> String {
 
 impl Options {
     /// Removes the options from `arguments`.
-    pub(super) fn extract(
+    pub(super) fn extract_from_arguments(
         arguments: &mut Vec<String>,
         environment: &[(String, String)],
     ) -> Result<Self, OptionsError> {
@@ -111,12 +111,12 @@ mod tests {
         let line = "--user root -- etcd --name --key --debug -endpoint=a:1 --scratch-dir /s --data-dir=d";
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let environment = [("ETCDCTL_PASSWORD".to_owned(), "a:b".to_owned())];
-        let options = Options::extract(&mut words, &environment).expect("valid");
+        let options = Options::extract_from_arguments(&mut words, &environment).expect("valid");
         assert_eq!(words.join(" "), "etcd --name --key --debug --data-dir=d");
         assert_eq!(options.credentials, Some(Credentials { name: "root".into(), password: "a:b".into() }));
         assert_eq!((options.scratch_dir, options.endpoint), (Some("/s".into()), Endpoint::parse("a:1").ok()));
         for wrong in ["--cert=c", "--user=root", "--password=p", "--endpoint", "--endpoint=ftp://a"] {
-            assert!(Options::extract(&mut vec![wrong.to_owned()], &[]).is_err(), "{wrong}");
+            assert!(Options::extract_from_arguments(&mut vec![wrong.to_owned()], &[]).is_err(), "{wrong}");
         }
     }
 

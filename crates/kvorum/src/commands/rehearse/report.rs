@@ -3,7 +3,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use crate::commands::process::write;
+use crate::commands::process::write_ignoring_errors;
 
 const NOT_READY: u8 = 1;
 pub(super) const INCOMPLETE: u8 = 2;
@@ -37,7 +37,7 @@ impl CheckReport {
         };
         // Names and errors come from other machines, and must not control the terminal.
         let text = text.replace(char::is_control, " ");
-        write(&mut io::stdout(), &format!("{word:<10}{check:<13}{text}\n"));
+        write_ignoring_errors(&mut io::stdout(), &format!("{word:<10}{check:<13}{text}\n"));
         if !self.checks.contains(&(outcome, check)) {
             self.checks.push((outcome, check));
         }
@@ -63,13 +63,13 @@ impl CheckReport {
             ),
         };
         let details = details.map(|details| format!("\n{details}\n{NOT_CHECKED_TEXT}")).unwrap_or_default();
-        write(&mut io::stdout(), &format!("{details}\nVerdict: {verdict}\n"));
+        write_ignoring_errors(&mut io::stdout(), &format!("{details}\nVerdict: {verdict}\n"));
         ExitCode::from(status)
     }
 }
 
 pub(super) fn print_progress(text: &str) {
-    write(&mut io::stderr(), &format!("...       {text}\n"));
+    write_ignoring_errors(&mut io::stderr(), &format!("...       {text}\n"));
 }
 
 /// A size for people.

@@ -29,12 +29,12 @@ const MEMORY_FS_TYPES: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 pub(super) struct ScratchDir {
     dir: TempDir,
     reserve_bytes: u64,
-    progress: Progress,
+    cancel_handle: Progress,
 }
 
 impl ScratchDir {
     pub(super) fn create(options: &Options, settings: &Settings, database_bytes: u64) -> Result<Self, Error> {
-        let parent = options.scratch_dir.clone().unwrap_or_else(default_parent);
+        let parent = options.scratch_dir.clone().unwrap_or_else(default_parent_dir);
         let refused = |reason: String| Error::Scratch { path: parent.clone(), reason };
         let resolved = parent.canonicalize().map_err(|error| refused(error.to_string()))?;
         let (data_dir, wal_dir) = data_and_wal_dirs(settings);
@@ -57,7 +57,7 @@ impl ScratchDir {
         let mut builder = tempfile::Builder::new();
         builder.prefix("kvorum-rehearsal-").permissions(Permissions::from_mode(0o700));
         let dir = builder.tempdir_in(&resolved).map_err(|error| refused(error.to_string()))?;
-        Ok(Self { dir, reserve_bytes, progress: Progress::default() })
+        Ok(Self { dir, reserve_bytes, cancel_handle: Progress::default() })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -65,8 +65,8 @@ impl ScratchDir {
     }
 
     /// Cancels the work on files in the directory.
-    pub(super) fn progress(&self) -> Progress {
-        self.progress.clone()
+    pub(super) fn cancel_handle(&self) -> Progress {
+        self.cancel_handle.clone()
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
@@ -115,7 +115,7 @@ impl ScratchDir {
 }
 
 /// `TMPDIR` if it is set. /tmp is in memory on many systems, and /var/tmp is not.
-fn default_parent() -> PathBuf {
+fn default_parent_dir() -> PathBuf {
     let (usual, on_disk) = (std::env::temp_dir(), Path::new("/var/tmp"));
     let is_writable = rustix::fs::access(on_disk, rustix::fs::Access::WRITE_OK).is_ok();
     if usual == Path::new("/tmp") && is_writable { on_disk.to_owned() } else { usual }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use restore::RestorePlan;
 
-use super::cluster::Cluster;
+use super::cluster::EtcdCluster;
 use super::error::Error;
 use crate::config::bool_flag;
 use crate::flags::Flag;
@@ -37,7 +37,7 @@ pub(super) struct TrialCluster {
 }
 
 impl TrialCluster {
-    pub(super) fn new(scratch: &Path, cluster: &Cluster, settings: &Settings) -> Result<Self, Error> {
+    pub(super) fn new(scratch: &Path, cluster: &EtcdCluster, settings: &Settings) -> Result<Self, Error> {
         let records = || cluster.members.iter().map(|member| &member.record);
         let urls = || records().flat_map(|record| record.client_ur_ls.iter().chain(&record.peer_ur_ls));
         // A member that is down needs its ports again.
@@ -81,7 +81,7 @@ impl TrialCluster {
         .expect("one member with a valid URL")
     }
 
-    pub(super) fn instructions(&self, cluster: &Cluster) -> String {
+    pub(super) fn start_instructions(&self, cluster: &EtcdCluster) -> String {
         let Self { scratch, client_url, peer_url, etcd_flags } = self;
         let program = std::env::current_exe().unwrap_or_else(|_| "kvorum".into());
         let mut start = vec![

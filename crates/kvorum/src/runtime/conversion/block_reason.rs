@@ -1,6 +1,6 @@
 //! Logs why no etcd data can be chosen.
 
-use etcdfolder::Digest;
+use etcdfolder::StateDigest;
 use tracing::warn;
 use types::MemberId;
 
@@ -10,11 +10,11 @@ use super::member_state::MemberState;
 /// `claims` includes `own`. `absent` describes the other members.
 pub(super) fn log_reason(
     obstacle: BlockReason,
-    own: &MemberState<Digest>,
-    claims: &[&MemberState<Digest>],
+    own: &MemberState<StateDigest>,
+    claims: &[&MemberState<StateDigest>],
     absent: Vec<String>,
 ) {
-    let describe = |claim: &&MemberState<Digest>| {
+    let describe = |claim: &&MemberState<StateDigest>| {
         let (member, log) = (MemberId(claim.member), &claim.log);
         format!(
             "{member} has entries {} to {}, committed up to {}",
@@ -58,8 +58,8 @@ pub(super) fn log_reason(
 
 /// How the data of `own` differs from that of a majority, if it does.
 pub(super) fn diff_from_majority(
-    own: &MemberState<Digest>,
-    claims: &[&MemberState<Digest>],
+    own: &MemberState<StateDigest>,
+    claims: &[&MemberState<StateDigest>],
 ) -> Option<String> {
     claims
         .iter()
@@ -67,7 +67,7 @@ pub(super) fn diff_from_majority(
         .find_map(|other| describe_differences(own, other))
 }
 
-fn describe_differences(one: &MemberState<Digest>, other: &MemberState<Digest>) -> Option<String> {
+fn describe_differences(one: &MemberState<StateDigest>, other: &MemberState<StateDigest>) -> Option<String> {
     one.digests.iter().find_map(|(point, digest)| {
         let parts =
             digest.differences(other.digest_at(*point).filter(|theirs| *theirs != digest)?).join(", ");

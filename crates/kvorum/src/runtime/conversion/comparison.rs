@@ -18,7 +18,7 @@ pub(super) enum BlockReason {
     Committed(u64),
 }
 
-/// The result of [`compare`].
+/// The result of [`compare_member_states`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ComparisonResult {
     Winner(u64),
@@ -27,7 +27,7 @@ pub(super) enum ComparisonResult {
     Blocked(BlockReason),
 }
 
-pub(super) fn compare<D: Eq>(claims: &[&MemberState<D>]) -> ComparisonResult {
+pub(super) fn compare_member_states<D: Eq>(claims: &[&MemberState<D>]) -> ComparisonResult {
     let agreed = claims.iter().flat_map(|claim| &claim.digests).filter_map(|(point, digest)| {
         most_up_to_date_voter(claims.iter().copied().filter(|other| other.digest_at(*point) == Some(digest)))
     });
@@ -36,7 +36,7 @@ pub(super) fn compare<D: Eq>(claims: &[&MemberState<D>]) -> ComparisonResult {
     if let Some(winner) = complete.into_iter().max_by_key(|claim| log_recency_key(claim)) {
         return ComparisonResult::Winner(winner.member);
     }
-    let points = common_entries(claims);
+    let points = entries_held_by_majority(claims);
     let lacks = |point, claim: &MemberState<D>| claim.log.contains(point) && claim.digest_at(point).is_none();
     let missing = |point: &EntryId| {
         let voters = claims.iter().filter(|claim| claim.log.voters.contains(&claim.member));
@@ -83,7 +83,7 @@ fn most_up_to_date_voter<'a, D>(
 }
 
 /// The points that a majority reaches, lowest first. One is left out if all who reach it also reach a later one.
-fn common_entries<D>(claims: &[&MemberState<D>]) -> Vec<EntryId> {
+fn entries_held_by_majority<D>(claims: &[&MemberState<D>]) -> Vec<EntryId> {
     let group = |point: EntryId| claims.iter().copied().filter(move |claim| claim.log.contains(point));
     let mut points: Vec<EntryId> = claims.iter().map(|claim| claim.log.applied).collect();
     points.retain(|point| most_up_to_date_voter(group(*point)).is_some());

@@ -4,7 +4,7 @@
 
 use std::time::Instant;
 
-use apply::ConversionMark;
+use apply::EtcdConversionRecord;
 use bootstrap::{BootstrapConfig, BootstrapParams};
 use tracing::info;
 use types::{Index, MemberId};
@@ -16,7 +16,7 @@ use super::peers::{PEER_TIMEOUT, POLL_INTERVAL, Peer, PeerPoller};
 pub(super) enum JoinDecision {
     /// None of them runs on converted data, or it did not report its members.
     NotYet,
-    Awaited(BootstrapConfig, ConversionMark),
+    Awaited(BootstrapConfig, EtcdConversionRecord),
     /// The member at this URL runs on converted data, and does not await this one.
     Refused(String),
 }
@@ -34,7 +34,7 @@ pub(super) async fn decide_join(
     };
     let member = match own {
         Some(own) => census.members.iter().any(|member| member.id == own).then_some(own),
-        None => bootstrap::own_id(params, &census.members).await,
+        None => bootstrap::find_own_member_id(params, &census.members).await,
     };
     let Some(member) = member else { return JoinDecision::Refused(peer.url.clone()) };
     // Version 0.2 does not record who has started. etcd's intact data shows that this member has not.
@@ -46,7 +46,7 @@ pub(super) async fn decide_join(
     let awaited = peer.report.awaited.iter().copied().map(MemberId).collect();
     JoinDecision::Awaited(
         BootstrapConfig { joins: true, cluster: peer.cluster, member, members: census.members },
-        ConversionMark::new(Index(index), peer.report.id, awaited),
+        EtcdConversionRecord::new(Index(index), peer.report.id, awaited),
     )
 }
 

@@ -73,7 +73,7 @@ pub(super) struct Ballot {
 
 /// A complete result that a member has on its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AcceptedResult {
+pub(super) struct AcceptedConversion {
     pub(super) ballot: Ballot,
     /// Random. Results with the same id have the same files.
     pub(super) id: u64,
@@ -86,7 +86,7 @@ pub(super) struct AcceptedResult {
 pub(super) struct AcceptorState {
     /// The member accepts no result of a lower ballot.
     pub(super) promised: Ballot,
-    pub(super) accepted: Option<AcceptedResult>,
+    pub(super) accepted: Option<AcceptedConversion>,
 }
 
 /// See the module documentation.

@@ -17,7 +17,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use apply::ConversionMark;
+use apply::EtcdConversionRecord;
 use bootstrap::{BootstrapConfig, BootstrapParams};
 use folder::DataDirError;
 use restore::{Conversion, ConvertError, StagingDir};
@@ -27,7 +27,7 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 pub(crate) use join::join_with_empty_dir;
-pub(crate) use transfer::{PublishedState, routes};
+pub(crate) use transfer::{PeerPortContent, route_handler};
 
 use self::join::{JoinDecision, decide_join};
 use self::participant::Participant;
@@ -68,7 +68,7 @@ enum Error {
 }
 
 /// What is known about this member's etcd data at the end.
-enum LocalDataStatus {
+enum LocalEtcdDataStatus {
     /// The cluster serves the same.
     Served,
     Different(String),
@@ -88,12 +88,12 @@ pub(crate) fn find_etcd_data(config: &Config) -> Result<Option<StagingDir>, Data
 }
 
 /// Makes the data directory ours. Waits for the other members without a time limit. They must be able to read
-/// `published`, by [`routes`].
+/// `published`, by [`route_handler`].
 pub(crate) async fn run(
     staging: StagingDir,
     config: &Config,
     params: &BootstrapParams,
-    published: &watch::Sender<Option<PublishedState>>,
+    published: &watch::Sender<Option<PeerPortContent>>,
 ) -> Result<(), DataDirError> {
     let staging = Arc::new(staging);
     let kept: Vec<String> =
@@ -103,18 +103,18 @@ pub(crate) async fn run(
         .await
         .map_err(|error| conversion_error(config, &error))?
     {
-        LocalDataStatus::Served => warn!(
+        LocalEtcdDataStatus::Served => warn!(
             kept,
             "etcd's files are kept unchanged; delete them with `rm -r` when the cluster works. Going back to them \
              discards every later write: to keep those of v3, go back by `snapshot save` and etcd's `snapshot restore`, which takes no v2 data"
         ),
-        LocalDataStatus::Different(differences) => warn!(
+        LocalEtcdDataStatus::Different(differences) => warn!(
             kept,
             differences,
             "this member's etcd data differed from that of the majority, which it gets instead. Its files are kept \
              unchanged: keep them, since they may have data that no other member has"
         ),
-        LocalDataStatus::Unconfirmed => warn!(
+        LocalEtcdDataStatus::Unconfirmed => warn!(
             kept,
             "this member's etcd data was not compared, and it gets that of the majority. Its files are kept unchanged. \
              Going back to them discards every later write"
@@ -127,8 +127,8 @@ async fn convert(
     staging: &Arc<StagingDir>,
     config: &Config,
     params: &BootstrapParams,
-    published: &watch::Sender<Option<PublishedState>>,
-) -> Result<LocalDataStatus, Error> {
+    published: &watch::Sender<Option<PeerPortContent>>,
+) -> Result<LocalEtcdDataStatus, Error> {
     let mut urls = Vec::new();
     let intact = async {
         let conversion = run_blocking(staging, |staging| Ok(Conversion::read(Arc::clone(staging))?)).await?;
@@ -173,7 +173,7 @@ async fn convert(
             JoinDecision::Awaited(initial, mark) => {
                 return reset_to_empty_member(staging, initial, mark)
                     .await
-                    .map(|()| LocalDataStatus::Unconfirmed);
+                    .map(|()| LocalEtcdDataStatus::Unconfirmed);
             }
             JoinDecision::Refused(url) => return Err(Error::NotAwaited(url)),
             JoinDecision::NotYet => tokio::time::sleep(POLL_INTERVAL).await,
@@ -185,12 +185,12 @@ async fn convert(
 async fn reset_to_empty_member(
     staging: &Arc<StagingDir>,
     initial: BootstrapConfig,
-    mark: ConversionMark,
+    mark: EtcdConversionRecord,
 ) -> Result<(), Error> {
     info!("the other members have converted etcd's data; this one gets it from there");
     run_blocking(staging, move |staging| {
         staging.complete_without_data((initial.cluster, initial.member), &initial.members, Some(&mark))?;
-        Ok(staging.activate()?)
+        Ok(staging.swap_into_place()?)
     })
     .await
 }
@@ -206,7 +206,7 @@ async fn run_blocking<T: Send + 'static>(
         if let Ok(done) = tokio::time::timeout(LOG_INTERVAL, &mut task).await {
             return done.map_err(|error| Error::Other(error.into()))?;
         }
-        let (database, written) = staging.progress();
+        let (database, written) = staging.progress_bytes();
         info!({ "etcd-database-bytes" } = database, { "written-bytes" } = written, "converting etcd's data");
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use apply::Position;
 use bootstrap::BootstrapParams;
-use etcdfolder::Digest;
+use etcdfolder::StateDigest;
 use restore::{Conversion, StagingDir};
 use snap::Manifest;
 use tokio::runtime::Handle;
@@ -20,11 +20,11 @@ use types::{Index, MemberId};
 
 use super::comparison::{BlockReason, is_confirmed_by_majority};
 use super::join::{JoinDecision, decide_join};
-use super::member_state::{AcceptedResult, AcceptorState, EntryId, LogRange, MemberState};
-use super::paxos::{Step, step};
+use super::member_state::{AcceptedConversion, AcceptorState, EntryId, LogRange, MemberState};
+use super::paxos::{PaxosAction, next_action};
 use super::peers::{POLL_INTERVAL, Peer, PeerPoller};
-use super::transfer::{ConvertedFiles, FetchError, FetchSource, PublishedState, snapshot_id};
-use super::{Error, LOG_INTERVAL, LocalDataStatus, block_reason, reset_to_empty_member, run_blocking};
+use super::transfer::{ConversionPeer, ConvertedFiles, FetchError, PeerPortContent, snapshot_id};
+use super::{Error, LOG_INTERVAL, LocalEtcdDataStatus, block_reason, reset_to_empty_member, run_blocking};
 use crate::config::Config;
 
 /// Once a majority is present, the others get this long to start, because one of them may know more. Once a majority has
@@ -38,10 +38,10 @@ pub(super) struct Participant<'a> {
     staging: &'a Arc<StagingDir>,
     conversion: Arc<Conversion>,
     params: &'a BootstrapParams,
-    published: &'a watch::Sender<Option<PublishedState>>,
-    claim: MemberState<Digest>,
+    published: &'a watch::Sender<Option<PeerPortContent>>,
+    claim: MemberState<StateDigest>,
     offer: Option<ConvertedFiles>,
-    own_data: LocalDataStatus,
+    own_data: LocalEtcdDataStatus,
     /// Where version 0.2 has recorded a vote.
     vote_file: PathBuf,
 }
@@ -52,8 +52,8 @@ impl<'a> Participant<'a> {
         staging: &'a Arc<StagingDir>,
         conversion: Conversion,
         (config, params): (&Config, &'a BootstrapParams),
-        published: &'a watch::Sender<Option<PublishedState>>,
-    ) -> Result<LocalDataStatus, Error> {
+        published: &'a watch::Sender<Option<PeerPortContent>>,
+    ) -> Result<LocalEtcdDataStatus, Error> {
         let conversion = Arc::new(conversion);
         let summary = conversion.summary();
         info!(
@@ -70,14 +70,14 @@ impl<'a> Participant<'a> {
             ballots,
         };
         let vote_file = config.data_dir.join("conversion-vote");
-        let own_data = LocalDataStatus::Unconfirmed;
+        let own_data = LocalEtcdDataStatus::Unconfirmed;
         let mut this =
             Self { staging, conversion, params, published, claim, offer: None, own_data, vote_file };
         if let Some(accepted) = this.claim.ballots.accepted.clone() {
             this.offer = Some(this.prepare_converted_files(accepted).await?);
         }
         if config.force_new_cluster || this.claim.log.voters == [this.claim.member] {
-            this.convert_alone(config.force_new_cluster).await?;
+            this.convert_as_single_member(config.force_new_cluster).await?;
         } else {
             this.publish_state();
             this.run_paxos().await?;
@@ -87,7 +87,7 @@ impl<'a> Participant<'a> {
         Ok(this.own_data)
     }
 
-    async fn convert_alone(&mut self, is_forced: bool) -> Result<(), Error> {
+    async fn convert_as_single_member(&mut self, is_forced: bool) -> Result<(), Error> {
         if !is_forced {
             // There may be learners.
             self.poll_peers().await.reachable_peers().map_err(Error::Etcd)?;
@@ -97,7 +97,7 @@ impl<'a> Participant<'a> {
             return self.activate_converted_data().await;
         }
         info!("converting etcd's data without a comparison with other members");
-        self.own_data = LocalDataStatus::Served;
+        self.own_data = LocalEtcdDataStatus::Served;
         self.run_blocking(Conversion::convert).await
     }
 
@@ -115,7 +115,7 @@ impl<'a> Participant<'a> {
         let (mut majority_since, mut chosen_since) = (None, None);
         let is_recent =
             |since: &mut Option<Instant>| since.get_or_insert_with(Instant::now).elapsed() < GRACE_PERIOD;
-        let (mut logged, mut logged_step) = (Instant::now(), Step::Wait);
+        let (mut logged, mut logged_step) = (Instant::now(), PaxosAction::Wait);
         loop {
             let mut answering = peers.reachable_peers().map_err(Error::Etcd)?;
             answering.retain(|peer| peer.cluster == cluster);
@@ -123,34 +123,34 @@ impl<'a> Participant<'a> {
             others.retain(|other| other.member != self.claim.member);
             let claims: Vec<_> = others.iter().chain([&self.claim]).collect();
             if is_confirmed_by_majority(&self.claim, &claims) {
-                self.own_data = LocalDataStatus::Served;
+                self.own_data = LocalEtcdDataStatus::Served;
             } else if let Some(differences) = block_reason::diff_from_majority(&self.claim, &claims) {
-                self.own_data = LocalDataStatus::Different(differences);
+                self.own_data = LocalEtcdDataStatus::Different(differences);
             }
             let LogRange { voters, .. } = &self.claim.log;
             let is_complete = voters.iter().all(|voter| claims.iter().any(|claim| claim.member == *voter));
             let is_majority = self.claim.log.is_voter_majority(claims.iter().map(|claim| claim.member));
             let is_early = !is_complete && is_majority && is_recent(&mut majority_since);
             let is_fetched = others.iter().all(|other| other.ballots.accepted == self.claim.ballots.accepted);
-            let voted_for = self.legacy_vote(&others)?;
-            let next = match step(&self.claim, &others) {
-                _ if voted_for.is_some() => Step::Wait,
-                Step::Propose(_) | Step::Blocked(_) if is_early => Step::Wait,
-                Step::Activate if !is_fetched && is_recent(&mut chosen_since) => Step::Wait,
+            let voted_for = self.read_vote_of_v0_2(&others)?;
+            let next = match next_action(&self.claim, &others) {
+                _ if voted_for.is_some() => PaxosAction::Wait,
+                PaxosAction::Propose(_) | PaxosAction::Blocked(_) if is_early => PaxosAction::Wait,
+                PaxosAction::Activate if !is_fetched && is_recent(&mut chosen_since) => PaxosAction::Wait,
                 next => next,
             };
             if answering.iter().any(|peer| peer.report.converted.is_some()) {
                 if self.join(&answering).await? {
                     return Ok(());
                 }
-            } else if let Step::Wait | Step::Blocked(_) = next {
+            } else if let PaxosAction::Wait | PaxosAction::Blocked(_) = next {
                 // A missing majority is normal at first.
                 let is_news = next != logged_step
-                    && !matches!(next, Step::Wait | Step::Blocked(BlockReason::NoMajority));
+                    && !matches!(next, PaxosAction::Wait | PaxosAction::Blocked(BlockReason::NoMajority));
                 if is_news || logged.elapsed() > LOG_INTERVAL {
                     (logged, logged_step) = (Instant::now(), next.clone());
                     match (next, voted_for) {
-                        (Step::Blocked(why), _) => {
+                        (PaxosAction::Blocked(why), _) => {
                             block_reason::log_reason(
                                 why,
                                 &self.claim,
@@ -169,7 +169,7 @@ impl<'a> Participant<'a> {
                         _ => info!("waiting for other members to compare, convert or fetch etcd's data"),
                     }
                 }
-            } else if next == Step::Activate {
+            } else if next == PaxosAction::Activate {
                 info!("a majority of the members has the converted data; it replaces etcd's now");
                 return self.activate_converted_data().await;
             } else {
@@ -181,7 +181,7 @@ impl<'a> Participant<'a> {
     }
 
     /// The member that version 0.2 has voted for here. It may have a result of its own, unless it shows etcd's data.
-    fn legacy_vote(&self, others: &[MemberState<Digest>]) -> Result<Option<MemberId>, Error> {
+    fn read_vote_of_v0_2(&self, others: &[MemberState<StateDigest>]) -> Result<Option<MemberId>, Error> {
         let Ok(bytes) = fs::read(&self.vote_file) else { return Ok(None) };
         let stored: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let EntryId { term, index } = self.claim.log.last;
@@ -214,9 +214,9 @@ impl<'a> Participant<'a> {
         }
     }
 
-    async fn execute_step(&mut self, step: Step, answering: &[Peer]) -> Result<(), Error> {
+    async fn execute_step(&mut self, step: PaxosAction, answering: &[Peer]) -> Result<(), Error> {
         match step {
-            Step::Digest(point) => {
+            PaxosAction::Digest(point) => {
                 info!(entry = point.index, "converting etcd's data, to compare it with the other members");
                 let (index, digest) = self
                     .run_blocking(move |conversion| conversion.digest_at_index(Index(point.index)))
@@ -228,58 +228,63 @@ impl<'a> Participant<'a> {
                 self.claim.digests.push((reached, digest));
                 self.publish_state();
             }
-            Step::Promise(promised) | Step::Propose(promised) => {
+            PaxosAction::Promise(promised) | PaxosAction::Propose(promised) => {
                 self.save_ballots(AcceptorState { promised, ..self.claim.ballots.clone() }).await?;
                 fail::fail_point!("after-promise");
             }
-            Step::Convert => {
+            PaxosAction::Convert => {
                 info!(
                     "a majority has the same etcd data, and this member has their most recent log; its data is converted"
                 );
                 let (ballot, source) = (self.claim.ballots.promised, self.claim.log.clone());
-                let accepted @ AcceptedResult { id, .. } =
-                    AcceptedResult { ballot, id: rand::random(), source };
-                self.run_blocking(move |conversion| conversion.complete(id)).await?;
+                let accepted @ AcceptedConversion { id, .. } =
+                    AcceptedConversion { ballot, id: rand::random(), source };
+                self.run_blocking(move |conversion| conversion.convert_into_staging(id)).await?;
                 self.offer = Some(self.prepare_converted_files(accepted.clone()).await?);
-                self.accept_result(accepted).await?;
+                self.accept_conversion(accepted).await?;
             }
-            Step::Accept(ballot) => {
+            PaxosAction::Accept(ballot) => {
                 if let Some(accepted) = self.claim.ballots.accepted.clone() {
-                    self.accept_result(AcceptedResult { ballot, ..accepted }).await?;
+                    self.accept_conversion(AcceptedConversion { ballot, ..accepted }).await?;
                 }
             }
-            Step::Fetch(holder, accepted) => {
+            PaxosAction::Fetch(holder, accepted) => {
                 let is_holder =
                     |peer: &&Peer| peer.report.etcd.as_ref().is_some_and(|claim| claim.member == holder);
                 if let Some(peer) = answering.iter().find(is_holder) {
                     self.fetch_converted_data(peer, accepted).await?;
                 }
             }
-            Step::Activate | Step::Wait | Step::Blocked(_) => {}
+            PaxosAction::Activate | PaxosAction::Wait | PaxosAction::Blocked(_) => {}
         }
         Ok(())
     }
 
-    async fn fetch_converted_data(&mut self, peer: &Peer, accepted: AcceptedResult) -> Result<(), Error> {
+    async fn fetch_converted_data(&mut self, peer: &Peer, accepted: AcceptedConversion) -> Result<(), Error> {
         info!(from = peer.url, "fetching the converted data");
         self.discard_converted_data().await?;
         let (url, tls) = (peer.url.clone(), self.params.tls.clone());
-        let source = FetchSource { url, cluster: peer.cluster, tls, runtime: Handle::current() };
+        let source = ConversionPeer { url, cluster: peer.cluster, tls, runtime: Handle::current() };
         let (wanted, owner) = (accepted.clone(), self.conversion.member_identity());
-        let fetched =
-            run_blocking(self.staging, move |staging| match source.fetch(&wanted, &staging.begin()?) {
+        let fetched = run_blocking(self.staging, move |staging| {
+            match source.fetch_converted_files(&wanted, &staging.begin_conversion()?) {
                 Ok(manifest) => {
                     let id = snapshot_id(&wanted);
-                    staging.complete(owner, Position { index: id.index, term: id.term })?;
-                    Ok(Ok(ConvertedFiles { id: wanted.id, folder: staging.database()?, manifest }))
+                    staging.complete_conversion(owner, Position { index: id.index, term: id.term })?;
+                    Ok(Ok(ConvertedFiles {
+                        id: wanted.id,
+                        folder: staging.completed_database_path()?,
+                        manifest,
+                    }))
                 }
                 Err(FetchError::Peer(reason)) => Ok(Err(reason)),
                 Err(FetchError::Disk(error)) => Err(Error::Other(error.into())),
-            });
+            }
+        });
         match fetched.await? {
             Ok(offer) => {
                 self.offer = Some(offer);
-                self.accept_result(accepted).await
+                self.accept_conversion(accepted).await
             }
             Err(reason) => {
                 info!(from = peer.url, reason, "the transfer of the converted data was interrupted");
@@ -289,10 +294,10 @@ impl<'a> Participant<'a> {
         }
     }
 
-    async fn prepare_converted_files(&self, accepted: AcceptedResult) -> Result<ConvertedFiles, Error> {
+    async fn prepare_converted_files(&self, accepted: AcceptedConversion) -> Result<ConvertedFiles, Error> {
         let cluster = self.conversion.summary().cluster;
         run_blocking(self.staging, move |staging| {
-            let folder = staging.database()?;
+            let folder = staging.completed_database_path()?;
             let manifest = Manifest::from_dir(&folder, cluster, snapshot_id(&accepted));
             let manifest = manifest.map_err(|error| Error::Other(error.into()))?.encode();
             Ok(ConvertedFiles { id: accepted.id, folder, manifest })
@@ -300,7 +305,7 @@ impl<'a> Participant<'a> {
         .await
     }
 
-    async fn accept_result(&mut self, accepted: AcceptedResult) -> Result<(), Error> {
+    async fn accept_conversion(&mut self, accepted: AcceptedConversion) -> Result<(), Error> {
         self.save_ballots(AcceptorState { promised: accepted.ballot, accepted: Some(accepted) }).await?;
         fail::fail_point!("after-accept");
         Ok(())
@@ -323,12 +328,12 @@ impl<'a> Participant<'a> {
     }
 
     async fn activate_converted_data(&self) -> Result<(), Error> {
-        run_blocking(self.staging, |staging| Ok(staging.activate()?)).await
+        run_blocking(self.staging, |staging| Ok(staging.swap_into_place()?)).await
     }
 
     fn publish_state(&self) {
         let summary = self.conversion.summary();
-        self.published.send_replace(Some(PublishedState {
+        self.published.send_replace(Some(PeerPortContent {
             cluster: summary.cluster,
             members: transport::members_json(summary.members.clone()).into(),
             claim: self.claim.clone(),

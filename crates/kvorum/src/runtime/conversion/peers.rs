@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcdfolder::Digest;
+use etcdfolder::StateDigest;
 use serde::{Deserialize, Serialize};
 use stdx::error_chain;
 use tokio::sync::watch;
@@ -22,8 +22,8 @@ pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 #[serde(default)]
 pub(super) struct ConversionStatus {
     /// From a member that still has etcd's data.
-    pub(super) etcd: Option<MemberState<Digest>>,
-    /// From a running member: the fields of its [`apply::ConversionMark`].
+    pub(super) etcd: Option<MemberState<StateDigest>>,
+    /// From a running member: the fields of its [`apply::EtcdConversionRecord`].
     pub(super) converted: Option<u64>,
     pub(super) id: Option<u64>,
     pub(super) awaited: Vec<u64>,

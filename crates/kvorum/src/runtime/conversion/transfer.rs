@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcdfolder::Digest;
+use etcdfolder::StateDigest;
 use hyper::body::Bytes;
 use snap::{CHUNK_BYTES, Manifest, ReceiveError, Receiver, SnapshotId};
 use stdx::error_chain;
@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use transport::CONVERSION_PATH;
 use types::{ClusterId, Index, Term};
 
-use super::member_state::{AcceptedResult, MemberState};
+use super::member_state::{AcceptedConversion, MemberState};
 use super::peers::ConversionStatus;
-use crate::runtime::bootstrap_peer::{RouteResponse, Routes};
+use crate::runtime::bootstrap_peer::{RouteHandler, RouteResponse};
 
 /// Each chunk has a connection of its own, so several are requested at once.
 const REQUESTS_MAX: usize = 4;
@@ -37,19 +37,19 @@ pub(super) struct ConvertedFiles {
 
 /// Everything that the peer port serves.
 #[derive(Clone)]
-pub(crate) struct PublishedState {
+pub(crate) struct PeerPortContent {
     pub(super) cluster: ClusterId,
     /// The response at `/members`.
     pub(super) members: Bytes,
-    pub(super) claim: MemberState<Digest>,
+    pub(super) claim: MemberState<StateDigest>,
     pub(super) offer: Option<ConvertedFiles>,
 }
 
 /// Serves the latest value of `published`.
-pub(crate) fn routes(published: watch::Receiver<Option<PublishedState>>) -> Routes {
+pub(crate) fn route_handler(published: watch::Receiver<Option<PeerPortContent>>) -> RouteHandler {
     Arc::new(move |path| {
         let published = published.borrow();
-        let PublishedState { cluster, members, claim, offer } = published.as_ref()?;
+        let PeerPortContent { cluster, members, claim, offer } = published.as_ref()?;
         let json = |body| Some(RouteResponse { cluster: *cluster, content_type: "application/json", body });
         if path == "/members" {
             // A member that has lost its directory learns from this that it must not bootstrap again.
@@ -78,7 +78,7 @@ pub(crate) fn routes(published: watch::Receiver<Option<PublishedState>>) -> Rout
     })
 }
 
-pub(super) fn snapshot_id(accepted: &AcceptedResult) -> SnapshotId {
+pub(super) fn snapshot_id(accepted: &AcceptedConversion) -> SnapshotId {
     SnapshotId { index: Index(accepted.source.last.index), term: Term(accepted.source.last.term) }
 }
 
@@ -91,7 +91,7 @@ pub(super) enum FetchError {
 }
 
 /// A member that offers a result.
-pub(super) struct FetchSource {
+pub(super) struct ConversionPeer {
     pub(super) url: String,
     pub(super) cluster: ClusterId,
     pub(super) tls: Option<Arc<tls::Client>>,
@@ -99,12 +99,16 @@ pub(super) struct FetchSource {
     pub(super) runtime: Handle,
 }
 
-impl FetchSource {
+impl ConversionPeer {
     /// Fetches the files of `accepted` into `folder`, durably, and returns their manifest. Blocks.
-    pub(super) fn fetch(&self, accepted: &AcceptedResult, folder: &Path) -> Result<Bytes, FetchError> {
+    pub(super) fn fetch_converted_files(
+        &self,
+        accepted: &AcceptedConversion,
+        folder: &Path,
+    ) -> Result<Bytes, FetchError> {
         let peer = |error: &dyn std::error::Error| FetchError::Peer(error_chain(error));
         let base = format!("{CONVERSION_PATH}/{:016x}", accepted.id);
-        let encoded = self.get(base.clone())()?;
+        let encoded = self.start_get_request(base.clone())()?;
         let manifest =
             Manifest::decode(&encoded, self.cluster, snapshot_id(accepted)).map_err(|error| peer(&error))?;
         let mut receiver = Receiver::open(folder, manifest.clone()).map_err(FetchError::Disk)?;
@@ -112,8 +116,8 @@ impl FetchSource {
             .files()
             .iter()
             .flat_map(|file| (0..file.size()).step_by(CHUNK_BYTES).map(|offset| (file.name(), offset)));
-        let mut requests =
-            chunks.map(|(file, offset)| (file, offset, self.get(format!("{base}/{file}/{offset}"))));
+        let mut requests = chunks
+            .map(|(file, offset)| (file, offset, self.start_get_request(format!("{base}/{file}/{offset}"))));
         let mut running: VecDeque<_> = requests.by_ref().take(REQUESTS_MAX).collect();
         while let Some((file, offset, response)) = running.pop_front() {
             match receiver.push(file, offset, &response()?) {
@@ -128,7 +132,7 @@ impl FetchSource {
     }
 
     /// Starts a request. The returned function waits for its body.
-    fn get(&self, path: String) -> impl FnOnce() -> Result<Bytes, FetchError> {
+    fn start_get_request(&self, path: String) -> impl FnOnce() -> Result<Bytes, FetchError> {
         let (url, tls) = (self.url.clone(), self.tls.clone());
         let task = self
             .runtime

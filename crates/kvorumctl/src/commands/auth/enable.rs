@@ -42,7 +42,7 @@ impl AuthCommand {
             )));
         }
         match self {
-            Self::Enable(_) => enable(session).await,
+            Self::Enable(_) => enable_auth(session).await,
             Self::Disable(_) => {
                 let reply = session.call(AuthDisableRequest {}).await?;
                 let name = "etcdserverpb.AuthDisableResponse";
@@ -54,7 +54,7 @@ impl AuthCommand {
 }
 
 /// Enables authentication. Grants the role `root` to the user `root` if this is the only obstacle.
-async fn enable(session: &Session) -> CliResult {
+async fn enable_auth(session: &Session) -> CliResult {
     let enabled = match session.call(AuthEnableRequest {}).await {
         Err(failure) if failure.text.as_deref() == Some(NO_ROOT_ROLE) => {
             session.call(AuthRoleAddRequest { name: ROOT.to_owned() }).await?;

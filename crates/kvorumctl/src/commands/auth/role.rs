@@ -100,13 +100,13 @@ impl RoleCommand {
                 let text = TextReply::new(response.roles.join("\n"), kind, response.header, &response);
                 session.show(&text.with_list("Roles", &response.roles))
             }
-            Self::GrantPermission(range) => grant(session, &range).await,
-            Self::RevokePermission(range) => revoke(session, &range).await,
+            Self::GrantPermission(range) => grant_permission(session, &range).await,
+            Self::RevokePermission(range) => revoke_permission(session, &range).await,
         }
     }
 }
 
-async fn grant(session: &Session, range: &PermissionArgs) -> CliResult {
+async fn grant_permission(session: &Session, range: &PermissionArgs) -> CliResult {
     let [role, kind, keys @ ..] = range.args.as_slice() else { return Err(grant_usage_error()) };
     if keys.is_empty() {
         return Err(grant_usage_error());
@@ -131,7 +131,7 @@ fn grant_usage_error() -> CliError {
     )
 }
 
-async fn revoke(session: &Session, range: &PermissionArgs) -> CliResult {
+async fn revoke_permission(session: &Session, range: &PermissionArgs) -> CliResult {
     let (role, keys) = match range.args.split_first() {
         Some((role, keys)) if !keys.is_empty() => (role.to_string_lossy().into_owned(), keys),
         _ => {
@@ -178,7 +178,7 @@ impl PermissionArgs {
 }
 
 /// The line for a permission.
-fn permission_line(permission: &Permission) -> String {
+fn format_permission(permission: &Permission) -> String {
     let (key, end) = (&permission.key, &permission.range_end);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let range = match end.as_ref() {
@@ -199,7 +199,7 @@ impl Printable for RoleOutput {
             if self.role == "root" && self.response.perm.is_empty() {
                 return "\t[, <open ended>\n".to_owned();
             }
-            self.response.perm.iter().filter(permits).map(permission_line).collect()
+            self.response.perm.iter().filter(permits).map(format_permission).collect()
         };
         format!("Role {}\nKV Read:\n{}KV Write:\n{}", self.role, lines(Type::Read), lines(Type::Write))
             .into_bytes()

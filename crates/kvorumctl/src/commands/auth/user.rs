@@ -17,19 +17,19 @@ use crate::session::Session;
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
     /// Add a user.
-    Add(AddUser),
+    Add(AddUserArgs),
     /// Delete a user.
     Delete(UserArgs),
     /// Show the roles of a user.
-    Get(GetUser),
+    Get(GetUserArgs),
     /// List all users.
     List(NoArguments),
     /// Change the password of a user.
-    Passwd(Passwd),
+    Passwd(PasswdArgs),
     /// Grant a role to a user.
-    GrantRole(UserAndRole),
+    GrantRole(UserRoleArgs),
     /// Revoke a role from a user.
-    RevokeRole(UserAndRole),
+    RevokeRole(UserRoleArgs),
 }
 
 #[derive(Debug, Args)]
@@ -39,18 +39,18 @@ pub(crate) struct UserArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct UserAndRole {
+pub(crate) struct UserRoleArgs {
     #[arg(value_name = "USER ROLE")]
     args: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvorumctl user add ana\n  kvorumctl user add batch --no-password")]
-pub(crate) struct AddUser {
+pub(crate) struct AddUserArgs {
     #[arg(value_name = "NAME[:PASSWORD]")]
     args: Vec<String>,
     #[command(flatten)]
-    input: PasswordInput,
+    input: PasswordInputArgs,
     /// Password of the new user.
     #[arg(long, value_name = "PASSWORD")]
     new_user_password: Option<String>,
@@ -60,7 +60,7 @@ pub(crate) struct AddUser {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct GetUser {
+pub(crate) struct GetUserArgs {
     #[arg(value_name = "NAME")]
     args: Vec<String>,
     /// Show the permissions of the roles, too.
@@ -69,15 +69,15 @@ pub(crate) struct GetUser {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Passwd {
+pub(crate) struct PasswdArgs {
     #[arg(value_name = "NAME")]
     args: Vec<String>,
     #[command(flatten)]
-    input: PasswordInput,
+    input: PasswordInputArgs,
 }
 
 #[derive(Debug, Args)]
-struct PasswordInput {
+struct PasswordInputArgs {
     /// Ask for the password on the terminal; =false reads one line from stdin.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true,
           default_missing_value = "true", hide_possible_values = true, value_name = "true|false")]
@@ -87,14 +87,14 @@ struct PasswordInput {
 impl UserCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
-            Self::Add(flags) => add(session, flags).await,
+            Self::Add(flags) => add_user(session, flags).await,
             Self::Delete(UserArgs { args }) => {
                 let name = single_arg(&args, "user delete command requires user name as its argument")?;
                 let reply = session.call(AuthUserDeleteRequest { name: name.clone() }).await?;
                 let kind = "etcdserverpb.AuthUserDeleteResponse";
                 session.show(&TextReply::new(format!("User {name} deleted"), kind, reply.header, &reply))
             }
-            Self::Get(flags) => get(session, &flags).await,
+            Self::Get(flags) => get_user(session, &flags).await,
             Self::List(NoArguments { args }) => {
                 if !args.is_empty() {
                     return Err(CliError::bad_arguments("user list command requires no arguments"));
@@ -112,7 +112,7 @@ impl UserCommand {
                 let kind = "etcdserverpb.AuthUserChangePasswordResponse";
                 session.show(&TextReply::new("Password updated", kind, reply.header, &reply))
             }
-            Self::GrantRole(UserAndRole { args }) => {
+            Self::GrantRole(UserRoleArgs { args }) => {
                 let [user, role] = args.as_slice() else {
                     let text = "user grant command requires user name and role name as its argument";
                     return Err(CliError::bad_arguments(text));
@@ -123,7 +123,7 @@ impl UserCommand {
                 let sentence = format!("Role {role} is granted to user {user}");
                 session.show(&TextReply::new(sentence, kind, reply.header, &reply))
             }
-            Self::RevokeRole(UserAndRole { args }) => {
+            Self::RevokeRole(UserRoleArgs { args }) => {
                 let [user, role] = args.as_slice() else {
                     let text = "user revoke-role requires user name and role name as its argument";
                     return Err(CliError::bad_arguments(text));
@@ -138,7 +138,7 @@ impl UserCommand {
     }
 }
 
-async fn add(session: &Session, flags: AddUser) -> CliResult {
+async fn add_user(session: &Session, flags: AddUserArgs) -> CliResult {
     let given = single_arg(&flags.args, "user add command requires user name as its argument")?;
     let (name, password) = if flags.no_password {
         (given, String::new())
@@ -161,7 +161,7 @@ async fn add(session: &Session, flags: AddUser) -> CliResult {
 }
 
 /// The password of a user: typed twice, or a line from stdin.
-fn read_password(name: &str, input: &PasswordInput) -> Result<String, CliError> {
+fn read_password(name: &str, input: &PasswordInputArgs) -> Result<String, CliError> {
     if !input.interactive {
         return password::read_line()
             .map_err(|error| CliError::io(format!("cannot read the password: {error}")));
@@ -174,7 +174,7 @@ fn read_password(name: &str, input: &PasswordInput) -> Result<String, CliError> 
     if first == second { Ok(first) } else { Err(CliError::bad_arguments("given passwords are different.")) }
 }
 
-async fn get(session: &Session, flags: &GetUser) -> CliResult {
+async fn get_user(session: &Session, flags: &GetUserArgs) -> CliResult {
     let name = single_arg(&flags.args, "user get command requires user name as its argument")?;
     let reply = session.call(AuthUserGetRequest { name: name.clone() }).await?;
     if flags.detail {

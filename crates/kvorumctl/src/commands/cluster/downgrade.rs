@@ -9,22 +9,22 @@ use crate::error::{CliError, CliResult};
 use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Downgrade {
+pub(crate) enum DowngradeCommand {
     /// Check whether the cluster could be downgraded.
-    Validate(TargetVersion),
+    Validate(TargetVersionArgs),
     /// Start the downgrade to this version.
-    Enable(TargetVersion),
+    Enable(TargetVersionArgs),
     /// Cancel the downgrade.
-    Cancel(TargetVersion),
+    Cancel(TargetVersionArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct TargetVersion {
+pub(crate) struct TargetVersionArgs {
     #[arg(value_name = "VERSION")]
     args: Vec<String>,
 }
 
-impl Downgrade {
+impl DowngradeCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let (action, verb, args) = match self {
             Self::Validate(target) => (DowngradeAction::Validate, "validate", target.args),

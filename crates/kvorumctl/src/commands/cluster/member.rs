@@ -30,21 +30,21 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// Add a member, and print how to start it.
-    Add(AddMember),
+    Add(AddMemberArgs),
     /// Remove a member.
     Remove(MemberArg),
     /// Remove a lost member and add a new one in its place.
-    Replace(ReplaceMember),
+    Replace(ReplaceMemberArgs),
     /// Change the peer URLs of a member.
-    Update(UpdateMember),
+    Update(UpdateMemberArgs),
     /// Make a learner a voting member.
     Promote(MemberArg),
     /// List all members.
-    List(ListMembers),
+    List(ListMembersArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct AddMember {
+pub(crate) struct AddMemberArgs {
     #[arg(value_name = "NAME")]
     args: Vec<String>,
     /// Peer URLs of the new member.
@@ -67,7 +67,7 @@ pub(crate) struct MemberArg {
                   more than half of the members are lost, see docs/operations/failures.md.\n\nExamples:\n  kvorumctl member replace node3\n  kvorumctl \
                   member replace 8211f1d0f64f3269 --peer-urls=http://10.0.0.9:2380"
 )]
-pub(crate) struct ReplaceMember {
+pub(crate) struct ReplaceMemberArgs {
     /// Name or ID of the lost member.
     #[arg(value_name = "NAME|ID")]
     member: String,
@@ -80,7 +80,7 @@ pub(crate) struct ReplaceMember {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct UpdateMember {
+pub(crate) struct UpdateMemberArgs {
     #[arg(value_name = "NAME|ID")]
     args: Vec<String>,
     /// New peer URLs of the member.
@@ -89,7 +89,7 @@ pub(crate) struct UpdateMember {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ListMembers {
+pub(crate) struct ListMembersArgs {
     #[arg(hide = true)]
     args: Vec<String>,
     /// Linearizable (l), or serializable (s): as the asked member knows it.
@@ -98,7 +98,7 @@ pub(crate) struct ListMembers {
 }
 
 /// The result of a change of one member.
-struct MemberChange<M> {
+struct MemberChangeOutput<M> {
     member: u64,
     /// The text between the member ID and the cluster ID in the output.
     action: &'static str,
@@ -111,12 +111,12 @@ struct MemberChange<M> {
 impl MemberCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
-            Self::Add(flags) => add(session, flags).await,
+            Self::Add(flags) => add_member(session, flags).await,
             Self::Remove(flags) => {
                 let member = member_id_arg(session, &flags.args).await?;
                 let response: MemberRemoveResponse = session.call(MemberRemoveRequest { id: member }).await?;
                 let name = "etcdserverpb.MemberRemoveResponse";
-                session.show(&MemberChange {
+                session.show(&MemberChangeOutput {
                     member,
                     action: "removed from",
                     name,
@@ -131,7 +131,7 @@ impl MemberCommand {
                 let response: MemberUpdateResponse =
                     session.call(MemberUpdateRequest { id: member, peer_ur_ls }).await?;
                 let name = "etcdserverpb.MemberUpdateResponse";
-                session.show(&MemberChange {
+                session.show(&MemberChangeOutput {
                     member,
                     action: "updated in",
                     name,
@@ -144,7 +144,7 @@ impl MemberCommand {
                 let response: MemberPromoteResponse =
                     session.call(MemberPromoteRequest { id: member }).await?;
                 let name = "etcdserverpb.MemberPromoteResponse";
-                session.show(&MemberChange {
+                session.show(&MemberChangeOutput {
                     member,
                     action: "promoted in",
                     name,
@@ -162,12 +162,15 @@ impl MemberCommand {
 
 async fn member_id_arg(session: &Session, args: &[String]) -> Result<u64, CliError> {
     let [word] = args else { return Err(CliError::bad_arguments("member ID is not provided")) };
-    let id = resolve_id(session, word).await?;
+    let id = resolve_member_id(session, word).await?;
     id.map_err(|reason| CliError::bad_arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
 }
 
 /// The id in `word`, or of the only member with that name. An existing id counts before a name.
-pub(super) async fn resolve_id(session: &Session, word: &str) -> Result<Result<u64, String>, CliError> {
+pub(super) async fn resolve_member_id(
+    session: &Session,
+    word: &str,
+) -> Result<Result<u64, String>, CliError> {
     let parsed = go::parse_hex_unsigned(word);
     if etcdctl_compat::is_active() || parsed.is_ok() && word.len() >= ID_DIGITS_MIN {
         return Ok(parsed);
@@ -210,7 +213,7 @@ fn parse_peer_urls(text: &str) -> Result<Vec<String>, CliError> {
     Ok(urls)
 }
 
-impl ReplaceMember {
+impl ReplaceMemberArgs {
     async fn run(self, session: &Session) -> CliResult {
         let members = session.call(MemberListRequest { linearizable: true }).await?.members;
         let is_match =
@@ -240,7 +243,7 @@ impl ReplaceMember {
         let removed: MemberRemoveResponse = session.call(MemberRemoveRequest { id: old.id }).await?;
         let kind = "etcdserverpb.MemberRemoveResponse";
         let header = removed.header;
-        session.show(&MemberChange {
+        session.show(&MemberChangeOutput {
             member: old.id,
             action: "removed from",
             name: kind,
@@ -249,8 +252,8 @@ impl ReplaceMember {
         })?;
         let peers = urls.join(",");
         let flags =
-            || AddMember { args: vec![name.clone()], peer_urls: peers.clone(), learner: old.is_learner };
-        let mut added = add(session, flags()).await;
+            || AddMemberArgs { args: vec![name.clone()], peer_urls: peers.clone(), learner: old.is_learner };
+        let mut added = add_member(session, flags()).await;
         for _ in 1..ADD_ATTEMPTS_MAX {
             // The other members only count as healthy after they have been connected for some seconds.
             let is_transient = |failure: &CliError| {
@@ -260,7 +263,7 @@ impl ReplaceMember {
                 break;
             }
             tokio::time::sleep(ADD_PAUSE).await;
-            added = add(session, flags()).await;
+            added = add_member(session, flags()).await;
         }
         added.map_err(|mut failure| {
             failure.details.push(format!(
@@ -282,7 +285,7 @@ async fn is_reachable(member: &Member) -> bool {
     false
 }
 
-async fn add(session: &Session, flags: AddMember) -> CliResult {
+async fn add_member(session: &Session, flags: AddMemberArgs) -> CliResult {
     let name = match flags.args.as_slice() {
         [] => return Err(CliError::bad_arguments("member name not provided")),
         [name] => name.clone(),
@@ -295,7 +298,7 @@ async fn add(session: &Session, flags: AddMember) -> CliResult {
         return Err(CliError::general("the response does not contain the new member"));
     };
     let (members, header) = (response.members.clone(), response.header);
-    session.show(&MemberChange {
+    session.show(&MemberChangeOutput {
         member: new.id,
         action: if new.is_learner && etcdctl_compat::is_active() {
             "added as learner to"
@@ -307,14 +310,14 @@ async fn add(session: &Session, flags: AddMember) -> CliResult {
         response,
     })?;
     if session.output.format == Format::Simple {
-        print(startup_variables(&name, &new, &members).as_bytes())
+        print(new_member_env_vars(&name, &new, &members).as_bytes())
     } else {
         Ok(())
     }
 }
 
 /// The settings with which the new member must be started.
-fn startup_variables(name: &str, new: &Member, members: &[Member]) -> String {
+fn new_member_env_vars(name: &str, new: &Member, members: &[Member]) -> String {
     let named = |member: &Member| if member.id == new.id { name.to_owned() } else { member.name.clone() };
     let pairs = members.iter().flat_map(|member| {
         member.peer_ur_ls.iter().map(move |url| format!("{}={url}", named(member))).collect::<Vec<_>>()
@@ -330,7 +333,7 @@ fn startup_variables(name: &str, new: &Member, members: &[Member]) -> String {
     )
 }
 
-impl<M: Message> Printable for MemberChange<M> {
+impl<M: Message> Printable for MemberChangeOutput<M> {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let cluster = self.header.as_ref().map_or(0, |header| header.cluster_id);
         format!("Member {:16x} {} cluster {cluster:16x}\n", self.member, self.action).into_bytes()
@@ -400,7 +403,7 @@ impl Printable for MemberListResponse {
 
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"]);
-        self.members.iter().for_each(|member| table.row(table_row(member)));
+        self.members.iter().for_each(|member| table.push_row(table_row(member)));
         Some(table)
     }
 

@@ -11,18 +11,19 @@ use crate::session::Session;
 #[command(
     after_help = "--endpoints must include the current leader.\n\nExample:\n  kvorumctl move-leader c89feb932daef420"
 )]
-pub(crate) struct MoveLeader {
+pub(crate) struct MoveLeaderArgs {
     /// Name or ID of the new leader.
     #[arg(value_name = "NAME|ID")]
     args: Vec<String>,
 }
 
-impl MoveLeader {
+impl MoveLeaderArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [target] = self.args.as_slice() else {
             return Err(CliError::bad_arguments("move-leader command needs 1 argument"));
         };
-        let target_id = super::member::resolve_id(session, target).await?.map_err(CliError::bad_arguments)?;
+        let target_id =
+            super::member::resolve_member_id(session, target).await?.map_err(CliError::bad_arguments)?;
         let mut endpoints = Vec::new();
         for endpoint in session.client.endpoints() {
             let client = session.client.for_endpoint(endpoint);

@@ -25,7 +25,7 @@ const REOPEN_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvorumctl elect master node-1\n  kvorumctl elect master --listen")]
-pub(crate) struct Elect {
+pub(crate) struct ElectArgs {
     /// Name of the election, and the value to announce as its leader.
     #[arg(value_name = "ELECTION [PROPOSAL]")]
     args: Vec<String>,
@@ -34,7 +34,7 @@ pub(crate) struct Elect {
     listen: bool,
 }
 
-impl Elect {
+impl ElectArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let mut args = self.args.into_iter();
         let (Some(election), proposal, None) = (args.next(), args.next(), args.next()) else {
@@ -88,7 +88,7 @@ async fn campaign(session: &Session, election: String, proposal: String) -> CliR
 }
 
 /// Fails if this user may not observe the election. The service does not say why it has ended, so this reads the same keys.
-async fn check_permission(session: &Session, revision_request: &LeaderRequest) -> CliResult {
+async fn check_observe_permission(session: &Session, revision_request: &LeaderRequest) -> CliResult {
     let (key, range_end) = key_range([&revision_request.name, &b"/"[..]].concat().into(), true, false);
     let request = RangeRequest { key, range_end, limit: 1, ..Default::default() };
     match session.client.call(request, session.timeout()).await {
@@ -123,7 +123,7 @@ async fn observe(session: &Session, election: String) -> CliResult {
             let leader = match leader {
                 Some(Ok(leader)) => leader,
                 Some(Err(ClientError::Refused(status))) if status.code() != Code::Unavailable => {
-                    check_permission(session, &request).await?;
+                    check_observe_permission(session, &request).await?;
                     break;
                 }
                 _ => break,

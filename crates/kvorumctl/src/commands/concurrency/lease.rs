@@ -21,7 +21,7 @@ pub(crate) enum LeaseCommand {
     /// Revoke a lease and delete its keys.
     Revoke(RevokeArgs),
     /// Show the remaining time of a lease, and its keys.
-    Timetolive(TimeToLive),
+    Timetolive(TimeToLiveArgs),
     /// List all leases.
     List(NoArguments),
     /// Keep a lease alive, until interrupted.
@@ -47,7 +47,7 @@ pub(crate) struct NoArguments {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct TimeToLive {
+pub(crate) struct TimeToLiveArgs {
     #[arg(value_name = "ID")]
     args: Vec<String>,
     /// List the attached keys, too.
@@ -96,13 +96,13 @@ async fn grant(session: &Session, args: &[String]) -> CliResult {
     let ttl = crate::flags::parse_seconds(ttl)
         .map_err(|reason| CliError::bad_arguments(format!("bad TTL ({reason})")))?;
     let granted = session.call(LeaseGrantRequest { ttl, id: 0 }).await;
-    session.show(&granted.map_err(|failure| failure.wrap("failed to grant lease ({})"))?)
+    session.show(&granted.map_err(|failure| failure.wrap_message("failed to grant lease ({})"))?)
 }
 
 async fn revoke(session: &Session, args: &[String]) -> CliResult {
     let id = lease_id_arg(args, "lease revoke command needs 1 argument")?;
     let revoked = session.call(LeaseRevokeRequest { id }).await;
-    let reply = revoked.map_err(|failure| failure.wrap("failed to revoke lease ({})"))?;
+    let reply = revoked.map_err(|failure| failure.wrap_message("failed to revoke lease ({})"))?;
     let name = "etcdserverpb.LeaseRevokeResponse";
     session.show(&TextReply::new(format!("lease {id:016x} revoked"), name, reply.header, &reply))
 }
@@ -127,7 +127,7 @@ async fn keep_alive(session: &Session, flags: &KeepAliveArgs) -> CliResult {
 }
 
 /// Like etcdctl, the protobuf format of lease commands only contains the header.
-fn header_bytes(header: Option<&ResponseHeader>) -> Vec<u8> {
+fn encode_response_header(header: Option<&ResponseHeader>) -> Vec<u8> {
     header.map(prost::Message::encode_to_vec).unwrap_or_default()
 }
 
@@ -159,7 +159,7 @@ impl Printable for LeaseGrantResponse {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(header_bytes(self.header.as_ref()))
+        Some(encode_response_header(self.header.as_ref()))
     }
 }
 
@@ -204,7 +204,7 @@ impl Printable for TtlOutput {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(header_bytes(self.0.header.as_ref()))
+        Some(encode_response_header(self.0.header.as_ref()))
     }
 }
 
@@ -230,7 +230,7 @@ impl Printable for LeaseLeasesResponse {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(header_bytes(self.header.as_ref()))
+        Some(encode_response_header(self.header.as_ref()))
     }
 }
 
@@ -254,6 +254,6 @@ impl Printable for LeaseKeepAliveResponse {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        Some(header_bytes(self.header.as_ref()))
+        Some(encode_response_header(self.header.as_ref()))
     }
 }

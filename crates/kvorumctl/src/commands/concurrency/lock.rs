@@ -20,7 +20,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl lock deploy -- ./deploy.sh --fast")]
-pub(crate) struct Lock {
+pub(crate) struct LockArgs {
     /// Name of the lock, and a command to run while holding it.
     #[arg(value_name = "NAME [COMMAND ...]")]
     args: Vec<OsString>,
@@ -38,7 +38,7 @@ pub(crate) struct LeaseSession {
     keep_alive: KeepAlive,
 }
 
-impl Lock {
+impl LockArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let mut words = self.args.into_iter().chain(self.command);
         let Some(name) = words.next() else {

@@ -10,7 +10,7 @@ use crate::session::Session;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl compaction 1234 --physical")]
-pub(crate) struct Compaction {
+pub(crate) struct CompactionArgs {
     /// Oldest revision to keep.
     #[arg(value_name = "REVISION", allow_negative_numbers = true)]
     args: Vec<String>,
@@ -19,7 +19,7 @@ pub(crate) struct Compaction {
     physical: bool,
 }
 
-impl Compaction {
+impl CompactionArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [revision] = self.args.as_slice() else {
             return Err(CliError::bad_arguments("compaction command needs 1 argument"));

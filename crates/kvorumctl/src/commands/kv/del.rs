@@ -15,7 +15,7 @@ use crate::session::Session;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvorumctl del greeting\n  kvorumctl del users/ --prefix --prev-kv")]
 #[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
-pub(crate) struct Del {
+pub(crate) struct DelArgs {
     /// Key, or a range of keys; RANGE_END itself is not in it.
     #[arg(value_name = "KEY [RANGE_END]")]
     args: Vec<OsString>,
@@ -33,14 +33,14 @@ pub(crate) struct Del {
     range: bool,
 }
 
-impl Del {
+impl DelArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let request = self.request()?;
+        let request = self.build_request()?;
         session.show(&session.call(request).await?)
     }
 
     /// The request for the arguments.
-    pub(crate) fn request(&self) -> Result<DeleteRangeRequest, CliError> {
+    pub(crate) fn build_request(&self) -> Result<DeleteRangeRequest, CliError> {
         let (key, range_end) = common::parse_range("del", self.args.clone(), self.prefix, self.from_key)?;
         Ok(DeleteRangeRequest { key, range_end, prev_kv: self.prev_kv })
     }
@@ -49,7 +49,7 @@ impl Del {
 impl Printable for DeleteRangeResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
         let mut text = format!("{}\n", self.deleted).into_bytes();
-        text.extend(self.prev_kvs.iter().flat_map(|pair| common::format_pair(output, pair)));
+        text.extend(self.prev_kvs.iter().flat_map(|pair| common::format_key_value(output, pair)));
         text
     }
 

@@ -20,7 +20,7 @@ use crate::session::Session;
                   kvorumctl get a b --rev=42 -w json"
 )]
 #[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
-pub(crate) struct Get {
+pub(crate) struct GetArgs {
     /// Key, or a range of keys; RANGE_END itself is not in it.
     #[arg(value_name = "KEY [RANGE_END]")]
     args: Vec<OsString>,
@@ -77,9 +77,9 @@ const PAGE_KEYS: i64 = 1000;
 /// A response that is printed without keys.
 struct ValuesOnlyOutput(RangeResponse);
 
-impl Get {
+impl GetArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let request = self.request()?;
+        let request = self.build_request()?;
         if self.count_only && matches!(session.output.format, Format::Simple | Format::Table) {
             return Err(CliError::bad_arguments("--count-only is only for `--write-out=fields`"));
         }
@@ -96,7 +96,7 @@ impl Get {
     }
 }
 
-impl Get {
+impl GetArgs {
     /// Reads and prints page by page, so that neither side holds the whole result.
     async fn stream(&self, session: &Session, mut request: RangeRequest) -> CliResult {
         let mut left = if request.limit > 0 { request.limit } else { i64::MAX };
@@ -120,7 +120,7 @@ impl Get {
     }
 
     /// The request for the arguments.
-    pub(crate) fn request(&self) -> Result<RangeRequest, CliError> {
+    pub(crate) fn build_request(&self) -> Result<RangeRequest, CliError> {
         let (key, range_end) = common::parse_range("get", self.args.clone(), self.prefix, self.from_key)?;
         if self.keys_only && self.count_only {
             return Err(CliError::bad_arguments(
@@ -186,7 +186,7 @@ fn parse_sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), CliE
 
 impl Printable for RangeResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
-        self.kvs.iter().flat_map(|pair| common::format_pair(output, pair)).collect()
+        self.kvs.iter().flat_map(|pair| common::format_key_value(output, pair)).collect()
     }
 
     fn json(&self, _output: Output) -> Value {
@@ -216,7 +216,7 @@ impl Printable for RangeResponse {
         let mut table = Table::new(&["key", "value", "version", "revision", "lease"]);
         for pair in &self.kvs {
             let lease = if pair.lease == 0 { String::new() } else { format!("{:x}", pair.lease) };
-            table.row(vec![
+            table.push_row(vec![
                 cell(&pair.key),
                 cell(&pair.value),
                 pair.version.to_string(),

@@ -53,7 +53,7 @@ pub(crate) struct StatCommand {
 
 /// The statistics of a group, or the total.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct GroupStats {
+struct KeyGroupStats {
     keys: u64,
     key_bytes: u64,
     value_bytes: u64,
@@ -65,8 +65,8 @@ struct GroupStats {
 
 struct KeyStats {
     revision: i64,
-    all: GroupStats,
-    groups: Vec<(Vec<u8>, GroupStats)>,
+    all: KeyGroupStats,
+    groups: Vec<(Vec<u8>, KeyGroupStats)>,
 }
 
 impl KeysCommand {
@@ -85,8 +85,8 @@ impl StatCommand {
     async fn run(self, session: &Session) -> CliResult {
         let range = key_range(self.prefix.clone().into_bytes().into(), true, false);
         let mut pages = RangePager::new(&session.client, range, self.rev, session.timeout());
-        let (mut groups, mut all) = (BTreeMap::<Vec<u8>, GroupStats>::new(), GroupStats::default());
-        let bar = progress::counter("keys");
+        let (mut groups, mut all) = (BTreeMap::<Vec<u8>, KeyGroupStats>::new(), KeyGroupStats::default());
+        let bar = progress::counting_spinner("keys");
         while let Some(page) = pages.next().await? {
             bar.inc(page.len() as u64);
             for pair in &page {
@@ -132,7 +132,7 @@ impl StatCommand {
     }
 }
 
-impl GroupStats {
+impl KeyGroupStats {
     fn add(&mut self, pair: &KeyValue) {
         self.keys += 1;
         self.key_bytes += pair.key.len() as u64;
@@ -165,8 +165,9 @@ impl GroupStats {
 const TITLES: [&str; 7] = ["prefix", "keys", "key bytes", "value bytes", "versions", "leased", "newest rev"];
 
 impl KeyStats {
-    fn rows(&self, output: Output) -> Vec<Vec<String>> {
-        let row = |name: String, count: &GroupStats| std::iter::once(name).chain(count.table_row()).collect();
+    fn table_rows(&self, output: Output) -> Vec<Vec<String>> {
+        let row =
+            |name: String, count: &KeyGroupStats| std::iter::once(name).chain(count.table_row()).collect();
         let named =
             |name: &[u8]| String::from_utf8_lossy(&output.format_bytes(name)).escape_debug().to_string();
         let groups = self.groups.iter().map(|(name, count)| row(named(name), count));
@@ -176,7 +177,7 @@ impl KeyStats {
 
 impl Printable for KeyStats {
     fn simple(&self, output: Output) -> Vec<u8> {
-        let rows = self.rows(output);
+        let rows = self.table_rows(output);
         let titles = TITLES.map(str::to_owned).to_vec();
         let width = |at: usize| {
             let cells = rows.iter().chain([&titles]).filter_map(|row| row.get(at));
@@ -199,7 +200,7 @@ impl Printable for KeyStats {
     }
 
     fn json_lines(&self, output: Output) -> Vec<Value> {
-        let group = |(name, count): &(Vec<u8>, GroupStats)| {
+        let group = |(name, count): &(Vec<u8>, KeyGroupStats)| {
             let mut shown = json!({"prefix": String::from_utf8_lossy(&output.format_bytes(name))});
             if let (Value::Object(shown), Value::Object(count)) = (&mut shown, count.json()) {
                 shown.extend(count);
@@ -212,7 +213,7 @@ impl Printable for KeyStats {
     fn fields(&self, output: Output) -> Fields {
         let mut fields = Fields::default();
         fields.push_value("Revision", self.revision);
-        for row in self.rows(output) {
+        for row in self.table_rows(output) {
             fields.blank_line();
             for (title, cell) in TITLES.iter().zip(row) {
                 fields.push_quoted(title, cell.as_bytes());
@@ -223,7 +224,7 @@ impl Printable for KeyStats {
 
     fn table(&self, output: Output) -> Option<Table> {
         let mut table = Table::new(&TITLES);
-        self.rows(output).into_iter().for_each(|row| table.row(row));
+        self.table_rows(output).into_iter().for_each(|row| table.push_row(row));
         Some(table)
     }
 }
@@ -232,7 +233,7 @@ impl Printable for KeyStats {
 mod tests {
     use super::*;
 
-    fn stat(prefix: &str, depth: usize) -> StatCommand {
+    fn stat_command(prefix: &str, depth: usize) -> StatCommand {
         StatCommand { prefix: prefix.to_owned(), depth, separator: "/".to_owned(), limit: 0, rev: 0 }
     }
 
@@ -240,7 +241,7 @@ mod tests {
     fn keys_are_grouped_by_prefix_and_depth() {
         let check = |prefix: &str, depth: usize, key: &str, group: &str| {
             assert_eq!(
-                stat(prefix, depth).group_prefix(key.as_bytes()),
+                stat_command(prefix, depth).group_prefix(key.as_bytes()),
                 group.as_bytes(),
                 "{prefix} {depth} {key}"
             );

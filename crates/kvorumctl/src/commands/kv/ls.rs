@@ -20,7 +20,7 @@ const PAGE_KEYS: i64 = 200;
     after_help = "A line that ends with / stands for all keys that begin with it.\n\nExamples:\n  kvorumctl ls\n  \
                   kvorumctl ls config/"
 )]
-pub(crate) struct Ls {
+pub(crate) struct LsArgs {
     /// The beginning of the keys. Default: all.
     #[arg(value_name = "PREFIX")]
     prefix: Option<OsString>,
@@ -28,7 +28,7 @@ pub(crate) struct Ls {
 
 struct LsOutput(Vec<Bytes>);
 
-impl Ls {
+impl LsArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let prefix = self.prefix.map(common::arg_bytes).unwrap_or_default();
         let (key, range_end) = common::key_range(prefix.clone(), true, false);

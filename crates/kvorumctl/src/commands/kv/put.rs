@@ -20,7 +20,7 @@ use crate::session::Session;
 #[command(after_help = "Examples:\n  kvorumctl put greeting hello\n  kvorumctl put config < config.json\n  \
                   kvorumctl put session x --ttl=5m")]
 #[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
-pub(crate) struct Put {
+pub(crate) struct PutArgs {
     /// Key and value. Without a value, it is read from stdin.
     #[arg(value_name = "KEY [VALUE]")]
     args: Vec<OsString>,
@@ -41,9 +41,9 @@ pub(crate) struct Put {
     ignore_lease: bool,
 }
 
-impl Put {
+impl PutArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let mut request = self.request()?;
+        let mut request = self.build_request()?;
         if let Some(ttl) = self.ttl {
             if ttl <= 0 || self.lease.is_some() || self.ignore_lease {
                 return Err(CliError::bad_arguments(
@@ -57,7 +57,7 @@ impl Put {
     }
 
     /// The request for the arguments.
-    pub(crate) fn request(&self) -> Result<PutRequest, CliError> {
+    pub(crate) fn build_request(&self) -> Result<PutRequest, CliError> {
         let mut args = self.args.clone().into_iter().map(common::arg_bytes);
         let key = args.next().ok_or_else(usage_error)?;
         let given = args.next();
@@ -101,7 +101,7 @@ fn read_stdin() -> Result<Bytes, CliError> {
 impl Printable for PutResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
         let mut text = b"OK\n".to_vec();
-        text.extend(self.prev_kv.iter().flat_map(|pair| common::format_pair(output, pair)));
+        text.extend(self.prev_kv.iter().flat_map(|pair| common::format_key_value(output, pair)));
         text
     }
 

@@ -16,7 +16,7 @@ use crate::commands::kv::del;
 use crate::commands::kv::get;
 use crate::commands::kv::put;
 use crate::error::{CliError, CliResult, exit};
-use crate::flags::with_go_flags;
+use crate::flags::with_go_bool_flags;
 use crate::go;
 use crate::output::{Fields, Output, Printable, message_to_json, print_line};
 use crate::session::Session;
@@ -27,7 +27,7 @@ use crate::session::Session;
                   of them are true, and the requests to run if not.\n\nExample:\n  kvorumctl txn <<END\n  mod(\"key\") = \"0\"\n\n  put key first\n\n  \
                   get key\n\n  END\n\nA comparison is of the version, create, mod, value or lease of a key, with = != < or >."
 )]
-pub(crate) struct Txn {
+pub(crate) struct TxnArgs {
     #[arg(hide = true)]
     args: Vec<String>,
     /// Print a prompt before each part.
@@ -35,7 +35,7 @@ pub(crate) struct Txn {
     interactive: bool,
 }
 
-impl Txn {
+impl TxnArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         if !self.args.is_empty() {
             return Err(CliError::bad_arguments("txn command does not accept argument"));
@@ -43,17 +43,17 @@ impl Txn {
         let prompt = |words: &str| if self.interactive { print_line(words) } else { Ok(()) };
         prompt("compares:")?;
         let input = &mut LineDecoder::default();
-        let compare = read_section(input, parse_compare)?;
+        let compare = read_until_blank_line(input, parse_compare)?;
         prompt("success requests (get, put, del):")?;
-        let success = read_section(input, parse_request)?;
+        let success = read_until_blank_line(input, parse_request)?;
         prompt("failure requests (get, put, del):")?;
-        let failure = read_section(input, parse_request)?;
+        let failure = read_until_blank_line(input, parse_request)?;
         session.show(&session.call(TxnRequest { compare, success, failure }).await?)
     }
 }
 
 /// Reads lines up to an empty one. Does not lock stdin meanwhile, since `put` may read a value from it.
-fn read_section<T>(
+fn read_until_blank_line<T>(
     input: &mut LineDecoder,
     read: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, CliError> {
@@ -123,23 +123,23 @@ fn parse_request(line: &str) -> Result<RequestOp, String> {
     let words = go::split_words(line).filter(|words| words.len() > 1);
     let words = words.ok_or_else(|| format!("invalid txn compare request: {line}"))?;
     let invalid = || format!("invalid txn request: {line}");
-    let matches = request_command().try_get_matches_from(words).map_err(|_| invalid())?;
+    let matches = txn_op_parser().try_get_matches_from(words).map_err(|_| invalid())?;
     let error_text = |failure: CliError| failure.text.unwrap_or_default();
     let request = match matches.subcommand() {
         Some(("put", matches)) => {
-            let args = put::Put::from_arg_matches(matches).map_err(|_| invalid())?;
+            let args = put::PutArgs::from_arg_matches(matches).map_err(|_| invalid())?;
             if args.ttl.is_some() {
                 return Err("a transaction cannot grant a lease: use --lease instead of --ttl".to_owned());
             }
-            Request::RequestPut(args.request().map_err(error_text)?)
+            Request::RequestPut(args.build_request().map_err(error_text)?)
         }
         Some(("get", matches)) => {
-            let args = get::Get::from_arg_matches(matches).map_err(|_| invalid())?;
-            Request::RequestRange(args.request().map_err(error_text)?)
+            let args = get::GetArgs::from_arg_matches(matches).map_err(|_| invalid())?;
+            Request::RequestRange(args.build_request().map_err(error_text)?)
         }
         Some(("del", matches)) => {
-            let args = del::Del::from_arg_matches(matches).map_err(|_| invalid())?;
-            Request::RequestDeleteRange(args.request().map_err(error_text)?)
+            let args = del::DelArgs::from_arg_matches(matches).map_err(|_| invalid())?;
+            Request::RequestDeleteRange(args.build_request().map_err(error_text)?)
         }
         _ => return Err(invalid()),
     };
@@ -185,12 +185,12 @@ impl Printable for TxnResponse {
 }
 
 /// The syntax of a request in a transaction.
-fn request_command() -> Command {
+fn txn_op_parser() -> Command {
     let all = Command::new("txn").no_binary_name(true).disable_help_flag(true).subcommand_required(true);
-    with_go_flags(all.subcommands([
-        put::Put::augment_args(Command::new("put")),
-        get::Get::augment_args(Command::new("get")),
-        del::Del::augment_args(Command::new("del")),
+    with_go_bool_flags(all.subcommands([
+        put::PutArgs::augment_args(Command::new("put")),
+        get::GetArgs::augment_args(Command::new("get")),
+        del::DelArgs::augment_args(Command::new("del")),
     ]))
 }
 

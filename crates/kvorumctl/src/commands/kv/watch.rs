@@ -20,7 +20,7 @@ use crate::commands::concurrency::lock::run_child_process;
 use crate::commands::support::common;
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult, exit};
-use crate::flags::with_go_flags;
+use crate::flags::with_go_bool_flags;
 use crate::go;
 use crate::output::{Fields, Output, Printable, eprint_line, message_to_json, pluralize, print_line};
 use crate::session::Session;
@@ -66,7 +66,7 @@ pub(crate) struct WatchArgs {
 /// A line in interactive mode.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true)]
-struct InteractiveLine {
+struct InteractiveWatchLine {
     #[command(flatten)]
     watch: WatchArgs,
 }
@@ -74,7 +74,7 @@ struct InteractiveLine {
 impl WatchArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let counter = Arc::new(EventCounter::default());
-        let on_signal = || counter.stopped_message();
+        let on_signal = || counter.interrupted_message();
         if self.interactive {
             return run_until_signal(Box::pin(run_interactive(session, &counter)), on_signal).await;
         }
@@ -129,7 +129,7 @@ impl EventCounter {
     }
 
     /// A message with the revision from which to continue.
-    fn stopped_message(&self) -> String {
+    fn interrupted_message(&self) -> String {
         match (self.events.load(Ordering::Relaxed), self.revision.load(Ordering::Relaxed)) {
             (0, _) => "watch stopped: no events were received".to_owned(),
             (events, last) => {
@@ -252,7 +252,7 @@ async fn run_interactive(session: &Session, counter: &Arc<EventCounter>) -> CliR
                 eprint_line(&format!("Invalid command {line} (command type or key is not provided)"));
             }
             Some("watch") => {
-                let args = parse_line(words.get(1..).unwrap_or_default())?;
+                let args = parse_interactive_line(words.get(1..).unwrap_or_default())?;
                 match args.create_request(session) {
                     Ok(create) => {
                         let watch = Watch::open(&session.client, create);
@@ -271,11 +271,11 @@ async fn run_interactive(session: &Session, counter: &Arc<EventCounter>) -> CliR
 }
 
 /// Parses the flags of a line.
-fn parse_line(words: &[OsString]) -> Result<WatchArgs, CliError> {
-    let mut command = with_go_flags(InteractiveLine::command().name("watch"));
+fn parse_interactive_line(words: &[OsString]) -> Result<WatchArgs, CliError> {
+    let mut command = with_go_bool_flags(InteractiveWatchLine::command().name("watch"));
     let line = command
         .try_get_matches_from_mut(words)
-        .and_then(|matches| InteractiveLine::from_arg_matches(&matches))
+        .and_then(|matches| InteractiveWatchLine::from_arg_matches(&matches))
         .map_err(|error| crate::usage::usage_error(&command, &error).with_status(exit::BAD_ARGUMENTS))?;
     Ok(line.watch)
 }
@@ -287,7 +287,7 @@ impl Printable for WatchResponse {
             text.extend(event_type(event).as_bytes());
             text.push(b'\n');
             for pair in [&event.prev_kv, &event.kv].into_iter().flatten() {
-                text.extend(common::format_pair(output, pair));
+                text.extend(common::format_key_value(output, pair));
             }
         }
         text

@@ -8,7 +8,7 @@ use crate::output::print;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  source <(kvorumctl completion bash)")]
-pub(crate) struct Completion {
+pub(crate) struct CompletionArgs {
     /// Shell to write the script for.
     shell: Shell,
     /// Accepted for etcdctl; has no effect.
@@ -16,7 +16,7 @@ pub(crate) struct Completion {
     no_descriptions: bool,
 }
 
-impl Completion {
+impl CompletionArgs {
     /// Prints the script for a command line.
     pub(crate) fn run(self, mut root: Command) -> CliResult {
         let (mut script, name) = (Vec::new(), root.get_name().to_owned());

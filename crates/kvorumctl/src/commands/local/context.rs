@@ -31,15 +31,15 @@ const UNSAVED_FLAGS: [&str; 4] = ["context", "debug", "write-out", "hex"];
 )]
 pub(crate) enum ContextCommand {
     /// Save the connection flags of this command under a name.
-    Add(ContextName),
+    Add(ContextNameArgs),
     /// Make a context the current one.
-    Use(ContextName),
+    Use(ContextNameArgs),
     /// Clear the current context.
     Unuse,
     /// List all contexts.
     List,
     /// Remove a context.
-    Remove(ContextName),
+    Remove(ContextNameArgs),
     /// Show the flags of a context, without passwords.
     Show {
         /// Name of the context. Default: the current one.
@@ -48,7 +48,7 @@ pub(crate) enum ContextCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ContextName {
+pub(crate) struct ContextNameArgs {
     /// Name of the context.
     name: String,
 }
@@ -72,7 +72,7 @@ impl ContextCommand {
                 let all = BTreeMap::from([(name, flags)]);
                 return session.show(&ContextList(Contexts { all, current: contexts.current }));
             }
-            Self::Add(ContextName { name }) => {
+            Self::Add(ContextNameArgs { name }) => {
                 let flags = flags_to_save(&session.explicit_flags)?;
                 if name.is_empty() || flags.is_empty() {
                     let text = "context add needs a name and the flags to save, such as --endpoints";
@@ -82,7 +82,7 @@ impl ContextCommand {
                     if contexts.all.insert(name.clone(), flags).is_some() { "replaced" } else { "added" };
                 format!("Context {name} {done}")
             }
-            Self::Use(ContextName { name }) => {
+            Self::Use(ContextNameArgs { name }) => {
                 contexts.flags(&name)?;
                 contexts.current = Some(name.clone());
                 format!("Context {name} is now the current one")
@@ -91,7 +91,7 @@ impl ContextCommand {
                 contexts.current = None;
                 "There is no current context now".to_owned()
             }
-            Self::Remove(ContextName { name }) => {
+            Self::Remove(ContextNameArgs { name }) => {
                 contexts.flags(&name)?;
                 contexts.all.remove(&name);
                 contexts.current = contexts.current.filter(|current| *current != name);
@@ -118,7 +118,7 @@ fn flags_to_save(given: &BTreeMap<String, String>) -> Result<BTreeMap<String, St
 }
 
 /// The value of a flag for output, with secrets hidden.
-fn redact<'a>(flag: &str, value: &'a str) -> &'a str {
+fn redact_flag_value<'a>(flag: &str, value: &'a str) -> &'a str {
     match flag {
         "password" | "auth-jwt-token" => "***",
         "user" => value.split(':').next().unwrap_or_default(),
@@ -131,7 +131,8 @@ impl Printable for ContextList {
         let mut text = String::new();
         for (name, flags) in &self.0.all {
             let sign = if self.0.current.as_ref() == Some(name) { "*" } else { " " };
-            let flags = flags.iter().map(|(flag, value)| format!(" --{flag}={}", redact(flag, value)));
+            let flags =
+                flags.iter().map(|(flag, value)| format!(" --{flag}={}", redact_flag_value(flag, value)));
             let _ = writeln!(text, "{sign} {name} {}", flags.collect::<Vec<_>>().concat());
         }
         text.into_bytes()
@@ -139,7 +140,7 @@ impl Printable for ContextList {
 
     fn json(&self, _output: Output) -> Value {
         let shown = |flags: &BTreeMap<String, String>| -> Map<String, Value> {
-            flags.iter().map(|(flag, value)| (flag.clone(), redact(flag, value).into())).collect()
+            flags.iter().map(|(flag, value)| (flag.clone(), redact_flag_value(flag, value).into())).collect()
         };
         let all: Map<String, Value> =
             self.0.all.iter().map(|(name, flags)| (name.clone(), shown(flags).into())).collect();
@@ -152,7 +153,7 @@ impl Printable for ContextList {
             fields.push_quoted("Name", name.as_bytes());
             fields.push_value("Current", self.0.current.as_ref() == Some(name));
             for (flag, value) in flags {
-                fields.push_quoted(flag, redact(flag, value).as_bytes());
+                fields.push_quoted(flag, redact_flag_value(flag, value).as_bytes());
             }
             fields.blank_line();
         }

@@ -12,13 +12,13 @@ use crate::output::{print, print_line};
 #[command(
     after_help = "Examples:\n  kvorumctl man | man -l -\n  kvorumctl man --dir /usr/local/share/man/man1"
 )]
-pub(crate) struct Man {
+pub(crate) struct ManArgs {
     /// Write one page for every command to this folder. Default: the main page to stdout.
     #[arg(long, value_name = "FOLDER")]
     dir: Option<PathBuf>,
 }
 
-impl Man {
+impl ManArgs {
     pub(crate) fn run(self, mut root: Command, name: &str) -> CliResult {
         root.build();
         let Some(dir) = self.dir else { return print(&render_page(&root, name)?) };

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use tls::{CertFiles, CertRequest, GeneratedPair, generate_certs};
+use tls::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
 
 use crate::error::{CliError, CliResult};
 use crate::output::print;
@@ -20,14 +20,14 @@ const DAY: Duration = Duration::from_hours(24);
 #[derive(Debug, Subcommand)]
 pub(crate) enum TlsCommand {
     /// Create a CA, and certificates for servers, peers and clients.
-    Init(Init),
+    Init(TlsInitArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "Existing files are kept; only missing ones are created, signed by the CA in the folder.\n\nExample:\n  kvorumctl tls init --hosts 10.0.0.1,10.0.0.2,10.0.0.3,node1,node2,node3 --dir certs"
 )]
-pub(crate) struct Init {
+pub(crate) struct TlsInitArgs {
     /// All host names and IP addresses that members are reached by.
     #[arg(long, required = true, value_delimiter = ',', value_name = "HOSTS")]
     hosts: Vec<String>,
@@ -53,7 +53,7 @@ impl TlsCommand {
     }
 }
 
-impl Init {
+impl TlsInitArgs {
     fn run(self, session: &Session) -> CliResult {
         let hosts: Vec<String> = self.hosts.iter().map(|host| host.trim().to_owned()).collect();
         for host in &hosts {
@@ -78,7 +78,7 @@ impl Init {
             authority_validity: DAY * self.ca_days,
         };
         let files = generate_certs(&request).map_err(|error| CliError::io(error.to_string()))?;
-        print(instructions(session.name, &request, &files).as_bytes())
+        print(cert_usage_instructions(session.name, &request, &files).as_bytes())
     }
 }
 
@@ -87,10 +87,10 @@ fn is_ip_address(host: &str) -> bool {
 }
 
 /// The list of created files, and instructions for using them.
-fn instructions(program: &str, request: &CertRequest, files: &CertFiles) -> String {
+fn cert_usage_instructions(program: &str, request: &CertRequest, files: &CertFiles) -> String {
     let CertFiles { authority, server, peer, client } = files;
     let mut text = String::new();
-    for GeneratedPair { pair, is_old } in [authority, server, peer, client] {
+    for GeneratedCertPair { pair, is_old } in [authority, server, peer, client] {
         let done = if *is_old { "kept" } else { "made" };
         let _ = writeln!(text, "{done} {} {}", pair.cert.display(), pair.key.display());
     }

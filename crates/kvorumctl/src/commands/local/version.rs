@@ -10,9 +10,9 @@ const ETCD_VERSION: &str = "3.7.1";
 const API_VERSION: &str = "3.7";
 
 #[derive(Debug, Args)]
-pub(crate) struct Version {}
+pub(crate) struct VersionArgs {}
 
-impl Version {
+impl VersionArgs {
     pub(crate) fn run(name: &str) -> CliResult {
         print_line(&format!("{name} version: {}", version_for_program(name)))?;
         print_line(&format!("API version: {API_VERSION}"))

@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use restore::{Progress, RestoreError, RestorePlan, is_kvorum_dir, owning_member, restore_data_dir};
+use restore::{Progress, RestoreError, RestorePlan, data_dir_owner, is_kvorum_dir, restore_data_dir};
 use stdx::error_chain;
 
-use crate::commands::support::blocking::with_progress;
+use crate::commands::support::blocking::run_with_progress_bar;
 use crate::error::{CliError, CliResult};
 use crate::output::eprint_line;
 
@@ -21,7 +21,7 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
                   with --data-dir FOLDER, then add the others.\n\nExample:\n  kvorumctl backup \
                   --data-dir /var/lib/kvorum --backup-dir /backup/kvorum"
 )]
-pub(crate) struct Backup {
+pub(crate) struct BackupArgs {
     /// Data folder of the member.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
     data_dir: String,
@@ -39,7 +39,7 @@ pub(crate) struct Backup {
     with_v3: Option<String>,
 }
 
-impl Backup {
+impl BackupArgs {
     pub(crate) async fn run(self) -> CliResult {
         for (name, value) in [("data-dir", &self.data_dir), ("backup-dir", &self.target)] {
             if value.is_empty() {
@@ -50,8 +50,8 @@ impl Backup {
         let target_wal = Some(PathBuf::from(&self.target_log))
             .filter(|log| !self.target_log.is_empty() && *log != target.join("member/wal"));
         let wal_dir = self.wal_dir;
-        let done = with_progress(0, Progress::default(), move || {
-            let (name, urls) = name_and_urls(&source, wal_dir.as_deref())?;
+        let done = run_with_progress_bar(0, Progress::default(), move || {
+            let (name, urls) = member_name_and_peer_urls(&source, wal_dir.as_deref())?;
             let initial_cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
             let (initial_cluster, urls) = (initial_cluster.join(","), urls.join(","));
             let plan = RestorePlan::new(target.clone(), &name, &initial_cluster, &urls, "backup")
@@ -79,9 +79,9 @@ impl Backup {
 }
 
 /// The name and peer URLs of the member that owns the directory.
-fn name_and_urls(dir: &Path, log: Option<&Path>) -> Result<(String, Vec<String>), CliError> {
+fn member_name_and_peer_urls(dir: &Path, log: Option<&Path>) -> Result<(String, Vec<String>), CliError> {
     let member = if is_kvorum_dir(dir) {
-        owning_member(dir, log).map_err(|error| restore_error(&error))?
+        data_dir_owner(dir, log).map_err(|error| restore_error(&error))?
     } else {
         None
     };

@@ -10,8 +10,8 @@ use proto::etcdserverpb::DefragmentRequest;
 use restore::{Progress, defragment};
 use stdx::error_chain;
 
-use crate::commands::status::endpoint::endpoints;
-use crate::commands::support::blocking::with_progress;
+use crate::commands::status::endpoint::select_endpoints;
+use crate::commands::support::blocking::run_with_progress_bar;
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
@@ -23,7 +23,7 @@ use crate::session::Session;
     after_help = "Members are defragmented one after the other. Kvorum serves requests meanwhile; etcd does not.\n\nExamples:\n  kvorumctl defrag\n  \
                   kvorumctl defrag --cluster --command-timeout=60s"
 )]
-pub(crate) struct Defrag {
+pub(crate) struct DefragArgs {
     #[arg(hide = true)]
     args: Vec<String>,
     /// Defragment all members of the cluster, not only --endpoints.
@@ -43,17 +43,17 @@ struct DefragProgress {
     pending: Vec<String>,
 }
 
-impl Defrag {
+impl DefragArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         if let Some(dir) = self.data_dir {
             return run_offline(dir).await;
         }
-        let all = endpoints(session, self.cluster).await?;
+        let all = select_endpoints(session, self.cluster).await?;
         let state = Mutex::new(DefragProgress {
             pending: all.iter().map(ToString::to_string).collect(),
             ..DefragProgress::default()
         });
-        let on_signal = || state.lock().expect("not poisoned").stopped_message();
+        let on_signal = || state.lock().expect("not poisoned").interrupted_message();
         run_until_signal(defrag(session, &all, &state), on_signal).await
     }
 }
@@ -62,7 +62,7 @@ impl Defrag {
 pub(crate) async fn run_offline(dir: PathBuf) -> CliResult {
     let (progress, name) = (Progress::default(), dir.display().to_string());
     let shared = progress.clone();
-    let done = with_progress(0, progress, move || defragment(&dir, &shared)).await?;
+    let done = run_with_progress_bar(0, progress, move || defragment(&dir, &shared)).await?;
     let done = done.map_err(|error| {
         CliError::general(format!("Failed to defragment etcd data[{name}] ({})", error_chain(&error)))
     })?;
@@ -109,7 +109,7 @@ impl DefragProgress {
         self.current = (!self.pending.is_empty()).then(|| self.pending.remove(0));
     }
 
-    fn stopped_message(&self) -> String {
+    fn interrupted_message(&self) -> String {
         let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         let current = self
             .current

@@ -15,7 +15,7 @@ use crate::output::{Fields, Output, Printable, Table};
     after_help = "The number is the one that `endpoint hashkv` shows for the cluster that made the snapshot.\n\n\
                   Example:\n  kvorumctl hashkv backup.db --rev 4711"
 )]
-pub(crate) struct HashKv {
+pub(crate) struct HashKvArgs {
     #[arg(value_name = "FILE")]
     args: Vec<String>,
     /// Hash up to this revision; 0 means the latest.
@@ -23,7 +23,7 @@ pub(crate) struct HashKv {
     rev: u64,
 }
 
-impl HashKv {
+impl HashKvArgs {
     pub(crate) async fn run(self, output: Output) -> CliResult {
         let [name] = self.args.as_slice() else {
             return Err(CliError::bad_arguments("hashkv requires exactly one argument"));
@@ -67,7 +67,7 @@ impl Printable for HashOutput {
 
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["Hash", "Hash Revision", "Compact Revision"]);
-        table.row(self.table_row());
+        table.push_row(self.table_row());
         Some(table)
     }
 }

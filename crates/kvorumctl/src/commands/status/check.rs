@@ -20,9 +20,9 @@ use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{eprint_line, print_line};
-use crate::session::{Session, config};
+use crate::session::{Session, client_config};
 
-/// The duration of `perf`.
+/// The duration of `check_perf`.
 const PERF_DURATION: Duration = Duration::from_mins(1);
 
 /// The size of keys and values in bytes.
@@ -80,7 +80,7 @@ struct Workload {
 
 /// The result of a measurement.
 #[derive(Debug, Default)]
-struct Measurement {
+struct WorkloadResult {
     latencies: Vec<f64>,
     failures: Vec<String>,
     took: Duration,
@@ -91,8 +91,8 @@ struct Measurement {
 impl CheckCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
-            Self::Perf(load) => perf(session, &load).await,
-            Self::Datascale(load) => datascale(session, &load).await,
+            Self::Perf(load) => check_perf(session, &load).await,
+            Self::Datascale(load) => check_datascale(session, &load).await,
         }
     }
 }
@@ -114,7 +114,7 @@ impl LoadArgs {
     }
 }
 
-async fn perf(session: &Session, load: &LoadArgs) -> CliResult {
+async fn check_perf(session: &Session, load: &LoadArgs) -> CliResult {
     let (rate, clients) = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)]
         .get(load.load_size_index()?)
         .copied()
@@ -123,15 +123,15 @@ async fn perf(session: &Session, load: &LoadArgs) -> CliResult {
     require_empty_prefix(session, &prefix).await?;
     let writes = rate * PERF_DURATION.as_secs();
     let plan = Workload { rate: Some(rate), writes, clients, key_bytes: KEY_BYTES };
-    let measured = measure(session, load, &prefix, plan).await?;
-    let cleared = clean_up(session, load, &prefix).await;
+    let measured = measure_workload(session, load, &prefix, plan).await?;
+    let cleared = clean_up_keys(session, load, &prefix).await;
     let good = print_verdict(&measured, rate)?;
     print_line(if good { "PASS" } else { "FAIL" })?;
     with_cleanup_hint(cleared, session, &prefix)?;
     if good { Ok(()) } else { Err(CliError::silent(exit::ERROR)) }
 }
 
-fn print_verdict(measured: &Measurement, rate: u64) -> Result<bool, CliError> {
+fn print_verdict(measured: &WorkloadResult, rate: u64) -> Result<bool, CliError> {
     let mut good = true;
     let mut verdict = |passed: bool, pass_text: String, fail_text: String| {
         good &= passed;
@@ -169,7 +169,7 @@ fn print_verdict(measured: &Measurement, rate: u64) -> Result<bool, CliError> {
     Ok(good)
 }
 
-async fn datascale(session: &Session, load: &LoadArgs) -> CliResult {
+async fn check_datascale(session: &Session, load: &LoadArgs) -> CliResult {
     let (writes, clients) = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)]
         .get(load.load_size_index()?)
         .copied()
@@ -182,9 +182,9 @@ async fn datascale(session: &Session, load: &LoadArgs) -> CliResult {
          concurrent clients]."
     ))?;
     let plan = Workload { rate: None, writes, clients, key_bytes: KEY_BYTES };
-    let measured = measure(session, load, &prefix, plan).await?;
+    let measured = measure_workload(session, load, &prefix, plan).await?;
     let after = resident_memory(session).await?;
-    let cleared = clean_up(session, load, &prefix).await;
+    let cleared = clean_up_keys(session, load, &prefix).await;
     if !measured.failures.is_empty() {
         print_line("FAIL: too many errors")?;
         measured
@@ -224,16 +224,16 @@ async fn require_empty_prefix(session: &Session, prefix: &str) -> CliResult {
 }
 
 /// Runs the workload. If it is interrupted, deletes its keys.
-async fn measure(
+async fn measure_workload(
     session: &Session,
     load: &LoadArgs,
     prefix: &str,
     plan: Workload,
-) -> Result<Measurement, CliError> {
+) -> Result<WorkloadResult, CliError> {
     let mut stop = StopSignal::listen()?;
     let measured = Box::pin(run_workload(session, prefix, plan, &mut stop)).await?;
     let Some(status) = measured.stopped else { return Ok(measured) };
-    let left = match timeout(STOP_CLEANUP_TIMEOUT, clean_up(session, load, prefix)).await {
+    let left = match timeout(STOP_CLEANUP_TIMEOUT, clean_up_keys(session, load, prefix)).await {
         Ok(Ok(())) => "its keys were deleted".to_owned(),
         _ => format!("its keys are still there; delete them with `{} del --prefix {prefix}`", session.name),
     };
@@ -247,7 +247,7 @@ async fn run_workload(
     prefix: &str,
     plan: Workload,
     stop: &mut StopSignal,
-) -> Result<Measurement, CliError> {
+) -> Result<WorkloadResult, CliError> {
     let bar = progress::writes_bar(plan.writes);
     bar.enable_steady_tick(DRAW_INTERVAL);
     let endpoints: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
@@ -255,10 +255,10 @@ async fn run_workload(
     let mut writers = JoinSet::new();
     let started = Instant::now();
     // Only once, because it can ask for the password.
-    let config = config(&session.globals, endpoints.iter().map(String::as_str))?;
+    let config = client_config(&session.globals, endpoints.iter().map(String::as_str))?;
     for _ in 0..plan.clients {
         let client = Client::new(config.clone());
-        let writer = Writer {
+        let writer = WorkloadWriter {
             client,
             prefix: prefix.to_owned(),
             key_bytes: plan.key_bytes,
@@ -270,12 +270,12 @@ async fn run_workload(
         writers.spawn(writer.run());
     }
     let stopped = tokio::select! {
-        () = issue_permits(&permits, plan) => None,
+        () = issue_write_permits(&permits, plan) => None,
         status = stop.recv_exit_code() => Some(status),
     };
     // Let running writes complete, so that none of them follows the deletion of the keys.
     permits.close();
-    let mut measured = Measurement { stopped, ..Measurement::default() };
+    let mut measured = WorkloadResult { stopped, ..WorkloadResult::default() };
     while let Some(written) = writers.join_next().await {
         let (seconds, failures) = written.map_err(|error| CliError::general(error.to_string()))?;
         measured.latencies.extend(seconds);
@@ -287,7 +287,7 @@ async fn run_workload(
 }
 
 /// Issues permits for writes at the given rate, with at most one waiting per client.
-async fn issue_permits(permits: &Semaphore, plan: Workload) {
+async fn issue_write_permits(permits: &Semaphore, plan: Workload) {
     let (started, mut issued) = (Instant::now(), 0);
     let mut ticks = interval(TICK);
     while issued < plan.writes && (plan.rate.is_none() || started.elapsed() < PERF_DURATION) {
@@ -309,7 +309,7 @@ async fn issue_permits(permits: &Semaphore, plan: Workload) {
 }
 
 /// A client that writes.
-struct Writer {
+struct WorkloadWriter {
     client: Client,
     prefix: String,
     key_bytes: usize,
@@ -319,7 +319,7 @@ struct Writer {
     timeout: Option<Duration>,
 }
 
-impl Writer {
+impl WorkloadWriter {
     async fn run(self) -> (Vec<f64>, Vec<String>) {
         let value = bytes::Bytes::from(vec![0; VALUE_BYTES]);
         let (mut seconds, mut failures) = (Vec::new(), Vec::new());
@@ -345,7 +345,7 @@ impl Writer {
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Deletes the keys of the check, unless it is interrupted (again).
-async fn clean_up(session: &Session, load: &LoadArgs, prefix: &str) -> CliResult {
+async fn clean_up_keys(session: &Session, load: &LoadArgs, prefix: &str) -> CliResult {
     let mut stop = StopSignal::listen()?;
     tokio::select! {
         done = delete_keys(session, load, prefix) => done,
@@ -379,7 +379,7 @@ async fn resident_memory(session: &Session) -> Result<f64, CliError> {
     const NAME: &str = "process_resident_memory_bytes ";
     let endpoint =
         session.client.endpoints().next().ok_or_else(|| CliError::general("no endpoint is given"))?;
-    let failed = |error: ClientError| CliError::from(error).wrap("cannot read the metrics: {}");
+    let failed = |error: ClientError| CliError::from(error).wrap_message("cannot read the metrics: {}");
     let page = session
         .client
         .for_endpoint(endpoint)

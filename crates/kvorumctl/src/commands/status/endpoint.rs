@@ -38,34 +38,34 @@ enum EndpointCommand {
     },
 }
 
-struct Health {
+struct EndpointHealth {
     endpoint: String,
     is_healthy: bool,
     took: Duration,
     error: String,
 }
 
-struct HealthList(Vec<Health>);
+struct EndpointHealthList(Vec<EndpointHealth>);
 
-struct StatusList(Vec<(String, StatusResponse)>);
+struct EndpointStatuses(Vec<(String, StatusResponse)>);
 
-struct HashList(Vec<(String, HashKvResponse)>);
+struct EndpointHashes(Vec<(String, HashKvResponse)>);
 
 impl EndpointArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let endpoints = endpoints(session, self.cluster).await?;
+        let endpoints = select_endpoints(session, self.cluster).await?;
         match self.action {
-            EndpointCommand::Health => check_all_endpoints(session, &endpoints).await,
+            EndpointCommand::Health => check_all_endpoints_health(session, &endpoints).await,
             EndpointCommand::Status => {
                 let (replies, failed) =
                     call_all_endpoints(session, &endpoints, StatusRequest {}, "status").await;
-                session.show(&StatusList(replies))?;
+                session.show(&EndpointStatuses(replies))?;
                 failed.map_or(Ok(()), |_| Err(CliError::silent(exit::ERROR)))
             }
             EndpointCommand::Hashkv { rev } => {
                 let (replies, failed) =
                     call_all_endpoints(session, &endpoints, HashKvRequest { revision: rev }, "hash").await;
-                session.show(&HashList(replies))?;
+                session.show(&EndpointHashes(replies))?;
                 failed.map_or(Ok(()), |error| Err(CliError::general(error.to_string())))
             }
         }
@@ -73,14 +73,13 @@ impl EndpointArgs {
 }
 
 /// The given endpoints, or those of all members with `--cluster`.
-pub(crate) async fn endpoints(session: &Session, cluster: bool) -> Result<Vec<Endpoint>, CliError> {
+pub(crate) async fn select_endpoints(session: &Session, cluster: bool) -> Result<Vec<Endpoint>, CliError> {
     if !cluster {
         return Ok(session.client.endpoints().cloned().collect());
     }
-    let members = session
-        .call(MemberListRequest { linearizable: true })
-        .await
-        .map_err(|failure| failure.wrap("failed to fetch endpoints from etcd cluster member list: {}"))?;
+    let members = session.call(MemberListRequest { linearizable: true }).await.map_err(|failure| {
+        failure.wrap_message("failed to fetch endpoints from etcd cluster member list: {}")
+    })?;
     let urls = members.members.iter().flat_map(|member| &member.client_ur_ls);
     urls.map(|url| Endpoint::parse(url).map_err(|error| CliError::general(error.to_string()))).collect()
 }
@@ -124,7 +123,7 @@ fn print_failures(error: &ClientError) {
     }
 }
 
-async fn check_all_endpoints(session: &Session, endpoints: &[Endpoint]) -> CliResult {
+async fn check_all_endpoints_health(session: &Session, endpoints: &[Endpoint]) -> CliResult {
     let tasks: Vec<_> = endpoints
         .iter()
         .map(|endpoint| {
@@ -137,19 +136,19 @@ async fn check_all_endpoints(session: &Session, endpoints: &[Endpoint]) -> CliRe
         healths.push(tasks.await.expect("requests do not panic"));
     }
     let all = healths.iter().all(|health| health.is_healthy);
-    session.show(&HealthList(healths))?;
+    session.show(&EndpointHealthList(healths))?;
     if all { Ok(()) } else { Err(CliError::general("unhealthy cluster")) }
 }
 
 /// A member is healthy if a linearizable read succeeds and there is no alarm. A denied read counts as success.
-async fn check_health(client: Client, endpoint: String, timeout: Option<Duration>) -> Health {
+async fn check_health(client: Client, endpoint: String, timeout: Option<Duration>) -> EndpointHealth {
     let started = Instant::now();
     let read = client.call(RangeRequest { key: "health".into(), ..Default::default() }, timeout).await;
     let error = match read {
         Err(cause) if cause.code() != Some(client::Code::PermissionDenied) => cause.to_string(),
         _ => alarm_text(&client, timeout).await,
     };
-    Health { endpoint, is_healthy: error.is_empty(), took: started.elapsed(), error }
+    EndpointHealth { endpoint, is_healthy: error.is_empty(), took: started.elapsed(), error }
 }
 
 async fn alarm_text(client: &Client, timeout: Option<Duration>) -> String {
@@ -165,11 +164,11 @@ async fn alarm_text(client: &Client, timeout: Option<Duration>) -> String {
     }
 }
 
-impl Printable for HealthList {
+impl Printable for EndpointHealthList {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let mut text = String::new();
         for health in &self.0 {
-            let Health { endpoint, took, error, .. } = health;
+            let EndpointHealth { endpoint, took, error, .. } = health;
             if health.is_healthy {
                 let took = stdx::format_duration(*took);
                 text.extend([endpoint, " is healthy: successfully committed proposal: took = ", &took, "\n"]);
@@ -198,8 +197,8 @@ impl Printable for HealthList {
 
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["Endpoint", "Health", "Took", "Error"]);
-        for Health { endpoint, is_healthy, took, error } in &self.0 {
-            table.row(vec![
+        for EndpointHealth { endpoint, is_healthy, took, error } in &self.0 {
+            table.push_row(vec![
                 endpoint.clone(),
                 is_healthy.to_string(),
                 stdx::format_duration(*took),
@@ -210,7 +209,7 @@ impl Printable for HealthList {
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
-        let one = |health: &Health| {
+        let one = |health: &EndpointHealth| {
             let mut object = Map::new();
             object.insert("endpoint".to_owned(), health.endpoint.clone().into());
             object.insert("health".to_owned(), health.is_healthy.into());
@@ -225,12 +224,12 @@ impl Printable for HealthList {
 }
 
 /// Adds the endpoint to a response.
-fn with_endpoint(endpoint: &str, name: &str, value: Value) -> Value {
+fn json_with_endpoint(endpoint: &str, name: &str, value: Value) -> Value {
     let endpoint = ("Endpoint".to_owned(), Value::from(endpoint));
     Value::Object(Map::from_iter([endpoint, (name.to_owned(), value)]))
 }
 
-impl StatusList {
+impl EndpointStatuses {
     fn table_rows(&self) -> impl Iterator<Item = Vec<String>> {
         self.0.iter().map(|(endpoint, status)| {
             let header = status.header.unwrap_or_default();
@@ -250,7 +249,7 @@ impl StatusList {
     }
 }
 
-impl Printable for StatusList {
+impl Printable for EndpointStatuses {
     fn simple(&self, _output: Output) -> Vec<u8> {
         self.table_rows().map(|cells| cells.join(", ") + "\n").collect::<String>().into_bytes()
     }
@@ -302,17 +301,17 @@ impl Printable for StatusList {
             "Raft Applied Index",
             "Errors",
         ]);
-        self.table_rows().for_each(|cells| table.row(cells));
+        self.table_rows().for_each(|cells| table.push_row(cells));
         Some(table)
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
         let status = |status| message_to_json("etcdserverpb.StatusResponse", status);
-        self.0.iter().map(|(endpoint, reply)| with_endpoint(endpoint, "Status", status(reply))).collect()
+        self.0.iter().map(|(endpoint, reply)| json_with_endpoint(endpoint, "Status", status(reply))).collect()
     }
 }
 
-impl Printable for HashList {
+impl Printable for EndpointHashes {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let line = |(endpoint, reply): &(String, HashKvResponse)| format!("{endpoint}, {}\n", reply.hash);
         self.0.iter().map(line).collect::<String>().into_bytes()
@@ -338,12 +337,14 @@ impl Printable for HashList {
 
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&["Endpoint", "Hash"]);
-        self.0.iter().for_each(|(endpoint, reply)| table.row(vec![endpoint.clone(), reply.hash.to_string()]));
+        self.0
+            .iter()
+            .for_each(|(endpoint, reply)| table.push_row(vec![endpoint.clone(), reply.hash.to_string()]));
         Some(table)
     }
 
     fn json_lines(&self, _output: Output) -> Vec<Value> {
         let hash = |reply| message_to_json("etcdserverpb.HashKVResponse", reply);
-        self.0.iter().map(|(endpoint, reply)| with_endpoint(endpoint, "HashKV", hash(reply))).collect()
+        self.0.iter().map(|(endpoint, reply)| json_with_endpoint(endpoint, "HashKV", hash(reply))).collect()
     }
 }

@@ -27,13 +27,13 @@ const PERMISSION_DENIED: i32 = 7;
 const UNIMPLEMENTED: i32 = 12;
 
 /// What a member has answered when it was asked for its usage.
-pub(super) type UsageResult = Result<UsageResponse, ClientError>;
+pub(super) type UsageRpcResult = Result<UsageResponse, ClientError>;
 
 /// Asks one member. The credentials are sent for v2 only if that member needs them.
 pub(super) fn fetch_usage(
     session: &Session,
     endpoint: &client::Endpoint,
-) -> impl Future<Output = UsageResult> + use<> {
+) -> impl Future<Output = UsageRpcResult> + use<> {
     let (client, credentials, timeout) =
         (session.client.for_endpoint(endpoint), session.credentials.clone(), session.timeout());
     async move {
@@ -68,21 +68,27 @@ struct UsageRates {
 }
 
 /// A client or a prefix: its kind and its name.
-type UsageKey = (&'static str, Vec<u8>);
+type ClientOrPrefix = (&'static str, Vec<u8>);
 
 /// The load of all members that were added.
 #[derive(Debug, Default)]
 pub(super) struct ClusterLoad {
     queues: Vec<QueueStats>,
-    clients: BTreeMap<UsageKey, UsageRates>,
-    prefixes: BTreeMap<UsageKey, UsageRates>,
+    clients: BTreeMap<ClientOrPrefix, UsageRates>,
+    prefixes: BTreeMap<ClientOrPrefix, UsageRates>,
     /// What is missing and why, with the members that it concerns.
-    notes: BTreeMap<String, Vec<String>>,
+    missing_data_notes: BTreeMap<String, Vec<String>>,
 }
 
 impl ClusterLoad {
     /// Adds a member's queues, from its metrics and from their growth `within` some time.
-    pub(super) fn add_queues(&mut self, member: &str, now: &Metrics, growth: &Metrics, within: Duration) {
+    pub(super) fn add_queue_stats(
+        &mut self,
+        member: &str,
+        now: &Metrics,
+        growth: &Metrics,
+        within: Duration,
+    ) {
         for (labels, waiting) in now.values_with_labels("kvorum_queue_length") {
             let of =
                 |metrics: &Metrics, name: &str| metrics.sum(&format!("{name}{{{labels}}}")).unwrap_or(0.0);
@@ -102,8 +108,9 @@ impl ClusterLoad {
     }
 
     /// Adds a member's clients and prefixes.
-    pub(super) fn add_usage(&mut self, member: &str, reply: &UsageResult) {
-        let mut note = |text: String| self.notes.entry(text).or_default().push(member.to_owned());
+    pub(super) fn add_member_usage(&mut self, member: &str, reply: &UsageRpcResult) {
+        let mut note =
+            |text: String| self.missing_data_notes.entry(text).or_default().push(member.to_owned());
         let usage = match reply {
             Ok(usage) => usage,
             Err(error) => {
@@ -112,7 +119,7 @@ impl ClusterLoad {
                         "only root may see them".to_owned()
                     }
                     Some(UNIMPLEMENTED) => "etcd and Kvorum before 0.3.0 do not count them".to_owned(),
-                    _ => topology::error_reason(error),
+                    _ => topology::endpoint_failure_reason(error),
                 };
                 return note(format!("no clients and prefixes: {reason}"));
             }
@@ -136,7 +143,7 @@ impl ClusterLoad {
         }
     }
 
-    pub(super) fn write(&self, text: &mut String) {
+    pub(super) fn write_tables(&self, text: &mut String) {
         if !self.queues.is_empty() {
             let _ =
                 writeln!(text, "\n{:>8} {:>8} {:>8} {:>8}  queue", "waiting", "oldest", "waits/s", "used");
@@ -160,20 +167,20 @@ impl ClusterLoad {
                 write_row(text, ["req/s", "in/s", "out/s", "reading", "waiting"].map(str::to_owned), title);
             }
             for (subject, rates) in sort_by_weight(rows).into_iter().take(ROWS_SHOWN) {
-                write_row(text, rates.table_cells(), &usage_key_label(subject));
+                write_row(text, rates.table_cells(), &client_or_prefix_label(subject));
             }
         }
-        for note in self.notes() {
+        for note in self.missing_data_notes() {
             let _ = writeln!(text, "{note}");
         }
     }
 
-    fn notes(&self) -> impl Iterator<Item = String> {
-        self.notes.iter().map(|(note, members)| format!("{}: {note}", members.join(", ")))
+    fn missing_data_notes(&self) -> impl Iterator<Item = String> {
+        self.missing_data_notes.iter().map(|(note, members)| format!("{}: {note}", members.join(", ")))
     }
 
     /// Adds its fields to the object of `top`.
-    pub(super) fn add_json(&self, top: &mut Value) {
+    pub(super) fn append_to_json(&self, top: &mut Value) {
         let queue = |queue: &QueueStats| {
             json!({
                 "member": queue.member,
@@ -184,20 +191,20 @@ impl ClusterLoad {
                 "usedPercent": queue.used_percent,
             })
         };
-        let client = |((kind, name), rates): (&UsageKey, &UsageRates)| {
+        let client = |((kind, name), rates): (&ClientOrPrefix, &UsageRates)| {
             rates.json(json!({"kind": kind, "name": String::from_utf8_lossy(name)}))
         };
         // Quoted, because a key need not be UTF-8.
-        let prefix = |((api, key), rates): (&UsageKey, &UsageRates)| {
+        let prefix = |((api, key), rates): (&ClientOrPrefix, &UsageRates)| {
             rates.json(json!({"api": api, "prefix": go::quote(key)}))
         };
         top["queues"] = self.queues.iter().map(queue).collect();
         top["clients"] = sort_by_weight(&self.clients).into_iter().map(client).collect();
         top["prefixes"] = sort_by_weight(&self.prefixes).into_iter().map(prefix).collect();
-        top["notes"] = self.notes().collect();
+        top["notes"] = self.missing_data_notes().collect();
     }
 
-    pub(super) fn add_fields(&self, fields: &mut Fields) {
+    pub(super) fn append_to_fields(&self, fields: &mut Fields) {
         for queue in &self.queues {
             fields.blank_line();
             fields.push_quoted("Queue", queue.name.as_bytes());
@@ -250,7 +257,7 @@ impl UsageRates {
     }
 }
 
-fn sort_by_weight(rows: &BTreeMap<UsageKey, UsageRates>) -> Vec<(&UsageKey, &UsageRates)> {
+fn sort_by_weight(rows: &BTreeMap<ClientOrPrefix, UsageRates>) -> Vec<(&ClientOrPrefix, &UsageRates)> {
     let mut rows: Vec<_> = rows.iter().collect();
     rows.sort_by(|(_, one), (_, other)| other.weight.total_cmp(&one.weight));
     rows
@@ -264,7 +271,7 @@ fn write_row(text: &mut String, cells: [String; 5], name: &str) {
 }
 
 /// One line of printable text.
-fn usage_key_label((kind, name): &UsageKey) -> String {
+fn client_or_prefix_label((kind, name): &ClientOrPrefix) -> String {
     // `quoted` keeps the characters that are invisible, or reverse the text.
     let visible =
         |char: char| if char.is_ascii() { char.to_string() } else { char.escape_debug().to_string() };
@@ -299,11 +306,11 @@ mod tests {
             Ok(UsageResponse { period_micros: seconds * 1_000_000, clients, ..UsageResponse::default() })
         };
         let mut load = ClusterLoad::default();
-        load.add_usage("m1", &reply(30, &[("ana", 90), ("bob", 60)]));
-        load.add_usage("m2", &reply(60, &[("bob", 120)]));
+        load.add_member_usage("m1", &reply(30, &[("ana", 90), ("bob", 60)]));
+        load.add_member_usage("m2", &reply(60, &[("bob", 120)]));
         let rows: Vec<_> = sort_by_weight(&load.clients)
             .iter()
-            .map(|(who, rates)| format!("{} {}", usage_key_label(who), rates.requests))
+            .map(|(who, rates)| format!("{} {}", client_or_prefix_label(who), rates.requests))
             .collect();
         assert_eq!(rows, [r#"user "bob" 4"#, r#"user "ana" 3"#]);
     }
@@ -311,7 +318,10 @@ mod tests {
     #[test]
     fn labels_are_escaped_and_truncated() {
         let name = b"\x1b[2J\n\xff\xc2\x9b\xe2\x80\xae\xc3\xa4".to_vec();
-        assert_eq!(usage_key_label(&("v2", name)), r#"v2 "\x1b[2J\n\xff\u009b\u{202e}ä""#);
-        assert_eq!(usage_key_label(&("v3", "ä".repeat(500).into())).chars().count(), NAME_CHARS_MAX + 1);
+        assert_eq!(client_or_prefix_label(&("v2", name)), r#"v2 "\x1b[2J\n\xff\u009b\u{202e}ä""#);
+        assert_eq!(
+            client_or_prefix_label(&("v3", "ä".repeat(500).into())).chars().count(),
+            NAME_CHARS_MAX + 1
+        );
     }
 }

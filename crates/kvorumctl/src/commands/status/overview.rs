@@ -17,18 +17,20 @@ const TITLES: [&str; 7] = ["member", "id", "state", "endpoint", "size", "revisio
     after_help = "A member is down if the others have no connection to it, and unreachable if only this program has \
                   none. The exit status is 1 if one is down or reports a problem. `doctor` checks more."
 )]
-pub(crate) struct Status {}
+pub(crate) struct StatusArgs {}
 
 /// The cells under [`TITLES`].
 struct MemberRows(Vec<[String; 7]>);
 
-impl Status {
+impl StatusArgs {
     pub(crate) async fn run(session: &Session) -> CliResult {
         let (members, targets) = topology::locate_members(session).await?;
         let mut known = Vec::new();
         if targets.iter().any(|target| target.status.is_err()) {
             for target in targets.iter().filter(|target| target.status.is_ok()) {
-                known.extend(metrics::fetch(&session.client, &target.endpoint, session.timeout()).await);
+                known.extend(
+                    metrics::fetch_metrics(&session.client, &target.endpoint, session.timeout()).await,
+                );
             }
         }
         let peer_state = |target: &MemberEndpoint| {
@@ -37,7 +39,7 @@ impl Status {
         let row = |target: &MemberEndpoint| {
             let (state, size, revision, problem) = match &target.status {
                 Ok(status) => (
-                    topology::role(status),
+                    topology::raft_role_name(status),
                     go::format_size(status.db_size.unsigned_abs()),
                     status.header.unwrap_or_default().revision.to_string(),
                     status.errors.join(", "),
@@ -94,7 +96,7 @@ impl Printable for MemberRows {
 
     fn table(&self, _output: Output) -> Option<Table> {
         let mut table = Table::new(&TITLES);
-        self.0.iter().for_each(|row| table.row(row.to_vec()));
+        self.0.iter().for_each(|row| table.push_row(row.to_vec()));
         Some(table)
     }
 }

@@ -47,7 +47,7 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
                   With authentication, only root can see clients and prefixes.\n\n\
                   Examples:\n  kvorumctl top\n  kvorumctl top --once -w json\n  kvorumctl top --hot --every 5s"
 )]
-pub(crate) struct Top {
+pub(crate) struct TopArgs {
     /// Print once, then exit.
     #[arg(long)]
     once: bool,
@@ -68,7 +68,7 @@ struct MemberSample {
     status: Option<StatusResponse>,
     round_trip: Duration,
     metrics: Option<Metrics>,
-    usage: Option<load::UsageResult>,
+    usage: Option<load::UsageRpcResult>,
 }
 
 /// A row of the output.
@@ -107,7 +107,7 @@ struct TopScreen {
 #[derive(Debug, Default)]
 struct PrefixCounts(BTreeMap<Vec<u8>, u64>);
 
-impl Top {
+impl TopArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let mut stop = StopSignal::listen()?;
         tokio::select! {
@@ -136,7 +136,7 @@ impl Top {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                Some(reply) = next_response(&mut watch) => {
+                Some(reply) = next_watch_response(&mut watch) => {
                     for pair in reply?.events.iter().filter_map(|event| event.kv.as_ref()) {
                         counts.add(&pair.key, self.depth);
                     }
@@ -161,7 +161,7 @@ impl Top {
 }
 
 /// The next response of a watch. Never completes without a watch.
-async fn next_response(
+async fn next_watch_response(
     watch: &mut Option<Watch>,
 ) -> Option<Result<proto::etcdserverpb::WatchResponse, CliError>> {
     match watch {
@@ -198,7 +198,7 @@ async fn sample_members(session: &Session, targets: &[MemberEndpoint]) -> Vec<Me
     let mut tasks = JoinSet::new();
     for (at, target) in targets.iter().enumerate() {
         let (id, endpoint, timeout) = (target.member.id, target.endpoint.clone(), session.timeout());
-        let (client, status) = (session.client.clone(), topology::status(session, &endpoint));
+        let (client, status) = (session.client.clone(), topology::fetch_endpoint_status(session, &endpoint));
         let usage = load::fetch_usage(session, &endpoint);
         tasks.spawn(async move {
             let started = Instant::now();
@@ -208,7 +208,7 @@ async fn sample_members(session: &Session, targets: &[MemberEndpoint]) -> Vec<Me
             if status.is_none() {
                 return (at, MemberSample::default());
             }
-            let (page, usage) = tokio::join!(metrics::fetch(&client, &endpoint, timeout), usage);
+            let (page, usage) = tokio::join!(metrics::fetch_metrics(&client, &endpoint, timeout), usage);
             let metrics = page
                 .map(|(metrics, _)| metrics)
                 .filter(|metrics| topology::metrics_match_member(metrics, id));
@@ -258,10 +258,10 @@ async fn build_screen(
     for ((target, before), sample) in targets.iter().zip(before).zip(now) {
         let name = target.name();
         if let Some(all) = &sample.metrics {
-            load.add_queues(&name, all, &metrics_delta(before, all), within);
+            load.add_queue_stats(&name, all, &metrics_delta(before, all), within);
         }
         if let Some(usage) = &sample.usage {
-            load.add_usage(&name, usage);
+            load.add_member_usage(&name, usage);
         }
     }
     TopScreen {
@@ -299,7 +299,7 @@ fn member_row(
     };
     Some(MemberRow {
         name,
-        role: topology::role(status),
+        role: topology::raft_role_name(status),
         is_up: true,
         version: status.version.clone(),
         size: status.db_size.unsigned_abs(),
@@ -382,7 +382,7 @@ impl Printable for TopScreen {
         for (prefix, rate) in self.hot.iter().flatten() {
             let _ = writeln!(text, "{rate:>8.1} changes/s  {prefix}");
         }
-        self.load.write(&mut text);
+        self.load.write_tables(&mut text);
         text.into_bytes()
     }
 
@@ -414,7 +414,7 @@ impl Printable for TopScreen {
             "members": self.rows.iter().map(row).collect::<Value>(),
             "hot": self.hot.as_ref().map(|all| all.iter().map(hot).collect::<Value>()),
         });
-        self.load.add_json(&mut top);
+        self.load.append_to_json(&mut top);
         top
     }
 
@@ -430,7 +430,7 @@ impl Printable for TopScreen {
             fields.push_value("Watchers", row.watchers);
             fields.push_value("LagEntries", row.lag);
         }
-        self.load.add_fields(&mut fields);
+        self.load.append_to_fields(&mut fields);
         fields
     }
 }

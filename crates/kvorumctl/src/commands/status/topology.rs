@@ -72,7 +72,7 @@ impl MemberEndpoint {
 }
 
 /// The role of a member that answers.
-pub(super) fn role(status: &StatusResponse) -> &'static str {
+pub(super) fn raft_role_name(status: &StatusResponse) -> &'static str {
     match status.header.map(|header| header.member_id) {
         _ if status.leader == 0 => "no leader",
         Some(id) if id == status.leader => "leader",
@@ -82,19 +82,19 @@ pub(super) fn role(status: &StatusResponse) -> &'static str {
 }
 
 /// Fails at once if the connection is refused, whereas the client would retry.
-async fn connect(endpoint: &Endpoint, dial_timeout: Duration) -> Result<(), String> {
+async fn check_connectable(endpoint: &Endpoint, dial_timeout: Duration) -> Result<(), String> {
     client::open_socket(endpoint, &Config { dial_timeout, ..Config::default() }).await.map(drop)
 }
 
 /// Asks one endpoint for its status.
-pub(super) fn status(
+pub(super) fn fetch_endpoint_status(
     session: &Session,
     endpoint: &Endpoint,
 ) -> impl Future<Output = Result<StatusResponse, ClientError>> + use<> {
     let (client, endpoint) = (session.client.for_endpoint(endpoint), endpoint.clone());
     let (dial_timeout, timeout) = (session.globals.dial_timeout, session.timeout());
     async move {
-        connect(&endpoint, dial_timeout).await.map_err(|reason| {
+        check_connectable(&endpoint, dial_timeout).await.map_err(|reason| {
             let failures = vec![client::EndpointFailure { place: endpoint.to_string(), reason }];
             ClientError::Deadline { failures, may_have_happened: false }
         })?;
@@ -103,16 +103,16 @@ pub(super) fn status(
 }
 
 /// The reason of the endpoint, if it is known.
-pub(super) fn error_reason(error: &ClientError) -> String {
+pub(super) fn endpoint_failure_reason(error: &ClientError) -> String {
     error.failures().first().map_or_else(|| error.to_string(), |failure| failure.reason.clone())
 }
 
-type StatusResults = Vec<(Endpoint, Result<StatusResponse, ClientError>)>;
+type EndpointStatusResults = Vec<(Endpoint, Result<StatusResponse, ClientError>)>;
 
-async fn fetch_statuses(session: &Session, endpoints: Vec<Endpoint>) -> StatusResults {
+async fn fetch_statuses(session: &Session, endpoints: Vec<Endpoint>) -> EndpointStatusResults {
     let mut tasks = JoinSet::new();
     for (at, endpoint) in endpoints.into_iter().enumerate() {
-        let status = status(session, &endpoint);
+        let status = fetch_endpoint_status(session, &endpoint);
         tasks.spawn(async move { (at, endpoint, status.await) });
     }
     let mut replies = tasks.join_all().await;
@@ -153,7 +153,7 @@ async fn is_proxy(session: &Session, endpoint: &Endpoint, member: u64) -> bool {
         return true;
     }
     for _ in 0..2 {
-        let fetched = metrics::fetch(&session.client, endpoint, session.timeout()).await;
+        let fetched = metrics::fetch_metrics(&session.client, endpoint, session.timeout()).await;
         if fetched.is_some_and(|(metrics, _)| !metrics_match_member(&metrics, member)) {
             return true;
         }
@@ -184,11 +184,11 @@ pub(super) async fn discover_topology(session: &Session, given_only: bool) -> Re
     let is_from = |member: &Member, status: &StatusResponse| {
         status.header.is_some_and(|header| header.member_id == member.id)
     };
-    let found = |member: &Member, replies: &StatusResults| {
+    let found = |member: &Member, replies: &EndpointStatusResults| {
         replies.iter().position(|(_, status)| status.as_ref().is_ok_and(|status| is_from(member, status)))
     };
     // A proxy counts as the endpoint of a member only if that has no other.
-    let mut proxied = StatusResults::new();
+    let mut proxied = EndpointStatusResults::new();
     for (endpoint, status) in std::mem::take(&mut replies) {
         let is_advertised = list.members.iter().flat_map(urls).any(|url| is_same_endpoint(&url, &endpoint));
         let header = status.as_ref().ok().and_then(|status| status.header);
@@ -214,7 +214,7 @@ pub(super) async fn discover_topology(session: &Session, given_only: bool) -> Re
         let status = match status {
             Ok(status) if is_from(member, &status) => Ok(status),
             Ok(_) => Err("another member answers there".to_owned()),
-            Err(error) => Err(error_reason(&error)),
+            Err(error) => Err(endpoint_failure_reason(&error)),
         };
         Some(MemberEndpoint { member: member.clone(), endpoint, status })
     };
@@ -229,7 +229,7 @@ fn is_same_endpoint(url: &Endpoint, endpoint: &Endpoint) -> bool {
 }
 
 /// The error if no member answers. An error response takes precedence over connection errors.
-fn unreachable_error(replies: StatusResults) -> CliError {
+fn unreachable_error(replies: EndpointStatusResults) -> CliError {
     let errors: Vec<ClientError> = replies.into_iter().filter_map(|(_, status)| status.err()).collect();
     if let Some(refused) = errors.iter().find(|error| error.code().is_some()) {
         return refused.clone().into();

@@ -12,7 +12,7 @@ use crate::error::{CliError, exit};
 
 /// Runs `work`, which reads `bytes` in total (0 if unknown) and reports its progress in `progress`. A signal cancels it,
 /// and then this function waits until `work` has cleaned up.
-pub(crate) async fn with_progress<T: Send + 'static>(
+pub(crate) async fn run_with_progress_bar<T: Send + 'static>(
     bytes: u64,
     progress: Progress,
     work: impl FnOnce() -> T + Send + 'static,
@@ -41,9 +41,10 @@ pub(crate) async fn inspect_snapshot<T: Send + 'static, E: Error + Send + 'stati
     let progress = Progress::default();
     let mut source = SnapshotSource::open(Path::new(name), progress.clone())
         .map_err(|error| CliError::general(error_chain(&error)))?;
-    let bytes = source.bytes();
+    let bytes = source.size_bytes();
     let temp_dir = tempfile::tempdir()
         .map_err(|error| CliError::io(format!("cannot create a temporary directory: {error}")))?;
-    let found = with_progress(bytes * times, progress, move || inspect(&mut source, temp_dir.path())).await?;
+    let found =
+        run_with_progress_bar(bytes * times, progress, move || inspect(&mut source, temp_dir.path())).await?;
     found.map_err(|error| CliError::general(error_chain(&error)))
 }

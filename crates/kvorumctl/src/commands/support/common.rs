@@ -23,7 +23,7 @@ pub(crate) struct NoArguments {
 }
 
 /// A key and its value, each on its own line.
-pub(crate) fn format_pair(output: Output, pair: &KeyValue) -> Vec<u8> {
+pub(crate) fn format_key_value(output: Output, pair: &KeyValue) -> Vec<u8> {
     let mut text = output.format_bytes(&pair.key);
     text.push(b'\n');
     text.extend(format_value(output, pair));
@@ -92,7 +92,7 @@ pub(crate) fn key_range(key: Bytes, prefix: bool, from_key: bool) -> (Bytes, Byt
 }
 
 /// A comparison that fails if the key was changed since it was read. A revision of 0 means that it did not exist.
-pub(crate) fn compare_unchanged(key: Bytes, mod_revision: i64) -> Compare {
+pub(crate) fn unchanged_txn_compare(key: Bytes, mod_revision: i64) -> Compare {
     let (target, union) = if mod_revision == 0 {
         (CompareTarget::Create, TargetUnion::CreateRevision(0))
     } else {

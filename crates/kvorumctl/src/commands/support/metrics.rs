@@ -12,7 +12,7 @@ use client::{Client, Endpoint, HttpResponse};
 pub(crate) struct Metrics(BTreeMap<String, f64>);
 
 /// Requests and parses the page. Also returns the response headers.
-pub(crate) async fn fetch(
+pub(crate) async fn fetch_metrics(
     client: &Client,
     endpoint: &Endpoint,
     timeout: Option<Duration>,

@@ -15,7 +15,7 @@ const BYTES_TEMPLATE: &str = "{bar:40} {bytes}/{total_bytes}, {bytes_per_sec}, {
 const WRITES_TEMPLATE: &str = "{bar:40} {pos}/{len} writes, {rate}, {eta} left";
 
 /// The rate as a whole number.
-fn write_rate(state: &ProgressState, text: &mut dyn Write) {
+fn format_rate(state: &ProgressState, text: &mut dyn Write) {
     // Ignore formatting errors.
     let _undrawn = write!(text, "{:.0}/s", state.per_sec());
 }
@@ -26,12 +26,12 @@ fn with_template(bar: ProgressBar, template: &str) -> ProgressBar {
     }
     let style = ProgressStyle::with_template(template)
         .expect("the template is well-formed")
-        .with_key("rate", write_rate);
+        .with_key("rate", format_rate);
     bar.with_style(style).with_finish(ProgressFinish::AndClear)
 }
 
 /// A counter without a known total.
-pub(crate) fn counter(what: &'static str) -> ProgressBar {
+pub(crate) fn counting_spinner(what: &'static str) -> ProgressBar {
     with_template(ProgressBar::no_length(), &format!("{{spinner}} {{pos}} {what} {{rate}} {{elapsed}}"))
 }
 

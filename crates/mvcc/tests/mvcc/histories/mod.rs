@@ -21,7 +21,7 @@ use types::{RangeQuery, Revision};
 const APPLIED: &[u8] = b"test/applied";
 
 /// A member: its files, the open keyspace, and the log from which it can be recovered.
-struct Member {
+struct TestMember {
     options: Options,
     path: PathBuf,
     mvcc: Option<(Mvcc, Arc<Store>)>,
@@ -37,7 +37,7 @@ struct IndexDump {
     keys: Vec<u8>,
 }
 
-impl Member {
+impl TestMember {
     fn new(options: &Options, path: String) -> Self {
         let mut member = Self {
             options: options.clone(),
@@ -124,7 +124,7 @@ impl Member {
         let mut writer = mvcc.begin_write();
         let mut replies = Vec::new();
         for request in requests {
-            replies.push(apply(&mut writer, request));
+            replies.push(apply_request(&mut writer, request));
             unpublished(&mut writer);
         }
         let mut batch = store.batch();
@@ -138,7 +138,7 @@ impl Member {
     }
 }
 
-fn apply(writer: &mut Writer<'_>, request: &Request) -> Result<Reply, RequestError> {
+fn apply_request(writer: &mut Writer<'_>, request: &Request) -> Result<Reply, RequestError> {
     let reply = match request {
         Request::Put(put) => writer.put(put).map(Reply::Put),
         Request::Delete(delete) => writer.delete_range(delete).map(Reply::Delete),
@@ -159,20 +159,20 @@ fn request_error(error: ReadError) -> RequestError {
     }
 }
 
-fn check_read(member: &Member, model: &Model, query: &RangeQuery) {
+fn check_read(member: &TestMember, model: &Model, query: &RangeQuery) {
     let expect = model.range(query).map(|reply| (Revision(model.revision), reply));
     assert_eq!(member.mvcc().range(query).map_err(request_error), expect, "{query:?}");
 }
 
 /// Applies a few requests in one batch, or drops the writer without publishing.
-fn step_write(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
+fn run_random_writes(member: &mut TestMember, model: &mut Model, rng: &mut StdRng) {
     let requests: Vec<Request> =
         (0..=rng.random_range(0..4)).map(|_| random_request(rng, model.revision)).collect();
     let published = model.clone();
     if rng.random_ratio(1, 8) {
         let mut writer = member.mvcc().begin_write();
         for request in &requests {
-            let _ = apply(&mut writer, request);
+            let _ = apply_request(&mut writer, request);
         }
         return;
     }
@@ -201,9 +201,9 @@ fn step_write(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
     assert!(published.revision <= model.revision);
 }
 
-fn step(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
+fn run_random_step(member: &mut TestMember, model: &mut Model, rng: &mut StdRng) {
     match rng.random_range(0..22) {
-        0..8 => step_write(member, model, rng),
+        0..8 => run_random_writes(member, model, rng),
         8..14 => check_read(member, model, &random_query(rng, model.revision)),
         14 => {
             let txn = random_read_txn(rng, model.revision);
@@ -221,7 +221,7 @@ fn step(member: &mut Member, model: &mut Model, rng: &mut StdRng) {
 
 /// Final checks: all data at every remaining revision, the same after all rows are swept, and the same hashes as a
 /// member that never swept.
-fn check_final_state(member: &Member, model: &Model, mut twin: Option<&mut Member>) {
+fn check_final_state(member: &TestMember, model: &Model, mut twin: Option<&mut TestMember>) {
     let mvcc = member.mvcc();
     assert_eq!(mvcc.revision().0, model.revision);
     assert_eq!(mvcc.compacted_revision().0, model.compacted_revision());
@@ -253,18 +253,18 @@ fn check_final_state(member: &Member, model: &Model, mut twin: Option<&mut Membe
 fn run_history(options: &Options, seed: u64) {
     let rng = &mut StdRng::seed_from_u64(seed);
     let mut model = Model::new();
-    let mut member = Member::new(options, format!("/member/{seed}"));
+    let mut member = TestMember::new(options, format!("/member/{seed}"));
     let steps = 5 + rng.random_range(0..40);
     // Opening a store costs more than everything else, so only one history in four has a crash.
     let crash_at = rng.random_ratio(1, 4).then(|| rng.random_range(0..steps));
     for number in 0..steps {
-        step(&mut member, &mut model, rng);
+        run_random_step(&mut member, &mut model, rng);
         if crash_at == Some(number) {
             member.crash(rng);
         }
     }
     // One in three has a twin that never sweeps, to compare hashes with.
-    let mut twin = rng.random_ratio(1, 3).then(|| Member::new(options, format!("/twin/{seed}")));
+    let mut twin = rng.random_ratio(1, 3).then(|| TestMember::new(options, format!("/twin/{seed}")));
     check_final_state(&member, &model, twin.as_mut());
 }
 

@@ -35,7 +35,7 @@ struct Change {
     after: Option<KeyValue>,
 }
 
-type State = BTreeMap<Bytes, KeyValue>;
+type KeyValueMap = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
@@ -66,7 +66,7 @@ impl Model {
 
     pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeReply, RequestError> {
         self.check_revision(query.at)?;
-        let state = self.state(query.at.map_or(u64::MAX, |at| at.0));
+        let state = self.state_at_revision(query.at.map_or(u64::MAX, |at| at.0));
         let all: Vec<KeyValue> = state.into_values().filter(|kv| query.range.contains(&kv.key)).collect();
         let count = all.len() as u64;
         if query.count_only {
@@ -112,8 +112,8 @@ impl Model {
         self.clone().txn(txn)
     }
 
-    fn state(&self, until: u64) -> State {
-        let mut state = State::new();
+    fn state_at_revision(&self, until: u64) -> KeyValueMap {
+        let mut state = KeyValueMap::new();
         for change in self.changes.iter().filter(|change| change.revision <= until) {
             match &change.after {
                 Some(kv) => drop(state.insert(change.key.clone(), kv.clone())),
@@ -142,7 +142,7 @@ impl Model {
 
     fn put(&mut self, put: &Put) -> Result<PutReply, RequestError> {
         let key = put.key.as_bytes().clone();
-        let before = self.state(u64::MAX).remove(&key);
+        let before = self.state_at_revision(u64::MAX).remove(&key);
         if before.is_none() && (put.ignore_value || put.ignore_lease) {
             return Err(RequestError::KeyNotFound);
         }
@@ -170,7 +170,7 @@ impl Model {
     }
 
     fn delete(&mut self, delete: &DeleteRange) -> DeleteReply {
-        let state = self.state(u64::MAX);
+        let state = self.state_at_revision(u64::MAX);
         let gone: Vec<KeyValue> = state.into_values().filter(|kv| delete.range.contains(&kv.key)).collect();
         for kv in &gone {
             self.changes.push(Change { revision: self.revision + 1, key: kv.key.clone(), after: None });
@@ -191,16 +191,16 @@ impl Model {
 
     fn txn(&mut self, txn: &Txn) -> Result<TxnReply, RequestError> {
         let before = self.clone();
-        let state = before.state(u64::MAX);
+        let state = before.state_at_revision(u64::MAX);
         let changes = self.changes.len();
-        before.check(txn, &state, true)?;
-        before.check(txn, &state, false)?;
-        self.run(txn, &state, changes)
+        before.validate_txn_ops(txn, &state, true)?;
+        before.validate_txn_ops(txn, &state, false)?;
+        self.run_txn_branch(txn, &state, changes)
     }
 
     /// Puts are checked before ranges.
-    fn check(&self, txn: &Txn, state: &State, puts: bool) -> Result<(), RequestError> {
-        for op in branch(txn, state) {
+    fn validate_txn_ops(&self, txn: &Txn, state: &KeyValueMap, puts: bool) -> Result<(), RequestError> {
+        for op in selected_branch(txn, state) {
             match op {
                 TxnOp::Put(put)
                     if puts
@@ -210,21 +210,26 @@ impl Model {
                     return Err(RequestError::KeyNotFound);
                 }
                 TxnOp::Range(query) if !puts => self.check_revision(query.at)?,
-                TxnOp::Txn(nested) => self.check(nested, state, puts)?,
+                TxnOp::Txn(nested) => self.validate_txn_ops(nested, state, puts)?,
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn run(&mut self, txn: &Txn, state: &State, changes: usize) -> Result<TxnReply, RequestError> {
+    fn run_txn_branch(
+        &mut self,
+        txn: &Txn,
+        state: &KeyValueMap,
+        changes: usize,
+    ) -> Result<TxnReply, RequestError> {
         let mut responses = Vec::new();
-        for op in branch(txn, state) {
+        for op in selected_branch(txn, state) {
             let reply = match op {
                 TxnOp::Range(query) => OpReply::Range(self.range(query)?),
                 TxnOp::Put(put) => OpReply::Put(self.put(put)?),
                 TxnOp::Delete(delete) => OpReply::Delete(self.delete(delete)),
-                TxnOp::Txn(nested) => OpReply::Txn(self.run(nested, state, changes)?),
+                TxnOp::Txn(nested) => OpReply::Txn(self.run_txn_branch(nested, state, changes)?),
             };
             let revision = match reply {
                 OpReply::Txn(_) => 0,
@@ -236,11 +241,11 @@ impl Model {
     }
 }
 
-fn branch<'t>(txn: &'t Txn, state: &State) -> &'t [TxnOp] {
+fn selected_branch<'t>(txn: &'t Txn, state: &KeyValueMap) -> &'t [TxnOp] {
     if compares_hold(txn, state) { &txn.success } else { &txn.failure }
 }
 
-fn compares_hold(txn: &Txn, state: &State) -> bool {
+fn compares_hold(txn: &Txn, state: &KeyValueMap) -> bool {
     txn.compare.iter().all(|compare| {
         let found: Vec<&KeyValue> = state.values().filter(|kv| compare.range.contains(&kv.key)).collect();
         if found.is_empty() {

@@ -90,7 +90,7 @@ impl OutputBuffer {
         self.chunks.pop_front().or_else(rest)
     }
 
-    pub(super) fn put(&mut self, response: &WatchResponse) {
+    pub(super) fn put_response(&mut self, response: &WatchResponse) {
         wire::put_message(&mut self.buffer, response, false);
     }
 
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     /// For each response: whether it is a fragment, and its revisions.
-    fn write_and_decode(value_bytes: usize, from: i64, in_fragments: bool) -> Vec<(bool, Vec<i64>)> {
+    fn write_and_decode_events(value_bytes: usize, from: i64, in_fragments: bool) -> Vec<(bool, Vec<i64>)> {
         let event = |mod_revision| {
             let kv = KeyValue { mod_revision, value: vec![0; value_bytes].into(), ..Default::default() };
             Event { kv: Some(kv), ..Default::default() }
@@ -156,10 +156,10 @@ mod tests {
 
     #[test]
     fn output_skips_earlier_revisions_and_fragments_on_request() {
-        assert_eq!(write_and_decode(1, 6, true), [(false, vec![6, 6, 9])]);
-        assert_eq!(write_and_decode(1, 10, false), []);
-        assert_eq!(write_and_decode(700_000, 0, false), [(false, vec![5, 6, 6, 9])]);
-        assert_eq!(write_and_decode(700_000, 6, true), [(true, vec![6, 6]), (false, vec![9])]);
-        assert_eq!(write_and_decode(2_000_000, 7, true), [(false, vec![9])]);
+        assert_eq!(write_and_decode_events(1, 6, true), [(false, vec![6, 6, 9])]);
+        assert_eq!(write_and_decode_events(1, 10, false), []);
+        assert_eq!(write_and_decode_events(700_000, 0, false), [(false, vec![5, 6, 6, 9])]);
+        assert_eq!(write_and_decode_events(700_000, 6, true), [(true, vec![6, 6]), (false, vec![9])]);
+        assert_eq!(write_and_decode_events(2_000_000, 7, true), [(false, vec![9])]);
     }
 }

@@ -83,7 +83,7 @@ impl ReadyQueue {
 }
 
 /// A member's answer to the creation of a watch: its response, or the error that ends the stream.
-pub(super) type CreateResult = Result<WatchResponse, RpcError>;
+pub(super) type WatchCreateResult = Result<WatchResponse, RpcError>;
 
 /// Why a feed has no more entries.
 #[derive(Clone)]
@@ -94,7 +94,7 @@ pub(super) enum EndReason {
     Failed(RpcError),
 }
 
-pub(super) enum ReadResult {
+pub(super) enum FeedReadResult {
     /// An entry, and whether to read again. Otherwise, the ready queue tells when.
     Entry(Arc<FeedEntry>, bool),
     /// Nothing for now, and whether that is because no member with a leader is reachable.
@@ -109,7 +109,7 @@ pub(super) enum ReadResult {
 pub(super) type FeedId = u64;
 
 /// A notification from a feed to its source.
-pub(super) enum FeedChange {
+pub(super) enum FeedNotification {
     Added(Arc<WatchFeed>),
     /// There is something to do. It is sent again only after [`WatchFeed::take_pending_work`].
     PendingWork(FeedId),
@@ -120,14 +120,14 @@ pub(super) enum FeedChange {
 pub(super) struct WatchFeed {
     pub(super) id: FeedId,
     pub(super) key: Arc<WatchKey>,
-    state: Mutex<State>,
+    state: Mutex<FeedState>,
     /// Older feeds of the same watch, to which readers move when they can.
     pub(super) older: Vec<Weak<WatchFeed>>,
     totals: Arc<FeedStats>,
 }
 
 #[derive(Default)]
-struct State {
+struct FeedState {
     /// The entries, each with the value of `written` after it.
     log: VecDeque<(Arc<FeedEntry>, u64)>,
     /// The number of the first entry, and the size of all.
@@ -147,11 +147,11 @@ struct State {
     /// The number of readers that have not read the last entry.
     behind: usize,
     /// Creations that wait for a member's answer, oldest first.
-    checks: Vec<oneshot::Sender<CreateResult>>,
+    checks: Vec<oneshot::Sender<WatchCreateResult>>,
     /// The tickets of the last progress request, and of the last progress reply.
     progress: u64,
     replied: u64,
-    source: Option<mpsc::Sender<FeedChange>>,
+    source: Option<mpsc::Sender<FeedNotification>>,
     is_demand_sent: bool,
     /// The source waits until a reader has read.
     is_awaited: bool,
@@ -168,14 +168,14 @@ struct Subscriber {
 }
 
 /// What the source has to do.
-pub(super) struct PendingWork {
+pub(super) struct PendingFeedWork {
     pub(super) next: i64,
     pub(super) checks: usize,
     /// The ticket of a progress reply that a reader waits for.
     pub(super) progress: Option<u64>,
 }
 
-impl State {
+impl FeedState {
     fn end_of_log(&self) -> u64 {
         self.first + self.log.len() as u64
     }
@@ -194,7 +194,7 @@ impl State {
         self.history_bytes > HISTORY_BYTES_MAX
     }
 
-    fn notify_source(&self, change: FeedChange) {
+    fn notify_source(&self, change: FeedNotification) {
         // The queue has capacity for all changes, and a source ends only after it has detached its feeds.
         if let Some(source) = &self.source {
             drop(source.try_send(change));
@@ -203,7 +203,7 @@ impl State {
 
     fn notify_pending_work(&mut self, feed: FeedId) {
         if !std::mem::replace(&mut self.is_demand_sent, true) {
-            self.notify_source(FeedChange::PendingWork(feed));
+            self.notify_source(FeedNotification::PendingWork(feed));
         }
     }
 
@@ -213,17 +213,17 @@ impl State {
         totals.bytes.fetch_add(entry.bytes(), Ordering::Relaxed);
         self.log.push_back((Arc::new(entry), self.written));
         self.behind = self.readers.len();
-        let lowest = self.notify_all(wakes);
+        let lowest = self.notify_readers(wakes);
         while let Some(&(_, written)) = self.log.front() {
             let is_too_large = self.bytes > LOG_BYTES_MAX || totals.is_full();
             if self.first >= lowest && !(is_too_large && written <= self.read) {
                 break;
             }
-            self.pop(totals);
+            self.pop_oldest_entry(totals);
         }
     }
 
-    fn pop(&mut self, totals: &FeedStats) {
+    fn pop_oldest_entry(&mut self, totals: &FeedStats) {
         let Some((entry, written)) = self.log.pop_front() else { return };
         (self.first, self.read) = (self.first + 1, self.read.max(written));
         self.bytes -= entry.bytes();
@@ -231,15 +231,15 @@ impl State {
     }
 
     /// A reader that was behind has read the last entry, or has left.
-    fn catch_up(&mut self, totals: &FeedStats) {
+    fn on_reader_caught_up(&mut self, totals: &FeedStats) {
         self.behind -= 1;
         while self.behind == 0 && !self.log.is_empty() {
-            self.pop(totals);
+            self.pop_oldest_entry(totals);
         }
     }
 
     /// Returns the lowest cursor.
-    fn notify_all(&mut self, wakes: &mut WakeBatch) -> u64 {
+    fn notify_readers(&mut self, wakes: &mut WakeBatch) -> u64 {
         let mut lowest = u64::MAX;
         for (_, reader) in &mut self.readers {
             lowest = lowest.min(reader.cursor);
@@ -260,7 +260,7 @@ impl WatchFeed {
         older: Vec<Weak<Self>>,
         totals: &Arc<FeedStats>,
     ) -> Arc<Self> {
-        let state = Mutex::new(State { next: start, ..State::default() });
+        let state = Mutex::new(FeedState { next: start, ..FeedState::default() });
         Arc::new(Self { id, key, state, older, totals: Arc::clone(totals) })
     }
 
@@ -292,17 +292,17 @@ impl WatchFeed {
     }
 
     /// Hands this feed to a source.
-    pub(super) fn attach(self: &Arc<Self>, source: &mpsc::Sender<FeedChange>) {
+    pub(super) fn attach_to_source(self: &Arc<Self>, source: &mpsc::Sender<FeedNotification>) {
         let mut state = self.state.lock();
         state.source = Some(source.clone());
-        state.notify_source(FeedChange::Added(Arc::clone(self)));
+        state.notify_source(FeedNotification::Added(Arc::clone(self)));
     }
 
-    pub(super) fn take_pending_work(&self) -> PendingWork {
+    pub(super) fn take_pending_work(&self) -> PendingFeedWork {
         let mut state = self.state.lock();
         state.is_demand_sent = false;
         let progress = (state.progress > state.replied).then_some(state.progress);
-        PendingWork { next: state.next, checks: state.checks.len(), progress }
+        PendingFeedWork { next: state.next, checks: state.checks.len(), progress }
     }
 
     /// Whether its source may stop reading. It is then notified when a reader has read.
@@ -332,7 +332,7 @@ impl WatchFeed {
     }
 
     /// Answers the oldest `count` checks.
-    pub(super) fn answer_create_checks(&self, count: usize, result: &CreateResult) {
+    pub(super) fn answer_trial_watches(&self, count: usize, result: &WatchCreateResult) {
         let mut state = self.state.lock();
         let mut result = result.clone();
         // A watch from now on starts after this revision. etcd sends an event before it shows its revision.
@@ -384,7 +384,7 @@ impl WatchFeed {
     pub(super) fn set_leader_unreachable(&self, is_lost: bool) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.is_lost, is_lost) && is_lost {
-            state.notify_all(&mut WakeBatch::default());
+            state.notify_readers(&mut WakeBatch::default());
         }
     }
 
@@ -393,7 +393,7 @@ impl WatchFeed {
         let mut state = self.state.lock();
         state.end = Some(end);
         state.checks.clear();
-        state.notify_all(&mut WakeBatch::default());
+        state.notify_readers(&mut WakeBatch::default());
     }
 }
 
@@ -411,7 +411,7 @@ pub(super) struct Subscription {
 
 impl Subscription {
     /// Asks whether a member would create this watch now, and at which revision.
-    pub(super) fn request_create_check(&self) -> oneshot::Receiver<CreateResult> {
+    pub(super) fn request_trial_watch(&self) -> oneshot::Receiver<WatchCreateResult> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.feed.state.lock();
         if state.end.is_none() {
@@ -434,25 +434,25 @@ impl Subscription {
     }
 
     /// The next entry for a reader that needs revision `next`.
-    pub(super) fn read(&self, next: i64) -> ReadResult {
+    pub(super) fn read(&self, next: i64) -> FeedReadResult {
         let WatchFeed { state, totals, id, .. } = &*self.feed;
         let state = &mut *state.lock();
         let cursor = state.readers[self.key].cursor;
         // It has fallen out of the log, or would wait for a history that only others need.
         if cursor < state.first || state.has_long_history() && next > state.next {
-            return ReadResult::Resubscribe;
+            return FeedReadResult::Resubscribe;
         }
         let Some((entry, written)) = state.log.get((cursor - state.first) as usize).cloned() else {
             state.readers[self.key].is_notified = false;
             return match &state.end {
-                None => ReadResult::Idle { is_lost: state.is_lost },
+                None => FeedReadResult::Idle { is_lost: state.is_lost },
                 // What this reader needs may not be compacted.
                 Some(EndReason::Canceled(response))
                     if response.compact_revision != 0 && next > state.next =>
                 {
-                    ReadResult::Resubscribe
+                    FeedReadResult::Resubscribe
                 }
-                Some(end) => ReadResult::End(end.clone()),
+                Some(end) => FeedReadResult::End(end.clone()),
             };
         };
         state.read = state.read.max(written);
@@ -461,12 +461,12 @@ impl Subscription {
         let reader = &mut state.readers[self.key];
         (reader.cursor, reader.is_notified) = (cursor + 1, has_more);
         if is_last {
-            state.catch_up(totals);
+            state.on_reader_caught_up(totals);
         }
         if std::mem::take(&mut state.is_awaited) {
             state.notify_pending_work(*id);
         }
-        ReadResult::Entry(entry, has_more)
+        FeedReadResult::Entry(entry, has_more)
     }
 }
 
@@ -474,11 +474,11 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         let mut state = self.feed.state.lock();
         if state.readers.remove(self.key).cursor < state.end_of_log() {
-            state.catch_up(&self.feed.totals);
+            state.on_reader_caught_up(&self.feed.totals);
             state.notify_pending_work(self.feed.id);
         }
         if state.readers.is_empty() {
-            state.notify_source(FeedChange::Abandoned(self.feed.id));
+            state.notify_source(FeedNotification::Abandoned(self.feed.id));
         } else {
             self.feed.totals.shared_watches.decrement(1);
         }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use crate::grpc::namespace::Namespace;
 use crate::grpc::upstream::Upstream;
-use crate::grpc::watch::feed::{FeedChange, FeedId, FeedStats, ReadyQueue, Subscription, WatchFeed};
+use crate::grpc::watch::feed::{FeedId, FeedNotification, FeedStats, ReadyQueue, Subscription, WatchFeed};
 use crate::grpc::watch::source::WatchSource;
 use crate::server::Server;
 
@@ -47,15 +47,15 @@ pub(super) struct WatchKey {
 
 impl WatchKey {
     /// The kind of source for a feed that is not behind.
-    pub(super) fn source_kind(&self) -> SourceKind {
+    pub(super) fn source_sharing(&self) -> SourceSharing {
         let bytes = self.range_start.len() + self.range_end.len() + self.filters.len() * size_of::<i64>();
-        if bytes <= SHARED_RANGE_BYTES_MAX { SourceKind::Shared } else { SourceKind::Dedicated }
+        if bytes <= SHARED_RANGE_BYTES_MAX { SourceSharing::Shared } else { SourceSharing::Dedicated }
     }
 }
 
 /// Whether a source serves all feeds with its credentials, or one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SourceKind {
+pub(super) enum SourceSharing {
     Shared,
     Dedicated,
 }
@@ -65,7 +65,7 @@ pub(in crate::grpc) struct Hub {
     pub(super) namespace: Option<Namespace>,
     pub(super) watches_max: usize,
     feeds: Mutex<FeedIndex>,
-    shared_sources: Mutex<HashMap<Credentials, mpsc::Sender<FeedChange>>>,
+    shared_sources: Mutex<HashMap<Credentials, mpsc::Sender<FeedNotification>>>,
     totals: Arc<FeedStats>,
     gauge: Gauge,
 }
@@ -100,7 +100,7 @@ impl Hub {
         }
     }
 
-    pub(super) fn key(&self, credentials: &Credentials, create: &WatchCreateRequest) -> Arc<WatchKey> {
+    pub(super) fn watch_key(&self, credentials: &Credentials, create: &WatchCreateRequest) -> Arc<WatchKey> {
         // Copies do not keep the buffer of the request in memory.
         let mut key = Bytes::copy_from_slice(&create.key);
         let mut range_end = Bytes::copy_from_slice(&create.range_end);
@@ -139,20 +139,20 @@ impl Hub {
         feeds.count += 1;
         self.gauge.increment(1);
         drop(feeds);
-        self.assign_source(&feed, key.source_kind());
+        self.assign_source(&feed, key.source_sharing());
         Some(subscription)
     }
 
     /// Gives a feed without a source one.
-    pub(super) fn assign_source(self: &Arc<Self>, feed: &Arc<WatchFeed>, sharing: SourceKind) {
+    pub(super) fn assign_source(self: &Arc<Self>, feed: &Arc<WatchFeed>, sharing: SourceSharing) {
         let credentials = &feed.key.credentials;
-        if sharing == SourceKind::Dedicated {
+        if sharing == SourceSharing::Dedicated {
             WatchSource::spawn(self, credentials, sharing, feed);
             return;
         }
         let mut sources = self.shared_sources.lock();
         if let Some(source) = sources.get(credentials) {
-            feed.attach(source);
+            feed.attach_to_source(source);
         } else {
             sources.insert(Arc::clone(credentials), WatchSource::spawn(self, credentials, sharing, feed));
         }
@@ -162,13 +162,13 @@ impl Hub {
     pub(super) fn retire_source(
         &self,
         credentials: &Credentials,
-        changes: &mpsc::Receiver<FeedChange>,
+        changes: &mpsc::Receiver<FeedNotification>,
     ) -> bool {
         let mut sources = self.shared_sources.lock();
         changes.is_empty() && sources.remove(credentials).is_some()
     }
 
-    pub(super) fn remove(&self, feed: &WatchFeed) {
+    pub(super) fn remove_feed(&self, feed: &WatchFeed) {
         let mut feeds = self.feeds.lock();
         feeds.count -= 1;
         self.gauge.decrement(1);

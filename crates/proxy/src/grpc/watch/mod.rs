@@ -1,5 +1,5 @@
 //! Shared watches. A `WatchFeed` is one watch at a member, with a short log of its responses. A `WatchSource` task fills many feeds
-//! from one stream, its `Session`, and continues at another member if its own is lost. Each client's `ClientStream` reads the logs
+//! from one stream, its `UpstreamWatchSession`, and continues at another member if its own is lost. Each client's `ClientStream` reads the logs
 //! of its watches at its own pace. The `Hub` finds a feed for a watch, and a source for a feed.
 //!
 //! INVARIANT: watches share a feed or a source only if their streams have the same token, and a member checks each creation.

@@ -41,7 +41,7 @@ struct ProgressRound {
 
 /// What the session has to send.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NextRequest {
+pub(super) enum NextProgressRequest {
     /// A creation, whose revision goes to [`ProgressTracker::set_revision`].
     Revision,
     Progress,
@@ -56,7 +56,7 @@ impl ProgressTracker {
         self.round.is_none()
     }
 
-    pub(super) fn next_request(&mut self, now: Instant) -> Option<NextRequest> {
+    pub(super) fn next_request(&mut self, now: Instant) -> Option<NextProgressRequest> {
         if self.round.is_none() && !self.waiting.is_empty() {
             if self.repeated_at.is_none_or(|at| now - at >= LATE_TIME_MAX) {
                 self.unanswered = 0;
@@ -65,7 +65,7 @@ impl ProgressTracker {
             self.round =
                 Some(ProgressRound { tickets: std::mem::take(&mut self.waiting), revision, sent_at: None });
             if revision.is_none() {
-                return Some(NextRequest::Revision);
+                return Some(NextProgressRequest::Revision);
             }
         }
         let round = self.round.as_mut().filter(|round| round.revision.is_some())?;
@@ -76,7 +76,7 @@ impl ProgressTracker {
         }
         round.sent_at = Some(now);
         self.unanswered += 1;
-        Some(NextRequest::Progress)
+        Some(NextProgressRequest::Progress)
     }
 
     pub(super) fn set_revision(&mut self, revision: i64) {
@@ -105,22 +105,22 @@ mod tests {
     fn late_progress_response_does_not_answer_next_request() {
         let (mut progress, now) = (ProgressTracker::default(), Instant::now());
         progress.enqueue(1, 1);
-        assert_eq!(progress.next_request(now), Some(NextRequest::Progress));
+        assert_eq!(progress.next_request(now), Some(NextProgressRequest::Progress));
         progress.enqueue(2, 1);
         assert_eq!(progress.next_request(now), None);
         let now = now + REPEAT_INTERVAL;
-        assert_eq!(progress.next_request(now), Some(NextRequest::Progress));
+        assert_eq!(progress.next_request(now), Some(NextProgressRequest::Progress));
         assert_eq!(progress.on_response(5), (1, WaitingFeeds::from([(1, 1)])));
 
         assert_eq!(progress.last_response_before_create(), 2);
-        assert_eq!(progress.next_request(now), Some(NextRequest::Revision));
+        assert_eq!(progress.next_request(now), Some(NextProgressRequest::Revision));
         assert_eq!(progress.next_request(now), None);
         progress.set_revision(6);
-        assert_eq!(progress.next_request(now), Some(NextRequest::Progress));
+        assert_eq!(progress.next_request(now), Some(NextProgressRequest::Progress));
         assert_eq!(progress.on_response(5), (2, WaitingFeeds::new()));
         assert_eq!(progress.on_response(6), (3, WaitingFeeds::from([(2, 1)])));
 
         progress.enqueue(1, 2);
-        assert_eq!(progress.next_request(now), Some(NextRequest::Progress));
+        assert_eq!(progress.next_request(now), Some(NextProgressRequest::Progress));
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::grpc::watch::entry::{EventBatch, FeedEntry};
 use crate::grpc::watch::feed::{EndReason, FeedId, WatchFeed};
 use crate::grpc::watch::hub::{Hub, WatchKey};
-use crate::grpc::watch::progress::{NextRequest, ProgressTracker};
+use crate::grpc::watch::progress::{NextProgressRequest, ProgressTracker};
 
 /// The id in the answer to a progress request.
 const ALL_WATCHES: i64 = -1;
@@ -39,7 +39,7 @@ pub(super) enum FeedStatus {
 }
 
 #[derive(Default)]
-pub(super) struct Session {
+pub(super) struct UpstreamWatchSession {
     watches: HashMap<FeedId, UpstreamWatch>,
     /// The feeds by the ids of their watches at the member. An id is never used again.
     by_id: HashMap<i64, FeedId>,
@@ -75,29 +75,29 @@ enum PendingCreate {
     Revision,
 }
 
-impl Session {
-    pub(super) fn add(&mut self, feed: &Arc<WatchFeed>) {
+impl UpstreamWatchSession {
+    pub(super) fn add_feed(&mut self, feed: &Arc<WatchFeed>) {
         self.watches.insert(
             feed.id,
             UpstreamWatch { feed: Arc::clone(feed), id: None, pending_create: None, history: None },
         );
-        self.update(feed.id);
+        self.mark_feed_changed(feed.id);
     }
 
-    pub(super) fn update(&mut self, feed: FeedId) {
+    pub(super) fn mark_feed_changed(&mut self, feed: FeedId) {
         self.changed.push_back(feed);
     }
 
     /// Also for a watch that the member has canceled: etcd counts a compacted one as lagging until it gets the request.
-    pub(super) fn remove(&mut self, feed: FeedId) {
+    pub(super) fn remove_feed(&mut self, feed: FeedId) {
         if let Some(id) = self.watches.remove(&feed).and_then(|watch| watch.id) {
             self.by_id.remove(&id);
-            self.cancel(id);
+            self.cancel_watch(id);
         }
     }
 
     /// The feeds that have a watch on this stream.
-    pub(super) fn created_feeds(&self) -> impl Iterator<Item = &WatchFeed> {
+    pub(super) fn feeds_with_watch(&self) -> impl Iterator<Item = &WatchFeed> {
         self.watches.values().filter(|watch| watch.id.is_some()).map(|watch| &*watch.feed)
     }
 
@@ -117,11 +117,11 @@ impl Session {
             self.queue_feed_requests(feed);
         }
         match self.progress.next_request(now) {
-            Some(NextRequest::Progress) => {
-                self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            Some(NextProgressRequest::Progress) => {
+                self.queue_request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
             }
             // A refusal tells the revision as well.
-            Some(NextRequest::Revision) => {
+            Some(NextProgressRequest::Revision) => {
                 self.send_trial_watch(WatchCreateRequest::default(), PendingCreate::Revision);
             }
             None => {}
@@ -152,31 +152,34 @@ impl Session {
         // Notifications keep the revision at which an idle watch continues ahead of compactions.
         let (filters, prev_kv, progress_notify) = (filters.clone(), *prev_kv, true);
         let request = WatchCreateRequest { start_revision, progress_notify, filters, prev_kv, ..range };
-        self.create(request, PendingCreate::Watch(feed, start_revision));
+        self.create_watch(request, PendingCreate::Watch(feed, start_revision));
     }
 
-    fn create(&mut self, request: WatchCreateRequest, creation: PendingCreate) {
+    fn create_watch(&mut self, request: WatchCreateRequest, creation: PendingCreate) {
         self.last_id += 1;
         self.creations.push_back((self.last_id, creation));
-        self.send(RequestUnion::CreateRequest(WatchCreateRequest { watch_id: self.last_id, ..request }));
+        self.queue_request(RequestUnion::CreateRequest(WatchCreateRequest {
+            watch_id: self.last_id,
+            ..request
+        }));
     }
 
     fn send_trial_watch(&mut self, range: WatchCreateRequest, creation: PendingCreate) {
         let filters = vec![FilterType::Noput.into(), FilterType::Nodelete.into()];
-        self.create(WatchCreateRequest { filters, ..range }, creation);
-        self.cancel(self.last_id);
+        self.create_watch(WatchCreateRequest { filters, ..range }, creation);
+        self.cancel_watch(self.last_id);
     }
 
-    fn cancel(&mut self, watch_id: i64) {
-        self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+    fn cancel_watch(&mut self, watch_id: i64) {
+        self.queue_request(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
     }
 
-    fn send(&mut self, request: RequestUnion) {
+    fn queue_request(&mut self, request: RequestUnion) {
         wire::put_message(&mut self.requests, &WatchRequest { request_union: Some(request) }, false);
     }
 
     /// Passes a response to its feeds.
-    pub(super) fn receive(
+    pub(super) fn dispatch_response(
         &mut self,
         message: Bytes,
         hub: &Hub,
@@ -206,7 +209,8 @@ impl Session {
         } else {
             if let Some(namespace) = &hub.namespace {
                 let events = response.events.iter_mut();
-                namespace.strip_kvs(events.flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv)));
+                namespace
+                    .unprefix_kvs(events.flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv)));
             }
             feed.push(FeedEntry::Events(EventBatch::new(&response)), header).then_some(FeedStatus::Behind)
         };
@@ -230,19 +234,19 @@ impl Session {
         });
         let Some((watch, checks)) = asked else {
             // The feed was removed meanwhile.
-            self.cancel(id);
+            self.cancel_watch(id);
             return None;
         };
         self.changed.push_back(feed);
         if let Some(start) = start {
             if response.canceled {
                 let end = resume_error(&response.cancel_reason);
-                watch.feed.answer_create_checks(usize::MAX, &Ok(response));
+                watch.feed.answer_trial_watches(usize::MAX, &Ok(response));
                 return Some((feed, FeedStatus::Ended(end)));
             }
             if !watch.feed.on_watch_created(start, header) {
                 // The next attempt knows the revision, and starts in the past.
-                self.cancel(id);
+                self.cancel_watch(id);
                 return None;
             }
             watch.id = Some(id);
@@ -250,7 +254,7 @@ impl Session {
                 (start != 0).then(|| (header.revision, self.progress.last_response_before_create()));
             self.by_id.insert(id, feed);
         }
-        watch.feed.answer_create_checks(checks, &Ok(response));
+        watch.feed.answer_trial_watches(checks, &Ok(response));
         None
     }
 

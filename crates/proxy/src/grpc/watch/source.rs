@@ -22,11 +22,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body;
 use crate::grpc::pool::Pool;
-use crate::grpc::upstream::{self, HAS_LEADER, MessageReader, NO_LEADER, Reply};
-use crate::grpc::watch::feed::{EndReason, FeedChange, FeedId, WatchFeed};
-use crate::grpc::watch::hub::{Credentials, FEEDS_MAX, Hub, SourceKind};
+use crate::grpc::upstream::{self, HAS_LEADER, MessageReader, NO_LEADER, UpstreamResponse};
+use crate::grpc::watch::feed::{EndReason, FeedId, FeedNotification, WatchFeed};
+use crate::grpc::watch::hub::{Credentials, FEEDS_MAX, Hub, SourceSharing};
 use crate::grpc::watch::progress::REPEAT_INTERVAL;
-use crate::grpc::watch::session::{FeedStatus, Session, resume_error};
+use crate::grpc::watch::session::{FeedStatus, UpstreamWatchSession, resume_error};
 use crate::members::{Health, Member};
 
 /// More than the changes that can wait: a source takes all at once, and meanwhile a feed sends each of three kinds once.
@@ -50,10 +50,10 @@ const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 pub(super) struct WatchSource {
     hub: Arc<Hub>,
     credentials: Credentials,
-    kind: SourceKind,
-    changes: mpsc::Receiver<FeedChange>,
+    kind: SourceSharing,
+    changes: mpsc::Receiver<FeedNotification>,
     feeds: HashMap<FeedId, Arc<WatchFeed>>,
-    session: Session,
+    session: UpstreamWatchSession,
 }
 
 /// Why the stream at one member has ended.
@@ -71,14 +71,20 @@ impl WatchSource {
     pub(super) fn spawn(
         hub: &Arc<Hub>,
         credentials: &Credentials,
-        kind: SourceKind,
+        kind: SourceSharing,
         first: &Arc<WatchFeed>,
-    ) -> mpsc::Sender<FeedChange> {
+    ) -> mpsc::Sender<FeedNotification> {
         let (sender, changes) = mpsc::channel(CHANGES_MAX);
-        first.attach(&sender);
+        first.attach_to_source(&sender);
         let (hub, credentials) = (Arc::clone(hub), Arc::clone(credentials));
-        let source =
-            Self { hub, credentials, kind, changes, feeds: HashMap::new(), session: Session::default() };
+        let source = Self {
+            hub,
+            credentials,
+            kind,
+            changes,
+            feeds: HashMap::new(),
+            session: UpstreamWatchSession::default(),
+        };
         tokio::spawn(source.run());
         sender
     }
@@ -94,18 +100,18 @@ impl WatchSource {
             }
             let mut failures = Vec::new();
             // The member that also takes the writes: a watch from now on must not get an event that was acknowledged before.
-            for member in upstream.members.sticky_candidates() {
+            for member in upstream.members.in_sticky_order() {
                 let stop = tokio::select! {
                     Err(stop) = self.stream_from_member(&member) => stop,
-                    () = upstream.members.wait_failover(&member) => StreamEnd::Failed("it is not healthy".to_owned()),
+                    () = upstream.members.wait_for_failover(&member) => StreamEnd::Failed("it is not healthy".to_owned()),
                 };
                 let session = std::mem::take(&mut self.session);
                 match stop {
                     StreamEnd::Done => return,
                     StreamEnd::Paused => {}
-                    StreamEnd::Refused(error) => self.fail_all(&error, session.has_worked),
+                    StreamEnd::Refused(error) => self.fail_all_feeds(&error, session.has_worked),
                     StreamEnd::Failed(reason) => {
-                        session.created_feeds().for_each(WatchFeed::on_stream_failure);
+                        session.feeds_with_watch().for_each(WatchFeed::on_stream_failure);
                         if !session.has_worked {
                             failures.push(format!("{}: {reason}", member.endpoint()));
                             continue;
@@ -118,7 +124,7 @@ impl WatchSource {
             if outage.elapsed() >= OUTAGE_TIME_MAX {
                 let result = Err(upstream::unreachable_error(&failures));
                 for feed in self.feeds.values() {
-                    feed.answer_create_checks(usize::MAX, &result);
+                    feed.answer_trial_watches(usize::MAX, &result);
                     feed.set_leader_unreachable(true);
                 }
             }
@@ -129,14 +135,14 @@ impl WatchSource {
 
     async fn stream_from_member(&mut self, member: &Arc<Member<Pool>>) -> Result<Infallible, StreamEnd> {
         let silent = || StreamEnd::Failed(format!("no answer within {CREATE_TIME_MAX:?}"));
-        self.session = Session::default();
+        self.session = UpstreamWatchSession::default();
         for feed in self.feeds.values() {
-            self.session.add(feed);
+            self.session.add_feed(feed);
         }
         let (requests, receiver) = mpsc::channel(FRAMES_MAX);
         // etcd sends the headers only with its first response.
         self.send_requests(&requests, Instant::now());
-        let body = body::boxed(StreamBody::new(ReceiverStream::new(receiver)));
+        let body = body::into_boxed_body(StreamBody::new(ReceiverStream::new(receiver)));
         let credentials = self.credentials.iter();
         let mut headers: HeaderMap =
             credentials.map(|(name, value)| (HeaderName::from_static(name), value.clone())).collect();
@@ -150,7 +156,7 @@ impl WatchSource {
             timeout(CREATE_TIME_MAX, Box::pin(self.hub.upstream.open_stream(member, method, headers, body)))
                 .await;
         let response = response.map_err(|_| silent())?.map_err(|error| StreamEnd::Failed(error.reason))?;
-        let mut messages = MessageReader::new(Reply { response, first: None }, RESPONSE_BYTES_MAX);
+        let mut messages = MessageReader::new(UpstreamResponse { response, first: None }, RESPONSE_BYTES_MAX);
         let (mut active, mut healthy, mut is_lost) = (Instant::now(), Instant::now(), false);
         let mut checks = interval(HEALTH_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -177,7 +183,7 @@ impl WatchSource {
                     }
                 }
                 message = messages.next(), if !is_paused => {
-                    let notice = message.and_then(|message| self.session.receive(message, &self.hub));
+                    let notice = message.and_then(|message| self.session.dispatch_response(message, &self.hub));
                     if let Some((feed, notice)) = notice.map_err(|error| self.classify_error(member, error))? {
                         self.on_feed_status(feed, notice);
                     }
@@ -185,7 +191,7 @@ impl WatchSource {
                     // Readers on this thread get their turn during a long history.
                     tokio::task::coop::consume_budget().await;
                 }
-                Some(change) = self.changes.recv() => self.apply(change),
+                Some(change) = self.changes.recv() => self.handle_feed_notification(change),
                 Ok(_) = requests.reserve(), if is_blocked => {}
                 () = sleep(REPEAT_INTERVAL), if has_deadline => {}
             }
@@ -210,12 +216,13 @@ impl WatchSource {
     fn has_feeds(&mut self) -> bool {
         loop {
             while let Ok(change) = self.changes.try_recv() {
-                self.apply(change);
+                self.handle_feed_notification(change);
             }
             if !self.feeds.is_empty() {
                 return true;
             }
-            if self.kind == SourceKind::Dedicated || self.hub.retire_source(&self.credentials, &self.changes)
+            if self.kind == SourceSharing::Dedicated
+                || self.hub.retire_source(&self.credentials, &self.changes)
             {
                 return false;
             }
@@ -223,33 +230,33 @@ impl WatchSource {
     }
 
     fn is_paused(&self) -> bool {
-        self.kind == SourceKind::Dedicated && self.feeds.values().all(|feed| feed.can_pause_source())
+        self.kind == SourceSharing::Dedicated && self.feeds.values().all(|feed| feed.can_pause_source())
     }
 
     async fn wait_for_change(&mut self) {
         // A feed reports its next change only after this. The next session starts with all that the feed needs.
-        self.session = Session::default();
+        self.session = UpstreamWatchSession::default();
         for feed in self.feeds.values() {
             feed.take_pending_work();
         }
         if self.is_paused()
             && let Some(change) = self.changes.recv().await
         {
-            self.apply(change);
+            self.handle_feed_notification(change);
         }
     }
 
-    fn apply(&mut self, change: FeedChange) {
+    fn handle_feed_notification(&mut self, change: FeedNotification) {
         match change {
-            FeedChange::Added(feed) if feed.is_abandoned() => self.hub.remove(&feed),
-            FeedChange::Added(feed) => {
-                self.session.add(&feed);
+            FeedNotification::Added(feed) if feed.is_abandoned() => self.hub.remove_feed(&feed),
+            FeedNotification::Added(feed) => {
+                self.session.add_feed(&feed);
                 self.feeds.insert(feed.id, feed);
             }
-            FeedChange::PendingWork(feed) => self.session.update(feed),
-            FeedChange::Abandoned(feed) => {
-                if let Some(feed) = self.detach(feed) {
-                    self.hub.remove(&feed);
+            FeedNotification::PendingWork(feed) => self.session.mark_feed_changed(feed),
+            FeedNotification::Abandoned(feed) => {
+                if let Some(feed) = self.detach_feed(feed) {
+                    self.hub.remove_feed(&feed);
                 }
             }
         }
@@ -257,34 +264,34 @@ impl WatchSource {
 
     fn on_feed_status(&mut self, feed: FeedId, notice: FeedStatus) {
         let sharing = match notice {
-            FeedStatus::Ended(end) => return self.finish(feed, end),
-            FeedStatus::Behind => SourceKind::Dedicated,
-            FeedStatus::Idle => self.feeds.get(&feed).map_or(self.kind, |feed| feed.key.source_kind()),
+            FeedStatus::Ended(end) => return self.finish_feed(feed, end),
+            FeedStatus::Behind => SourceSharing::Dedicated,
+            FeedStatus::Idle => self.feeds.get(&feed).map_or(self.kind, |feed| feed.key.source_sharing()),
         };
         if sharing != self.kind
-            && let Some(feed) = self.detach(feed)
+            && let Some(feed) = self.detach_feed(feed)
         {
             self.hub.assign_source(&feed, sharing);
         }
     }
 
-    fn detach(&mut self, feed: FeedId) -> Option<Arc<WatchFeed>> {
-        self.session.remove(feed);
+    fn detach_feed(&mut self, feed: FeedId) -> Option<Arc<WatchFeed>> {
+        self.session.remove_feed(feed);
         self.feeds.remove(&feed)
     }
 
-    fn finish(&mut self, feed: FeedId, end: EndReason) {
-        if let Some(feed) = self.detach(feed) {
+    fn finish_feed(&mut self, feed: FeedId, end: EndReason) {
+        if let Some(feed) = self.detach_feed(feed) {
             feed.finish(end);
-            self.hub.remove(&feed);
+            self.hub.remove_feed(&feed);
         }
     }
 
-    fn fail_all(&mut self, error: &RpcError, has_worked: bool) {
+    fn fail_all_feeds(&mut self, error: &RpcError, has_worked: bool) {
         let end = if has_worked { EndReason::Failed(error.clone()) } else { resume_error(&error.text) };
         for (id, feed) in self.feeds.clone() {
-            feed.answer_create_checks(usize::MAX, &Err(error.clone()));
-            self.finish(id, end.clone());
+            feed.answer_trial_watches(usize::MAX, &Err(error.clone()));
+            self.finish_feed(id, end.clone());
         }
     }
 
@@ -296,7 +303,7 @@ impl WatchSource {
         let concerns_all = match error.code {
             Code::InvalidArgument | Code::Unauthenticated => true,
             // One watch may be the cause. On the next stream, the member judges each by itself.
-            Code::PermissionDenied | Code::ResourceExhausted => self.kind == SourceKind::Dedicated,
+            Code::PermissionDenied | Code::ResourceExhausted => self.kind == SourceSharing::Dedicated,
             _ => false,
         };
         if concerns_all { StreamEnd::Refused(error) } else { StreamEnd::Failed(error.text.into_owned()) }

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::grpc::upstream::{HAS_LEADER, NO_LEADER};
 use crate::grpc::watch::entry::{FeedEntry, OutputBuffer};
-use crate::grpc::watch::feed::{CreateResult, EndReason, ReadResult, ReadyQueue, Subscription};
+use crate::grpc::watch::feed::{EndReason, FeedReadResult, ReadyQueue, Subscription, WatchCreateResult};
 use crate::grpc::watch::hub::{self, Credentials, Hub, TOO_MANY_FEEDS};
 use crate::request_body::RequestBody;
 
@@ -57,7 +57,7 @@ pub(in crate::grpc) struct ClientStream {
 
 enum PendingRequest {
     /// The slot of the watch, the id that the client wants, and the member's answer.
-    Create(usize, i64, oneshot::Receiver<CreateResult>),
+    Create(usize, i64, oneshot::Receiver<WatchCreateResult>),
     Refuse(&'static str),
     Cancel(i64),
     Progress,
@@ -137,7 +137,7 @@ impl ClientStream {
         }
         while !self.output.is_full() {
             let Some(slot) = self.ready.pop_front() else { break };
-            self.deliver(slot)?;
+            self.deliver_next_entry(slot)?;
         }
         self.answer_progress();
         Ok(())
@@ -150,7 +150,7 @@ impl ClientStream {
                     Some(RequestUnion::CreateRequest(_)) if self.watches.len() >= self.hub.watches_max => {
                         PendingRequest::Refuse("kvorum: too many watches on this stream")
                     }
-                    Some(RequestUnion::CreateRequest(create)) => self.create(&create),
+                    Some(RequestUnion::CreateRequest(create)) => self.create_watch(&create),
                     Some(RequestUnion::CancelRequest(cancel)) => PendingRequest::Cancel(cancel.watch_id),
                     Some(RequestUnion::ProgressRequest(_)) => PendingRequest::Progress,
                     None => continue,
@@ -169,13 +169,13 @@ impl ClientStream {
         Ok(())
     }
 
-    fn create(&mut self, create: &WatchCreateRequest) -> PendingRequest {
-        let (key, slot) = (self.hub.key(&self.credentials, create), self.watches.vacant_key());
+    fn create_watch(&mut self, create: &WatchCreateRequest) -> PendingRequest {
+        let (key, slot) = (self.hub.watch_key(&self.credentials, create), self.watches.vacant_key());
         let Some(subscription) = self.hub.subscribe(&key, create.start_revision, &self.ready_queue, slot)
         else {
             return PendingRequest::Refuse(TOO_MANY_FEEDS);
         };
-        let result = subscription.request_create_check();
+        let result = subscription.request_trial_watch();
         let WatchCreateRequest { start_revision: next, progress_notify, fragment, watch_id, .. } = *create;
         self.watches.insert(ClientWatch {
             subscription,
@@ -206,7 +206,7 @@ impl ClientStream {
                         Poll::Ready(Err(_)) => {
                             let watch = &mut self.watches[slot];
                             watch.subscription = watch.resubscribe(&self.hub, &self.ready_queue, slot)?;
-                            *result = watch.subscription.request_create_check();
+                            *result = watch.subscription.request_trial_watch();
                             continue;
                         }
                     }
@@ -215,7 +215,7 @@ impl ClientStream {
                 PendingRequest::Cancel(id) => {
                     if let Some(&slot) = self.by_id.get(&id) {
                         let header = self.watches[slot].subscription.header();
-                        self.cancel(slot, WatchResponse { header, ..Default::default() });
+                        self.cancel_watch(slot, WatchResponse { header, ..Default::default() });
                     }
                 }
                 PendingRequest::Progress => {
@@ -254,7 +254,7 @@ impl ClientStream {
         watch.id = Some(id);
         self.by_id.insert(id, slot);
         self.ready.push_back(slot);
-        self.output.put(&WatchResponse {
+        self.output.put_response(&WatchResponse {
             header: Some(self.header),
             watch_id: id,
             created: true,
@@ -264,25 +264,25 @@ impl ClientStream {
 
     fn reject_create(&mut self, cancel_reason: String) {
         let error = WatchResponse { watch_id: NO_WATCH, created: true, canceled: true, ..Default::default() };
-        self.output.put(&WatchResponse { header: Some(self.header), cancel_reason, ..error });
+        self.output.put_response(&WatchResponse { header: Some(self.header), cancel_reason, ..error });
     }
 
-    fn cancel(&mut self, slot: usize, response: WatchResponse) {
+    fn cancel_watch(&mut self, slot: usize, response: WatchResponse) {
         let watch_id = self.watches.remove(slot).id.unwrap_or(NO_WATCH);
         self.by_id.remove(&watch_id);
-        self.output.put(&WatchResponse { watch_id, canceled: true, ..response });
+        self.output.put_response(&WatchResponse { watch_id, canceled: true, ..response });
         if let Some(progress) = &mut self.progress {
             progress.may_be_complete = true;
         }
     }
 
     /// Passes one entry to a watch, so that all watches get their turn.
-    fn deliver(&mut self, slot: usize) -> Result<(), RpcError> {
+    fn deliver_next_entry(&mut self, slot: usize) -> Result<(), RpcError> {
         // The slot may have been given to another watch since, for which reading does no harm.
         let Some(watch) = self.watches.get_mut(slot) else { return Ok(()) };
         let Some(id) = watch.id else { return Ok(()) };
         let moved = match watch.subscription.read(watch.next) {
-            ReadResult::Entry(entry, has_more) => {
+            FeedReadResult::Entry(entry, has_more) => {
                 match *entry {
                     FeedEntry::Events(ref batch) => {
                         self.output.put_events(id, batch, watch.next, watch.fragment);
@@ -292,7 +292,7 @@ impl ClientStream {
                     FeedEntry::Progress(header) if header.revision + 1 >= watch.next => {
                         watch.next = header.revision + 1;
                         if watch.progress_notify {
-                            self.output.put(&WatchResponse {
+                            self.output.put_response(&WatchResponse {
                                 header: Some(header),
                                 watch_id: id,
                                 ..Default::default()
@@ -319,14 +319,14 @@ impl ClientStream {
                 let mut older = watch.subscription.feed.older.iter().filter_map(Weak::upgrade);
                 older.find_map(|feed| feed.subscribe(watch.next, &self.ready_queue, slot))
             }
-            ReadResult::Idle { is_lost } if is_lost && self.requires_leader => {
+            FeedReadResult::Idle { is_lost } if is_lost && self.requires_leader => {
                 return Err(RpcError::new(Code::Unavailable, NO_LEADER));
             }
-            ReadResult::Idle { .. } => None,
-            ReadResult::Resubscribe => Some(watch.resubscribe(&self.hub, &self.ready_queue, slot)?),
-            ReadResult::End(EndReason::Failed(error)) => return Err(error),
-            ReadResult::End(EndReason::Canceled(response)) => {
-                self.cancel(slot, response);
+            FeedReadResult::Idle { .. } => None,
+            FeedReadResult::Resubscribe => Some(watch.resubscribe(&self.hub, &self.ready_queue, slot)?),
+            FeedReadResult::End(EndReason::Failed(error)) => return Err(error),
+            FeedReadResult::End(EndReason::Canceled(response)) => {
+                self.cancel_watch(slot, response);
                 return Ok(());
             }
         };
@@ -358,7 +358,7 @@ impl ClientStream {
         let Some(revision) = watches().map(|watch| watch.synced).min() else { return };
         if watches().all(|watch| watch.next <= revision + 1) {
             let header = Some(ResponseHeader { revision, ..self.header });
-            self.output.put(&WatchResponse { header, watch_id: NO_WATCH, ..Default::default() });
+            self.output.put_response(&WatchResponse { header, watch_id: NO_WATCH, ..Default::default() });
             if !std::mem::take(&mut progress.is_repeated) {
                 return;
             }

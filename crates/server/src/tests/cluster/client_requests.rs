@@ -6,14 +6,14 @@ use api::{ApiError, Consistency, Member as _};
 use types::MemberId;
 
 use super::Cluster;
-use crate::tests::{all_keys, put};
+use crate::tests::{all_keys, put_request};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_serves_reads_and_writes() {
     let cluster = Cluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    cluster.member(follower).put(put("a", "1")).await.expect("written at a follower");
-    cluster.member(leader).put(put("b", "2")).await.expect("written at the leader");
+    cluster.member(follower).put(put_request("a", "1")).await.expect("written at a follower");
+    cluster.member(leader).put(put_request("b", "2")).await.expect("written at the leader");
     for number in 0..3 {
         let seen = all_keys(cluster.member(number), Consistency::Linearizable).await;
         assert_eq!(seen, ["a=1@2", "b=2@3"], "member {number}");
@@ -27,10 +27,10 @@ async fn every_member_serves_reads_and_writes() {
 async fn restarted_member_catches_up() {
     let mut cluster = Cluster::start(3).await;
     let stopped = cluster.leader().await;
-    cluster.member(stopped).put(put("a", "1")).await.expect("written");
+    cluster.member(stopped).put(put_request("a", "1")).await.expect("written");
     cluster.stop(stopped);
     let writer = cluster.follower().await;
-    cluster.member(writer).put(put("a", "2")).await.expect("written without it");
+    cluster.member(writer).put(put_request("a", "2")).await.expect("written without it");
     cluster.restart(stopped);
     cluster.wait_ready(stopped).await;
     assert_eq!(all_keys(cluster.member(stopped), Consistency::Linearizable).await, ["a=2@3"]);
@@ -50,7 +50,7 @@ async fn leadership_transfer_fails_no_request() {
     let writer = Arc::clone(cluster.member(successor));
     let writing = tokio::spawn(async move {
         for number in 0..300 {
-            writer.put(put("a", number.to_string())).await.expect("no write fails");
+            writer.put(put_request("a", number.to_string())).await.expect("no write fails");
         }
     });
     cluster.member(successor).step_down().await;

@@ -7,7 +7,7 @@ use types::{Alarm, AlarmKind};
 
 use super::{Cluster, wait_until};
 use crate::Config;
-use crate::tests::{all_keys, put};
+use crate::tests::{all_keys, put_request};
 
 /// Compares the members often, and not only every 30 seconds.
 fn frequent_check_config(config: Config) -> Config {
@@ -18,14 +18,14 @@ fn frequent_check_config(config: Config) -> Config {
 async fn diverged_member_gets_corrupt_alarm_and_stops_serving() {
     let cluster = Cluster::start_with(3, frequent_check_config).await;
     let (leader, wrong) = (cluster.leader().await, cluster.follower().await);
-    cluster.member(leader).put(put("a", "1")).await.expect("written");
+    cluster.member(leader).put(put_request("a", "1")).await.expect("written");
     cluster.wait_converged().await;
-    cluster.member(wrong).applier.inject_corruption(&put("ghost", "?"));
-    cluster.member(leader).put(put("a", "2")).await.expect("written");
+    cluster.member(wrong).applier.inject_corruption(&put_request("ghost", "?"));
+    cluster.member(leader).put(put_request("a", "2")).await.expect("written");
 
     let member = cluster.member(wrong);
     wait_until("it knows that it is corrupt", || member.node.shared.is_corrupt()).await;
-    assert_eq!(member.put(put("b", "1")).await.err(), Some(ApiError::Corrupt));
+    assert_eq!(member.put(put_request("b", "1")).await.err(), Some(ApiError::Corrupt));
     let all = types::RangeQuery::new(types::KeyRange::all());
     assert_eq!(member.range(all, Consistency::Serializable).await.err(), Some(ApiError::Corrupt));
     let watch = types::v2::Watch {
@@ -38,6 +38,6 @@ async fn diverged_member_gets_corrupt_alarm_and_stops_serving() {
     let alarm = Alarm { member: member.id(), kind: AlarmKind::Corrupt };
     let alarms = cluster.member(leader).alarm(AlarmAction::Get(None)).await.expect("told").body;
     assert_eq!(alarms, [alarm], "no other member is declared corrupt");
-    cluster.member(leader).put(put("a", "3")).await.expect("the others continue");
+    cluster.member(leader).put(put_request("a", "3")).await.expect("the others continue");
     assert_eq!(all_keys(cluster.member(leader), Consistency::Linearizable).await, ["a=3@4"]);
 }

@@ -100,7 +100,7 @@ async fn mass_lease_expiry_does_not_block_writes() {
     while count() > 0 {
         assert!(began.elapsed() < TIMEOUT, "{} never expire", count());
         CLOCK.advance(Duration::from_millis(100));
-        member.put(super::super::put("other", "v")).await.expect("written");
+        member.put(super::super::put_request("other", "v")).await.expect("written");
         // Reason to sleep: the polling interval.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -3,21 +3,21 @@
 use api::{ApiError, Consistency, Member as _};
 use types::MemberId;
 
-use super::{Cluster, MemberSlot, peer_urls, wait_until};
+use super::{Cluster, RestartableMember, peer_urls, wait_until};
 use crate::StopReason;
-use crate::tests::{all_keys, put};
+use crate::tests::{all_keys, put_request};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_grows_to_three_and_shrinks_to_one() {
     let mut cluster = Cluster::start(1).await;
-    cluster.member(0).put(put("a", "1")).await.expect("written");
+    cluster.member(0).put(put_request("a", "1")).await.expect("written");
     for number in [1, 2] {
-        let (slot, listener) = MemberSlot::new(number + 1);
+        let (slot, listener) = RestartableMember::new(number + 1);
         let added = cluster.member(0).member_add(peer_urls(&slot), false).await.expect("added").body;
         assert!(!added.member.is_started() && added.members.len() as u64 == number + 1);
         let joined = cluster.join(slot, listener, added.member.id, &added.members);
         cluster.wait_ready(joined).await;
-        cluster.member(joined).put(put("a", "2")).await.expect("written by the new member");
+        cluster.member(joined).put(put_request("a", "2")).await.expect("written by the new member");
         assert_eq!(all_keys(cluster.member(joined), Consistency::Linearizable).await.len(), 1);
     }
     cluster.wait_converged().await;
@@ -31,7 +31,7 @@ async fn cluster_grows_to_three_and_shrinks_to_one() {
     assert_eq!(cluster.member(leader).wait_stop_reason().await, StopReason::Removed);
     cluster.stop(leader);
     let survivor = cluster.leader().await;
-    cluster.member(survivor).put(put("a", "3")).await.expect("the others continue");
+    cluster.member(survivor).put(put_request("a", "3")).await.expect("the others continue");
     assert_eq!(cluster.member(survivor).member_remove(id).await.err(), Some(ApiError::MemberRemoved));
 
     let other = cluster.follower().await;
@@ -39,7 +39,7 @@ async fn cluster_grows_to_three_and_shrinks_to_one() {
     cluster.member(survivor).member_remove(id).await.expect("removed");
     assert_eq!(cluster.member(other).wait_stop_reason().await, StopReason::Removed);
     cluster.stop(other);
-    cluster.member(survivor).put(put("a", "4")).await.expect("alone again");
+    cluster.member(survivor).put(put_request("a", "4")).await.expect("alone again");
     let id = cluster.member(survivor).id();
     assert_eq!(cluster.member(survivor).member_remove(id).await.err(), Some(ApiError::NotEnoughStarted));
 }
@@ -48,14 +48,14 @@ async fn cluster_grows_to_three_and_shrinks_to_one() {
 async fn learner_is_promoted_only_after_catching_up() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..50 {
-        cluster.member(0).put(put("a", number.to_string())).await.expect("written");
+        cluster.member(0).put(put_request("a", number.to_string())).await.expect("written");
     }
-    let (slot, listener) = MemberSlot::new(4);
+    let (slot, listener) = RestartableMember::new(4);
     let follower = cluster.follower().await;
     let added = cluster.member(follower).member_add(peer_urls(&slot), true).await.expect("added").body;
     let id = added.member.id;
     assert_eq!(cluster.member(follower).member_promote(id).await.err(), Some(ApiError::LearnerNotReady));
-    let (another, _) = MemberSlot::new(5);
+    let (another, _) = RestartableMember::new(5);
     let refused = cluster.member(follower).member_add(peer_urls(&another), true).await.err();
     assert_eq!(refused, Some(ApiError::TooManyLearners));
     assert_eq!(
@@ -87,7 +87,7 @@ async fn duplicate_peer_url_is_refused() {
     let member = cluster.member(0);
     assert_eq!(member.member_add(taken.clone(), false).await.err(), Some(ApiError::PeerUrlExists));
     assert_eq!(member.member_update(MemberId(1), taken).await.err(), Some(ApiError::PeerUrlExists));
-    let (slot, _) = MemberSlot::new(7);
+    let (slot, _) = RestartableMember::new(7);
     let members = member.member_update(MemberId(1), peer_urls(&slot)).await.expect("changed").body;
     assert_eq!(members[0].peer_urls, slot.record.peer_urls);
 }
@@ -103,7 +103,7 @@ async fn force_new_cluster_has_no_effect_without_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_new_cluster_keeps_data_and_removes_others() {
     let mut cluster = Cluster::start(3).await;
-    cluster.member(0).put(put("a", "1")).await.expect("written");
+    cluster.member(0).put(put_request("a", "1")).await.expect("written");
     cluster.wait_converged().await;
     let survivor = cluster.follower().await;
     for number in 0..3 {
@@ -114,7 +114,7 @@ async fn force_new_cluster_keeps_data_and_removes_others() {
     cluster.wait_ready(survivor).await;
     let member = cluster.member(survivor);
     assert_eq!(all_keys(member, Consistency::Linearizable).await, ["a=1@2"]);
-    member.put(put("a", "2")).await.expect("it serves alone");
+    member.put(put_request("a", "2")).await.expect("it serves alone");
     assert_eq!(member.members(Consistency::Linearizable).await.expect("told").body.len(), 1);
 
     // Any other old member learns that it was removed, and new members can join.
@@ -123,7 +123,7 @@ async fn force_new_cluster_keeps_data_and_removes_others() {
     cluster.restart(other);
     assert_eq!(cluster.member(other).wait_stop_reason().await, StopReason::Removed);
     cluster.stop(other);
-    let (slot, listener) = MemberSlot::new(9);
+    let (slot, listener) = RestartableMember::new(9);
     let added = cluster.member(survivor).member_add(peer_urls(&slot), false).await.expect("added").body;
     let joined = cluster.join(slot, listener, added.member.id, &added.members);
     cluster.wait_ready(joined).await;

@@ -5,7 +5,7 @@ use types::{KeyRange, MemberId};
 
 use super::snapshots::cluster_with_lagging_member;
 use super::{Cluster, TIMEOUT, wait_until};
-use crate::tests::put;
+use crate::tests::put_request;
 use crate::tests::watches::{next_reply, watch_spec};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -19,7 +19,7 @@ async fn require_leader_stream_ends_without_leader() {
     cluster.stop(leader);
     // There soon is another leader, so the stream does not end.
     let successor = cluster.leader().await;
-    cluster.member(successor).put(put("a", "1")).await.expect("written");
+    cluster.member(successor).put(put_request("a", "1")).await.expect("written");
     assert!(matches!(next_reply(&mut *required).await.body, WatchBody::Events { .. }));
     for other in (0..3).filter(|other| *other != stays && *other != leader) {
         cluster.stop(other);
@@ -55,6 +55,6 @@ async fn watch_misses_no_event_during_snapshot_install() {
         }
     }
     // It also gets later events.
-    cluster.member(leader).put(put("c", "new")).await.expect("written");
+    cluster.member(leader).put(put_request("c", "new")).await.expect("written");
     assert!(matches!(next_reply(&mut *stream).await.body, WatchBody::Events { .. }));
 }

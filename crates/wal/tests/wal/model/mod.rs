@@ -48,14 +48,14 @@ pub(crate) enum RecordEffect {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct State {
+pub(crate) struct ModelState {
     pub(crate) base: (u64, u64),
     pub(crate) entries: Vec<Entry>,
     pub(crate) hard: HardState,
     pub(crate) released: u64,
 }
 
-impl State {
+impl ModelState {
     pub(crate) fn last_index(&self) -> u64 {
         self.base.0 + self.entries.len() as u64
     }
@@ -81,7 +81,7 @@ impl State {
     }
 
     /// Compares the state with an open WAL.
-    fn check(&self, wal: &Wal, found: &RecoveredState) -> Result<(), String> {
+    fn check_matches_wal(&self, wal: &Wal, found: &RecoveredState) -> Result<(), String> {
         if found.last_index != self.last_index() {
             return Err(format!("last index {} instead of {}", found.last_index, self.last_index()));
         }
@@ -124,7 +124,7 @@ impl State {
 pub(crate) struct ModelRunner {
     pub(crate) wal: Option<Wal>,
     /// The state that the WAL has acknowledged.
-    pub(crate) acked: State,
+    pub(crate) acked: ModelState,
     /// The records appended since, which are not acknowledged.
     pub(crate) steps: Vec<RecordEffect>,
     pub(crate) batch: Batch,
@@ -133,13 +133,13 @@ pub(crate) struct ModelRunner {
 
 impl Default for ModelRunner {
     fn default() -> Self {
-        Self { wal: None, acked: State::default(), steps: Vec::new(), batch: Batch::new(), unique: 0 }
+        Self { wal: None, acked: ModelState::default(), steps: Vec::new(), batch: Batch::new(), unique: 0 }
     }
 }
 
 impl ModelRunner {
     /// The current state of the WAL.
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> ModelState {
         let mut state = self.acked.clone();
         self.steps.iter().for_each(|step| state.apply(step));
         state
@@ -150,7 +150,7 @@ impl ModelRunner {
         self.wal = None;
         let (wal, found) = Wal::open(disk, config).map_err(|error| format!("{error}: {error:?}"))?;
         let mut state = self.acked.clone();
-        let at_least = state.check(&wal, &found);
+        let at_least = state.check_matches_wal(&wal, &found);
         let mut result = at_least.clone();
         for step in &self.steps {
             // After a simulated power loss nothing can be read, so there is nothing to compare.
@@ -158,7 +158,7 @@ impl ModelRunner {
                 break;
             }
             state.apply(step);
-            result = state.check(&wal, &found);
+            result = state.check_matches_wal(&wal, &found);
         }
         result.map_err(|last| format!("{last}; acknowledged: {}", at_least.err().unwrap_or_default()))?;
         self.acked = state;

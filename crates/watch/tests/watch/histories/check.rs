@@ -80,7 +80,7 @@ impl ModelWatch {
     }
 
     /// The next event that it should receive.
-    fn next<'p>(&mut self, model: &'p ModelHistory) -> Option<&'p Event> {
+    fn next_expected_event<'p>(&mut self, model: &'p ModelHistory) -> Option<&'p Event> {
         while let Some(event) = model.events.get(self.position) {
             if self.matches_event(event) {
                 return Some(event);
@@ -118,7 +118,7 @@ impl StreamChecker {
         });
     }
 
-    pub(crate) fn ids(&self) -> Vec<WatchId> {
+    pub(crate) fn active_watch_ids(&self) -> Vec<WatchId> {
         self.watches.iter().filter(|(_, watch)| !watch.ended).map(|(id, _)| *id).collect()
     }
 
@@ -148,7 +148,7 @@ impl StreamChecker {
                 self.counts.compacted += 1;
                 assert!(compacted.0 <= model.compacted);
                 let watch = self.watch_mut(*id);
-                let at = watch.next(model).map_or(u64::MAX, |event| event.kv.mod_revision.0);
+                let at = watch.next_expected_event(model).map_or(u64::MAX, |event| event.kv.mod_revision.0);
                 let position = watch.start.unwrap_or(0).min(at);
                 assert!(position < compacted.0, "compacted at {compacted}, wants {at}");
                 watch.ended = true;
@@ -157,21 +157,22 @@ impl StreamChecker {
                 self.counts.events += events.len();
                 let watch = self.watch_mut(*id);
                 for event in events.iter() {
-                    let expect = watch.next(model).expect("no further event");
+                    let expect = watch.next_expected_event(model).expect("no further event");
                     assert_same_event(&event.event, expect, watch.spec.prev_kv, model.compacted);
                     watch.position += 1;
                 }
                 let last = events.last().expect("not empty").event.kv.mod_revision;
                 watch.last = last.0;
                 assert!(*revision >= last);
-                let next = watch.next(model).map(|event| event.kv.mod_revision);
+                let next = watch.next_expected_event(model).map(|event| event.kv.mod_revision);
                 assert!(next.is_none_or(|next| next > last), "the events of revision {last} were split");
             }
             Body::Progress => {
                 self.counts.progress += 1;
                 let all = self.watches.iter_mut().filter(|(of, _)| *id == WatchId::NONE || id == *of);
                 for (id, watch) in all.filter(|(_, watch)| !watch.ended) {
-                    let missing = watch.next(model).filter(|event| event.kv.mod_revision <= *revision);
+                    let missing =
+                        watch.next_expected_event(model).filter(|event| event.kv.mod_revision <= *revision);
                     assert!(missing.is_none(), "progress at {revision}, {id:?} did not receive {missing:?}");
                     let start = watch.start.unwrap_or_default();
                     assert!(revision.0 + 1 >= start, "progress at {revision}, {id:?} starts at {start}");
@@ -182,17 +183,17 @@ impl StreamChecker {
     }
 
     /// Whether a watch starts after the revision that follows `revision`.
-    pub(crate) fn starts_after(&self, revision: u64) -> bool {
+    pub(crate) fn has_future_revision_watch(&self, revision: u64) -> bool {
         self.watches
             .values()
             .any(|watch| !watch.ended && watch.start.is_some_and(|start| start > revision + 1))
     }
 
     /// Checks that every watch has received everything, once nothing is in flight.
-    pub(crate) fn check_complete(&mut self, model: &ModelHistory) {
+    pub(crate) fn check_all_events_received(&mut self, model: &ModelHistory) {
         assert!(self.requested.is_empty(), "a watch was asked for and never answered");
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| !watch.ended) {
-            assert_eq!(watch.next(model), None, "{id:?} did not receive this event");
+            assert_eq!(watch.next_expected_event(model), None, "{id:?} did not receive this event");
         }
     }
 

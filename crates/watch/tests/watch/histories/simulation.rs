@@ -51,11 +51,11 @@ pub(crate) struct Simulation {
     pub(crate) lagged: usize,
 }
 
-fn open() -> Arc<Store> {
+fn open_in_memory_store() -> Arc<Store> {
     Arc::new(Store::open(Path::new("/db"), &Options::in_memory()).expect("open"))
 }
 
-fn put(key: &[u8], value: Bytes) -> Put {
+fn put_request(key: &[u8], value: Bytes) -> Put {
     let key = Key::new(Bytes::copy_from_slice(key)).expect("not empty");
     Put { key, value, lease: LeaseId::NONE, prev_kv: false, ignore_value: false, ignore_lease: false }
 }
@@ -63,7 +63,7 @@ fn put(key: &[u8], value: Bytes) -> Put {
 impl Simulation {
     pub(crate) fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let store = open();
+        let store = open_in_memory_store();
         let mvcc = Arc::new(Mvcc::open(Arc::clone(&store)).expect("open"));
         let limits = Limits {
             replies_max: 1 + rng.random_range(0..4),
@@ -96,13 +96,13 @@ impl Simulation {
 
     pub(crate) fn step(&mut self) {
         match self.rng.random_range(0..100) {
-            0..35 => self.write(),
+            0..35 => self.write_and_queue_changes(),
             35..37 => self.compact(),
-            40..50 => self.create(),
+            40..50 => self.request_random_watch(),
             50..53 => self.request_cancel(),
             53..57 => self.request_progress(),
             57..60 => self.connect(),
-            60 => self.disconnect(),
+            60 => self.disconnect_random_client(),
             61 => self.restart(),
             62 => self.install_snapshot(),
             63..75 => self.now += Duration::from_millis(self.rng.random_range(0..1_000)),
@@ -116,7 +116,7 @@ impl Simulation {
         }
         for at in 0..self.clients.len() {
             if self.rng.random_ratio(1, self.clients[at].read_interval) {
-                self.read(at);
+                self.read_client_replies(at);
             }
         }
     }
@@ -138,17 +138,18 @@ impl Simulation {
             self.deliver_input();
             self.read_history();
             for at in 0..self.clients.len() {
-                if self.read(at) {
+                if self.read_client_replies(at) {
                     quiet = 0;
                 }
             }
         }
         let counts = self.hub.counts();
         let revision = self.mvcc.revision().0;
-        let early = self.clients.iter().filter(|client| client.reader.starts_after(revision)).count();
+        let early =
+            self.clients.iter().filter(|client| client.reader.has_future_revision_watch(revision)).count();
         assert_eq!((counts.lagging, counts.owed), (0, early), "no watch lags once nothing is in flight");
         for client in &mut self.clients {
-            client.reader.check_complete(&self.model);
+            client.reader.check_all_events_received(&self.model);
         }
         while !self.clients.is_empty() {
             self.close_client(0);
@@ -182,7 +183,7 @@ impl Simulation {
         }
     }
 
-    fn read(&mut self, at: usize) -> bool {
+    fn read_client_replies(&mut self, at: usize) -> bool {
         let client = &mut self.clients[at];
         let mut replies = VecDeque::new();
         let mut context = Context::from_waker(Waker::noop());
@@ -201,7 +202,7 @@ impl Simulation {
         true
     }
 
-    fn write(&mut self) {
+    fn write_and_queue_changes(&mut self) {
         let changes = self.write_txns();
         if self.clients.is_empty() {
             return;
@@ -236,7 +237,7 @@ impl Simulation {
                 } else {
                     let value = vec![b'v'; self.rng.random_range(0..40)];
                     self.model.put(revision, &key, &value);
-                    txn.success.push(TxnOp::Put(put(&key, value.into())));
+                    txn.success.push(TxnOp::Put(put_request(&key, value.into())));
                 }
             }
             writer.txn(&txn).expect("done");
@@ -271,7 +272,7 @@ impl Simulation {
         self.clients.push(Client { id, outbox, reader: StreamChecker::default(), read_interval });
     }
 
-    fn disconnect(&mut self) {
+    fn disconnect_random_client(&mut self) {
         if !self.clients.is_empty() {
             let at = self.rng.random_range(0..self.clients.len());
             self.close_client(at);
@@ -291,7 +292,7 @@ impl Simulation {
         (!self.clients.is_empty()).then(|| self.rng.random_range(0..self.clients.len()))
     }
 
-    fn create(&mut self) {
+    fn request_random_watch(&mut self) {
         let Some(at) = self.random_client() else { return };
         let current = self.mvcc.revision().0;
         let start = match self.rng.random_range(0..3) {
@@ -326,7 +327,7 @@ impl Simulation {
 
     fn request_cancel(&mut self) {
         let Some(at) = self.random_client() else { return };
-        let ids = self.clients[at].reader.ids();
+        let ids = self.clients[at].reader.active_watch_ids();
         if !ids.is_empty() {
             let id = ids[self.rng.random_range(0..ids.len())];
             self.in_flight.push_back(HubInput::Cancel(self.clients[at].id, id));
@@ -352,7 +353,7 @@ impl Simulation {
 
     /// Replaces the keyspace by a copy that received further changes without this member.
     fn install_snapshot(&mut self) {
-        let store = open();
+        let store = open_in_memory_store();
         let mut batch = store.batch();
         for family in [Family::Meta, Family::Keys, Family::Revisions] {
             let mut rows = self.store.scan(family, &Span::default(), Direction::Forward);

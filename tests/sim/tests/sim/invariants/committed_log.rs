@@ -7,7 +7,7 @@ use bytes::Bytes;
 use command::{Command, Outcome};
 use consensus::MemberChange;
 
-use super::{CheckResult, Violation, require};
+use super::{CheckResult, Violation, ensure_invariant};
 
 const NAME: &str = "committed";
 
@@ -42,7 +42,7 @@ impl CommittedLog {
         let (index, term) = (entry.index.0, entry.term.0);
         if let Some(first) = self.entries.get(&index) {
             let same = first.term == term && first.data == entry.data && first.change == entry.change;
-            return require(NAME, same, || {
+            return ensure_invariant(NAME, same, || {
                 format!(
                     "index {index} is committed with term {} at member {}, and with term {term} at member {node}{}",
                     first.term,
@@ -70,7 +70,7 @@ impl CommittedLog {
         let older = self.entries.iter().rev().find(|(_, entry)| entry.term < term);
         let Some((index, entry)) = older.filter(|(index, _)| **index >= first) else { return Ok(()) };
         let found = term_at(*index);
-        require(NAME, found == Some(entry.term), || {
+        ensure_invariant(NAME, found == Some(entry.term), || {
             format!(
                 "member {node} leads and has term {found:?} at index {index}, where term {} is committed",
                 entry.term
@@ -79,10 +79,10 @@ impl CommittedLog {
     }
 
     /// A command was answered: it must be at this position in the log.
-    pub(crate) fn check_response(&self, index: u64, number: usize, wanted: &Bytes) -> CheckResult {
+    pub(crate) fn check_command_position(&self, index: u64, number: usize, wanted: &Bytes) -> CheckResult {
         let entry = self.entries.get(&index);
         let found = entry.and_then(|entry| entry.commands.get(number)).map(Command::encode);
-        require(NAME, found.as_ref() == Some(wanted), || {
+        ensure_invariant(NAME, found.as_ref() == Some(wanted), || {
             format!("the response was for command {number} of entry {index}, which is another command")
         })
     }

@@ -4,7 +4,7 @@
 use consensus::Envelope;
 use wal::Wal;
 
-use super::{CheckResult, require};
+use super::{CheckResult, ensure_invariant};
 
 const NAME: &str = "durability";
 
@@ -16,7 +16,7 @@ pub(crate) struct DurabilityClaim {
 }
 
 /// Reads the claim of a message; `None` if there is none, as in a pre-vote request.
-pub(crate) fn parse_claim(envelope: &Envelope) -> Option<DurabilityClaim> {
+pub(crate) fn parse_durability_claim(envelope: &Envelope) -> Option<DurabilityClaim> {
     let text = envelope.describe();
     let number = |name: &str| {
         let rest = text.split_once(name)?.1;
@@ -46,12 +46,12 @@ impl DurabilityClaim {
     /// Checks that the claim survives a power failure.
     pub(crate) fn check(self, node: usize, wal: &Wal) -> CheckResult {
         let (term, last) = (wal.hard_state().term, wal.last_index());
-        require(NAME, self.term <= term, || {
+        ensure_invariant(NAME, self.term <= term, || {
             format!("member {node} sends a message in term {}, but has only term {term} on disk", self.term)
         })?;
         // Entries acknowledged in an older term were on disk, but a later leader may have replaced them since.
         let acknowledged = self.acknowledged.filter(|_| self.term == term).unwrap_or_default();
-        require(NAME, acknowledged <= last, || {
+        ensure_invariant(NAME, acknowledged <= last, || {
             format!("member {node} acknowledges index {acknowledged}, but its log ends at {last} on disk")
         })
     }

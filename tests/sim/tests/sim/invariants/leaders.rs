@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use consensus::{RaftState, Role};
 
-use super::{CheckResult, require};
+use super::{CheckResult, ensure_invariant};
 
 const NAME: &str = "leaders";
 
@@ -26,7 +26,9 @@ impl LeaderChecker {
         let term = raft_state.term.0;
         if raft_state.role == Role::Leader {
             let first = *self.by_term.entry(term).or_insert(node);
-            require(NAME, first == node, || format!("members {first} and {node} both lead in term {term}"))?;
+            ensure_invariant(NAME, first == node, || {
+                format!("members {first} and {node} both lead in term {term}")
+            })?;
         }
         Ok(())
     }
@@ -40,7 +42,7 @@ impl LeaderChecker {
     /// A member starts with this term.
     pub(crate) fn check_start_term(&self, node: usize, term: u64) -> CheckResult {
         let known = self.term_count.get(&node).copied().unwrap_or_default();
-        require(NAME, known <= term, || {
+        ensure_invariant(NAME, known <= term, || {
             format!("member {node} starts in term {term}, but has sent messages in term {known}")
         })
     }

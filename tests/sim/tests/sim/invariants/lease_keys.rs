@@ -3,21 +3,25 @@
 
 use apply::StateMachine;
 
-use super::linearizable::WriteOrder;
-use super::{CheckResult, require};
+use super::linearizable::LinearizedWrites;
+use super::{CheckResult, ensure_invariant};
 
 const NAME: &str = "attachments";
 
 /// Compares a member's leases with those that result from the log.
-pub(crate) fn check(node: usize, machine: &StateMachine, order: &WriteOrder) -> CheckResult {
+pub(crate) fn check_attached_keys(
+    node: usize,
+    machine: &StateMachine,
+    order: &LinearizedWrites,
+) -> CheckResult {
     let (leases, model) = (machine.leases(), order.model());
     let (held, wanted) = (leases.ids(), model.leases().collect::<Vec<_>>());
-    require(NAME, held == wanted, || {
+    ensure_invariant(NAME, held == wanted, || {
         format!("member {node} holds leases {held:?}; the log results in {wanted:?}")
     })?;
     for id in held {
         let (keys, wanted) = (leases.keys(id), model.attached_keys(id));
-        require(NAME, keys == wanted, || {
+        ensure_invariant(NAME, keys == wanted, || {
             format!("at member {node} {keys:?} are attached to lease {id}; the log results in {wanted:?}")
         })?;
     }

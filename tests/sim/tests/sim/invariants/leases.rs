@@ -10,7 +10,7 @@ use consensus::RaftState;
 use lease::LeaseRef;
 use types::{Index, LeaseId, Term};
 
-use super::{CheckResult, Violation, require};
+use super::{CheckResult, Violation, ensure_invariant};
 use crate::network::Micros;
 
 const NAME: &str = "leases";
@@ -19,14 +19,14 @@ const NAME: &str = "leases";
 pub(crate) struct LeaseChecker {
     /// The highest speed of any clock in the run, in percent of the real time.
     rate_percent_max: u64,
-    known: BTreeMap<LeaseId, Lease>,
+    known: BTreeMap<LeaseId, TrackedLease>,
     /// The first proposal to end a lease, by lease and term.
     proposed: BTreeMap<(LeaseId, Term), ExpiryProposal>,
     /// Leases that clients have asked to revoke.
-    record_revoke: BTreeSet<LeaseId>,
+    revoked: BTreeSet<LeaseId>,
 }
 
-struct Lease {
+struct TrackedLease {
     grant_index: Index,
     /// The granted TTL.
     ttl: Micros,
@@ -48,7 +48,7 @@ impl Default for LeaseChecker {
             rate_percent_max: 100,
             known: BTreeMap::new(),
             proposed: BTreeMap::new(),
-            record_revoke: BTreeSet::new(),
+            revoked: BTreeSet::new(),
         }
     }
 }
@@ -61,7 +61,7 @@ impl LeaseChecker {
 
     /// A client asks to revoke a lease: from now on it may end at any time.
     pub(crate) fn record_revoke(&mut self, id: LeaseId) {
-        self.record_revoke.insert(id);
+        self.revoked.insert(id);
     }
 
     /// A member proposes to end expired leases.
@@ -90,7 +90,7 @@ impl LeaseChecker {
     }
 
     /// An entry of `term` was applied; returns the number of leases that ended with it for the first time.
-    pub(crate) fn check_applied(
+    pub(crate) fn check_applied_entry(
         &mut self,
         term: u64,
         commands: &[Command],
@@ -102,10 +102,10 @@ impl LeaseChecker {
             match (command, &outcome.result) {
                 (_, Ok(Effect::Granted { id, ttl, born })) => {
                     let time = *ttl as u64 * 1_000_000;
-                    let lease = Lease { grant_index: *born, ttl: time, sent: None, ended: None };
+                    let lease = TrackedLease { grant_index: *born, ttl: time, sent: None, ended: None };
                     let known = self.known.entry(*id).or_insert(lease);
                     let born = *born;
-                    require(NAME, known.grant_index == born, || {
+                    ensure_invariant(NAME, known.grant_index == born, || {
                         format!("lease {id} was granted again at {born}")
                     })?;
                 }
@@ -114,9 +114,9 @@ impl LeaseChecker {
                     let by_client = asked.iter().any(|lease| lease.born.is_none());
                     for (id, _) in leases {
                         let first = if by_client {
-                            self.check_revoked(*id, now)?
+                            self.check_lease_revocation(*id, now)?
                         } else {
-                            self.check_expired(*id, Term(term), now)?
+                            self.check_lease_expiry(*id, Term(term), now)?
                         };
                         ended += u64::from(first);
                     }
@@ -128,22 +128,22 @@ impl LeaseChecker {
     }
 
     /// A grant or renewal that a client sent at `sent` was acknowledged.
-    pub(crate) fn check_acknowledged(&mut self, id: LeaseId, sent: Micros) -> CheckResult {
+    pub(crate) fn check_acknowledged_renewal(&mut self, id: LeaseId, sent: Micros) -> CheckResult {
         let Some(lease) = self.known.get_mut(&id) else {
             return Err(Violation::new(NAME, format!("lease {id} was acknowledged, but is not in the log")));
         };
         lease.sent = lease.sent.max(Some(sent));
         if let Some((_, applied)) = lease.ended {
-            require(NAME, sent < applied, || {
+            ensure_invariant(NAME, sent < applied, || {
                 format!("lease {id} ended at {applied} us; a renewal sent at {sent} us was acknowledged")
             })?;
         }
-        lease.check(id, self.rate_percent_max)
+        lease.check_no_early_expiry(id, self.rate_percent_max)
     }
 
     /// A lease was revoked by a client. Returns whether this is the first member that applies it.
-    fn check_revoked(&mut self, id: LeaseId, now: Micros) -> Result<bool, Violation> {
-        require(NAME, self.record_revoke.contains(&id), || format!("no client asked to end lease {id}"))?;
+    fn check_lease_revocation(&mut self, id: LeaseId, now: Micros) -> Result<bool, Violation> {
+        ensure_invariant(NAME, self.revoked.contains(&id), || format!("no client asked to end lease {id}"))?;
         let Some(lease) = self.known.get_mut(&id) else {
             return Err(Violation::new(NAME, format!("lease {id} ended, but was never granted")));
         };
@@ -153,11 +153,11 @@ impl LeaseChecker {
     }
 
     /// A lease expired. Returns whether this is the first member that applies it.
-    fn check_expired(&mut self, id: LeaseId, term: Term, now: Micros) -> Result<bool, Violation> {
+    fn check_lease_expiry(&mut self, id: LeaseId, term: Term, now: Micros) -> Result<bool, Violation> {
         let Some(proposed) = self.proposed.get(&(id, term)) else {
             return Err(Violation::new(NAME, format!("lease {id} ended in {term:?} without a proposal")));
         };
-        require(NAME, proposed.confirmed, || {
+        ensure_invariant(NAME, proposed.confirmed, || {
             format!("member {} ended lease {id} in {term:?}, in which it was not the leader", proposed.node)
         })?;
         let at = proposed.at;
@@ -166,17 +166,17 @@ impl LeaseChecker {
         };
         let first = lease.ended.is_none();
         lease.ended.get_or_insert((Some(at), now));
-        lease.check(id, self.rate_percent_max)?;
+        lease.check_no_early_expiry(id, self.rate_percent_max)?;
         Ok(first)
     }
 }
 
-impl Lease {
-    fn check(&self, id: LeaseId, rate_percent_max: u64) -> CheckResult {
+impl TrackedLease {
+    fn check_no_early_expiry(&self, id: LeaseId, rate_percent_max: u64) -> CheckResult {
         // Clocks have a resolution of 1 ms.
         let time = (self.ttl - 1000) * 100 / rate_percent_max;
         let (Some(sent), Some((Some(proposed), _))) = (self.sent, self.ended) else { return Ok(()) };
-        require(NAME, proposed >= sent + time, || {
+        ensure_invariant(NAME, proposed >= sent + time, || {
             format!(
                 "the end of lease {id} was proposed at {proposed} us; a request sent at {sent} us was acknowledged, \
                  since which it lives for {time} us at least"

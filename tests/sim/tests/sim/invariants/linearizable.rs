@@ -15,13 +15,13 @@ use types::{KeyRange, KeyValue, Revision};
 
 use super::committed_log::CommittedLog;
 use super::model::{ExpectedResult, Model};
-use super::{CheckResult, require};
+use super::{CheckResult, ensure_invariant};
 use crate::history::{History, Operation, Request, Response};
 
 const NAME: &str = "linearizable";
 
 /// The order of all writes, and the resulting states.
-pub(crate) struct WriteOrder {
+pub(crate) struct LinearizedWrites {
     model: Model,
     // By operation number.
     positions: BTreeMap<u64, WritePosition>,
@@ -37,7 +37,7 @@ struct WritePosition {
     expected: ExpectedResult,
 }
 
-impl WriteOrder {
+impl LinearizedWrites {
     /// Finds every write in the log.
     pub(crate) fn new(history: &History, committed: &CommittedLog) -> Result<Self, super::Violation> {
         let numbers: BTreeMap<&Bytes, u64> = (0..history.next_id())
@@ -51,7 +51,7 @@ impl WriteOrder {
                     WritePosition { position: (*index, at), revision: order.model.revision(), expected };
                 let Some(number) = numbers.get(&command.encode()) else { continue };
                 let earlier = order.positions.insert(*number, written);
-                require(NAME, earlier.is_none(), || {
+                ensure_invariant(NAME, earlier.is_none(), || {
                     let first = earlier.map(|earlier| earlier.position);
                     format!(
                         "operation {number} was executed twice, at {first:?} and at {:?}",
@@ -82,15 +82,17 @@ impl WriteOrder {
         pairs: &[KeyValue],
     ) -> CheckResult {
         let state = self.model.keys_at(revision.0);
-        require(property, state.is_some(), || format!("a read saw the unknown revision {revision}"))?;
+        ensure_invariant(property, state.is_some(), || {
+            format!("a read saw the unknown revision {revision}")
+        })?;
         let Some(state) = state else { return Ok(()) };
         let wanted: Vec<_> = state.iter().filter(|(key, _)| range.contains(key)).collect();
         let same = wanted.len() == pairs.len()
             && wanted
                 .iter()
                 .zip(pairs)
-                .all(|((key, value), pair)| *key == pair.key.as_ref() && value.matches(pair));
-        require(property, same, || {
+                .all(|((key, value), pair)| *key == pair.key.as_ref() && value.matches_key_value(pair));
+        ensure_invariant(property, same, || {
             format!("a read at revision {revision} returned {pairs:?}, expected {wanted:?}")
         })
     }
@@ -98,14 +100,14 @@ impl WriteOrder {
 
 /// The latest position of all operations that have ended. Operations that begin later must not be placed before it.
 #[derive(Clone, Copy, Debug, Default)]
-struct HighWaterMark {
+struct LatestCompletedPosition {
     position: (u64, usize),
     revision: u64,
     v2_index: u64,
 }
 
 /// Checks a whole history.
-pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
+pub(crate) fn check_history(history: &History, order: &LinearizedWrites) -> CheckResult {
     let mut moments: Vec<(u64, u64, bool)> = Vec::new();
     for (operation, number) in history.operations.iter().zip(0..) {
         moments.push((operation.began, number, true));
@@ -115,7 +117,7 @@ pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
         }
     }
     moments.sort_unstable();
-    let mut ended = HighWaterMark::default();
+    let mut ended = LatestCompletedPosition::default();
     for (_, number, begins) in moments {
         let operation = &history.operations[number as usize];
         if begins {
@@ -129,14 +131,14 @@ pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
 
 /// An operation must not be placed before those that had ended when it began.
 fn check_real_time_order(
-    order: &WriteOrder,
+    order: &LinearizedWrites,
     number: u64,
     operation: &Operation,
-    ended: HighWaterMark,
+    ended: LatestCompletedPosition,
 ) -> CheckResult {
     match (&operation.request, &operation.response) {
         (Request::LinearRead(_), Some(Response::Read { revision, v2_index, .. })) => {
-            require(NAME, revision.0 >= ended.revision && *v2_index >= ended.v2_index, || {
+            ensure_invariant(NAME, revision.0 >= ended.revision && *v2_index >= ended.v2_index, || {
                 format!(
                     "read {number} at member {} saw revision {revision} and v2 index {v2_index}, but when it began \
                      a client had already received revision {} and v2 index {}",
@@ -146,7 +148,7 @@ fn check_real_time_order(
         }
         (Request::Write { .. }, _) => {
             let Some(at) = order.positions.get(&number) else { return Ok(()) };
-            require(NAME, at.position > ended.position && at.revision >= ended.revision, || {
+            ensure_invariant(NAME, at.position > ended.position && at.revision >= ended.revision, || {
                 format!("write {number} is at {at:?}, before operations that ended earlier: {ended:?}")
             })
         }
@@ -156,20 +158,20 @@ fn check_real_time_order(
 
 /// Checks that a response matches the order, and updates `ended`.
 fn check_response(
-    order: &WriteOrder,
+    order: &LinearizedWrites,
     number: u64,
     operation: &Operation,
-    ended: &mut HighWaterMark,
+    ended: &mut LatestCompletedPosition,
 ) -> CheckResult {
     match (&operation.request, &operation.response) {
         (Request::Write { .. }, Some(Response::Done(outcome))) => {
             let at = order.positions.get(&number);
-            require(NAME, at.is_some(), || {
+            ensure_invariant(NAME, at.is_some(), || {
                 format!("write {number} was acknowledged by member {} and is not in the log", operation.node)
             })?;
             let Some(at) = at else { return Ok(()) };
             let fits = outcome.revision.0 == at.revision && is_expected_outcome(outcome, at.expected);
-            require(NAME, fits, || format!("write {number} returned {outcome:?}, expected {at:?}"))?;
+            ensure_invariant(NAME, fits, || format!("write {number} returned {outcome:?}, expected {at:?}"))?;
             ended.position = ended.position.max(at.position);
             ended.revision = ended.revision.max(at.revision);
             if let Ok(Effect::V2(Ok(events))) = &outcome.result {
@@ -187,9 +189,11 @@ fn check_response(
     }
 }
 
-fn check_refused_write(order: &WriteOrder, number: u64) -> CheckResult {
+fn check_refused_write(order: &LinearizedWrites, number: u64) -> CheckResult {
     let at = order.positions.get(&number);
-    require(NAME, at.is_none(), || format!("write {number} was reported as not executed, but is at {at:?}"))
+    ensure_invariant(NAME, at.is_none(), || {
+        format!("write {number} was reported as not executed, but is at {at:?}")
+    })
 }
 
 fn is_expected_outcome(outcome: &Outcome, expected: ExpectedResult) -> bool {

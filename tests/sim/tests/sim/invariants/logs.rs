@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, require};
+use super::{CheckResult, ensure_invariant};
 
 const NAME: &str = "logs";
 
@@ -29,11 +29,11 @@ impl LogChecker {
         hash: u64,
     ) -> CheckResult {
         let first = self.entries.entry((index, term)).or_insert(WrittenEntry { hash, prev_term, node });
-        require(NAME, first.hash == hash, || {
+        ensure_invariant(NAME, first.hash == hash, || {
             format!("entry {index} of term {term} is not the same at members {} and {node}", first.node)
         })?;
         let agree = first.prev_term.is_none() || prev_term.is_none() || first.prev_term == prev_term;
-        require(NAME, agree, || {
+        ensure_invariant(NAME, agree, || {
             format!(
                 "the entry before {index} of term {term} has term {:?} at member {} and {prev_term:?} at member {node}",
                 first.prev_term, first.node
@@ -45,7 +45,7 @@ impl LogChecker {
 }
 
 /// A hash of the parts of an entry. FNV-1a is the same on every machine.
-pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
+pub(crate) fn fnv1a_hash(parts: &[&[u8]]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for part in parts {
         for byte in part.iter().chain(&(part.len() as u64).to_le_bytes()) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use consensus::{MemberChange, ReplicaStatus};
 use types::MemberId;
 
-use super::{CheckResult, require};
+use super::{CheckResult, ensure_invariant};
 
 const NAME: &str = "membership";
 
@@ -29,7 +29,7 @@ pub(crate) struct MembershipChecker {
 
 impl MembershipChecker {
     /// The cluster is created at `index`.
-    pub(crate) fn bootstrap(&mut self, index: u64, voters: impl Iterator<Item = MemberId>) {
+    pub(crate) fn record_initial_voters(&mut self, index: u64, voters: impl Iterator<Item = MemberId>) {
         self.history.insert(index, MemberSet { voters: voters.collect(), ..MemberSet::default() });
     }
 
@@ -49,13 +49,13 @@ impl MembershipChecker {
     }
 
     /// The state machine accepted a change in the entry at `index`.
-    pub(crate) fn check_change(&mut self, index: u64, change: MemberChange) -> CheckResult {
+    pub(crate) fn check_member_change(&mut self, index: u64, change: MemberChange) -> CheckResult {
         if self.history.contains_key(&index) {
             return Ok(());
         }
         let mut set = self.members_at(index);
         let id = change.member();
-        require(NAME, !set.removed.contains(&id), || {
+        ensure_invariant(NAME, !set.removed.contains(&id), || {
             format!("entry {index} adds member {id} again, which was removed")
         })?;
         let legal = match change {
@@ -67,26 +67,31 @@ impl MembershipChecker {
                 set.voters.remove(&id) | set.learners.remove(&id)
             }
         };
-        require(NAME, legal, || {
+        ensure_invariant(NAME, legal, || {
             format!("entry {index} has the accepted change {change:?}, which changes nothing")
         })?;
-        require(NAME, !set.voters.is_empty(), || format!("entry {index} leaves no voting member"))?;
+        ensure_invariant(NAME, !set.voters.is_empty(), || format!("entry {index} leaves no voting member"))?;
         self.history.insert(index, set);
         Ok(())
     }
 
     /// The member list that a member uses after it applied `index`.
-    pub(crate) fn check_replica(&self, node: usize, index: u64, status: &ReplicaStatus) -> CheckResult {
+    pub(crate) fn check_replica_members(
+        &self,
+        node: usize,
+        index: u64,
+        status: &ReplicaStatus,
+    ) -> CheckResult {
         let set = self.members_at(index);
         let same = set.voters.iter().eq(&status.voters) && set.learners.iter().eq(&status.learners);
-        require(NAME, same, || {
+        ensure_invariant(NAME, same, || {
             format!(
                 "member {node} has applied {index} and has voters {:?}, learners {:?}; the log results in {set:?}",
                 status.voters, status.learners
             )
         })?;
         let tracked = status.peers.iter().find(|peer| set.removed.contains(&peer.id));
-        require(NAME, tracked.is_none(), || {
+        ensure_invariant(NAME, tracked.is_none(), || {
             format!("member {node} leads and still tracks the progress of {tracked:?}, which was removed")
         })
     }

@@ -2,13 +2,12 @@
 //! allowed.
 //!
 //! Some are checked during the run ([`leaders`], [`durability`], [`logs`], [`committed`], [`state`], [`expiry`],
-//! [`leases`], [`membership`]), others afterwards on the recorded history ([`linearizable`], [`reads`], [`events`],
+//! [`leases`], [`membership`]), others afterwards on the recorded history ([`linearizable`], [`reads`], [`event_history`],
 //! [`watches`], [`lease_keys`]).
 
 pub(crate) mod committed_log;
 pub(crate) mod durability;
-pub(crate) mod events;
-pub(crate) mod expiry;
+pub(crate) mod event_history;
 pub(crate) mod leaders;
 pub(crate) mod lease_keys;
 pub(crate) mod leases;
@@ -18,6 +17,7 @@ pub(crate) mod membership;
 pub(crate) mod model;
 pub(crate) mod reads;
 pub(crate) mod state;
+pub(crate) mod v2_expiry;
 pub(crate) mod watches;
 
 use std::fmt;
@@ -48,7 +48,11 @@ impl fmt::Display for Violation {
 pub(crate) type CheckResult = Result<(), Violation>;
 
 /// Returns a violation of `property` unless `holds`.
-pub(crate) fn require(property: &'static str, holds: bool, what: impl FnOnce() -> String) -> CheckResult {
+pub(crate) fn ensure_invariant(
+    property: &'static str,
+    holds: bool,
+    what: impl FnOnce() -> String,
+) -> CheckResult {
     if holds { Ok(()) } else { Err(Violation::new(property, what())) }
 }
 
@@ -66,7 +70,7 @@ pub(crate) struct InvariantCheckers {
     /// Leases do not end too early, and only by a leader.
     pub(crate) leases: leases::LeaseChecker,
     /// v2 nodes do not expire too early, and only by a leader.
-    pub(crate) expiry: expiry::ExpiryChecker,
+    pub(crate) expiry: v2_expiry::ExpiryChecker,
     /// One change at a time, and removed members stay removed.
     pub(crate) membership: membership::MembershipChecker,
 }

@@ -18,7 +18,7 @@ pub(crate) struct VersionedValue {
 }
 
 /// The keys at one revision.
-pub(crate) type Keys = BTreeMap<Vec<u8>, VersionedValue>;
+pub(crate) type KeysAtRevision = BTreeMap<Vec<u8>, VersionedValue>;
 
 /// The expected result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(crate) enum ExpectedResult {
 
 /// The keyspace.
 pub(crate) struct Model {
-    states: Vec<Rc<Keys>>,
+    states: Vec<Rc<KeysAtRevision>>,
     compacted_revision: u64,
     /// The index of the entry that granted each lease.
     leases: BTreeMap<LeaseId, u64>,
@@ -52,7 +52,7 @@ pub(crate) struct Model {
 impl Model {
     /// An empty keyspace at revision 1.
     pub(crate) fn new() -> Self {
-        let nothing: Rc<Keys> = Rc::default();
+        let nothing: Rc<KeysAtRevision> = Rc::default();
         Self { states: vec![Rc::clone(&nothing), nothing], compacted_revision: 0, leases: BTreeMap::new() }
     }
 
@@ -67,7 +67,7 @@ impl Model {
     }
 
     /// The keys at a revision.
-    pub(crate) fn keys_at(&self, revision: u64) -> Option<&Keys> {
+    pub(crate) fn keys_at(&self, revision: u64) -> Option<&KeysAtRevision> {
         self.states.get(revision as usize).map(Rc::as_ref)
     }
 
@@ -87,14 +87,14 @@ impl Model {
         match command {
             Command::Put(put) => {
                 let op = TxnOp::Put(put.clone());
-                self.transact(
+                self.with_txn(
                     |change| if change.is_valid(&op) { change.put(put) } else { ExpectedResult::Refused },
                 )
             }
-            Command::DeleteRange(delete) => self.transact(|change| {
+            Command::DeleteRange(delete) => self.with_txn(|change| {
                 ExpectedResult::Deleted(change.delete(|key, _| delete.range.contains(key)))
             }),
-            Command::Txn(txn) => self.transact(|change| change.txn(txn)),
+            Command::Txn(txn) => self.with_txn(|change| change.apply_txn(txn)),
             Command::Compact(revision) => {
                 let revision = u64::try_from(*revision).unwrap_or_default();
                 let accepted = revision > self.compacted_revision && revision <= self.revision();
@@ -108,25 +108,25 @@ impl Model {
                 ExpectedResult::Granted
             }
             Command::RevokeLeases(leases) => {
-                ExpectedResult::Revoked(leases.iter().filter(|lease| self.revoke(lease)).count())
+                ExpectedResult::Revoked(leases.iter().filter(|lease| self.revoke_lease(lease)).count())
             }
             _ => ExpectedResult::Other,
         }
     }
 
     /// Revokes a lease and deletes its keys in a separate revision. Returns whether the lease existed.
-    fn revoke(&mut self, lease: &Revocation) -> bool {
+    fn revoke_lease(&mut self, lease: &Revocation) -> bool {
         let known = self.leases.get(&lease.id);
         let ends = known.is_some_and(|known| lease.born.is_none_or(|born| born.0 == *known));
         if ends {
             self.leases.remove(&lease.id);
-            self.transact(|change| change.delete(|_, value| value.lease == lease.id));
+            self.with_txn(|change| change.delete(|_, value| value.lease == lease.id));
         }
         ends
     }
 
     /// Executes a change of the keys, which creates at most one revision.
-    fn transact<T>(&mut self, body: impl FnOnce(&mut PendingTxn<'_>) -> T) -> T {
+    fn with_txn<T>(&mut self, body: impl FnOnce(&mut PendingTxn<'_>) -> T) -> T {
         let before = Rc::clone(&self.states[self.revision() as usize]);
         let (keys, revision) = ((*before).clone(), self.revision() + 1);
         let mut change = PendingTxn { before: &before, leases: &self.leases, keys, revision, changed: false };
@@ -138,15 +138,15 @@ impl Model {
         done
     }
 
-    fn latest_keys(&self) -> &Keys {
+    fn latest_keys(&self) -> &KeysAtRevision {
         &self.states[self.revision() as usize]
     }
 }
 
 struct PendingTxn<'a> {
-    before: &'a Keys,
+    before: &'a KeysAtRevision,
     leases: &'a BTreeMap<LeaseId, u64>,
-    keys: Keys,
+    keys: KeysAtRevision,
     revision: u64,
     changed: bool,
 }
@@ -183,7 +183,7 @@ impl PendingTxn<'_> {
         deleted
     }
 
-    fn txn(&mut self, txn: &Txn) -> ExpectedResult {
+    fn apply_txn(&mut self, txn: &Txn) -> ExpectedResult {
         let holds = txn.compare.iter().all(|compare| {
             let found = compare.range.as_single().and_then(|key| self.before.get(key.as_ref()));
             let equal = match &compare.target {
@@ -215,7 +215,7 @@ impl PendingTxn<'_> {
 
 impl VersionedValue {
     /// Whether a pair that was read is equal to this value.
-    pub(crate) fn matches(&self, pair: &KeyValue) -> bool {
+    pub(crate) fn matches_key_value(&self, pair: &KeyValue) -> bool {
         let received = (pair.create_revision.0, pair.mod_revision.0, pair.version);
         self.bytes == pair.value.as_ref()
             && (self.created, self.modified, self.version) == received

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use super::linearizable::WriteOrder;
-use super::{CheckResult, require};
+use super::linearizable::LinearizedWrites;
+use super::{CheckResult, ensure_invariant};
 use crate::history::{History, Request, Response};
 
 const NAME: &str = "reads";
 
 /// Compares all serializable reads of a history with the states of the model.
-pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
+pub(crate) fn check_serializable_reads(history: &History, order: &LinearizedWrites) -> CheckResult {
     let mut newest: BTreeMap<(usize, u64), u64> = BTreeMap::new();
     let mut reads: Vec<_> = history.operations.iter().filter(|read| read.ended.is_some()).collect();
     reads.sort_by_key(|read| read.ended);
@@ -22,7 +22,7 @@ pub(crate) fn check(history: &History, order: &WriteOrder) -> CheckResult {
         };
         order.check_read(NAME, range, *revision, pairs)?;
         let seen = newest.entry((read.node, read.process)).or_default();
-        require(NAME, *seen <= revision.0, || {
+        ensure_invariant(NAME, *seen <= revision.0, || {
             format!("member {} returned revision {} after {seen}", read.node, revision.0)
         })?;
         *seen = revision.0;

@@ -10,8 +10,8 @@ use types::v2::{Path, Watch};
 use v2store::HISTORY_EVENTS_MAX;
 
 use super::committed_log::CommittedLog;
-use super::{CheckResult, Violation, logs, require};
-use crate::disk::Row;
+use super::{CheckResult, Violation, ensure_invariant, logs};
+use crate::disk::DatabaseRow;
 
 const NAME: &str = "state";
 
@@ -29,16 +29,18 @@ impl StateChecker {
     /// A member has this state at this index.
     pub(crate) fn check_hash(&mut self, node: usize, index: u64, hash: u64) -> CheckResult {
         let (first, who) = *self.by_index.entry(index).or_insert((hash, node));
-        require(NAME, first == hash, || format!("members {who} and {node} differ at index {index}"))
+        ensure_invariant(NAME, first == hash, || format!("members {who} and {node} differ at index {index}"))
     }
 
     /// Compares the member's fingerprint for this index, which members also compare with each other.
     pub(crate) fn check_fingerprint(&mut self, node: usize, machine: &StateMachine) -> CheckResult {
         let index = machine.position().index;
         let received = machine.fingerprints().at(index);
-        require(NAME, received.is_some(), || format!("member {node} has no fingerprint of {index}"))?;
+        ensure_invariant(NAME, received.is_some(), || {
+            format!("member {node} has no fingerprint of {index}")
+        })?;
         let (first, who) = self.fingerprints.entry(index.0).or_insert((received, node));
-        require(NAME, *first == received, || {
+        ensure_invariant(NAME, *first == received, || {
             format!("members {who} and {node} have different fingerprints at index {index}")
         })
     }
@@ -54,7 +56,7 @@ impl StateChecker {
             return Err(Violation::new(NAME, format!("member {node} applied {index}, never committed")));
         };
         let first = entry.outcomes.get_or_insert_with(|| outcomes.to_vec());
-        require(NAME, first == outcomes, || {
+        ensure_invariant(NAME, first == outcomes, || {
             format!("entry {index} has other outcomes at member {node}: {outcomes:?}, not {first:?}")
         })
     }
@@ -65,17 +67,17 @@ impl StateChecker {
 const EVENT_ROW_PREFIX: u8 = 0;
 
 /// The complete history of v2 events.
-fn v2_events(machine: &StateMachine) -> String {
+fn dump_v2_event_history(machine: &StateMachine) -> String {
     let since = machine.v2().index().saturating_sub(HISTORY_EVENTS_MAX - 1).max(1);
     let all = Watch { path: Path::clean("/"), recursive: true, stream: true, since: Some(since) };
     format!("{:?}", machine.v2().events_since(&all, since, usize::MAX))
 }
 
 /// A hash of everything that is replicated, given all rows of the store.
-pub(crate) fn hash(machine: &StateMachine, rows: &[Row]) -> Result<u64, Violation> {
+pub(crate) fn hash_replicated_state(machine: &StateMachine, rows: &[DatabaseRow]) -> Result<u64, Violation> {
     let kv = machine.mvcc().hash_kv(None).map_err(|error| Violation::new(NAME, error.to_string()))?;
     let kv = format!("{kv:?}");
-    let events = v2_events(machine);
+    let events = dump_v2_event_history(machine);
     let mut parts: Vec<&[u8]> = vec![kv.as_bytes(), events.as_bytes()];
     for (family, key, value) in rows {
         let counts = match family {
@@ -89,5 +91,5 @@ pub(crate) fn hash(machine: &StateMachine, rows: &[Row]) -> Result<u64, Violatio
             parts.extend([key.as_slice(), value.as_slice()]);
         }
     }
-    Ok(logs::hash(&parts))
+    Ok(logs::fnv1a_hash(&parts))
 }

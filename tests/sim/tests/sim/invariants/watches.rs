@@ -4,9 +4,9 @@
 
 use types::{Event, EventKind, KeyRange, KeyValue};
 
-use super::linearizable::WriteOrder;
-use super::model::{Keys, VersionedValue};
-use super::{CheckResult, require};
+use super::linearizable::LinearizedWrites;
+use super::model::{KeysAtRevision, VersionedValue};
+use super::{CheckResult, ensure_invariant};
 
 const NAME: &str = "watches";
 
@@ -24,31 +24,35 @@ pub(crate) enum WatchMessage {
 }
 
 /// Checks the messages of a watch. In the end it must have received everything.
-pub(crate) fn check(
+pub(crate) fn check_watch_messages(
     range: &KeyRange,
     prev_kv: bool,
     received: &[WatchMessage],
-    order: &WriteOrder,
+    order: &LinearizedWrites,
 ) -> CheckResult {
     let mut watch = WatchChecker { range, prev_kv, next: None, order };
     for received in received {
         match received {
             WatchMessage::Created(revision) => {
                 let next = *watch.next.get_or_insert(*revision);
-                require(NAME, next == *revision, || format!("a watch resumes at {revision}, not {next}"))?;
+                ensure_invariant(NAME, next == *revision, || {
+                    format!("a watch resumes at {revision}, not {next}")
+                })?;
             }
             WatchMessage::Events(events) => {
                 for of_revision in events.chunk_by(|one, other| one.kv.mod_revision == other.kv.mod_revision)
                 {
-                    watch.check_revision(of_revision)?;
+                    watch.check_events_of_revision(of_revision)?;
                 }
             }
             WatchMessage::Progress(revision) => watch.check_no_gap(*revision + 1, "progress")?,
             WatchMessage::Compacted(compacted) => {
                 let next = watch.next.unwrap_or_default();
-                require(NAME, next < *compacted && *compacted <= order.model().compacted_revision(), || {
-                    format!("{compacted} is reported as compacted to a watch that needs {next}")
-                })?;
+                ensure_invariant(
+                    NAME,
+                    next < *compacted && *compacted <= order.model().compacted_revision(),
+                    || format!("{compacted} is reported as compacted to a watch that needs {next}"),
+                )?;
                 watch.next = Some(*compacted);
             }
         }
@@ -63,7 +67,7 @@ struct WatchChecker<'a> {
     range: &'a KeyRange,
     prev_kv: bool,
     next: Option<u64>,
-    order: &'a WriteOrder,
+    order: &'a LinearizedWrites,
 }
 
 impl WatchChecker<'_> {
@@ -72,7 +76,7 @@ impl WatchChecker<'_> {
         let next = self.next.unwrap_or(end);
         for revision in next..end {
             let missed = self.changed_keys(revision);
-            require(NAME, missed.is_empty(), || {
+            ensure_invariant(NAME, missed.is_empty(), || {
                 format!("a watch of {:?} never received {missed:?} at {revision}, before {why}", self.range)
             })?;
         }
@@ -81,10 +85,10 @@ impl WatchChecker<'_> {
     }
 
     /// Checks all events of one revision.
-    fn check_revision(&mut self, events: &[Event]) -> CheckResult {
+    fn check_events_of_revision(&mut self, events: &[Event]) -> CheckResult {
         let revision = events.first().map_or(0, |first| first.kv.mod_revision.0);
         let next = self.next.unwrap_or_default();
-        require(NAME, revision >= next, || {
+        ensure_invariant(NAME, revision >= next, || {
             format!("received {revision}, expected {next} or later: {events:?}")
         })?;
         self.check_no_gap(revision, "the next event")?;
@@ -92,7 +96,9 @@ impl WatchChecker<'_> {
         let mut received: Vec<&Event> = events.iter().collect();
         received.sort_by(|one, other| one.kv.key.cmp(&other.kv.key));
         let keys: Vec<&[u8]> = received.iter().map(|event| event.kv.key.as_ref()).collect();
-        require(NAME, keys == wanted, || format!("at {revision} received {keys:?}, not {wanted:?}"))?;
+        ensure_invariant(NAME, keys == wanted, || {
+            format!("at {revision} received {keys:?}, not {wanted:?}")
+        })?;
         for event in received {
             self.check_event(event, revision)?;
         }
@@ -108,19 +114,21 @@ impl WatchChecker<'_> {
             after.and_then(|keys| keys.get(kv.key.as_ref())),
         );
         let is_right = match (kind, new) {
-            (EventKind::Put, Some(new)) => new.matches(kv),
+            (EventKind::Put, Some(new)) => new.matches_key_value(kv),
             (EventKind::Delete, None) => kv.value.is_empty() && (kv.create_revision.0, kv.version) == (0, 0),
             _ => false,
         };
-        require(NAME, is_right, || format!("received {event:?}, expected {new:?}"))?;
+        ensure_invariant(NAME, is_right, || format!("received {event:?}, expected {new:?}"))?;
         let is_known = |prev: &KeyValue| {
-            old.is_some_and(|old: &VersionedValue| old.matches(prev) && *prev.key == *kv.key)
+            old.is_some_and(|old: &VersionedValue| old.matches_key_value(prev) && *prev.key == *kv.key)
         };
         let is_right = match prev {
             Some(prev) => self.prev_kv && is_known(prev),
             None => !self.prev_kv || old.is_none() || revision <= self.order.model().compacted_revision(),
         };
-        require(NAME, is_right, || format!("the previous value in {event:?} is {prev:?}, expected {old:?}"))
+        ensure_invariant(NAME, is_right, || {
+            format!("the previous value in {event:?} is {prev:?}, expected {old:?}")
+        })
     }
 
     /// The keys in the range that were changed by a revision, sorted.
@@ -135,7 +143,7 @@ impl WatchChecker<'_> {
         keys
     }
 
-    fn keys_at(&self, revision: u64) -> Option<&Keys> {
+    fn keys_at(&self, revision: u64) -> Option<&KeysAtRevision> {
         self.order.model().keys_at(revision)
     }
 }

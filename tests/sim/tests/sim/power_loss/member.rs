@@ -22,7 +22,7 @@ const KEYS: usize = 5;
 const V2_FIRST_INDEX: u64 = 3;
 
 /// Everything that survives a crash: the disks, and what clients know.
-pub(crate) struct Disks {
+pub(crate) struct DurableState {
     /// The disk of the WAL.
     pub(crate) wal: SimDisk,
     database: Options,
@@ -41,7 +41,7 @@ pub(crate) enum RunError {
     Refused(String),
 }
 
-impl Disks {
+impl DurableState {
     /// Empty disks.
     pub(crate) fn new() -> Self {
         Self {
@@ -64,7 +64,7 @@ impl Disks {
 }
 
 /// A running member, from start to crash.
-pub(crate) struct Process {
+pub(crate) struct MemberProcess {
     number: u32,
     wal: Wal,
     machine: StateMachine,
@@ -73,9 +73,9 @@ pub(crate) struct Process {
     acknowledged: Vec<String>,
 }
 
-impl Process {
+impl MemberProcess {
     /// Starts a member on `disks` and lets it apply the entries in its WAL.
-    pub(crate) fn start(disks: &Disks, number: u32) -> Result<Self, RunError> {
+    pub(crate) fn start(disks: &DurableState, number: u32) -> Result<Self, RunError> {
         let refused =
             |error: &dyn std::error::Error| RunError::Refused(format!("{error}: {:?}", error.source()));
         let store = Arc::new(Store::open(&disks.path, &disks.database).map_err(|error| refused(&error))?);
@@ -111,7 +111,7 @@ impl Process {
             .map(|position| {
                 let value = format!("process {} position {position}", self.number);
                 Proposal {
-                    data: command(position, &value).encode(),
+                    data: write_command_at(position, &value).encode(),
                     ticket: value,
                     kind: ProposalKind::Normal,
                 }
@@ -122,7 +122,7 @@ impl Process {
     }
 
     /// Flushes the database and releases the WAL up to that position.
-    pub(crate) fn flush(&mut self) -> Result<(), RunError> {
+    pub(crate) fn flush_and_release_wal(&mut self) -> Result<(), RunError> {
         let store = self.machine.store();
         store.flush().map_err(|error| RunError::Refused(error.to_string()))?;
         let flushed =
@@ -144,26 +144,26 @@ impl Process {
             // The key's revision shows which command wrote it, because commands alternate between v3 and v2.
             let position = usize::try_from(pair.mod_revision.0 - 2).expect("small") * 2;
             let value = String::from_utf8(pair.value.to_vec()).expect("text");
-            assert_eq!(pair.key, key(position).into_bytes(), "{note}: position {position}");
+            assert_eq!(pair.key, v3_key_at(position).into_bytes(), "{note}: position {position}");
             assert_eq!(
                 position,
                 last_write_to_key(position, self.applied),
                 "{note}: an older value shows at {position}"
             );
-            check_value(&value, position, acknowledged, note);
+            check_recovered_value(&value, position, acknowledged, note);
         }
         for position in (1..self.applied)
             .step_by(2)
             .filter(|position| *position == last_write_to_key(*position, self.applied))
         {
-            let get = v2::Get { path: path(position), recursive: false, sorted: false };
+            let get = v2::Get { path: v2_path_at(position), recursive: false, sorted: false };
             let event = self
                 .machine
                 .v2()
                 .get(&get, Timestamp(0))
                 .unwrap_or_else(|refusal| panic!("{note}: {refusal:?}"));
             let value = String::from_utf8(event.node.value.expect("a file").to_vec()).expect("text");
-            check_value(&value, position, acknowledged, note);
+            check_recovered_value(&value, position, acknowledged, note);
         }
     }
 
@@ -200,7 +200,7 @@ impl Process {
                     while self.acknowledged.len() < self.applied - tickets.len() {
                         // This command was never acknowledged, but has survived. From now on it must be kept.
                         let position = self.acknowledged.len();
-                        self.acknowledged.push(self.value_at(position).unwrap_or_default());
+                        self.acknowledged.push(self.value_written_at(position).unwrap_or_default());
                     }
                     self.acknowledged.extend(tickets);
                 }
@@ -224,13 +224,13 @@ impl Process {
         v3 + v2
     }
 
-    fn value_at(&self, position: usize) -> Option<String> {
+    fn value_written_at(&self, position: usize) -> Option<String> {
         let value = if position.is_multiple_of(2) {
-            let mut query = RangeQuery::new(KeyRange::single(key(position)));
+            let mut query = RangeQuery::new(KeyRange::single(v3_key_at(position)));
             query.at = Some(types::Revision(position as u64 / 2 + 2));
             self.machine.mvcc().range(&query).ok()?.1.kvs.pop()?.value
         } else {
-            let get = v2::Get { path: path(position), recursive: false, sorted: false };
+            let get = v2::Get { path: v2_path_at(position), recursive: false, sorted: false };
             let node = self.machine.v2().get(&get, Timestamp(0)).ok()?.node;
             (node.modified_index == position as u64 / 2 + 1 + V2_FIRST_INDEX).then_some(node.value?)?
         };
@@ -238,7 +238,7 @@ impl Process {
     }
 }
 
-fn open_wal(disks: &Disks) -> Result<(Wal, HardState), RunError> {
+fn open_wal(disks: &DurableState) -> Result<(Wal, HardState), RunError> {
     let identity = Identity { cluster: 1, member: MEMBER.0, salt: 3 };
     let config = wal::Config { background: false, segment_bytes: 4096, ..wal::Config::new(identity) };
     let (mut wal, recovered) =
@@ -267,11 +267,11 @@ fn member_record() -> MemberRecord {
 
 /// The command at a position: even ones write v3, odd ones v2. A lost value may only reappear at the position where
 /// it was proposed.
-fn command(position: usize, value: &str) -> Command {
+fn write_command_at(position: usize, value: &str) -> Command {
     let value = Bytes::copy_from_slice(value.as_bytes());
     if position.is_multiple_of(2) {
         Command::Put(Put {
-            key: key(position),
+            key: v3_key_at(position),
             value,
             lease: LeaseId::NONE,
             prev_kv: false,
@@ -279,21 +279,26 @@ fn command(position: usize, value: &str) -> Command {
             ignore_lease: false,
         })
     } else {
-        let write =
-            Write::Set { path: path(position), value, dir: false, expiry: Expiry::Never, refresh: false };
+        let write = Write::Set {
+            path: v2_path_at(position),
+            value,
+            dir: false,
+            expiry: Expiry::Never,
+            refresh: false,
+        };
         Command::V2 { write, now: Timestamp(0) }
     }
 }
 
-fn key(position: usize) -> Key {
+fn v3_key_at(position: usize) -> Key {
     Key::new(format!("k{}", position / 2 % KEYS).into()).expect("not empty")
 }
 
-fn path(position: usize) -> Path {
+fn v2_path_at(position: usize) -> Path {
     Path::clean(&format!("/k{}", position / 2 % KEYS))
 }
 
-fn check_value(value: &str, position: usize, acknowledged: &[String], note: &str) {
+fn check_recovered_value(value: &str, position: usize, acknowledged: &[String], note: &str) {
     assert!(
         value.ends_with(&format!(" position {position}")),
         "{note}: {value:?} was never proposed at {position}"

@@ -7,35 +7,36 @@
 
 mod member;
 
-use member::{Disks, Process, RunError};
+use member::{DurableState, MemberProcess, RunError};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use wal::sim::PowerLossPolicy;
 
 /// Steps of a short run: enough for a start, two batches, and a flush between them.
-const SMALL_HISTORY: [Step; 4] = [Step::Propose(2), Step::Flush, Step::Propose(1), Step::Propose(1)];
+const SMALL_HISTORY: [WorkloadStep; 4] =
+    [WorkloadStep::Propose(2), WorkloadStep::Flush, WorkloadStep::Propose(1), WorkloadStep::Propose(1)];
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum WorkloadStep {
     /// Proposes this many commands at once and waits for them.
     Propose(usize),
     /// Flushes the database and releases the WAL up to that position.
     Flush,
 }
 
-fn run_step(process: &mut Process, step: Step) -> Result<(), RunError> {
+fn run_step(process: &mut MemberProcess, step: WorkloadStep) -> Result<(), RunError> {
     match step {
-        Step::Propose(many) => process.propose(many),
-        Step::Flush => process.flush(),
+        WorkloadStep::Propose(many) => process.propose(many),
+        WorkloadStep::Flush => process.flush_and_release_wal(),
     }
 }
 
 /// Runs the short history until the power fails at the disk's write number `change`. Returns whether it failed.
-fn small_history(change: u64) -> (Disks, bool) {
-    let mut disks = Disks::new();
+fn run_small_history_until_power_loss(change: u64) -> (DurableState, bool) {
+    let mut disks = DurableState::new();
     disks.wal.cut_power_at(change);
     let mut cut = false;
-    match Process::start(&disks, 0) {
+    match MemberProcess::start(&disks, 0) {
         Ok(mut process) => {
             for step in SMALL_HISTORY {
                 if run_step(&mut process, step).is_err() {
@@ -54,7 +55,7 @@ fn small_history(change: u64) -> (Disks, bool) {
 fn small_histories_survive_losing_any_unsynced_writes() {
     let mut losses = 0_u64;
     for change in 0.. {
-        let (disks, cut) = small_history(change);
+        let (disks, cut) = run_small_history_until_power_loss(change);
         if !cut {
             assert!(change > 8, "a small history makes more changes than {change}");
             break;
@@ -64,7 +65,7 @@ fn small_histories_survive_losing_any_unsynced_writes() {
         for kept in 0..1_u64 << pending {
             losses += 1;
             let after = disks.after_power_loss(PowerLossPolicy::Keep(kept));
-            let mut process = Process::start(&after, 1).unwrap_or_else(|stop| {
+            let mut process = MemberProcess::start(&after, 1).unwrap_or_else(|stop| {
                 panic!("no start after a loss at change {change}, kept {kept:b}: {stop:?}")
             });
             process
@@ -80,20 +81,20 @@ fn long_histories_survive_random_power_losses() {
     let first = crate::env_number("SEED").unwrap_or(1);
     for seed in first..first + 150 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut disks = Disks::new();
+        let mut disks = DurableState::new();
         for number in 0..rng.random_range(2..6) {
             let note = format!("SEED={seed}, process {number}");
             if rng.random_bool(0.8) {
                 disks.wal.cut_power_at(disks.wal.change_count() + rng.random_range(0..60));
             }
-            match Process::start(&disks, number) {
+            match MemberProcess::start(&disks, number) {
                 Ok(mut process) => {
                     process.check_acknowledged_writes(&disks.acknowledged, &note);
                     for _ in 0..rng.random_range(1..40) {
                         let step = if rng.random_bool(0.15) {
-                            Step::Flush
+                            WorkloadStep::Flush
                         } else {
-                            Step::Propose(rng.random_range(1..8))
+                            WorkloadStep::Propose(rng.random_range(1..8))
                         };
                         if run_step(&mut process, step).is_err() {
                             break;
@@ -108,20 +109,20 @@ fn long_histories_survive_random_power_losses() {
                 if rng.random_bool(0.2) { PowerLossPolicy::All } else { PowerLossPolicy::Seed(rng.random()) };
             disks = disks.after_power_loss(loss);
         }
-        let process =
-            Process::start(&disks, 99).unwrap_or_else(|stop| panic!("SEED={seed}, last start: {stop:?}"));
+        let process = MemberProcess::start(&disks, 99)
+            .unwrap_or_else(|stop| panic!("SEED={seed}, last start: {stop:?}"));
         process.check_acknowledged_writes(&disks.acknowledged, &format!("SEED={seed}, at the end"));
     }
 }
 
 #[test]
-fn check_detects_lost_acknowledged_write() {
-    let mut disks = Disks::new();
-    let mut process = Process::start(&disks, 0).expect("starts");
+fn durability_check_detects_lost_acknowledged_write() {
+    let mut disks = DurableState::new();
+    let mut process = MemberProcess::start(&disks, 0).expect("starts");
     process.propose(3).expect("proposed");
     disks.acknowledged = process.stop();
     disks.acknowledged.push("a command that was never proposed".to_owned());
-    let process = Process::start(&disks, 1).expect("starts");
+    let process = MemberProcess::start(&disks, 1).expect("starts");
     let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         process.check_acknowledged_writes(&disks.acknowledged, "on purpose");
     }));

@@ -19,16 +19,16 @@ pub(super) struct JsonClient {
     token: Option<String>,
 }
 
-pub(super) fn as_number(value: &Value) -> i64 {
+pub(super) fn json_i64_or_zero(value: &Value) -> i64 {
     value.as_i64().or_else(|| value.as_str()?.parse().ok()).unwrap_or_default()
 }
 
-fn as_list(value: &Value) -> Vec<Value> {
+fn json_array_or_empty(value: &Value) -> Vec<Value> {
     value.as_array().cloned().unwrap_or_default()
 }
 
 fn sorted_strings(value: &Value) -> Vec<String> {
-    let mut items: Vec<_> = as_list(value).iter().map(Value::to_string).collect();
+    let mut items: Vec<_> = json_array_or_empty(value).iter().map(Value::to_string).collect();
     items.sort();
     items
 }
@@ -62,7 +62,12 @@ impl JsonClient {
         if body.starts_with('{') {
             headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
         }
-        let reply = self.connection.request(&http1::request(method, target, &headers, Some(body.as_bytes())));
+        let reply = self.connection.send_request(&http1::encode_request(
+            method,
+            target,
+            &headers,
+            Some(body.as_bytes()),
+        ));
         let reply = reply.with_context(|| format!("{method} {target} {body}"))?;
         Ok(serde_json::from_slice(&reply.body).unwrap_or_default())
     }
@@ -113,15 +118,15 @@ impl JsonClient {
         let mut lines = vec![format!("authentication: {}", self.log_in("root")?.is_some())];
         let alarms = self.call_v3_ok("maintenance/alarm", &json!({}))?;
         lines.push(format!("alarms: {:?}", sorted_strings(&alarms["alarms"])));
-        for mut alarm in as_list(&alarms["alarms"]) {
+        for mut alarm in json_array_or_empty(&alarms["alarms"]) {
             alarm["action"] = json!("DEACTIVATE");
             self.call_v3_ok("maintenance/alarm", &alarm)?;
         }
         lines.extend(self.dump_history()?);
 
-        let mut leases: Vec<_> = as_list(&self.call_v3_ok("lease/leases", &json!({}))?["leases"])
+        let mut leases: Vec<_> = json_array_or_empty(&self.call_v3_ok("lease/leases", &json!({}))?["leases"])
             .iter()
-            .map(|one| as_number(&one["ID"]))
+            .map(|one| json_i64_or_zero(&one["ID"]))
             .collect();
         leases.sort_unstable();
         for id in leases {
@@ -129,11 +134,11 @@ impl JsonClient {
             lines.push(format!("lease {id}: {} {:?}", lease["grantedTTL"], sorted_strings(&lease["keys"])));
         }
 
-        for role in as_list(&self.call_v3_ok("auth/role/list", &json!({}))?["roles"]) {
+        for role in json_array_or_empty(&self.call_v3_ok("auth/role/list", &json!({}))?["roles"]) {
             let found = self.call_v3_ok("auth/role/get", &json!({"role": role}))?;
             lines.push(format!("role {role}: {:?}", sorted_strings(&found["perm"])));
         }
-        let users = as_list(&self.call_v3_ok("auth/user/list", &json!({}))?["users"]);
+        let users = json_array_or_empty(&self.call_v3_ok("auth/user/list", &json!({}))?["users"]);
         for user in &users {
             lines.push(format!(
                 "user {user}: {}",
@@ -146,7 +151,7 @@ impl JsonClient {
         }
 
         for path in ["keys/?recursive=true&sorted=true", "keys/_hidden?recursive=true&sorted=true"] {
-            v2_nodes(&self.call_v2_as_root("GET", path, "")?["node"], &mut lines);
+            dump_v2_nodes(&self.call_v2_as_root("GET", path, "")?["node"], &mut lines);
         }
         for path in ["auth/enable", "auth/users", "auth/roles"] {
             lines.push(format!("v2 {path}: {}", self.call_v2_as_root("GET", path, "")?));
@@ -157,7 +162,7 @@ impl JsonClient {
     /// All keys at every revision that is not compacted.
     pub(super) fn dump_history(&mut self) -> anyhow::Result<Vec<String>> {
         let all = |revision| json!({"key": base64("\0"), "range_end": base64("\0"), "revision": revision});
-        let newest = as_number(&self.call_v3_ok("kv/range", &all(0))?["header"]["revision"]);
+        let newest = json_i64_or_zero(&self.call_v3_ok("kv/range", &all(0))?["header"]["revision"]);
         let mut lines = Vec::new();
         for revision in (1..=newest).rev() {
             let reply = self.call_v3("kv/range", &all(revision))?;
@@ -171,10 +176,10 @@ impl JsonClient {
     }
 }
 
-fn v2_nodes(node: &Value, lines: &mut Vec<String>) {
+fn dump_v2_nodes(node: &Value, lines: &mut Vec<String>) {
     let fields = ["key", "value", "dir", "expiration", "createdIndex", "modifiedIndex"];
     lines.push(format!("v2 node: {}", fields.map(|field| node[field].to_string()).join(" ")));
-    for child in as_list(&node["nodes"]) {
-        v2_nodes(&child, lines);
+    for child in json_array_or_empty(&node["nodes"]) {
+        dump_v2_nodes(&child, lines);
     }
 }

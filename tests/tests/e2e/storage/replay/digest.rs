@@ -6,38 +6,38 @@ use std::thread;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::json::base64;
-use ::tests::{Cluster, Program, Release, free_port, until};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, free_port, until};
 use anyhow::{Context, ensure};
-use etcdfolder::{Digest, EtcdDataDir, Import};
+use etcdfolder::{DataDirImport, EtcdDataDir, StateDigest};
 use serde_json::{Value, json};
 use store::{Options, Store};
 use types::Index;
 
 use super::api::JsonClient;
 use super::start_etcd;
-use super::workload::Workload;
+use super::workload::RandomWorkload;
 use crate::storage::TIMEOUT;
 
 /// etcd keeps this many entries before its snapshot, for members that lag.
 const CATCH_UP_ENTRIES: usize = 5000;
 
-fn begin_import(cluster: &Cluster, number: usize) -> anyhow::Result<Import> {
+fn begin_import(cluster: &Cluster, number: usize) -> anyhow::Result<DataDirImport> {
     let store = Arc::new(Store::open(Path::new("/import"), &Options::in_memory())?);
-    Ok(Import::begin(&EtcdDataDir::open(&cluster.member(number).data_dir(), None)?, &store)?)
+    Ok(DataDirImport::begin(&EtcdDataDir::open(&cluster.member(number).data_dir(), None)?, &store)?)
 }
 
 /// Compares the stopped members at every entry that at least two of them can reach.
 fn ensure_equal_digests(cluster: &Cluster) -> anyhow::Result<()> {
     let mut imports =
         (0..3).map(|number| begin_import(cluster, number)).collect::<anyhow::Result<Vec<_>>>()?;
-    let starts: Vec<_> = imports.iter().map(|import| import.position().index.0).collect();
+    let starts: Vec<_> = imports.iter().map(|import| import.applied_position().index.0).collect();
     let mut compared = 0;
     for index in starts.iter().copied().min().unwrap_or_default().. {
         let mut digests = Vec::new();
         for (number, import) in imports.iter_mut().enumerate() {
             import.replay_until(Index(index))?;
-            if import.position().index.0 == index {
-                digests.push((number, import.position(), import.digest()?));
+            if import.applied_position().index.0 == index {
+                digests.push((number, import.applied_position(), import.digest()?));
             }
         }
         for (one, position, digest) in &digests {
@@ -47,7 +47,7 @@ fn ensure_equal_digests(cluster: &Cluster) -> anyhow::Result<()> {
                 compared += 1;
             }
         }
-        if imports.iter().all(|import| import.position().index.0 < index) {
+        if imports.iter().all(|import| import.applied_position().index.0 < index) {
             break;
         }
     }
@@ -76,7 +76,7 @@ fn add_member_via_snapshot(cluster: &mut Cluster, api: &mut JsonClient) -> anyho
     let added = api.call_v3_ok("cluster/member/add", &learner(cluster.member(late).setup.peer_url()))?;
     let second = api.call_v3("cluster/member/add", &learner(format!("http://127.0.0.1:{}", free_port()?)))?;
     ensure!(second.to_string().contains("too many learner"), "{second}");
-    cluster.spawn(late)?;
+    cluster.spawn_member(late)?;
     let promote = json!({"ID": added["member"]["ID"]});
     until(TIMEOUT, || api.call_v3_ok("cluster/member/promote", &promote).ok())
         .context("it is not promoted")?;
@@ -84,10 +84,11 @@ fn add_member_via_snapshot(cluster: &mut Cluster, api: &mut JsonClient) -> anyho
     cluster.member(late).wait_log_text(&["applied snapshot"])
 }
 
-fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
+fn ensure_healthy_members_agree(release: EtcdRelease) -> anyhow::Result<()> {
     let flags = ["--bcrypt-cost=4", "--strict-reconfig-check=false", "--snapshot-count=300"];
-    let mut cluster =
-        Cluster::prepare(&ClusterConfig::new(&Program::etcd_release(release)?, 2).with_flags(&flags))?;
+    let mut cluster = Cluster::new_unstarted(
+        &ClusterConfig::new(&ServerBinary::etcd_release(release)?, 2).with_flags(&flags),
+    )?;
     for (number, flags) in [
         (0, ["--backend-batch-interval=1h", "--snapshot-count=170"]),
         (1, ["--backend-batch-interval=1ms", "--experimental-compaction-batch-limit=2"]),
@@ -95,7 +96,7 @@ fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
         cluster.member_mut(number).setup.flags.extend(flags.map(str::to_owned));
     }
     cluster.start_all()?;
-    let mut workload = Workload::new(1, true);
+    let mut workload = RandomWorkload::new(1, true);
     let mut api = JsonClient::wait_ready(cluster.member(0).address())?;
     workload.create_users_and_roles(&mut api)?;
     workload.run(&mut api, 100)?;
@@ -131,30 +132,30 @@ fn ensure_healthy_members_agree(release: Release) -> anyhow::Result<()> {
 
 #[test]
 fn healthy_members_of_3_4_have_equal_digests() -> anyhow::Result<()> {
-    ensure_healthy_members_agree(Release::V3_4)
+    ensure_healthy_members_agree(EtcdRelease::V3_4)
 }
 
 #[test]
 fn healthy_members_of_3_5_have_equal_digests() -> anyhow::Result<()> {
-    ensure_healthy_members_agree(Release::V3_5)
+    ensure_healthy_members_agree(EtcdRelease::V3_5)
 }
 
 #[test]
 fn import_of_3_4_skips_applied_entries_beyond_its_consistent_index() -> anyhow::Result<()> {
-    let (mut cluster, mut api) = start_etcd(Release::V3_4, &[])?;
+    let (mut cluster, mut api) = start_etcd(EtcdRelease::V3_4, &[])?;
     api.call_v3_ok("kv/put", &json!({"key": base64("a")}))?;
     api.call_v3_ok("lease/grant", &json!({"TTL": 1000}))?;
     api.call_v3_ok("kv/compaction", &json!({"revision": 2, "physical": true}))?;
     let compaction = cluster.member(0).client()?.status()?.raft_index;
     api.call_v3_ok("kv/put", &json!({"key": base64("b")}))?;
     cluster.member_mut(0).kill()?;
-    let position = begin_import(&cluster, 0)?.position();
+    let position = begin_import(&cluster, 0)?.applied_position();
     ensure!(position.index.0 >= compaction, "{position:?}");
     cluster.mark_passed()
 }
 
 /// The digest after a fixed history in which one text is replaced.
-fn digest_with_replacement(old: &str, new: &str) -> anyhow::Result<Digest> {
+fn digest_with_replacement(old: &str, new: &str) -> anyhow::Result<StateDigest> {
     const HISTORY: &str = r#"
         lease/grant {"ID": 1, "TTL": 1000}
         lease/grant {"ID": 2, "TTL": 2000}
@@ -168,7 +169,7 @@ fn digest_with_replacement(old: &str, new: &str) -> anyhow::Result<Digest> {
         auth/role/grant {"name": "red", "perm": {"key": "aaaa", "permType": "READ"}}
         v2/keys/_hidden/node value=text
         v2/auth/roles/green {"role": "green", "permissions": {"kv": {"read": ["/some"]}}}"#;
-    let (mut cluster, mut api) = start_etcd(Release::V3_5, &[])?;
+    let (mut cluster, mut api) = start_etcd(EtcdRelease::V3_5, &[])?;
     for (path, body) in HISTORY.replace(old, new).lines().filter_map(|line| line.trim().split_once(' ')) {
         match path.strip_prefix("v2/") {
             Some(path) => api.call_v2("PUT", path, body)?,
@@ -183,7 +184,7 @@ fn digest_with_replacement(old: &str, new: &str) -> anyhow::Result<Digest> {
 }
 
 #[test]
-fn digest_names_the_part_that_differs() -> anyhow::Result<()> {
+fn digest_mismatch_names_the_differing_data() -> anyhow::Result<()> {
     let original = digest_with_replacement("", "")?;
     let content = "keys: 1 at revision 3 on both, with different content or history";
     for (old, new, expected) in [

@@ -11,18 +11,18 @@ use std::{env, fs};
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::json::base64;
-use ::tests::{Cluster, Program, Release};
+use ::tests::{Cluster, EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
 use rand::RngExt as _;
 use serde_json::json;
 
 use self::api::{JsonClient, PASSWORDS};
-use self::workload::Workload;
+use self::workload::RandomWorkload;
 use super::copy_dir;
 
 /// One member, which starts quickly, and writes its database only where it must.
-fn start_etcd(release: Release, flags: &[&str]) -> anyhow::Result<(Cluster, JsonClient)> {
-    let settings = ClusterConfig::new(&Program::etcd_release(release)?, 1).with_timing(10, 100);
+fn start_etcd(release: EtcdRelease, flags: &[&str]) -> anyhow::Result<(Cluster, JsonClient)> {
+    let settings = ClusterConfig::new(&ServerBinary::etcd_release(release)?, 1).with_timing(10, 100);
     let cluster = Cluster::start(
         &settings.with_flags(&["--bcrypt-cost=4", "--backend-batch-interval=1h"]).with_flags(flags),
     )?;
@@ -30,16 +30,17 @@ fn start_etcd(release: Release, flags: &[&str]) -> anyhow::Result<(Cluster, Json
     Ok((cluster, api))
 }
 
-fn restart(cluster: &mut Cluster) -> anyhow::Result<JsonClient> {
-    cluster.spawn(0)?;
+fn restart_member(cluster: &mut Cluster) -> anyhow::Result<JsonClient> {
+    cluster.spawn_member(0)?;
     JsonClient::wait_ready(cluster.member(0).address())
 }
 
 /// Starts Kvorum on a copy of the stopped member's directory.
 fn start_kvorum_on_copy(etcd: &Cluster) -> anyhow::Result<(Cluster, JsonClient)> {
-    let mut kvorum = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1).with_timing(10, 100))?;
+    let mut kvorum =
+        Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_timing(10, 100))?;
     copy_dir(&etcd.member(0).data_dir(), &kvorum.member(0).data_dir())?;
-    let api = restart(&mut kvorum)?;
+    let api = restart_member(&mut kvorum)?;
     Ok((kvorum, api))
 }
 
@@ -56,10 +57,10 @@ fn ensure_equal_state(etcd: &[String], kvorum: &[String]) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn check_seed(seed: u64) -> anyhow::Result<()> {
-    let mut workload = Workload::new(seed, false);
+fn check_conversion_for_seed(seed: u64) -> anyhow::Result<()> {
+    let mut workload = RandomWorkload::new(seed, false);
     let snapshots = format!("--snapshot-count={}", workload.random.random_range(30..600));
-    let (mut cluster, mut api) = start_etcd(Release::ALL[seed as usize % 2], &[&snapshots])?;
+    let (mut cluster, mut api) = start_etcd(EtcdRelease::ALL[seed as usize % 2], &[&snapshots])?;
     workload.create_users_and_roles(&mut api)?;
     let count = workload.random.random_range(0..80);
     workload.run(&mut api, count)?;
@@ -70,7 +71,7 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
     if is_rewound {
         cluster.member_mut(0).kill()?;
         copy_dir(&snap, &earlier)?;
-        api = restart(&mut cluster)?;
+        api = restart_member(&mut cluster)?;
     }
     workload.run(&mut api, 200)?;
     if workload.random.random_ratio(1, 4) {
@@ -84,15 +85,18 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
 
     let (kvorum, mut swapped) = start_kvorum_on_copy(&cluster)?;
     ensure_equal_state(
-        &restart(&mut cluster)?.dump_state().context("etcd")?,
+        &restart_member(&mut cluster)?.dump_state().context("etcd")?,
         &swapped.dump_state().context("Kvorum")?,
     )?;
     kvorum.mark_passed().and(cluster.mark_passed())
 }
 
-fn check_seeds(seeds: Range<u64>) -> anyhow::Result<()> {
-    let failure =
-        |seed| check_seed(seed).err().map(|error| format!("REPLAY_SEEDS={seed}..{}: {error:#}", seed + 1));
+fn check_conversion_for_seeds(seeds: Range<u64>) -> anyhow::Result<()> {
+    let failure = |seed| {
+        check_conversion_for_seed(seed)
+            .err()
+            .map(|error| format!("REPLAY_SEEDS={seed}..{}: {error:#}", seed + 1))
+    };
     let failures: Vec<_> = seeds.filter_map(failure).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
     Ok(())
@@ -100,14 +104,14 @@ fn check_seeds(seeds: Range<u64>) -> anyhow::Result<()> {
 
 #[test]
 fn converted_random_history_matches_etcd() -> anyhow::Result<()> {
-    check_seeds(0..6)
+    check_conversion_for_seeds(0..6)
 }
 
 #[test]
 fn converted_random_history_matches_etcd_at_length() -> anyhow::Result<()> {
     let seeds = env::var("REPLAY_SEEDS").unwrap_or_else(|_| "0..200".to_owned());
     let (first, end) = seeds.split_once("..").context("REPLAY_SEEDS is not a range such as 0..200")?;
-    check_seeds(first.parse()?..end.parse()?)
+    check_conversion_for_seeds(first.parse()?..end.parse()?)
 }
 
 /// Kills etcd. Kvorum must have the keys that it had before that.
@@ -121,7 +125,7 @@ fn ensure_keys_survive(mut cluster: Cluster, mut api: JsonClient) -> anyhow::Res
 
 #[test]
 fn nested_put_that_etcd_acknowledged_under_nospace_is_kept() -> anyhow::Result<()> {
-    for release in Release::ALL {
+    for release in EtcdRelease::ALL {
         let (cluster, mut api) = start_etcd(release, &["--quota-backend-bytes=1000000"])?;
         // It is refused before it is proposed, and raises the alarm.
         let refused =
@@ -136,8 +140,8 @@ fn nested_put_that_etcd_acknowledged_under_nospace_is_kept() -> anyhow::Result<(
 }
 
 #[test]
-fn single_member_keeps_refusing_transaction_whose_read_failed() -> anyhow::Result<()> {
-    for release in Release::ALL {
+fn conversion_does_not_apply_txn_whose_read_failed_in_etcd() -> anyhow::Result<()> {
+    for release in EtcdRelease::ALL {
         let (cluster, mut api) = start_etcd(release, &[])?;
         api.add_root()?;
         api.call_v3_ok("auth/user/add", &json!({"name": "ana", "password": PASSWORDS[0]}))?;
@@ -163,10 +167,10 @@ fn single_member_keeps_refusing_transaction_whose_read_failed() -> anyhow::Resul
 
 #[test]
 fn snapshot_that_the_wal_has_not_recorded_is_ignored() -> anyhow::Result<()> {
-    let (mut other, mut api) = start_etcd(Release::V3_5, &["--snapshot-count=10"])?;
-    Workload::new(0, true).run(&mut api, 60)?;
+    let (mut other, mut api) = start_etcd(EtcdRelease::V3_5, &["--snapshot-count=10"])?;
+    RandomWorkload::new(0, true).run(&mut api, 60)?;
     other.member_mut(0).terminate()?;
-    let (cluster, mut api) = start_etcd(Release::V3_5, &[])?;
+    let (cluster, mut api) = start_etcd(EtcdRelease::V3_5, &[])?;
     api.call_v3_ok("kv/put", &json!({"key": base64("own")}))?;
     let mut copied = 0;
     for file in fs::read_dir(other.member(0).data_dir().join("member/snap"))? {

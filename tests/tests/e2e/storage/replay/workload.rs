@@ -8,14 +8,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use super::api::{JsonClient, PASSWORDS, as_number};
+use super::api::{JsonClient, PASSWORDS, json_i64_or_zero};
 
 const KEYS: [&str; 6] = ["a", "b", "b/1", "c", "d", "e"];
 const USERS: [&str; 2] = ["ana", "bob"];
 const ROLES: [&str; 2] = ["red", "blue"];
 const V2_PATHS: [&str; 7] = ["a", "b", "dir", "dir/a", "dir/b/c", "queue", "_hidden/a"];
 
-pub(super) struct Workload {
+pub(super) struct RandomWorkload {
     pub(super) random: StdRng,
     /// Leaves out what makes etcd's own members differ after a crash: alarms, and leases that are used before their
     /// grant.
@@ -28,7 +28,7 @@ pub(super) struct Workload {
     has_open_delete: bool,
 }
 
-impl Workload {
+impl RandomWorkload {
     pub(super) fn new(seed: u64, is_crash_safe: bool) -> Self {
         let random = StdRng::seed_from_u64(seed);
         Self {
@@ -78,10 +78,10 @@ impl Workload {
         api.log_in(user)?;
         self.has_open_delete = false;
         let (path, body) = match self.random.random_range(0..100) {
-            0..22 => ("kv/put", self.put(true)),
-            22..29 => ("kv/deleterange", self.delete()),
-            29..51 => ("kv/txn", self.txn(user == "root", 0)),
-            51..53 => ("kv/compaction", json!({"revision": self.old_revision()})),
+            0..22 => ("kv/put", self.random_put(true)),
+            22..29 => ("kv/deleterange", self.random_delete()),
+            29..51 => ("kv/txn", self.random_txn(user == "root", 0)),
+            51..53 => ("kv/compaction", json!({"revision": self.random_recent_revision()})),
             53..61 => {
                 self.lease += i64::from(!self.chance_one_in(5));
                 ("lease/grant", json!({"ID": self.lease.max(1), "TTL": self.random.random_range(1000..2000)}))
@@ -99,11 +99,11 @@ impl Workload {
             _ => ("maintenance/alarm", self.random_alarm_request()),
         };
         let reply = api.call_v3(path, &body)?;
-        self.revision = self.revision.max(as_number(&reply["header"]["revision"]));
+        self.revision = self.revision.max(json_i64_or_zero(&reply["header"]["revision"]));
         Ok(())
     }
 
-    fn old_revision(&mut self) -> i64 {
+    fn random_recent_revision(&mut self) -> i64 {
         self.revision - self.random.random_range(-1..12)
     }
 
@@ -111,13 +111,13 @@ impl Workload {
         (self.lease - self.random.random_range(-i64::from(!self.is_crash_safe)..3)).max(0)
     }
 
-    fn range(&mut self) -> Value {
+    fn random_range(&mut self) -> Value {
         let at = self.random.random_range(0..KEYS.len());
         let later = KEYS.get(at + self.random.random_range(1..4)).copied().unwrap_or("\0");
         json!({"key": base64(KEYS[at]), "range_end": base64(self.pick(&["", later]))})
     }
 
-    fn put(&mut self, has_options: bool) -> Value {
+    fn random_put(&mut self, has_options: bool) -> Value {
         let mut put = json!({"key": base64(self.pick(&KEYS)), "value": base64(self.pick(&["", "x", "y"]))});
         if has_options {
             put["prev_kv"] = json!(self.chance_one_in(4));
@@ -133,20 +133,20 @@ impl Workload {
         put
     }
 
-    fn delete(&mut self) -> Value {
-        let mut delete = self.range();
+    fn random_delete(&mut self) -> Value {
+        let mut delete = self.random_range();
         self.has_open_delete |= delete["range_end"] == base64("\0");
         delete["prev_kv"] = json!(self.chance_one_in(4));
         delete
     }
 
-    fn txn(&mut self, is_root: bool, depth: usize) -> Value {
-        let mut compare = self.range();
+    fn random_txn(&mut self, is_root: bool, depth: usize) -> Value {
+        let mut compare = self.random_range();
         compare["result"] = json!(self.pick(&["EQUAL", "NOT_EQUAL", "GREATER", "LESS"]));
         let (target, field, value) = match self.random.random_range(0..5) {
             0 => ("VERSION", "version", json!(self.pick(&[0, 1, 2]))),
-            1 => ("CREATE", "create_revision", json!(self.old_revision())),
-            2 => ("MOD", "mod_revision", json!(self.old_revision())),
+            1 => ("CREATE", "create_revision", json!(self.random_recent_revision())),
+            2 => ("MOD", "mod_revision", json!(self.random_recent_revision())),
             3 => ("LEASE", "lease", json!(self.random_lease_id())),
             _ => ("VALUE", "value", json!(base64("x"))),
         };
@@ -159,14 +159,14 @@ impl Workload {
 
     fn random_txn_op(&mut self, is_root: bool, depth: usize) -> Value {
         match self.random.random_range(0..10) {
-            0..3 if is_root && depth < 2 => json!({"request_txn": self.txn(is_root, depth + 1)}),
+            0..3 if is_root && depth < 2 => json!({"request_txn": self.random_txn(is_root, depth + 1)}),
             3 if is_root => {
-                let mut range = self.range();
-                range["revision"] = json!(if depth > 0 { self.old_revision().max(-1) } else { 0 });
+                let mut range = self.random_range();
+                range["revision"] = json!(if depth > 0 { self.random_recent_revision().max(-1) } else { 0 });
                 json!({"request_range": range})
             }
-            4..6 => json!({"request_delete_range": self.delete()}),
-            _ => json!({"request_put": self.put(is_root)}),
+            4..6 => json!({"request_delete_range": self.random_delete()}),
+            _ => json!({"request_put": self.random_put(is_root)}),
         }
     }
 
@@ -230,7 +230,7 @@ impl Workload {
         let (ttl, content) = (self.pick(&["", short, "ttl=5000"]), self.pick(&[content, content, bytes]));
         let reply =
             api.call_v2(method, &format!("keys/{}?{condition}&{content}&{ttl}", self.pick(&V2_PATHS)), "")?;
-        self.v2_index = self.v2_index.max(as_number(&reply["node"]["modifiedIndex"]));
+        self.v2_index = self.v2_index.max(json_i64_or_zero(&reply["node"]["modifiedIndex"]));
         Ok(())
     }
 

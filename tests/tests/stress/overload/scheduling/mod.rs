@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use ::tests::client::runtime;
 use ::tests::cluster::{Cluster, ClusterConfig};
-use ::tests::http2::{Call, Connection};
-use ::tests::{Client, Program, queues};
+use ::tests::http2::{Connection, PendingCall};
+use ::tests::{Client, ServerBinary, queue_metrics};
 use anyhow::{Context as _, ensure};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -31,24 +31,24 @@ const LIST_COUNT: usize = 24;
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A member with large values, whose keys begin with `key-`.
-struct Server {
+struct MemberFixture {
     cluster: Cluster,
     address: SocketAddr,
 }
 
-impl Server {
+impl MemberFixture {
     fn start() -> anyhow::Result<Self> {
-        Self::with_flags(&["--bcrypt-cost=4"])
+        Self::start_with_flags(&["--bcrypt-cost=4"])
     }
 
-    fn with_flags(flags: &[&str]) -> anyhow::Result<Self> {
-        let cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1).with_flags(flags))?;
+    fn start_with_flags(flags: &[&str]) -> anyhow::Result<Self> {
+        let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(flags))?;
         let server = Self { address: cluster.member(0).address(), cluster };
-        server.fill("key-")?;
+        server.put_large_values("key-")?;
         Ok(server)
     }
 
-    fn fill(&self, prefix: &str) -> anyhow::Result<()> {
+    fn put_large_values(&self, prefix: &str) -> anyhow::Result<()> {
         let client = Client::with_timeout(self.address, TIMEOUT)?;
         (0..VALUES)
             .try_for_each(|number| client.put(&format!("{prefix}{number}"), &large_value(number)).map(drop))
@@ -56,14 +56,14 @@ impl Server {
 
     /// Connects from 127.0.0.`host`.
     fn connect(&self, host: u8) -> anyhow::Result<Connection> {
-        run(Connection::open(host, self.address))
+        block_on_with_timeout(Connection::open(host, self.address))
     }
 
     /// Sends [`LIST_COUNT`] lists on each connection, and returns when each list is either answered or waiting.
-    fn send_unread_lists(&self, connections: &[&Connection]) -> anyhow::Result<Vec<Call>> {
-        let calls: Vec<Call> = connections
+    fn send_unread_lists(&self, connections: &[&Connection]) -> anyhow::Result<Vec<PendingCall>> {
+        let calls: Vec<PendingCall> = connections
             .iter()
-            .flat_map(|connection| start(connection, "Range", &list(), LIST_COUNT))
+            .flat_map(|connection| start_calls(connection, "Range", &list_request(), LIST_COUNT))
             .collect();
         self.wait_queued_or_answered(LARGE, &calls)?;
         Ok(calls)
@@ -73,74 +73,80 @@ impl Server {
     fn stall_connections(
         &self,
         connect: impl Fn(u8) -> anyhow::Result<Connection>,
-    ) -> anyhow::Result<(Vec<Connection>, Vec<Call>)> {
+    ) -> anyhow::Result<(Vec<Connection>, Vec<PendingCall>)> {
         let connections = (0..LIST_COUNT as u8).map(connect).collect::<anyhow::Result<Vec<_>>>()?;
-        let calls: Vec<Call> = connections.iter().flat_map(|one| start(one, "Range", &list(), 1)).collect();
+        let calls: Vec<PendingCall> =
+            connections.iter().flat_map(|one| start_calls(one, "Range", &list_request(), 1)).collect();
         self.wait_queued_or_answered(LARGE, &calls)?;
         Ok((connections, calls))
     }
 
     /// Waits until some of these unary calls wait in `queue`, and all others are answered.
-    fn wait_queued_or_answered(&self, queue: &str, calls: &[Call]) -> anyhow::Result<usize> {
+    fn wait_queued_or_answered(&self, queue: &str, calls: &[PendingCall]) -> anyhow::Result<usize> {
         let unanswered = || calls.iter().filter(|call| !call.is_answered()).count();
-        queues::wait_length(self.address, queue, |length| length > 0 && length == unanswered())
+        queue_metrics::wait_queue_length(self.address, queue, |length| length > 0 && length == unanswered())
             .with_context(|| format!("{} of {} calls are not answered", unanswered(), calls.len()))
     }
 
     fn ensure_queue_not_empty(&self, queue: &str) -> anyhow::Result<()> {
-        ensure!(queues::length(self.address, queue)? > 0, "nothing waits in {queue} any more");
+        ensure!(queue_metrics::queue_length(self.address, queue)? > 0, "nothing waits in {queue} any more");
         Ok(())
     }
 
     fn mark_passed(self) -> anyhow::Result<()> {
-        queues::wait_idle(self.address)?;
+        queue_metrics::wait_idle(self.address)?;
         self.cluster.mark_passed()
     }
 }
 
-fn run<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+fn block_on_with_timeout<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     runtime().block_on(async { tokio::time::timeout(TIMEOUT, work).await.context("no response")? })
 }
 
-fn start(connection: &Connection, method: &str, request: &impl Message, count: usize) -> Vec<Call> {
+fn start_calls(
+    connection: &Connection,
+    method: &str,
+    request: &impl Message,
+    count: usize,
+) -> Vec<PendingCall> {
     let _runtime = runtime().enter();
-    (0..count).map(|_| connection.start(method, request)).collect()
+    (0..count).map(|_| connection.start_kv_call(method, request)).collect()
 }
 
 /// Starts puts of 1 MiB that lack their last byte until their responses are read.
-fn start_uploads(connection: &Connection, count: usize) -> Vec<Call> {
+fn start_uploads(connection: &Connection, count: usize) -> Vec<PendingCall> {
     let _runtime = runtime().enter();
-    connection.start_incomplete_calls("Put", &put("upload", "u".repeat(1 << 20)), count)
+    connection.start_incomplete_calls("Put", &put_request("upload", "u".repeat(1 << 20)), count)
 }
 
 /// Reads all responses at the same time. Returns what `check` says about the messages of each, or its error.
 fn read_responses<M: Message + Default + 'static>(
-    calls: Vec<Call>,
+    calls: Vec<PendingCall>,
     check: fn(Vec<M>) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<Result<anyhow::Result<()>, tonic::Status>>> {
-    let read = move |call: Call| async move { call.read().await.map(check) };
-    run(async { Ok(calls.into_iter().map(read).collect::<JoinSet<_>>().join_all().await) })
+    let read = move |call: PendingCall| async move { call.read().await.map(check) };
+    block_on_with_timeout(async { Ok(calls.into_iter().map(read).collect::<JoinSet<_>>().join_all().await) })
 }
 
 /// Like [`read_responses`], and all calls must succeed.
-fn read_all_ok<M: Message + Default + 'static>(
-    calls: Vec<Call>,
+fn read_successful_responses<M: Message + Default + 'static>(
+    calls: Vec<PendingCall>,
     check: fn(Vec<M>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     read_responses(calls, check)?.into_iter().try_for_each(|result| result?)
 }
 
-fn read_lists(calls: Vec<Call>) -> anyhow::Result<()> {
-    read_all_ok(calls, check_list)
+fn read_and_check_lists(calls: Vec<PendingCall>) -> anyhow::Result<()> {
+    read_successful_responses(calls, check_list_complete)
 }
 
 /// Fails unless the parts together have all values.
-fn check_list(parts: Vec<RangeResponse>) -> anyhow::Result<()> {
-    check_values(&parts.into_iter().flat_map(|part| part.kvs).collect::<Vec<_>>(), VALUES)
+fn check_list_complete(parts: Vec<RangeResponse>) -> anyhow::Result<()> {
+    check_large_values(&parts.into_iter().flat_map(|part| part.kvs).collect::<Vec<_>>(), VALUES)
 }
 
 /// Fails unless these are the first `count` values.
-fn check_values(pairs: &[KeyValue], count: usize) -> anyhow::Result<()> {
+fn check_large_values(pairs: &[KeyValue], count: usize) -> anyhow::Result<()> {
     ensure!(pairs.len() == count, "{} of {count} keys have arrived", pairs.len());
     ensure!(
         pairs.iter().enumerate().all(|(number, pair)| pair.value == large_value(number)),
@@ -153,19 +159,19 @@ fn large_value(number: usize) -> String {
     number.to_string().repeat(VALUE_BYTES)
 }
 
-fn list() -> RangeRequest {
-    RangeRequest { range_end: "key.".into(), ..get("key-") }
+fn list_request() -> RangeRequest {
+    RangeRequest { range_end: "key.".into(), ..get_request("key-") }
 }
 
-fn get(key: &'static str) -> RangeRequest {
+fn get_request(key: &'static str) -> RangeRequest {
     RangeRequest { key: key.into(), ..Default::default() }
 }
 
-fn put(key: &'static str, value: String) -> PutRequest {
+fn put_request(key: &'static str, value: String) -> PutRequest {
     PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 
-fn txn(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
+fn txn_request(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
     let success = operations.into_iter().map(|operation| RequestOp { request: Some(operation) }).collect();
     TxnRequest { success, ..Default::default() }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ::tests::http1::{self, LineStream};
 use ::tests::http2::Connection;
 use ::tests::json::{self, base64};
-use ::tests::queues;
+use ::tests::queue_metrics;
 use anyhow::{Context as _, bail, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -19,32 +19,34 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use super::{
-    LARGE, LIST_COUNT, Server, TIMEOUT, VALUE_BYTES, VALUES, check_list, check_values, large_value, list,
-    read_all_ok, read_lists, run, start, txn,
+    LARGE, LIST_COUNT, MemberFixture, TIMEOUT, VALUE_BYTES, VALUES, block_on_with_timeout,
+    check_large_values, check_list_complete, large_value, list_request, read_and_check_lists,
+    read_successful_responses, start_calls, txn_request,
 };
 
 const STREAMS: usize = 300;
 
 #[test]
 fn grpc_lists_wait_and_are_all_served() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let (_, calls) = server.stall_connections(|number| server.connect(2 + number))?;
-    let waiting = queues::length(server.address, LARGE)?;
-    let metric = |name| queues::metric(server.address, name, LARGE);
+    let waiting = queue_metrics::queue_length(server.address, LARGE)?;
+    let metric = |name| queue_metrics::queue_metric(server.address, name, LARGE);
     ensure!(metric("used")? <= metric("capacity")?);
-    read_lists(calls)?;
+    read_and_check_lists(calls)?;
     ensure!(metric("wait_seconds_count")? >= waiting as f64 && metric("wait_seconds_sum")? > 0.0);
     server.mark_passed()
 }
 
 #[test]
 fn read_only_txns_wait_and_are_all_served() -> anyhow::Result<()> {
-    let server = Server::start()?;
-    let calls = start(&server.connect(1)?, "Txn", &txn([Op::RequestRange(list())]), LIST_COUNT);
+    let server = MemberFixture::start()?;
+    let calls =
+        start_calls(&server.connect(1)?, "Txn", &txn_request([Op::RequestRange(list_request())]), LIST_COUNT);
     server.wait_queued_or_answered(LARGE, &calls)?;
-    read_all_ok(calls, |mut replies: Vec<TxnResponse>| {
+    read_successful_responses(calls, |mut replies: Vec<TxnResponse>| {
         match replies.pop().and_then(|mut reply| reply.responses.pop()?.response) {
-            Some(Reply::ResponseRange(range)) => check_list(vec![range]),
+            Some(Reply::ResponseRange(range)) => check_list_complete(vec![range]),
             _ => bail!("no range"),
         }
     })?;
@@ -53,34 +55,34 @@ fn read_only_txns_wait_and_are_all_served() -> anyhow::Result<()> {
 
 #[test]
 fn json_lists_wait_and_are_all_served() -> anyhow::Result<()> {
-    let server = Server::start()?;
-    check_http1_lists_served(&server, &json_list(&[]))?;
+    let server = MemberFixture::start()?;
+    check_http1_lists_served(&server, &json_list_request(&[]))?;
     server.mark_passed()
 }
 
 #[test]
 fn v2_lists_wait_and_are_all_served() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     for number in 0..VALUES {
         let (path, form) = (format!("/v2/keys/dir/{number}"), format!("value={}", large_value(number)));
-        let put = http1::request("PUT", &path, &[], Some(form.as_bytes()));
-        ensure!(http1::exchange(server.address, &put, TIMEOUT)?.status == 201);
+        let put = http1::encode_request("PUT", &path, &[], Some(form.as_bytes()));
+        ensure!(http1::send_on_new_connection(server.address, &put, TIMEOUT)?.status == 201);
     }
     check_http1_lists_served(
         &server,
-        &http1::request("GET", "/v2/keys/dir?recursive=true&sorted=true", &[], None),
+        &http1::encode_request("GET", "/v2/keys/dir?recursive=true&sorted=true", &[], None),
     )?;
     server.mark_passed()
 }
 
 /// Each of many concurrent responses must equal that of an idle member.
-fn check_http1_lists_served(server: &Server, request: &[u8]) -> anyhow::Result<()> {
-    let alone = &http1::exchange(server.address, request, TIMEOUT)?;
+fn check_http1_lists_served(server: &MemberFixture, request: &[u8]) -> anyhow::Result<()> {
+    let alone = &http1::send_on_new_connection(server.address, request, TIMEOUT)?;
     ensure!(alone.status == 200 && alone.body.len() > VALUES * VALUE_BYTES, "{}", alone.status_line);
     let lists = (0..LIST_COUNT)
         .map(|_| LineStream::open(server.address, request, TIMEOUT))
         .collect::<Result<Vec<_>, _>>()?;
-    queues::wait_length(server.address, LARGE, |length| length > 0)?;
+    queue_metrics::wait_queue_length(server.address, LARGE, |length| length > 0)?;
     let read = |call: LineStream| {
         let reply = call.into_reply()?;
         ensure!(reply.status == 200, "{}", reply.body_text());
@@ -93,42 +95,43 @@ fn check_http1_lists_served(server: &Server, request: &[u8]) -> anyhow::Result<(
     })
 }
 
-pub(super) fn json_list(headers: &[(String, String)]) -> Vec<u8> {
+pub(super) fn json_list_request(headers: &[(String, String)]) -> Vec<u8> {
     let body = json!({"key": base64("key-"), "range_end": base64("key.")}).to_string();
-    http1::request("POST", "/v3/kv/range", headers, Some(body.as_bytes()))
+    http1::encode_request("POST", "/v3/kv/range", headers, Some(body.as_bytes()))
 }
 
 #[test]
 fn waiting_read_ends_at_its_deadline() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let (connections, stalled) = server.stall_connections(|_| server.connect(1))?;
-    let waiting = queues::length(server.address, LARGE)?;
+    let waiting = queue_metrics::queue_length(server.address, LARGE)?;
 
-    let mut request = tonic::Request::new(list());
+    let mut request = tonic::Request::new(list_request());
     request.set_timeout(Duration::from_millis(500));
     let mut client = KvClient::new(connections[0].clone());
-    let status = run(async { client.range(request).await.err().context("it was served") })?;
+    let status = block_on_with_timeout(async { client.range(request).await.err().context("it was served") })?;
     ensure!(status.code() == Code::DeadlineExceeded, "{status:?}");
-    let request = json_list(&[("Grpc-Timeout".to_owned(), "500m".to_owned())]);
-    let reply = http1::exchange(server.address, &request, TIMEOUT)?;
+    let request = json_list_request(&[("Grpc-Timeout".to_owned(), "500m".to_owned())]);
+    let reply = http1::send_on_new_connection(server.address, &request, TIMEOUT)?;
     ensure!(serde_json::from_slice::<Value>(&reply.body)?["code"] == 4, "{}", reply.status_line);
 
-    queues::wait_length(server.address, LARGE, |length| length == waiting)?;
-    read_lists(stalled)?;
+    queue_metrics::wait_queue_length(server.address, LARGE, |length| length == waiting)?;
+    read_and_check_lists(stalled)?;
     server.mark_passed()
 }
 
 #[test]
 fn waiting_read_ends_when_client_disconnects() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let (connections, stalled) = server.stall_connections(|_| server.connect(1))?;
-    let waiting = queues::length(server.address, LARGE)?;
-    let wait_for = |more| queues::wait_length(server.address, LARGE, |length| length == waiting + more);
+    let waiting = queue_metrics::queue_length(server.address, LARGE)?;
+    let wait_for =
+        |more| queue_metrics::wait_queue_length(server.address, LARGE, |length| length == waiting + more);
 
-    let cancelled = start(&connections[0], "Range", &list(), 1);
-    let over_http1 = LineStream::open(server.address, &json_list(&[]), TIMEOUT)?;
+    let cancelled = start_calls(&connections[0], "Range", &list_request(), 1);
+    let over_http1 = LineStream::open(server.address, &json_list_request(&[]), TIMEOUT)?;
     let killed = server.connect(1)?;
-    let of_killed = start(&killed, "Range", &list(), 1);
+    let of_killed = start_calls(&killed, "Range", &list_request(), 1);
     wait_for(3)?;
     drop(cancelled);
     wait_for(2).context("after a call was cancelled")?;
@@ -146,40 +149,44 @@ fn waiting_read_ends_when_client_disconnects() -> anyhow::Result<()> {
 
 #[test]
 fn range_streams_of_one_connection_all_end_with_their_data() -> anyhow::Result<()> {
-    let server = Server::start()?;
-    let calls = start(&server.connect(1)?, "RangeStream", &range_of_two_values(), STREAMS);
-    queues::wait_length(server.address, LARGE, |length| length > 0)?;
-    read_all_ok(calls, check_two_values)?;
+    let server = MemberFixture::start()?;
+    let calls = start_calls(&server.connect(1)?, "RangeStream", &two_value_range_request(), STREAMS);
+    queue_metrics::wait_queue_length(server.address, LARGE, |length| length > 0)?;
+    read_successful_responses(calls, check_stream_has_two_values)?;
     server.mark_passed()
 }
 
 #[test]
 fn range_streams_of_one_connection_can_be_read_one_after_the_other() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let address = server.address;
     // With several threads, hyper would send the bodies of the requests in any order.
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         let connection = Connection::open(1, address).await?;
-        let calls: Vec<_> =
-            (0..STREAMS).map(|_| connection.start("RangeStream", &range_of_two_values())).collect();
-        spawn_blocking(move || queues::wait_length(address, LARGE, |length| length > STREAMS / 2)).await??;
+        let calls: Vec<_> = (0..STREAMS)
+            .map(|_| connection.start_kv_call("RangeStream", &two_value_range_request()))
+            .collect();
+        spawn_blocking(move || {
+            queue_metrics::wait_queue_length(address, LARGE, |length| length > STREAMS / 2)
+        })
+        .await??;
         for (number, call) in calls.into_iter().enumerate() {
             let parts = timeout(TIMEOUT, call.read()).await?.with_context(|| format!("stream {number}"))?;
-            check_two_values(parts)?;
+            check_stream_has_two_values(parts)?;
         }
         anyhow::Ok(())
     })?;
-    let closed = json::metric(server.address, "kvorum_gateway_limits_total", "")?;
+    let closed = json::metric_sum(server.address, "kvorum_gateway_limits_total", "")?;
     ensure!(closed == 0.0, "a limit was reached {closed} times");
     server.mark_passed()
 }
 
 /// The response to it has two parts.
-pub(super) fn range_of_two_values() -> RangeRequest {
-    RangeRequest { range_end: "key-2".into(), ..list() }
+pub(super) fn two_value_range_request() -> RangeRequest {
+    RangeRequest { range_end: "key-2".into(), ..list_request() }
 }
 
-pub(super) fn check_two_values(parts: Vec<RangeStreamResponse>) -> anyhow::Result<()> {
+pub(super) fn check_stream_has_two_values(parts: Vec<RangeStreamResponse>) -> anyhow::Result<()> {
     let pairs = parts.into_iter().filter_map(|part| part.range_response).flat_map(|part| part.kvs);
-    check_values(&pairs.collect::<Vec<_>>(), 2)
+    check_large_values(&pairs.collect::<Vec<_>>(), 2)
 }

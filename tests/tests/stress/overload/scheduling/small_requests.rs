@@ -1,7 +1,7 @@
 //! Small requests do not wait behind large ones, even on the same connection. No write fails for lack of memory.
 
 use ::tests::http2::Connection;
-use ::tests::queues;
+use ::tests::queue_metrics;
 use anyhow::{Context as _, bail, ensure};
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -23,16 +23,17 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::queued_requests::{check_two_values, range_of_two_values};
+use super::queued_requests::{check_stream_has_two_values, two_value_range_request};
 use super::{
-    LARGE, Server, VALUES, check_values, get, large_value, list, put, read_all_ok, read_lists, run, start,
-    start_uploads, txn,
+    LARGE, MemberFixture, VALUES, block_on_with_timeout, check_large_values, get_request, large_value,
+    list_request, put_request, read_and_check_lists, read_successful_responses, start_calls, start_uploads,
+    txn_request,
 };
 
 const LEASE_SECONDS: i64 = 600;
 
 /// A client with a watch and a lease, as an API server has them on its one connection.
-pub(super) struct QuietClient {
+pub(super) struct WatchAndLeaseClient {
     connection: Connection,
     events: Streaming<WatchResponse>,
     lease: i64,
@@ -40,9 +41,9 @@ pub(super) struct QuietClient {
     renewals: Streaming<LeaseKeepAliveResponse>,
 }
 
-impl QuietClient {
+impl WatchAndLeaseClient {
     pub(super) fn start(connection: &Connection) -> anyhow::Result<Self> {
-        run(async {
+        block_on_with_timeout(async {
             let create = WatchCreateRequest { key: "small".into(), ..Default::default() };
             let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             let requests = tokio_stream::once(create).chain(tokio_stream::pending());
@@ -61,15 +62,18 @@ impl QuietClient {
 
     /// Makes each kind of small request, with a short value and with one of 20 kB.
     pub(super) fn check_served(&mut self) -> anyhow::Result<()> {
-        run(async {
+        block_on_with_timeout(async {
             let mut kv = KvClient::new(self.connection.clone());
             for value in [10, 20_000].map(|bytes| "s".repeat(bytes)) {
-                let written = kv.put(put("small", value.clone())).await.context("put")?.into_inner();
+                let written = kv.put(put_request("small", value.clone())).await.context("put")?.into_inner();
                 let revision = written.header.context("no header")?.revision;
                 self.receive_event(&value).await?;
-                let read = kv.range(get("small")).await.context("range")?.into_inner();
+                let read = kv.range(get_request("small")).await.context("range")?.into_inner();
                 ensure!(read.kvs.first().is_some_and(|pair| pair.value == value));
-                let read = kv.txn(txn([Op::RequestRange(get("small"))])).await.context("read-only txn")?;
+                let read = kv
+                    .txn(txn_request([Op::RequestRange(get_request("small"))]))
+                    .await
+                    .context("read-only txn")?;
                 ensure!(
                     matches!(&read.get_ref().responses[0].response, Some(Reply::ResponseRange(range)) if range.count == 1)
                 );
@@ -82,7 +86,8 @@ impl QuietClient {
                 );
                 self.receive_event(&value).await?;
             }
-            let keys = kv.range(RangeRequest { keys_only: true, ..list() }).await.context("list of keys")?;
+            let keys =
+                kv.range(RangeRequest { keys_only: true, ..list_request() }).await.context("list of keys")?;
             ensure!(keys.get_ref().kvs.len() == VALUES);
             self.keep_alives.send(LeaseKeepAliveRequest { id: self.lease }).await?;
             let renewal = self.renewals.message().await.context("keep-alive")?;
@@ -109,100 +114,114 @@ fn compare_and_swap(revision: i64, value: String) -> TxnRequest {
         target_union: Some(TargetUnion::ModRevision(revision)),
         ..Default::default()
     };
-    let failure = txn([Op::RequestRange(get("small"))]).success;
-    TxnRequest { compare: vec![unchanged], failure, ..txn([Op::RequestPut(put("small", value))]) }
+    let failure = txn_request([Op::RequestRange(get_request("small"))]).success;
+    TxnRequest {
+        compare: vec![unchanged],
+        failure,
+        ..txn_request([Op::RequestPut(put_request("small", value))])
+    }
 }
 
 /// Both the streams of `earlier` and new ones work, while `queue` has waiters.
-fn check_all_served(server: &Server, queue: &str, mut earlier: QuietClient) -> anyhow::Result<()> {
-    queues::wait_length(server.address, queue, |length| length > 0)?;
+fn check_old_and_new_clients_served(
+    server: &MemberFixture,
+    queue: &str,
+    mut earlier: WatchAndLeaseClient,
+) -> anyhow::Result<()> {
+    queue_metrics::wait_queue_length(server.address, queue, |length| length > 0)?;
     earlier.check_served()?;
-    QuietClient::start(&earlier.connection)?.check_served()?;
+    WatchAndLeaseClient::start(&earlier.connection)?.check_served()?;
     server.ensure_queue_not_empty(queue)
 }
 
 #[test]
-fn small_requests_pass_waiting_lists_of_their_connection() -> anyhow::Result<()> {
-    let server = Server::start()?;
+fn small_requests_overtake_queued_lists_on_same_connection() -> anyhow::Result<()> {
+    let server = MemberFixture::start()?;
     let connection = server.connect(1)?;
-    let quiet = QuietClient::start(&connection)?;
+    let quiet = WatchAndLeaseClient::start(&connection)?;
     let stalled = server.send_unread_lists(&[&connection, &server.connect(2)?])?;
-    check_all_served(&server, LARGE, quiet)?;
-    read_lists(stalled)?;
+    check_old_and_new_clients_served(&server, LARGE, quiet)?;
+    read_and_check_lists(stalled)?;
     server.mark_passed()
 }
 
 #[test]
-fn small_requests_pass_waiting_range_streams_of_their_connection() -> anyhow::Result<()> {
-    let server = Server::start()?;
+fn small_requests_overtake_queued_range_streams_on_same_connection() -> anyhow::Result<()> {
+    let server = MemberFixture::start()?;
     let connection = server.connect(1)?;
-    let quiet = QuietClient::start(&connection)?;
-    let stalled = start(&connection, "RangeStream", &range_of_two_values(), 200);
-    check_all_served(&server, LARGE, quiet)?;
-    read_all_ok(stalled, check_two_values)?;
+    let quiet = WatchAndLeaseClient::start(&connection)?;
+    let stalled = start_calls(&connection, "RangeStream", &two_value_range_request(), 200);
+    check_old_and_new_clients_served(&server, LARGE, quiet)?;
+    read_successful_responses(stalled, check_stream_has_two_values)?;
     server.mark_passed()
 }
 
 #[test]
-fn small_requests_pass_waiting_uploads_of_their_connection() -> anyhow::Result<()> {
+fn small_requests_overtake_queued_uploads_on_same_connection() -> anyhow::Result<()> {
     const UPLOADS: usize = 300;
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let connection = server.connect(1)?;
-    let quiet = QuietClient::start(&connection)?;
+    let quiet = WatchAndLeaseClient::start(&connection)?;
     let uploads = start_uploads(&connection, UPLOADS);
     // A connection may upload 32 MiB at once.
-    queues::wait_length(server.address, "uploads", |length| length >= UPLOADS - 32)?;
-    check_all_served(&server, "uploads", quiet)?;
-    read_all_ok(uploads, |_: Vec<PutResponse>| Ok(()))?;
-    let written = run(async { Ok(KvClient::new(connection).range(get("upload")).await?.into_inner()) })?;
+    queue_metrics::wait_queue_length(server.address, "uploads", |length| length >= UPLOADS - 32)?;
+    check_old_and_new_clients_served(&server, "uploads", quiet)?;
+    read_successful_responses(uploads, |_: Vec<PutResponse>| Ok(()))?;
+    let written = block_on_with_timeout(async {
+        Ok(KvClient::new(connection).range(get_request("upload")).await?.into_inner())
+    })?;
     ensure!(written.kvs.first().map(|pair| pair.version) == Some(UPLOADS as i64));
     server.mark_passed()
 }
 
 #[test]
 fn writes_with_large_responses_are_answered_while_readers_are_paused() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let connections = [server.connect(2)?, server.connect(3)?];
     let lists = server.send_unread_lists(&connections.each_ref())?;
-    let gets: Vec<_> = connections.iter().flat_map(|one| start(one, "Range", &get("key-0"), 48)).collect();
+    let gets: Vec<_> =
+        connections.iter().flat_map(|one| start_calls(one, "Range", &get_request("key-0"), 48)).collect();
     server.wait_queued_or_answered("medium-responses", &gets)?;
 
-    server.fill("old-")?;
+    server.put_large_values("old-")?;
     let mut kv = KvClient::new(server.connect(4)?).max_decoding_message_size(usize::MAX);
-    run(async {
-        let request = PutRequest { prev_kv: true, ..put("old-0", large_value(0)) };
-        check_values(kv.put(request).await.context("put")?.into_inner().prev_kv.as_slice(), 1)?;
-        let request = txn([Op::RequestPut(put("small", String::new())), Op::RequestRange(list())]);
+    block_on_with_timeout(async {
+        let request = PutRequest { prev_kv: true, ..put_request("old-0", large_value(0)) };
+        check_large_values(kv.put(request).await.context("put")?.into_inner().prev_kv.as_slice(), 1)?;
+        let request = txn_request([
+            Op::RequestPut(put_request("small", String::new())),
+            Op::RequestRange(list_request()),
+        ]);
         let mut reply = kv.txn(request).await.context("txn")?.into_inner();
         let Some(Reply::ResponseRange(range)) = reply.responses.pop().and_then(|reply| reply.response) else {
             bail!("no range");
         };
-        check_values(&range.kvs, VALUES)?;
-        check_values(
+        check_large_values(&range.kvs, VALUES)?;
+        check_large_values(
             &kv.delete_range(delete_old_keys_request()).await.context("delete")?.get_ref().prev_kvs,
             VALUES,
         )
     })?;
-    read_lists(lists)?;
-    read_all_ok(gets, |replies: Vec<RangeResponse>| {
-        check_values(&replies.first().context("no message")?.kvs, 1)
+    read_and_check_lists(lists)?;
+    read_successful_responses(gets, |replies: Vec<RangeResponse>| {
+        check_large_values(&replies.first().context("no message")?.kvs, 1)
     })?;
     server.mark_passed()
 }
 
 #[test]
 fn write_waits_for_response_memory_before_it_executes() -> anyhow::Result<()> {
-    let server = Server::start()?;
-    server.fill("old-")?;
+    let server = MemberFixture::start()?;
+    server.put_large_values("old-")?;
     let connection = server.connect(2)?;
     let lists = server.send_unread_lists(&[&connection])?;
-    let waiting = queues::length(server.address, LARGE)?;
-    let delete = start(&connection, "DeleteRange", &delete_old_keys_request(), 1);
-    queues::wait_length(server.address, LARGE, |length| length == waiting + 1)?;
+    let waiting = queue_metrics::queue_length(server.address, LARGE)?;
+    let delete = start_calls(&connection, "DeleteRange", &delete_old_keys_request(), 1);
+    queue_metrics::wait_queue_length(server.address, LARGE, |length| length == waiting + 1)?;
     ensure!(server.cluster.member(0).client()?.get("old-0")?.is_some(), "the waiting write was executed");
-    read_lists(lists)?;
-    read_all_ok(delete, |replies: Vec<DeleteRangeResponse>| {
-        check_values(&replies.first().context("no message")?.prev_kvs, VALUES)
+    read_and_check_lists(lists)?;
+    read_successful_responses(delete, |replies: Vec<DeleteRangeResponse>| {
+        check_large_values(&replies.first().context("no message")?.prev_kvs, VALUES)
     })?;
     server.mark_passed()
 }

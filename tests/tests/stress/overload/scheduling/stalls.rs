@@ -4,16 +4,17 @@ use std::time::{Duration, Instant};
 
 use ::tests::client::runtime;
 use ::tests::http1::LineStream;
-use ::tests::{json, queues, until};
+use ::tests::{json, queue_metrics, until};
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutResponse, RangeResponse};
 
-use super::queued_requests::json_list;
-use super::small_requests::QuietClient;
+use super::queued_requests::json_list_request;
+use super::small_requests::WatchAndLeaseClient;
 use super::{
-    LARGE, LIST_COUNT, Server, TIMEOUT, check_list, check_values, get, list, read_all_ok, read_responses,
-    run, start, start_uploads,
+    LARGE, LIST_COUNT, MemberFixture, TIMEOUT, block_on_with_timeout, check_large_values,
+    check_list_complete, get_request, list_request, read_responses, read_successful_responses, start_calls,
+    start_uploads,
 };
 
 /// The limit, less what the member's clock may be coarse.
@@ -21,13 +22,13 @@ const STALL_MIN: Duration = Duration::from_secs(29);
 
 #[test]
 fn stalled_response_is_evicted_only_if_others_wait() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let connection = server.connect(2)?;
-    let mut quiet = QuietClient::start(&connection)?;
+    let mut quiet = WatchAndLeaseClient::start(&connection)?;
     let began = Instant::now();
     // Nobody waits in the queue of the first. The second takes 40 s, but makes progress.
-    let unneeded = start(&connection, "Range", &get("key-0"), 1);
-    let slow = start(&connection, "Range", &list(), 1).remove(0);
+    let unneeded = start_calls(&connection, "Range", &get_request("key-0"), 1);
+    let slow = start_calls(&connection, "Range", &list_request(), 1).remove(0);
     until(TIMEOUT, || (slow.is_answered() && unneeded[0].is_answered()).then_some(()))
         .context("no response")?;
     let slow = runtime().spawn(slow.read_slowly(Duration::from_millis(80)));
@@ -35,14 +36,14 @@ fn stalled_response_is_evicted_only_if_others_wait() -> anyhow::Result<()> {
 
     until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no response is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "a response was ended after {:?}", began.elapsed());
-    run(async { check_list(slow.await?.context("the slow reader was ended")?) })?;
+    block_on_with_timeout(async { check_list_complete(slow.await?.context("the slow reader was ended")?) })?;
     let (served, ended): (Vec<_>, Vec<_>) =
-        read_responses(stalled, check_list)?.into_iter().partition(Result::is_ok);
+        read_responses(stalled, check_list_complete)?.into_iter().partition(Result::is_ok);
     ensure!(!ended.is_empty() && ended.len() == evicted_count(&server)?, "ended: {ended:?}");
     ensure!(!served.is_empty(), "the calls that waited were ended too");
     served.into_iter().try_for_each(|result| result?)?;
-    read_all_ok(unneeded, |replies: Vec<RangeResponse>| {
-        check_values(&replies.first().context("no message")?.kvs, 1)
+    read_successful_responses(unneeded, |replies: Vec<RangeResponse>| {
+        check_large_values(&replies.first().context("no message")?.kvs, 1)
     })?;
     quiet.check_served()?;
     drop(quiet);
@@ -51,11 +52,11 @@ fn stalled_response_is_evicted_only_if_others_wait() -> anyhow::Result<()> {
 
 #[test]
 fn stalled_http1_response_is_evicted_if_others_wait() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let began = Instant::now();
-    let open = |_| LineStream::open(server.address, &json_list(&[]), TIMEOUT);
+    let open = |_| LineStream::open(server.address, &json_list_request(&[]), TIMEOUT);
     let mut stalled = (0..LIST_COUNT).map(open).collect::<Result<Vec<_>, _>>()?;
-    queues::wait_length(server.address, LARGE, |length| length > 0)?;
+    queue_metrics::wait_queue_length(server.address, LARGE, |length| length > 0)?;
     until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no response is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "a response was ended after {:?}", began.elapsed());
     let replies = std::thread::scope(|scope| {
@@ -71,18 +72,20 @@ fn stalled_http1_response_is_evicted_if_others_wait() -> anyhow::Result<()> {
 
 #[test]
 fn stalled_upload_is_evicted_but_connection_survives() -> anyhow::Result<()> {
-    let server = Server::start()?;
+    let server = MemberFixture::start()?;
     let connection = server.connect(2)?;
-    let mut quiet = QuietClient::start(&connection)?;
+    let mut quiet = WatchAndLeaseClient::start(&connection)?;
     let began = Instant::now();
     let stalled = start_uploads(&connection, 40);
-    queues::wait_length(server.address, "uploads", |length| length > 0)?;
+    queue_metrics::wait_queue_length(server.address, "uploads", |length| length > 0)?;
     until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no upload is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "an upload was ended after {:?}", began.elapsed());
     let results = read_responses(stalled, |_: Vec<PutResponse>| Ok(()))?;
     let served = results.iter().filter(|result| result.is_ok()).count();
     ensure!(served > 0 && results.len() - served == evicted_count(&server)?, "{results:?}");
-    let written = run(async { Ok(KvClient::new(connection).range(get("upload")).await?.into_inner()) })?;
+    let written = block_on_with_timeout(async {
+        Ok(KvClient::new(connection).range(get_request("upload")).await?.into_inner())
+    })?;
     ensure!(
         written.kvs.first().map(|pair| pair.version) == Some(served as i64),
         "a refused put was executed"
@@ -92,6 +95,6 @@ fn stalled_upload_is_evicted_but_connection_survives() -> anyhow::Result<()> {
     server.mark_passed()
 }
 
-fn evicted_count(server: &Server) -> anyhow::Result<usize> {
-    Ok(json::metric(server.address, "kvorum_gateway_limits_total", "\"gave-way\"")? as usize)
+fn evicted_count(server: &MemberFixture) -> anyhow::Result<usize> {
+    Ok(json::metric_sum(server.address, "kvorum_gateway_limits_total", "\"gave-way\"")? as usize)
 }

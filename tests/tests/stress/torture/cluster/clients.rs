@@ -19,9 +19,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 
-use super::events::{extra_key, extra_key_count};
+use super::endpoints::ClientEndpoints;
+use super::events::{extra_txn_key, extra_txn_key_count};
 use super::history::{History, OpKind, Operation, Outcome};
-use super::route::ClientRoute;
 
 /// Number of clients.
 pub(crate) const CLIENTS: usize = 8;
@@ -39,16 +39,16 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 const PAUSE: Duration = Duration::from_millis(25);
 
 /// The running clients.
-pub(crate) struct Clients {
+pub(crate) struct LoadClients {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<anyhow::Result<()>>>,
 }
 
-impl Clients {
+impl LoadClients {
     /// Starts all clients with random choices that depend on `seed`. Reads are linearizable. To test the check
     /// itself, they can be serializable, but recorded as linearizable.
     pub(super) fn start(
-        route: &ClientRoute,
+        route: &ClientEndpoints,
         history: &Arc<History>,
         values: &Arc<AtomicU64>,
         seed: u64,
@@ -74,7 +74,7 @@ impl Clients {
     }
 
     /// Stops all clients after their current request.
-    pub(crate) fn finish(self) -> anyhow::Result<()> {
+    pub(crate) fn stop_and_join(self) -> anyhow::Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
             client::runtime().block_on(task).context("a client panicked")??;
@@ -85,7 +85,7 @@ impl Clients {
 
 struct LoadClient {
     number: usize,
-    route: ClientRoute,
+    route: ClientEndpoints,
     connection: KvClient<Transport>,
     /// The current member, modulo the number of members.
     member: usize,
@@ -103,9 +103,9 @@ impl LoadClient {
         while !stop.load(Ordering::Relaxed) {
             let key = self.rng.random_range(0..KEYS);
             let kind = self.random_request(key);
-            let began = self.history.now();
+            let began = self.history.elapsed();
             let result = self.execute(key, &kind).await;
-            let ended = self.history.now();
+            let ended = self.history.elapsed();
             let failed = result.is_none();
             let outcome = result.unwrap_or(Outcome::Unknown);
             self.track_revision(key, &kind, &outcome);
@@ -158,23 +158,23 @@ impl LoadClient {
         let client = &mut self.connection;
         let name = format!("key-{key}");
         match kind {
-            OpKind::Put(value) if extra_key_count(value) == 0 => {
-                let reply = client.put(put(&name, value)).await.ok()?.into_inner();
-                Some(Outcome::Written(revision(reply.header)?))
+            OpKind::Put(value) if extra_txn_key_count(value) == 0 => {
+                let reply = client.put(put_request(&name, value)).await.ok()?.into_inner();
+                Some(Outcome::Written(header_revision(reply.header)?))
             }
             OpKind::Put(value) => {
                 let request = TxnRequest { success: put_ops(&name, value), ..TxnRequest::default() };
                 let reply = client.txn(request).await.ok()?.into_inner();
-                Some(Outcome::Written(revision(reply.header)?))
+                Some(Outcome::Written(header_revision(reply.header)?))
             }
             OpKind::Get => {
-                let request = RangeRequest { serializable: self.serializable, ..range(&name) };
-                read_outcome(&client.range(request).await.ok()?.into_inner(), None)
+                let request = RangeRequest { serializable: self.serializable, ..range_request(&name) };
+                range_response_to_outcome(&client.range(request).await.ok()?.into_inner(), None)
             }
             OpKind::Delete => {
                 let request = TxnRequest { success: delete_ops(&name), ..TxnRequest::default() };
                 let reply = client.txn(request).await.ok()?.into_inner();
-                let at = revision(reply.header)?;
+                let at = header_revision(reply.header)?;
                 match reply.responses.first()?.response.as_ref()? {
                     Reply::ResponseDeleteRange(none) if none.deleted == 0 => Some(Outcome::Read(at, None)),
                     _ => Some(Outcome::Written(at)),
@@ -191,15 +191,15 @@ impl LoadClient {
                 let request = TxnRequest {
                     compare: vec![compare],
                     success: put_ops(&name, value),
-                    failure: vec![RequestOp { request: Some(Op::RequestRange(range(&name))) }],
+                    failure: vec![RequestOp { request: Some(Op::RequestRange(range_request(&name))) }],
                 };
                 let reply = client.txn(request).await.ok()?.into_inner();
-                let at = revision(reply.header)?;
+                let at = header_revision(reply.header)?;
                 if reply.succeeded {
                     return Some(Outcome::Written(at));
                 }
                 match reply.responses.first()?.response.as_ref()? {
-                    Reply::ResponseRange(range) => read_outcome(range, Some(at)),
+                    Reply::ResponseRange(range) => range_response_to_outcome(range, Some(at)),
                     _ => None,
                 }
             }
@@ -207,15 +207,15 @@ impl LoadClient {
     }
 }
 
-fn put(key: &str, value: &str) -> PutRequest {
+fn put_request(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
 /// Puts the client's key and the additional keys.
 fn put_ops(key: &str, value: &str) -> Vec<RequestOp> {
-    let others = (0..extra_key_count(value)).map(|number| extra_key(key, number));
+    let others = (0..extra_txn_key_count(value)).map(|number| extra_txn_key(key, number));
     let keys = [key.to_owned()].into_iter().chain(others);
-    keys.map(|key| RequestOp { request: Some(Op::RequestPut(put(&key, value))) }).collect()
+    keys.map(|key| RequestOp { request: Some(Op::RequestPut(put_request(&key, value))) }).collect()
 }
 
 /// Deletes the client's key and all additional keys.
@@ -227,17 +227,17 @@ fn delete_ops(key: &str) -> Vec<RequestOp> {
     [one, others].map(|removal| RequestOp { request: Some(Op::RequestDeleteRange(removal)) }).into()
 }
 
-fn range(key: &str) -> RangeRequest {
+fn range_request(key: &str) -> RangeRequest {
     RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
-fn read_outcome(reply: &RangeResponse, at: Option<i64>) -> Option<Outcome> {
-    let at = at.or_else(|| revision(reply.header))?;
+fn range_response_to_outcome(reply: &RangeResponse, at: Option<i64>) -> Option<Outcome> {
+    let at = at.or_else(|| header_revision(reply.header))?;
     let seen = reply.kvs.first();
     let seen = seen.map(|pair| (String::from_utf8_lossy(&pair.value).into_owned(), pair.mod_revision));
     Some(Outcome::Read(at, seen))
 }
 
-fn revision(header: Option<ResponseHeader>) -> Option<i64> {
+fn header_revision(header: Option<ResponseHeader>) -> Option<i64> {
     header.map(|header| header.revision).filter(|revision| *revision > 0)
 }

@@ -53,17 +53,21 @@ impl WatchEvent {
 type KeyState = (String, i64, i64, i64);
 
 /// The number of additional keys that are written with this value.
-pub(crate) fn extra_key_count(value: &str) -> usize {
+pub(crate) fn extra_txn_key_count(value: &str) -> usize {
     value.split_once('+').and_then(|(_, parts)| parts.parse().ok()).unwrap_or_default()
 }
 
 /// The name of an additional key that is written together with `key`.
-pub(crate) fn extra_key(key: &str, number: usize) -> String {
+pub(crate) fn extra_txn_key(key: &str, number: usize) -> String {
     format!("{key}/{number}")
 }
 
 /// Fails unless the events contain everything that happened up to `revision`, in order and exactly once.
-pub(crate) fn check(events: &[WatchEvent], revision: i64, operations: &[Operation]) -> anyhow::Result<()> {
+pub(crate) fn check_watch_events(
+    events: &[WatchEvent],
+    revision: i64,
+    operations: &[Operation],
+) -> anyhow::Result<()> {
     let mut state: BTreeMap<&str, KeyState> = BTreeMap::new();
     let mut by_revision: BTreeMap<i64, &WatchEvent> = BTreeMap::new();
     for (expected, of_revision) in
@@ -81,7 +85,7 @@ pub(crate) fn check(events: &[WatchEvent], revision: i64, operations: &[Operatio
         for event in of_revision {
             ensure!(event.key.starts_with("key-"), "the event does not match the filter: {event:?}");
             ensure!(event.value == first.value, "{event:?} does not belong to {first:?}");
-            check_transition(state.get(event.key.as_str()), event)?;
+            check_event_follows_key_state(state.get(event.key.as_str()), event)?;
             match &event.value {
                 Some(value) => {
                     state.insert(&event.key, (value.clone(), event.revision, event.created, event.version));
@@ -101,7 +105,7 @@ pub(crate) fn check(events: &[WatchEvent], revision: i64, operations: &[Operatio
 /// All keys of a revision whose first event is `first`, in the order in which they were written.
 fn expected_keys(first: &WatchEvent, state: &BTreeMap<&str, KeyState>) -> Vec<String> {
     let others: Vec<String> = if let Some(value) = &first.value {
-        (0..extra_key_count(value)).map(|number| extra_key(&first.key, number)).collect()
+        (0..extra_txn_key_count(value)).map(|number| extra_txn_key(&first.key, number)).collect()
     } else {
         let prefix = format!("{}/", first.key);
         state.keys().filter(|key| key.starts_with(&prefix)).map(|key| (*key).to_owned()).collect()
@@ -110,7 +114,7 @@ fn expected_keys(first: &WatchEvent, state: &BTreeMap<&str, KeyState>) -> Vec<St
 }
 
 /// Checks that an event matches the previous state of the key.
-fn check_transition(state: Option<&KeyState>, event: &WatchEvent) -> anyhow::Result<()> {
+fn check_event_follows_key_state(state: Option<&KeyState>, event: &WatchEvent) -> anyhow::Result<()> {
     let before = state.map(|(value, at, _, _)| (value.clone(), *at));
     ensure!(event.prev == before, "the previous value should be {before:?}: {event:?}");
     if event.value.is_none() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::events::{WatchEvent, check};
+use super::events::{WatchEvent, check_watch_events};
 use super::history::{OpKind, Operation, Outcome};
 
 /// Events of a key that is written twice, deleted and written again, and then the same with two additional keys.
@@ -48,7 +48,7 @@ fn acknowledged_write(kind: OpKind, at: i64) -> Operation {
 fn correct_events_pass() {
     let operations =
         [acknowledged_write(OpKind::Put("a".to_owned()), 2), acknowledged_write(OpKind::Delete, 4)];
-    check(&valid_events(), 7, &operations).expect("the events are correct");
+    check_watch_events(&valid_events(), 7, &operations).expect("the events are correct");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn each_wrong_event_is_detected() {
     let refused = |change: fn(&mut Vec<WatchEvent>)| {
         let mut events = valid_events();
         change(&mut events);
-        check(&events, 7, &[acknowledged_write(OpKind::Put("b".to_owned()), 3)]).is_err()
+        check_watch_events(&events, 7, &[acknowledged_write(OpKind::Put("b".to_owned()), 3)]).is_err()
     };
     assert!(refused(|events| drop(events.remove(1))), "an event is missing");
     assert!(refused(|events| drop(events.pop())), "the last event is missing");

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::Link;
-use ::tests::{Cluster, operator};
+use ::tests::cluster::LinkState;
+use ::tests::{Cluster, operator_actions};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -90,7 +90,7 @@ impl Fault {
             Self::Kill | Self::KillLeader => cluster.member_mut(one).kill()?,
             Self::KillTwice => {
                 cluster.member_mut(one).kill()?;
-                cluster.spawn(one)?;
+                cluster.spawn_member(one)?;
                 // Reason to sleep: the start is interrupted at a random moment.
                 thread::sleep(Duration::from_millis(rng.random_range(0..200)));
                 cluster.member_mut(one).kill()?;
@@ -101,31 +101,35 @@ impl Fault {
             }
             Self::Replace => {
                 cluster.member_mut(one).kill()?;
-                operator::replace_member(cluster, one)?;
+                operator_actions::replace_member(cluster, one)?;
                 cluster.member_mut(one).wait_ready()?;
             }
             Self::Pause | Self::PauseLeader => cluster.member(one).pause()?,
             Self::Partition | Self::PartitionLeader => {
-                cluster.links().partition(&[one], &others, Link::Silent);
+                cluster.links().partition(&[one], &others, LinkState::Silent);
             }
-            Self::Cut => cluster.links().partition(&[one], &others, Link::Cut),
+            Self::Cut => cluster.links().partition(&[one], &others, LinkState::Cut),
             Self::DeafLeader => {
                 for other in &others {
-                    cluster.links().set(*other, one, Link::Silent);
+                    cluster.links().set_link_state(*other, one, LinkState::Silent);
                 }
             }
             Self::MuteLeader => {
                 for other in &others {
-                    cluster.links().set(one, *other, Link::Silent);
+                    cluster.links().set_link_state(one, *other, LinkState::Silent);
                 }
             }
             Self::OneWay => {
-                cluster.links().set(one, others[rng.random_range(0..others.len())], Link::Silent);
+                cluster.links().set_link_state(
+                    one,
+                    others[rng.random_range(0..others.len())],
+                    LinkState::Silent,
+                );
             }
             Self::Slow => {
                 let delay = Duration::from_millis(rng.random_range(5..40));
                 for other in &others {
-                    cluster.links().set_both_directions(one, *other, Link::Slow(delay));
+                    cluster.links().set_both_directions(one, *other, LinkState::Slow(delay));
                 }
             }
         }

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, Link, Proxy, ProxyKind, program};
+use ::tests::cluster::{
+    ClusterConfig, LagInjector, LagKind, LinkState, Proxy, ProxyKind, program_under_test,
+};
 use ::tests::json::{self, base64};
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context as _, ensure};
@@ -15,12 +17,12 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::json;
 
-use super::clients::Clients;
+use super::clients::LoadClients;
+use super::endpoints::ClientEndpoints;
 use super::lease_holders::{self, RENEW_MARGIN};
 use super::lock_holders::LockContention;
 use super::noisy_clients::NoisyClientConfig;
-use super::route::ClientRoute;
-use super::{ROUND_TIMEOUT, TortureRun, env_number, with_seed};
+use super::{ROUND_TIMEOUT, TortureRun, number_from_env, with_seed};
 
 /// Default number of checked operations.
 const OPERATIONS: u64 = 10_000;
@@ -57,8 +59,8 @@ const ALL: [PartialFailure; 6] = [
 ];
 
 /// What the holders share with the test.
-pub(super) struct RunState {
-    pub(super) route: ClientRoute,
+pub(super) struct TortureRunContext {
+    pub(super) route: ClientEndpoints,
     pub(super) leader: usize,
     pub(super) members: Vec<SocketAddr>,
     /// The number of holders that have got their leases.
@@ -68,19 +70,19 @@ pub(super) struct RunState {
     pub(super) fault_ms: AtomicU64,
 }
 
-impl RunState {
+impl TortureRunContext {
     pub(super) fn new(torture: &TortureRun, leader: usize) -> Self {
         Self {
             route: torture.route.clone(),
             leader,
-            members: ClientRoute::new(&torture.cluster, None).addresses,
+            members: ClientEndpoints::new(&torture.cluster, None).addresses,
             holders: AtomicUsize::new(0),
             is_over: AtomicBool::new(false),
             fault_ms: AtomicU64::new(0),
         }
     }
 
-    pub(super) fn end(&self) {
+    pub(super) fn signal_stop(&self) {
         self.is_over.store(true, Ordering::Relaxed);
     }
 
@@ -91,38 +93,39 @@ impl RunState {
 
 #[test]
 fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
-    with_seed(|seed| run_torture(seed, env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None))
+    with_seed(|seed| run_torture(seed, number_from_env("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None))
 }
 
 pub(super) fn run_torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(
-        &ClusterConfig::new(&program()?, 3)
+    let mut cluster = Cluster::new_unstarted(
+        &ClusterConfig::new(&program_under_test()?, 3)
             .with_links()
             .with_hostnames()
             .on_disk()
             .with_timing(100, ELECTION_MS),
     )?;
-    let lag = LagInjector::build(cluster.dir())?;
-    (0..3).for_each(|number| lag.preload(&mut cluster.member_mut(number).setup));
+    let lag = LagInjector::compile_library(cluster.dir())?;
+    (0..3).for_each(|number| lag.set_ld_preload(&mut cluster.member_mut(number).setup));
     let proxy = proxy.map(|kind| Proxy::start_with_cluster(&mut cluster, kind)).transpose()?;
     cluster.start_all()?;
     let leader = cluster.wait_leader()?;
     let mut torture = TortureRun::new(cluster, proxy, seed);
     torture.start_watchers()?;
-    let (run, contention) = (&RunState::new(&torture, leader), &LockContention::default());
-    let clients = Clients::start(&run.route, &torture.history, &torture.values, seed, false)?;
+    let (run, contention) = (&TortureRunContext::new(&torture, leader), &LockContention::default());
+    let clients = LoadClients::start(&run.route, &torture.history, &torture.values, seed, false)?;
     let noisy = torture.start_noisy_clients(NOISE)?;
     // A proxy may choose a follower, whose pause would use up a short margin.
     let margin = if run.route.proxy.is_some() { RENEW_MARGIN } else { Duration::from_millis(700) };
     let (renewed, expired) = thread::scope(|scope| {
-        let late = scope.spawn(|| lease_holders::renew(run, leader, margin));
-        let forwarded = scope.spawn(|| lease_holders::renew(run, leader + 1, RENEW_MARGIN));
+        let late = scope.spawn(|| lease_holders::run_keep_alive_loop(run, leader, margin));
+        let forwarded = scope.spawn(|| lease_holders::run_keep_alive_loop(run, leader + 1, RENEW_MARGIN));
         let dead = scope.spawn(|| lease_holders::grant_and_let_expire(run));
-        let lockers: Vec<_> =
-            (0..4).map(|number| scope.spawn(move || contention.contend(run, seed ^ number))).collect();
+        let lockers: Vec<_> = (0..4)
+            .map(|number| scope.spawn(move || contention.lock_and_unlock_repeatedly(run, seed ^ number)))
+            .collect();
         let has_failed = || [&late, &forwarded, &dead].iter().any(|holder| holder.is_finished());
         let faulted = cause_faults(&mut torture, run, leader, operations, has_failed);
-        run.end();
+        run.signal_stop();
         lockers.into_iter().try_for_each(|locker| locker.join().expect("no panic"))?;
         let [late, forwarded, dead] = [late, forwarded, dead].map(|holder| holder.join().expect("no panic"));
         let counts = (late? + forwarded?, dead?);
@@ -130,13 +133,13 @@ pub(super) fn run_torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) 
     })?;
     noisy.map_or(Ok(()), |noisy| torture.record_noisy_client_stats(&noisy.finish()?))?;
     // A write that is forwarded into the partition below would keep its memory for longer than `finish` waits.
-    clients.finish()?;
+    clients.stop_and_join()?;
     if run.route.proxy.is_some() {
         contention.check_cancellation(run)?;
     } else {
         check_abandoned_write_is_dropped(&mut torture.cluster)?;
     }
-    let (locked, gave_up) = contention.check(run)?;
+    let (locked, gave_up) = contention.check_no_waiters_left(run)?;
     // Each call for the lock creates and deletes a key, and there is one write after the partition.
     torture.heal_and_check(2 * usize::try_from(locked + gave_up)? + 1)?;
     ensure!(renewed > 0 && expired > 0 && locked > 0 && gave_up > 0, "a kind of client did nothing");
@@ -148,7 +151,7 @@ pub(super) fn run_torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) 
 /// Causes each fault until it has shown an effect, and goes on until enough operations were acknowledged.
 fn cause_faults(
     torture: &mut TortureRun,
-    run: &RunState,
+    run: &TortureRunContext,
     leader: usize,
     operations: u64,
     has_failed: impl Fn() -> bool,
@@ -159,14 +162,14 @@ fn cause_faults(
             break;
         }
         ensure!(ineffective.is_empty() || turn < CYCLES_MAX * ALL.len(), "no effect: {ineffective:?}");
-        let effect_before = fault.effect_count(run)?;
+        let effect_before = fault.fetch_symptom_metric(run)?;
         fault.inject(&torture.cluster, run, leader, &mut torture.rng)?;
         let (before, began) = (torture.history.acknowledged_count(), Instant::now());
         let has_recovered =
             || torture.history.acknowledged_count() > before + 100 && began.elapsed().as_millis() > 800;
         until(ROUND_TIMEOUT, || has_recovered().then_some(()))
             .with_context(|| format!("stuck after {fault:?}"))?;
-        if fault.effect_count(run)?.zip(effect_before).is_none_or(|(after, before)| after > before) {
+        if fault.fetch_symptom_metric(run)?.zip(effect_before).is_none_or(|(after, before)| after > before) {
             ineffective.retain(|other| other != fault);
         }
     }
@@ -175,12 +178,12 @@ fn cause_faults(
 
 impl PartialFailure {
     /// A count that the fault raises: of slow syncs, or of lost connections. A pause needs none, as no process can ignore it.
-    fn effect_count(self, run: &RunState) -> anyhow::Result<Option<f64>> {
+    fn fetch_symptom_metric(self, run: &TortureRunContext) -> anyhow::Result<Option<f64>> {
         let leader = run.members[run.leader];
         Ok(match self {
             Self::SlowSyncs | Self::SlowLeaderSyncs => {
-                let request = http1::request("GET", "/metrics", &[], None);
-                let page = http1::exchange(leader, &request, ROUND_TIMEOUT)?.body_text();
+                let request = http1::encode_request("GET", "/metrics", &[], None);
+                let page = http1::send_on_new_connection(leader, &request, ROUND_TIMEOUT)?.body_text();
                 let within = |seconds| {
                     let series = format!("etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"{seconds}\"}} ");
                     let count = page.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok());
@@ -190,7 +193,7 @@ impl PartialFailure {
             }
             Self::SlowLookupsAndBlockedLogs => {
                 let lost = |member: &SocketAddr| {
-                    json::metric(*member, "etcd_network_disconnected_peers_total", "").ok()
+                    json::metric_sum(*member, "etcd_network_disconnected_peers_total", "").ok()
                 };
                 Some(run.members.iter().filter_map(lost).sum())
             }
@@ -201,7 +204,7 @@ impl PartialFailure {
     fn inject(
         self,
         cluster: &Cluster,
-        run: &RunState,
+        run: &TortureRunContext,
         leader: usize,
         rng: &mut StdRng,
     ) -> anyhow::Result<()> {
@@ -221,7 +224,7 @@ impl PartialFailure {
                     Self::SlowLookupsAndBlockedLogs => {
                         member.inject_lag(LagKind::LookupLag, 2 * lag)?;
                         member.inject_lag(LagKind::LogLag, 2 * lag)?;
-                        let link = if lag.is_zero() { Link::Open } else { Link::Cut };
+                        let link = if lag.is_zero() { LinkState::Open } else { LinkState::Cut };
                         cluster.links().set_both_directions(followers[0], followers[1], link);
                     }
                     _ if lag.is_zero() => member.resume()?,
@@ -240,22 +243,23 @@ fn check_abandoned_write_is_dropped(cluster: &mut Cluster) -> anyhow::Result<()>
     let leader = cluster.wait_leader()?;
     let away = cluster.other_members(leader)[0];
     let (address, client) = (cluster.member(away).address(), cluster.member(away).client()?);
-    cluster.links().partition(&[away], &cluster.other_members(away), Link::Cut);
+    cluster.links().partition(&[away], &cluster.other_members(away), LinkState::Cut);
     until(ROUND_TIMEOUT, || (client.status().ok()?.leader == 0).then_some(()))
         .context("it still has a leader")?;
     let timeout = Duration::from_millis(500);
     ensure!(
-        json::call_with_timeout(address, "kv/put", &json!({"key": base64("abandoned/json")}), timeout)
+        json::call_v3_with_timeout(address, "kv/put", &json!({"key": base64("abandoned/json")}), timeout)
             .is_err()
     );
     ensure!(::tests::Client::with_timeout(address, timeout)?.put("abandoned/grpc", "").is_err());
     // The member has a moment to notice that the second client has left too.
     ensure!(
-        json::call_with_timeout(address, "kv/range", &json!({"key": base64("abandoned")}), timeout).is_err()
+        json::call_v3_with_timeout(address, "kv/range", &json!({"key": base64("abandoned")}), timeout)
+            .is_err()
     );
     cluster.links().heal();
     until(ROUND_TIMEOUT, || client.put("key-later", "").ok()).context("no write after the partition")?;
-    let found = client.list("abandoned/")?.kvs;
+    let found = client.get_prefix("abandoned/")?.kvs;
     ensure!(found.is_empty(), "abandoned writes came back: {found:?}");
     Ok(())
 }

@@ -56,7 +56,7 @@ impl History {
     }
 
     /// The time since the start.
-    pub(crate) fn now(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
@@ -65,11 +65,11 @@ impl History {
         if operation.outcome != Outcome::Unknown {
             self.acknowledged_count.fetch_add(1, Ordering::Relaxed);
         }
-        self.add_uncounted(operation);
+        self.add_without_counting_progress(operation);
     }
 
     /// Adds an operation that is checked, but does not count as progress of the run.
-    pub(crate) fn add_uncounted(&self, operation: Operation) {
+    pub(crate) fn add_without_counting_progress(&self, operation: Operation) {
         self.operations.lock().expect("nobody panics while holding it").push(operation);
     }
 

@@ -5,11 +5,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::ProxyKind;
-use ::tests::keep_alive::KeepAlives;
+use ::tests::keep_alive::KeepAliveStream;
 use ::tests::{Client, until};
 use anyhow::{Context as _, ensure};
 
-use super::half_failures::RunState;
+use super::half_failures::TortureRunContext;
 
 const TTL_SECONDS: i64 = 5;
 pub(super) const TTL: Duration = Duration::from_secs(TTL_SECONDS as u64);
@@ -24,19 +24,23 @@ const SLACK: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Renews each lease `margin` before its end, without waiting for answers. Returns the number of renewals.
-pub(super) fn renew(run: &RunState, member: usize, margin: Duration) -> anyhow::Result<u64> {
+pub(super) fn run_keep_alive_loop(
+    run: &TortureRunContext,
+    member: usize,
+    margin: Duration,
+) -> anyhow::Result<u64> {
     let (client, address) = (run.route.client(member, TIMEOUT)?, run.route.address(member));
     let stream = match run.route.proxy {
-        None => KeepAlives::open(address)?,
-        Some(ProxyKind::Grpc) => KeepAlives::open_reconnecting(address)?,
+        None => KeepAliveStream::open(address)?,
+        Some(ProxyKind::Grpc) => KeepAliveStream::open_reconnecting(address)?,
         // The gateway cannot move a stream, and the v2 proxy carries none.
-        Some(ProxyKind::Gateway | ProxyKind::V2) => KeepAlives::open_json(address),
+        Some(ProxyKind::Gateway | ProxyKind::V2) => KeepAliveStream::open_json(address),
     };
     let count = if run.route.proxy.is_some() { LEASES_BEHIND_PROXY } else { LEASES };
     // The lease, when it was last asked for, and whether that has always been in time.
     let mut leases = Vec::new();
     for _ in 0..count {
-        leases.push((Instant::now(), grant(run, &client)?, true));
+        leases.push((Instant::now(), grant_lease(run, &client)?, true));
         stream.send(leases[leases.len() - 1].1)?;
         stream.receive()?;
     }
@@ -65,11 +69,11 @@ pub(super) fn renew(run: &RunState, member: usize, margin: Duration) -> anyhow::
 }
 
 /// Takes one lease after the other, and lets it end. Returns their number.
-pub(super) fn grant_and_let_expire(run: &RunState) -> anyhow::Result<u64> {
+pub(super) fn grant_and_let_expire(run: &TortureRunContext) -> anyhow::Result<u64> {
     let (client, mut ended) = (run.route.client(run.leader, TIMEOUT)?, 0);
     while run.is_active() {
         let (asked, term) = (Instant::now(), client.status()?.raft_term);
-        let (faults_before_ms, id) = (run.fault_ms.load(Ordering::Relaxed), grant(run, &client)?);
+        let (faults_before_ms, id) = (run.fault_ms.load(Ordering::Relaxed), grant_lease(run, &client)?);
         let (granted, mut seen) = (Instant::now(), Instant::now());
         let is_gone = || {
             let began = Instant::now();
@@ -88,9 +92,9 @@ pub(super) fn grant_and_let_expire(run: &RunState) -> anyhow::Result<u64> {
 }
 
 /// A proxy may give up a call at a member that does not answer its probes.
-fn grant(run: &RunState, client: &Client) -> anyhow::Result<i64> {
+fn grant_lease(run: &TortureRunContext, client: &Client) -> anyhow::Result<i64> {
     match run.route.proxy {
-        None => client.grant(TTL_SECONDS),
-        Some(_) => until(TIMEOUT, || client.grant(TTL_SECONDS).ok()).context("no lease is granted"),
+        None => client.grant_lease(TTL_SECONDS),
+        Some(_) => until(TIMEOUT, || client.grant_lease(TTL_SECONDS).ok()).context("no lease is granted"),
     }
 }

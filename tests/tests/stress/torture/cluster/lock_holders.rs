@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::ROUND_TIMEOUT;
-use super::half_failures::RunState;
+use super::half_failures::TortureRunContext;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for a call through a proxy, whose member may be lost.
@@ -40,7 +40,11 @@ struct LockState {
 
 impl LockContention {
     /// Locks and unlocks until the run is over. Leases outlive it, so only its member removes the key of a caller.
-    pub(super) fn contend(&self, run: &RunState, seed: u64) -> anyhow::Result<()> {
+    pub(super) fn lock_and_unlock_repeatedly(
+        &self,
+        run: &TortureRunContext,
+        seed: u64,
+    ) -> anyhow::Result<()> {
         let mut rng = StdRng::seed_from_u64(seed);
         while run.is_active() {
             if run.route.proxy.is_some() {
@@ -48,16 +52,16 @@ impl LockContention {
                 continue;
             }
             let member = run.route.address(rng.random_range(0..run.members.len()));
-            let lease = Client::with_timeout(member, TIMEOUT)?.grant(3600)?;
+            let lease = Client::with_timeout(member, TIMEOUT)?.grant_lease(3600)?;
             let body = json!({"name": base64(NAME), "lease": lease}).to_string();
-            let request = http1::request("POST", "/v3/lock/lock", &[], Some(body.as_bytes()));
+            let request = http1::encode_request("POST", "/v3/lock/lock", &[], Some(body.as_bytes()));
             let call = LineStream::open(member, &request, TIMEOUT)?;
             let Some(held) = self.wait_for_lock(call, Duration::from_millis(rng.random_range(1..150)))?
             else {
                 continue;
             };
             self.hold_lock(lease, &mut rng)?;
-            json::call(member, "lock/unlock", &json!({"key": held["key"]}))?;
+            json::call_v3(member, "lock/unlock", &json!({"key": held["key"]}))?;
         }
         Ok(())
     }
@@ -74,8 +78,8 @@ impl LockContention {
 
     /// Behind a proxy, the lock can be granted while a cancellation is on its way, and a response can be lost.
     /// So each attempt ends with the revocation of its lease.
-    fn contend_through_proxy(&self, run: &RunState, rng: &mut StdRng) -> anyhow::Result<()> {
-        let (lease, call) = start_lock(run)?;
+    fn contend_through_proxy(&self, run: &TortureRunContext, rng: &mut StdRng) -> anyhow::Result<()> {
+        let (lease, call) = spawn_lock_call(run)?;
         let (began, timeout) = (Instant::now(), Duration::from_millis(rng.random_range(1..150)));
         let gives_up = || began.elapsed() > timeout && self.state().owner.is_some();
         until(PROXY_TIMEOUT, || (call.is_finished() || gives_up()).then_some(()));
@@ -85,26 +89,27 @@ impl LockContention {
         } else {
             self.state().gave_up += 1;
         }
-        revoke(run, lease)
+        revoke_lease(run, lease)
     }
 
     /// A caller that leaves the proxy must leave the queue, although its lease lives.
-    pub(super) fn check_cancellation(&self, run: &RunState) -> anyhow::Result<()> {
+    pub(super) fn check_cancellation(&self, run: &TortureRunContext) -> anyhow::Result<()> {
         let client = Client::new(run.members[run.leader])?;
         let wait_length = |length| {
-            until(TIMEOUT, || (client.list(QUEUE).ok()?.kvs.len() == length).then_some(())).with_context(
-                || format!("the queue does not have {length} callers: {:?}", client.list(QUEUE)),
-            )
+            until(TIMEOUT, || (client.get_prefix(QUEUE).ok()?.kvs.len() == length).then_some(()))
+                .with_context(|| {
+                    format!("the queue does not have {length} callers: {:?}", client.get_prefix(QUEUE))
+                })
         };
-        let (owner, call) = start_lock(run)?;
+        let (owner, call) = spawn_lock_call(run)?;
         ensure!(client::runtime().block_on(call)?, "a free lock is not granted");
-        let (_, call) = start_lock(run)?;
+        let (_, call) = spawn_lock_call(run)?;
         wait_length(2)?;
         call.abort();
         wait_length(1)?;
         let mut ledger = self.state();
         (ledger.locked, ledger.gave_up) = (ledger.locked + 1, ledger.gave_up + 1);
-        revoke(run, owner)
+        revoke_lease(run, owner)
     }
 
     /// Gives up after `timeout`, but only while another client owns the lock: otherwise the answer may be on its way.
@@ -132,10 +137,11 @@ impl LockContention {
     }
 
     /// Fails if a caller is left in the queue. Returns the numbers of locks, and of callers that gave up.
-    pub(super) fn check(&self, run: &RunState) -> anyhow::Result<(u64, u64)> {
+    pub(super) fn check_no_waiters_left(&self, run: &TortureRunContext) -> anyhow::Result<(u64, u64)> {
         let client = Client::new(run.members[run.leader])?;
-        until(TIMEOUT, || client.list(QUEUE).ok()?.kvs.is_empty().then_some(()))
-            .with_context(|| format!("callers that have left are in the queue: {:?}", client.list(QUEUE)))?;
+        until(TIMEOUT, || client.get_prefix(QUEUE).ok()?.kvs.is_empty().then_some(())).with_context(
+            || format!("callers that have left are in the queue: {:?}", client.get_prefix(QUEUE)),
+        )?;
         Ok(self.locked_and_abandoned_counts())
     }
 
@@ -150,16 +156,17 @@ impl LockContention {
 }
 
 /// Asks for the lock with a new lease. Returns that, and the call, which tells whether it has succeeded.
-fn start_lock(run: &RunState) -> anyhow::Result<(i64, JoinHandle<bool>)> {
-    let lease = until(ROUND_TIMEOUT, || run.route.client(0, PROXY_TIMEOUT).ok()?.grant(3600).ok());
+fn spawn_lock_call(run: &TortureRunContext) -> anyhow::Result<(i64, JoinHandle<bool>)> {
+    let lease = until(ROUND_TIMEOUT, || run.route.client(0, PROXY_TIMEOUT).ok()?.grant_lease(3600).ok());
     let lease = lease.context("no lease is granted")?;
     let mut locks = LockClient::new(run.route.connect(0, TIMEOUT)?);
     let call = async move { locks.lock(LockRequest { name: NAME.into(), lease }).await.is_ok() };
     Ok((lease, client::runtime().spawn(call)))
 }
 
-fn revoke(run: &RunState, lease: i64) -> anyhow::Result<()> {
-    let is_revoked = || match run.route.client(0, PROXY_TIMEOUT).and_then(|client| client.revoke(lease)) {
+fn revoke_lease(run: &TortureRunContext, lease: i64) -> anyhow::Result<()> {
+    let is_revoked = || match run.route.client(0, PROXY_TIMEOUT).and_then(|client| client.revoke_lease(lease))
+    {
         Ok(()) => true,
         Err(error) => error.to_string().contains("lease not found"),
     };

@@ -5,10 +5,8 @@
 //! `TORTURE_ROUNDS` and `TORTURE_OPERATIONS` set the length of the run (`make torture`). `TORTURE_SEED` repeats the
 //! random choices of a run, but not its timing. `CLUSTER_OF=etcd` tests etcd.
 
-mod check;
-#[cfg(test)]
-mod check_tests;
 mod clients;
+mod endpoints;
 mod events;
 #[cfg(test)]
 mod events_tests;
@@ -16,12 +14,14 @@ pub(super) mod faults;
 mod half_failures;
 mod history;
 mod lease_holders;
+mod linearizability;
+#[cfg(test)]
+mod linearizability_tests;
 mod lock_holders;
 mod noisy_clients;
 mod outages;
 mod overload;
 mod proxies;
-mod route;
 mod v2;
 mod v2_watcher;
 mod watchers;
@@ -32,20 +32,20 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind, is_etcd, program};
-use ::tests::{Cluster, queues, until};
+use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind, is_etcd, program_under_test};
+use ::tests::{Cluster, queue_metrics, until};
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use self::check::{check, check_with_other_writers};
-use self::clients::Clients;
+use self::clients::LoadClients;
+use self::endpoints::ClientEndpoints;
 use self::faults::Fault;
 use self::history::History;
+use self::linearizability::{check_linearizable, check_with_other_writers};
 use self::noisy_clients::{NoisyClientConfig, NoisyClientStats, NoisyClients};
-use self::route::ClientRoute;
 use self::watchers::Watchers;
-use super::{env_number, with_seed};
+use super::{number_from_env, with_seed};
 
 /// Default number of rounds, and of successful operations in all rounds.
 const ROUNDS: u64 = 6;
@@ -74,7 +74,7 @@ const NOISE_BEHIND_PROXY: NoisyClientConfig = NoisyClientConfig {
 struct TortureRun {
     proxy: Option<Proxy>,
     cluster: Cluster,
-    route: ClientRoute,
+    route: ClientEndpoints,
     rng: StdRng,
     history: Arc<History>,
     values: Arc<AtomicU64>,
@@ -90,9 +90,9 @@ struct TortureRun {
 
 #[test]
 fn three_members_survive_random_faults() {
-    let seed = env_number("TORTURE_SEED").unwrap_or_else(rand::random);
-    let rounds = env_number("TORTURE_ROUNDS").unwrap_or(ROUNDS);
-    let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS);
+    let seed = number_from_env("TORTURE_SEED").unwrap_or_else(rand::random);
+    let rounds = number_from_env("TORTURE_ROUNDS").unwrap_or(ROUNDS);
+    let operations = number_from_env("TORTURE_OPERATIONS").unwrap_or(OPERATIONS);
     let result = TortureRun::start(seed).and_then(|mut torture| {
         torture.start_watchers()?;
         let ran = (1..=rounds).try_for_each(|round| {
@@ -126,12 +126,12 @@ fn detects_stale_reads() -> anyhow::Result<bool> {
     let mut caught = false;
     for partition in 0..PARTITIONS_MAX {
         let seed = torture.rng.random();
-        let clients = Clients::start(&torture.route, &torture.history, &torture.values, seed, true)?;
+        let clients = LoadClients::start(&torture.route, &torture.history, &torture.values, seed, true)?;
         torture.wait_acknowledged_operations(torture.history.acknowledged_count() + 100)?;
         Fault::Partition.inject(&mut torture.cluster, &mut torture.rng)?;
         torture.cluster.wait_ready()?;
-        clients.finish()?;
-        if let Err(error) = check(&torture.history.operations()) {
+        clients.stop_and_join()?;
+        if let Err(error) = check_linearizable(&torture.history.operations()) {
             eprintln!("found after {} partitions: {error:#}", partition + 1);
             caught = true;
             break;
@@ -143,14 +143,15 @@ fn detects_stale_reads() -> anyhow::Result<bool> {
 
 impl TortureRun {
     fn start(seed: u64) -> anyhow::Result<Self> {
-        let cluster =
-            Cluster::start(&ClusterConfig::new(&program()?, 3).with_links().on_disk().with_timing(50, 500))?;
+        let cluster = Cluster::start(
+            &ClusterConfig::new(&program_under_test()?, 3).with_links().on_disk().with_timing(50, 500),
+        )?;
         Ok(Self::new(cluster, None, seed))
     }
 
     fn new(cluster: Cluster, proxy: Option<Proxy>, seed: u64) -> Self {
         Self {
-            route: ClientRoute::new(&cluster, proxy.as_ref()),
+            route: ClientEndpoints::new(&cluster, proxy.as_ref()),
             proxy,
             cluster,
             rng: StdRng::seed_from_u64(seed),
@@ -179,7 +180,7 @@ impl TortureRun {
     fn start_noisy_clients(&mut self, load: NoisyClientConfig) -> anyhow::Result<Option<NoisyClients>> {
         let (seed, load) = (self.rng.random(), if self.proxy.is_some() { NOISE_BEHIND_PROXY } else { load });
         let start = || NoisyClients::start(&self.route.addresses, &self.history, &self.values, seed, load);
-        self.route.carries_grpc().then(start).transpose()
+        self.route.supports_grpc().then(start).transpose()
     }
 
     /// Causes faults under load until this many more operations have succeeded. Then checks that all data is equal.
@@ -195,18 +196,19 @@ impl TortureRun {
         faults: impl FnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let before = self.history.acknowledged_count();
-        let clients = Clients::start(&self.route, &self.history, &self.values, self.rng.random(), false)?;
+        let clients = LoadClients::start(&self.route, &self.history, &self.values, self.rng.random(), false)?;
         let noisy = self.start_noisy_clients(NOISE)?;
         let v2_client = self
             .route
-            .carries_http1()
-            .then(|| v2::Writer::start(self.route.addresses.clone(), &self.v2_numbers));
+            .supports_v2_and_json_api()
+            .then(|| v2::BackgroundWriter::start(self.route.addresses.clone(), &self.v2_numbers));
         self.wait_acknowledged_operations(before + operations / 4)?;
         faults(self)?;
         self.wait_acknowledged_operations(before + operations)?;
         noisy.map_or(Ok(()), |noisy| self.record_noisy_client_stats(&noisy.finish()?))?;
-        clients.finish()?;
-        self.v2_acknowledged.extend(v2_client.map(v2::Writer::finish).transpose()?.unwrap_or_default());
+        clients.stop_and_join()?;
+        self.v2_acknowledged
+            .extend(v2_client.map(v2::BackgroundWriter::finish).transpose()?.unwrap_or_default());
         Ok(())
     }
 
@@ -244,13 +246,13 @@ impl TortureRun {
         self.check_proxy_not_bypassed()?;
         self.watchers.map_or(Ok(()), Watchers::finish)?;
         ensure!(
-            self.noisy_lists > 0 && self.noisy_writes > 0 || !self.route.carries_grpc(),
+            self.noisy_lists > 0 && self.noisy_writes > 0 || !self.route.supports_grpc(),
             "the noisy clients did nothing:\n{}",
             self.report
         );
         if !is_etcd(&self.cluster.settings().program) {
             (0..self.cluster.len())
-                .try_for_each(|number| queues::wait_idle(self.cluster.member(number).address()))?;
+                .try_for_each(|number| queue_metrics::wait_idle(self.cluster.member(number).address()))?;
         }
         drop(self.proxy);
         self.cluster.mark_passed()?;
@@ -291,7 +293,7 @@ impl TortureRun {
     fn restart_stopped_members(&mut self) -> anyhow::Result<()> {
         for number in 0..self.cluster.len() {
             if self.cluster.member(number).pid().is_none() {
-                self.cluster.spawn(number)?;
+                self.cluster.spawn_member(number)?;
             }
             let member = self.cluster.member_mut(number);
             ensure!(member.is_running(), "{} has exited:\n{}", member.setup.name, member.log_tail());
@@ -304,12 +306,15 @@ impl TortureRun {
         self.cluster.links().heal();
         self.cluster.wait_ready()?;
         let (revision, hash) = self.cluster.wait_equal_hashes(&[0, 1, 2])?;
-        let v2_keys = v2::check_members_equal(&self.cluster, &self.v2_acknowledged)?;
+        let v2_keys = v2::check_members_have_same_keys(&self.cluster, &self.v2_acknowledged)?;
         let operations = self.history.operations();
         let stats = check_with_other_writers(&operations, other_revisions)
             .context("the history is not linearizable")?;
-        let watched =
-            self.watchers.as_ref().map(|watchers| watchers.check(revision, &operations)).transpose();
+        let watched = self
+            .watchers
+            .as_ref()
+            .map(|watchers| watchers.check_received_events(revision, &operations))
+            .transpose();
         let resumed = watched.context("a watcher received wrong events")?.unwrap_or_default();
         writeln!(
             self.report,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ::tests::http2::{Call, Connection};
+use ::tests::http2::{Connection, PendingCall};
 use anyhow::{Context as _, bail, ensure};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Op;
@@ -75,7 +75,7 @@ struct SharedState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
+enum NoisyClientRole {
     Lister,
     Writer,
     Staller,
@@ -91,7 +91,7 @@ enum ListKind {
 
 /// A list that was sent.
 struct PendingList {
-    call: Call,
+    call: PendingCall,
     kind: ListKind,
     began: Duration,
 }
@@ -121,7 +121,12 @@ impl NoisyClients {
             stop: AtomicBool::new(false),
         });
         let mut tasks = JoinSet::new();
-        for (number, role) in (CLIENTS..).zip([Role::Lister, Role::Lister, Role::Writer, Role::Staller]) {
+        for (number, role) in (CLIENTS..).zip([
+            NoisyClientRole::Lister,
+            NoisyClientRole::Lister,
+            NoisyClientRole::Writer,
+            NoisyClientRole::Staller,
+        ]) {
             let rng = StdRng::seed_from_u64(seed.wrapping_add(number as u64));
             tasks.spawn_on(
                 NoisyClient { number, rng, shared: Arc::clone(&shared) }.run(role),
@@ -144,9 +149,9 @@ impl NoisyClients {
 }
 
 impl NoisyClient {
-    async fn run(mut self, role: Role) -> anyhow::Result<()> {
+    async fn run(mut self, role: NoisyClientRole) -> anyhow::Result<()> {
         let (shared, load) = (Arc::clone(&self.shared), self.shared.load);
-        let turns = if role == Role::Writer { load.bursts_max } else { usize::MAX };
+        let turns = if role == NoisyClientRole::Writer { load.bursts_max } else { usize::MAX };
         let first = self.rng.random_range(0..shared.members.len());
         for turn in (0..turns).take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
             let member = shared.members[(first + turn) % shared.members.len()];
@@ -154,32 +159,39 @@ impl NoisyClient {
                 shared.run_counting_errors(Connection::open(self.number as u8, member)).await
             {
                 match role {
-                    Role::Lister => {
+                    NoisyClientRole::Lister => {
                         let lists = self.start_lists(&connection, 3);
-                        self.read_all(lists).await?;
+                        self.read_pending_lists(lists).await?;
                     }
-                    Role::Writer => self.write(&connection, turn).await,
+                    NoisyClientRole::Writer => self.write_large_values(&connection, turn).await,
                     // The ending changes against the members, so that each member meets each ending.
-                    Role::Staller => self.stall(&connection, (turn + turn / 3) % 3).await?,
+                    NoisyClientRole::Staller => {
+                        self.stall_lists_and_uploads(&connection, (turn + turn / 3) % 3).await?;
+                    }
                 }
             }
-            self.pause().await;
+            self.sleep_with_jitter().await;
         }
         Ok(())
     }
 
-    async fn pause(&mut self) {
+    async fn sleep_with_jitter(&mut self) {
         // Reason to sleep: it sets the rate of the load, and the length of a stall.
         tokio::time::sleep(self.shared.load.pause.mul_f64(self.rng.random_range(0.5..1.5))).await;
     }
 
-    async fn stall(&mut self, connection: &Connection, ending: usize) -> anyhow::Result<()> {
+    async fn stall_lists_and_uploads(
+        &mut self,
+        connection: &Connection,
+        ending: usize,
+    ) -> anyhow::Result<()> {
         let lists = self.start_lists(connection, STALLED_LISTS);
         // These uploads never end, so they must not be executed: the check knows no write of this value.
-        let uploads = connection.start_incomplete_calls("Txn", &write(LARGE_KEYS.start, "incomplete"), 4);
-        self.pause().await;
+        let uploads =
+            connection.start_incomplete_calls("Txn", &large_write_txn(LARGE_KEYS.start, "incomplete"), 4);
+        self.sleep_with_jitter().await;
         match ending {
-            0 => self.read_all(lists).await?,
+            0 => self.read_pending_lists(lists).await?,
             1 => drop(lists),
             _ => connection.close(),
         }
@@ -195,23 +207,23 @@ impl NoisyClient {
             sort_target: SortTarget::Mod.into(),
             ..range.clone()
         };
-        let txn = txn([Op::RequestRange(range.clone())]);
+        let txn = txn_request([Op::RequestRange(range.clone())]);
         let start = |_| {
             let kind = [ListKind::Range, ListKind::Sorted, ListKind::Txn, ListKind::Stream]
                 [self.rng.random_range(0..4)];
-            let began = self.shared.history.now();
+            let began = self.shared.history.elapsed();
             let call = match kind {
-                ListKind::Range => connection.start("Range", &range),
-                ListKind::Sorted => connection.start("Range", &sorted),
-                ListKind::Txn => connection.start("Txn", &txn),
-                ListKind::Stream => connection.start("RangeStream", &range),
+                ListKind::Range => connection.start_kv_call("Range", &range),
+                ListKind::Sorted => connection.start_kv_call("Range", &sorted),
+                ListKind::Txn => connection.start_kv_call("Txn", &txn),
+                ListKind::Stream => connection.start_kv_call("RangeStream", &range),
             };
             PendingList { call, kind, began }
         };
         (0..count).map(start).collect()
     }
 
-    async fn read_all(&self, lists: Vec<PendingList>) -> anyhow::Result<()> {
+    async fn read_pending_lists(&self, lists: Vec<PendingList>) -> anyhow::Result<()> {
         let read = |list: PendingList| {
             let (shared, client, form, began) =
                 (Arc::clone(&self.shared), self.number, list.kind, list.began);
@@ -223,13 +235,13 @@ impl NoisyClient {
         lists.into_iter().map(read).collect::<JoinSet<_>>().join_all().await.into_iter().collect()
     }
 
-    async fn write(&self, connection: &Connection, turn: usize) {
+    async fn write_large_values(&self, connection: &Connection, turn: usize) {
         let burst = self.shared.load.burst;
         let write = |key| {
             let (shared, client) = (Arc::clone(&self.shared), self.number);
             let name = format!("v{}", shared.values.fetch_add(1, Ordering::Relaxed));
-            let began = shared.history.now();
-            let call = connection.start("Txn", &write(key, &name));
+            let began = shared.history.elapsed();
+            let call = connection.start_kv_call("Txn", &large_write_txn(key, &name));
             async move {
                 let revision = shared.run_counting_errors(async {
                     let header = call.read::<TxnResponse>().await?.pop().and_then(|reply| reply.header);
@@ -237,8 +249,15 @@ impl NoisyClient {
                 });
                 let outcome = revision.await.map_or(Outcome::Unknown, Outcome::Written);
                 shared.stats().writes += usize::from(outcome != Outcome::Unknown);
-                let (kind, ended) = (OpKind::Put(name), shared.history.now());
-                shared.history.add_uncounted(Operation { client, key, kind, outcome, began, ended });
+                let (kind, ended) = (OpKind::Put(name), shared.history.elapsed());
+                shared.history.add_without_counting_progress(Operation {
+                    client,
+                    key,
+                    kind,
+                    outcome,
+                    began,
+                    ended,
+                });
             }
         };
         LARGE_KEYS.cycle().skip(turn * burst).take(burst).map(write).collect::<JoinSet<_>>().join_all().await;
@@ -284,7 +303,7 @@ impl SharedState {
     }
 
     fn record_list(&self, client: usize, began: Duration, parts: &[RangeResponse]) -> anyhow::Result<()> {
-        let ended = self.history.now();
+        let ended = self.history.elapsed();
         let revision = parts.iter().find_map(|part| part.header).context("no header")?.revision;
         let mut found = BTreeMap::new();
         for pair in parts.iter().flat_map(|part| &part.kvs) {
@@ -296,7 +315,14 @@ impl SharedState {
         }
         for key in LARGE_KEYS {
             let outcome = Outcome::Read(revision, found.remove(&format!("large/{key}")));
-            self.history.add_uncounted(Operation { client, key, kind: OpKind::Get, outcome, began, ended });
+            self.history.add_without_counting_progress(Operation {
+                client,
+                key,
+                kind: OpKind::Get,
+                outcome,
+                began,
+                ended,
+            });
         }
         ensure!(found.is_empty(), "nobody has written {found:?}");
         self.stats().lists += 1;
@@ -308,14 +334,14 @@ fn large_value(name: &str) -> String {
     format!("{name:NAME_BYTES$}").repeat(VALUE_BYTES / NAME_BYTES)
 }
 
-fn write(key: usize, name: &str) -> TxnRequest {
+fn large_write_txn(key: usize, name: &str) -> TxnRequest {
     let put = |key: String, value: String| {
         Op::RequestPut(PutRequest { key: key.into(), value: value.into(), ..Default::default() })
     };
-    txn([put(format!("key-{key}"), name.to_owned()), put(format!("large/{key}"), large_value(name))])
+    txn_request([put(format!("key-{key}"), name.to_owned()), put(format!("large/{key}"), large_value(name))])
 }
 
-fn txn(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
+fn txn_request(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
     let success = operations.into_iter().map(|operation| RequestOp { request: Some(operation) }).collect();
     TxnRequest { success, ..Default::default() }
 }

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{Link, ProxyKind};
+use ::tests::cluster::{LinkState, ProxyKind};
 use ::tests::v2::V2Client;
 use ::tests::{Client, json, until};
 use anyhow::{Context as _, ensure};
 use rand::seq::IndexedRandom as _;
 
-use super::half_failures::RunState;
+use super::half_failures::TortureRunContext;
 use super::lease_holders::{self, RENEW_MARGIN};
 use super::v2_watcher::V2Watcher;
 use super::{ROUND_TIMEOUT, TortureRun};
@@ -43,14 +43,15 @@ impl Outage {
         length: Duration,
     ) -> anyhow::Result<()> {
         let leader = torture.cluster.wait_leader()?;
-        let run = &RunState::new(torture, leader);
+        let run = &TortureRunContext::new(torture, leader);
         thread::scope(|scope| {
-            let holders = [(); HOLDERS].map(|()| scope.spawn(|| lease_holders::renew(run, 0, RENEW_MARGIN)));
+            let holders = [(); HOLDERS]
+                .map(|()| scope.spawn(|| lease_holders::run_keep_alive_loop(run, 0, RENEW_MARGIN)));
             let lasted =
                 until(ROUND_TIMEOUT, || (run.holders.load(Ordering::Relaxed) == HOLDERS).then_some(()))
                     .context("the holders get no leases")
                     .and_then(|()| self.run_for_duration(torture, waiter, length));
-            run.end();
+            run.signal_stop();
             let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
             let renewed = renewed.sum::<anyhow::Result<u64>>();
             lasted?;
@@ -66,13 +67,13 @@ impl Outage {
         waiter: Option<&V2Watcher>,
         length: Duration,
     ) -> anyhow::Result<()> {
-        let victim = member_in_use(torture)?;
+        let victim = member_used_by_proxy(torture)?;
         let (cluster, began) = (&torture.cluster, Instant::now());
         let others = cluster.other_members(victim);
         match self {
             Self::Dropped => cluster.links().drop_packets(victim)?,
             Self::Frozen => cluster.member(victim).pause()?,
-            Self::CutOff => cluster.links().partition(&[victim], &others, Link::Silent),
+            Self::CutOff => cluster.links().partition(&[victim], &others, LinkState::Silent),
         }
         until(ROUND_TIMEOUT, || self.is_in_effect(torture, victim).then_some(()))
             .context("it has no effect")?;
@@ -85,7 +86,7 @@ impl Outage {
             until(ROUND_TIMEOUT, || (0..READS).try_for_each(read).ok()).context("new calls still fail")?;
         }
         if !is_gateway {
-            torture.watchers()?.wait_for_revision(revision(&Client::new(leader)?)?)?;
+            torture.watchers()?.wait_for_revision(fetch_current_revision(&Client::new(leader)?)?)?;
             let index =
                 || anyhow::Ok(V2Client::new(&[leader], TIMEOUT).request_with_retry("GET", "/", &[])?.index);
             waiter.map_or(Ok(()), |waiter| waiter.wait_for_index(index()?))?;
@@ -115,18 +116,20 @@ impl Outage {
 }
 
 /// The current revision.
-pub(super) fn revision(client: &Client) -> anyhow::Result<i64> {
-    Ok(until(ROUND_TIMEOUT, || client.list("none").ok()?.header).context("a read fails")?.revision)
+pub(super) fn fetch_current_revision(client: &Client) -> anyhow::Result<i64> {
+    Ok(until(ROUND_TIMEOUT, || client.get_prefix("none").ok()?.header).context("a read fails")?.revision)
 }
 
 /// A member whose loss the proxy has to handle: the one that gets the v2 proxy's requests, or one that has watches.
-fn member_in_use(torture: &mut TortureRun) -> anyhow::Result<usize> {
+fn member_used_by_proxy(torture: &mut TortureRun) -> anyhow::Result<usize> {
     let is_in_use = |number: &usize| {
         let member = torture.cluster.member(*number);
         if torture.route.proxy == Some(ProxyKind::V2) {
-            return anyhow::Ok(member.client()?.id()? == torture.route.client(0, TIMEOUT)?.id()?);
+            return anyhow::Ok(
+                member.client()?.member_id()? == torture.route.client(0, TIMEOUT)?.member_id()?,
+            );
         }
-        Ok(json::metric(member.address(), "etcd_debugging_mvcc_watcher_total", "")? > 0.0)
+        Ok(json::metric_sum(member.address(), "etcd_debugging_mvcc_watcher_total", "")? > 0.0)
     };
     let choose = || {
         let in_use: Vec<usize> = (0..3).filter(|number| is_in_use(number).unwrap_or_default()).collect();

@@ -4,17 +4,17 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::tests::cluster::{ClusterConfig, program};
-use ::tests::{Cluster, json, queues, until};
+use ::tests::cluster::{ClusterConfig, program_under_test};
+use ::tests::{Cluster, json, queue_metrics, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use serde_json::json;
 
-use super::clients::Clients;
-use super::half_failures::{ELECTION_MS, RunState};
+use super::clients::LoadClients;
+use super::half_failures::{ELECTION_MS, TortureRunContext};
 use super::lease_holders::{self, TTL};
 use super::noisy_clients::{NoisyClientConfig, NoisyClients};
-use super::{ROUND_TIMEOUT, TortureRun, env_number, with_seed};
+use super::{ROUND_TIMEOUT, TortureRun, number_from_env, with_seed};
 
 /// A burst has 40 MiB, which is more than one connection may upload at once.
 const LOAD: NoisyClientConfig = NoisyClientConfig {
@@ -28,21 +28,21 @@ const OPERATIONS: u64 = 1_000;
 
 #[test]
 fn noisy_clients_cause_no_error_no_lost_lease_and_no_election() -> anyhow::Result<()> {
-    run(1)
+    run_seeded_torture(1)
 }
 
 #[test]
 fn noisy_clients_cause_no_harm_at_length() -> anyhow::Result<()> {
-    run(env_number("TORTURE_ROUNDS").unwrap_or(6))
+    run_seeded_torture(number_from_env("TORTURE_ROUNDS").unwrap_or(6))
 }
 
-fn run(rounds: u64) -> anyhow::Result<()> {
+fn run_seeded_torture(rounds: u64) -> anyhow::Result<()> {
     with_seed(|seed| run_torture(seed, rounds))
 }
 
 fn run_torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(
-        &ClusterConfig::new(&program()?, 3).with_links().on_disk().with_timing(100, ELECTION_MS),
+        &ClusterConfig::new(&program_under_test()?, 3).with_links().on_disk().with_timing(100, ELECTION_MS),
     )?;
     let leader = cluster.wait_leader()?;
     let term = cluster.member(leader).client()?.status()?.raft_term;
@@ -63,16 +63,16 @@ fn run_torture(seed: u64, rounds: u64) -> anyhow::Result<()> {
 }
 
 fn run_round(torture: &mut TortureRun, leader: usize) -> anyhow::Result<()> {
-    let run = &RunState::new(torture, leader);
+    let run = &TortureRunContext::new(torture, leader);
     let waited = || -> anyhow::Result<Vec<f64>> {
         run.members
             .iter()
-            .map(|member| queues::metric(*member, "wait_seconds_count", "large-responses"))
+            .map(|member| queue_metrics::queue_metric(*member, "wait_seconds_count", "large-responses"))
             .collect()
     };
     let (waited_before, goal) = (waited()?, torture.history.acknowledged_count() + OPERATIONS);
     let (history, values, seed) = (&torture.history, &torture.values, torture.rng.random());
-    let clients = Clients::start(&run.route, history, values, seed, false)?;
+    let clients = LoadClients::start(&run.route, history, values, seed, false)?;
     let noisy = NoisyClients::start(&run.members, history, values, seed, LOAD)?;
     let began = Instant::now();
     let is_complete = || {
@@ -86,15 +86,15 @@ fn run_round(torture: &mut TortureRun, leader: usize) -> anyhow::Result<()> {
     };
     let (completed, renewed) = thread::scope(|scope| {
         // Like etcd's client, the holders renew after a third of the TTL.
-        let hold = |member| scope.spawn(move || lease_holders::renew(run, member, TTL * 2 / 3));
+        let hold = |member| scope.spawn(move || lease_holders::run_keep_alive_loop(run, member, TTL * 2 / 3));
         let holders: Vec<_> = (0..run.members.len()).map(hold).collect();
         let completed = until(ROUND_TIMEOUT, || (noisy.stats().errors > 0 || is_complete()).then_some(()));
-        run.end();
+        run.signal_stop();
         let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
         (completed, renewed.collect::<anyhow::Result<Vec<_>>>())
     });
     let counts = noisy.finish()?;
-    clients.finish()?;
+    clients.stop_and_join()?;
     ensure!(counts.errors == 0, "requests have failed: {counts:?}");
     completed.with_context(|| {
         format!("incomplete: {counts:?}; waited: {:?}, before: {waited_before:?}", waited())
@@ -104,6 +104,6 @@ fn run_round(torture: &mut TortureRun, leader: usize) -> anyhow::Result<()> {
     torture.heal_and_check(0)?;
     // The watchers have received everything, so the history can go.
     let revision =
-        torture.cluster.member(leader).client()?.list("none")?.header.context("no header")?.revision;
-    json::call(run.members[leader], "kv/compaction", &json!({"revision": revision})).map(drop)
+        torture.cluster.member(leader).client()?.get_prefix("none")?.header.context("no header")?.revision;
+    json::call_v3(run.members[leader], "kv/compaction", &json!({"revision": revision})).map(drop)
 }

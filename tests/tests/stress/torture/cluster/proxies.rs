@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 
 use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind};
 use ::tests::etcdctl::kvorumctl;
-use ::tests::{Cluster, Program, operator, until};
+use ::tests::{Cluster, ServerBinary, operator_actions, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
 use super::faults::{self, Fault};
-use super::half_failures::{self, RunState};
+use super::half_failures::{self, TortureRunContext};
 use super::lease_holders::TTL;
 use super::lock_holders::LockContention;
 use super::outages::{self, Outage};
 use super::v2_watcher::V2Watcher;
-use super::{ROUND_TIMEOUT, TortureRun, env_number, watchers, with_seed};
+use super::{ROUND_TIMEOUT, TortureRun, number_from_env, watchers, with_seed};
 
 /// The least number of checked operations of a short run, and the default for a long one.
 const OPERATIONS_SHORT: u64 = 1_000;
@@ -38,13 +38,13 @@ macro_rules! tests {
 
             #[test]
             fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
-                let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_SHORT);
+                let operations = number_from_env("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_SHORT);
                 with_seed(|seed| half_failures::run_torture(seed, operations, Some($kind)))
             }
 
             #[test]
             fn clients_survive_faults_at_length() -> anyhow::Result<()> {
-                let operations = env_number("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG);
+                let operations = number_from_env("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG);
                 with_seed(|seed| run_torture(seed, $kind, operations, true))
             }
         }
@@ -56,7 +56,7 @@ tests!(grpc_proxy, ProxyKind::Grpc);
 tests!(v2_proxy, ProxyKind::V2);
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum TortureStep {
     Fault(Fault),
     /// With its least length.
     Outage(Outage, Duration),
@@ -65,7 +65,7 @@ enum Step {
 
 fn run_torture(seed: u64, kind: ProxyKind, operations: u64, is_long: bool) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 3).with_links())?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
     let proxy = Proxy::start_with_cluster(&mut cluster, kind)?;
     let mut torture = TortureRun::new(cluster, Some(proxy), seed);
     torture.start_watchers()?;
@@ -81,15 +81,15 @@ fn run_rounds(torture: &mut TortureRun, operations: u64, is_long: bool) -> anyho
     let long = TTL + Duration::from_secs(1);
     let length = if is_long { long } else { Duration::ZERO };
     let outages = [
-        Step::Compaction,
-        Step::Outage(Outage::Dropped, length),
-        Step::Outage(Outage::Frozen, length),
-        Step::Outage(Outage::CutOff, long),
+        TortureStep::Compaction,
+        TortureStep::Outage(Outage::Dropped, length),
+        TortureStep::Outage(Outage::Frozen, length),
+        TortureStep::Outage(Outage::CutOff, long),
     ];
     let mut faults = if is_long { faults::ALL.to_vec() } else { vec![Fault::KillLeader] };
     faults.shuffle(&mut torture.rng);
-    let mut faults: Vec<Step> = faults.into_iter().map(Step::Fault).collect();
-    faults.insert(torture.rng.random_range(0..=faults.len()), Step::Compaction);
+    let mut faults: Vec<TortureStep> = faults.into_iter().map(TortureStep::Fault).collect();
+    faults.insert(torture.rng.random_range(0..=faults.len()), TortureStep::Compaction);
 
     run_round(torture, contention, OPERATIONS_SHORT / 5, &[])?;
     let file = torture.cluster.dir().join("snapshot.db");
@@ -104,8 +104,8 @@ fn run_rounds(torture: &mut TortureRun, operations: u64, is_long: bool) -> anyho
     // The old watchers still wait for revisions of the lost history. New ones must not wait with them.
     let new = torture.watchers()?.restart_after_restore(&torture.route, revision)?;
     let old = torture.watchers.replace(new).context("no watchers")?;
-    ensure!(old.revision() > revision, "the restore has lost no revision");
-    writeln!(torture.report, "  restored revision {revision} at {}", old.revision())?;
+    ensure!(old.min_revision() > revision, "the restore has lost no revision");
+    writeln!(torture.report, "  restored revision {revision} at {}", old.min_revision())?;
     run_round(torture, contention, operations / 2, &faults)?;
     let (locked, gave_up) = contention.locked_and_abandoned_counts();
     ensure!(locked > 0 && gave_up > 0, "{locked} clients got the lock, and {gave_up} have left");
@@ -118,32 +118,34 @@ fn run_round(
     torture: &mut TortureRun,
     contention: &LockContention,
     operations: u64,
-    steps: &[Step],
+    steps: &[TortureStep],
 ) -> anyhow::Result<()> {
     let leader = torture.cluster.wait_leader()?;
-    let run = &RunState::new(torture, leader);
+    let run = &TortureRunContext::new(torture, leader);
     let v2_index = torture.v2_acknowledged.values().copied().max().unwrap_or_default();
-    let waiter = run.route.carries_http1().then(|| V2Watcher::after_index(v2_index));
+    let waiter = run.route.supports_v2_and_json_api().then(|| V2Watcher::starting_after_index(v2_index));
     let (waiter, seed) = (waiter.as_ref(), torture.rng.random::<u64>());
     write!(torture.report, "  {steps:?}: ")?;
     thread::scope(|scope| {
-        let lockers = (0..3).map(|number| scope.spawn(move || contention.contend(run, seed ^ number)));
+        let lockers = (0..3)
+            .map(|number| scope.spawn(move || contention.lock_and_unlock_repeatedly(run, seed ^ number)));
         let clients: Vec<_> =
             lockers.chain(waiter.map(|waiter| scope.spawn(|| waiter.receive_events(run)))).collect();
         let take_steps = |torture: &mut TortureRun| {
             steps.iter().try_for_each(|step| step.run(torture, waiter).with_context(|| format!("{step:?}")))
         };
         let loaded = torture.run_under_load(operations, take_steps);
-        let loaded =
-            loaded.and_then(|()| waiter.map_or(Ok(()), |waiter| waiter.check(&torture.v2_acknowledged)));
-        run.end();
+        let loaded = loaded.and_then(|()| {
+            waiter.map_or(Ok(()), |waiter| waiter.check_no_key_missed(&torture.v2_acknowledged))
+        });
+        run.signal_stop();
         clients.into_iter().try_for_each(|client| client.join().expect("no panic")).and(loaded)
     })?;
-    let (locked, gave_up) = contention.check(run)?;
+    let (locked, gave_up) = contention.check_no_waiters_left(run)?;
     torture.heal_and_check(2 * usize::try_from(locked + gave_up)?)
 }
 
-impl Step {
+impl TortureStep {
     fn run(self, torture: &mut TortureRun, waiter: Option<&V2Watcher>) -> anyhow::Result<()> {
         match self {
             Self::Fault(fault) => {
@@ -152,16 +154,16 @@ impl Step {
                 torture.cluster.wait_ready()?;
             }
             Self::Outage(outage, length) => outage.inject(torture, waiter, length)?,
-            Self::Compaction => compact(torture)?,
+            Self::Compaction => compact_and_check_watchers(torture)?,
         }
         torture.wait_acknowledged_operations(torture.history.acknowledged_count() + 100)
     }
 }
 
 /// Compacts what all watchers have received. So none of them may be canceled, but a new one from the beginning must be.
-fn compact(torture: &TortureRun) -> anyhow::Result<()> {
+fn compact_and_check_watchers(torture: &TortureRun) -> anyhow::Result<()> {
     let client = torture.route.client(0, TIMEOUT)?;
-    let revision = outages::revision(&client)?;
+    let revision = outages::fetch_current_revision(&client)?;
     torture.watchers()?.wait_for_revision(revision)?;
     // An attempt that has failed may have been executed.
     let compact =
@@ -179,7 +181,7 @@ fn restore_cluster(cluster: &mut Cluster, file: &Path) -> anyhow::Result<i64> {
     (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
     for number in 0..3 {
         cluster.member(number).wipe()?;
-        operator::restore_snapshot(cluster, number, file, "restored")?;
+        operator_actions::restore_snapshot(cluster, number, file, "restored")?;
     }
     cluster.start_all()?;
     Ok(cluster.wait_equal_hashes(&[0, 1, 2])?.0)

@@ -21,18 +21,18 @@ const PAUSE: Duration = Duration::from_millis(10);
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The running client.
-pub(crate) struct Writer {
+pub(crate) struct BackgroundWriter {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<BTreeMap<String, u64>>,
 }
 
-impl Writer {
+impl BackgroundWriter {
     /// Starts the client. `numbers` provides keys that are not used in other rounds.
     pub(crate) fn start(members: Vec<SocketAddr>, numbers: &Arc<AtomicU64>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let thread = thread::spawn({
             let (stop, numbers) = (Arc::clone(&stop), Arc::clone(numbers));
-            move || write(&members, &numbers, &stop)
+            move || write_until_stopped(&members, &numbers, &stop)
         });
         Self { stop, thread }
     }
@@ -45,11 +45,11 @@ impl Writer {
 }
 
 /// Fails if the members' data stays different, or if an acknowledged key is missing.
-pub(crate) fn check_members_equal(
+pub(crate) fn check_members_have_same_keys(
     cluster: &Cluster,
     acknowledged: &BTreeMap<String, u64>,
 ) -> anyhow::Result<usize> {
-    let all = || (0..cluster.len()).map(|number| list(cluster.member(number).address()));
+    let all = || (0..cluster.len()).map(|number| list_keys(cluster.member(number).address()));
     let mut last = String::new();
     let same = until(CONVERGE_TIMEOUT, || {
         let mut found = all().collect::<anyhow::Result<Vec<_>>>().ok()?;
@@ -65,14 +65,20 @@ pub(crate) fn check_members_equal(
     Ok(same.len())
 }
 
-fn write(members: &[SocketAddr], numbers: &AtomicU64, stop: &AtomicBool) -> BTreeMap<String, u64> {
+fn write_until_stopped(
+    members: &[SocketAddr],
+    numbers: &AtomicU64,
+    stop: &AtomicBool,
+) -> BTreeMap<String, u64> {
     let mut acknowledged = BTreeMap::new();
     let mut at = members.iter().cycle();
     let mut member = at.next();
     while let Some(address) = member.filter(|_| !stop.load(Ordering::Relaxed)) {
         let key = format!("/torture/{}", numbers.fetch_add(1, Ordering::Relaxed));
-        let request = http1::request("PUT", &format!("/v2/keys{key}"), &[], Some(b"value=x"));
-        let reply = http1::exchange(*address, &request, TIMEOUT).ok().filter(|reply| reply.status == 201);
+        let request = http1::encode_request("PUT", &format!("/v2/keys{key}"), &[], Some(b"value=x"));
+        let reply = http1::send_on_new_connection(*address, &request, TIMEOUT)
+            .ok()
+            .filter(|reply| reply.status == 201);
         let index = reply.and_then(|reply| {
             let body: Value = serde_json::from_slice(&reply.body).ok()?;
             body.get("node")?.get("createdIndex")?.as_u64()
@@ -90,9 +96,9 @@ fn write(members: &[SocketAddr], numbers: &AtomicU64, stop: &AtomicBool) -> BTre
 }
 
 /// The v2 keys of one member.
-fn list(address: SocketAddr) -> anyhow::Result<BTreeMap<String, u64>> {
-    let request = http1::request("GET", "/v2/keys/torture?recursive=true", &[], None);
-    let reply = http1::exchange(address, &request, TIMEOUT).context("list the v2 keys")?;
+fn list_keys(address: SocketAddr) -> anyhow::Result<BTreeMap<String, u64>> {
+    let request = http1::encode_request("GET", "/v2/keys/torture?recursive=true", &[], None);
+    let reply = http1::send_on_new_connection(address, &request, TIMEOUT).context("list the v2 keys")?;
     ensure!(matches!(reply.status, 200 | 404), "{}", reply.body_text());
     let body: Value = serde_json::from_slice(&reply.body).context("the list is JSON")?;
     let nodes = body.pointer("/node/nodes").and_then(Value::as_array).into_iter().flatten();

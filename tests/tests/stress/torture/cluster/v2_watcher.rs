@@ -13,7 +13,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::ROUND_TIMEOUT;
-use super::half_failures::RunState;
+use super::half_failures::TortureRunContext;
 
 /// After this time without an event, it connects again. Behind the v2 proxy it never does, as the proxy moves the wait.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -29,15 +29,15 @@ pub(super) struct V2Watcher {
 }
 
 impl V2Watcher {
-    pub(super) fn after_index(index: u64) -> Self {
+    pub(super) fn starting_after_index(index: u64) -> Self {
         Self { index: AtomicU64::new(index), events: Mutex::new(BTreeMap::from([(index, None)])) }
     }
 
     /// Receives events until the run is over.
-    pub(super) fn receive_events(&self, run: &RunState) -> anyhow::Result<()> {
+    pub(super) fn receive_events(&self, run: &TortureRunContext) -> anyhow::Result<()> {
         while run.is_active() {
             let next = self.index.load(Ordering::Relaxed) + 1;
-            let Some(event) = wait(run, next) else {
+            let Some(event) = long_poll_event(run, next) else {
                 // Reason to sleep: a proxy without members is not called too often.
                 thread::sleep(POLL_INTERVAL);
                 continue;
@@ -62,7 +62,7 @@ impl V2Watcher {
     }
 
     /// Fails if it has missed one of these keys.
-    pub(super) fn check(&self, acknowledged: &BTreeMap<String, u64>) -> anyhow::Result<()> {
+    pub(super) fn check_no_key_missed(&self, acknowledged: &BTreeMap<String, u64>) -> anyhow::Result<()> {
         self.wait_for_index(acknowledged.values().copied().max().unwrap_or_default())?;
         let events = self.events.lock().expect("nobody panics while holding it");
         for (key, index) in acknowledged {
@@ -76,9 +76,9 @@ impl V2Watcher {
 }
 
 /// The response to one wait; `None` if it breaks.
-fn wait(run: &RunState, index: u64) -> Option<Value> {
+fn long_poll_event(run: &TortureRunContext, index: u64) -> Option<Value> {
     let target = format!("/v2/keys/torture?wait=true&recursive=true&waitIndex={index}");
-    let request = http1::request("GET", &target, &[], None);
+    let request = http1::encode_request("GET", &target, &[], None);
     let mut lines = LineStream::open(run.route.address(0), &request, SILENCE_MAX).ok()?;
     lines.read_head().ok()?;
     let began = Instant::now();

@@ -17,9 +17,9 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use super::endpoints::ClientEndpoints;
 use super::events::{self, WatchEvent};
 use super::history::Operation;
-use super::route::ClientRoute;
 
 /// Number of watchers of each member, and behind a proxy.
 const WATCHERS: usize = 2;
@@ -57,19 +57,23 @@ struct EventLog {
 
 impl Watchers {
     /// Starts all watchers of an empty store.
-    pub(super) fn start(route: &ClientRoute) -> anyhow::Result<Self> {
-        Self::start_after_events(route, &[])
+    pub(super) fn start(route: &ClientEndpoints) -> anyhow::Result<Self> {
+        Self::start_with_earlier_events(route, &[])
     }
 
     /// Starts other watchers for a store that was restored to `revision`.
-    pub(super) fn restart_after_restore(&self, route: &ClientRoute, revision: i64) -> anyhow::Result<Self> {
+    pub(super) fn restart_after_restore(
+        &self,
+        route: &ClientEndpoints,
+        revision: i64,
+    ) -> anyhow::Result<Self> {
         let mut events = self.all[0].0.events.lock().expect("no watcher panics").clone();
         events.retain(|event| event.revision <= revision);
-        Self::start_after_events(route, &events)
+        Self::start_with_earlier_events(route, &events)
     }
 
     /// Nobody may write until this returns. `earlier` has all events so far.
-    fn start_after_events(route: &ClientRoute, earlier: &[WatchEvent]) -> anyhow::Result<Self> {
+    fn start_with_earlier_events(route: &ClientEndpoints, earlier: &[WatchEvent]) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut all = Vec::new();
         // The gRPC proxy gets more, which share their watches.
@@ -97,7 +101,7 @@ impl Watchers {
     }
 
     /// The revision that all watchers have reached.
-    pub(super) fn revision(&self) -> i64 {
+    pub(super) fn min_revision(&self) -> i64 {
         self.all.iter().map(|(log, _)| log.revision.load(Ordering::Relaxed)).min().unwrap_or_default()
     }
 
@@ -119,12 +123,17 @@ impl Watchers {
 
     /// Waits until all watchers have received everything up to `revision`, and checks the events. Returns how many
     /// times watchers had to reconnect.
-    pub(crate) fn check(&self, revision: i64, operations: &[Operation]) -> anyhow::Result<i64> {
+    pub(crate) fn check_received_events(
+        &self,
+        revision: i64,
+        operations: &[Operation],
+    ) -> anyhow::Result<i64> {
         self.wait_for_revision(revision)?;
         let mut resumed = 0;
         for (number, (log, _)) in self.all.iter().enumerate() {
             let events = log.events.lock().expect("no watcher panics").clone();
-            events::check(&events, revision, operations).with_context(|| format!("watcher {number}"))?;
+            events::check_watch_events(&events, revision, operations)
+                .with_context(|| format!("watcher {number}"))?;
             resumed += log.resumed.load(Ordering::Relaxed);
         }
         Ok(resumed)
@@ -141,7 +150,7 @@ impl Watchers {
 }
 
 struct Watcher {
-    route: ClientRoute,
+    route: ClientEndpoints,
     /// The current member, modulo the number of members.
     member: usize,
     log: Arc<EventLog>,
@@ -169,7 +178,7 @@ impl Watcher {
         while (stays || silent < SILENT_MAX) && !self.stop.load(Ordering::Relaxed) {
             match tokio::time::timeout(POLL_INTERVAL, next_response(&mut stream)).await {
                 Ok(message) => {
-                    self.receive(&mut pending, message?)?;
+                    self.handle_response(&mut pending, message?)?;
                     silent = 0;
                 }
                 Err(_) => silent += 1,
@@ -179,15 +188,19 @@ impl Watcher {
     }
 
     /// Processes a message. A fragmented one is processed when its last part has arrived.
-    fn receive(&self, pending: &mut Vec<WatchEvent>, message: WatchResponse) -> anyhow::Result<()> {
+    fn handle_response(&self, pending: &mut Vec<WatchEvent>, message: WatchResponse) -> anyhow::Result<()> {
         if message.compact_revision != 0 {
-            self.log.fail(format!("it is canceled by a compaction at {}", message.compact_revision));
+            self.log
+                .record_violation(format!("it is canceled by a compaction at {}", message.compact_revision));
         }
         ensure!(!message.canceled, "canceled: {}", message.cancel_reason);
         let header = message.header.context("a message without a header")?.revision;
         if message.created && !self.log.has_start.load(Ordering::Relaxed) {
             if header != self.log.revision.load(Ordering::Relaxed) {
-                self.log.fail(format!("it is created at revision {header}, not at {:?}", self.log.revision));
+                self.log.record_violation(format!(
+                    "it is created at revision {header}, not at {:?}",
+                    self.log.revision
+                ));
             }
             self.log.has_start.store(true, Ordering::Relaxed);
         }
@@ -202,7 +215,9 @@ impl Watcher {
         for of_revision in pending.chunk_by(|one, other| one.revision == other.revision) {
             let Some(first) = of_revision.first() else { continue };
             if first.revision <= last || first.revision > header {
-                self.log.fail(format!("{first:?} came after revision {last}, under a header of {header}"));
+                self.log.record_violation(format!(
+                    "{first:?} came after revision {last}, under a header of {header}"
+                ));
             }
             last = first.revision;
         }
@@ -213,13 +228,13 @@ impl Watcher {
 }
 
 impl EventLog {
-    fn fail(&self, reason: String) {
+    fn record_violation(&self, reason: String) {
         self.violation.lock().expect("no watcher panics").get_or_insert(reason);
     }
 }
 
 /// The compact revision in the first response to a watch from the beginning, after that of its creation.
-pub(super) fn compact_revision(route: &ClientRoute) -> anyhow::Result<i64> {
+pub(super) fn compact_revision(route: &ClientEndpoints) -> anyhow::Result<i64> {
     client::runtime().block_on(async {
         let (_requests, mut stream) = open_watch(route, 0, 2).await?;
         loop {
@@ -232,7 +247,7 @@ pub(super) fn compact_revision(route: &ClientRoute) -> anyhow::Result<i64> {
 }
 
 async fn open_watch(
-    route: &ClientRoute,
+    route: &ClientEndpoints,
     at: usize,
     start_revision: i64,
 ) -> anyhow::Result<(mpsc::Sender<WatchRequest>, Streaming<WatchResponse>)> {

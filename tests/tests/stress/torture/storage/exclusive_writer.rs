@@ -11,12 +11,12 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use super::session::{Session, decode_base64_field};
+use super::failover_client::{FailoverClient, decode_base64_field};
 
 const KEYS: u32 = 8;
 
 pub(super) struct ExclusiveWriter {
-    session: Session,
+    session: FailoverClient,
     number: u64,
     rng: StdRng,
     /// The number of writes so far, which is the version of the key `count`.
@@ -29,20 +29,20 @@ pub(super) struct ExclusiveWriter {
 }
 
 impl ExclusiveWriter {
-    pub(super) fn new(session: Session, number: u64, rng: StdRng) -> Self {
+    pub(super) fn new(session: FailoverClient, number: u64, rng: StdRng) -> Self {
         Self { session, number, rng, count: 0, keys: BTreeMap::new(), lease: None, v2_count: 0 }
     }
 
     /// Executes and checks one operation.
-    pub(super) fn step(&mut self) -> anyhow::Result<()> {
+    pub(super) fn run_random_operation(&mut self) -> anyhow::Result<()> {
         // The member that has acknowledged a write has also applied it; only the others could be stale.
         if self.rng.random_ratio(1, 20) {
-            self.session.next_member();
+            self.session.switch_to_next_member();
         }
         match self.rng.random_range(0..100) {
             0..45 => self.write(),
-            45..70 => self.range(),
-            70..73 => self.grant_or_revoke(),
+            45..70 => self.read_and_check_keys(),
+            70..73 => self.grant_or_revoke_lease(),
             73..88 => self.write_v2(),
             _ => self.read_v2(),
         }
@@ -77,7 +77,7 @@ impl ExclusiveWriter {
         Ok(())
     }
 
-    pub(super) fn range(&mut self) -> anyhow::Result<()> {
+    pub(super) fn read_and_check_keys(&mut self) -> anyhow::Result<()> {
         let [key, end] = ['/', '0'].map(|last| base64(&format!("keys/{}{last}", self.number)));
         let reply =
             self.session.v3_with_retry("kv/range", &json!({"key": key, "range_end": end}).to_string())?;
@@ -92,7 +92,7 @@ impl ExclusiveWriter {
         Ok(())
     }
 
-    fn grant_or_revoke(&mut self) -> anyhow::Result<()> {
+    fn grant_or_revoke_lease(&mut self) -> anyhow::Result<()> {
         let reply = if let Some(lease) = self.lease.take() {
             self.keys.retain(|_, (_, is_leased)| !*is_leased);
             self.session.v3_with_retry("lease/revoke", &json!({"ID": lease.to_string()}).to_string())?

@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use serde_json::json;
 
 use super::exclusive_writer::ExclusiveWriter;
-use super::session::{Session, V2_ROOT};
+use super::failover_client::{FailoverClient, V2_ROOT};
 
 const OWNERS: u64 = 32;
 /// Timeout for the operations between two faults.
@@ -34,18 +34,18 @@ struct LoadState {
 }
 
 /// The running clients.
-pub(crate) struct Load {
+pub(crate) struct BackgroundLoad {
     members: Vec<SocketAddr>,
     shared: Arc<LoadState>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Load {
+impl BackgroundLoad {
     /// Enables authentication and starts the clients; those for single members only with `at_each_member`.
     pub(crate) fn start(cluster: &Cluster, seed: u64, at_each_member: bool) -> anyhow::Result<Self> {
         let members: Vec<_> = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
         etcdctl::create_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
-        let mut session = Session::new(members.clone(), 0);
+        let mut session = FailoverClient::new(members.clone(), 0);
         for (method, path, body) in [
             ("PUT", "users/root", r#"{"user":"root","password":"secret"}"#),
             ("PUT", "enable", ""),
@@ -57,18 +57,24 @@ impl Load {
         let mut load = Self { members: members.clone(), shared: Arc::default(), threads: Vec::new() };
         for number in 0..OWNERS {
             let rng = StdRng::seed_from_u64(seed.wrapping_add(number));
-            let mut owner = ExclusiveWriter::new(Session::new(members.clone(), number as usize), number, rng);
-            load.spawn_loop(Duration::ZERO, move |is_last| {
-                if is_last { owner.range().and_then(|()| owner.read_v2()) } else { owner.step() }.map(|()| 1)
+            let mut owner =
+                ExclusiveWriter::new(FailoverClient::new(members.clone(), number as usize), number, rng);
+            load.spawn_client_loop(Duration::ZERO, move |is_last| {
+                if is_last {
+                    owner.read_and_check_keys().and_then(|()| owner.read_v2())
+                } else {
+                    owner.run_random_operation()
+                }
+                .map(|()| 1)
             });
         }
-        load.spawn_loop(MAINTENANCE_PAUSE, move |_| compact_and_defragment(&mut session).map(|()| 0));
+        load.spawn_client_loop(MAINTENANCE_PAUSE, move |_| compact_and_defragment(&mut session).map(|()| 0));
         for (number, address) in members.into_iter().enumerate().filter(|_| at_each_member) {
             // This returns once the member has applied the changes above.
             cluster.etcdctl(&[number], &["--user=root:secret", "get", "any"])?;
-            let (mut session, mut newest) = (Session::new(vec![address], 0), [0; 2]);
+            let (mut session, mut newest) = (FailoverClient::new(vec![address], 0), [0; 2]);
             let shared = Arc::clone(&load.shared);
-            load.spawn_loop(READ_PAUSE, move |_| {
+            load.spawn_client_loop(READ_PAUSE, move |_| {
                 let committed = shared.committed.each_ref().map(|seen| seen.load(Ordering::Relaxed));
                 // A member that is down starts later, and must then answer with all that is committed now.
                 if !session.is_connected() && TcpStream::connect(address).is_err() {
@@ -85,7 +91,7 @@ impl Load {
     }
 
     /// Runs `step` until the end, when its argument is true, or a violation. It returns how many operations it checked.
-    fn spawn_loop(
+    fn spawn_client_loop(
         &mut self,
         pause: Duration,
         mut step: impl FnMut(bool) -> anyhow::Result<u64> + Send + 'static,
@@ -114,7 +120,7 @@ impl Load {
     }
 
     /// Fails if a client has found a violation.
-    pub(crate) fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_no_violation(&self) -> anyhow::Result<()> {
         match &*self.shared.violation.lock() {
             Some(violation) => bail!("a violation: {violation:#}"),
             None => Ok(()),
@@ -125,7 +131,7 @@ impl Load {
     pub(crate) fn wait_more_operations(&self, count: u64) -> anyhow::Result<()> {
         let goal = self.operation_count() + count;
         let reached = until(TIMEOUT, || {
-            self.check().map(|()| (self.operation_count() >= goal).then_some(())).transpose()
+            self.check_no_violation().map(|()| (self.operation_count() >= goal).then_some(())).transpose()
         });
         reached.context("the clients make no progress")?
     }
@@ -136,30 +142,30 @@ impl Load {
         for thread in self.threads.drain(..) {
             thread.join().ok().context("a client panicked")?;
         }
-        self.check()?;
-        let alarms = Session::new(self.members.clone(), 0).v3_with_retry("maintenance/alarm", "{}")?;
+        self.check_no_violation()?;
+        let alarms = FailoverClient::new(self.members.clone(), 0).v3_with_retry("maintenance/alarm", "{}")?;
         ensure!(alarms["alarms"].is_null(), "{alarms}");
         Ok(())
     }
 }
 
-impl Drop for Load {
+impl Drop for BackgroundLoad {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
     }
 }
 
 /// Compacts everything, and defragments one member after the other.
-fn compact_and_defragment(session: &mut Session) -> anyhow::Result<()> {
+fn compact_and_defragment(session: &mut FailoverClient) -> anyhow::Result<()> {
     let now = session.v3_with_retry("kv/range", r#"{"key":"YQ=="}"#)?;
     session.v3_with_retry("kv/compaction", &json!({"revision": now["header"]["revision"]}).to_string())?;
-    session.next_member();
+    session.switch_to_next_member();
     session.call_v3("maintenance/defragment", "{}").map(drop)
 }
 
 /// Reads without a majority, and tries to read and write without credentials. `newest` are the member's highest v2 index
 /// and v3 revision so far.
-fn probe_member(session: &mut Session, newest: &mut [u64; 2]) -> anyhow::Result<u64> {
+fn probe_member(session: &mut FailoverClient, newest: &mut [u64; 2]) -> anyhow::Result<u64> {
     let mut checked = 0;
     let index = session.send("GET", "/v2/keys/none", V2_ROOT, "");
     let index = index.and_then(|reply| reply.header("x-etcd-index")?.parse().ok());

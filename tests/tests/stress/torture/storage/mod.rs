@@ -4,24 +4,24 @@
 //! `TORTURE_STORAGE_OPERATIONS` sets the length of the run, and `TORTURE_SEED` repeats its random choices.
 
 mod exclusive_writer;
+mod failover_client;
 pub(crate) mod load;
-mod session;
 
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::json::base64;
-use ::tests::{Cluster, Program, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
-use self::load::Load;
-use self::session::Session;
+use self::failover_client::FailoverClient;
+use self::load::BackgroundLoad;
 use super::cluster::faults::Fault;
-use super::{env_number, with_seed};
+use super::{number_from_env, with_seed};
 
 const TIMEOUT: Duration = Duration::from_mins(3);
 /// The default number of checked operations.
@@ -61,15 +61,15 @@ const FAILPOINTS: [(&str, FailpointTrigger); 12] = [
 
 #[test]
 fn stored_data_survives_every_failpoint() -> anyhow::Result<()> {
-    with_seed(|seed| run_torture(seed, env_number("TORTURE_STORAGE_OPERATIONS").unwrap_or(OPERATIONS)))
+    with_seed(|seed| run_torture(seed, number_from_env("TORTURE_STORAGE_OPERATIONS").unwrap_or(OPERATIONS)))
 }
 
 fn run_torture(seed: u64, operations: u64) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::prepare(
-        &ClusterConfig::new(&Program::kvorum()?, 3).with_links().on_disk().with_flags(&FLAGS),
+    let mut cluster = Cluster::new_unstarted(
+        &ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links().on_disk().with_flags(&FLAGS),
     )?;
-    (0..2).try_for_each(|number| cluster.spawn(number))?;
+    (0..2).try_for_each(|number| cluster.spawn_member(number))?;
     for failpoint in ["before-migration", "after-migration"] {
         ensure!(run_until_crash(&mut cluster, 2, failpoint, 1, |_| Ok(true))?, "{failpoint} was not reached");
     }
@@ -80,7 +80,7 @@ fn run_torture(seed: u64, operations: u64) -> anyhow::Result<()> {
             .client()?
             .put(&format!("ballast/{number}"), &Alphanumeric.sample_string(&mut rng, 1 << 20))?;
     }
-    let load = Load::start(&cluster, seed, true)?;
+    let load = BackgroundLoad::start(&cluster, seed, true)?;
     let mut rounds = 0;
     while rounds < FAILPOINTS.len() || load.operation_count() < operations {
         let (failpoint, cause) = FAILPOINTS[rounds % FAILPOINTS.len()];
@@ -92,7 +92,7 @@ fn run_torture(seed: u64, operations: u64) -> anyhow::Result<()> {
             cluster.start_all()
         });
         // A client's finding says more than what it has caused.
-        load.check()?;
+        load.check_no_violation()?;
         round.with_context(|| format!("round {rounds}, {failpoint}"))?;
         load.wait_more_operations(ROUND_OPERATIONS_MAX.min(operations / FAILPOINTS.len() as u64))?;
         rounds += 1;
@@ -111,7 +111,7 @@ fn crash_at_failpoint(
 ) -> anyhow::Result<()> {
     let number = rng.random_range(0..cluster.len());
     let others = cluster.other_members(number).into_iter().map(|other| cluster.member(other).address());
-    let mut session = Session::new(others.collect(), 0);
+    let mut session = FailoverClient::new(others.collect(), 0);
     // It enters the log, and stores nothing.
     let filler = json!({"failure": [{"request_put": {"key": base64("filler"), "value": base64(&"x".repeat(1 << 20))}}]});
     let filler = filler.to_string();
@@ -146,7 +146,7 @@ fn run_until_crash(
     let variable = ("KVORUM_FAILPOINT".to_owned(), format!("{failpoint}:{count}"));
     cluster.member_mut(number).setup.environment = vec![variable];
     let logged = cluster.member(number).log().len();
-    cluster.spawn(number)?;
+    cluster.spawn_member(number)?;
     cluster.member_mut(number).setup.environment.clear();
     let has_died = until(TIMEOUT, || {
         if !cluster.member_mut(number).is_running() {

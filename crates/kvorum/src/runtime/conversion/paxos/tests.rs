@@ -8,16 +8,16 @@ use crate::runtime::conversion::member_state::{AcceptorState, LogRange};
 
 /// A member, and the digest that its data has at every point.
 #[derive(Clone, Debug)]
-struct Member {
+struct SimMember {
     claim: MemberState<u8>,
     data: u8,
     /// The claims that it has read last.
     seen: Vec<MemberState<u8>>,
-    activated: Option<AcceptedResult>,
+    activated: Option<AcceptedConversion>,
 }
 
 /// A member of `size` voters, whose log has one term.
-fn member(id: u64, size: u64, data: u8, [applied, committed, last]: [u64; 3]) -> Member {
+fn new_member(id: u64, size: u64, data: u8, [applied, committed, last]: [u64; 3]) -> SimMember {
     let point = |index| EntryId { term: 2, index };
     let voters = (0..size).collect();
     let log = LogRange {
@@ -28,33 +28,34 @@ fn member(id: u64, size: u64, data: u8, [applied, committed, last]: [u64; 3]) ->
         voters,
     };
     let claim = MemberState { member: id, log, digests: Vec::new(), ballots: AcceptorState::default() };
-    Member { claim, data, seen: Vec::new(), activated: None }
+    SimMember { claim, data, seen: Vec::new(), activated: None }
 }
 
-impl Member {
+impl SimMember {
     /// Takes a step. The id of a result says whose data it has. A fetch fails unless `can_fetch`.
-    fn step(&mut self, number: u64, can_fetch: bool) -> Step {
-        let next = step(&self.claim, &self.seen);
+    fn step(&mut self, number: u64, can_fetch: bool) -> PaxosAction {
+        let next = next_action(&self.claim, &self.seen);
         let MemberState { digests, ballots, log, member } = &mut self.claim;
         match next.clone() {
-            Step::Digest(point) => digests.push((point, self.data)),
-            Step::Promise(ballot) | Step::Propose(ballot) => ballots.promised = ballot,
-            Step::Convert => {
+            PaxosAction::Digest(point) => digests.push((point, self.data)),
+            PaxosAction::Promise(ballot) | PaxosAction::Propose(ballot) => ballots.promised = ballot,
+            PaxosAction::Convert => {
                 let id = number * 10 + *member;
-                ballots.accepted = Some(AcceptedResult { ballot: ballots.promised, id, source: log.clone() });
+                ballots.accepted =
+                    Some(AcceptedConversion { ballot: ballots.promised, id, source: log.clone() });
             }
-            Step::Accept(ballot) => ballots.accepted.as_mut().expect("a result").ballot = ballot,
-            Step::Fetch(_, accepted) => ballots.accepted = can_fetch.then_some(accepted),
-            Step::Activate => self.activated.clone_from(&ballots.accepted),
-            Step::Wait | Step::Blocked(_) => {}
+            PaxosAction::Accept(ballot) => ballots.accepted.as_mut().expect("a result").ballot = ballot,
+            PaxosAction::Fetch(_, accepted) => ballots.accepted = can_fetch.then_some(accepted),
+            PaxosAction::Activate => self.activated.clone_from(&ballots.accepted),
+            PaxosAction::Wait | PaxosAction::Blocked(_) => {}
         }
         next
     }
 }
 
 /// Lets all members see each other and take steps. Returns whose data is chosen, or why none can be.
-fn run_to_decision(members: &mut [Member]) -> Result<u64, BlockReason> {
-    let mut last = Step::Wait;
+fn run_to_decision(members: &mut [SimMember]) -> Result<u64, BlockReason> {
+    let mut last = PaxosAction::Wait;
     for number in 0..200 {
         let at = number % members.len();
         let others = members.iter().filter(|other| other.claim.member != members[at].claim.member);
@@ -64,7 +65,7 @@ fn run_to_decision(members: &mut [Member]) -> Result<u64, BlockReason> {
             return Ok(chosen.id % 10);
         }
     }
-    let Step::Blocked(obstacle) = last else { panic!("no progress: {members:#?}") };
+    let PaxosAction::Blocked(obstacle) = last else { panic!("no progress: {members:#?}") };
     Err(obstacle)
 }
 
@@ -82,14 +83,14 @@ fn most_recent_log_of_an_agreeing_majority_is_chosen() {
         ("two old copies", &[(0, [2, 2, 2]), (0, [2, 2, 2]), (0, [6, 6, 9])], Err(BlockReason::Committed(2))),
     ] {
         let mut members: Vec<_> =
-            (0..).zip(present).map(|(id, (data, log))| member(id, 3, *data, *log)).collect();
+            (0..).zip(present).map(|(id, (data, log))| new_member(id, 3, *data, *log)).collect();
         assert_eq!(run_to_decision(&mut members), expect, "{what}");
     }
 }
 
 #[test]
-fn same_index_with_another_term_is_no_common_entry() {
-    let mut members = [member(0, 3, 0, [3, 3, 9]), member(1, 3, 0, [6, 6, 6])];
+fn logs_with_same_index_but_different_terms_do_not_match() {
+    let mut members = [new_member(0, 3, 0, [3, 3, 9]), new_member(1, 3, 0, [6, 6, 6])];
     members[1].claim.log.applied.term = 3;
     members[1].claim.log.last.term = 3;
     members[1].claim.log.committed.term = 3;
@@ -101,14 +102,14 @@ fn same_index_with_another_term_is_no_common_entry() {
 
 /// An absent member may have accepted another result with a ballot between the two, which can still be chosen.
 #[test]
-fn majority_with_one_result_but_different_ballots_has_not_chosen() {
-    let mut members = [0, 1].map(|id| member(id, 3, 0, [5, 5, 5]));
+fn value_accepted_under_different_ballots_is_not_chosen() {
+    let mut members = [0, 1].map(|id| new_member(id, 3, 0, [5, 5, 5]));
     for (one, round) in members.iter_mut().zip([1, 3]) {
         let ballot = Ballot { round, member: one.claim.member };
-        let accepted = AcceptedResult { ballot, id: 7, source: one.claim.log.clone() };
+        let accepted = AcceptedConversion { ballot, id: 7, source: one.claim.log.clone() };
         one.claim.ballots = AcceptorState { promised: ballot, accepted: Some(accepted) };
     }
-    assert_eq!(step(&members[1].claim, std::slice::from_ref(&members[0].claim)), Step::Wait);
+    assert_eq!(next_action(&members[1].claim, std::slice::from_ref(&members[0].claim)), PaxosAction::Wait);
 }
 
 /// Members read outdated claims, are cut off, restart, and fail to fetch. Then one is lost, and the network heals.
@@ -119,7 +120,7 @@ fn one_result_is_chosen_despite_faults_and_a_lost_member() {
         let mut random = StdRng::seed_from_u64(seed);
         let size = random.random_range(3..=5);
         let mut members: Vec<_> = (0..size)
-            .map(|id| member(id, size, 0, [random.random_range(1..=5), 5, random.random_range(5..9)]))
+            .map(|id| new_member(id, size, 0, [random.random_range(1..=5), 5, random.random_range(5..9)]))
             .collect();
         let (mut results, mut isolated) = (0, None);
         for number in 0..random.random_range(0..800) {
@@ -140,10 +141,10 @@ fn one_result_is_chosen_despite_faults_and_a_lost_member() {
                     }
                 }
                 _ => match one.step(number, random.random_bool(0.7)) {
-                    Step::Convert => {
+                    PaxosAction::Convert => {
                         (results, isolated) = (results + 1, Some(at).filter(|_| random.random()));
                     }
-                    Step::Activate => isolated = Some(at),
+                    PaxosAction::Activate => isolated = Some(at),
                     _ => {}
                 },
             }

@@ -11,8 +11,8 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::KeyValue;
 
-use super::source::Entry;
-use crate::commands::support::common::{compare_unchanged, key_range};
+use super::source::V3Entry;
+use crate::commands::support::common::{key_range, unchanged_txn_compare};
 use crate::error::CliError;
 
 /// The limits of one transaction, in keys and bytes. etcd's default limit is 128 operations and 1.5 MiB.
@@ -22,7 +22,7 @@ const TXN_BYTES_MAX: usize = 512 << 10;
 const PAGE_KEYS: i64 = 1000;
 
 /// The destination.
-pub(crate) struct Destination<'a> {
+pub(crate) struct V3Destination<'a> {
     pub(crate) client: &'a Client,
     pub(crate) timeout: Option<Duration>,
     pub(crate) prefix: String,
@@ -37,17 +37,20 @@ pub(crate) struct Destination<'a> {
 pub(crate) struct KeyDiff<'e> {
     /// Keys with the same value, and with or without a lease as required.
     pub(crate) same: usize,
-    pub(crate) missing: Vec<&'e Entry>,
+    pub(crate) missing: Vec<&'e V3Entry>,
     /// The keys in `same` that expire, and the revision of their last change. Their TTL may have been renewed at the
     /// source, so they get a new lease.
-    pub(crate) expiring: Vec<(&'e Entry, i64)>,
+    pub(crate) expiring: Vec<(&'e V3Entry, i64)>,
     /// Keys with a different value, and the revision of their last change.
-    pub(crate) conflicting: Vec<(&'e Entry, i64)>,
+    pub(crate) conflicting: Vec<(&'e V3Entry, i64)>,
 }
 
-impl Destination<'_> {
+impl V3Destination<'_> {
     /// Compares the entries with the existing keys.
-    pub(crate) async fn diff<'e>(&self, entries: &'e [Entry]) -> Result<KeyDiff<'e>, CliError> {
+    pub(crate) async fn diff_with_existing<'e>(
+        &self,
+        entries: &'e [V3Entry],
+    ) -> Result<KeyDiff<'e>, CliError> {
         let existing = self.read_keys().await?;
         let mut diff = KeyDiff::default();
         for entry in entries {
@@ -64,14 +67,14 @@ impl Destination<'_> {
     }
 
     /// Writes missing keys, and replaces different ones and those that expire. Returns the revision of the last transaction.
-    pub(crate) async fn write(&self, diff: &KeyDiff<'_>) -> Result<i64, CliError> {
+    pub(crate) async fn write_keys(&self, diff: &KeyDiff<'_>) -> Result<i64, CliError> {
         let missing = diff.missing.iter().map(|entry| (*entry, 0));
         let existing = diff.conflicting.iter().chain(&diff.expiring).copied();
-        let all: Vec<(&Entry, i64)> = missing.chain(existing).collect();
+        let all: Vec<(&V3Entry, i64)> = missing.chain(existing).collect();
         let (mut revision, mut rest) = (0, all.as_slice());
         while !rest.is_empty() {
             let mut bytes = 0;
-            let fits = |(entry, _): &&(&Entry, i64)| {
+            let fits = |(entry, _): &&(&V3Entry, i64)| {
                 bytes += entry.key.len() + entry.value.len();
                 bytes <= TXN_BYTES_MAX
             };
@@ -86,9 +89,9 @@ impl Destination<'_> {
 
     /// Checks that all keys have the copied values. Returns the number of checked keys, including those that have
     /// expired since.
-    pub(crate) async fn verify(&self, entries: &[Entry]) -> Result<usize, CliError> {
+    pub(crate) async fn verify_keys(&self, entries: &[V3Entry]) -> Result<usize, CliError> {
         let existing = self.read_keys().await?;
-        let has_expired = |entry: &Entry| entry.ttl.is_some_and(|ttl| self.remaining_ttl(ttl) <= 0);
+        let has_expired = |entry: &V3Entry| entry.ttl.is_some_and(|ttl| self.remaining_ttl(ttl) <= 0);
         let wrong = entries.iter().filter(|entry| match existing.get(&entry.key) {
             Some(kv) => kv.value != entry.value,
             None => !has_expired(entry),
@@ -103,7 +106,7 @@ impl Destination<'_> {
         Err(CliError { details, ..CliError::general(text) })
     }
 
-    async fn write_txn(&self, batch: &[(&Entry, i64)]) -> Result<i64, CliError> {
+    async fn write_txn(&self, batch: &[(&V3Entry, i64)]) -> Result<i64, CliError> {
         let mut leases = Vec::new();
         let (mut compare, mut success) = (Vec::new(), Vec::new());
         for (entry, mod_revision) in batch {
@@ -112,7 +115,7 @@ impl Destination<'_> {
                 None => 0,
             };
             leases.push(lease);
-            compare.push(compare_unchanged(entry.key.clone(), *mod_revision));
+            compare.push(unchanged_txn_compare(entry.key.clone(), *mod_revision));
             let (key, value) = (entry.key.clone(), entry.value.clone());
             let put = PutRequest { key, value, lease, ..PutRequest::default() };
             success.push(RequestOp { request: Some(request_op::Request::RequestPut(put)) });
@@ -169,6 +172,6 @@ impl Destination<'_> {
     }
 }
 
-fn entry_matches_key_value(entry: &Entry, kv: &KeyValue) -> bool {
+fn entry_matches_key_value(entry: &V3Entry, kv: &KeyValue) -> bool {
     kv.value == entry.value && (kv.lease != 0) == entry.ttl.is_some()
 }

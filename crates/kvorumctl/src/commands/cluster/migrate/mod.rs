@@ -23,7 +23,7 @@ use crate::error::{CliError, CliResult, exit};
 use crate::output::print_line;
 use crate::session::{self, Session};
 
-use copy::{Destination, KeyDiff};
+use copy::{KeyDiff, V3Destination};
 use report::MigrationReport;
 
 /// The maximum number of conflicting keys that are listed.
@@ -34,7 +34,7 @@ const LISTED_MAX: usize = 20;
     after_help = "Examples:\n  kvorumctl migrate --prefix=/v2/ --dry-run\n  kvorumctl migrate --prefix=/v2/\n  \
                   kvorumctl --endpoints=old:2379 migrate --prefix=/v2/ --dest-endpoints=new:2379"
 )]
-pub(crate) struct Migrate {
+pub(crate) struct MigrateArgs {
     /// Prefix of the v3 keys: the node /a/b becomes PREFIX + a/b.
     #[arg(
         long,
@@ -70,29 +70,30 @@ pub(crate) struct Migrate {
     force: bool,
 }
 
-impl Migrate {
+impl MigrateArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         if let (Some(version), Some(dir)) = (&self.target_version, &self.data_dir) {
-            return version::check_target(version, dir);
+            return version::check_target_version(version, dir);
         }
         let written = AtomicUsize::new(0);
-        run_until_signal(Box::pin(self.copy(session, &written)), || stopped_message(&written)).await
+        run_until_signal(Box::pin(self.copy_v2_keys(session, &written)), || interrupted_message(&written))
+            .await
     }
 
-    async fn copy(&self, session: &Session, written: &AtomicUsize) -> CliResult {
+    async fn copy_v2_keys(&self, session: &Session, written: &AtomicUsize) -> CliResult {
         let target = if self.dest_endpoints.is_empty() {
             session.client.clone()
         } else {
             let endpoints = self.dest_endpoints.iter().map(String::as_str);
-            Client::new(session::config(&session.globals, endpoints)?)
+            Client::new(session::client_config(&session.globals, endpoints)?)
         };
         let user = self.v2_user.as_deref();
         let read_at = Instant::now();
         let tree = source::read_tree(session, &self.paths, user).await?;
-        let entries = source::to_entries(&tree, self.prefix.as_bytes());
+        let entries = source::to_v3_entries(&tree, self.prefix.as_bytes());
         let (client, timeout, prefix) = (&target, session.timeout(), self.prefix.clone());
-        let destination = Destination { client, timeout, prefix, read_at, written };
-        let diff = destination.diff(&entries).await?;
+        let destination = V3Destination { client, timeout, prefix, read_at, written };
+        let diff = destination.diff_with_existing(&entries).await?;
         let mut report = MigrationReport::new(&tree, &self.prefix, &diff);
         if self.dry_run {
             return self.print_dry_run(&diff, report, session);
@@ -100,11 +101,11 @@ impl Migrate {
         if !diff.conflicting.is_empty() && !self.overwrite {
             return Err(Self::conflict_error(&diff));
         }
-        report.revision = destination.write(&diff).await.map_err(|mut failure| {
-            failure.details.push(stopped_message(written));
+        report.revision = destination.write_keys(&diff).await.map_err(|mut failure| {
+            failure.details.push(interrupted_message(written));
             failure
         })?;
-        report.verified = destination.verify(&entries).await?;
+        report.verified = destination.verify_keys(&entries).await?;
         report.index_after = source::current_v2_index(session, &self.paths, user).await?;
         session.show(&report)
     }
@@ -136,7 +137,7 @@ impl Migrate {
 }
 
 /// A message about the incomplete copy.
-fn stopped_message(written: &AtomicUsize) -> String {
+fn interrupted_message(written: &AtomicUsize) -> String {
     let written = written.load(Ordering::Relaxed);
     format!("migrate stopped: {written} keys were written, the copy is incomplete; run it again to continue")
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::copy::KeyDiff;
-use super::source::Tree;
+use super::source::V2Tree;
 use crate::output::{Fields, Output, Printable};
 
 /// The report.
@@ -28,8 +28,8 @@ pub(crate) struct MigrationReport {
 }
 
 impl MigrationReport {
-    pub(crate) fn new(tree: &Tree, prefix: &str, diff: &KeyDiff<'_>) -> Self {
-        let (files, directories, with_ttl) = tree.count();
+    pub(crate) fn new(tree: &V2Tree, prefix: &str, diff: &KeyDiff<'_>) -> Self {
+        let (files, directories, with_ttl) = tree.count_nodes();
         Self {
             dry_run: false,
             files,

@@ -16,26 +16,26 @@ const REPLACEMENT_CHAR: char = '\u{fffd}';
 
 /// The nodes that were read.
 #[derive(Debug)]
-pub(crate) struct Tree {
+pub(crate) struct V2Tree {
     /// The index when the first path was read; the others were read right after it.
     pub(crate) index: u64,
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<V2Node>,
 }
 
 /// A node with its descendants.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct V2Node {
     pub(crate) path: String,
     /// `None` for a directory.
     value: Option<String>,
     /// The remaining TTL in seconds, if any.
     ttl: Option<i64>,
-    nodes: Vec<Node>,
+    nodes: Vec<V2Node>,
 }
 
 /// A key to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct V3Entry {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
     /// The remaining TTL in seconds when it was read: the shortest one of the node and the directories above it.
@@ -47,10 +47,11 @@ pub(crate) async fn read_tree(
     session: &Session,
     paths: &[String],
     user: Option<&str>,
-) -> Result<Tree, CliError> {
-    let mut tree = Tree { index: 0, nodes: Vec::new() };
+) -> Result<V2Tree, CliError> {
+    let mut tree = V2Tree { index: 0, nodes: Vec::new() };
     for path in paths {
-        let (index, event) = get_v2(session, path, "?recursive=true&sorted=true&quorum=true", user).await?;
+        let (index, event) =
+            get_v2_path(session, path, "?recursive=true&sorted=true&quorum=true", user).await?;
         tree.index = if tree.index == 0 { index } else { tree.index };
         let node = event.get("node").and_then(parse_node).ok_or_else(|| not_a_node_error(path))?;
         if node.path == "/" || node.path.is_empty() {
@@ -69,10 +70,10 @@ pub(crate) async fn current_v2_index(
     user: Option<&str>,
 ) -> Result<u64, CliError> {
     let path = paths.first().map_or("/", String::as_str);
-    Ok(get_v2(session, path, "?quorum=true", user).await?.0)
+    Ok(get_v2_path(session, path, "?quorum=true", user).await?.0)
 }
 
-async fn get_v2(
+async fn get_v2_path(
     session: &Session,
     path: &str,
     query: &str,
@@ -104,10 +105,10 @@ fn not_a_node_error(path: &str) -> CliError {
 }
 
 /// Recursive, as deep as the response.
-fn parse_node(json: &Value) -> Option<Node> {
+fn parse_node(json: &Value) -> Option<V2Node> {
     let nodes = json["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
     let value = json["value"].as_str().map(str::to_owned);
-    Some(Node {
+    Some(V2Node {
         path: json["key"].as_str().unwrap_or_default().to_owned(),
         value: if json["dir"].as_bool().unwrap_or(false) { None } else { Some(value?) },
         // v2 omits a TTL of 0, so use the presence of the expiration.
@@ -117,17 +118,17 @@ fn parse_node(json: &Value) -> Option<Node> {
 }
 
 /// Converts a tree into keys, in order.
-pub(crate) fn to_entries(tree: &Tree, prefix: &[u8]) -> Vec<Entry> {
+pub(crate) fn to_v3_entries(tree: &V2Tree, prefix: &[u8]) -> Vec<V3Entry> {
     let mut entries = Vec::new();
     for node in &tree.nodes {
-        add_entries(node, prefix, None, &mut entries);
+        collect_v3_entries(node, prefix, None, &mut entries);
     }
     entries.sort_by(|left, right| left.key.cmp(&right.key));
     entries.dedup_by(|left, right| left.key == right.key);
     entries
 }
 
-fn add_entries(node: &Node, prefix: &[u8], inherited: Option<i64>, entries: &mut Vec<Entry>) {
+fn collect_v3_entries(node: &V2Node, prefix: &[u8], inherited: Option<i64>, entries: &mut Vec<V3Entry>) {
     let ttl = match (node.ttl, inherited) {
         (Some(own), Some(inherited)) => Some(own.min(inherited)),
         (own, inherited) => own.or(inherited),
@@ -137,20 +138,20 @@ fn add_entries(node: &Node, prefix: &[u8], inherited: Option<i64>, entries: &mut
     }
     let key = |end: &[u8]| [prefix, node.path.trim_start_matches('/').as_bytes(), end].concat().into();
     if let Some(value) = &node.value {
-        entries.push(Entry { key: key(b""), value: value.clone().into(), ttl });
+        entries.push(V3Entry { key: key(b""), value: value.clone().into(), ttl });
         return;
     }
     if node.nodes.is_empty() || node.ttl.is_some() {
-        entries.push(Entry { key: key(b"/"), value: Bytes::new(), ttl });
+        entries.push(V3Entry { key: key(b"/"), value: Bytes::new(), ttl });
     }
     for child in &node.nodes {
-        add_entries(child, prefix, ttl, entries);
+        collect_v3_entries(child, prefix, ttl, entries);
     }
 }
 
-impl Tree {
+impl V2Tree {
     /// The number of files, of directories, and of nodes with a TTL.
-    pub(crate) fn count(&self) -> (usize, usize, usize) {
+    pub(crate) fn count_nodes(&self) -> (usize, usize, usize) {
         let mut count = (0, 0, 0);
         self.for_each_node(&mut |node| {
             count.0 += usize::from(node.value.is_some());
@@ -171,8 +172,8 @@ impl Tree {
         damaged
     }
 
-    fn for_each_node(&self, visit: &mut dyn FnMut(&Node)) {
-        fn visit_subtree(node: &Node, visit: &mut dyn FnMut(&Node)) {
+    fn for_each_node(&self, visit: &mut dyn FnMut(&V2Node)) {
+        fn visit_subtree(node: &V2Node, visit: &mut dyn FnMut(&V2Node)) {
             visit(node);
             node.nodes.iter().for_each(|node| visit_subtree(node, visit));
         }
@@ -197,8 +198,8 @@ mod tests {
             {"key": "/e", "dir": true},
             {"key": "/f", "value": ""},
         ]});
-        let tree = Tree { index: 7, nodes: parse_node(&root).expect("a tree").nodes };
-        let entries = to_entries(&tree, b"/p/");
+        let tree = V2Tree { index: 7, nodes: parse_node(&root).expect("a tree").nodes };
+        let entries = to_v3_entries(&tree, b"/p/");
         let json: Vec<_> = entries
             .iter()
             .map(|entry| (String::from_utf8_lossy(&entry.key).into_owned(), entry.ttl))
@@ -206,7 +207,7 @@ mod tests {
         let expect =
             [("/p/a/", Some(9)), ("/p/a/b", Some(9)), ("/p/a/c", Some(5)), ("/p/e/", None), ("/p/f", None)];
         assert_eq!(json, expect.map(|(key, ttl)| (key.to_owned(), ttl)));
-        assert_eq!(tree.count(), (4, 2, 3));
+        assert_eq!(tree.count_nodes(), (4, 2, 3));
         assert!(tree.non_utf8_paths().is_empty());
     }
 }

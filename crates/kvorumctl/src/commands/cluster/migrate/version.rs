@@ -12,7 +12,7 @@ use crate::output::print_line;
 /// The supported minor versions of etcd 3.
 const SUPPORTED_MINORS: std::ops::RangeInclusive<u32> = 4..=7;
 
-pub(crate) fn check_target(version: &str, dir: &Path) -> CliResult {
+pub(crate) fn check_target_version(version: &str, dir: &Path) -> CliResult {
     let numbers =
         version.split_once('.').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
     let Some((major, minor)): Option<(u32, u32)> = numbers else {

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::Mirror;
 use super::position::MirrorStage;
-use super::write::{Writer, split_txns};
+use super::write::{TxnWriter, split_txns};
 use crate::commands::support::common::key_range;
 use crate::error::{CliError, CliResult};
 
@@ -29,7 +29,7 @@ const PAGE_BYTES: usize = 4 * 1024 * 1024;
 const WRITES_MAX: usize = 4;
 
 /// A page of keys.
-pub(super) struct Page {
+pub(super) struct KeyPage {
     pub(super) pairs: Vec<KeyValue>,
     /// The revision at which it was read.
     pub(super) revision: i64,
@@ -40,14 +40,14 @@ pub(super) struct Page {
 impl Mirror {
     /// Copies all keys and returns their revision. With a position, also deletes keys at the destination that the
     /// source does not have.
-    pub(super) async fn copy(&mut self) -> Result<i64, CliError> {
-        let (mut key, mut at, mut limit) = (self.range().0, 0, PAGE_KEYS);
+    pub(super) async fn copy_all_keys(&mut self) -> Result<i64, CliError> {
+        let (mut key, mut at, mut limit) = (self.source_range().0, 0, PAGE_KEYS);
         let mut writes = JoinSet::new();
         self.progress.start_copy();
         loop {
             let page = self.read_page(key.clone(), at, limit).await?;
             if at == 0 && self.position.is_some() {
-                self.write(Vec::new(), Some(MirrorStage::Copying(page.revision))).await?;
+                self.write_requests(Vec::new(), Some(MirrorStage::Copying(page.revision))).await?;
             }
             at = page.revision;
             limit = next_page_limit(&page);
@@ -56,11 +56,11 @@ impl Mirror {
                 requests = self.deletes_for_extra_keys(&key, &page).await?;
             }
             requests.extend(page.pairs.iter().filter_map(|pair| self.put_request(pair)));
-            for batch in split_txns(requests, self.operations_max()) {
+            for batch in split_txns(requests, self.txn_ops_max()) {
                 if writes.len() >= WRITES_MAX {
                     wait_for_one_write(&mut writes).await?;
                 }
-                let mut writer = self.writer();
+                let mut writer = self.txn_writer();
                 writes.spawn(async move { writer.write(batch, None).await });
             }
             let Some(next) = page.next else { break };
@@ -69,21 +69,21 @@ impl Mirror {
         while !writes.is_empty() {
             wait_for_one_write(&mut writes).await?;
         }
-        self.write(Vec::new(), Some(MirrorStage::At(at))).await?;
+        self.write_requests(Vec::new(), Some(MirrorStage::At(at))).await?;
         Ok(at)
     }
 
-    async fn read_page(&self, key: Bytes, at: i64, limit: i64) -> Result<Page, CliError> {
-        let range_end = self.range().1;
+    async fn read_page(&self, key: Bytes, at: i64, limit: i64) -> Result<KeyPage, CliError> {
+        let range_end = self.source_range().1;
         let request = RangeRequest { key, range_end, limit, revision: at, ..Default::default() };
         let page = self.call_with_retry(&self.source, request).await?;
         let revision = if at == 0 { page.header.map_or(0, |header| header.revision) } else { at };
         let next = page.kvs.last().filter(|_| page.more).map(|last| next_key(&last.key));
-        Ok(Page { pairs: page.kvs, revision, next })
+        Ok(KeyPage { pairs: page.kvs, revision, next })
     }
 
     /// The deletions of surplus keys at the destination, from `begin` to the start of the next page.
-    async fn deletes_for_extra_keys(&self, begin: &Bytes, page: &Page) -> Result<Vec<Request>, CliError> {
+    async fn deletes_for_extra_keys(&self, begin: &Bytes, page: &KeyPage) -> Result<Vec<Request>, CliError> {
         let known: BTreeSet<Bytes> = page.pairs.iter().map(|pair| self.dest_key(&pair.key)).collect();
         let end = self.target_range().1;
         let range_end = page.next.as_ref().map_or(end, |next| self.dest_key(next));
@@ -112,8 +112,8 @@ impl Mirror {
     }
 
     /// A writer that checks the position but does not change it.
-    fn writer(&self) -> Writer {
-        Writer {
+    fn txn_writer(&self) -> TxnWriter {
+        TxnWriter {
             target: self.target.clone(),
             timeout: self.timeout,
             progress: std::sync::Arc::clone(&self.progress),
@@ -136,7 +136,7 @@ pub(super) fn next_key(key: &[u8]) -> Bytes {
 }
 
 /// The number of keys for the next page, assuming the same average size.
-fn next_page_limit(page: &Page) -> i64 {
+fn next_page_limit(page: &KeyPage) -> i64 {
     let bytes: usize = page.pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
     let each = (bytes / page.pairs.len().max(1)).max(1);
     i64::try_from(PAGE_BYTES / each).unwrap_or(PAGE_KEYS_MAX).clamp(1, PAGE_KEYS_MAX)

@@ -36,7 +36,7 @@ use crate::error::{CliError, CliResult, exit};
 use crate::flags::parse_duration;
 use crate::go;
 use crate::output::eprint_line;
-use crate::session::{Session, config};
+use crate::session::{Session, client_config};
 
 /// The interval of progress requests to the source.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
                   --position=mirror/app --prefix=app/ other:2379\n  kvorumctl make-mirror --position=mirror/app \
                   --prefix=app/ --verify other:2379"
 )]
-pub(crate) struct MakeMirror {
+pub(crate) struct MakeMirrorArgs {
     /// Endpoints of the destination cluster.
     #[arg(value_name = "DESTINATION")]
     args: Vec<String>,
@@ -105,7 +105,7 @@ pub(crate) struct MakeMirror {
 
 /// A running mirror between two clusters.
 struct Mirror {
-    flags: MakeMirror,
+    flags: MakeMirrorArgs,
     source: Client,
     target: Client,
     timeout: Option<Duration>,
@@ -113,7 +113,7 @@ struct Mirror {
     position: Option<MirrorPosition>,
 }
 
-impl MakeMirror {
+impl MakeMirrorArgs {
     /// The prefix of the mirrored keys at the destination.
     fn target_prefix(&self) -> &str {
         if self.dest_prefix.is_empty() && !self.no_dest_prefix { &self.prefix } else { &self.dest_prefix }
@@ -141,7 +141,7 @@ impl MakeMirror {
         // The rest is about the source.
         (globals.auth_jwt_token, globals.discovery_srv) = (None, None);
         globals.insecure_skip_tls_verify = false;
-        let target = Client::new(config(&globals, destination.split(','))?);
+        let target = Client::new(client_config(&globals, destination.split(','))?);
         let progress = Arc::new(Progress::default());
         let mut mirror = Mirror {
             source: session.client.clone(),
@@ -154,25 +154,25 @@ impl MakeMirror {
         if mirror.flags.verify {
             return mirror.verify(session).await;
         }
-        let (source, request) = (mirror.source.clone(), mirror.revision_request());
+        let (source, request) = (mirror.source.clone(), mirror.source_revision_request());
         let (every, listen) = (mirror.flags.progress_every, mirror.flags.metrics_listen.clone());
         let has_position = mirror.flags.position.is_some();
         let work = async {
             let served = progress::serve_metrics(listen, Arc::clone(&progress));
             tokio::select! {
                 done = Box::pin(mirror.run()) => done,
-                done = progress.report() => done,
-                done = progress.poll_source(&source, request, every) => done,
+                done = progress.print_count_periodically() => done,
+                done = progress.poll_source_revision(&source, request, every) => done,
                 done = served => done,
             }
         };
-        let on_signal = || progress.stopped_message(has_position);
+        let on_signal = || progress.interrupted_message(has_position);
         let done = Box::pin(run_until_signal(work, on_signal)).await;
         done.map_err(|mut failure| {
             // If a signal stopped it, the message already contains this.
             if failure.text.is_some() {
                 failure.details.push(if progress.has_progress() {
-                    progress.stopped_message(has_position)
+                    progress.interrupted_message(has_position)
                 } else {
                     "nothing was written or deleted at the destination".to_owned()
                 });
@@ -187,14 +187,14 @@ impl Mirror {
         if let Some(key) = self.flags.position.clone() {
             self.load_position(&key).await?;
         }
-        let mut start = match self.position.as_ref().and_then(MirrorPosition::revision) {
+        let mut start = match self.position.as_ref().and_then(MirrorPosition::mirrored_revision) {
             Some(revision) => revision + 1,
             None if self.flags.rev > 0 => self.flags.rev,
-            None => self.copy().await? + 1,
+            None => self.copy_all_keys().await? + 1,
         };
         while self.follow_changes(start).await? {
             eprint_line("the source has compacted the missing history: copying everything again");
-            start = self.copy().await? + 1;
+            start = self.copy_all_keys().await? + 1;
         }
         Ok(())
     }
@@ -202,11 +202,11 @@ impl Mirror {
     /// Reads the position saved by an earlier run.
     async fn load_position(&mut self, key: &str) -> CliResult {
         let header =
-            self.source.call(self.revision_request(), self.timeout).await?.header.unwrap_or_default();
+            self.source.call(self.source_revision_request(), self.timeout).await?.header.unwrap_or_default();
         let mut position =
             MirrorPosition::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix());
         position.load(&self.target, self.timeout).await?;
-        match position.revision() {
+        match position.mirrored_revision() {
             Some(revision) if revision > header.revision => {
                 return Err(CliError::general(format!(
                     "the mirror is at revision {revision}, but the source only at {}: the source was restored from a backup. Delete \
@@ -224,7 +224,7 @@ impl Mirror {
     /// Mirrors changes from revision `start` on. Returns true if the history was compacted and everything must be
     /// copied again.
     async fn follow_changes(&mut self, start: i64) -> Result<bool, CliError> {
-        let (key, range_end) = self.range();
+        let (key, range_end) = self.source_range();
         let create = WatchCreateRequest { key, range_end, start_revision: start, ..Default::default() };
         let mut watch = Watch::open_ignoring_progress(&self.source, create);
         let watch_progress = watch.progress();
@@ -249,9 +249,12 @@ impl Mirror {
                 return Err(CliError::new(exit::INTERRUPTED, reason));
             }
             for change in reply.events.chunk_by(|one, next| event_revision(one) == event_revision(next)) {
-                let requests = change.iter().filter_map(|event| self.event_request(event)).collect();
-                self.write(requests, change.first().map(|event| MirrorStage::At(event_revision(event))))
-                    .await?;
+                let requests = change.iter().filter_map(|event| self.request_for_event(event)).collect();
+                self.write_requests(
+                    requests,
+                    change.first().map(|event| MirrorStage::At(event_revision(event))),
+                )
+                .await?;
                 self.progress.set_mirrored_revision(change.first().map_or(0, event_revision));
             }
             if reply.events.is_empty() {
@@ -262,13 +265,13 @@ impl Mirror {
 
     /// A cheap read that returns the current revision of the source. It only needs permissions that the mirror has
     /// anyway.
-    fn revision_request(&self) -> RangeRequest {
+    fn source_revision_request(&self) -> RangeRequest {
         let prefix = self.flags.prefix.as_bytes();
         let key = if prefix.is_empty() { &b"\0"[..] } else { prefix };
         RangeRequest { key: Bytes::copy_from_slice(key), keys_only: true, ..Default::default() }
     }
 
-    fn range(&self) -> (Bytes, Bytes) {
+    fn source_range(&self) -> (Bytes, Bytes) {
         key_range(self.flags.prefix.clone().into_bytes().into(), true, false)
     }
 
@@ -306,7 +309,7 @@ impl Mirror {
         (!self.is_position_key(&put.key)).then_some(Request::RequestPut(put))
     }
 
-    fn event_request(&self, event: &Event) -> Option<Request> {
+    fn request_for_event(&self, event: &Event) -> Option<Request> {
         let pair = event.kv.clone().unwrap_or_default();
         match event.r#type() {
             EventType::Put => self.put_request(&pair),

@@ -57,7 +57,7 @@ impl MirrorPosition {
     }
 
     /// The mirrored revision, or `None` if a copy was not completed.
-    pub(super) fn revision(&self) -> Option<i64> {
+    pub(super) fn mirrored_revision(&self) -> Option<i64> {
         match self.stage {
             Some(MirrorStage::At(revision)) => Some(revision),
             Some(MirrorStage::Copying(_)) | None => None,
@@ -90,7 +90,7 @@ impl MirrorPosition {
     }
 
     /// A comparison that fails if the position was changed by another process.
-    pub(super) fn compare_unchanged(&self) -> Compare {
+    pub(super) fn unchanged_txn_compare(&self) -> Compare {
         let (target, union) = match &self.stored {
             Some(stored) => (CompareTarget::Value, TargetUnion::Value(stored.clone())),
             None => (CompareTarget::Version, TargetUnion::Version(0)),

@@ -74,7 +74,7 @@ impl Progress {
     }
 
     /// A message about the state in which the mirror stopped.
-    pub(super) fn stopped_message(&self, has_position: bool) -> String {
+    pub(super) fn interrupted_message(&self, has_position: bool) -> String {
         let (written, at) = (self.written.load(Ordering::Relaxed), self.revision.load(Ordering::Relaxed));
         let state = if self.copying.load(Ordering::Relaxed) || at == 0 {
             "the copy is incomplete".to_owned()
@@ -90,7 +90,7 @@ impl Progress {
     }
 
     /// Prints the number of written keys periodically.
-    pub(super) async fn report(&self) -> CliResult {
+    pub(super) async fn print_count_periodically(&self) -> CliResult {
         let mut ticks = interval(REPORT_INTERVAL);
         ticks.tick().await;
         loop {
@@ -100,7 +100,7 @@ impl Progress {
     }
 
     /// Requests the revision of the source periodically, and prints the progress.
-    pub(super) async fn poll_source(
+    pub(super) async fn poll_source_revision(
         &self,
         source: &Client,
         request: RangeRequest,
@@ -221,11 +221,11 @@ pub(super) async fn serve_metrics(listen: Option<String>, progress: Arc<Progress
     loop {
         // Ignore failed connections: the client will retry.
         let Ok((socket, _)) = listener.accept().await else { continue };
-        let _late = timeout(REQUEST_TIMEOUT, handle_request(socket, &progress)).await;
+        let _late = timeout(REQUEST_TIMEOUT, serve_metrics_request(socket, &progress)).await;
     }
 }
 
-async fn handle_request(mut socket: TcpStream, progress: &Progress) -> std::io::Result<()> {
+async fn serve_metrics_request(mut socket: TcpStream, progress: &Progress) -> std::io::Result<()> {
     let mut received = Vec::new();
     while !received.windows(4).any(|end| end == b"\r\n\r\n") && received.len() < REQUEST_BYTES_MAX {
         if socket.read_buf(&mut received).await? == 0 {

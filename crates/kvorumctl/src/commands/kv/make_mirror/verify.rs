@@ -67,7 +67,7 @@ impl Mirror {
         }
         let mut attempts = 1;
         let compared = loop {
-            let compared = self.compare().await?;
+            let compared = self.compare_clusters().await?;
             if compared.different == 0 || attempts == ATTEMPTS_MAX || self.position.is_none() {
                 break compared;
             }
@@ -90,18 +90,18 @@ impl Mirror {
 
     async fn init_position(&mut self, key: &str) -> CliResult {
         let header =
-            self.source.call(self.revision_request(), self.timeout).await?.header.unwrap_or_default();
+            self.source.call(self.source_revision_request(), self.timeout).await?.header.unwrap_or_default();
         self.position =
             Some(MirrorPosition::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix()));
         Ok(())
     }
 
-    async fn compare(&self) -> Result<KeyComparison, CliError> {
+    async fn compare_clusters(&self) -> Result<KeyComparison, CliError> {
         let (mut source_at, mut target_at) = (0, 0);
         if let Some(position) = &self.position {
             let (mut position, name) = (position.clone(), position.key().escape_ascii().to_string());
             target_at = position.load_with_revision(&self.target, self.timeout).await?;
-            source_at = position.revision().ok_or_else(|| {
+            source_at = position.mirrored_revision().ok_or_else(|| {
                 CliError::general(format!(
                     "the first copy is not complete yet, so there is nothing to compare (position {name})"
                 ))
@@ -123,8 +123,14 @@ impl Mirror {
     async fn compare_at_revisions(&self, source_at: i64, target_at: i64) -> Result<KeyComparison, CliError> {
         let skipped = self.position.as_ref().map(MirrorPosition::key);
         let target_prefix = self.flags.target_prefix().as_bytes();
-        let mut source =
-            KeyReader::new(self, &self.source, self.flags.prefix.as_bytes(), None, self.range(), source_at);
+        let mut source = KeyReader::new(
+            self,
+            &self.source,
+            self.flags.prefix.as_bytes(),
+            None,
+            self.source_range(),
+            source_at,
+        );
         let mut target =
             KeyReader::new(self, &self.target, target_prefix, skipped, self.target_range(), target_at);
         let (mut here, mut there) = (source.next().await?, target.next().await?);
@@ -157,7 +163,12 @@ impl Mirror {
                 there = target.next().await?;
             }
         }
-        Ok(KeyComparison { source: source.finish(), target: target.finish(), different, differences })
+        Ok(KeyComparison {
+            source: source.into_summary(),
+            target: target.into_summary(),
+            different,
+            differences,
+        })
     }
 }
 
@@ -219,7 +230,7 @@ impl<'a> KeyReader<'a> {
         }
     }
 
-    fn finish(self) -> KeySummary {
+    fn into_summary(self) -> KeySummary {
         let sha256 =
             self.hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
         KeySummary { sha256, ..self.summary }
@@ -227,7 +238,7 @@ impl<'a> KeyReader<'a> {
 }
 
 impl KeySummary {
-    fn line(&self, name: &str) -> String {
+    fn format_line(&self, name: &str) -> String {
         let (size, Self { revision, keys, sha256, .. }) = (go::format_size(self.bytes), self);
         format!("{name:<11} {keys} keys, {size}, at revision {revision}, sha256 {sha256}\n")
     }
@@ -241,7 +252,8 @@ impl Printable for KeyComparison {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let verdict = if self.different == 0 { "equal\n" } else { "different\n" };
         let named = self.differences.iter().map(|line| format!("{line}\n")).collect::<Vec<_>>().concat();
-        (self.source.line("source") + &self.target.line("destination") + &named + verdict).into_bytes()
+        (self.source.format_line("source") + &self.target.format_line("destination") + &named + verdict)
+            .into_bytes()
     }
 
     fn json(&self, _output: Output) -> Value {

@@ -21,7 +21,7 @@ const TXN_BYTES_MAX: usize = 1024 * 1024;
 const WARN_AFTER_TRIES: u32 = 10;
 
 /// Writes transactions, protected by the position if there is one.
-pub(super) struct Writer {
+pub(super) struct TxnWriter {
     pub(super) target: Client,
     pub(super) timeout: Option<Duration>,
     pub(super) progress: Arc<Progress>,
@@ -58,7 +58,7 @@ fn request_bytes(request: &Request) -> usize {
 
 impl Mirror {
     /// The maximum number of keys in a transaction. The position needs one operation, too.
-    pub(super) fn operations_max(&self) -> usize {
+    pub(super) fn txn_ops_max(&self) -> usize {
         match &self.position {
             Some(_) => self.flags.max_txn_ops.max(2) - 1,
             None => self.flags.max_txn_ops.max(1),
@@ -66,10 +66,14 @@ impl Mirror {
     }
 
     /// Writes the requests and waits for confirmation. The last transaction also saves the position `stage`.
-    pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<MirrorStage>) -> CliResult {
-        let mut batches = split_txns(requests, self.operations_max());
+    pub(super) async fn write_requests(
+        &mut self,
+        requests: Vec<Request>,
+        stage: Option<MirrorStage>,
+    ) -> CliResult {
+        let mut batches = split_txns(requests, self.txn_ops_max());
         let last = batches.pop().unwrap_or_default();
-        let mut writer = Writer {
+        let mut writer = TxnWriter {
             target: self.target.clone(),
             timeout: self.timeout,
             progress: Arc::clone(&self.progress),
@@ -87,14 +91,14 @@ impl Mirror {
     }
 }
 
-impl Writer {
+impl TxnWriter {
     /// Writes one transaction and waits for confirmation.
     pub(super) async fn write(&mut self, requests: Vec<Request>, stage: Option<MirrorStage>) -> CliResult {
         let count = requests.len() as u64;
         let mut operations = requests;
         let mut compare = Vec::new();
         if let Some(position) = &self.position {
-            compare.push(position.compare_unchanged());
+            compare.push(position.unchanged_txn_compare());
             operations.extend(stage.map(|stage| position.put_request(stage)));
         }
         if operations.is_empty() {

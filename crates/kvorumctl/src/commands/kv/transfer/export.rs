@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tempfile::NamedTempFile;
 
-use super::{header_line, hex, insert_bytes, trailer_line};
+use super::{header_line, insert_bytes_field, to_hex, trailer_line};
 use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
@@ -26,7 +26,7 @@ use crate::session::Session;
                   Values are not encrypted: keep the file where only you can read it.\n\n\
                   Examples:\n  kvorumctl export --prefix app/ app.jsonl\n  kvorumctl export --rev 4711 | jq -r .key"
 )]
-pub(crate) struct Export {
+pub(crate) struct ExportArgs {
     /// File to write. Default: stdout.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
@@ -39,13 +39,13 @@ pub(crate) struct Export {
 }
 
 /// The destination of the lines.
-enum Sink {
+enum ExportSink {
     Stdout,
     /// A temporary file, which is renamed when it is complete and removed on drop.
     File(NamedTempFile),
 }
 
-impl Export {
+impl ExportArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let path = self.file.as_ref().map(|file| file.display().to_string());
         let on_signal = || match &path {
@@ -54,16 +54,16 @@ impl Export {
             }
             None => "export stopped: the output is incomplete and has no last line".to_owned(),
         };
-        run_until_signal(Box::pin(self.write(session)), on_signal).await
+        run_until_signal(Box::pin(self.write_export(session)), on_signal).await
     }
 
-    async fn write(&self, session: &Session) -> CliResult {
-        let mut sink = Sink::open(self.file.as_deref())?;
+    async fn write_export(&self, session: &Session) -> CliResult {
+        let mut sink = ExportSink::open(self.file.as_deref())?;
         let range = key_range(self.prefix.clone().into_bytes().into(), true, false);
         let mut pages = RangePager::new(&session.client, range, self.rev, session.timeout());
         let (mut sum, mut keys, mut has_head) = (Sha256::new(), 0_u64, false);
-        let bar = progress::counter("keys");
-        while let Some(page) = pages.next().await.map_err(|failure| self.with_incomplete_note(failure))? {
+        let bar = progress::counting_spinner("keys");
+        while let Some(page) = pages.next().await.map_err(|failure| self.note_incomplete_export(failure))? {
             let mut lines = Vec::new();
             if !has_head {
                 has_head = true;
@@ -71,8 +71,8 @@ impl Export {
             }
             for pair in &page {
                 let mut object = Map::new();
-                insert_bytes(&mut object, "key", &pair.key);
-                insert_bytes(&mut object, "value", &pair.value);
+                insert_bytes_field(&mut object, "key", &pair.key);
+                insert_bytes_field(&mut object, "value", &pair.value);
                 for (name, number) in [
                     ("createRevision", pair.create_revision),
                     ("modRevision", pair.mod_revision),
@@ -91,13 +91,13 @@ impl Export {
             bar.inc(page.len() as u64);
         }
         bar.finish_and_clear();
-        sink.write(&json_line(&trailer_line(keys, &hex(&sum.finalize()))))?;
+        sink.write(&json_line(&trailer_line(keys, &to_hex(&sum.finalize()))))?;
         sink.finish(self.file.as_deref())?;
         eprint_line(&format!("exported {keys} keys at revision {}", pages.revision));
         Ok(())
     }
 
-    fn with_incomplete_note(&self, mut failure: CliError) -> CliError {
+    fn note_incomplete_export(&self, mut failure: CliError) -> CliError {
         failure.details.push(match &self.file {
             Some(file) => format!("{} was not written", file.display()),
             None => "the output is incomplete".to_owned(),
@@ -114,7 +114,7 @@ fn write_error(path: &Path, error: &std::io::Error) -> CliError {
     CliError::io(format!("{} was not written: {error}", path.display()))
 }
 
-impl Sink {
+impl ExportSink {
     fn open(file: Option<&Path>) -> Result<Self, CliError> {
         let Some(path) = file else { return Ok(Self::Stdout) };
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));

@@ -17,8 +17,8 @@ use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest,
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{Entry, ExportLine, hex, parse_line};
-use crate::commands::support::common::{compare_unchanged, key_range};
+use super::{ExportLine, ExportedKeyValue, parse_line, to_hex};
+use crate::commands::support::common::{key_range, unchanged_txn_compare};
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
 use crate::commands::support::signal::run_until_signal;
@@ -41,7 +41,7 @@ const KEYS_MAX: usize = 10_000_000;
                   --dry-run app.jsonl\n  kvorumctl import app.jsonl\n  kvorumctl import --delete --prefix app/ \
                   --dest-prefix copy/ app.jsonl"
 )]
-pub(crate) struct Import {
+pub(crate) struct ImportArgs {
     /// File that `export` wrote.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -79,7 +79,7 @@ struct FileSummary {
     keys: u64,
 }
 
-impl Import {
+impl ImportArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let summary = self.check_file()?;
         let (exported, wanted) = (&summary.prefix[..], self.prefix.as_bytes());
@@ -120,7 +120,7 @@ impl Import {
     }
 
     /// The lines of the file with their numbers, as `export` wrote them: without what editors and Git may have added.
-    fn lines(&self) -> Result<impl Iterator<Item = Result<(u64, String), CliError>>, CliError> {
+    fn numbered_lines(&self) -> Result<impl Iterator<Item = Result<(u64, String), CliError>>, CliError> {
         if !self.file.metadata().map_err(|error| self.file_error(error))?.is_file() {
             return Err(self.file_error("it is read twice, so it must be a regular file and not a pipe"));
         }
@@ -150,7 +150,7 @@ impl Import {
         };
         let (mut sum, mut prefix, mut keys, mut is_complete) = (Sha256::new(), None, 0, false);
         let mut seen = HashMap::new();
-        for line in self.lines()? {
+        for line in self.numbered_lines()? {
             let (number, text) = line?;
             let parsed =
                 parse_line(&text).map_err(|reason| self.file_error(format!("line {number}: {reason}")))?;
@@ -165,7 +165,7 @@ impl Import {
                 _ if is_complete && !self.skip_hash_check => {
                     return Err(edited(&format!("line {number} is after the end")));
                 }
-                ExportLine::Key(Entry { key, .. }) => {
+                ExportLine::Key(ExportedKeyValue { key, .. }) => {
                     keys += 1;
                     // `export` writes no key twice.
                     if self.skip_hash_check
@@ -176,7 +176,7 @@ impl Import {
                     }
                 }
                 ExportLine::End { keys: count, sha256 } => {
-                    if !self.skip_hash_check && (count != keys || sha256 != hex(&sum.clone().finalize())) {
+                    if !self.skip_hash_check && (count != keys || sha256 != to_hex(&sum.clone().finalize())) {
                         return Err(edited("the checksum does not match: a line was changed or is missing"));
                     }
                     is_complete = true;
@@ -213,11 +213,11 @@ impl Import {
         summary: &FileSummary,
         report: &std::sync::Mutex<ImportReport>,
     ) -> CliResult {
-        let bar = progress::counter("keys");
+        let bar = progress::counting_spinner("keys");
         let (mut batch, mut bytes, mut known) = (Vec::new(), 0, BTreeSet::new());
         let mut keys = 0;
-        for line in self.lines()? {
-            let Ok(ExportLine::Key(Entry { key, value })) = parse_line(&line?.1) else { continue };
+        for line in self.numbered_lines()? {
+            let Ok(ExportLine::Key(ExportedKeyValue { key, value })) = parse_line(&line?.1) else { continue };
             keys += 1;
             let Some(key) = self.dest_key(&key) else { continue };
             if self.delete {
@@ -275,11 +275,11 @@ impl Import {
                 None => created += 1,
             }
             self.print_change(if known.is_some() { '~' } else { '+' }, &key)?;
-            compare.push(compare_unchanged(key.clone(), known.map_or(0, |known| known.mod_revision)));
+            compare.push(unchanged_txn_compare(key.clone(), known.map_or(0, |known| known.mod_revision)));
             let put = PutRequest { key, value, ..Default::default() };
             success.push(RequestOp { request: Some(Request::RequestPut(put)) });
         }
-        let revision = self.write(session, compare, success).await?;
+        let revision = self.write_txn(session, compare, success).await?;
         let mut report = report.lock().expect("not poisoned");
         report.created += created;
         report.updated += updated;
@@ -304,11 +304,11 @@ impl Import {
                 let (mut compare, mut success) = (Vec::new(), Vec::new());
                 for pair in batch {
                     self.print_change('-', &pair.key)?;
-                    compare.push(compare_unchanged(pair.key.clone(), pair.mod_revision));
+                    compare.push(unchanged_txn_compare(pair.key.clone(), pair.mod_revision));
                     let delete = DeleteRangeRequest { key: pair.key.clone(), ..Default::default() };
                     success.push(RequestOp { request: Some(Request::RequestDeleteRange(delete)) });
                 }
-                let revision = self.write(session, compare, success).await?;
+                let revision = self.write_txn(session, compare, success).await?;
                 let mut report = report.lock().expect("not poisoned");
                 report.deleted += batch.len() as u64;
                 report.revision = report.revision.max(revision);
@@ -322,7 +322,7 @@ impl Import {
         if self.dry_run { print_line(&format!("{sign} {}", go::quote(key))) } else { Ok(()) }
     }
 
-    async fn write(
+    async fn write_txn(
         &self,
         session: &Session,
         compare: Vec<Compare>,

@@ -16,7 +16,7 @@ const VERSION: u64 = 1;
 
 /// A key in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Entry {
+struct ExportedKeyValue {
     key: Vec<u8>,
     value: Vec<u8>,
 }
@@ -25,19 +25,19 @@ struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ExportLine {
     Head { prefix: Vec<u8> },
-    Key(Entry),
+    Key(ExportedKeyValue),
     End { keys: u64, sha256: String },
 }
 
 /// Adds bytes as text, or as base64 under another name if they are not valid UTF-8.
-fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+fn insert_bytes_field(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), text.into()),
         Err(_) => object.insert(format!("{name}Base64"), STANDARD.encode(bytes).into()),
     };
 }
 
-fn get_bytes(object: &Value, name: &str) -> Result<Vec<u8>, String> {
+fn read_bytes_field(object: &Value, name: &str) -> Result<Vec<u8>, String> {
     match (&object[name], &object[format!("{name}Base64")]) {
         (Value::String(text), Value::Null) => Ok(text.as_bytes().to_vec()),
         (Value::Null, Value::String(encoded)) => STANDARD
@@ -55,7 +55,7 @@ fn header_line(cluster: u64, revision: i64, prefix: &[u8]) -> Value {
     object.insert("kvorumExport".to_owned(), VERSION.into());
     object.insert("cluster".to_owned(), format!("{cluster:x}").into());
     object.insert("revision".to_owned(), revision.into());
-    insert_bytes(&mut object, "prefix", prefix);
+    insert_bytes_field(&mut object, "prefix", prefix);
     Value::Object(object)
 }
 
@@ -71,19 +71,20 @@ fn parse_line(text: &str) -> Result<ExportLine, String> {
         if version.as_u64() != Some(VERSION) {
             return Err(format!("unsupported format {version}; this version reads {VERSION}"));
         }
-        return Ok(ExportLine::Head { prefix: get_bytes(&value, "prefix")? });
+        return Ok(ExportLine::Head { prefix: read_bytes_field(&value, "prefix")? });
     }
     if value["end"].as_bool() == Some(true) {
         let sha256 = value["sha256"].as_str().unwrap_or_default().to_owned();
         return Ok(ExportLine::End { keys: value["keys"].as_u64().unwrap_or_default(), sha256 });
     }
-    let key = Some(get_bytes(&value, "key")?).filter(|key| !key.is_empty()).ok_or("the key is empty")?;
-    let value = get_bytes(&value, "value")?;
-    Ok(ExportLine::Key(Entry { key, value }))
+    let key =
+        Some(read_bytes_field(&value, "key")?).filter(|key| !key.is_empty()).ok_or("the key is empty")?;
+    let value = read_bytes_field(&value, "value")?;
+    Ok(ExportLine::Key(ExportedKeyValue { key, value }))
 }
 
 /// A SHA-256 in hex.
-fn hex(sum: &[u8]) -> String {
+fn to_hex(sum: &[u8]) -> String {
     sum.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
@@ -94,11 +95,11 @@ mod tests {
     #[test]
     fn export_lines_round_trip() {
         let mut object = Map::new();
-        insert_bytes(&mut object, "key", b"a\n\"");
-        insert_bytes(&mut object, "value", b"\xff\x00");
+        insert_bytes_field(&mut object, "key", b"a\n\"");
+        insert_bytes_field(&mut object, "value", b"\xff\x00");
         let line = Value::Object(object).to_string();
         assert_eq!(line, r#"{"key":"a\n\"","valueBase64":"/wA="}"#);
-        let entry = Entry { key: b"a\n\"".to_vec(), value: b"\xff\x00".to_vec() };
+        let entry = ExportedKeyValue { key: b"a\n\"".to_vec(), value: b"\xff\x00".to_vec() };
         assert_eq!(parse_line(&line), Ok(ExportLine::Key(entry)));
         assert_eq!(
             parse_line(&header_line(7, 3, b"p/").to_string()),

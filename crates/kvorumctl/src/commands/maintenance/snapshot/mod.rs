@@ -12,11 +12,11 @@ use crate::session::Session;
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Save a snapshot of a running member to a file.
-    Save(save::Save),
+    Save(save::SaveArgs),
     /// Check a snapshot file and summarize its content.
-    Status(status::Status),
+    Status(status::StatusArgs),
     /// Create a member's data folder from a snapshot.
-    Restore(Box<restore::Restore>),
+    Restore(Box<restore::RestoreArgs>),
 }
 
 impl SnapshotCommand {

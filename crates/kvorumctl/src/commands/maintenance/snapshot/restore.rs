@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use types::Revision;
 
-use crate::commands::support::blocking::with_progress;
+use crate::commands::support::blocking::run_with_progress_bar;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{eprint_line, etcdctl_compat};
 
@@ -24,7 +24,7 @@ use crate::output::{eprint_line, etcdctl_compat};
     --initial-cluster a=http://h1:2380,b=http://h2:2380 \\\n      \
     --initial-advertise-peer-urls http://h1:2380"
 )]
-pub(crate) struct Restore {
+pub(crate) struct RestoreArgs {
     /// Snapshot file.
     #[arg(value_name = "[FILE]")]
     args: Vec<String>,
@@ -79,10 +79,10 @@ pub(crate) struct Restore {
     mark_compacted: bool,
 }
 
-impl Restore {
+impl RestoreArgs {
     pub(crate) async fn run(self) -> CliResult {
-        let plan = self.plan()?;
-        let archive = self.archive();
+        let plan = self.build_plan()?;
+        let archive = self.wal_archive();
         let progress = Progress::default();
         let (name, (done, plan)) = match (self.from_data_dir, self.args.as_slice()) {
             (Some(dir), []) => {
@@ -94,7 +94,7 @@ impl Restore {
                 let (name, wal_dir) = (dir.display().to_string(), self.from_wal_dir);
                 let salvage = self.salvage;
                 let work = move || (restore_data_dir(&dir, wal_dir.as_deref(), salvage, &plan), plan);
-                (name, with_progress(0, progress, work).await?)
+                (name, run_with_progress_bar(0, progress, work).await?)
             }
             (None, names @ ([] | [_])) => {
                 let path = match (names, &archive) {
@@ -112,9 +112,9 @@ impl Restore {
                     .map_err(|error| error_with_causes(&error))?;
                 log_step("restoring snapshot", &path, &plan);
                 // The file is read for its checksum, for its keys, and for its values.
-                let bytes = source.bytes();
+                let bytes = source.size_bytes();
                 let work = move || (restore(&mut source, archive.as_ref(), &plan), plan);
-                (path.display().to_string(), with_progress(bytes * 3, progress, work).await?)
+                (path.display().to_string(), run_with_progress_bar(bytes * 3, progress, work).await?)
             }
             _ => return Err(CliError::bad_arguments("snapshot restore requires exactly one argument")),
         };
@@ -163,7 +163,7 @@ impl Restore {
         Ok(())
     }
 
-    fn archive(&self) -> Option<WalArchive> {
+    fn wal_archive(&self) -> Option<WalArchive> {
         let goal = match (self.to_revision, self.to_time) {
             (Some(revision), _) => RecoveryTarget::Revision(Revision(revision)),
             (None, Some(time)) => RecoveryTarget::Time(time),
@@ -172,7 +172,7 @@ impl Restore {
         self.archive_dir.clone().map(|folder| WalArchive { folder, goal })
     }
 
-    fn plan(&self) -> Result<RestorePlan, CliError> {
+    fn build_plan(&self) -> Result<RestorePlan, CliError> {
         let missing = match (self.bump_revision, self.mark_compacted) {
             (Some(0), _) => return Err(CliError::bad_arguments("--bump-revision has to be greater than 0")),
             (Some(_), false) => Some("mark-compacted"),
@@ -207,7 +207,7 @@ fn log_step(message: &str, source: &Path, plan: &RestorePlan) {
     let wal_dir = plan.log.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
     let snap = plan.data_dir.join("member/snap");
     let [source, wal_dir, data, snap] = [source, &wal_dir, &plan.data_dir, &snap].map(Path::to_string_lossy);
-    etcdctl_compat::log_columns(
+    etcdctl_compat::log_etcdutl_line(
         message,
         &[("path", &source), ("wal-dir", &wal_dir), ("data-dir", &data), ("snap-dir", &snap)],
     );

@@ -17,7 +17,7 @@ use crate::commands::support::progress;
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::etcdctl_compat::{self, log_json};
+use crate::output::etcdctl_compat::{self, log_etcdctl_json};
 use crate::output::print_line;
 use crate::session::Session;
 
@@ -26,12 +26,12 @@ const CHECKSUM_BYTES: usize = 32;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl --endpoints=127.0.0.1:2379 snapshot save backup.db")]
-pub(crate) struct Save {
+pub(crate) struct SaveArgs {
     #[arg(value_name = "FILE")]
     args: Vec<String>,
 }
 
-impl Save {
+impl SaveArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [name] = self.args.as_slice() else {
             return Err(CliError::bad_arguments("snapshot save expects one argument"));
@@ -47,12 +47,12 @@ impl Save {
             ));
         }
         let mut stop = StopSignal::listen()?;
-        let mut part = PartFile::create(Path::new(name))?;
-        log_json("created temporary db file", &[("path", &part.path.to_string_lossy())]);
+        let mut part = PartialSnapshotFile::create(Path::new(name))?;
+        log_etcdctl_json("created temporary db file", &[("path", &part.path.to_string_lossy())]);
         let (endpoint, started) = (endpoints.concat(), Instant::now());
-        log_json("fetching snapshot", &[("endpoint", &endpoint)]);
+        log_etcdctl_json("fetching snapshot", &[("endpoint", &endpoint)]);
         let version = tokio::select! {
-            fetched = fetch(session, &mut part) => fetched?,
+            fetched = download_snapshot(session, &mut part) => fetched?,
             () = stop.recv() => {
                 let text = format!("stopped: nothing was saved, {} was removed", part.path.display());
                 return Err(CliError::new(exit::INTERRUPTED, text));
@@ -61,11 +61,11 @@ impl Save {
         let size = go::format_size(part.bytes);
         part.finish(Path::new(name))?;
         let took = stdx::format_duration(started.elapsed());
-        log_json(
+        log_etcdctl_json(
             "fetched snapshot",
             &[("endpoint", &endpoint), ("size", &size), ("took", &took), ("etcd-version", &version)],
         );
-        log_json("saved", &[("path", name)]);
+        log_etcdctl_json("saved", &[("path", name)]);
         print_line(&format!("Snapshot saved at {name}"))?;
         if etcdctl_compat::is_active() && !version.is_empty() {
             print_line(&format!("Server version {version}"))?;
@@ -75,7 +75,7 @@ impl Save {
 }
 
 /// The incomplete file. It is removed on drop, unless it was finished.
-struct PartFile {
+struct PartialSnapshotFile {
     path: PathBuf,
     file: File,
     hasher: Sha256,
@@ -86,7 +86,7 @@ struct PartFile {
 }
 
 /// Returns the storage version, which etcd sends since 3.6.
-async fn fetch(session: &Session, part: &mut PartFile) -> Result<String, CliError> {
+async fn download_snapshot(session: &Session, part: &mut PartialSnapshotFile) -> Result<String, CliError> {
     let interrupted = |error| {
         let mut failure = CliError::from(error).with_status(exit::INTERRUPTED);
         failure.details.push("nothing was saved".to_owned());
@@ -121,7 +121,7 @@ async fn fetch(session: &Session, part: &mut PartFile) -> Result<String, CliErro
     Ok(version)
 }
 
-impl PartFile {
+impl PartialSnapshotFile {
     fn create(name: &Path) -> Result<Self, CliError> {
         let path = PathBuf::from(format!("{}.part", name.display()));
         let opened = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&path);
@@ -167,7 +167,7 @@ impl PartFile {
     }
 }
 
-impl Drop for PartFile {
+impl Drop for PartialSnapshotFile {
     fn drop(&mut self) {
         if !self.is_finished {
             // If it cannot be removed, its name shows that it is incomplete.

@@ -11,12 +11,12 @@ use crate::output::{Fields, Output, Printable, Table};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl snapshot status backup.db -w table")]
-pub(crate) struct Status {
+pub(crate) struct StatusArgs {
     #[arg(value_name = "FILE")]
     args: Vec<String>,
 }
 
-impl Status {
+impl StatusArgs {
     pub(crate) async fn run(self, output: Output) -> CliResult {
         let [name] = self.args.as_slice() else {
             return Err(CliError::bad_arguments("snapshot status requires exactly one argument"));
@@ -70,7 +70,7 @@ impl Printable for StatusOutput {
         let cells = self.table_row();
         let mut table =
             Table::new(["Hash", "Revision", "Total Keys", "Total Size", "Version"].get(..cells.len())?);
-        table.row(cells);
+        table.push_row(cells);
         Some(table)
     }
 }

@@ -46,7 +46,7 @@ struct Findings<'a> {
 }
 
 /// Evaluates all facts.
-pub(super) fn evaluate(facts: &ClusterFacts, session: &Session) -> Vec<Finding> {
+pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding> {
     let mut findings = Findings { facts, all: Vec::new() };
     findings.check_members();
     // Through a gRPC proxy, there are no members to compare.
@@ -65,14 +65,14 @@ pub(super) fn evaluate(facts: &ClusterFacts, session: &Session) -> Vec<Finding> 
         if let Some(metrics) = &member.metrics {
             findings.check_disk(member, metrics);
             findings.check_peers(member, metrics);
-            findings.check_process(member, metrics);
+            findings.check_process_limits(member, metrics);
             findings.check_member_certs(member, metrics);
         }
     }
     findings.all
 }
 
-fn now() -> i64 {
+fn unix_now_seconds() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }
@@ -517,7 +517,8 @@ impl Findings<'_> {
                 hint,
             );
         }
-        let uptime = metrics.sum("process_start_time_seconds").map_or(0.0, |start| now() as f64 - start);
+        let uptime =
+            metrics.sum("process_start_time_seconds").map_or(0.0, |start| unix_now_seconds() as f64 - start);
         let hours = (uptime / 3600.0).max(1.0);
         let changes = metrics.sum("etcd_server_leader_changes_seen_total").unwrap_or(0.0);
         if changes / hours > ELECTIONS_WARNING {
@@ -542,7 +543,7 @@ impl Findings<'_> {
         }
     }
 
-    fn check_process(&mut self, member: &MemberFacts, metrics: &Metrics) {
+    fn check_process_limits(&mut self, member: &MemberFacts, metrics: &Metrics) {
         let either = |one: &str, other: &str| metrics.sum(one).or_else(|| metrics.sum(other));
         let used = either("process_open_fds", "os_fd_used");
         let limit = either("process_max_fds", "os_fd_limit").filter(|limit| *limit > 0.0);
@@ -580,7 +581,7 @@ fn is_local_endpoint(endpoint: &str) -> bool {
 
 /// Evaluates the end of the validity of a certificate.
 fn evaluate_cert_expiry(end: i64) -> (Severity, String) {
-    let left = end - now();
+    let left = end - unix_now_seconds();
     let level = match left {
         left if left < CERTIFICATE_BAD => Severity::Bad,
         left if left < CERTIFICATE_WARNING => Severity::Warning,

@@ -148,7 +148,7 @@ async fn probe_member(
             Ok(status) if status.header.is_some_and(|header| header.member_id != id) => {}
             Ok(status) => facts.status = Some(status),
             Err(error) => {
-                facts.error = Some(topology::error_reason(&error));
+                facts.error = Some(topology::endpoint_failure_reason(&error));
                 return facts;
             }
         }
@@ -167,7 +167,7 @@ async fn probe_member(
         Err(error) => facts.read_error = Some(error.to_string()),
     }
     let (tasks, clock) = (Instant::now(), SystemTime::now());
-    let fetched = metrics::fetch(&client, &target.endpoint, timeout).await;
+    let fetched = metrics::fetch_metrics(&client, &target.endpoint, timeout).await;
     if let Some((metrics, page)) = fetched.filter(|(metrics, _)| topology::metrics_match_member(metrics, id))
     {
         let date = page.headers.get("date").and_then(|date| date.to_str().ok()).and_then(parse_http_date);

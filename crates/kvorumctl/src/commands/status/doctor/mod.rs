@@ -25,7 +25,7 @@ use facts::ClusterFacts;
                   status is 1 if something is bad.\n\nExamples:\n  kvorumctl doctor\n  kvorumctl \
                   doctor -w json > doctor.json"
 )]
-pub(crate) struct Doctor {
+pub(crate) struct DoctorArgs {
     /// Check only --endpoints, not all members of the cluster.
     #[arg(long)]
     given_only: bool,
@@ -60,7 +60,7 @@ struct Diagnosis {
     columns: usize,
 }
 
-impl Doctor {
+impl DoctorArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let (facts, mut findings) = match topology::discover_topology(session, self.given_only).await {
             Ok(Topology::Members(members, targets)) => {
@@ -82,7 +82,7 @@ impl Doctor {
             }
             Err(failure) => (ClusterFacts::from_local_files(session), vec![Finding::from_error(failure)]),
         };
-        findings.extend(checks::evaluate(&facts, session));
+        findings.extend(checks::run_checks(&facts, session));
         findings.sort_by(|one, next| next.level.cmp(&one.level).then_with(|| one.area.cmp(next.area)));
         let diagnosis = Diagnosis { findings, facts, columns: session.terminal_width() };
         session.show(&diagnosis)?;
@@ -125,7 +125,7 @@ impl Diagnosis {
         self.findings.iter().map(|finding| finding.level).max().unwrap_or(Severity::Fine)
     }
 
-    fn count(&self, level: Severity) -> usize {
+    fn count_findings(&self, level: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.level == level).count()
     }
 }
@@ -144,9 +144,9 @@ impl Printable for Diagnosis {
         let _ = writeln!(
             text,
             "\n{} bad, {}, {} fine",
-            self.count(Severity::Bad),
-            pluralize(self.count(Severity::Warning) as u64, "warning"),
-            self.count(Severity::Fine) + self.count(Severity::Note)
+            self.count_findings(Severity::Bad),
+            pluralize(self.count_findings(Severity::Warning) as u64, "warning"),
+            self.count_findings(Severity::Fine) + self.count_findings(Severity::Note)
         );
         text.into_bytes()
     }
@@ -189,7 +189,12 @@ impl Printable for Diagnosis {
         let mut table = Table::new(&["level", "area", "member", "finding"]);
         for finding in &self.findings {
             let level = finding.level.as_str().to_owned();
-            table.row(vec![level, finding.area.to_owned(), finding.member.clone(), finding.text.clone()]);
+            table.push_row(vec![
+                level,
+                finding.area.to_owned(),
+                finding.member.clone(),
+                finding.text.clone(),
+            ]);
         }
         Some(table)
     }

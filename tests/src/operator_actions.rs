@@ -46,7 +46,7 @@ pub fn replace_member(cluster: &mut Cluster, number: usize) -> anyhow::Result<()
     let initial_cluster = parse_initial_cluster(&output)?;
     let setup = &mut cluster.member_mut(number).setup;
     (setup.initial_cluster, setup.state) = (initial_cluster, "existing");
-    cluster.spawn(number)
+    cluster.spawn_member(number)
 }
 
 /// Runs `snapshot restore` for this member.
@@ -85,8 +85,8 @@ pub fn remove_member(cluster: &Cluster, at: &[usize], id: u64) -> anyhow::Result
 /// it was active.
 pub fn expose_alarm_metric(address: SocketAddr) -> anyhow::Result<()> {
     let send = |method, path, body: Option<&str>| {
-        let request = http1::request(method, path, &[], body.map(str::as_bytes));
-        let reply = http1::exchange(address, &request, TIMEOUT)?;
+        let request = http1::encode_request(method, path, &[], body.map(str::as_bytes));
+        let reply = http1::send_on_new_connection(address, &request, TIMEOUT)?;
         ensure!(reply.status == 200, "{path}: {}", reply.body_text());
         Ok(())
     };

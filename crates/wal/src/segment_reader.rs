@@ -8,13 +8,13 @@ use crate::index::Segment;
 const WINDOW_BYTES: usize = 256 << 10;
 
 /// A cached part of a segment.
-pub(crate) struct SegmentWindow<'a> {
+pub(crate) struct BufferedSegmentReader<'a> {
     segment: &'a Segment,
     begin: usize,
     bytes: Vec<u8>,
 }
 
-impl<'a> SegmentWindow<'a> {
+impl<'a> BufferedSegmentReader<'a> {
     pub(crate) fn new(segment: &'a Segment) -> Self {
         Self { segment, begin: 0, bytes: Vec::new() }
     }
@@ -51,14 +51,14 @@ mod tests {
     use crate::disk::{Disk as _, OsDisk};
 
     #[test]
-    fn window_returns_file_bytes_at_any_offset() {
+    fn reader_returns_file_bytes_at_any_offset() {
         let dir = tempfile::tempdir().expect("a folder");
         let disk = OsDisk::new(dir.path());
         let file: Arc<dyn crate::disk::File> = disk.create("x").expect("a file");
         let bytes: Vec<u8> = (0..3 * WINDOW_BYTES as u64 + 5).map(|at| (at % 251) as u8).collect();
         file.pwrite(0, &bytes).expect("the disk works");
         let segment = Segment { id: 1, file, bytes: bytes.len() as u64 };
-        let mut window = SegmentWindow::new(&segment);
+        let mut window = BufferedSegmentReader::new(&segment);
         let end = bytes.len();
         for (offset, least) in [
             (0, 24),

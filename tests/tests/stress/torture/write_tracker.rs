@@ -27,21 +27,21 @@ pub(crate) struct RecoveredData {
 
 /// The knowledge of the clients.
 #[derive(Debug, Default)]
-pub(crate) struct WriteLedger {
+pub(crate) struct WriteTracker {
     acknowledged: BTreeMap<String, KeyState>,
     pending: Vec<PendingWrite>,
     revision_max: u64,
     v2_index_max: u64,
 }
 
-impl WriteLedger {
+impl WriteTracker {
     /// The highest revision that a client has received.
     pub(crate) fn revision_max(&self) -> u64 {
         self.revision_max
     }
 
     /// The last acknowledged state of a key.
-    pub(crate) fn state(&self, key: &str) -> KeyState {
+    pub(crate) fn acknowledged_key_state(&self, key: &str) -> KeyState {
         self.acknowledged.get(key).cloned().flatten()
     }
 
@@ -74,7 +74,7 @@ impl WriteLedger {
     }
 
     /// Compares with the data after a restart, and accepts pending writes that were executed.
-    pub(crate) fn reconcile(&mut self, found: &RecoveredData) -> anyhow::Result<()> {
+    pub(crate) fn check_recovered_data(&mut self, found: &RecoveredData) -> anyhow::Result<()> {
         ensure!(
             found.revision >= self.revision_max,
             "revision {} after the restart, but clients had received {}",
@@ -88,7 +88,7 @@ impl WriteLedger {
             self.v2_index_max
         );
         for write in std::mem::take(&mut self.pending) {
-            self.reconcile_write(&write, found)?;
+            self.resolve_pending_write(&write, found)?;
         }
         for (key, state) in &self.acknowledged {
             let now = found.keys.get(key);
@@ -102,15 +102,16 @@ impl WriteLedger {
         Ok(())
     }
 
-    fn reconcile_write(&mut self, write: &PendingWrite, found: &RecoveredData) -> anyhow::Result<()> {
-        let unchanged = write.iter().all(|(key, _)| found.keys.get(key) == self.state(key).as_ref());
+    fn resolve_pending_write(&mut self, write: &PendingWrite, found: &RecoveredData) -> anyhow::Result<()> {
+        let unchanged =
+            write.iter().all(|(key, _)| found.keys.get(key) == self.acknowledged_key_state(key).as_ref());
         if unchanged {
             return Ok(());
         }
         let mut at = None;
         for (key, wanted) in write {
             let now = found.keys.get(key);
-            let before = self.state(key);
+            let before = self.acknowledged_key_state(key);
             match (now, wanted) {
                 (Some((value, revision)), Some(wanted)) if value == wanted => {
                     ensure!(at.is_none_or(|at| at == *revision), "{write:?} was executed at two revisions");
@@ -150,34 +151,34 @@ mod tests {
         RecoveredData { revision: 9, v2_index: 9, keys }
     }
 
-    fn write(keys: &[(&str, Option<&str>)]) -> PendingWrite {
+    fn pending_write(keys: &[(&str, Option<&str>)]) -> PendingWrite {
         keys.iter().map(|(key, value)| ((*key).to_owned(), value.map(str::to_owned))).collect()
     }
 
-    fn sample_ledger() -> WriteLedger {
-        let mut ledger = WriteLedger::default();
-        ledger.acknowledge(write(&[("a", Some("1"))]), 5).expect("fresh");
-        ledger.acknowledge(write(&[("/b", Some("1"))]), 4).expect("fresh");
+    fn sample_tracker() -> WriteTracker {
+        let mut ledger = WriteTracker::default();
+        ledger.acknowledge(pending_write(&[("a", Some("1"))]), 5).expect("fresh");
+        ledger.acknowledge(pending_write(&[("/b", Some("1"))]), 4).expect("fresh");
         ledger
     }
 
     #[test]
     fn pending_write_may_be_applied_or_not() {
         let same = [("a", "1", 5), ("/b", "1", 4)];
-        sample_ledger().reconcile(&recovered_data(&same)).expect("nothing changed");
-        let mut twice = sample_ledger();
-        twice.add_pending(write(&[("a", Some("2")), ("c", Some("2"))]));
+        sample_tracker().check_recovered_data(&recovered_data(&same)).expect("nothing changed");
+        let mut twice = sample_tracker();
+        twice.add_pending(pending_write(&[("a", Some("2")), ("c", Some("2"))]));
         twice
-            .reconcile(&recovered_data(&[("a", "2", 8), ("c", "2", 8), ("/b", "1", 4)]))
+            .check_recovered_data(&recovered_data(&[("a", "2", 8), ("c", "2", 8), ("/b", "1", 4)]))
             .expect("it happened");
-        let mut removed = sample_ledger();
-        removed.add_pending(write(&[("a", None)]));
-        removed.reconcile(&recovered_data(&[("/b", "1", 4)])).expect("it happened");
+        let mut removed = sample_tracker();
+        removed.add_pending(pending_write(&[("a", None)]));
+        removed.check_recovered_data(&recovered_data(&[("/b", "1", 4)])).expect("it happened");
     }
 
     #[test]
     fn each_kind_of_data_loss_is_detected() {
-        let loses = |found: &RecoveredData| sample_ledger().reconcile(found).is_err();
+        let loses = |found: &RecoveredData| sample_tracker().check_recovered_data(found).is_err();
         assert!(loses(&recovered_data(&[("/b", "1", 4)])), "a key is gone");
         assert!(loses(&recovered_data(&[("a", "0", 3), ("/b", "1", 4)])), "an old value is back");
         assert!(loses(&recovered_data(&[("a", "1", 6), ("/b", "1", 4)])), "the revision changed");
@@ -185,12 +186,15 @@ mod tests {
         assert!(loses(&recovered_data(&[("a", "1", 5), ("/b", "1", 4), ("x", "1", 7)])), "an unknown key");
         let low = RecoveredData { revision: 4, ..recovered_data(&[("a", "1", 5), ("/b", "1", 4)]) };
         assert!(loses(&low), "the revision decreased");
-        let mut half = sample_ledger();
-        half.add_pending(write(&[("a", Some("2")), ("c", Some("2"))]));
+        let mut half = sample_tracker();
+        half.add_pending(pending_write(&[("a", Some("2")), ("c", Some("2"))]));
         assert!(
-            half.reconcile(&recovered_data(&[("a", "2", 8), ("/b", "1", 4)])).is_err(),
+            half.check_recovered_data(&recovered_data(&[("a", "2", 8), ("/b", "1", 4)])).is_err(),
             "half a transaction"
         );
-        assert!(sample_ledger().acknowledge(write(&[("a", Some("2"))]), 5).is_err(), "a revision used twice");
+        assert!(
+            sample_tracker().acknowledge(pending_write(&[("a", Some("2"))]), 5).is_err(),
+            "a revision used twice"
+        );
     }
 }

@@ -4,8 +4,8 @@
 use apply::StateMachine;
 use types::{KeyRange, RangeQuery, Revision};
 
-use super::linearizable::WriteOrder;
-use super::{CheckResult, Violation, require};
+use super::linearizable::LinearizedWrites;
+use super::{CheckResult, Violation, ensure_invariant};
 
 const NAME: &str = "events";
 
@@ -13,16 +13,24 @@ const NAME: &str = "events";
 const SAMPLES_MAX: u64 = 24;
 
 /// Compares a member's history with the states of the model.
-pub(crate) fn check(node: usize, machine: &StateMachine, order: &WriteOrder) -> CheckResult {
+pub(crate) fn check_event_history(
+    node: usize,
+    machine: &StateMachine,
+    order: &LinearizedWrites,
+) -> CheckResult {
     let mvcc = machine.mvcc();
     let (newest, compacted) = (mvcc.revision().0, mvcc.compacted_revision().0);
-    require(NAME, newest == order.revision() && compacted == order.model().compacted_revision(), || {
-        format!(
-            "member {node} is at revision {newest}, compacted {compacted}; the log results in {} and {}",
-            order.revision(),
-            order.model().compacted_revision()
-        )
-    })?;
+    ensure_invariant(
+        NAME,
+        newest == order.revision() && compacted == order.model().compacted_revision(),
+        || {
+            format!(
+                "member {node} is at revision {newest}, compacted {compacted}; the log results in {} and {}",
+                order.revision(),
+                order.model().compacted_revision()
+            )
+        },
+    )?;
     let first = compacted.max(1);
     let step = ((newest - first) / SAMPLES_MAX).max(1);
     for back in 0..=(newest - first) / step {
@@ -35,7 +43,7 @@ pub(crate) fn check(node: usize, machine: &StateMachine, order: &WriteOrder) -> 
         order.check_read(NAME, &query.range, revision, &reply.kvs)?;
         if revision.0 > first {
             let changed = order.model().keys_at(revision.0) != order.model().keys_at(revision.0 - 1);
-            require(NAME, changed, || format!("revision {revision} changed nothing"))?;
+            ensure_invariant(NAME, changed, || format!("revision {revision} changed nothing"))?;
         }
     }
     Ok(())

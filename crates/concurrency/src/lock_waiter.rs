@@ -27,7 +27,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const WITHDRAW_TIME_MAX: Duration = Duration::from_mins(10);
 
 /// A key that is the oldest of its name.
-pub(crate) struct Owner {
+pub(crate) struct LockOwner {
     pub(crate) key: Key,
     pub(crate) lease: LeaseId,
     pub(crate) created: Revision,
@@ -44,12 +44,12 @@ pub(crate) async fn acquire(
     name: &[u8],
     lease: LeaseId,
     value: Option<Bytes>,
-) -> Result<Option<Owner>, ApiError> {
+) -> Result<Option<LockOwner>, ApiError> {
     let can_repeat = lease.is_some();
-    let lease = session::lease_or_grant(member, lease).await?;
+    let lease = session::grant_lease_if_none(member, lease).await?;
     let key = session::waiter_key(name, lease);
     let mut claim =
-        QueueEntry { member, name, key, lease, value, state: QueueEntryState::Finished, is_shared: false };
+        LockWaiter { member, name, key, lease, value, state: LockWaiterState::Finished, is_shared: false };
     let mut is_first = true;
     loop {
         let acquired = tokio::select! {
@@ -63,7 +63,7 @@ pub(crate) async fn acquire(
             Err(ApiError::LeaseNotFound) if !is_first => return Ok(None),
             // The client repeats its call at another member, and finds its place.
             Err(ApiError::Stopped) if can_repeat => {
-                claim.state = QueueEntryState::Finished;
+                claim.state = LockWaiterState::Finished;
                 return acquired;
             }
             _ => return acquired,
@@ -72,18 +72,18 @@ pub(crate) async fn acquire(
 }
 
 /// Dropping it withdraws the key, even if the transaction that writes it is still running.
-struct QueueEntry<'a> {
+struct LockWaiter<'a> {
     member: &'a Arc<dyn Member>,
     name: &'a [u8],
     key: Key,
     lease: LeaseId,
     value: Option<Bytes>,
-    state: QueueEntryState,
+    state: LockWaiterState,
     /// Another call has written the key too.
     is_shared: bool,
 }
 
-enum QueueEntryState {
+enum LockWaiterState {
     /// A transaction is running. It continues if the claim is dropped, so that its outcome is known.
     Writing(JoinHandle<Result<Reply<TxnReply>, ApiError>>),
     /// This call wrote the key at this revision.
@@ -92,8 +92,8 @@ enum QueueEntryState {
     Finished,
 }
 
-impl QueueEntry<'_> {
-    async fn acquire(&mut self) -> Result<Option<Owner>, ApiError> {
+impl LockWaiter<'_> {
+    async fn acquire(&mut self) -> Result<Option<LockOwner>, ApiError> {
         let mut reply = self.write_key(Revision(0), self.value.clone().unwrap_or_default()).await?;
         let entered = reply.header;
         self.is_shared = !reply.body.succeeded;
@@ -121,55 +121,55 @@ impl QueueEntry<'_> {
                 }
                 acquired = header;
             }
-            self.state = QueueEntryState::Finished;
+            self.state = LockWaiterState::Finished;
             self.member.report_owner(reply.header.revision);
             return Ok(Some(self.owner(created, entered, acquired)));
         }
-        self.state = QueueEntryState::Finished;
+        self.state = LockWaiterState::Finished;
         Ok(None)
     }
 
     /// Writes the key if it has this create revision, or else reads it. Then reads the oldest key.
     async fn write_key(&mut self, created: Revision, value: Bytes) -> Result<Reply<TxnReply>, ApiError> {
-        let oldest = TxnOp::Range(session::owner_query(self.name));
+        let oldest = TxnOp::Range(session::lock_owner_query(self.name));
         let txn = Txn {
             compare: vec![compare_equal(&self.key, CompareTarget::Create(created.to_wire()))],
             success: vec![put_op(&self.key, value, self.lease), oldest.clone()],
             failure: vec![TxnOp::Range(RangeQuery::new(KeyRange::single(self.key.clone()))), oldest],
         };
         let member = Arc::clone(self.member);
-        self.state = QueueEntryState::Writing(tokio::spawn(async move { member.txn(txn, false).await }));
-        let QueueEntryState::Writing(writing) = &mut self.state else { return Err(unexpected_reply()) };
+        self.state = LockWaiterState::Writing(tokio::spawn(async move { member.txn(txn, false).await }));
+        let LockWaiterState::Writing(writing) = &mut self.state else { return Err(unexpected_reply()) };
         let reply = writing.await.unwrap_or(Err(ApiError::Stopped));
-        let written = reply.as_ref().ok().and_then(|reply| revision_to_withdraw(&self.key, reply));
-        self.state = written.map_or(QueueEntryState::Finished, QueueEntryState::Waiting);
+        let written = reply.as_ref().ok().and_then(|reply| waiter_key_revision(&self.key, reply));
+        self.state = written.map_or(LockWaiterState::Finished, LockWaiterState::Waiting);
         reply
     }
 
-    fn owner(&self, created: Revision, entered: Header, acquired: Header) -> Owner {
-        Owner { key: self.key.clone(), lease: self.lease, created, entered, acquired }
+    fn owner(&self, created: Revision, entered: Header, acquired: Header) -> LockOwner {
+        LockOwner { key: self.key.clone(), lease: self.lease, created, entered, acquired }
     }
 }
 
-impl Drop for QueueEntry<'_> {
+impl Drop for LockWaiter<'_> {
     fn drop(&mut self) {
-        let stage = std::mem::replace(&mut self.state, QueueEntryState::Finished);
+        let stage = std::mem::replace(&mut self.state, LockWaiterState::Finished);
         // Without a runtime the process is ending, and the lease will expire.
-        if let (QueueEntryState::Writing(_) | QueueEntryState::Waiting(_), Ok(runtime)) =
+        if let (LockWaiterState::Writing(_) | LockWaiterState::Waiting(_), Ok(runtime)) =
             (&stage, Handle::try_current())
         {
-            runtime.spawn(withdraw_key(Arc::clone(self.member), self.key.clone(), stage));
+            runtime.spawn(delete_waiter_key(Arc::clone(self.member), self.key.clone(), stage));
         }
     }
 }
 
-async fn withdraw_key(member: Arc<dyn Member>, key: Key, stage: QueueEntryState) {
+async fn delete_waiter_key(member: Arc<dyn Member>, key: Key, stage: LockWaiterState) {
     let written = match stage {
-        QueueEntryState::Writing(writing) => {
-            writing.await.ok().and_then(Result::ok).and_then(|reply| revision_to_withdraw(&key, &reply))
+        LockWaiterState::Writing(writing) => {
+            writing.await.ok().and_then(Result::ok).and_then(|reply| waiter_key_revision(&key, &reply))
         }
-        QueueEntryState::Waiting(written) => Some(written),
-        QueueEntryState::Finished => None,
+        LockWaiterState::Waiting(written) => Some(written),
+        LockWaiterState::Finished => None,
     };
     let Some(written) = written else { return };
     let deadline = Instant::now() + WITHDRAW_TIME_MAX;
@@ -183,8 +183,8 @@ async fn withdraw_key(member: Arc<dyn Member>, key: Key, stage: QueueEntryState)
     }
 }
 
-/// The revision at which [`QueueEntry::write_key`] wrote the key, unless it was the owner's before.
-fn revision_to_withdraw(key: &Key, reply: &Reply<TxnReply>) -> Option<Revision> {
+/// The revision at which [`LockWaiter::write_key`] wrote the key, unless it was the owner's before.
+fn waiter_key_revision(key: &Key, reply: &Reply<TxnReply>) -> Option<Revision> {
     let written = reply.header.revision;
     let was_owner = range_result(reply, 1)
         .is_some_and(|oldest| oldest.key == key.as_bytes() && oldest.create_revision != written);

@@ -20,9 +20,9 @@ const BUCKETS: [&[u8]; 9] =
 type Buckets<'a> = BTreeMap<&'a [u8], BTreeMap<&'a [u8], &'a [u8]>>;
 
 /// Rows, each with its bucket, the key length in one byte, and the value length in two.
-pub(crate) fn fuzz_rows(input: &[u8]) {
+pub(crate) fn fuzz_snapshot_rows(input: &[u8]) {
     let buckets = parse_buckets(input);
-    let written = write_buckets(Writer::for_measuring(), &buckets)
+    let written = write_buckets(Writer::for_layout_pass(), &buckets)
         .and_then(|(_, measured)| write_buckets(Writer::begin(Vec::new(), measured)?, &buckets));
     let (file, _) = written.expect("rows in their order are written");
     let reader = Reader::open(file).expect("what was written is opened");

@@ -39,15 +39,15 @@ pub(crate) const ACTIONS: [Action; 7] = [
 ];
 
 /// The index of an event and the value it wrote, for a file that was later removed without an event of its own.
-pub(crate) type RemovedValue = (u64, Bytes);
+pub(crate) type RemovedFileValue = (u64, Bytes);
 
 /// A decoded row.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Record {
-    /// The events, in order. Files still lack the value that the event wrote; see [`results_in_file`].
+pub(crate) struct EventBatch {
+    /// The events, in order. Files still lack the value that the event wrote; see [`node_is_file_after_event`].
     pub(crate) events: Vec<Event>,
-    /// See [`RemovedValue`].
-    pub(crate) kept: Vec<RemovedValue>,
+    /// See [`RemovedFileValue`].
+    pub(crate) kept: Vec<RemovedFileValue>,
 }
 
 /// The key of the row whose first event has this index.
@@ -67,17 +67,17 @@ pub(crate) fn decode_key(key: &[u8]) -> Result<u64, Damage> {
 }
 
 /// Whether the event's node is a file after the event.
-pub(crate) fn results_in_file(event: &Event) -> bool {
+pub(crate) fn node_is_file_after_event(event: &Event) -> bool {
     !event.node.dir && !matches!(event.action, Action::Delete | Action::Expire | Action::CompareAndDelete)
 }
 
 /// Encodes consecutive events into a row without its checksum.
-pub(crate) fn encode<'e>(events: impl Iterator<Item = &'e Event>, kept: &[RemovedValue]) -> Vec<u8> {
+pub(crate) fn encode<'e>(events: impl Iterator<Item = &'e Event>, kept: &[RemovedFileValue]) -> Vec<u8> {
     let mut row = Vec::with_capacity(1024);
     put_varint(&mut row, kept.len() as u64);
     for (index, value) in kept {
         put_varint(&mut row, *index);
-        put_bytes(&mut row, value);
+        put_length_prefixed(&mut row, value);
     }
     for event in events {
         put_event(&mut row, event);
@@ -86,46 +86,46 @@ pub(crate) fn encode<'e>(events: impl Iterator<Item = &'e Event>, kept: &[Remove
 }
 
 /// Decodes a row without its checksum. Its first event has the index `first`.
-pub(crate) fn decode(first: u64, row: &[u8]) -> Result<Record, Damage> {
-    let mut rest = Reader(row);
+pub(crate) fn decode(first: u64, row: &[u8]) -> Result<EventBatch, Damage> {
+    let mut rest = RowReader(row);
     let (mut events, mut kept) = (Vec::new(), Vec::new());
-    for _ in 0..rest.varint()? {
-        kept.push((rest.varint()?, Bytes::copy_from_slice(rest.bytes()?)));
+    for _ in 0..rest.read_varint()? {
+        kept.push((rest.read_varint()?, Bytes::copy_from_slice(rest.read_length_prefixed()?)));
     }
     while !rest.0.is_empty() {
         let index = first.checked_add(events.len() as u64).ok_or(Damage::Index)?;
-        events.push(rest.event(index)?);
+        events.push(rest.read_event(index)?);
     }
-    Ok(Record { events, kept })
+    Ok(EventBatch { events, kept })
 }
 
 fn put_event(row: &mut Vec<u8>, event: &Event) {
     debug_assert_eq!(event.node.modified_index, event.index, "the event is the last change of its node");
     debug_assert_eq!(
         event.node.value.is_some(),
-        results_in_file(event),
+        node_is_file_after_event(event),
         "only files have a value, and all of them"
     );
     let action = ACTIONS.iter().position(|action| *action == event.action);
     let action = u8::try_from(action.expect("reads are not in the history")).expect("seven actions");
     let has = |is: bool, flag: u8| if is { flag } else { 0 };
     row.push(action | has(event.refresh, REFRESH) | has(event.prev_node.is_some(), REPLACES));
-    put_bytes(row, event.node.key.as_bytes());
-    row.push(flags(&event.node) & !VALUE);
+    put_length_prefixed(row, event.node.key.as_bytes());
+    row.push(node_flags(&event.node) & !VALUE);
     put_varint(row, event.index.wrapping_sub(event.node.created_index));
     put_expiration(row, &event.node);
     if let Some(before) = &event.prev_node {
-        row.push(flags(before));
+        row.push(node_flags(before));
         put_varint(row, event.index.wrapping_sub(before.modified_index));
         put_varint(row, before.modified_index.wrapping_sub(before.created_index));
         put_expiration(row, before);
         if let Some(value) = &before.value {
-            put_bytes(row, value);
+            put_length_prefixed(row, value);
         }
     }
 }
 
-fn flags(node: &Node) -> u8 {
+fn node_flags(node: &Node) -> u8 {
     let has = |is: bool, flag: u8| if is { flag } else { 0 };
     has(node.value.is_some(), VALUE) | has(node.dir, DIRECTORY) | has(node.expiration.is_some(), EXPIRES)
 }
@@ -137,7 +137,7 @@ fn put_expiration(row: &mut Vec<u8>, node: &Node) {
     }
 }
 
-fn put_bytes(row: &mut Vec<u8>, bytes: &[u8]) {
+fn put_length_prefixed(row: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(row, bytes.len() as u64);
     row.extend_from_slice(bytes);
 }
@@ -152,19 +152,19 @@ fn put_varint(row: &mut Vec<u8>, mut number: u64) {
 }
 
 /// The unread rest of a row.
-struct Reader<'a>(&'a [u8]);
+struct RowReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
-    fn byte(&mut self) -> Result<u8, Damage> {
+impl<'a> RowReader<'a> {
+    fn read_u8(&mut self) -> Result<u8, Damage> {
         let (byte, rest) = self.0.split_first().ok_or(Damage::Short)?;
         self.0 = rest;
         Ok(*byte)
     }
 
-    fn varint(&mut self) -> Result<u64, Damage> {
+    fn read_varint(&mut self) -> Result<u64, Damage> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
-            let byte = self.byte()?;
+            let byte = self.read_u8()?;
             number |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 return Ok(number);
@@ -173,33 +173,33 @@ impl<'a> Reader<'a> {
         Err(Damage::Flags)
     }
 
-    fn bytes(&mut self) -> Result<&'a [u8], Damage> {
-        let length = usize::try_from(self.varint()?).map_err(|_| Damage::Short)?;
+    fn read_length_prefixed(&mut self) -> Result<&'a [u8], Damage> {
+        let length = usize::try_from(self.read_varint()?).map_err(|_| Damage::Short)?;
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(Damage::Short)?;
         self.0 = rest;
         Ok(bytes)
     }
 
-    fn fixed_i64(&mut self) -> Result<i64, Damage> {
+    fn read_i64(&mut self) -> Result<i64, Damage> {
         let (number, rest) = self.0.split_first_chunk::<8>().ok_or(Damage::Short)?;
         self.0 = rest;
         Ok(i64::from_be_bytes(*number))
     }
 
-    fn event(&mut self, index: u64) -> Result<Event, Damage> {
-        let what = self.byte()?;
+    fn read_event(&mut self, index: u64) -> Result<Event, Damage> {
+        let what = self.read_u8()?;
         let action = *ACTIONS.get(usize::from(what & ACTION)).ok_or(Damage::Flags)?;
         if what & !(ACTION | REFRESH | REPLACES) != 0 {
             return Err(Damage::Flags);
         }
-        let key = std::str::from_utf8(self.bytes()?).map_err(|_| Damage::Key)?.to_owned();
-        let flags = self.flags(DIRECTORY | EXPIRES)?;
+        let key = std::str::from_utf8(self.read_length_prefixed()?).map_err(|_| Damage::Key)?.to_owned();
+        let flags = self.read_flags(DIRECTORY | EXPIRES)?;
         let mut node = Node { key, modified_index: index, ..Node::default() };
         node.created_index = self.read_relative_index(index)?;
         self.read_optional_fields(&mut node, flags)?;
         let mut prev_node = None;
         if what & REPLACES != 0 {
-            let flags = self.flags(VALUE | DIRECTORY | EXPIRES)?;
+            let flags = self.read_flags(VALUE | DIRECTORY | EXPIRES)?;
             let mut before = Node { key: node.key.clone(), ..Node::default() };
             before.modified_index = self.read_relative_index(index)?;
             before.created_index = self.read_relative_index(before.modified_index)?;
@@ -209,23 +209,23 @@ impl<'a> Reader<'a> {
         Ok(Event { action, node, prev_node, index, refresh: what & REFRESH != 0 })
     }
 
-    fn flags(&mut self, known: u8) -> Result<u8, Damage> {
-        let flags = self.byte()?;
+    fn read_flags(&mut self, known: u8) -> Result<u8, Damage> {
+        let flags = self.read_u8()?;
         if flags & !known == 0 { Ok(flags) } else { Err(Damage::Flags) }
     }
 
     fn read_relative_index(&mut self, index: u64) -> Result<u64, Damage> {
-        index.checked_sub(self.varint()?).ok_or(Damage::Index)
+        index.checked_sub(self.read_varint()?).ok_or(Damage::Index)
     }
 
     fn read_optional_fields(&mut self, node: &mut Node, flags: u8) -> Result<(), Damage> {
         node.dir = flags & DIRECTORY != 0;
         if flags & EXPIRES != 0 {
-            node.expiration = Some(Timestamp(self.fixed_i64()?));
-            node.ttl = self.fixed_i64()?;
+            node.expiration = Some(Timestamp(self.read_i64()?));
+            node.ttl = self.read_i64()?;
         }
         if flags & VALUE != 0 {
-            node.value = Some(Bytes::copy_from_slice(self.bytes()?));
+            node.value = Some(Bytes::copy_from_slice(self.read_length_prefixed()?));
         }
         Ok(())
     }
@@ -262,13 +262,13 @@ mod tests {
         }
         let kept = vec![(u64::MAX, Bytes::from("gone")), (7, Bytes::new())];
         let with_values = events.iter().cloned().map(|mut event| {
-            event.node.value = results_in_file(&event).then(|| "after".into());
+            event.node.value = node_is_file_after_event(&event).then(|| "after".into());
             event
         });
         let with_values: Vec<Event> = with_values.collect();
         let row = encode(with_values.iter(), &kept);
         assert!(!row.windows(5).any(|bytes| bytes == b"after"));
-        assert_eq!(decode(300, &row), Ok(Record { events: events.clone(), kept }));
+        assert_eq!(decode(300, &row), Ok(EventBatch { events: events.clone(), kept }));
         let cuts = (0..row.len()).filter_map(|length| decode(300, &row[..length]).ok());
         assert!(cuts.clone().count() <= events.len(), "only cuts between events are valid");
         cuts.for_each(|cut| assert_eq!(cut.events, events[..cut.events.len()]));

@@ -26,13 +26,13 @@ impl LockServiceState {
         let _ = self.is_draining.subscribe().wait_for(|is_draining| *is_draining).await;
     }
 
-    pub(crate) fn report_owner(&self, written: Revision) {
+    pub(crate) fn report_lock_owner(&self, written: Revision) {
         let mut owners = self.owners.lock();
         owners.truncate(OWNERS_MAX - 1);
         owners.push_front(written);
     }
 
-    pub(crate) fn has_reported_owner(&self, written: Revision) -> bool {
+    pub(crate) fn has_reported_lock_owner(&self, written: Revision) -> bool {
         self.owners.lock().contains(&written)
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn decode_base64_field(field: &Value) -> String {
         .into_owned()
 }
 
-pub(super) struct Session {
+pub(super) struct FailoverClient {
     members: Vec<SocketAddr>,
     current: usize,
     connection: Option<Connection>,
@@ -34,13 +34,13 @@ pub(super) struct Session {
     pub(super) attempts: usize,
 }
 
-impl Session {
+impl FailoverClient {
     pub(super) fn new(members: Vec<SocketAddr>, current: usize) -> Self {
         Self { members, current, connection: None, token: String::new(), attempts: 0 }
     }
 
     /// Switches to the next member.
-    pub(super) fn next_member(&mut self) {
+    pub(super) fn switch_to_next_member(&mut self) {
         (self.current, self.connection) = (self.current + 1, None);
     }
 
@@ -53,11 +53,11 @@ impl Session {
         let address = self.members[self.current % self.members.len()];
         let header = [("Authorization".to_owned(), credentials.to_owned())];
         let headers = if credentials.is_empty() { &[][..] } else { &header };
-        let request = http1::request(method, path, headers, Some(body.as_bytes()));
+        let request = http1::encode_request(method, path, headers, Some(body.as_bytes()));
         let connection = self.connection.get_or_insert_with(|| Connection::new(address, RESPONSE_TIMEOUT));
-        let reply = connection.request(&request).ok().filter(|reply| reply.status < 500);
+        let reply = connection.send_request(&request).ok().filter(|reply| reply.status < 500);
         if reply.is_none() {
-            self.next_member();
+            self.switch_to_next_member();
         }
         reply
     }

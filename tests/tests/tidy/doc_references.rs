@@ -3,10 +3,10 @@
 //! In `crate::module::Item::member`, the modules are a path from the crate's root. The item may be in any file below the last
 //! module, and the member must belong to it.
 
-use crate::tree::{Finding, Source};
+use crate::source_tree::{LintFinding, SourceFile};
 
 /// Checks each `crate::path`, and each row that has a file followed by its functions.
-pub(crate) fn findings(document: &Source, sources: &[Source]) -> Vec<Finding> {
+pub(crate) fn find_broken_references(document: &SourceFile, sources: &[SourceFile]) -> Vec<LintFinding> {
     let mut findings = Vec::new();
     for (line, text) in (1..).zip(document.text.lines()) {
         let mut file = None;
@@ -18,19 +18,19 @@ pub(crate) fn findings(document: &Source, sources: &[Source]) -> Vec<Finding> {
                 file = found.filter(|_| text.starts_with('|'));
                 found.is_some()
             } else if let Some(file) = file {
-                has_item(&[file], &words)
+                any_file_declares_item(&[file], &words)
             } else if let [krate, path @ ..] = &words[..]
                 && !path.is_empty()
                 && name.starts_with(char::is_alphabetic)
             {
                 [format!("crates/{krate}/src"), format!("{krate}/src")]
                     .iter()
-                    .any(|root| has_path(root, path, sources))
+                    .any(|root| item_path_exists(root, path, sources))
             } else {
                 true
             };
             if !exists {
-                findings.push(Finding::new(&document.path, line, format!("`{name}` does not exist")));
+                findings.push(LintFinding::new(&document.path, line, format!("`{name}` does not exist")));
             }
         }
     }
@@ -38,17 +38,17 @@ pub(crate) fn findings(document: &Source, sources: &[Source]) -> Vec<Finding> {
 }
 
 /// Whether `path` exists below the module whose files begin with `module`.
-fn has_path(module: &str, path: &[&str], sources: &[Source]) -> bool {
-    let is_inside = |source: &&Source| {
+fn item_path_exists(module: &str, path: &[&str], sources: &[SourceFile]) -> bool {
+    let is_inside = |source: &&SourceFile| {
         source.path.strip_prefix(module).is_some_and(|rest| rest == ".rs" || rest.starts_with('/'))
     };
-    let files: Vec<&Source> = sources.iter().filter(is_inside).collect();
+    let files: Vec<&SourceFile> = sources.iter().filter(is_inside).collect();
     let Some((first, rest)) = path.split_first() else { return !files.is_empty() };
-    has_path(&format!("{module}/{first}"), rest, sources) || has_item(&files, path)
+    item_path_exists(&format!("{module}/{first}"), rest, sources) || any_file_declares_item(&files, path)
 }
 
 /// Whether `files` declare an item, or a type with that member.
-fn has_item(files: &[&Source], path: &[&str]) -> bool {
+fn any_file_declares_item(files: &[&SourceFile], path: &[&str]) -> bool {
     match path {
         [item] => files.iter().any(|file| declares_item(&file.text, item)),
         [owner, member] => files.iter().flat_map(|file| file.text.split("\n}")).any(|block| {
@@ -76,12 +76,12 @@ fn declares_item(text: &str, name: &str) -> bool {
 
 #[test]
 fn missing_paths_and_functions_in_docs_are_reported() {
-    let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
+    let source = |path: &str, text: &str| SourceFile { path: path.to_owned(), text: text.to_owned() };
     let sources = [
         source("crates/a/src/b.rs", "struct B;\nimpl B {\n    fn run() {}\n}\n// fn walk\nfn free() {}"),
         source("crates/a/src/c/d.rs", "struct D;"),
     ];
-    let count = |text: &str| findings(&source("doc.md", text), &sources).len();
+    let count = |text: &str| find_broken_references(&source("doc.md", text), &sources).len();
     assert_eq!(count("`a::b::B::run` `a::B::run` `a::c::d` `a::c::D` `a::b::free` `--flag`"), 0);
     assert_eq!(count("| `crates/a/src/b.rs` | `free`, `B::run` |"), 0);
     for wrong in ["a::d", "a::c::B", "a::b::c", "a::D::run", "a::B::free", "a::b::walk", "z::b", "gone.rs"] {

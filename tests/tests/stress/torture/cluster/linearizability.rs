@@ -45,7 +45,7 @@ struct Checker<'a> {
 }
 
 /// Fails if the history is not linearizable.
-pub(crate) fn check(operations: &[Operation]) -> anyhow::Result<HistoryStats> {
+pub(crate) fn check_linearizable(operations: &[Operation]) -> anyhow::Result<HistoryStats> {
     check_with_other_writers(operations, 0)
 }
 
@@ -62,8 +62,8 @@ pub(crate) fn check_with_other_writers(
         missing: BTreeMap::new(),
         observed_unknown: BTreeSet::new(),
     };
-    check.assign_acknowledged_writes()?;
-    check.assign_observed_writes()?;
+    check.assign_revisions_to_acked_writes()?;
+    check.assign_revisions_to_observed_writes()?;
     check.check_reads()?;
     check.check_compare_and_swaps()?;
     check.check_deletes()?;
@@ -73,7 +73,7 @@ pub(crate) fn check_with_other_writers(
 }
 
 impl<'a> Checker<'a> {
-    fn assign_acknowledged_writes(&mut self) -> anyhow::Result<()> {
+    fn assign_revisions_to_acked_writes(&mut self) -> anyhow::Result<()> {
         for (number, operation) in self.operations.iter().enumerate() {
             let value = match &operation.kind {
                 OpKind::Put(value) | OpKind::Swap(_, value) => Some(value.as_str()),
@@ -103,7 +103,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Places the values that were read. Each must be known, or come from a write with an unknown outcome.
-    fn assign_observed_writes(&mut self) -> anyhow::Result<()> {
+    fn assign_revisions_to_observed_writes(&mut self) -> anyhow::Result<()> {
         for operation in self.operations {
             let Outcome::Read(at, Some((value, written))) = &operation.outcome else { continue };
             ensure!(written <= at, "the value has a later revision than the read: {operation:?}");

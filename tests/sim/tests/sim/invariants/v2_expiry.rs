@@ -7,7 +7,7 @@ use command::{Command, Effect, Outcome};
 use consensus::RaftState;
 use types::v2::{Timestamp, Write};
 
-use super::{Violation, require};
+use super::{Violation, ensure_invariant};
 
 const NAME: &str = "expiry";
 
@@ -39,7 +39,7 @@ impl ExpiryChecker {
     }
 
     /// An entry of `term` was applied; returns the number of expired nodes.
-    pub(crate) fn check_applied(
+    pub(crate) fn check_applied_entry(
         &self,
         term: u64,
         commands: &[Command],
@@ -56,23 +56,23 @@ impl ExpiryChecker {
 
     fn check_expiry(&self, term: u64, now: Timestamp, outcome: &Outcome) -> Result<u64, Violation> {
         let found = self.proposed.get(&now);
-        require(NAME, found.is_some(), || format!("an unproposed expiry at {now:?} was applied"))?;
+        ensure_invariant(NAME, found.is_some(), || format!("an unproposed expiry at {now:?} was applied"))?;
         let Some(proposed) = found else { return Ok(0) };
         let node = proposed.node;
-        require(NAME, proposed.confirmed && proposed.term == term, || {
+        ensure_invariant(NAME, proposed.confirmed && proposed.term == term, || {
             format!(
                 "member {node} expired nodes in term {term}; when it proposed that, it was in term {} and {}",
                 proposed.term,
                 if proposed.confirmed { "led" } else { "did not lead" }
             )
         })?;
-        require(NAME, now <= proposed.clock, || {
+        ensure_invariant(NAME, now <= proposed.clock, || {
             format!("member {node} expired nodes as of {now:?}, when its clock showed {:?}", proposed.clock)
         })?;
         let Ok(Effect::V2(Ok(events))) = &outcome.result else { return Ok(0) };
         for event in events {
             let due = event.prev_node.as_ref().and_then(|node| node.expiration);
-            require(NAME, due.is_none_or(|due| due <= now), || {
+            ensure_invariant(NAME, due.is_none_or(|due| due <= now), || {
                 format!("{} was due at {due:?} and expired at {now:?}", event.node.key)
             })?;
         }

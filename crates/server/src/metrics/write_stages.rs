@@ -35,7 +35,7 @@ pub(crate) struct RequestTimings {
 
 impl RequestTimings {
     /// For a write that is about to be proposed. `None` if it is not measured, as most are not.
-    pub(crate) fn sample() -> Option<Box<Self>> {
+    pub(crate) fn start_if_sampled() -> Option<Box<Self>> {
         let requested = Instant::now();
         let recent =
             SAMPLED.get().filter(|(count, at)| *count < SAMPLE_INTERVAL && requested - *at < SAMPLE_GAP_MAX);
@@ -53,7 +53,7 @@ impl RequestTimings {
 
 /// The durations of writes by stage.
 #[derive(Clone)]
-pub(crate) struct StageHistograms {
+pub(crate) struct WriteStageHistograms {
     queue: Histogram,
     log: Histogram,
     peers: Histogram,
@@ -62,14 +62,14 @@ pub(crate) struct StageHistograms {
 
 /// The durations of the four consecutive stages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct StageDurations {
+struct WriteStageDurations {
     queue: Duration,
     log: Duration,
     peers: Duration,
     apply: Duration,
 }
 
-impl StageHistograms {
+impl WriteStageHistograms {
     pub(crate) fn new(registry: &Registry) -> Self {
         let stage = |stage| {
             let help = "For a sample of the writes: how long it waited for this member's log (queue), for the log's disk \
@@ -114,10 +114,10 @@ fn split_into_stages(
     sync: Option<(Instant, Instant)>,
     committed: Instant,
     applied: Instant,
-) -> StageDurations {
+) -> WriteStageDurations {
     let within = |at: Instant| at.clamp(requested, committed.max(requested));
     let (began, ended) = sync.map_or((requested, requested), |(began, ended)| (within(began), within(ended)));
-    StageDurations {
+    WriteStageDurations {
         queue: began - requested,
         log: ended - began,
         peers: committed.saturating_duration_since(ended),
@@ -137,7 +137,7 @@ mod tests {
             let sync = sync.map(|(began, ended)| (at(began), at(ended)));
             let stages = split_into_stages(at(10), sync, at(60), at(65));
             let [queue, log, peers, apply] = expect.map(Duration::from_millis);
-            assert_eq!(stages, StageDurations { queue, log, peers, apply });
+            assert_eq!(stages, WriteStageDurations { queue, log, peers, apply });
             assert_eq!(stages.queue + stages.log + stages.peers + stages.apply, Duration::from_millis(55));
         };
         check(Some((12, 42)), [2, 30, 18, 5]);
@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn one_write_per_interval_is_sampled() {
-        let followed = (0..SAMPLE_INTERVAL * 3).filter(|_| RequestTimings::sample().is_some()).count();
+        let followed =
+            (0..SAMPLE_INTERVAL * 3).filter(|_| RequestTimings::start_if_sampled().is_some()).count();
         assert_eq!(followed, 3);
     }
 }

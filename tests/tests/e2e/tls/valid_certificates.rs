@@ -1,46 +1,49 @@
 //! Successful uses of TLS: three members with certificates, and valid clients.
 
-use ::tests::{Node, Program, Release, free_port, until};
+use ::tests::{EtcdRelease, ServerBinary, StandaloneServer, free_port, until};
 use anyhow::ensure;
 
-use crate::tls::member::{TIMEOUT, curl, etcdctl, prepare_member, spawn_cluster, start_three_members};
+use crate::tls::member::{
+    TIMEOUT, prepare_member, run_curl, run_etcdctl, spawn_cluster, start_three_members,
+};
 use crate::tls::pki::{KeyType, Pki};
 
 /// The certificates from the documentation.
 pub(crate) fn standard_pki() -> anyhow::Result<Pki> {
     let pki = Pki::new()?;
     let hosts = ["127.0.0.1", "localhost"];
-    pki.sign("ca", "server", "server", &hosts, KeyType::Ecdsa)?;
-    pki.sign("ca", "peer", "peer", &hosts, KeyType::Rsa)?;
+    pki.issue_certificate("ca", "server", "server", &hosts, KeyType::Ecdsa)?;
+    pki.issue_certificate("ca", "peer", "peer", &hosts, KeyType::Rsa)?;
     // The documentation uses an empty host here, which becomes an empty name in the certificate.
-    pki.sign("ca", "client", "client", &[""], KeyType::Ecdsa)?;
+    pki.issue_certificate("ca", "client", "client", &[""], KeyType::Ecdsa)?;
     Ok(pki)
 }
 
 #[test]
 fn three_members_with_certificates_by_cfssl_serve_curl_and_etcdctl() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let members = start_three_members(&Program::kvorum()?, &pki, &[])?;
-    let urls: Vec<String> = members.iter().map(Node::https_url).collect();
+    let members = start_three_members(&ServerBinary::kvorum()?, &pki, &[])?;
+    let urls: Vec<String> = members.iter().map(StandaloneServer::https_url).collect();
 
-    let put = curl(&pki, Some("client"), &["-X", "PUT", &format!("{}/v2/keys/k", urls[0]), "-d", "value=v"])?;
+    let put =
+        run_curl(&pki, Some("client"), &["-X", "PUT", &format!("{}/v2/keys/k", urls[0]), "-d", "value=v"])?;
     ensure!(put.body.contains(r#""action":"set""#), "{put:?}");
-    let got = curl(&pki, Some("client"), &["--http1.1", &format!("{}/v2/keys/k?quorum=true", urls[1])])?;
+    let got = run_curl(&pki, Some("client"), &["--http1.1", &format!("{}/v2/keys/k?quorum=true", urls[1])])?;
     ensure!(got.body.contains(r#""value":"v""#), "{got:?}");
     let body = r#"{"key": "Zm9v", "value": "YmFy"}"#;
-    let put = curl(&pki, Some("client"), &[&format!("{}/v3/kv/put", urls[2]), "-d", body])?;
+    let put = run_curl(&pki, Some("client"), &[&format!("{}/v3/kv/put", urls[2]), "-d", body])?;
     ensure!(put.body.contains(r#""revision""#), "{put:?}");
 
     let endpoints = urls.join(",");
-    for release in Release::ALL {
-        let output = etcdctl(&pki, release, &endpoints, &["endpoint", "health"])?;
+    for release in EtcdRelease::ALL {
+        let output = run_etcdctl(&pki, release, &endpoints, &["endpoint", "health"])?;
         ensure!(output.matches("is healthy").count() == 3, "{output}");
-        let output = etcdctl(&pki, release, &endpoints, &["get", "foo", "--print-value-only"])?;
+        let output = run_etcdctl(&pki, release, &endpoints, &["get", "foo", "--print-value-only"])?;
         ensure!(output == "bar\n", "{output}");
-        let output = etcdctl(&pki, release, &endpoints, &["endpoint", "status"])?;
+        let output = run_etcdctl(&pki, release, &endpoints, &["endpoint", "status"])?;
         ensure!(output.lines().count() == 3, "{output}");
     }
-    let metrics = curl(&pki, Some("client"), &[&format!("{}/metrics", urls[0])])?.body;
+    let metrics = run_curl(&pki, Some("client"), &[&format!("{}/metrics", urls[0])])?.body;
     for family in [
         r#"kvorum_tls_handshakes_total{listener="client",outcome="done"}"#,
         r#"kvorum_tls_handshakes_total{listener="peer",outcome="done"}"#,
@@ -56,25 +59,29 @@ fn three_members_with_certificates_by_cfssl_serve_curl_and_etcdctl() -> anyhow::
 fn member_serves_https_and_http_with_every_key_format() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     // A chain of three certificates, a PKCS#8 key, a key file with its curve's parameters, and a P-384 key.
-    pki.openssl(&["pkcs8", "-topk8", "-nocrypt", "-in", "server-key.pem", "-out", "pkcs8-key.pem"])?;
+    pki.run_openssl(&["pkcs8", "-topk8", "-nocrypt", "-in", "server-key.pem", "-out", "pkcs8-key.pem"])?;
     pki.replace_file("server.pem", "pkcs8.pem")?;
-    pki.openssl(&["ecparam", "-name", "secp384r1", "-genkey", "-out", "p384-key.pem"])?;
+    pki.run_openssl(&["ecparam", "-name", "secp384r1", "-genkey", "-out", "p384-key.pem"])?;
     let subject = ["-subj", "/O=self", "-addext", "subjectAltName=IP:127.0.0.1"];
     let request = ["req", "-x509", "-days", "9", "-key", "p384-key.pem", "-out", "p384.pem"];
-    pki.openssl(&[&request[..], &subject].concat())?;
+    pki.run_openssl(&[&request[..], &subject].concat())?;
     for (name, ca) in [("server", "ca.pem"), ("pkcs8", "ca.pem"), ("p384", "p384.pem")] {
         let (cert, key) = (pki.path_arg(&format!("{name}.pem")), pki.path_arg(&format!("{name}-key.pem")));
-        let mut member =
-            prepare_member(&Program::kvorum()?, &pki, "single", &["--cert-file", &cert, "--key-file", &key])?;
+        let mut member = prepare_member(
+            &ServerBinary::kvorum()?,
+            &pki,
+            "single",
+            &["--cert-file", &cert, "--key-file", &key],
+        )?;
         let plain = format!("http://127.0.0.1:{}", free_port()?);
         let listen = format!("--listen-client-urls={},{plain}", member.https_url());
         member.flags.push(listen);
         member.spawn()?;
         let url = format!("{plain}/health");
-        let healthy = || curl(&pki, None, &[&url]).ok().filter(|answer| answer.body.contains("true"));
+        let healthy = || run_curl(&pki, None, &[&url]).ok().filter(|answer| answer.body.contains("true"));
         ensure!(until(TIMEOUT, healthy).is_some(), "{name}: {}", member.log());
         let health = format!("{}/health", member.https_url());
-        let over_tls = curl(&pki, Some("client"), &["--cacert", &pki.path_arg(ca), &health])?;
+        let over_tls = run_curl(&pki, Some("client"), &["--cacert", &pki.path_arg(ca), &health])?;
         ensure!(
             over_tls.code == 0 && over_tls.body.contains("true"),
             "{name}: {over_tls:?}\n{}",
@@ -91,10 +98,10 @@ fn member_serves_https_and_http_with_every_key_format() -> anyhow::Result<()> {
 #[test]
 fn auto_tls_generates_and_reuses_certificates() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let program = Program::kvorum()?;
+    let program = ServerBinary::kvorum()?;
     let mut members = Vec::new();
     for name in ["a", "b"] {
-        members.push(Node::new(&program, name, |client, peer| {
+        members.push(StandaloneServer::new(&program, name, |client, peer| {
             let (client, peer) = (format!("https://127.0.0.1:{client}"), format!("https://127.0.0.1:{peer}"));
             let words = [
                 "--auto-tls",
@@ -115,14 +122,15 @@ fn auto_tls_generates_and_reuses_certificates() -> anyhow::Result<()> {
     spawn_cluster(&mut members, "https")?;
     for member in &members {
         let url = format!("{}/health", member.https_url());
-        let healthy = || curl(&pki, None, &["-k", &url]).ok().filter(|answer| answer.body.contains("true"));
+        let healthy =
+            || run_curl(&pki, None, &["-k", &url]).ok().filter(|answer| answer.body.contains("true"));
         ensure!(until(TIMEOUT, healthy).is_some(), "{}", member.log());
     }
     for kind in ["client", "peer"] {
         let cert = members[1].data_dir().join(format!("fixtures/{kind}/cert.pem")).display().to_string();
         let ends_within = |days: u32| {
             let seconds = (days * 24 * 3600).to_string();
-            pki.openssl(&["x509", "-noout", "-checkend", &seconds, "-in", &cert]).is_err()
+            pki.run_openssl(&["x509", "-noout", "-checkend", &seconds, "-in", &cert]).is_err()
         };
         ensure!(!ends_within(3 * 365 - 2) && ends_within(3 * 365 + 2), "{cert} is not valid for three years");
     }
@@ -134,7 +142,7 @@ fn auto_tls_generates_and_reuses_certificates() -> anyhow::Result<()> {
     members[0].terminate()?;
     members[0].spawn()?;
     let url = format!("{}/health", members[0].https_url());
-    let healthy = || curl(&pki, None, &["-k", &url]).ok().filter(|answer| answer.body.contains("true"));
+    let healthy = || run_curl(&pki, None, &["-k", &url]).ok().filter(|answer| answer.body.contains("true"));
     ensure!(until(TIMEOUT, healthy).is_some(), "{}", members[0].log());
     ensure!(std::fs::read(&key)? == before, "another key");
     Ok(())

@@ -7,13 +7,13 @@ use ::tests::cluster::{Proxy, ProxyKind};
 use ::tests::{Client, Cluster, Transport};
 
 #[derive(Clone, Debug)]
-pub(super) struct ClientRoute {
+pub(super) struct ClientEndpoints {
     /// The only addresses that clients know.
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) proxy: Option<ProxyKind>,
 }
 
-impl ClientRoute {
+impl ClientEndpoints {
     pub(super) fn new(cluster: &Cluster, proxy: Option<&Proxy>) -> Self {
         let members = || (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
         Self {
@@ -22,12 +22,12 @@ impl ClientRoute {
         }
     }
 
-    pub(super) fn carries_grpc(&self) -> bool {
+    pub(super) fn supports_grpc(&self) -> bool {
         self.proxy != Some(ProxyKind::V2)
     }
 
     /// Whether it carries v2, and v3's JSON.
-    pub(super) fn carries_http1(&self) -> bool {
+    pub(super) fn supports_v2_and_json_api(&self) -> bool {
         self.proxy != Some(ProxyKind::Grpc)
     }
 
@@ -39,7 +39,7 @@ impl ClientRoute {
     /// A new connection for v3. Through the gateway, it may lead to another member than the last one.
     pub(super) fn connect(&self, number: usize, timeout: Duration) -> anyhow::Result<Transport> {
         let address = self.address(number);
-        if self.carries_grpc() {
+        if self.supports_grpc() {
             Transport::grpc(address, timeout)
         } else {
             Ok(Transport::json(address, timeout))

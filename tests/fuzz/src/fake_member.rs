@@ -28,11 +28,11 @@ thread_local! {
 
 type ApiResult<T> = Result<Reply<T>, ApiError>;
 
-fn reply<T>(body: T) -> Reply<T> {
+fn reply_with_default_header<T>(body: T) -> Reply<T> {
     Reply { header: Header::default(), body }
 }
 
-fn range(query: &RangeQuery) -> RangeReply {
+fn fake_range_reply(query: &RangeQuery) -> RangeReply {
     let kv = KeyValue {
         key: query.range.start.clone(),
         value: query.range.start.clone(),
@@ -44,13 +44,13 @@ fn range(query: &RangeQuery) -> RangeReply {
     RangeReply { kvs: vec![kv], more: query.limit > 0, count: 1 }
 }
 
-fn txn(txn: &Txn) -> TxnReply {
+fn fake_txn_reply(txn: &Txn) -> TxnReply {
     let response = |op: &TxnOp| {
         let reply = match op {
-            TxnOp::Range(query) => OpReply::Range(range(query)),
+            TxnOp::Range(query) => OpReply::Range(fake_range_reply(query)),
             TxnOp::Put(_) => OpReply::Put(PutReply::default()),
             TxnOp::Delete(_) => OpReply::Delete(DeleteReply { deleted: 1, prev_kvs: Vec::new() }),
-            TxnOp::Txn(inner) => OpReply::Txn(self::txn(inner)),
+            TxnOp::Txn(inner) => OpReply::Txn(self::fake_txn_reply(inner)),
         };
         TxnResponse { revision: Revision(7), reply }
     };
@@ -88,19 +88,19 @@ impl Member for FakeMember {
     }
 
     async fn range(&self, query: RangeQuery, _consistency: Consistency) -> ApiResult<RangeReply> {
-        Ok(reply(range(&query)))
+        Ok(reply_with_default_header(fake_range_reply(&query)))
     }
 
     async fn put(&self, _put: Put) -> ApiResult<PutReply> {
-        Ok(reply(PutReply::default()))
+        Ok(reply_with_default_header(PutReply::default()))
     }
 
     async fn delete_range(&self, _delete: DeleteRange) -> ApiResult<DeleteReply> {
-        Ok(reply(DeleteReply { deleted: 1, prev_kvs: Vec::new() }))
+        Ok(reply_with_default_header(DeleteReply { deleted: 1, prev_kvs: Vec::new() }))
     }
 
     async fn txn(&self, txn: Txn, _serializable_reads: bool) -> ApiResult<TxnReply> {
-        Ok(reply(self::txn(&txn)))
+        Ok(reply_with_default_header(self::fake_txn_reply(&txn)))
     }
 
     async fn compact(&self, _compact: Compact) -> ApiResult<()> {
@@ -120,7 +120,7 @@ impl Member for FakeMember {
     }
 
     async fn members(&self, _consistency: Consistency) -> ApiResult<Vec<MemberRecord>> {
-        Ok(reply(Vec::new()))
+        Ok(reply_with_default_header(Vec::new()))
     }
 
     async fn member_add(&self, _peer_urls: Vec<MemberUrl>, _learner: bool) -> ApiResult<AddedMember> {
@@ -160,7 +160,7 @@ impl Member for FakeMember {
     }
 
     async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> ApiResult<Vec<i64>> {
-        Ok(reply(vec![10; ids.len()]))
+        Ok(reply_with_default_header(vec![10; ids.len()]))
     }
 
     async fn lease_time_to_live(&self, _id: LeaseId, _keys: bool) -> ApiResult<LeaseStatus> {
@@ -256,22 +256,22 @@ struct EmptyWatchStream {
 }
 
 impl EmptyWatchStream {
-    fn reply(&mut self, id: WatchId, body: WatchBody) {
+    fn queue_reply(&mut self, id: WatchId, body: WatchBody) {
         self.replies.push_back(WatchReply { header: Header::default(), id, body });
     }
 }
 
 impl WatchStream for EmptyWatchStream {
     fn create(&mut self, spec: WatchSpec) {
-        self.reply(spec.id.unwrap_or(WatchId(0)), WatchBody::Created);
+        self.queue_reply(spec.id.unwrap_or(WatchId(0)), WatchBody::Created);
     }
 
     fn cancel(&mut self, id: WatchId) {
-        self.reply(id, WatchBody::Canceled { compacted: None, reason: String::new() });
+        self.queue_reply(id, WatchBody::Canceled { compacted: None, reason: String::new() });
     }
 
     fn progress(&mut self) {
-        self.reply(WatchId::NONE, WatchBody::Progress);
+        self.queue_reply(WatchId::NONE, WatchBody::Progress);
     }
 
     fn poll_next(&mut self, _context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>> {

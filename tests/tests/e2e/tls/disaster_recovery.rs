@@ -6,19 +6,19 @@ use std::fs;
 use std::path::Path;
 
 use ::tests::etcdctl::{self, kvorumctl};
-use ::tests::{Node, Program};
+use ::tests::{ServerBinary, StandaloneServer};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::tls::member::{curl, start_three_members, wait_healthy};
+use crate::tls::member::{run_curl, start_three_members, wait_healthy};
 use crate::tls::pki::Pki;
-use crate::tls::serving::standard_pki;
+use crate::tls::valid_certificates::standard_pki;
 
 const ROOT: &str = "--user=root:secret";
 
 /// Runs kvorumctl with the certificate `client` and these members.
-fn run_kvorumctl(pki: &Pki, members: &[Node], words: &[&str]) -> anyhow::Result<String> {
-    let urls: Vec<String> = members.iter().map(Node::https_url).collect();
+fn run_kvorumctl(pki: &Pki, members: &[StandaloneServer], words: &[&str]) -> anyhow::Result<String> {
+    let urls: Vec<String> = members.iter().map(StandaloneServer::https_url).collect();
     let flags = [
         format!("--endpoints={}", urls.join(",")),
         format!("--cacert={}", pki.path_arg("ca.pem")),
@@ -30,14 +30,14 @@ fn run_kvorumctl(pki: &Pki, members: &[Node], words: &[&str]) -> anyhow::Result<
     kvorumctl(&[&flags, words].concat())
 }
 
-fn v2_put(pki: &Pki, member: &Node, key: &str, form: &str) -> anyhow::Result<()> {
+fn v2_put(pki: &Pki, member: &StandaloneServer, key: &str, form: &str) -> anyhow::Result<()> {
     let url = format!("{}/v2/keys/{key}", member.https_url());
-    let put = curl(pki, Some("client"), &["-X", "PUT", &url, "-d", form])?;
+    let put = run_curl(pki, Some("client"), &["-X", "PUT", &url, "-d", form])?;
     ensure!(put.body.contains("\"action\""), "{key}: {put:?}");
     Ok(())
 }
 
-pub(super) fn fill(pki: &Pki, members: &[Node]) -> anyhow::Result<()> {
+pub(super) fn write_test_data(pki: &Pki, members: &[StandaloneServer]) -> anyhow::Result<()> {
     for number in 0..30 {
         run_kvorumctl(pki, members, &["put", &format!("key-{}", number % 10), &format!("value {number}")])?;
     }
@@ -54,7 +54,7 @@ pub(super) fn fill(pki: &Pki, members: &[Node]) -> anyhow::Result<()> {
 }
 
 /// Everything that a member shows, at the latest and at an old revision.
-pub(super) fn dump_state(pki: &Pki, member: &Node) -> anyhow::Result<String> {
+pub(super) fn dump_state(pki: &Pki, member: &StandaloneServer) -> anyhow::Result<String> {
     let at = std::slice::from_ref(member);
     let mut state = String::new();
     for words in [
@@ -74,7 +74,7 @@ pub(super) fn dump_state(pki: &Pki, member: &Node) -> anyhow::Result<String> {
         writeln!(state, "{words:?}\n{}", lines.join("\n"))?;
     }
     let tree = format!("{}/v2/keys/?recursive=true&sorted=true", member.https_url());
-    let tree: Value = serde_json::from_str(&curl(pki, Some("client"), &[&tree])?.body)?;
+    let tree: Value = serde_json::from_str(&run_curl(pki, Some("client"), &[&tree])?.body)?;
     state.push_str(&strip_ttl(tree).to_string());
     Ok(state)
 }
@@ -92,14 +92,19 @@ fn strip_ttl(mut tree: Value) -> Value {
     tree
 }
 
-fn revision(pki: &Pki, members: &[Node]) -> anyhow::Result<i64> {
+fn current_revision(pki: &Pki, members: &[StandaloneServer]) -> anyhow::Result<i64> {
     let output: Value =
         serde_json::from_str(&run_kvorumctl(pki, members, &[ROOT, "get", "none", "-w", "json"])?)?;
     output["header"]["revision"].as_i64().context("a revision")
 }
 
 /// Stops all members, deletes their data, restores each with the arguments `words`, and starts them again.
-fn wipe_and_restore(pki: &Pki, members: &mut [Node], token: &str, words: &[&str]) -> anyhow::Result<()> {
+fn wipe_and_restore(
+    pki: &Pki,
+    members: &mut [StandaloneServer],
+    token: &str,
+    words: &[&str],
+) -> anyhow::Result<()> {
     for member in members.iter_mut().filter(|member| member.pid().is_some()) {
         member.terminate()?;
     }
@@ -127,7 +132,7 @@ fn wipe_and_restore(pki: &Pki, members: &mut [Node], token: &str, words: &[&str]
     members.iter().try_for_each(|member| wait_healthy(pki, member))
 }
 
-fn ensure_state(pki: &Pki, members: &[Node], expected: &str) -> anyhow::Result<()> {
+fn ensure_members_have_state(pki: &Pki, members: &[StandaloneServer], expected: &str) -> anyhow::Result<()> {
     for member in members {
         let found = dump_state(pki, member)?;
         let difference = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
@@ -145,9 +150,9 @@ fn ensure_state(pki: &Pki, members: &[Node], expected: &str) -> anyhow::Result<(
 fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let mut members =
-        start_three_members(&Program::kvorum()?, &pki, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
-    fill(&pki, &members)?;
-    let saved_at = revision(&pki, &members)?;
+        start_three_members(&ServerBinary::kvorum()?, &pki, &["--archive-dir=archive", "--bcrypt-cost=4"])?;
+    write_test_data(&pki, &members)?;
+    let saved_at = current_revision(&pki, &members)?;
     let saved = dump_state(&pki, &members[1])?;
     let file = pki.path_arg("backup.db");
     run_kvorumctl(&pki, &members[1..2], &[ROOT, "snapshot", "save", &file])?;
@@ -157,7 +162,7 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
         v2_put(&pki, &members[0], &format!("later/{number}"), "value=x")?;
     }
     run_kvorumctl(&pki, &members, &[ROOT, "put", "last", "x"])?;
-    let later_at = revision(&pki, &members)?;
+    let later_at = current_revision(&pki, &members)?;
     let later = dump_state(&pki, &members[2])?;
     for number in 0..5 {
         run_kvorumctl(&pki, &members, &[ROOT, "put", &format!("too-late-{number}"), "x"])?;
@@ -170,12 +175,12 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
     fs::rename(members[0].dir().join("archive"), &archive)?;
 
     wipe_and_restore(&pki, &mut members, "first", &[&file])?;
-    ensure_state(&pki, &members, &saved)?;
-    ensure!(revision(&pki, &members)? == saved_at, "the revision is not that of the snapshot");
+    ensure_members_have_state(&pki, &members, &saved)?;
+    ensure!(current_revision(&pki, &members)? == saved_at, "the revision is not that of the snapshot");
 
     restore_to_revision(&pki, &mut members, &archive, later_at)?;
-    ensure_state(&pki, &members, &later)?;
-    ensure!(revision(&pki, &members)? == later_at, "the revision is not the requested one");
+    ensure_members_have_state(&pki, &members, &later)?;
+    ensure!(current_revision(&pki, &members)? == later_at, "the revision is not the requested one");
     run_kvorumctl(&pki, &members, &[ROOT, "put", "last", "since"])?;
 
     // Watches at old revisions must fail, so that clients start again.
@@ -193,7 +198,12 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
 }
 
 /// Restores from the archive of a single member. A revision after its end is rejected.
-fn restore_to_revision(pki: &Pki, members: &mut [Node], archive: &Path, later: i64) -> anyhow::Result<()> {
+fn restore_to_revision(
+    pki: &Pki,
+    members: &mut [StandaloneServer],
+    archive: &Path,
+    later: i64,
+) -> anyhow::Result<()> {
     let archive = format!("--archive-dir={}", archive.display());
     let target = pki.path_arg("nothing");
     let far = format!("--to-revision={}", later + 1000);

@@ -11,7 +11,7 @@ const SKIPPED: [&str; 4] = ["target", "node_modules", ".git", "results"];
 
 /// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Finding {
+pub(crate) struct LintFinding {
     /// The file, relative to the root of the repository.
     pub(crate) file: String,
     /// The line, counted from 1; 0 for the whole file.
@@ -20,13 +20,13 @@ pub(crate) struct Finding {
     pub(crate) what: String,
 }
 
-impl Finding {
+impl LintFinding {
     pub(crate) fn new(file: &str, line: usize, what: impl Into<String>) -> Self {
         Self { file: file.to_owned(), line, what: what.into() }
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for LintFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: {}", self.file, self.line, self.what)
     }
@@ -34,7 +34,7 @@ impl fmt::Display for Finding {
 
 /// A file with its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Source {
+pub(crate) struct SourceFile {
     /// The path relative to the root of the repository, with `/`.
     pub(crate) path: String,
     /// The text.
@@ -45,9 +45,9 @@ pub(crate) struct Source {
 #[derive(Debug, Default)]
 pub(crate) struct SourceTree {
     /// The manifests of all packages.
-    pub(crate) packages: Vec<Source>,
+    pub(crate) packages: Vec<SourceFile>,
     /// Every `.rs` file.
-    pub(crate) sources: Vec<Source>,
+    pub(crate) sources: Vec<SourceFile>,
 }
 
 impl SourceTree {
@@ -79,7 +79,7 @@ impl SourceTree {
             };
             let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
             let path = path.strip_prefix(root).unwrap_or(&path).to_string_lossy().into_owned();
-            files.push(Source { path, text });
+            files.push(SourceFile { path, text });
         }
         Ok(())
     }

@@ -3,20 +3,21 @@
 use std::path::Path;
 
 use ::tests::cluster::ClusterConfig;
-pub(super) use ::tests::operator::restore_snapshot;
-use ::tests::{Cluster, Program};
+pub(super) use ::tests::operator_actions::restore_snapshot;
+use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context, ensure};
 
 use crate::snapshots::state::{
-    ROOT, check_auth, dump_state, hash, member_ids, populate, run_kvorumctl, wait_equal_hashes,
+    ROOT, check_user_permissions, dump_state, latest_revision_and_hash, member_ids, run_kvorumctl,
+    wait_equal_hashes, write_keys_and_enable_auth,
 };
 
 #[test]
 fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 3))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let leader = cluster.wait_leader()?;
     let follower = cluster.other_members(leader)[0];
-    populate(&cluster, leader)?;
+    write_keys_and_enable_auth(&cluster, leader)?;
     let revision = wait_equal_hashes(&cluster, &[0, 1, 2])?;
     let expected = dump_state(&cluster, leader)?;
     let file = cluster.dir().join("backup.db");
@@ -39,10 +40,10 @@ fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
     }
     cluster.start_all()?;
     for number in 0..3 {
-        ensure!(hash(&cluster, number)? == revision, "the hash or revision differs");
+        ensure!(latest_revision_and_hash(&cluster, number)? == revision, "the hash or revision differs");
         let found = dump_state(&cluster, number)?;
-        ensure!(found == expected, "member {number}: {:?}", first_difference(&found, &expected));
-        check_auth(&cluster, number)?;
+        ensure!(found == expected, "member {number}: {:?}", first_differing_line(&found, &expected));
+        check_user_permissions(&cluster, number)?;
     }
     let new = member_ids(&cluster, 2)?;
     ensure!(new.len() == 3 && new.iter().all(|id| !old.contains(id)), "{old:?} and {new:?}");
@@ -58,7 +59,7 @@ fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
     cluster.start_all()?;
     wait_equal_hashes(&cluster, &[0, 1, 2])?;
     ensure!(run_kvorumctl(&cluster, &[1], &["--user=ana:word", "get", "key-1"])?.ends_with("since\n"));
-    ensure!(hash(&cluster, 1)?.0 == revision.0 + 1, "the revision is wrong");
+    ensure!(latest_revision_and_hash(&cluster, 1)?.0 == revision.0 + 1, "the revision is wrong");
 
     check_single_member_restore(&file, &expected, revision)?;
     cluster.mark_passed()
@@ -66,13 +67,13 @@ fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
 
 /// Restores the same file to a cluster of one, and adds another member.
 fn check_single_member_restore(file: &Path, expected: &str, revision: (i64, u32)) -> anyhow::Result<()> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     restore_snapshot(&cluster, 0, file, "tests")?;
     cluster.start_all()?;
-    ensure!(hash(&cluster, 0)? == revision);
+    ensure!(latest_revision_and_hash(&cluster, 0)? == revision);
     let found = dump_state(&cluster, 0)?;
-    ensure!(found == expected, "alone: {:?}", first_difference(&found, expected));
-    check_auth(&cluster, 0)?;
+    ensure!(found == expected, "alone: {:?}", first_differing_line(&found, expected));
+    check_user_permissions(&cluster, 0)?;
     let added = cluster.add_process("existing")?;
     let peers = format!("--peer-urls={}", cluster.member(added).setup.peer_url());
     let name = cluster.member(added).setup.name.clone();
@@ -80,24 +81,24 @@ fn check_single_member_restore(file: &Path, expected: &str, revision: (i64, u32)
     cluster.restart(added)?;
     wait_equal_hashes(&cluster, &[0, added])?;
     let found = dump_state(&cluster, added)?;
-    ensure!(found == expected, "added: {:?}", first_difference(&found, expected));
+    ensure!(found == expected, "added: {:?}", first_differing_line(&found, expected));
     cluster.mark_passed()
 }
 
-fn first_difference<'a>(found: &'a str, expected: &'a str) -> Option<(&'a str, &'a str)> {
+fn first_differing_line<'a>(found: &'a str, expected: &'a str) -> Option<(&'a str, &'a str)> {
     found.lines().zip(expected.lines()).find(|(found, expected)| found != expected)
 }
 
 #[test]
 fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&Program::kvorum()?, 1))?;
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let client = cluster.member(0).client()?;
     for number in 0..10 {
         client.put("key", &number.to_string())?;
     }
     let file = cluster.dir().join("backup.db");
     run_kvorumctl(&cluster, &[0], &["snapshot", "save", &file.to_string_lossy()])?;
-    let last = hash(&cluster, 0)?.0;
+    let last = latest_revision_and_hash(&cluster, 0)?.0;
     cluster.member_mut(0).kill()?;
     cluster.member(0).wipe()?;
     let (setup, dir) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
@@ -114,7 +115,7 @@ fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
     ::tests::etcdctl::kvorumctl(&[&words, &["--bump-revision=1000000", "--mark-compacted"][..]].concat())?;
     cluster.member_mut(0).setup.flags.push(log);
     cluster.restart(0)?;
-    ensure!(hash(&cluster, 0)?.0 == last + 1_000_000, "the revision was not raised");
+    ensure!(latest_revision_and_hash(&cluster, 0)?.0 == last + 1_000_000, "the revision was not raised");
     ensure!(run_kvorumctl(&cluster, &[0], &["get", "key"])? == "key\n9\n", "the data is missing");
     for revision in [last, last + 1, last + 999_999] {
         let revision = format!("--rev={revision}");
@@ -126,9 +127,15 @@ fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
         ensure!(watch.contains("required revision has been compacted"), "{watch}");
     }
     run_kvorumctl(&cluster, &[0], &["put", "key", "new"])?;
-    ensure!(hash(&cluster, 0)?.0 == last + 1_000_001, "the revision is wrong after a write");
+    ensure!(
+        latest_revision_and_hash(&cluster, 0)?.0 == last + 1_000_001,
+        "the revision is wrong after a write"
+    );
     cluster.member_mut(0).kill()?;
     cluster.restart(0)?;
-    ensure!(hash(&cluster, 0)?.0 == last + 1_000_001, "the revision is wrong after a restart");
+    ensure!(
+        latest_revision_and_hash(&cluster, 0)?.0 == last + 1_000_001,
+        "the revision is wrong after a restart"
+    );
     cluster.mark_passed()
 }

@@ -2,34 +2,35 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, program};
+use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, program_under_test};
 use ::tests::{Cluster, json, until};
 use anyhow::{Context as _, ensure};
 
-fn start() -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::prepare(&ClusterConfig::new(&program()?, 3).with_hostnames())?;
-    let lag = LagInjector::build(cluster.dir())?;
-    (0..3).for_each(|number| lag.preload(&mut cluster.member_mut(number).setup));
+fn start_cluster_with_lag_injector() -> anyhow::Result<Cluster> {
+    let mut cluster =
+        Cluster::new_unstarted(&ClusterConfig::new(&program_under_test()?, 3).with_hostnames())?;
+    let lag = LagInjector::compile_library(cluster.dir())?;
+    (0..3).for_each(|number| lag.set_ld_preload(&mut cluster.member_mut(number).setup));
     cluster.start_all()?;
     Ok(cluster)
 }
 
 #[test]
 fn member_rejoins_despite_slow_dns_needs_cc() -> anyhow::Result<()> {
-    let mut cluster = start()?;
+    let mut cluster = start_cluster_with_lag_injector()?;
     cluster.member_mut(2).kill()?;
     (0..3).try_for_each(|number| {
         cluster.member(number).inject_lag(LagKind::LookupLag, Duration::from_secs(3))
     })?;
     cluster.restart(2)?;
     cluster.member(2).client()?.put("key", "value")?;
-    ensure!(cluster.member(2).delay_count(LagKind::LookupLag) > 0, "no lookup was delayed");
+    ensure!(cluster.member(2).injected_delay_count(LagKind::LookupLag) > 0, "no lookup was delayed");
     cluster.mark_passed()
 }
 
 #[test]
-fn blocked_log_prevents_neither_an_election_nor_a_stop_needs_cc() -> anyhow::Result<()> {
-    let mut cluster = start()?;
+fn blocked_log_output_blocks_neither_election_nor_shutdown_needs_cc() -> anyhow::Result<()> {
+    let mut cluster = start_cluster_with_lag_injector()?;
     let leader = cluster.wait_leader()?;
     let others = cluster.other_members(leader);
     others.iter().try_for_each(|number| {
@@ -38,7 +39,9 @@ fn blocked_log_prevents_neither_an_election_nor_a_stop_needs_cc() -> anyhow::Res
     cluster.member_mut(leader).kill()?;
     let client = cluster.member(others[0]).client()?;
     until(Duration::from_secs(30), || client.put("key", "value").ok()).context("no write")?;
-    ensure!(json::metric(cluster.member(others[0]).address(), "kvorum_log_lines_dropped_total", "")? < 1.0);
+    ensure!(
+        json::metric_sum(cluster.member(others[0]).address(), "kvorum_log_lines_dropped_total", "")? < 1.0
+    );
     cluster.member_mut(others[0]).terminate()?;
     ensure!(!cluster.member(others[0]).log().contains("received signal"), "the log was not blocked");
     cluster.mark_passed()

@@ -24,23 +24,23 @@ pub const ALL: [&str; 10] = [
 ];
 
 /// `kvorum_queue_<name>` of one queue. Fails if there is no such series.
-pub fn metric(member: SocketAddr, name: &str, queue: &str) -> anyhow::Result<f64> {
-    json::metric(member, &format!("kvorum_queue_{name}"), &format!("queue=\"{queue}\""))
+pub fn queue_metric(member: SocketAddr, name: &str, queue: &str) -> anyhow::Result<f64> {
+    json::metric_sum(member, &format!("kvorum_queue_{name}"), &format!("queue=\"{queue}\""))
 }
 
 /// The number of requests that wait in a queue.
-pub fn length(member: SocketAddr, queue: &str) -> anyhow::Result<usize> {
-    Ok(metric(member, "length", queue)? as usize)
+pub fn queue_length(member: SocketAddr, queue: &str) -> anyhow::Result<usize> {
+    Ok(queue_metric(member, "length", queue)? as usize)
 }
 
 /// Waits until the length of a queue satisfies `is_reached`, and returns it.
-pub fn wait_length(
+pub fn wait_queue_length(
     member: SocketAddr,
     queue: &str,
     is_reached: impl Fn(usize) -> bool,
 ) -> anyhow::Result<usize> {
-    until(TIMEOUT, || length(member, queue).ok().filter(|length| is_reached(*length)))
-        .with_context(|| format!("the length of {queue} stays at {:?}", length(member, queue)))
+    until(TIMEOUT, || queue_length(member, queue).ok().filter(|length| is_reached(*length)))
+        .with_context(|| format!("the length of {queue} stays at {:?}", queue_length(member, queue)))
 }
 
 /// Waits until no request waits, and all memory and all turns are returned. Each series must exist.
@@ -55,7 +55,9 @@ pub fn wait_idle(member: SocketAddr) -> anyhow::Result<()> {
 }
 
 fn non_idle_metrics(member: SocketAddr) -> anyhow::Result<BTreeMap<String, String>> {
-    let text = http1::exchange(member, &http1::request("GET", "/metrics", &[], None), TIMEOUT)?.body_text();
+    let text =
+        http1::send_on_new_connection(member, &http1::encode_request("GET", "/metrics", &[], None), TIMEOUT)?
+            .body_text();
     let name = |metric: &str, queue: &str| format!("kvorum_queue_{metric}{{queue=\"{queue}\"}}");
     let expected = ALL.iter().flat_map(|queue| [name("used", queue), name("length", queue)]);
     let mut series: BTreeMap<String, String> =

@@ -11,14 +11,14 @@ use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::cases::ClientTarget;
+use super::cases::ClientRouting;
 use super::cluster::Cluster;
-use super::prefill::Prefill;
-use super::server::{MemberConfig, Server};
+use super::prefill::KeyPrefill;
+use super::server::{MemberConfig, ServerProcess};
 use super::systems::ServerProgram;
 use crate::call::{self, KeyspaceState, UnaryClient};
 use crate::load::LoadReport;
-use crate::proc::{self, Memory};
+use crate::proc::{self, MemoryUsage};
 use crate::workload::LoadKind;
 
 /// A cluster rejects new members in its first five seconds (etcd's strict reconfiguration check).
@@ -31,7 +31,7 @@ const CLIENTS: usize = 256;
 
 /// The results of adding a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct JoinResult {
+pub(super) struct JoinMeasurement {
     /// tmpfs or disk.
     pub(super) medium: String,
     /// The name of the server program.
@@ -51,23 +51,23 @@ pub(super) struct JoinResult {
     /// Its own CPU time until then.
     pub(super) newcomer_cpu_seconds: f64,
     /// Its memory at that time.
-    pub(super) newcomer: Memory,
+    pub(super) newcomer: MemoryUsage,
     /// Its disk usage in bytes at that time.
     pub(super) newcomer_disk_bytes: u64,
     /// The leader's memory at that time.
-    pub(super) leader: Memory,
+    pub(super) leader: MemoryUsage,
 }
 
 /// Measures how a member joins a cluster of `members` others with `keys` keys.
-pub(super) async fn measure(
+pub(super) async fn measure_catch_up(
     system: &ServerProgram,
     medium: &str,
     dir: &Path,
     (members, keys): (usize, u64),
     show_progress: bool,
-) -> Result<JoinResult> {
+) -> Result<JoinMeasurement> {
     let mut cluster = Cluster::start(system, dir, members).await?;
-    let fill = fill(&cluster, keys, show_progress).await?;
+    let fill = prefill_keys(&cluster, keys, show_progress).await?;
     sleep(SETTLE_TIME).await;
     let leader = &cluster.servers()[cluster.leader().await?.index];
     let authority = leader.client_address();
@@ -78,12 +78,13 @@ pub(super) async fn measure(
     let config = MemberConfig::new("newcomer", &dir.join("newcomer"), None)?;
     let id = retry(RECONFIG_TIMEOUT, async || call::add_learner(&authority, &config.peer_url()).await).await;
     let id = id.context("the new member was rejected")?;
-    let before = cpu_time(&cluster)?;
+    let before = cluster_cpu_time(&cluster)?;
     let begin = Instant::now();
-    let mut newcomer = Server::launch(system, &config, &leader.initial_cluster().with_member(&config))?;
+    let mut newcomer =
+        ServerProcess::launch(system, &config, &leader.initial_cluster().with_member(&config))?;
     wait_for_catch_up(&mut newcomer, expect).await?;
     let caught_up = begin.elapsed();
-    let others_cpu = cpu_time(&cluster)?.saturating_sub(before);
+    let others_cpu = cluster_cpu_time(&cluster)?.saturating_sub(before);
     let newcomer_cpu = proc::cpu_time(newcomer.pid())?;
     retry(RECONFIG_TIMEOUT, async || call::promote_learner(&authority, id).await)
         .await
@@ -91,7 +92,7 @@ pub(super) async fn measure(
     let voter = begin.elapsed();
     // Wait until a linearizable read at the new member finds the last key.
     newcomer.wait_for_key(format!("k{:07}", keys - 1).as_bytes()).await?;
-    let join = JoinResult {
+    let join = JoinMeasurement {
         medium: medium.to_owned(),
         system: system.name.clone(),
         keys,
@@ -101,19 +102,19 @@ pub(super) async fn measure(
         voter_seconds: voter.as_secs_f64(),
         others_cpu_seconds: others_cpu.as_secs_f64(),
         newcomer_cpu_seconds: newcomer_cpu.as_secs_f64(),
-        newcomer: newcomer.memory()?,
+        newcomer: newcomer.memory_usage()?,
         newcomer_disk_bytes: newcomer.disk_bytes()?,
-        leader: leader.memory()?,
+        leader: leader.memory_usage()?,
     };
     newcomer.stop().await?;
     cluster.stop().await?;
     Ok(join)
 }
 
-async fn fill(cluster: &Cluster, keys: u64, show_progress: bool) -> Result<LoadReport> {
-    let endpoints = cluster.endpoints(ClientTarget::Leader, cluster.leader().await?.index);
+async fn prefill_keys(cluster: &Cluster, keys: u64, show_progress: bool) -> Result<LoadReport> {
+    let endpoints = cluster.endpoints(ClientRouting::Leader, cluster.leader().await?.index);
     let server_pids = cluster.pids();
-    Prefill { kind: LoadKind::FillEach, keys, clients: CLIENTS, endpoints, server_pids, show_progress }
+    KeyPrefill { kind: LoadKind::FillEach, keys, clients: CLIENTS, endpoints, server_pids, show_progress }
         .run()
         .await
 }
@@ -130,7 +131,7 @@ async fn retry<T>(wait_max: Duration, ask: impl AsyncFn() -> Result<T>) -> Resul
     }
 }
 
-async fn wait_for_catch_up(newcomer: &mut Server, expect: KeyspaceState) -> Result<()> {
+async fn wait_for_catch_up(newcomer: &mut ServerProcess, expect: KeyspaceState) -> Result<()> {
     let begin = Instant::now();
     let mut client = None;
     let mut last = None;
@@ -152,6 +153,6 @@ async fn wait_for_catch_up(newcomer: &mut Server, expect: KeyspaceState) -> Resu
     }
 }
 
-fn cpu_time(cluster: &Cluster) -> Result<Duration> {
+fn cluster_cpu_time(cluster: &Cluster) -> Result<Duration> {
     cluster.pids().into_iter().map(proc::cpu_time).sum()
 }

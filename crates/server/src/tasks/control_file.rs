@@ -20,7 +20,7 @@ pub(crate) fn run(node: &Node, work: &MaintenanceMetrics, mut control: ControlFi
         is_running = stop.take(&mut Vec::new(), Some(Instant::now() + UPDATE_INTERVAL));
         let (end, began) = (work.syncs.durable_wal_end(), Instant::now());
         if let Err(error) = control.advance_wal_end(end) {
-            return node.shared.fail(error_chain(&error));
+            return node.shared.stop_with_failure(error_chain(&error));
         }
         if std::mem::replace(&mut recorded, end) != end {
             work.backend_commit.record(began.elapsed());
