@@ -34,6 +34,8 @@ pub(super) struct LockContention(Mutex<LockState>);
 struct LockState {
     /// The lease that was told that it owns the lock, and has not begun to release it.
     owner: Option<i64>,
+    /// The leases of the callers that have left the queue while it owned the lock.
+    left: Vec<i64>,
     locked: u64,
     gave_up: u64,
 }
@@ -56,11 +58,13 @@ impl LockContention {
             let body = json!({"name": base64(NAME), "lease": lease}).to_string();
             let request = http1::encode_request("POST", "/v3/lock/lock", &[], Some(body.as_bytes()));
             let call = LineStream::open(member, &request, TIMEOUT)?;
-            let Some(held) = self.wait_for_lock(call, Duration::from_millis(rng.random_range(1..150)))?
-            else {
-                continue;
-            };
+            let timeout = Duration::from_millis(rng.random_range(1..150));
+            let Some(held) = self.wait_for_lock(run, (lease, call), timeout)? else { continue };
             self.hold_lock(lease, &mut rng)?;
+            // A member that has not noticed yet that its caller has left would give it the lock.
+            let left = std::mem::take(&mut self.state().left);
+            until(TIMEOUT, || (left.is_empty() || !is_any_queued(run, &left)?).then_some(()))
+                .with_context(|| format!("callers that have left stay in the queue: {left:?}"))?;
             json::call_v3(member, "lock/unlock", &json!({"key": held["key"]}))?;
         }
         Ok(())
@@ -71,8 +75,8 @@ impl LockContention {
         ensure!(other.is_none(), "the leases {lease} and {other:?} own the lock");
         // Reason to sleep: others give up meanwhile.
         thread::sleep(Duration::from_millis(rng.random_range(0..80)));
-        let mut ledger = self.state();
-        (ledger.owner, ledger.locked) = (None, ledger.locked + 1);
+        let mut state = self.state();
+        (state.owner, state.locked) = (None, state.locked + 1);
         Ok(())
     }
 
@@ -107,13 +111,18 @@ impl LockContention {
         wait_length(2)?;
         call.abort();
         wait_length(1)?;
-        let mut ledger = self.state();
-        (ledger.locked, ledger.gave_up) = (ledger.locked + 1, ledger.gave_up + 1);
+        let mut state = self.state();
+        (state.locked, state.gave_up) = (state.locked + 1, state.gave_up + 1);
         revoke_lease(run, owner)
     }
 
-    /// Gives up after `timeout`, but only while another client owns the lock: otherwise the answer may be on its way.
-    fn wait_for_lock(&self, call: LineStream, timeout: Duration) -> anyhow::Result<Option<Value>> {
+    /// Gives up after `timeout`, but only while it is queued behind an owner: otherwise the answer may be on its way.
+    fn wait_for_lock(
+        &self,
+        run: &TortureRunContext,
+        (lease, call): (i64, LineStream),
+        timeout: Duration,
+    ) -> anyhow::Result<Option<Value>> {
         let mut call = Some(call);
         let ended = until(TIMEOUT, || match call.as_ref()?.wait_first_byte(timeout) {
             Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
@@ -121,9 +130,12 @@ impl LockContention {
             }
             Ok(()) => Some(Ok(call.take())),
             Err(_) => {
-                let mut ledger = self.state();
-                ledger.owner?;
-                ledger.gave_up += 1;
+                let owner = self.state().owner?;
+                is_any_queued(run, &[lease]).filter(|is_queued| *is_queued)?;
+                let mut state = self.state();
+                state.owner.filter(|current| *current == owner)?;
+                state.left.push(lease);
+                state.gave_up += 1;
                 call = None;
                 Some(Ok(None))
             }
@@ -146,13 +158,19 @@ impl LockContention {
     }
 
     pub(super) fn locked_and_abandoned_counts(&self) -> (u64, u64) {
-        let ledger = self.state();
-        (ledger.locked, ledger.gave_up)
+        let state = self.state();
+        (state.locked, state.gave_up)
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, LockState> {
         self.0.lock().expect("nobody panics while holding it")
     }
+}
+
+/// Whether one of these leases has a key in the queue. `None` if the leader does not answer.
+fn is_any_queued(run: &TortureRunContext, leases: &[i64]) -> Option<bool> {
+    let queue = Client::new(run.members[run.leader]).ok()?.get_prefix(QUEUE).ok()?;
+    Some(queue.kvs.iter().any(|waiter| leases.contains(&waiter.lease)))
 }
 
 /// Asks for the lock with a new lease. Returns that, and the call, which tells whether it has succeeded.
