@@ -97,6 +97,12 @@ lint:
 	cargo fmt --all --check
 	echo 'lint: scripts'
 	shellcheck .ci/{kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions}
+	if type -P actionlint > /dev/null; then
+	  echo 'lint: workflows'
+	  actionlint
+	else
+	  echo 'lint: the workflows were NOT checked: neither actionlint nor micromamba is installed'
+	fi
 	echo 'lint: console'
 	npm run --silent --prefix gateway/console lint
 	echo 'lint: clippy'
