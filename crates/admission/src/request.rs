@@ -132,7 +132,7 @@ impl Request {
         self.acquire_with_held_memory(queue, amount, |received| 2 * received).await
     }
 
-    /// Like [`Self::acquire`]. `held` gives the memory that the request holds while it waits, from the bytes received.
+    /// Like [`Self::acquire_permit`]. `held` gives the memory that the request holds while it waits, from the bytes received.
     pub async fn acquire_with_held_memory(
         &self,
         queue: QueueKind,

@@ -99,7 +99,7 @@ impl LockWaiter<'_> {
         self.is_shared = !reply.body.succeeded;
         let mut created = entered.revision;
         if !reply.body.succeeded {
-            let own = range_result(&reply, 0).ok_or_else(unexpected_reply)?.clone();
+            let own = first_kv_of_range_op(&reply, 0).ok_or_else(unexpected_reply)?.clone();
             created = own.create_revision;
             let is_unchanged = self.value.as_ref().is_none_or(|value| *value == own.value);
             if is_unchanged && self.member.has_reported_owner(own.mod_revision) {
@@ -109,7 +109,7 @@ impl LockWaiter<'_> {
         }
         while reply.body.succeeded {
             let mut acquired = reply.header;
-            if range_result(&reply, 1).is_some_and(|oldest| oldest.create_revision != created) {
+            if first_kv_of_range_op(&reply, 1).is_some_and(|oldest| oldest.create_revision != created) {
                 let key = self.key.as_bytes();
                 let turn =
                     wait::wait_until_oldest_key(self.member, self.name, key, created, &mut self.is_shared)
@@ -186,13 +186,13 @@ async fn delete_waiter_key(member: Arc<dyn Member>, key: Key, stage: LockWaiterS
 /// The revision at which [`LockWaiter::write_key`] wrote the key, unless it was the owner's before.
 fn waiter_key_revision(key: &Key, reply: &Reply<TxnReply>) -> Option<Revision> {
     let written = reply.header.revision;
-    let was_owner = range_result(reply, 1)
+    let was_owner = first_kv_of_range_op(reply, 1)
         .is_some_and(|oldest| oldest.key == key.as_bytes() && oldest.create_revision != written);
     (reply.body.succeeded && !was_owner).then_some(written)
 }
 
 /// The key that the operation with this number has read.
-fn range_result(reply: &Reply<TxnReply>, operation: usize) -> Option<&KeyValue> {
+fn first_kv_of_range_op(reply: &Reply<TxnReply>, operation: usize) -> Option<&KeyValue> {
     match &reply.body.responses.get(operation)?.reply {
         OpReply::Range(range) => range.kvs.first(),
         _ => None,

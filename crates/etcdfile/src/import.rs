@@ -327,7 +327,7 @@ mod tests {
     }
 
     /// A file with these changes, each with its key and, unless it is a deletion, its value. Its pages are full.
-    fn file_with_changes(changes: &[(Vec<u8>, Option<Vec<u8>>)]) -> Vec<u8> {
+    fn bolt_db_with_revisions(changes: &[(Vec<u8>, Option<Vec<u8>>)]) -> Vec<u8> {
         fn write_test_database<W: std::io::Write>(
             mut file: Writer<W>,
             changes: &[(Vec<u8>, Option<Vec<u8>>)],
@@ -374,7 +374,7 @@ mod tests {
                 (key, value_bytes.map(&mut random))
             };
             let changes: Vec<_> = (0..count).map(|_| change()).collect();
-            let file = Reader::open(file_with_changes(&changes)).expect("a database");
+            let file = Reader::open(bolt_db_with_revisions(&changes)).expect("a database");
             let store = Store::open(Path::new("/shape"), &Options::in_memory()).expect("opens");
             import_etcd(&file, &store).expect("imported");
             let (counted, physical) = (store.db_size_bytes(), store.size_bytes());

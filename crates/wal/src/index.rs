@@ -152,7 +152,7 @@ impl EntryIndex {
 mod tests {
     use super::*;
 
-    fn index_with_terms(terms: &[u64]) -> EntryIndex {
+    fn entry_index_from_terms(terms: &[u64]) -> EntryIndex {
         let mut index = EntryIndex::default();
         for (at, term) in terms.iter().enumerate() {
             index.push(*term, Position::new(1, at as u32));
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn terms_survive_release_truncation_and_reset() {
-        let mut index = index_with_terms(&[1, 1, 2, 2, 5]);
+        let mut index = entry_index_from_terms(&[1, 1, 2, 2, 5]);
         assert_eq!(first_seven_terms(&index), [Some(0), Some(1), Some(1), Some(2), Some(2), Some(5), None]);
         index.remove_entries_through(2);
         assert_eq!(first_seven_terms(&index), [None, None, Some(1), Some(2), Some(2), Some(5), None]);

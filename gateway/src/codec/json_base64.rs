@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn line_breaks_are_removed_from_bytes_only() {
+    fn line_breaks_are_removed_only_from_base64_fields() {
         let nested = r#"{"success":[{"requestRange":{"key" : "a\r\n\/","rangeEnd":"\\n\n"}}]}"#;
         let expected = r#"{"success":[{"requestRange":{"key" : "a\/","rangeEnd":"\\n"}}]}"#;
         assert_eq!(strip_line_breaks("etcdserverpb.TxnRequest", nested).as_deref(), Some(expected));

@@ -180,10 +180,10 @@ struct FakeWatchStream {
     member: Arc<FakeStore>,
     watches: Vec<(WatchSpec, usize)>,
     // Completes when something has changed since the last check.
-    changed: Option<ChangeFuture>,
+    changed: Option<WatchWakeupFuture>,
 }
 
-type ChangeFuture = Pin<Box<dyn Future<Output = Result<(), ApiError>> + Send>>;
+type WatchWakeupFuture = Pin<Box<dyn Future<Output = Result<(), ApiError>> + Send>>;
 
 impl Drop for FakeWatchStream {
     fn drop(&mut self) {

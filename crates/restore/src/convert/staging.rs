@@ -242,7 +242,7 @@ impl StagingDir {
         Ok(())
     }
 
-    /// The directory into which [`Self::activate`] will move etcd's files.
+    /// The directory into which [`Self::swap_into_place`] will move etcd's files.
     pub(crate) fn backup_dir(&self) -> PathBuf {
         if !self.layout.is_nested {
             return self.dir.clone();
@@ -252,7 +252,7 @@ impl StagingDir {
         first_usable_dir(&self.layout.database_dir(), ETCD_BACKUP, is_usable)
     }
 
-    /// Where etcd's files will be after [`Self::activate`], as paths and patterns.
+    /// Where etcd's files will be after [`Self::swap_into_place`], as paths and patterns.
     pub fn etcd_backup_paths(&self) -> Vec<PathBuf> {
         let snapshots = self.layout.is_nested.then(|| self.layout.database_dir().join("*.snap"));
         let log = self.layout.has_separate_wal.then(|| self.layout.etcd_wal.join("*-*.wal"));

@@ -7,7 +7,7 @@ use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::MemberId;
 
 use crate::metrics::durations::DurationMetrics;
-use crate::metrics::recent_durations::RecentDurations;
+use crate::metrics::recent_durations::MaxDurationWindow;
 use crate::metrics::wal_sync::RecentSyncs;
 use crate::metrics::write_stages::WriteStageHistograms;
 
@@ -25,7 +25,7 @@ pub(crate) struct MaintenanceMetrics {
     slow_applies: Counter,
     /// A batch of entries counts as slow if it takes longer than this.
     slow_apply: Duration,
-    applies: Arc<RecentDurations>,
+    applies: Arc<MaxDurationWindow>,
     /// Syncs of the WAL.
     pub(crate) syncs: Arc<RecentSyncs>,
     /// Requests and applied commands, by type.
@@ -70,7 +70,7 @@ impl MaintenanceMetrics {
                 &[],
             ),
             slow_apply,
-            applies: Arc::new(RecentDurations::new()),
+            applies: Arc::new(MaxDurationWindow::new()),
             syncs: Arc::new(RecentSyncs::new()),
             durations: Arc::new(DurationMetrics::new(registry.clone())),
             stage_durations: WriteStageHistograms::new(registry),

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 const WINDOW_SECONDS: usize = 64;
 
 /// The longest durations of the last seconds.
-pub(crate) struct RecentDurations {
+pub(crate) struct MaxDurationWindow {
     began: Instant,
     /// For each second: its number in the upper half, and the longest duration in µs in the lower half.
     longest_within: [AtomicU64; WINDOW_SECONDS],
 }
 
-impl RecentDurations {
+impl MaxDurationWindow {
     pub(crate) fn new() -> Self {
         Self { began: Instant::now(), longest_within: [const { AtomicU64::new(0) }; WINDOW_SECONDS] }
     }
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn longest_duration_ignores_samples_outside_span() {
-        let recent = RecentDurations::new();
+        let recent = MaxDurationWindow::new();
         let at = |second: u64| recent.began + Duration::from_secs(second);
         let ms = Duration::from_millis;
         assert_eq!(recent.longest_within(at(0), ms(1)), Duration::ZERO);

@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use types::Index;
 use wal::WalEnd;
 
-use crate::metrics::recent_durations::RecentDurations;
+use crate::metrics::recent_durations::MaxDurationWindow;
 
 /// How many syncs are remembered, in 16 KiB.
 const SYNCS_MAX: usize = 512;
 
 /// The latest syncs.
 pub(crate) struct RecentSyncs {
-    longest_sync_within: RecentDurations,
+    longest_sync_within: MaxDurationWindow,
     recent: Mutex<VecDeque<SyncRecord>>,
     durable_wal_end: Mutex<WalEnd>,
 }
@@ -33,7 +33,7 @@ pub(crate) struct SyncRecord {
 impl RecentSyncs {
     pub(crate) fn new() -> Self {
         Self {
-            longest_sync_within: RecentDurations::new(),
+            longest_sync_within: MaxDurationWindow::new(),
             recent: Mutex::default(),
             durable_wal_end: Mutex::default(),
         }

@@ -32,7 +32,7 @@ fn create_users(pki: &Pki, member: &StandaloneServer) -> anyhow::Result<()> {
 /// CVE-2018-16886: behind a gateway with its own client certificate, every caller was identified as the user named in
 /// that certificate.
 #[test]
-fn cve_2018_16886_common_name_is_no_user_over_json() -> anyhow::Result<()> {
+fn cve_2018_16886_json_api_ignores_the_common_name() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     for name in ["root", "alice"] {
         pki.issue_certificate("ca", name, "client", &[""], KeyType::Ecdsa)?;

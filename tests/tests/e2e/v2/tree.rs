@@ -147,7 +147,7 @@ fn tree_is_equal_on_all_members_after_snapshot_and_restarts() -> anyhow::Result<
 }
 
 #[test]
-fn restored_snapshot_has_the_tree_and_its_history() -> anyhow::Result<()> {
+fn snapshot_restore_keeps_v2_store_and_event_history() -> anyhow::Result<()> {
     let mut cluster =
         Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&["--enable-v2=true"]))?;
     cluster.wait_leader()?;

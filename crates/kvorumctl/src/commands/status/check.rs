@@ -99,7 +99,7 @@ impl CheckCommand {
 
 impl LoadArgs {
     /// The index of the load in s, m, l, xl.
-    fn load_size_index(&self) -> Result<usize, CliError> {
+    fn parse_workload_size(&self) -> Result<usize, CliError> {
         match self.size.as_str() {
             "s" | "small" => Ok(0),
             "m" | "medium" => Ok(1),
@@ -116,7 +116,7 @@ impl LoadArgs {
 
 async fn check_perf(session: &Session, load: &LoadArgs) -> CliResult {
     let (rate, clients) = [(150, 50), (1000, 200), (8000, 500), (15_000, 1000)]
-        .get(load.load_size_index()?)
+        .get(load.parse_workload_size()?)
         .copied()
         .unwrap_or_default();
     let prefix = load.prefix("/etcdctl-check-perf/");
@@ -171,7 +171,7 @@ fn print_verdict(measured: &WorkloadResult, rate: u64) -> Result<bool, CliError>
 
 async fn check_datascale(session: &Session, load: &LoadArgs) -> CliResult {
     let (writes, clients) = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)]
-        .get(load.load_size_index()?)
+        .get(load.parse_workload_size()?)
         .copied()
         .unwrap_or_default();
     let prefix = load.prefix("/etcdctl-check-datascale/");
