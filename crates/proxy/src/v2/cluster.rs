@@ -12,7 +12,6 @@ use client::Endpoint;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::members::WeightedEndpoint;
 use crate::v2::upstream::Upstream;
 
 /// The time between two readings of the member list while members fail.
@@ -119,8 +118,11 @@ impl MemberRefresher {
             };
             // A learner refuses most requests.
             let urls = members.iter().filter(|member| !member.learner).flat_map(|member| &member.client_urls);
-            let endpoints = urls.filter_map(|url| Endpoint::parse(url).ok());
-            self.upstream.members.set_endpoints(endpoints.map(WeightedEndpoint::from).collect());
+            let endpoints: Vec<_> = urls.filter_map(|url| Some(Endpoint::parse(url).ok()?.into())).collect();
+            // A member that restarts knows no client URLs until it has replayed its log.
+            if !endpoints.is_empty() {
+                self.upstream.members.set_endpoints(endpoints);
+            }
             self.peer_urls = members.into_iter().flat_map(|member| member.peer_urls).collect();
             self.peer_urls.sort();
             self.is_failing = false;

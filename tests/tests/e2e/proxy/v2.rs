@@ -266,6 +266,8 @@ fn member_with_auth_and_nospace_alarm_counts_as_available() -> anyhow::Result<()
         node.spawn()?;
         proxy.process.wait_for_output("marked endpoint available")?;
         ensure!(proxy.http_request("GET", "/v2/keys/k")?.status == 401);
+        let log = proxy.process.output();
+        ensure!(!log.contains(r#""endpoints":"""#), "the restart has emptied the list: {log}");
     }
     Ok(())
 }
