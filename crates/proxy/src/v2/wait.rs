@@ -47,9 +47,7 @@ impl ResumableWatch {
             return None;
         }
         let next = match value("waitIndex").filter(|index| !index.is_empty()).map(str::parse::<u64>) {
-            None | Some(Ok(0)) => {
-                response.headers().get("x-etcd-index")?.to_str().ok()?.parse::<u64>().ok()? + 1
-            }
+            None | Some(Ok(0)) => member_index(response)? + 1,
             Some(index) => index.ok()?,
         };
         let others: Vec<&str> = query.split('&').filter(|pair| !pair.starts_with("waitIndex=")).collect();
@@ -78,7 +76,10 @@ impl ResumableWatch {
         mut reply: UpstreamResponse,
         events: &EventSender,
     ) -> Result<(), BoxError> {
+        // The index of the member when the wait continued there.
+        let mut resumed_at = None;
         loop {
+            let mut is_from_history = false;
             let (mut buffer, mut body) = (BytesMut::new(), reply.response.into_body());
             let (mut left, mut moved) = (Box::pin(upstream.members.wait_for_failover(&reply.member)), None);
             let (mut lost, mut must_stay) =
@@ -98,6 +99,8 @@ impl ResumableWatch {
                         continue;
                     }
                     () = &mut lost, if must_stay => None,
+                    // etcd sends nothing more on a stream that it has answered from its history.
+                    () = sleep(RESUME_DELAY), if is_from_history && buffer.is_empty() => None,
                 };
                 let Some(Ok(frame)) = frame else { break };
                 let chunk = frame.into_data().unwrap_or_default();
@@ -112,6 +115,7 @@ impl ResumableWatch {
                     let event = buffer.split().freeze();
                     if self.is_stream {
                         self.next = modified_index(&event).map_or(self.next, |index| index + 1);
+                        is_from_history = resumed_at.is_some_and(|index: u64| self.next - 1 <= index);
                     }
                     if events.send(Ok(Frame::data(event))).await.is_err() {
                         return Ok(());
@@ -128,6 +132,7 @@ impl ResumableWatch {
                 Some(moved) => moved,
                 None => self.resume(upstream).await?,
             };
+            resumed_at = member_index(&reply.response);
         }
     }
 
@@ -144,6 +149,10 @@ impl ResumableWatch {
         }
         Err("no member continues the wait".into())
     }
+}
+
+fn member_index(response: &Response<Incoming>) -> Option<u64> {
+    response.headers().get("x-etcd-index")?.to_str().ok()?.parse().ok()
 }
 
 fn modified_index(event: &[u8]) -> Option<u64> {

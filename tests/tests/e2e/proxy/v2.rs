@@ -218,9 +218,12 @@ fn check_failover(program: &ServerBinary) -> anyhow::Result<()> {
         until(TIMEOUT, || proxy.process.output()[logged..].lines().any(is_about_it).then_some(()))
             .with_context(|| proxy.process.output())?;
         let leader = cluster.member(cluster.wait_leader_among(&others)?).address();
-        ensure!(http_request(leader, "PUT", &format!("/v2/keys/k?value={value}"))?.status < 300);
-        let event = stream.receive()?.context("an event")?;
-        ensure!(event.contains(&format!(r#""node":{{"key":"/k","value":"{value}""#)), "{event}");
+        // The first may be in the history when the wait continues, and the second must follow it.
+        for value in ["first", value] {
+            ensure!(http_request(leader, "PUT", &format!("/v2/keys/k?value={value}"))?.status < 300);
+            let event = stream.receive()?.context("an event")?;
+            ensure!(event.contains(&format!(r#""node":{{"key":"/k","value":"{value}""#)), "{event}");
+        }
         ensure!(proxy.http_request("GET", "/v2/keys/k?quorum=true")?.body_text().contains(value));
         ensure!(proxied_member_index(&cluster, proxy.address)? != used);
         member.resume()?;
