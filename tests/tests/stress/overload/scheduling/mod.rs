@@ -65,8 +65,19 @@ impl MemberFixture {
             .iter()
             .flat_map(|connection| start_calls(connection, "Range", &list_request(), LIST_COUNT))
             .collect();
-        self.wait_queued_or_answered(LARGE, &calls)?;
-        Ok(calls)
+        // What the sockets still take of the responses frees memory, so that a further list can be admitted.
+        let state = || {
+            let length = self.wait_queued_or_answered(LARGE, &calls)?;
+            anyhow::Ok((length, queue_metrics::queue_metric(self.address, "used", LARGE)? as u64))
+        };
+        let mut before = state()?;
+        loop {
+            // Reason to sleep: no event tells that the sockets are full.
+            std::thread::sleep(Duration::from_millis(300));
+            if std::mem::replace(&mut before, state()?) == before {
+                return Ok(calls);
+            }
+        }
     }
 
     /// Like [`Self::send_unread_lists`], with a connection for each list. So only the shares of clients limit them.

@@ -25,9 +25,9 @@ use tonic::Streaming;
 
 use super::queued_requests::{check_stream_has_two_values, two_value_range_request};
 use super::{
-    LARGE, MemberFixture, VALUES, block_on_with_timeout, check_large_values, get_request, large_value,
-    list_request, put_request, read_and_check_lists, read_successful_responses, start_calls, start_uploads,
-    txn_request,
+    LARGE, LIST_COUNT, MemberFixture, VALUES, block_on_with_timeout, check_large_values, get_request,
+    large_value, list_request, put_request, read_and_check_lists, read_successful_responses, start_calls,
+    start_uploads, txn_request,
 };
 
 const LEASE_SECONDS: i64 = 600;
@@ -214,10 +214,10 @@ fn write_waits_for_response_memory_before_it_executes() -> anyhow::Result<()> {
     let server = MemberFixture::start()?;
     server.put_large_values("old-")?;
     let connection = server.connect(2)?;
-    let lists = server.send_unread_lists(&[&connection])?;
-    let waiting = queue_metrics::queue_length(server.address, LARGE)?;
-    let delete = start_calls(&connection, "DeleteRange", &delete_old_keys_request(), 1);
-    queue_metrics::wait_queue_length(server.address, LARGE, |length| length == waiting + 1)?;
+    let mut lists = server.send_unread_lists(&[&connection])?;
+    lists.extend(start_calls(&connection, "DeleteRange", &delete_old_keys_request(), 1));
+    server.wait_queued_or_answered(LARGE, &lists)?;
+    let delete = lists.split_off(LIST_COUNT);
     ensure!(server.cluster.member(0).client()?.get("old-0")?.is_some(), "the waiting write was executed");
     read_and_check_lists(lists)?;
     read_successful_responses(delete, |replies: Vec<DeleteRangeResponse>| {
