@@ -1,4 +1,4 @@
-//! Sequential calls on one connection: probes, reading many keys, and cluster requests.
+//! Sequential calls on one connection: probes and cluster requests.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
+const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 const MEMBER_PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 
 /// A connection that calls one method.
@@ -84,12 +85,11 @@ impl UnaryClient {
         Ok(KeyspaceState { keys: pb::varint_field(&response, 4), revision })
     }
 
-    /// Whether a linearizable read finds `key`. With an empty `key`, it only checks that the server responds.
-    pub(crate) async fn has_key(&mut self, key: &[u8]) -> Result<bool> {
+    /// Checks that the server answers a linearizable read.
+    pub(crate) async fn check_ready(&mut self) -> Result<()> {
         let mut request = Vec::new();
-        pb::put_bytes_field(&mut request, 1, if key.is_empty() { b"probe" } else { key });
-        let response = self.call(&request).await?;
-        Ok(key.is_empty() || pb::length_delimited_fields(&response, 2).next().is_some())
+        pb::put_bytes_field(&mut request, 1, b"probe");
+        self.call(&request).await.map(drop)
     }
 }
 
@@ -136,6 +136,13 @@ pub(crate) async fn add_learner(authority: &str, peer_url: &str) -> Result<u64> 
     let id = pb::length_delimited_fields(&response, 2).next().map_or(0, |member| pb::varint_field(member, 1));
     ensure!(id != 0, "the response contains no member id");
     Ok(id)
+}
+
+/// Removes the member `id` through the member at `authority`.
+pub(crate) async fn remove_member(authority: &str, id: u64) -> Result<()> {
+    let mut request = Vec::new();
+    pb::put_varint_field(&mut request, 1, id);
+    UnaryClient::connect_for_method(authority, MEMBER_REMOVE).await?.call(&request).await.map(drop)
 }
 
 /// Promotes the learner `id` to a voting member, which the leader rejects until it has caught up.

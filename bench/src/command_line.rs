@@ -7,7 +7,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::compare::{BenchSuite, DowntimeSettings, ProxySettings, SYSTEM_NAMES, Settings, scenario_names};
+use crate::compare::{
+    BenchSuite, DowntimeSettings, ProxySettings, SYSTEM_NAMES, Settings, headline_line_names, scenario_names,
+    training_settings,
+};
+use crate::floor;
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
 use crate::stream::{FanoutScenario, SCENARIOS, TargetServer};
 use crate::workload::{LoadKind, WorkloadSpec};
@@ -40,6 +44,8 @@ pub(crate) enum BenchCommand {
     Proxy(ProxySettings),
     /// The pause of a swap from etcd.
     Swap(DowntimeSettings),
+    /// The server that the headline suite measures as the floor.
+    Floor,
 }
 
 /// Parses the command line. Help and errors exit the process.
@@ -50,6 +56,11 @@ pub(crate) fn parse() -> Result<BenchCommand> {
         Some(("stream", matches)) => parse_stream_args(matches),
         Some(("compare", matches)) => parse_compare_args(matches).map(BenchCommand::Compare),
         Some(("overload", matches)) => parse_overload_args(matches).map(BenchCommand::Compare),
+        Some(("size", matches)) => parse_size_args(matches).map(BenchCommand::Compare),
+        Some(("train", matches)) => Ok(BenchCommand::Compare(training_settings(
+            matches.get_one::<String>("kvorum").map(PathBuf::from),
+        ))),
+        Some((floor::COMMAND, _)) => Ok(BenchCommand::Floor),
         Some(("proxy", matches)) => Ok(BenchCommand::Proxy(ProxySettings {
             systems: comma_separated_values(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
@@ -73,6 +84,9 @@ fn cli_definition() -> Command {
         .subcommand(stream_command())
         .subcommand(compare_command())
         .subcommand(overload_command())
+        .subcommand(size_command())
+        .subcommand(train_command())
+        .subcommand(Command::new(floor::COMMAND).hide(true))
         .subcommand(proxy_command())
         .subcommand(swap_command())
 }
@@ -134,6 +148,7 @@ fn load_command() -> Command {
         .arg(number_arg("keys", "10000", "Number of keys; range and fill use all of them"))
         .arg(number_arg("key-size", "8", "Size of a key in bytes"))
         .arg(number_arg("value-size", "256", "Size of a value in bytes"))
+        .arg(flag_arg("compressible", "Values compress to half, instead of being random"))
         .arg(number_arg("seed", "1", "Seed of the random numbers"))
         .arg(
             Arg::new("server-pid")
@@ -203,6 +218,7 @@ fn parse_load_args(matches: &ArgMatches) -> Result<BenchCommand> {
         keys: number("keys").unwrap_or(0),
         key_bytes: count("key-size"),
         value_bytes: count("value-size"),
+        compressible: matches.get_flag("compressible"),
         clients: count("clients"),
         seed: number("seed").unwrap_or(1),
         endpoints: comma_separated_values(matches, "endpoint"),
@@ -244,15 +260,21 @@ fn validate_workload(spec: &WorkloadSpec) -> Result<()> {
     ensure!((1..=10u64.pow(digits)).contains(&spec.keys), "--key-size is too small for this number of keys");
     ensure!(spec.value_bytes <= 48 << 10, "--value-size must be at most 48 KiB");
     ensure!((1..=20_000).contains(&spec.clients), "--clients must be 1 to 20000");
-    ensure!(
-        spec.kind != LoadKind::Fill || spec.fill_txn_fits_buffer(),
-        "a fill writes 128 keys per request, which must be smaller than 64 KiB: use smaller values"
-    );
     Ok(())
 }
 
 fn systems_arg() -> Arg {
     text_arg("systems", "NAMES", SYSTEM_NAMES).default_value("kvorum,etcd")
+}
+
+fn kvorum_flag_arg() -> Arg {
+    text_arg("kvorum-flag", "FLAG", "A flag for every Kvorum, as --NAME=VALUE; can be repeated")
+        .action(ArgAction::Append)
+        .allow_hyphen_values(true)
+}
+
+fn kvorum_flags(matches: &ArgMatches) -> Vec<String> {
+    matches.get_many("kvorum-flag").map(|flags| flags.cloned().collect()).unwrap_or_default()
 }
 
 fn compare_command() -> Command {
@@ -262,17 +284,18 @@ fn compare_command() -> Command {
         .arg(
             text_arg("suite", "NAME", "Measure a suite instead of groups")
                 .value_parser(PossibleValuesParser::new(BenchSuite::ALL.map(BenchSuite::name)))
-                .conflicts_with_all(["only", "cluster", "at", "million"]),
+                .conflicts_with_all(["cluster", "at", "million"]),
         )
         .arg(systems_arg())
         .arg(text_arg("media", "NAMES", "Any of tmpfs, disk [default: both, disk for a suite]"))
-        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join [default: all]"))
+        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join; for the headline suite: its lines [default: all]"))
         .arg(
             number_arg("cluster", "1", "Members per cluster; 1 compares single servers")
                 .value_parser(value_parser!(u64).range(1..=7)),
         )
         .arg(text_arg("at", "PLACES", "Where the clients of a cluster connect: all to the leader, or spread over the members [default: leader,spread]"))
         .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(kvorum_flag_arg())
         .arg(text_arg("dir", "FOLDER", "A folder on the real disk").default_value("/var/tmp"))
         .arg(
             Arg::new("rounds")
@@ -295,7 +318,7 @@ fn compare_command() -> Command {
             number_arg("size", "2000", "The growth suite measures this number of keys, and ten times as many")
                 .value_parser(value_parser!(u64).range(100..=20_000)),
         )
-        .arg(number_arg("million", "1000000", "Number of keys in the measurement with many keys"))
+        .arg(number_arg("million", "1000000", "Number of keys in the groups million and join"))
         .arg(scale_arg())
         .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
         .arg(text_arg("label", "NAME", "Name of the result files [default: the suite, or full, quick, clusterN-full …]"))
@@ -321,23 +344,33 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
     let members = matches.get_one::<u64>("cluster").map_or(1, |&members| members as usize);
     let thorough = if quick { "quick" } else { "full" };
     let profile = if members == 1 { thorough.to_owned() } else { format!("cluster{members}-{thorough}") };
+    let only = comma_separated_values(matches, "only");
+    let (case_groups, loads) = if suite.is_some() { (Vec::new(), only) } else { (only, Vec::new()) };
+    for name in &loads {
+        ensure!(suite == Some(BenchSuite::Headline), "among the suites, only headline has --only");
+        let names = headline_line_names();
+        ensure!(names.contains(&name.as_str()), "unknown line {name}: use one of {}", names.join(", "));
+    }
     Ok(Settings {
         profile: word("label").or_else(|| word("suite")).unwrap_or(profile),
         suite,
         megabytes: matches.get_many("megabytes").map(|sizes| sizes.copied().collect()).unwrap_or_default(),
         rate: matches.get_one::<u64>("rate").copied().context("--rate has a default")?,
-        loads: Vec::new(),
+        loads,
         size: matches.get_one::<u64>("size").copied().context("--size has a default")?,
         systems: comma_separated_values(matches, "systems"),
         media,
-        case_groups: comma_separated_values(matches, "only"),
+        case_groups,
         members,
         routings: comma_separated_values(matches, "at"),
         kvorum: word("kvorum").map(PathBuf::from),
         disk: PathBuf::from(word("dir").unwrap_or_default()),
         rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(if quick { 1 } else { 3 }),
         duration: Duration::try_from_secs_f64(measured).context("a bad --duration")?,
-        million,
+        keys: million,
+        value_bytes: 256,
+        kvorum_flags: kvorum_flags(matches),
+        kvorumctl: None,
         scale: matches.get_one::<u64>("scale").copied().unwrap_or(1),
         results: PathBuf::from(word("results").unwrap_or_default()),
     })
@@ -380,6 +413,65 @@ fn parse_overload_args(matches: &ArgMatches) -> Result<Settings> {
         results: PathBuf::from(word("results").unwrap_or_default()),
         ..Settings::default()
     })
+}
+
+fn size_command() -> Command {
+    Command::new("size")
+        .about("Measures every operation whose cost grows with the data, on one large cluster")
+        .arg(systems_arg().default_value("kvorum"))
+        .arg(
+            number_arg("keys", "1000000", "Number of keys")
+                .value_parser(value_parser!(u64).range(1000..=999_999_999)),
+        )
+        .arg(
+            number_arg("value-size", "256", "Size of a value in bytes")
+                .value_parser(value_parser!(u64).range(16..=100_000)),
+        )
+        .arg(
+            number_arg("members", "3", "Members of the cluster")
+                .value_parser(value_parser!(u64).range(1..=7)),
+        )
+        .arg(seconds_arg("duration", "Duration of each phase of reads or overwrites").default_value("5"))
+        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(text_arg(
+            "kvorumctl",
+            "PATH",
+            "The kvorumctl program, for the restore [default: next to kvorum]",
+        ))
+        .arg(kvorum_flag_arg())
+        .arg(text_arg("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
+        .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
+        .arg(text_arg("label", "NAME", "Name of the result files").default_value(BenchSuite::Size.name()))
+}
+
+fn parse_size_args(matches: &ArgMatches) -> Result<Settings> {
+    let word = |name: &str| matches.get_one::<String>(name).cloned();
+    let number = |name: &str| matches.get_one::<u64>(name).copied().context("each number has a default");
+    let measured = matches.get_one::<f64>("duration").copied().context("--duration has a default")?;
+    ensure!((0.1..=600.0).contains(&measured), "--duration must be 0.1 to 600");
+    Ok(Settings {
+        profile: word("label").unwrap_or_default(),
+        suite: Some(BenchSuite::Size),
+        systems: comma_separated_values(matches, "systems"),
+        media: vec!["disk".to_owned()],
+        keys: number("keys")?,
+        value_bytes: number("value-size")?,
+        members: number("members")? as usize,
+        kvorum: word("kvorum").map(PathBuf::from),
+        kvorumctl: word("kvorumctl").map(PathBuf::from),
+        kvorum_flags: kvorum_flags(matches),
+        disk: PathBuf::from(word("dir").unwrap_or_default()),
+        rounds: 1,
+        duration: Duration::from_secs_f64(measured),
+        results: PathBuf::from(word("results").unwrap_or_default()),
+        ..Settings::default()
+    })
+}
+
+fn train_command() -> Command {
+    Command::new("train")
+        .about("Runs a short mix of loads on a Kvorum that is instrumented for profile-guided optimization")
+        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
 }
 
 fn proxy_command() -> Command {

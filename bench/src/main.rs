@@ -4,12 +4,15 @@
 //! about the server's process.
 
 mod call;
+mod child;
 mod command_line;
 mod compare;
+mod floor;
 mod load;
 mod output;
 mod proc;
 mod stream;
+mod values;
 mod wire;
 mod workload;
 
@@ -65,6 +68,7 @@ async fn run_command(command: BenchCommand) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         BenchCommand::Compare(settings) => compare::run(&settings).await,
+        BenchCommand::Floor => floor::serve().await,
         BenchCommand::Proxy(settings) => compare::run_proxy(&settings).await,
         BenchCommand::Swap(settings) => compare::run_swap(&settings).await,
     }

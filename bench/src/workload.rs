@@ -1,6 +1,6 @@
 //! The requests of each workload, and checks for their responses.
 //!
-//! Values are parts of a random pool, so that no server can benefit from compression. Requests are created per client
+//! Values are parts of a pool, which is random or compresses to half. Requests are created per client
 //! number. This module does not use sockets, and time only for the timestamp in a value.
 
 use std::fmt::Write as _;
@@ -10,6 +10,7 @@ use std::time::Instant;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
+use crate::values::value_pool;
 use crate::wire::{grpc, protobuf as pb};
 
 /// etcd's default limit of operations per transaction.
@@ -60,7 +61,7 @@ pub(crate) enum LoadKind {
     V2Cas,
     /// A v2 POST that creates an in-order key.
     V2Post,
-    /// Writes `keys` keys in order, with 128 per transaction.
+    /// Writes `keys` keys in order, with up to 128 per transaction.
     Fill,
     /// Writes `keys` keys in order, with one put each.
     FillEach,
@@ -152,6 +153,8 @@ pub(crate) struct WorkloadSpec {
     pub(crate) key_bytes: usize,
     /// Size of each value in bytes.
     pub(crate) value_bytes: usize,
+    /// Whether values compress to half; otherwise they are random.
+    pub(crate) compressible: bool,
     /// Number of concurrent clients.
     pub(crate) clients: usize,
     /// The seed of the random numbers.
@@ -161,9 +164,9 @@ pub(crate) struct WorkloadSpec {
 }
 
 impl WorkloadSpec {
-    /// Whether a transaction of a [`LoadKind::Fill`] fits into the 64 KiB that the generator can send at once.
-    pub(crate) fn fill_txn_fits_buffer(&self) -> bool {
-        (self.value_bytes + self.key_bytes + 32) * (TXN_OPS as usize) < 64 << 10
+    /// The puts in a transaction of a [`LoadKind::Fill`]: what fits into the 64 KiB that the generator can send at once.
+    pub(crate) fn fill_txn_puts(&self) -> u64 {
+        (u64::from(u16::MAX) / (self.value_bytes + self.key_bytes + 32) as u64).clamp(1, TXN_OPS)
     }
 
     fn keys_per_page(&self) -> u64 {
@@ -213,11 +216,12 @@ impl Workload {
     pub(crate) fn new(spec: WorkloadSpec) -> Self {
         let mut rng = Rng(spec.seed);
         let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let pool = (0..POOL_BYTES + spec.value_bytes * 2).map(|_| {
-            let at = rng.next_below(if spec.kind.grpc_method().is_some() { 256 } else { 64 });
-            if spec.kind.grpc_method().is_some() { at as u8 } else { alphabet[at as usize] }
-        });
-        let pool = pool.collect();
+        let mut pool = value_pool(&mut rng, POOL_BYTES + spec.value_bytes * 2, spec.compressible);
+        if spec.kind.grpc_method().is_none() {
+            for byte in &mut pool {
+                *byte = alphabet[*byte as usize % 64];
+            }
+        }
         let clients = vec![ClientState::default(); spec.clients];
         Self { spec, rng, pool, clients, next_key: 0, key: Vec::new(), text: String::new(), part: Vec::new() }
     }
@@ -275,7 +279,7 @@ impl Workload {
             }
             LoadKind::Cas => self.encode_cas(client, out),
             LoadKind::Fill => {
-                operations = TXN_OPS.min(self.spec.keys - self.next_key);
+                operations = self.spec.fill_txn_puts().min(self.spec.keys - self.next_key);
                 for _ in 0..operations {
                     let mut put = std::mem::take(&mut self.part);
                     put.clear();
@@ -511,6 +515,7 @@ mod tests {
             keys,
             key_bytes: 8,
             value_bytes: 256,
+            compressible: false,
             clients: 2,
             seed: 1,
             endpoints,

@@ -22,6 +22,8 @@ pub(super) struct LoadCase {
     pub(super) keys: u64,
     /// Size of a value in bytes.
     pub(super) value_bytes: usize,
+    /// Whether values compress to half.
+    pub(super) compressible: bool,
     /// Where the clients connect; `None` for single servers.
     pub(super) routing: Option<ClientRouting>,
 }
@@ -29,7 +31,7 @@ pub(super) struct LoadCase {
 impl LoadCase {
     /// A measurement of a single server.
     pub(super) const fn new(kind: LoadKind, clients: usize) -> Self {
-        Self { kind, clients, keys: 10_000, value_bytes: 256, routing: None }
+        Self { kind, clients, keys: 10_000, value_bytes: 256, compressible: false, routing: None }
     }
 
     /// A measurement of a cluster.
@@ -39,8 +41,8 @@ impl LoadCase {
 
     /// Its requests to `endpoints`.
     pub(super) fn workload(&self, seed: u64, endpoints: Vec<String>) -> WorkloadSpec {
-        let Self { kind, clients, keys, value_bytes, .. } = *self;
-        WorkloadSpec { kind, keys, key_bytes: 8, value_bytes, clients, seed, endpoints }
+        let Self { kind, clients, keys, value_bytes, compressible, .. } = *self;
+        WorkloadSpec { kind, keys, key_bytes: 8, value_bytes, compressible, clients, seed, endpoints }
     }
 
     /// Its name in tables.
@@ -64,7 +66,7 @@ pub(super) struct LoadCaseGroup {
     pub(super) cases: &'static [LoadCase],
 }
 
-/// The group with many keys, which is measured separately.
+/// The group that is a size run of a single server.
 pub(super) const MILLION: &str = "million";
 
 /// All other groups.
@@ -106,7 +108,7 @@ pub(super) const GROUPS: [LoadCaseGroup; 5] = [
     },
 ];
 
-/// The group in which a member joins a cluster with many keys, which is measured separately.
+/// The group that is a size run of a cluster.
 pub(super) const JOIN: &str = "join";
 
 /// All other groups of clusters.

@@ -129,17 +129,33 @@ impl Cluster {
         measured: Duration,
     ) -> Result<(LoadReport, u64)> {
         let leader = self.leader().await?;
-        let endpoints = self.endpoints(case.routing.unwrap_or(ClientRouting::Leader), leader.index);
-        let plan = LoadPlan {
+        let report = load::run(&self.load_plan(case, seed, leader.index, warm_up, measured)).await?;
+        Ok((report, self.leader().await?.term.saturating_sub(leader.term)))
+    }
+
+    /// The plan of one measurement.
+    pub(super) fn load_plan(
+        &self,
+        case: &LoadCase,
+        seed: u64,
+        leader: usize,
+        warm_up: Duration,
+        measured: Duration,
+    ) -> LoadPlan {
+        let endpoints = self.endpoints(case.routing.unwrap_or(ClientRouting::Leader), leader);
+        LoadPlan {
             connections: CONNECTIONS.next_multiple_of(endpoints.len()),
             workload: case.workload(seed, endpoints),
             rate: None,
             until: EndCondition::Elapsed { warm_up, measured },
             show_progress: std::io::stderr().is_terminal(),
             server_pids: self.pids(),
-        };
-        let report = load::run(&plan).await?;
-        Ok((report, self.leader().await?.term.saturating_sub(leader.term)))
+        }
+    }
+
+    /// All members, to restart, add or remove one.
+    pub(super) fn servers_mut(&mut self) -> &mut Vec<ServerProcess> {
+        &mut self.servers
     }
 
     /// All members.

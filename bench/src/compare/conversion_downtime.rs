@@ -45,6 +45,7 @@ pub(crate) async fn run(settings: &DowntimeSettings) -> Result<ExitCode> {
         keys: (settings.bytes / STORED_BYTES).max(1),
         key_bytes: 9,
         value_bytes: VALUE_BYTES,
+        compressible: false,
         clients: FILL_CLIENTS,
         seed: 1,
         endpoints: vec![leader.clone()],

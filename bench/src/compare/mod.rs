@@ -8,9 +8,6 @@ mod certificates;
 mod cluster;
 mod conversion_downtime;
 mod machine;
-mod many_keys;
-mod member_join;
-mod prefill;
 mod proxy;
 mod server;
 mod settings;
@@ -19,7 +16,6 @@ mod suite;
 mod systems;
 mod table;
 
-use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -27,13 +23,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use self::cluster::Cluster;
 pub(crate) use self::conversion_downtime::{DowntimeSettings, run as run_swap};
-use self::many_keys::ManyKeysResult;
-use self::member_join::JoinMeasurement;
 pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 
 use self::cases::{ClientRouting, LoadCaseGroup};
 pub(crate) use self::settings::{BenchSuite, Settings};
-pub(crate) use self::suite::scenario_names;
+pub(crate) use self::suite::{headline_line_names, scenario_names, training_settings};
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::ServerProgram;
 use self::table::{ComparisonResults, LoadSample};
@@ -67,8 +61,7 @@ fn estimate_run_seconds(settings: &Settings) -> u64 {
     let case = (settings.duration + WARM_UP).as_secs_f64() + 0.5;
     // Starting, filling and restarting a server takes some seconds per group.
     let round: f64 = wanted.map(|group| 5.0 + settings.selected_cases(group).count() as f64 * case).sum();
-    let million =
-        if settings.is_group_selected(many) { 20.0 + settings.million as f64 / 25_000.0 } else { 0.0 };
+    let million = if settings.is_group_selected(many) { 40.0 + settings.keys as f64 / 25_000.0 } else { 0.0 };
     let each = round * settings.rounds as f64 + million;
     let all = each * settings.systems.len() as f64 * settings.media.len() as f64;
     all as u64 + streams::estimate_run_seconds(settings)
@@ -77,7 +70,11 @@ fn estimate_run_seconds(settings: &Settings) -> u64 {
 /// Measures everything, prints the tables and writes the result files.
 pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
     check_settings(settings)?;
-    let systems = systems::find_server_programs(&settings.systems, settings.kvorum.as_deref())?;
+    let mut systems = systems::find_server_programs(&settings.systems, settings.kvorum.as_deref())?;
+    for system in systems.iter_mut().filter(|system| system.is_kvorum()) {
+        system.flags.extend_from_slice(&settings.kvorum_flags);
+        system.version = [std::slice::from_ref(&system.version), &settings.kvorum_flags].concat().join(" ");
+    }
     let mut results = ComparisonResults {
         date: time::OffsetDateTime::now_utc().date().to_string(),
         profile: settings.profile.clone(),
@@ -88,13 +85,16 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
         rounds: settings.rounds,
         seconds: settings.duration.as_secs_f64(),
         samples: Vec::new(),
-        million: Vec::new(),
-        joins: Vec::new(),
+        phases: Vec::new(),
         flows: Vec::new(),
         broken: Vec::new(),
     };
     if let Some(suite) = settings.suite {
         suite::measure_suite(suite, settings, &systems, &mut results).await;
+        if settings.is_training() {
+            ensure!(results.broken.is_empty(), "{} loads of the training run failed", results.broken.len());
+            return Ok(ExitCode::SUCCESS);
+        }
         return write_results(settings, &results);
     }
     let minutes = estimate_run_seconds(settings).div_ceil(60);
@@ -103,7 +103,7 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
         measure_case_groups(settings, &systems, medium, &mut results).await;
         let (_, many) = settings.case_groups();
         if settings.is_group_selected(many) {
-            measure_many_keys(settings, &systems, medium, &mut results).await;
+            suite::size::measure_systems(settings, &systems, medium, &mut results).await;
         }
     }
     if settings.members == 1 && settings.is_group_selected(streams::GROUP) {
@@ -136,50 +136,6 @@ async fn measure_case_groups(
             }
         }
     }
-}
-
-async fn measure_many_keys(
-    settings: &Settings,
-    systems: &[ServerProgram],
-    medium: &str,
-    results: &mut ComparisonResults,
-) {
-    for system in systems {
-        eprintln!("bench: {medium}, {} keys, {}", settings.million, system.name);
-        let done = if settings.members == 1 {
-            measure_many_keys_of_system(settings, system, medium)
-                .await
-                .map(|found| results.million.push(found))
-        } else {
-            measure_join(settings, system, medium).await.map(|found| results.joins.push(found))
-        };
-        if let Err(error) = done {
-            results.record_failure(medium, settings.case_groups().1, system, &error);
-        }
-    }
-}
-
-async fn measure_many_keys_of_system(
-    settings: &Settings,
-    system: &ServerProgram,
-    medium: &str,
-) -> Result<ManyKeysResult> {
-    let dir = settings.temp_dir(medium)?;
-    let show_progress = std::io::stderr().is_terminal();
-    many_keys::measure(system, medium, dir.path(), settings.million, show_progress).await
-}
-
-async fn measure_join(settings: &Settings, system: &ServerProgram, medium: &str) -> Result<JoinMeasurement> {
-    let dir = settings.temp_dir(medium)?;
-    let show_progress = std::io::stderr().is_terminal();
-    member_join::measure_catch_up(
-        system,
-        medium,
-        dir.path(),
-        (settings.members, settings.million),
-        show_progress,
-    )
-    .await
 }
 
 async fn measure_case_group(

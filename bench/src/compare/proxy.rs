@@ -95,7 +95,7 @@ async fn measure(
         command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?,
     );
     let ready = async {
-        while async { UnaryClient::connect(&authority).await?.has_key(b"a").await }.await.is_err() {
+        while async { UnaryClient::connect(&authority).await?.check_ready().await }.await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
     };
@@ -118,6 +118,7 @@ async fn measure_unary_calls(proxy: &TargetServer) -> Result<Vec<Measurement>> {
             keys: 10_000,
             key_bytes: 8,
             value_bytes: 256,
+            compressible: false,
             clients: 64,
             seed: 0,
             endpoints,

@@ -3,19 +3,21 @@
 //! INVARIANT: the process is stopped with its `ServerProcess`, unless this program is killed with SIGKILL.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::certificates::Certificates;
 use super::systems::ServerProgram;
 use crate::call::UnaryClient;
+use crate::child::{ChildProcess, isolated_command};
 use crate::proc::{self, MemoryUsage};
 
 const READY_TIMEOUT: Duration = Duration::from_mins(3);
@@ -62,6 +64,31 @@ impl MemberConfig {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://127.0.0.1:{}", self.peer_port)
     }
+
+    /// The command with which `tool` restores `snapshot` for this member alone.
+    pub(super) fn restore_command(&self, tool: &Path, snapshot: &Path) -> Result<Command> {
+        let (mut command, peer) = (self.logged_command(tool)?, self.peer_url());
+        command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(self.dir.join("data"));
+        command.args(["--name", &self.name, "--initial-advertise-peer-urls", &peer]);
+        command.args(["--initial-cluster", &format!("{}={peer}", self.name)]);
+        Ok(command)
+    }
+
+    /// A command whose output goes to the member's log.
+    fn logged_command(&self, program: &Path) -> Result<Command> {
+        let log = File::options().create(true).append(true).open(self.dir.join("log"))?;
+        let mut command = isolated_command(program);
+        command.stdout(log.try_clone()?).stderr(log);
+        Ok(command)
+    }
+
+    /// The last lines of the member's log.
+    pub(super) fn log_tail(&self) -> String {
+        let text = std::fs::read(self.dir.join("log")).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let lines: Vec<&str> = text.lines().collect();
+        lines[lines.len().saturating_sub(10)..].join("\n")
+    }
 }
 
 /// The settings of the cluster that a member starts in.
@@ -79,16 +106,15 @@ impl InitialCluster {
         Self { members: members.join(","), state: "new" }
     }
 
-    /// The existing cluster with `newcomer`, which was already added to it.
-    pub(super) fn with_member(&self, newcomer: &MemberConfig) -> Self {
-        let members = format!("{},{}={}", self.members, newcomer.name, newcomer.peer_url());
-        Self { members, state: "existing" }
+    /// An existing cluster, to which all of `configs` were already added.
+    pub(super) fn existing(configs: &[MemberConfig]) -> Self {
+        Self { state: "existing", ..Self::new(configs) }
     }
 }
 
 /// A running server.
 pub(super) struct ServerProcess {
-    child: Child,
+    child: ChildProcess,
     config: MemberConfig,
     initial_cluster: InitialCluster,
 }
@@ -115,7 +141,7 @@ impl ServerProcess {
 
     /// Waits until a linearizable read succeeds.
     pub(super) async fn wait_ready(&mut self, system: &ServerProgram) -> Result<()> {
-        self.wait_for_key(b"").await.with_context(|| format!("{} did not start", system.name))
+        self.wait_for_read().await.with_context(|| format!("{} did not start", system.name))
     }
 
     /// Restarts the process after `stop` or `kill` without waiting.
@@ -124,40 +150,24 @@ impl ServerProcess {
         Ok(())
     }
 
-    /// Restarts the server after `stop` or `kill`. Returns the time from the start of the process until a
-    /// linearizable read finds `key`.
-    pub(super) async fn restart(&mut self, system: &ServerProgram, key: &[u8]) -> Result<Duration> {
-        let begin = Instant::now();
-        self.relaunch(system)?;
-        self.wait_for_key(key).await.with_context(|| format!("{} did not start again", system.name))?;
-        Ok(begin.elapsed())
-    }
-
-    /// Waits until a linearizable read finds `key`.
-    pub(super) async fn wait_for_key(&mut self, key: &[u8]) -> Result<()> {
+    async fn wait_for_read(&mut self) -> Result<()> {
         let authority = self.client_address();
         let begin = Instant::now();
-        loop {
-            let found = async { UnaryClient::connect(&authority).await?.has_key(key).await }.await;
-            if matches!(found, Ok(true)) {
-                return Ok(());
-            }
+        while let Err(error) = async { UnaryClient::connect(&authority).await?.check_ready().await }.await {
             self.check_alive()?;
             if begin.elapsed() > READY_TIMEOUT {
-                let reason = found.err().unwrap_or_else(|| anyhow!("the key does not exist"));
-                return Err(
-                    reason.context(format!("no successful response in {} s", READY_TIMEOUT.as_secs()))
-                );
+                return Err(error.context(format!("no successful response in {} s", READY_TIMEOUT.as_secs())));
             }
             sleep(POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
     /// An error with the end of its log if the process has exited.
     pub(super) fn check_alive(&mut self) -> Result<()> {
-        match self.child.try_wait()? {
+        match self.child.0.try_wait()? {
             None => Ok(()),
-            Some(status) => bail!("it exited with {status}; its log ends with:\n{}", self.log_tail()),
+            Some(status) => bail!("it exited with {status}; its log ends with:\n{}", self.config.log_tail()),
         }
     }
 
@@ -169,14 +179,14 @@ impl ServerProcess {
 
     /// Sends SIGTERM.
     pub(super) fn terminate(&self) -> Result<()> {
-        let pid = Pid::from_child(&self.child);
+        let pid = Pid::from_child(&self.child.0);
         kill_process(pid, Signal::TERM).context("cannot send SIGTERM")
     }
 
     /// Waits until it has exited after SIGTERM.
     pub(super) async fn wait_for_exit(&mut self) -> Result<()> {
         let begin = Instant::now();
-        while self.child.try_wait()?.is_none() {
+        while self.child.0.try_wait()?.is_none() {
             if begin.elapsed() > STOP_TIMEOUT {
                 self.kill()?;
                 bail!("the server did not exit within {} s after SIGTERM", STOP_TIMEOUT.as_secs());
@@ -188,8 +198,8 @@ impl ServerProcess {
 
     /// Kills it with SIGKILL.
     pub(super) fn kill(&mut self) -> Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
+        self.child.0.kill()?;
+        self.child.0.wait()?;
         Ok(())
     }
 
@@ -205,7 +215,7 @@ impl ServerProcess {
 
     /// Its process id.
     pub(super) fn pid(&self) -> u32 {
-        self.child.id()
+        self.child.0.id()
     }
 
     /// Its current memory.
@@ -215,26 +225,18 @@ impl ServerProcess {
 
     /// The disk usage of its data, as reported by `du`.
     pub(super) fn disk_bytes(&self) -> Result<u64> {
-        disk_usage_bytes(&self.config.dir.join("data"))
+        Ok(disk_usage_bytes(&self.config.dir.join("data"))?)
     }
 
-    /// The cluster settings of this member.
-    pub(super) fn initial_cluster(&self) -> &InitialCluster {
-        &self.initial_cluster
+    /// Its settings.
+    pub(super) fn config(&self) -> &MemberConfig {
+        &self.config
     }
 
-    fn log_tail(&self) -> String {
-        let text = std::fs::read(self.config.dir.join("log")).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(10)..].join("\n")
-    }
-}
-
-impl Drop for ServerProcess {
-    fn drop(&mut self) {
-        // It may have exited already, and an error cannot be handled here.
-        let _ = self.kill();
+    /// Kills it, and deletes its data.
+    pub(super) fn delete(mut self) -> Result<()> {
+        self.kill()?;
+        std::fs::remove_dir_all(self.config.dir.join("data")).context("cannot delete a member's data")
     }
 }
 
@@ -259,15 +261,19 @@ pub(super) async fn wait_until_idle(servers: &[ServerProcess]) -> Result<()> {
     Ok(())
 }
 
-fn spawn(system: &ServerProgram, config: &MemberConfig, initial_cluster: &InitialCluster) -> Result<Child> {
-    let log = File::options().create(true).append(true).open(config.dir.join("log"))?;
+fn spawn(
+    system: &ServerProgram,
+    config: &MemberConfig,
+    initial_cluster: &InitialCluster,
+) -> Result<ChildProcess> {
     let plain = format!("http://127.0.0.1:{}", config.client_port);
     let (client, tls_flags) = match &config.tls {
         Some((port, flags)) => (format!("https://127.0.0.1:{port},{plain}"), flags.as_slice()),
         None => (plain, [].as_slice()),
     };
     let peer = config.peer_url();
-    Command::new(&system.program)
+    let mut command = config.logged_command(&system.program)?;
+    command
         .args(["--name", &config.name, "--data-dir"])
         .arg(config.dir.join("data"))
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
@@ -279,23 +285,21 @@ fn spawn(system: &ServerProgram, config: &MemberConfig, initial_cluster: &Initia
             initial_cluster.state,
         ])
         .args(tls_flags)
-        .args(&system.flags)
-        // Ignore ETCD_ variables of the user's environment.
-        .env_clear()
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log)
-        .spawn()
-        .with_context(|| format!("cannot start {}", system.name))
+        .args(&system.flags);
+    ChildProcess::spawn(&mut command)
 }
 
-fn disk_usage_bytes(path: &Path) -> Result<u64> {
+fn disk_usage_bytes(path: &Path) -> std::io::Result<u64> {
     let metadata = std::fs::symlink_metadata(path)?;
     // The kernel counts blocks of 512 bytes, regardless of the file system's block size.
     let mut bytes = metadata.blocks() * 512;
     if metadata.is_dir() {
         for entry in std::fs::read_dir(path)? {
-            bytes += disk_usage_bytes(&entry?.path())?;
+            bytes += match disk_usage_bytes(&entry?.path()) {
+                // A running server can delete a file after the listing.
+                Err(error) if error.kind() == ErrorKind::NotFound => 0,
+                counted => counted?,
+            };
         }
     }
     Ok(bytes)

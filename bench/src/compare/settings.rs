@@ -22,6 +22,10 @@ pub(crate) enum BenchSuite {
     Growth,
     /// Noisy clients beside a quiet one.
     Overload,
+    /// Every operation whose cost grows with the data, on one large cluster.
+    Size,
+    /// A training run for profile-guided optimization, whose figures are not reported.
+    Train,
 }
 
 impl BenchSuite {
@@ -35,12 +39,14 @@ impl BenchSuite {
             Self::Kubernetes => "kubernetes",
             Self::Growth => "growth",
             Self::Overload => "overload",
+            Self::Size => "size",
+            Self::Train => "train",
         }
     }
 }
 
 /// The settings of a comparison.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Settings {
     /// The name of the result files.
     pub(crate) profile: String,
@@ -58,6 +64,10 @@ pub(crate) struct Settings {
     pub(crate) routings: Vec<String>,
     /// The path of kvorum, if it is not next to this program.
     pub(crate) kvorum: Option<PathBuf>,
+    /// Flags for every Kvorum among the systems.
+    pub(crate) kvorum_flags: Vec<String>,
+    /// The path of kvorumctl, if it is not next to kvorum.
+    pub(crate) kvorumctl: Option<PathBuf>,
     /// A directory on the real disk.
     pub(crate) disk: PathBuf,
     /// Number of repetitions of each measurement.
@@ -68,12 +78,14 @@ pub(crate) struct Settings {
     pub(crate) megabytes: Vec<u64>,
     /// Requests per second in the Kubernetes suite.
     pub(crate) rate: u64,
-    /// Names of the loads of the overload suite; empty for all.
+    /// Names of the loads of the overload suite, or of the lines of the headline suite; empty for all.
     pub(crate) loads: Vec<String>,
     /// The smaller size of the growth suite.
     pub(crate) size: u64,
-    /// Number of keys in the measurement with many keys.
-    pub(crate) million: u64,
+    /// Number of keys in a size run.
+    pub(crate) keys: u64,
+    /// Size of a value in a size run.
+    pub(crate) value_bytes: u64,
     /// Divides the counts of streaming scenarios.
     pub(crate) scale: u64,
     /// The directory for the result files.
@@ -81,6 +93,11 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Whether this is a training run, which stops members with SIGTERM and does not wait until they are idle.
+    pub(super) fn is_training(&self) -> bool {
+        self.suite == Some(BenchSuite::Train)
+    }
+
     pub(super) fn is_group_selected(&self, group: &str) -> bool {
         self.case_groups.is_empty() || self.case_groups.iter().any(|name| name == group)
     }

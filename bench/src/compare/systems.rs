@@ -5,6 +5,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+use crate::child::isolated_command;
+
 /// The quota of etcd's database in bytes. The default of 2 GiB would stop the writes.
 const QUOTA_BYTES: &str = "68719476736";
 
@@ -25,6 +27,25 @@ pub(super) struct ServerProgram {
     pub(super) flags: Vec<String>,
 }
 
+impl ServerProgram {
+    pub(super) fn is_kvorum(&self) -> bool {
+        self.version.starts_with("Kvorum")
+    }
+
+    /// The program that restores its snapshots: the one next to it, unless `kvorumctl` is given for Kvorum.
+    pub(super) fn restore_tool(&self, kvorumctl: Option<&Path>) -> Result<PathBuf> {
+        let tool = match (self.is_kvorum(), kvorumctl) {
+            (true, Some(given)) => given.to_owned(),
+            (true, None) => self.program.with_file_name("kvorumctl"),
+            (false, _) if self.version.starts_with("etcd 3.4.") => self.program.with_file_name("etcdctl"),
+            (false, _) => self.program.with_file_name("etcdutl"),
+        };
+        let hint = if self.is_kvorum() { ": build it, or give --kvorumctl PATH" } else { "" };
+        ensure!(tool.is_file(), "the restore needs {}, which was not found{hint}", tool.display());
+        Ok(tool)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ServerKind {
     Etcd,
@@ -40,7 +61,7 @@ struct ServerVersion {
 
 impl ServerVersion {
     fn query_from_binary(program: &Path) -> Result<Self> {
-        let output = Command::new(program).arg("--version").env_clear().stdin(Stdio::null()).output();
+        let output = isolated_command(program).arg("--version").output();
         let output = output.with_context(|| format!("cannot start {}", program.display()))?;
         Self::parse(&String::from_utf8_lossy(&output.stdout))
             .with_context(|| format!("{} is neither etcd nor Kvorum", program.display()))

@@ -5,8 +5,6 @@ use std::fmt::Write as _;
 use serde::{Deserialize, Serialize};
 
 use super::machine::MachineInfo;
-use super::many_keys::ManyKeysResult;
-use super::member_join::JoinMeasurement;
 use super::settings::{BenchSuite, Settings};
 use super::systems::ServerProgram;
 use crate::load::LoadReport;
@@ -94,10 +92,8 @@ pub(super) struct ComparisonResults {
     pub(super) seconds: f64,
     /// All measurements of all rounds.
     pub(super) samples: Vec<LoadSample>,
-    /// Results with many keys, measured once.
-    pub(super) million: Vec<ManyKeysResult>,
-    /// Results of a member joining a cluster with many keys, measured once.
-    pub(super) joins: Vec<JoinMeasurement>,
+    /// The phases of size runs.
+    pub(super) phases: Vec<ScenarioRun>,
     /// The results of all streaming scenarios.
     pub(super) flows: Vec<ScenarioRun>,
     /// Groups in which a server failed, with the error.
@@ -250,8 +246,6 @@ impl ComparisonResults {
         out.push('\n');
         for medium in ["tmpfs", "disk"] {
             self.render_load_cases(medium, &mut out);
-            self.render_many_keys_table(medium, &mut out);
-            self.render_member_joins(medium, &mut out);
         }
         render_scenarios(self, &mut out);
         for sample in self.samples.iter().filter(|sample| sample.elections > 0) {
@@ -336,108 +330,6 @@ impl ComparisonResults {
         }
         grid.render(out);
     }
-
-    fn render_member_joins(&self, medium: &str, out: &mut String) {
-        let found: Vec<&JoinMeasurement> = self.joins.iter().filter(|join| join.medium == medium).collect();
-        let Some(first) = found.first() else { return };
-        let _ =
-            writeln!(out, "### A member joins with {} keys of 256-byte values, on {medium}\n", first.keys);
-        let head = vec![
-            "what",
-            "system",
-            "fill keys/s",
-            "fill CPU us/key",
-            "caught up s",
-            "voter s",
-            "CPU s others",
-            "newcomer",
-            "peak MiB newcomer",
-            "its disk MiB",
-            "peak MiB leader",
-            "its disk",
-        ];
-        let named =
-            |name: &str| found.iter().find(|join| join.system == name).map(|join| member_join_columns(join));
-        let ordered: Vec<(&str, [f64; 10])> =
-            self.systems.iter().filter_map(|(name, _)| Some((name.as_str(), named(name)?))).collect();
-        let row = |what: &str, system: &str, numbers: Vec<String>| {
-            [vec![what.to_owned(), system.to_owned()], numbers].concat()
-        };
-        let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
-        for (name, numbers) in &ordered {
-            grid.rows.push(row("join", name, numbers.map(format_number).to_vec()));
-        }
-        if let Some(((ours, our_numbers), others)) = ordered.split_first() {
-            for (other, numbers) in others {
-                let ratios = our_numbers.iter().zip(numbers).map(|(&ours, &other)| format_ratio(ours, other));
-                grid.rows.push(row("", &format!("{ours} / {other}"), ratios.collect()));
-            }
-        }
-        grid.render(out);
-    }
-
-    fn render_many_keys_table(&self, medium: &str, out: &mut String) {
-        let found: Vec<&ManyKeysResult> =
-            self.million.iter().filter(|million| million.medium == medium).collect();
-        let Some(first) = found.first() else { return };
-        let _ = writeln!(out, "### {} keys of 8 bytes with 256-byte values, on {medium}\n", first.keys);
-        let mut grid = TextTable {
-            head: to_strings(&[
-                "what",
-                "system",
-                "fill keys/s",
-                "fill CPU us/key",
-                "RSS MiB",
-                "anon",
-                "peak",
-                "disk MiB",
-                "restart s",
-                "RSS then",
-                "kill -9 s",
-                "page ms first",
-                "middle",
-                "last",
-                "max",
-                "walk s",
-            ]),
-            rows: Vec::new(),
-        };
-        let ordered: Vec<&ManyKeysResult> = self
-            .systems
-            .iter()
-            .filter_map(|(name, _)| found.iter().copied().find(|million| million.system == *name))
-            .collect();
-        for million in &ordered {
-            let mut row = vec!["keys".to_owned(), million.system.clone()];
-            row.extend(many_keys_columns(million).map(format_number));
-            grid.rows.push(row);
-        }
-        if let Some((ours, others)) = ordered.split_first() {
-            for other in others {
-                let mut row = vec![String::new(), format!("{} / {}", ours.system, other.system)];
-                let pairs = many_keys_columns(ours).into_iter().zip(many_keys_columns(other));
-                row.extend(pairs.map(|(ours, other)| format_ratio(ours, other)));
-                grid.rows.push(row);
-            }
-        }
-        grid.render(out);
-    }
-}
-
-fn member_join_columns(join: &JoinMeasurement) -> [f64; 10] {
-    let mib_of = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    [
-        join.fill.throughput,
-        join.fill.server_cpu_us.unwrap_or(0.0),
-        join.caught_up_seconds,
-        join.voter_seconds,
-        join.others_cpu_seconds,
-        join.newcomer_cpu_seconds,
-        kib_to_mib(join.newcomer.peak_kib),
-        mib_of(join.newcomer_disk_bytes),
-        kib_to_mib(join.leader.peak_kib),
-        mib_of(join.leader_disk_bytes),
-    ]
 }
 
 fn row_cells(label: &str, name: &str, row: &MedianRow) -> Vec<String> {
@@ -473,26 +365,6 @@ fn ratio_cells(name: &str, ours: &MedianRow, other: &MedianRow) -> Vec<String> {
         String::new(),
         String::new(),
         String::new(),
-    ]
-}
-
-fn many_keys_columns(million: &ManyKeysResult) -> [f64; 14] {
-    let ManyKeysResult { fill, memory, memory_restarted, walk, .. } = million;
-    [
-        fill.throughput,
-        fill.server_cpu_us.unwrap_or(0.0),
-        kib_to_mib(memory.rss_kib),
-        kib_to_mib(memory.anon_kib),
-        kib_to_mib(memory.peak_kib),
-        million.disk_bytes as f64 / f64::from(1 << 20),
-        million.restart_seconds,
-        kib_to_mib(memory_restarted.rss_kib),
-        million.crash_seconds,
-        walk.first_ms,
-        walk.middle_ms,
-        walk.last_ms,
-        walk.max_ms,
-        walk.seconds,
     ]
 }
 

@@ -54,8 +54,7 @@ fn results_from_samples(samples: Vec<LoadSample>) -> ComparisonResults {
         rounds: 3,
         seconds: 2.0,
         samples,
-        million: Vec::new(),
-        joins: Vec::new(),
+        phases: Vec::new(),
         flows: Vec::new(),
         broken: Vec::new(),
     }

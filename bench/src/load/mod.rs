@@ -28,7 +28,7 @@ pub(crate) use self::stats::{CallStats, LatencyPercentiles};
 use crate::proc;
 use crate::wire::http1::Http1Codec;
 use crate::wire::http2::Http2Codec;
-use crate::workload::{LoadKind, Workload, WorkloadSpec};
+use crate::workload::{LoadKind, TXN_OPS, Workload, WorkloadSpec};
 
 /// Timeout for running calls at the end of a run.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -335,7 +335,7 @@ fn build_report(
 pub(crate) async fn prefill_keys(workload: &WorkloadSpec, show_progress: bool) -> Result<()> {
     let Some(kind) = workload.kind.required_prefill() else { return Ok(()) };
     let kind =
-        if kind == LoadKind::Fill && !workload.fill_txn_fits_buffer() { LoadKind::FillEach } else { kind };
+        if kind == LoadKind::Fill && workload.fill_txn_puts() < TXN_OPS { LoadKind::FillEach } else { kind };
     let workload =
         WorkloadSpec { kind, clients: if kind == LoadKind::Fill { 8 } else { 64 }, ..workload.clone() };
     let until = EndCondition::Calls(u64::MAX);

@@ -52,6 +52,7 @@ fn load_plan(authority: String, until: EndCondition, rate: Option<f64>) -> LoadP
         keys: 100,
         key_bytes: 8,
         value_bytes: 16,
+        compressible: false,
         clients: 4,
         seed: 1,
         endpoints,

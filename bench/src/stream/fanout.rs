@@ -53,7 +53,7 @@ impl FanoutScenario {
     /// One key per watch.
     pub(crate) const OWN_KEYS: Self = Self { own_keys: true, own_streams: false, puts_per_second: 8000 };
     /// The same with fewer puts, so that most of the cost is waking up for each one.
-    const OWN_KEYS_LOW_RATE: Self = Self { puts_per_second: 2000, ..Self::OWN_KEYS };
+    pub(crate) const OWN_KEYS_LOW_RATE: Self = Self { puts_per_second: 2000, ..Self::OWN_KEYS };
 
     /// The scenario with this name.
     pub(crate) fn from_name(name: &str) -> Option<Self> {

@@ -100,20 +100,21 @@ impl CpuUsage {
 }
 
 /// A load of puts from a separate thread, so that the work of this thread does not affect their latency.
-pub(super) struct BackgroundPuts {
+pub(crate) struct BackgroundPuts {
     stopped: Arc<AtomicBool>,
     report: oneshot::Receiver<Result<LoadReport>>,
 }
 
 impl BackgroundPuts {
     /// Starts an open loop on `keys` keys that runs until `stop`.
-    pub(super) fn start(target: &TargetServer, per_second: u64, keys: u64) -> Self {
+    pub(crate) fn start(target: &TargetServer, per_second: u64, keys: u64) -> Self {
         let stopped = Arc::new(AtomicBool::new(false));
         let workload = WorkloadSpec {
             kind: LoadKind::StampedPut,
             keys,
             key_bytes: 8,
             value_bytes: 256,
+            compressible: false,
             clients: 256,
             seed: 1,
             endpoints: vec![target.authority.clone()],
@@ -136,10 +137,15 @@ impl BackgroundPuts {
         Self { stopped, report }
     }
 
-    /// Stops the load, and waits for the last responses.
-    pub(super) async fn stop(mut self) -> Result<LoadReport> {
+    /// Stops the load, and waits for the last responses. Failed puts are counted in the report.
+    pub(crate) async fn stop_with_failures(mut self) -> Result<LoadReport> {
         self.stopped.store(true, Ordering::Relaxed);
-        let report = (&mut self.report).await.context("the concurrent load ended without a report")??;
+        (&mut self.report).await.context("the concurrent load ended without a report")?
+    }
+
+    /// The same, but a failed put is an error.
+    pub(super) async fn stop(self) -> Result<LoadReport> {
+        let report = self.stop_with_failures().await?;
         ensure!(report.failures == 0, "concurrent puts failed: {:?}", report.failure_texts);
         Ok(report)
     }

@@ -18,4 +18,4 @@ pub(crate) use self::fanout::{
 };
 pub(crate) use self::http::HttpConnection;
 pub(crate) use self::measurement::{Measurement, PerformanceGoal};
-pub(crate) use self::meter::{CpuMeter, OTHER_CPU, TargetServer};
+pub(crate) use self::meter::{BackgroundPuts, CpuMeter, OTHER_CPU, TargetServer};

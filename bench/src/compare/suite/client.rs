@@ -41,10 +41,19 @@ pub(super) struct Client(Channel);
 impl Client {
     /// Connects to `authority`, a port of 127.0.0.1.
     pub(super) async fn connect(authority: &str, tls: Option<&TlsConnector>) -> Result<Self> {
+        Self::connect_with_timeout(authority, tls, RESPONSE_TIMEOUT).await
+    }
+
+    /// The same, with another `timeout` for responses.
+    pub(super) async fn connect_with_timeout(
+        authority: &str,
+        tls: Option<&TlsConnector>,
+        timeout: Duration,
+    ) -> Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{authority}"))?
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
-            .timeout(RESPONSE_TIMEOUT);
+            .timeout(timeout);
         let Some(tls) = tls.cloned() else { return Ok(Self(endpoint.connect().await?)) };
         let authority = authority.to_owned();
         let connector = tower::service_fn(move |_| {

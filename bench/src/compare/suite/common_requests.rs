@@ -17,14 +17,15 @@ use crate::compare::table::{
     ComparisonResults, ScenarioRun, TextTable, format_median_and_range, format_number, format_ratio,
     kib_to_mib, median, to_strings,
 };
-use crate::load;
 use crate::stream::{
     EVENT_P99, EVENTS_PER_CPU_SECOND, EVENTS_PER_SECOND, FanoutScenario, Measurement, OTHER_CPU,
     PerformanceGoal, TargetServer,
 };
 use crate::workload::LoadKind;
+use crate::{floor, load};
 
-const WARM_UP: Duration = Duration::from_millis(500);
+/// The warm-up takes a quarter of the measured time, up to this.
+const WARM_UP_MAX: Duration = Duration::from_millis(500);
 /// Time for followers to apply the prepared keys: v2 reads are not linearizable.
 const REPLICATION_PAUSE: Duration = Duration::from_millis(200);
 /// The age of an idle member when its memory is read.
@@ -33,7 +34,11 @@ const IDLE_AGE: Duration = Duration::from_secs(1);
 const LIST_CLIENTS: usize = 4;
 const LARGE_VALUE_BYTES: usize = 6000;
 
+/// The lines that are also measured on the floor.
+const FLOOR_LINES: [&str; 4] = ["put", "get", "range", "range-6k"];
+
 const CPU: &str = "server CPU us/op";
+const FLOOR: &str = "floor us/op";
 const THROUGHPUT: &str = "ops/s";
 const P99: &str = "p99 ms";
 const RSS: &str = "RSS MiB";
@@ -46,78 +51,80 @@ enum WorkloadKind {
     Watches,
 }
 
-/// Lines that share their servers. The keys that the first one reads are written before.
+/// Lines that share their servers. The keys that the first one reads are written before, even if it is not selected.
 struct WorkloadGroup {
     members: usize,
-    lines: Vec<(&'static str, WorkloadKind)>,
+    /// The name for `--only`, the title, and the load.
+    lines: Vec<(&'static str, &'static str, WorkloadKind)>,
 }
 
 fn workload_groups(scale: u64) -> Vec<WorkloadGroup> {
-    let one = |kind, clients| WorkloadKind::Requests(LoadCase::new(kind, clients));
+    let requests = |case| WorkloadKind::Requests(LoadCase { compressible: true, ..case });
+    let one = |kind, clients| requests(LoadCase::new(kind, clients));
     let large = |kind, clients| {
-        WorkloadKind::Requests(LoadCase {
+        requests(LoadCase {
             keys: 100_000 / scale,
             value_bytes: LARGE_VALUE_BYTES,
             ..LoadCase::new(kind, clients)
         })
     };
-    let three =
-        |kind, clients| WorkloadKind::Requests(LoadCase::for_cluster(kind, clients, ClientRouting::Spread));
-    let v2 = |kind, clients| {
-        WorkloadKind::Requests(LoadCase {
-            keys: 250,
-            ..LoadCase::for_cluster(kind, clients, ClientRouting::Spread)
-        })
-    };
+    let spread = |kind, clients| LoadCase::for_cluster(kind, clients, ClientRouting::Spread);
+    let three = |kind, clients| requests(spread(kind, clients));
+    let v2 = |kind, clients| requests(LoadCase { keys: 250, ..spread(kind, clients) });
     let group = |members, lines| WorkloadGroup { members, lines };
     vec![
         group(
             1,
             vec![
-                ("idle member", WorkloadKind::Idle),
-                ("put, 1 client", one(LoadKind::Put, 1)),
-                ("put, 64 clients", one(LoadKind::Put, 64)),
-                ("compare-and-swap", one(LoadKind::Cas, 64)),
+                ("idle", "idle member", WorkloadKind::Idle),
+                ("put-1", "put, 1 client", one(LoadKind::Put, 1)),
+                ("put", "put, 64 clients", one(LoadKind::Put, 64)),
+                ("cas", "compare-and-swap", one(LoadKind::Cas, 64)),
             ],
         ),
-        group(3, vec![("put, 64 clients, three members", three(LoadKind::Put, 64))]),
-        group(1, vec![("put with a watch on each of 1,000 keys", WorkloadKind::Watches)]),
+        group(3, vec![("put-cluster", "put, 64 clients, three members", three(LoadKind::Put, 64))]),
+        group(1, vec![("watch", "put with a watch on each of 1,000 keys", WorkloadKind::Watches)]),
         group(
             1,
             vec![
-                ("linearizable get", one(LoadKind::Get, 64)),
-                ("range of 500 keys", one(LoadKind::Page, LIST_CLIENTS)),
+                ("get", "linearizable get", one(LoadKind::Get, 64)),
+                ("range", "range of 500 keys", one(LoadKind::Page, LIST_CLIENTS)),
             ],
         ),
         group(
             1,
             vec![
-                ("values of 6 KB: range of 500", large(LoadKind::Page, LIST_CLIENTS)),
-                ("values of 6 KB: put", large(LoadKind::Put, 64)),
+                ("range-6k", "values of 6 KB: range of 500", large(LoadKind::Page, LIST_CLIENTS)),
+                ("put-6k", "values of 6 KB: put", large(LoadKind::Put, 64)),
             ],
         ),
         group(
             3,
             vec![
-                ("three members: v2 get", v2(LoadKind::V2Get, 64)),
-                ("three members: v2 recursive list of 250", v2(LoadKind::V2List, LIST_CLIENTS)),
-                ("three members: v2 put", v2(LoadKind::V2Put, 64)),
-                ("three members: v2 put with TTL and prevExist", v2(LoadKind::V2PutTtl, 64)),
-                ("three members: v2 in-order POST", v2(LoadKind::V2Post, 64)),
+                ("v2-get", "three members: v2 get", v2(LoadKind::V2Get, 64)),
+                ("v2-list", "three members: v2 recursive list of 250", v2(LoadKind::V2List, LIST_CLIENTS)),
+                ("v2-put", "three members: v2 put", v2(LoadKind::V2Put, 64)),
+                ("v2-put-ttl", "three members: v2 put with TTL and prevExist", v2(LoadKind::V2PutTtl, 64)),
+                ("v2-post", "three members: v2 in-order POST", v2(LoadKind::V2Post, 64)),
             ],
         ),
         group(
             3,
             vec![
-                ("three members: JSON get", three(LoadKind::JsonRange, 64)),
-                ("three members: JSON range of 500", three(LoadKind::JsonPage, LIST_CLIENTS)),
-                ("three members: JSON put", three(LoadKind::JsonPut, 64)),
+                ("json-get", "three members: JSON get", three(LoadKind::JsonRange, 64)),
+                ("json-range", "three members: JSON range of 500", three(LoadKind::JsonPage, LIST_CLIENTS)),
+                ("json-put", "three members: JSON put", three(LoadKind::JsonPut, 64)),
             ],
         ),
     ]
 }
 
-/// Measures every round of every line.
+/// The names of the lines, for the command line.
+pub(crate) fn headline_line_names() -> Vec<&'static str> {
+    workload_groups(1).into_iter().flat_map(|group| group.lines).map(|(name, ..)| name).collect()
+}
+
+/// Measures every round of every selected line.
 pub(super) async fn measure_suite(
     settings: &Settings,
     systems: &[ServerProgram],
@@ -127,8 +134,10 @@ pub(super) async fn measure_suite(
         for (at, group) in workload_groups(settings.scale).iter().enumerate() {
             for turn in rotated_system_order(systems.len(), round as usize + at) {
                 let system = &systems[turn];
+                let has_floor = turn == 0 && !settings.is_training();
                 if let Err(error) =
-                    measure_workload_group(settings, system, round, group, &mut results.flows).await
+                    measure_workload_group(settings, system, round, group, has_floor, &mut results.flows)
+                        .await
                 {
                     results.record_failure(settings.storage_medium(), "headline", system, &error);
                 }
@@ -142,28 +151,51 @@ async fn measure_workload_group(
     system: &ServerProgram,
     round: u64,
     group: &WorkloadGroup,
+    has_floor: bool,
     runs: &mut Vec<ScenarioRun>,
 ) -> Result<()> {
+    let is_selected =
+        |name: &str| settings.loads.is_empty() || settings.loads.iter().any(|wanted| wanted == name);
+    let lines: Vec<_> = group.lines.iter().filter(|(name, ..)| is_selected(name)).collect();
+    if lines.is_empty() {
+        return Ok(());
+    }
     // Dropped last: the servers must have exited before their directory is deleted.
     let dir = settings.temp_dir(settings.storage_medium())?;
     let mut cluster = Cluster::start(system, dir.path(), group.members).await?;
-    if let Some((_, WorkloadKind::Requests(first))) = group.lines.first()
+    if let Some((.., WorkloadKind::Requests(first))) = group.lines.first()
         && first.kind.required_prefill().is_some()
     {
-        prefill_keys(system, &mut cluster, first, round).await?;
+        prefill_keys(settings, system, &mut cluster, first, round).await?;
     }
-    for (title, load) in &group.lines {
+    for (name, title, load) in lines {
         eprintln!("bench: round {round}, {}, {title}", system.name);
         let mut figures = measure_workload(settings, &cluster, load, round).await.context(*title)?;
         let memory = cluster.memory_usage()?;
         figures.push(Measurement::new(RSS, kib_to_mib(memory.rss_kib), PerformanceGoal::Less));
         figures.push(Measurement::new(ANON, kib_to_mib(memory.anon_kib), PerformanceGoal::Less));
+        if let WorkloadKind::Requests(case) = load
+            && has_floor
+            && FLOOR_LINES.contains(name)
+        {
+            let plan = cluster.load_plan(case, round, 0, warm_up(settings), settings.duration);
+            let cpu_us = floor::measure_cpu_us(plan).await.context(*title)?;
+            figures.push(Measurement::new(FLOOR, cpu_us, PerformanceGoal::Less));
+        }
         runs.push(ScenarioRun::new(settings, system, round, title, figures));
+    }
+    if settings.is_training() {
+        cluster.stop().await?;
     }
     Ok(())
 }
 
+fn warm_up(settings: &Settings) -> Duration {
+    WARM_UP_MAX.min(settings.duration / 4)
+}
+
 async fn prefill_keys(
+    settings: &Settings,
     system: &ServerProgram,
     cluster: &mut Cluster,
     reader: &LoadCase,
@@ -178,7 +210,7 @@ async fn prefill_keys(
         cluster.stop().await?;
         cluster.restart(system).await?;
     }
-    if reader.value_bytes == LARGE_VALUE_BYTES {
+    if reader.value_bytes == LARGE_VALUE_BYTES && !settings.is_training() {
         server::wait_until_idle(cluster.servers()).await?;
     }
     Ok(())
@@ -197,7 +229,7 @@ async fn measure_workload(
         }
         WorkloadKind::Requests(case) => {
             let (report, elections) =
-                cluster.measure_load_case(case, round, WARM_UP, settings.duration).await?;
+                cluster.measure_load_case(case, round, warm_up(settings), settings.duration).await?;
             ensure!(report.failures == 0, "calls failed: {:?}", report.failure_texts);
             ensure!(elections == 0, "the leader was lost");
             let cpu_us = report.server_cpu_us.context("no CPU time")?;
@@ -211,7 +243,13 @@ async fn measure_workload(
         WorkloadKind::Watches => {
             let server = cluster.servers().first().context("no server")?;
             let target = TargetServer { authority: server.client_address(), pid: server.pid() };
-            let figures = FanoutScenario::OWN_KEYS.measure(&target, 1).await?;
+            // An instrumented program may not sustain the full rate.
+            let scenario = if settings.is_training() {
+                FanoutScenario::OWN_KEYS_LOW_RATE
+            } else {
+                FanoutScenario::OWN_KEYS
+            };
+            let figures = scenario.measure(&target, 1).await?;
             let value = |name: &'static str| {
                 figures.iter().find(|figure| figure.name == name).map(|figure| figure.value).context(name)
             };
@@ -238,10 +276,11 @@ pub(super) fn render_table(results: &ComparisonResults, out: &mut String) {
     let _ = writeln!(
         out,
         "## On {}, {} s per measurement\n\n*Advantage* is a system's CPU time divided by that of `{ours}`. CPU time \
-         and memory are the sum of all members.\n",
+         and memory are the sum of all members. *Floor* is the CPU time of a hyper server that \
+         sends a fixed response of the same size.\n",
         first.medium, results.seconds
     );
-    let head = ["load", "system", CPU, "advantage", THROUGHPUT, P99, RSS, ANON, "others %"];
+    let head = ["load", "system", CPU, "advantage", FLOOR, THROUGHPUT, P99, RSS, ANON, "others %"];
     let mut grid = TextTable { head: to_strings(&head), rows: Vec::new() };
     for ScenarioRun { scenario, .. } in results.first_run_per_scenario() {
         let our_cpu = median(&results.measured_values(scenario, ours, CPU));
@@ -258,6 +297,7 @@ pub(super) fn render_table(results: &ComparisonResults, out: &mut String) {
                 system.clone(),
                 format_median_and_range(&cpu),
                 if compared { format_ratio(median(&cpu), our_cpu) } else { String::new() },
+                format_median_and_range(&values(FLOOR)),
                 format_median_and_range(&values(THROUGHPUT)),
                 format_median_and_range(&values(P99)),
                 middle(RSS),

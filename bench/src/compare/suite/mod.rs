@@ -1,4 +1,4 @@
-//! Suites: fixed sets of measurements with a table of their own, for `compare --suite` and `overload`.
+//! Suites: fixed sets of measurements with a table of their own, for `compare --suite`, `overload`, `size` and `train`.
 //!
 //! A suite records its figures as `ScenarioRun`s. If a system fails, the error is recorded, and the others are still measured.
 
@@ -6,11 +6,16 @@ mod client;
 mod common_requests;
 mod growth;
 mod kubernetes;
+mod objects;
 mod overload;
+pub(super) mod size;
+mod train;
 
 use tokio::task::LocalSet;
 
+pub(crate) use self::common_requests::headline_line_names;
 pub(crate) use self::overload::scenario_names;
+pub(crate) use self::train::training_settings;
 use super::settings::{BenchSuite, Settings};
 use super::streams;
 use super::systems::ServerProgram;
@@ -28,6 +33,10 @@ pub(super) async fn measure_suite(
             BenchSuite::Kubernetes => kubernetes::measure_suite(settings, systems, results).await,
             BenchSuite::Growth => growth::measure_suite(settings, systems, results).await,
             BenchSuite::Overload => overload::measure_suite(settings, systems, results).await,
+            BenchSuite::Size => {
+                size::measure_systems(settings, systems, settings.storage_medium(), results).await;
+            }
+            BenchSuite::Train => train::run(settings, systems, results).await,
         }
     };
     LocalSet::new().run_until(Box::pin(work)).await;
@@ -35,6 +44,7 @@ pub(super) async fn measure_suite(
 
 /// Appends the tables of the suite, or of the streams if there is none.
 pub(super) fn render_tables(results: &ComparisonResults, out: &mut String) {
+    size::render(results, out);
     match results.suite {
         None => streams::render_table(results, "Streams", out),
         Some(BenchSuite::Headline) => common_requests::render_table(results, out),
@@ -43,5 +53,6 @@ pub(super) fn render_tables(results: &ComparisonResults, out: &mut String) {
         }
         Some(BenchSuite::Growth) => growth::render(results, out),
         Some(BenchSuite::Overload) => overload::render(results, out),
+        Some(BenchSuite::Size | BenchSuite::Train) => {}
     }
 }

@@ -61,7 +61,8 @@ pub(super) async fn measure_suite(
     }
 }
 
-async fn measure_at_key_count(
+/// Runs all operations on a new server, and adds their figures to `costs`.
+pub(super) async fn measure_at_key_count(
     settings: &Settings,
     system: &ServerProgram,
     keys: u64,
@@ -78,5 +79,8 @@ async fn measure_at_key_count(
     let done = Box::pin(operations::measure_all_operations(&mut meter, keys)).await;
     // If the server has exited, its log explains the error better than the broken connection.
     server.check_alive()?;
+    if settings.is_training() {
+        server.stop().await?;
+    }
     done
 }

@@ -11,10 +11,11 @@ use proto::etcdserverpb::{
 };
 
 use super::meter::OperationCostMeter;
-use crate::compare::prefill::KeyPrefill;
+use crate::compare::cases::LoadCase;
 use crate::compare::suite::client::{
     Client, WatchStream, header_revision, prefix_range, prefix_range_request, prefix_watch_request, put_op,
 };
+use crate::load;
 use crate::stream::HttpConnection;
 use crate::workload::{LoadKind, Rng};
 
@@ -26,7 +27,6 @@ const LONG_KEY_BYTES: usize = 1000;
 const BATCH_KEYS: u64 = 100;
 const PAGE_KEYS: i64 = 500;
 const LEASE_SECONDS: i64 = 3600;
-const V2_CLIENTS: usize = 64;
 
 /// Measures all operations at the size of `keys`.
 pub(super) async fn measure_all_operations(meter: &mut OperationCostMeter<'_>, keys: u64) -> Result<()> {
@@ -295,17 +295,8 @@ async fn measure_long_keys(meter: &mut OperationCostMeter<'_>, data: &Dataset) -
 }
 
 async fn measure_v2_requests(meter: &mut OperationCostMeter<'_>, keys: u64) -> Result<()> {
-    let endpoints = vec![meter.authority.clone()];
-    KeyPrefill {
-        kind: LoadKind::V2Fill,
-        keys,
-        clients: V2_CLIENTS,
-        endpoints,
-        server_pids: Vec::new(),
-        show_progress: false,
-    }
-    .run()
-    .await?;
+    let list = LoadCase { keys, value_bytes: VALUE_BYTES, ..LoadCase::new(LoadKind::V2List, 1) };
+    load::prefill_keys(&list.workload(1, vec![meter.authority.clone()]), false).await?;
     meter.wait_until_idle().await?;
     let mut http = HttpConnection::connect(&meter.authority).await?;
     let target = "/v2/keys/bench?recursive=true";

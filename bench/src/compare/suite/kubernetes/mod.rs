@@ -3,7 +3,6 @@
 //! A cluster is filled once, and all rounds run on it. A round ends when all its responses and events have arrived, so
 //! the next one can compact up to its start without breaking a list or a watch.
 
-mod objects;
 mod requests;
 
 use std::rc::Rc;
@@ -13,9 +12,9 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 
-use self::objects::ObjectGenerator;
 use self::requests::ApiServerModel;
 use super::client::{Client, prefix_watch_request};
+use super::objects::ObjectGenerator;
 use crate::compare::cases::rotated_system_order;
 use crate::compare::certificates::Certificates;
 use crate::compare::cluster::Cluster;
@@ -106,7 +105,9 @@ async fn measure_at_data_size(
             PerformanceGoal::Less,
         ),
     ];
-    server::wait_until_idle(cluster.servers()).await?;
+    if !settings.is_training() {
+        server::wait_until_idle(cluster.servers()).await?;
+    }
 
     let mut run =
         LoadDriver { cluster, clients, model, watches: JoinSet::new(), random: Rng(1), rate: settings.rate };
@@ -119,6 +120,11 @@ async fn measure_at_data_size(
             figures.extend(filled.clone());
         }
         runs.push(ScenarioRun::new(settings, system, round, &title, figures));
+    }
+    if settings.is_training() {
+        run.watches.shutdown().await;
+        run.clients.clear();
+        run.cluster.stop().await?;
     }
     Ok(())
 }

@@ -13,8 +13,8 @@ use proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 
-use super::objects::ObjectGenerator;
 use crate::compare::suite::client::{Client, WatchStream, header_revision, prefix_range_request, put_op};
+use crate::compare::suite::objects::ObjectGenerator;
 use crate::load::CallStats;
 
 const PAGE_KEYS: i64 = 500;

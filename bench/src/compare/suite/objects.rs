@@ -1,4 +1,4 @@
-//! The keys and values of the Kubernetes-shaped load.
+//! The keys and values of the Kubernetes suite and of the size run.
 //!
 //! INVARIANT: a key is a function of the object's number, and a value of that number and the key's version. So every
 //! pair in a response or an event can be checked on its own, and no values are stored.
@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 
+use crate::values::value_pool;
 use crate::workload::Rng;
 
 /// The resources of permanent objects.
@@ -38,6 +39,8 @@ const RANDOM_BYTES: usize = 16;
 /// All objects. Numbers below `count` are permanent objects; higher ones are events.
 pub(super) struct ObjectGenerator {
     pub(super) count: u64,
+    /// The size of all values, if they have the same.
+    value_bytes: Option<usize>,
     pool: Bytes,
 }
 
@@ -52,7 +55,13 @@ impl ObjectGenerator {
                 pool.extend_from_slice(&random.next_below(u64::MAX).to_le_bytes());
             }
         }
-        Self { count: (bytes / VALUE_BYTES_MEAN).max(1), pool: pool.into() }
+        Self { count: (bytes / VALUE_BYTES_MEAN).max(1), value_bytes: None, pool: pool.into() }
+    }
+
+    /// `count` objects whose values have `value_bytes` each, and compress to half.
+    pub(super) fn with_value_size(count: u64, value_bytes: usize) -> Self {
+        let pool = value_pool(&mut Rng(1), POOL_BYTES + value_bytes, true).into();
+        Self { count, value_bytes: Some(value_bytes), pool }
     }
 
     /// The key prefixes of all resources.
@@ -86,7 +95,8 @@ impl ObjectGenerator {
         let mut random = Rng(number);
         let exponent = random.next_below(1000) as f64 / 1000.0;
         let ratio = VALUE_BYTES_MAX as f64 / VALUE_BYTES_MIN as f64;
-        let size = (VALUE_BYTES_MIN as f64 * ratio.powf(exponent)) as usize;
+        let size =
+            self.value_bytes.unwrap_or_else(|| (VALUE_BYTES_MIN as f64 * ratio.powf(exponent)) as usize);
         let at = Rng(random.next_below(u64::MAX) ^ version as u64).next_below(POOL_BYTES as u64) as usize;
         self.pool.slice(at..at + size)
     }
