@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::hash::BuildHasherDefault;
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
@@ -23,6 +24,10 @@ const ENTRY_BYTES: usize = 192;
 const SHARDS: usize = 8;
 /// Fewer versions are read one by one: a cursor has to read a block of every file first.
 const MULTI_READ_MIN: usize = 16;
+/// Of the reads that miss at least [`MULTI_READ_MIN`] values, one in this many may evict from full caches. A list that does
+/// not fit then spends little on entries that are never hit, and one that is repeated is still cached in the end. It is a
+/// prime, so that the turn moves on among lists that take turns.
+const EVICTING_READ_INTERVAL: usize = 11;
 
 /// A version without its key.
 #[derive(Clone)]
@@ -47,9 +52,10 @@ impl Weighter<ChangePosition, StoredVersion> for BytesWeighter {
 }
 
 /// The cache; see the module documentation.
-pub(crate) struct ValueCache(
-    Cache<ChangePosition, StoredVersion, BytesWeighter, BuildHasherDefault<FxHasher>>,
-);
+pub(crate) struct ValueCache {
+    versions: Cache<ChangePosition, StoredVersion, BytesWeighter, BuildHasherDefault<FxHasher>>,
+    large_reads: AtomicUsize,
+}
 
 impl ValueCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
@@ -59,22 +65,34 @@ impl ValueCache {
             .weight_capacity(bytes_max as u64)
             .build()
             .expect("the capacity is set");
-        Self(Cache::with_options(
+        let versions = Cache::with_options(
             options,
             BytesWeighter,
             BuildHasherDefault::new(),
             DefaultLifecycle::default(),
-        ))
+        );
+        Self { versions, large_reads: AtomicUsize::new(0) }
+    }
+
+    /// Whether an insert would probably evict. Shards do not fill evenly.
+    pub(crate) fn is_full(&self) -> bool {
+        self.versions.weight() > self.versions.capacity() / 8 * 7
+    }
+
+    /// Whether a read that has missed this many values may evict others, here and in the block cache.
+    pub(crate) fn may_evict_for_read(&self, missed: usize) -> bool {
+        missed < MULTI_READ_MIN
+            || self.large_reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(EVICTING_READ_INTERVAL)
     }
 
     pub(crate) fn get(&self, position: ChangePosition) -> Option<StoredVersion> {
-        self.0.get(&position)
+        self.versions.get(&position)
     }
 
     /// Caches a version that was read from its row, and returns its value.
     pub(crate) fn insert(&self, stored: StoredVersion) -> Bytes {
         let value = stored.value.clone();
-        self.0.insert(stored.meta.modified, stored);
+        self.versions.insert(stored.meta.modified, stored);
         value
     }
 }
@@ -82,7 +100,7 @@ impl ValueCache {
 impl Mvcc {
     /// The memory used by the cache of values, in bytes.
     pub fn cache_bytes(&self) -> u64 {
-        self.cache.0.weight()
+        self.cache.versions.weight()
     }
 
     /// A version from the cache or from its row, in `snapshot` if there is one. `None` if the row does not exist.

@@ -14,7 +14,7 @@ use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 use self::versions::STEPS_MAX;
 use crate::budget::ResponseBudget;
 use crate::cache::{StoredVersion, ValueCache};
-use crate::range_query::{self, KeyVisitor, RangeEntry};
+use crate::range_query::{self, BytesArena, KeyVisitor, RangeEntry};
 use crate::row::{self, ChangeKind, ChangePosition, KeyMeta, VersionRecord};
 use crate::{Damage, Mvcc, ReadError};
 
@@ -41,46 +41,44 @@ pub(crate) fn read_single_key(
     Ok(Some(reply))
 }
 
-/// Fetches the values of entries, which must be in key order and have rows, until the budget is used up.
+/// Fetches the values of entries, which must be in key order and have rows, until the budget is used up. The first entry
+/// always gets its value. Cached values are taken first, so that one cursor reads all others.
 pub(crate) fn fetch_values(
     cache: &ValueCache,
     snapshot: &ReadSnapshot<'_>,
     entries: &mut [&mut RangeEntry],
     budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
-    let mut missed = 0;
-    for at in 0..entries.len() {
-        let Some(cached) = cache.get(entries[at].meta.modified) else { continue };
-        if missed < at {
-            fetch_uncached_values(cache, snapshot, &mut entries[missed..at], budget)?;
-            if budget.is_used_up() {
-                return Ok(());
-            }
-        }
+    let mut missed = Vec::new();
+    for entry in entries {
+        let Some(cached) = cache.get(entry.meta.modified) else {
+            missed.push(&mut **entry);
+            continue;
+        };
         budget.consume(cached.value.len());
-        entries[at].value = Some(cached.value);
+        entry.value = Some(cached.value);
         if budget.is_used_up() {
-            return Ok(());
+            break;
         }
-        missed = at + 1;
     }
-    fetch_uncached_values(cache, snapshot, &mut entries[missed..], budget)
-}
-
-/// Like [`fetch_values`], for values that are not in the cache.
-fn fetch_uncached_values(
-    cache: &ValueCache,
-    snapshot: &ReadSnapshot<'_>,
-    entries: &mut [&mut RangeEntry],
-    budget: &ResponseBudget,
-) -> Result<(), ReadError> {
+    if missed.is_empty() {
+        return Ok(());
+    }
+    let may_evict = cache.may_evict_for_read(missed.len());
+    let fills_values = may_evict || !cache.is_full();
+    let uncached = (!may_evict && snapshot.is_block_cache_full()).then(|| snapshot.without_cache_fill());
+    let mut arena = BytesArena::new();
     versions::read_version_rows(
-        snapshot,
-        entries,
+        uncached.as_ref().unwrap_or(snapshot),
+        &mut missed,
         |entry| (&entry.key, entry.meta.modified),
         &mut |entry, record| {
             let record = record.ok_or_else(|| Damage::missing_row(Family::Keys, &entry.key))?;
-            entry.value = Some(cache.insert(StoredVersion::new(record, entry.meta.modified)));
+            entry.value = Some(if fills_values {
+                cache.insert(StoredVersion::new(record, entry.meta.modified))
+            } else {
+                arena.store(record.value)
+            });
             budget.consume(record.value.len());
             Ok(if budget.is_used_up() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         },

@@ -1,5 +1,7 @@
 //! Consistent reads: a snapshot of the database, unaffected by later writes.
 
+use std::sync::Arc;
+
 use rocksdb::{ReadOptions, Snapshot};
 
 use crate::{Cursor, Direction, Family, Pinned, Span, Store, StoreError};
@@ -11,12 +13,27 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 pub struct ReadSnapshot<'a> {
     store: &'a Store,
     // `None` in a frozen store, which has its own.
-    snapshot: Option<Snapshot<'a>>,
+    snapshot: Option<Arc<Snapshot<'a>>>,
+    fills_cache: bool,
 }
 
 impl<'a> ReadSnapshot<'a> {
     pub(crate) fn new(store: &'a Store) -> Self {
-        Self { store, snapshot: store.frozen.is_none().then(|| store.database().snapshot()) }
+        let snapshot = store.frozen.is_none().then(|| Arc::new(store.database().snapshot()));
+        Self { store, snapshot, fills_cache: true }
+    }
+
+    /// The same snapshot, whose reads use the block cache but add nothing to it.
+    #[must_use]
+    pub fn without_cache_fill(&self) -> Self {
+        Self { store: self.store, snapshot: self.snapshot.clone(), fills_cache: false }
+    }
+
+    /// Whether a block that is added to the cache would evict another one.
+    pub fn is_block_cache_full(&self) -> bool {
+        let capacity = self.store.options.memory_bytes - self.store.budget.value_cache_bytes;
+        // Shards do not fill evenly.
+        self.store.budget.cache.get_usage() > capacity / 8 * 7
     }
 
     /// The value of `key` in this snapshot.
@@ -76,6 +93,9 @@ impl<'a> ReadSnapshot<'a> {
         let mut read = self.store.read_options();
         if let Some(snapshot) = &self.snapshot {
             read.set_snapshot(snapshot);
+        }
+        if !self.fills_cache {
+            read.fill_cache(false);
         }
         read
     }

@@ -354,3 +354,39 @@ fn batched_change_reads_equal_single_reads() {
     let changes: Vec<&Change> = chunk.list.iter().collect();
     assert_eq!(keyspace.mvcc.kvs_before_revision(&changes).expect("read"), whole.previous);
 }
+
+#[test]
+fn scan_keeps_cached_values_and_a_repeated_list_is_cached_in_the_end() {
+    const KEYS: u64 = 10_000;
+    let keyspace = Keyspace::new();
+    // Three times the cache.
+    keyspace.put_all((0..KEYS).map(key_name), &Bytes::from(vec![7; 1000]));
+    keyspace.store.flush().expect("flushed");
+    let blocks_of_page = |first: u64| {
+        let range = KeyRange { start: key_name(first).into(), end: RangeEnd::Unbounded };
+        let query = RangeQuery { limit: PAGE_KEYS, ..RangeQuery::new(range) };
+        let (reply, cost) = ReadStats::measure(|| keyspace.mvcc.range(&query).expect("range").1);
+        assert!(reply.kvs.len() as u64 == PAGE_KEYS && reply.kvs.iter().all(|kv| kv.value == [7; 1000][..]));
+        cost.blocks
+    };
+    for first in (0..KEYS - PAGE_KEYS).step_by(PAGE_KEYS as usize) {
+        assert!(blocks_of_page(first) > 0);
+    }
+    assert_eq!(blocks_of_page(0), 0, "the scan has evicted the first page");
+    assert!((0..100).any(|_| blocks_of_page(KEYS - PAGE_KEYS) == 0), "the last page is never cached");
+}
+
+#[test]
+fn values_that_are_cached_here_and_there_do_not_make_a_list_dearer() {
+    let blocks_of_list = |cached_every: Option<usize>| {
+        let keyspace = Keyspace::new();
+        keyspace.put_all((0..1000).map(key_name), &Bytes::from(vec![7; 100]));
+        keyspace.store.flush().expect("flushed");
+        for number in cached_every.into_iter().flat_map(|step| (1..1000).step_by(step)) {
+            let key = Key::new(key_name(number).into()).expect("not empty");
+            keyspace.range(&RangeQuery::new(KeyRange::single(key)));
+        }
+        ReadStats::measure(|| keyspace.mvcc.range(&RangeQuery::new(KeyRange::all())).expect("range")).1.blocks
+    };
+    assert!(blocks_of_list(Some(4)) <= blocks_of_list(None));
+}
