@@ -25,6 +25,10 @@ use crate::status::RpcError;
 /// A chunk may grow by a pair of this size. A larger one is cut.
 const PAIR_BYTES_MAX: usize = 16 * 1024;
 
+/// The numbers of these fields in a pair.
+const KEY_FIELD: u32 = 1;
+const VALUE_FIELD: u32 = 5;
+
 /// Stands for a list of pairs while the rest of a response becomes JSON. No key has a negative version, and keys and values
 /// are base64, so its text occurs nowhere else.
 const PLACEHOLDER_VERSION: i64 = -1;
@@ -167,8 +171,6 @@ impl ChunkedResponse {
 
     /// Writes a pair that may not fit into the chunk. What is large of it becomes the next segments.
     fn put_large_key_value(&mut self, out: &mut BytesMut, pair: KeyValue, format: KeyValueFormat) {
-        const KEY: u32 = 1;
-        const VALUE: u32 = 5;
         let mut parts = Self::default();
         match format {
             KeyValueFormat::Json => {
@@ -180,9 +182,10 @@ impl ChunkedResponse {
                 put_field_head(out, field, pair.encoded_len());
                 let KeyValue { key, create_revision, mod_revision, version, value, lease } = pair;
                 let between = KeyValue { create_revision, mod_revision, version, ..Default::default() };
-                for (field, data, after) in
-                    [(KEY, key, between), (VALUE, value, KeyValue { lease, ..Default::default() })]
-                {
+                for (field, data, after) in [
+                    (KEY_FIELD, key, between),
+                    (VALUE_FIELD, value, KeyValue { lease, ..Default::default() }),
+                ] {
                     if !data.is_empty() {
                         parts.push_field_head(field, data.len());
                         parts.push_encoded(data);
@@ -240,9 +243,7 @@ impl Iterator for ChunkedResponse {
                             self.put_large_key_value(&mut out, pair, format);
                         }
                         KeyValueFormat::Json => json_codec::put_key_value(&mut out, &pair),
-                        KeyValueFormat::Protobuf(field) => {
-                            prost::encoding::message::encode(field, &pair, &mut out);
-                        }
+                        KeyValueFormat::Protobuf(field) => put_key_value(&mut out, field, &pair),
                     }
                 }
             }
@@ -271,6 +272,61 @@ pub(crate) fn encode_frame<A: Message + 'static>(mut message: A, gzip: bool) -> 
 
 fn key_value_bytes(pair: &KeyValue) -> usize {
     pair.key.len() + pair.value.len()
+}
+
+/// Writes a pair as prost does. prost would clone key and value, and call the buffer for each byte of a number.
+fn put_key_value(out: &mut BytesMut, field: u32, pair: &KeyValue) {
+    let mut numbers = VarintFields::default();
+    numbers.add(field, WireType::LengthDelimited, pair.encoded_len() as u64);
+    numbers.add(KEY_FIELD, WireType::LengthDelimited, pair.key.len() as u64);
+    numbers.move_to(out);
+    out.extend_from_slice(&pair.key);
+    for (field, number) in [(2, pair.create_revision), (3, pair.mod_revision), (4, pair.version)] {
+        numbers.add(field, WireType::Varint, number as u64);
+    }
+    numbers.add(VALUE_FIELD, WireType::LengthDelimited, pair.value.len() as u64);
+    numbers.move_to(out);
+    out.extend_from_slice(&pair.value);
+    numbers.add(6, WireType::Varint, pair.lease as u64);
+    numbers.move_to(out);
+}
+
+/// Up to four encoded numbers or lengths, of fields below 16.
+struct VarintFields {
+    bytes: [u8; 44],
+    length: usize,
+}
+
+impl Default for VarintFields {
+    fn default() -> Self {
+        Self { bytes: [0; 44], length: 0 }
+    }
+}
+
+impl VarintFields {
+    /// Zero is left out, as in protobuf.
+    fn add(&mut self, field: u32, wire_type: WireType, mut number: u64) {
+        if number == 0 {
+            return;
+        }
+        self.push((field << 3) as u8 | wire_type as u8);
+        while number >= 0x80 {
+            self.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.push(number as u8);
+    }
+
+    fn push(&mut self, byte: u8) {
+        self.bytes[self.length] = byte;
+        self.length += 1;
+    }
+
+    fn move_to(&mut self, out: &mut BytesMut) {
+        if self.length > 0 {
+            out.extend_from_slice(&self.bytes[..take(&mut self.length)]);
+        }
+    }
 }
 
 fn put_field_head(out: &mut BytesMut, field: u32, length: usize) {
@@ -330,7 +386,7 @@ mod tests {
         let pair = (data(), data(), 0..2_i64).prop_map(|(key, value, number)| KeyValue {
             key: key.into(),
             create_revision: number,
-            mod_revision: 300,
+            mod_revision: [300, i64::MAX][number as usize],
             version: number,
             value: value.into(),
             lease: -number,
