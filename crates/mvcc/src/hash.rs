@@ -182,13 +182,14 @@ impl HistoryHash {
         let (mut prefix, mut bytes) = (Vec::new(), 0);
         // Whether the version that was current at the compacted revision has been seen, for the key of `prefix`.
         let mut met = false;
+        let mut hasher = RowHasher::new(self.hash);
         let last = ChangePosition::last_in_revision(self.revision);
         let mut cursor = snapshot.scan_uncached(Family::Keys, &Span { lower: self.next.take(), upper: None });
         while let Some((row_key, record)) = cursor.row() {
             if row::user_key_prefix(row_key)? != prefix {
                 if bytes >= bytes_min {
                     self.next = Some(row_key.to_vec());
-                    return Ok(false);
+                    break;
                 }
                 prefix.clear();
                 prefix.extend_from_slice(row::user_key_prefix(row_key)?);
@@ -199,14 +200,44 @@ impl HistoryHash {
             if kept && position <= last {
                 let kind = VersionRecord::decode(row_key, record)?.kind;
                 if kind != ChangeKind::Deleted || position.revision() >= self.deletions_from {
-                    self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, row_key), record);
+                    hasher.add(row_key, record);
                 }
             }
             bytes += row_key.len() + record.len();
             cursor.step();
         }
         cursor.finish()?;
-        Ok(true)
+        self.hash = hasher.finish();
+        Ok(self.next.is_none())
+    }
+}
+
+/// The CRC-32C of rows. Short ones are collected first, because the checksum is several times faster on long input.
+struct RowHasher {
+    hash: u32,
+    pending: Vec<u8>,
+}
+
+impl RowHasher {
+    const PENDING_BYTES_MAX: usize = 24 << 10;
+    const SHORT_BYTES_MAX: usize = 1 << 10;
+
+    fn new(hash: u32) -> Self {
+        Self { hash, pending: Vec::new() }
+    }
+
+    fn add(&mut self, row_key: &[u8], record: &[u8]) {
+        self.pending.extend_from_slice(row_key);
+        if record.len() <= Self::SHORT_BYTES_MAX && self.pending.len() < Self::PENDING_BYTES_MAX {
+            self.pending.extend_from_slice(record);
+        } else {
+            self.hash = crc32c::crc32c_append(self.finish(), record);
+            self.pending.clear();
+        }
+    }
+
+    fn finish(&self) -> u32 {
+        crc32c::crc32c_append(self.hash, &self.pending)
     }
 }
 
@@ -218,4 +249,21 @@ fn read_meta_numbers<const N: usize, E: RowReadError>(
         .get(Family::Meta, row_key)?
         .map(|record| row::decode_meta_numbers(row_key, &record))
         .transpose()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_hasher_equals_checksum_of_joined_rows() {
+        let data: Vec<u8> = (0..40_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+        let (mut hasher, mut joined) = (RowHasher::new(crc32c::crc32c(b"before")), b"before".to_vec());
+        for length in (0..1100).chain([30_000, 0, 1]) {
+            let (row_key, record) = (&data[length % 7..length % 90 + 7], &data[..length]);
+            hasher.add(row_key, record);
+            joined.extend([row_key, record].concat());
+        }
+        assert_eq!(hasher.finish(), crc32c::crc32c(&joined));
+    }
 }
