@@ -8,24 +8,30 @@
 //! INVARIANT: an inventory is used only if the rows of all changes after `after` still exist, and `until` is not
 //! greater than the current revision.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use store::{Direction, Family, ReadSnapshot, Span, Store};
+use store::{Cursor, Family, ReadSnapshot, Span, Store};
 use types::{LeaseId, Revision};
 
 use crate::export_import::snapshot_revision;
+use crate::history::versions;
 use crate::index::{self, Index};
-use crate::row::{self, ChangeKind, ChangePosition, EventRecord, VersionRecord};
-use crate::{Mvcc, OpenError, physical_compaction};
+use crate::row::{ChangeKind, ChangePosition, EventRecord};
+use crate::{Damage, Mvcc, OpenError, physical_compaction};
 
-/// With more changes than this, reading the whole history is not slower than looking them up one by one.
-const CHANGES_MAX: usize = 200_000;
+/// Up to this number of changes, they are always looked up.
+const CHANGES_MIN: u64 = 200_000;
+/// Looking up a change costs about as much as scanning this many bytes of the history.
+const SCANNED_BYTES_PER_CHANGE: u64 = 4 << 10;
+/// The memory for the changed keys that are looked up together, with [`ENTRY_BYTES`] for each.
+const WINDOW_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 16 << 20 };
+const ENTRY_BYTES: usize = 96;
 
 /// An inventory that is being loaded.
 pub struct KeyIndexLoader {
     index: Index,
-    // The keys that were changed after it was taken, sorted.
-    changed: Vec<Vec<u8>>,
+    after: Revision,
 }
 
 impl Mvcc {
@@ -56,21 +62,16 @@ impl KeyIndexLoader {
         {
             return Ok(None);
         }
-        let span =
-            Span { lower: Some(ChangePosition::new(after.next().0, 0).to_row_key().to_vec()), upper: None };
-        let mut cursor = snapshot.scan_uncached(Family::Revisions, &span);
-        let mut changed = Vec::new();
-        while let Some((row_key, record)) = cursor.row() {
-            if changed.len() == CHANGES_MAX {
-                return Ok(None);
+        let changes_max = CHANGES_MIN.max(store.family_bytes(Family::Keys) / SCANNED_BYTES_PER_CHANGE);
+        let mut changes = changes_after(&snapshot, after);
+        for _ in 0..changes_max {
+            if changes.key().is_none() {
+                break;
             }
-            changed.push(EventRecord::decode(row_key, record)?.1.key.to_vec());
-            cursor.step();
+            changes.step();
         }
-        cursor.finish()?;
-        changed.sort_unstable();
-        changed.dedup();
-        Ok(Some(Self { index: Index::new(), changed }))
+        changes.finish()?;
+        Ok(changes.key().is_none().then(|| Self { index: Index::new(), after }))
     }
 
     /// Adds the output of [`Mvcc::list_keys`], in the same order. Returns false if it is not valid.
@@ -84,28 +85,46 @@ impl KeyIndexLoader {
 
     /// Returns the index for the current revision.
     pub(crate) fn into_index(mut self, snapshot: &ReadSnapshot<'_>) -> Result<Index, OpenError> {
-        let mut cursor = snapshot.scan(Family::Keys, &Span::default(), Direction::Forward);
-        let mut newest = Vec::new();
-        for key in &self.changed {
-            row::row_key(key, ChangePosition::last_in_revision(Revision(u64::MAX)), &mut newest);
-            cursor.seek(&newest);
-            let prefix = row::user_key_prefix(&newest)?;
-            let live = match cursor.row() {
-                Some((row_key, record)) if row_key.starts_with(prefix) => {
-                    let (at, record) =
-                        (row::decode_position(row_key)?, VersionRecord::decode(row_key, record)?);
-                    (record.kind != ChangeKind::Deleted).then(|| record.meta(at))
+        let mut changes = changes_after(snapshot, self.after);
+        while changes.key().is_some() {
+            // The last change of each key. Later windows overwrite what this one finds.
+            let (mut window, mut bytes) = (BTreeMap::new(), 0);
+            while bytes < WINDOW_BYTES_MAX
+                && let Some((row_key, record)) = changes.row()
+            {
+                let (position, event) = EventRecord::decode(row_key, record)?;
+                if window.insert(event.key.to_vec(), (position, event.kind)).is_none() {
+                    bytes += event.key.len() + ENTRY_BYTES;
                 }
-                _ => None,
-            };
-            cursor.finish()?;
-            match live {
-                Some(meta) => self.index.insert(key, &meta),
-                None => self.index.remove(key),
-            };
+                changes.step();
+            }
+            let mut written = Vec::with_capacity(window.len());
+            for (key, (position, kind)) in window {
+                if kind == ChangeKind::Deleted {
+                    self.index.remove(&key);
+                } else {
+                    written.push((key, position));
+                }
+            }
+            versions::read_version_rows::<_, OpenError>(
+                snapshot,
+                &mut written,
+                |(key, position)| (key, *position),
+                &mut |(key, position), record| {
+                    let record = record.ok_or_else(|| Damage::missing_row(Family::Keys, key))?;
+                    self.index.insert(key, &record.meta(*position));
+                    Ok(ControlFlow::Continue(()))
+                },
+            )?;
         }
+        changes.finish()?;
         Ok(self.index)
     }
+}
+
+fn changes_after<'a>(snapshot: &'a ReadSnapshot<'_>, after: Revision) -> Cursor<'a> {
+    let first = ChangePosition::new(after.next().0, 0).to_row_key().to_vec();
+    snapshot.scan_uncached(Family::Revisions, &Span { lower: Some(first), upper: None })
 }
 
 /// Calls `leased` for every key that is attached to a lease.
@@ -116,4 +135,37 @@ pub(crate) fn for_each_leased_key(index: &Index, leased: &mut dyn FnMut(LeaseId,
         }
         ControlFlow::Continue(())
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::{Importer, Version, VersionData};
+
+    #[test]
+    fn changes_in_many_windows_give_the_same_index_as_a_scan() {
+        let mut rng = StdRng::seed_from_u64(1);
+        let store = Arc::new(Store::open("/windows".as_ref(), &store::Options::in_memory()).expect("opens"));
+        let mut importer = Importer::new(&store);
+        for main in 2..500 {
+            let held = Some(VersionData { create: 2, version: main, lease: 0, value: b"value" });
+            let (key, held) = ([rng.random_range(0..60)], held.filter(|_| rng.random_ratio(2, 3)));
+            importer.add(&Version { main, sub: 0, key: &key, held }).expect("added");
+        }
+        importer.finish_with_changes(Revision(499), None, &mut drop).expect("imported");
+        let empty = KeyIndexLoader::begin(&store, Revision::FIRST, Revision::FIRST).expect("readable");
+        let no_scan = |_: Vec<crate::IndexPart<'_>>| panic!("the history is scanned");
+        let updated = Mvcc::open_with_index_loader(Arc::clone(&store), empty, 1, no_scan, &mut |_, _| {});
+        let [updated, scanned] = [updated, Mvcc::open(store)].map(|mvcc| {
+            let mut listed = Vec::new();
+            mvcc.expect("opens").list_keys(b"", usize::MAX, &mut listed);
+            listed
+        });
+        assert!(!scanned.is_empty() && updated == scanned);
+    }
 }

@@ -35,6 +35,7 @@ pub struct Mvcc {
     revision: AtomicU64,
     compacted_revision: AtomicU64,
     key_count: AtomicU64,
+    pub(crate) published_changes: AtomicU64,
 }
 
 /// A range of keys whose part of the index can be read separately.
@@ -87,6 +88,7 @@ impl Mvcc {
             revision: AtomicU64::new(0),
             compacted_revision: AtomicU64::new(0),
             key_count: AtomicU64::new(0),
+            published_changes: AtomicU64::new(0),
             state: RwLock::new(state),
             writer_lock: Mutex::new(()),
             sweep_state: Mutex::default(),
@@ -108,6 +110,11 @@ impl Mvcc {
     /// The number of keys.
     pub fn key_count(&self) -> u64 {
         self.key_count.load(Ordering::Acquire)
+    }
+
+    /// The number of puts and deleted keys since the keyspace was opened. A revision can have many.
+    pub fn published_changes(&self) -> u64 {
+        self.published_changes.load(Ordering::Relaxed)
     }
 
     /// The number of keys in a range. The cost does not depend on the result.

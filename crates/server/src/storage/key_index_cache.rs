@@ -209,6 +209,8 @@ pub(crate) struct KeyIndexCacheWriter {
     database_bytes_min: u64,
     // The database that the existing key index cache belongs to, and the revision up to which it is complete.
     known: Option<(Weak<Store>, Revision)>,
+    // `Mvcc::published_changes` when the last file was begun.
+    known_changes: u64,
     partial: Option<(Weak<Store>, PartialFile)>,
     began: Instant,
     not_before: Instant,
@@ -224,7 +226,15 @@ impl KeyIndexCacheWriter {
         let found = databases.as_deref().and_then(|databases| cached_revision(&databases.live_dir()));
         let known = found.map(|after| (Arc::downgrade(store), after));
         let now = Instant::now();
-        Self { databases, database_bytes_min, known, partial: None, began: now, not_before: now }
+        Self {
+            databases,
+            database_bytes_min,
+            known,
+            known_changes: 0,
+            partial: None,
+            began: now,
+            not_before: now,
+        }
     }
 
     /// Writes a chunk if one is due. Returns whether there are more.
@@ -250,9 +260,12 @@ impl KeyIndexCacheWriter {
 
     fn is_write_due(&self, replicated: &ReplicatedState, write_space: &SpaceBudget) -> bool {
         let known = self.known.as_ref().map_or(Revision::default(), |(_, after)| *after);
+        // Revisions also count the changes from before the start.
+        let changes = (replicated.mvcc.published_changes().saturating_sub(self.known_changes))
+            .max(replicated.mvcc.revision().0.saturating_sub(known.0));
         // Removing compacted history makes older caches unusable.
-        let is_old = replicated.mvcc.revision().0.saturating_sub(known.0) > CHANGES_MAX
-            || replicated.mvcc.compacted_revision() > known;
+        let is_old =
+            changes > CHANGES_MAX || self.known.is_none() || replicated.mvcc.compacted_revision() > known;
         is_old
             && self.databases.is_some()
             && Instant::now() >= self.not_before
@@ -266,6 +279,7 @@ impl KeyIndexCacheWriter {
             (None, None) => return Ok(false),
             (None, Some(databases)) => {
                 self.began = Instant::now();
+                self.known_changes = replicated.mvcc.published_changes();
                 (
                     Arc::downgrade(&replicated.store),
                     PartialFile::create(databases.live_dir(), &replicated.mvcc)?,
