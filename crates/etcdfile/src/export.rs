@@ -1,5 +1,6 @@
 //! Exports Kvorum's database as an etcd database file.
 
+use std::fs::File;
 use std::io::Write;
 
 use bolt::{WriteError, Writer};
@@ -12,8 +13,14 @@ use snap::SnapshotHeader;
 use store::{Store, StoreError};
 use types::{Access, AlarmKind, MemberRecord};
 
+use crate::external_sort::{SortedRows, Sorter};
 use crate::revision::{self, EtcdRevision};
 use crate::{buckets, key_bucket, kvorum_bucket, messages};
+
+/// The versions of a smaller file fit into the block cache.
+const SORTED_FILE_BYTES_MIN: u64 = 64 << 20;
+/// From this average size of a version on, a block has so few that lookups are as cheap as a sort.
+const SORTED_VERSION_BYTES_MAX: u64 = 3 << 10;
 
 /// Why an export failed.
 #[derive(Debug, thiserror::Error)]
@@ -57,16 +64,66 @@ pub fn write_with_history<W: Write>(
     history: Option<types::ClusterHistory>,
     file: Writer<W>,
 ) -> Result<(W, bolt::FileLayout), ExportError> {
-    write_buckets(store, head, history, file, key_bucket::write)
+    write_buckets(store, head, history, file, |file| key_bucket::write(store, file).map(drop))
 }
 
-/// The layout of the file that [`write_with_history`] writes. This is much faster than writing it to a sink.
-pub fn measure_file_layout(
-    store: &Store,
-    head: &SnapshotHeader,
+/// An export whose file is measured, so that it can be written as a stream. The store must not change meanwhile.
+#[non_exhaustive]
+pub struct PreparedExport {
+    head: SnapshotHeader,
     history: Option<types::ClusterHistory>,
-) -> Result<bolt::FileLayout, ExportError> {
-    Ok(write_buckets(store, head, history, Writer::for_layout_pass(), key_bucket::measure)?.1)
+    layout: bolt::FileLayout,
+    versions: u64,
+    sorted: Option<SortedRows>,
+}
+
+impl PreparedExport {
+    /// Measures the file that [`write_with_history`] writes. This is much faster than writing it to a sink.
+    pub fn measure(
+        store: &Store,
+        head: &SnapshotHeader,
+        history: Option<types::ClusterHistory>,
+    ) -> Result<Self, ExportError> {
+        let mut versions = 0;
+        let (_, layout) = write_buckets(store, head, history, Writer::for_layout_pass(), |file| {
+            key_bucket::measure(store, file).map(|count| versions = count)
+        })?;
+        Ok(Self { head: *head, history, layout, versions, sorted: None })
+    }
+
+    /// The length of the file.
+    pub fn file_bytes(&self) -> u64 {
+        self.layout.bytes()
+    }
+
+    /// Whether [`Self::sort`] saves time: the versions do not fit into the cache, and many share a block of the database, which
+    /// would be read again for each.
+    pub fn is_sort_cheaper(&self) -> bool {
+        (SORTED_FILE_BYTES_MIN..self.versions.saturating_mul(SORTED_VERSION_BYTES_MAX))
+            .contains(&self.file_bytes())
+    }
+
+    /// Sorts the versions into the empty file `temporary`, which grows to about [`Self::file_bytes`]. Gives up if it cannot
+    /// be written, or as soon as `has_space` returns false: the versions are then looked up. Returns whether they are sorted.
+    pub fn sort(
+        &mut self,
+        store: &Store,
+        temporary: File,
+        has_space: &dyn Fn() -> bool,
+    ) -> Result<bool, ExportError> {
+        self.sorted = key_bucket::sort(store, Sorter::new(temporary, has_space))?;
+        Ok(self.sorted.is_some())
+    }
+
+    /// Writes the file to `sink`.
+    pub fn write<W: Write>(&self, store: &Store, sink: W) -> Result<W, ExportError> {
+        let file = Writer::begin(sink, self.layout)?;
+        let (sink, _) = write_buckets(store, &self.head, self.history, file, |file| match &self.sorted {
+            Some(sorted) => Ok(sorted.for_each(|key, row| file.put(key, row))?),
+            None => key_bucket::write(store, file).map(drop),
+        })?;
+        Ok(sink)
+    }
 }
 
 fn write_buckets<W: Write>(
@@ -74,14 +131,14 @@ fn write_buckets<W: Write>(
     head: &SnapshotHeader,
     history: Option<types::ClusterHistory>,
     mut file: Writer<W>,
-    write_versions: fn(&Store, &mut Writer<W>) -> Result<(), ExportError>,
+    write_versions: impl FnOnce(&mut Writer<W>) -> Result<(), ExportError>,
 ) -> Result<(W, bolt::FileLayout), ExportError> {
     // Buckets are ordered by name.
     write_alarms(store, &mut file)?;
     write_auth(store, &mut file)?;
     file.bucket(buckets::CLUSTER)?;
     file.bucket(buckets::KEY)?;
-    write_versions(store, &mut file)?;
+    write_versions(&mut file)?;
     kvorum_bucket::write_bucket(store, head, &mut file)?;
     if let Some(history) = history {
         file.bucket(buckets::KVORUM_HISTORY)?;
@@ -201,4 +258,38 @@ fn write_meta<W: Write>(
     file.put(buckets::STORAGE_VERSION, types::SNAPSHOT_STORAGE_VERSION.as_bytes())?;
     file.put(buckets::TERM, &head.id.term.0.to_be_bytes())?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use mvcc::{Importer, Version, VersionData};
+    use snap::SnapshotId;
+    use types::{ClusterId, Index, MemberId, Revision, Term};
+
+    use super::*;
+
+    #[test]
+    fn sorted_and_looked_up_versions_give_the_same_file() {
+        let store = Store::open("/export".as_ref(), &store::Options::in_memory()).expect("opens");
+        let mut importer = Importer::new(&store);
+        for change in 0..2000_u32 {
+            let (key, value) =
+                ((change * 7919 % 500).to_be_bytes(), vec![change as u8; change as usize % 300]);
+            let held =
+                (change % 9 != 0).then_some(VersionData { create: 2, version: 2, lease: 0, value: &value });
+            let version = Version { main: u64::from(2 + change / 300), sub: change % 300, key: &key, held };
+            importer.add(&version).expect("added");
+        }
+        importer.finish_with_changes(Revision(8), None, &mut drop).expect("imported");
+        let id = SnapshotId { index: Index(9), term: Term(1) };
+        let head = SnapshotHeader { cluster: ClusterId(1), member: MemberId(2), id, revision: Revision(8) };
+        let mut export = PreparedExport::measure(&store, &head, None).expect("measured");
+        let looked_up = export.write(&store, Vec::new()).expect("written");
+        assert_eq!(looked_up.len() as u64, export.file_bytes());
+        for has_space in [true, false] {
+            let temporary = tempfile::tempfile().expect("created");
+            assert_eq!(export.sort(&store, temporary, &|| has_space).expect("readable"), has_space);
+            assert!(export.write(&store, Vec::new()).expect("written") == looked_up);
+        }
+    }
 }

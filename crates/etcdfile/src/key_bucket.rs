@@ -13,6 +13,7 @@ use proto::mvccpb::KeyValue;
 use store::Store;
 
 use crate::ExportError;
+use crate::external_sort::{SortedRows, Sorter};
 use crate::revision::{self, EtcdRevision};
 
 /// The number of versions whose lengths are sorted in memory, at 16 bytes each. More are read by revision, which is slower.
@@ -21,27 +22,43 @@ const MEASURED_VERSIONS_MAX: usize = 16 << 20;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// Writes the rows.
-pub(crate) fn write<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), ExportError> {
-    let mut row = Vec::new();
+/// Writes the rows, and looks each version up. Returns their number.
+pub(crate) fn write<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<u64, ExportError> {
+    let (mut row, mut count) = (Vec::new(), 0);
     let done = mvcc::for_each_version(store, &mut |version| {
-        row.clear();
-        for (field, data, after) in fields(version) {
-            if !data.is_empty() {
-                encode_key(field, WireType::LengthDelimited, &mut row);
-                encode_varint(data.len() as u64, &mut row);
-                row.extend_from_slice(data);
-            }
-            after.encode_raw(&mut row);
-        }
-        let key = row_key(version.main, version.sub, version.held.is_none());
+        let key = encode_row(version, &mut row);
+        count += 1;
         file.put(&key, &row).map_or_else(ControlFlow::Break, ControlFlow::Continue)
     })?;
-    done.break_value().map_or(Ok(()), |error| Err(error.into()))
+    done.break_value().map_or(Ok(count), |error| Err(error.into()))
 }
 
-/// Adds the lengths of the rows, which it finds in one scan in the order of the keys.
-pub(crate) fn measure(store: &Store, file: &mut Writer<Sink>) -> Result<(), ExportError> {
+/// Sorts the rows, which it finds in one scan in the order of the keys. `None` if `sorter` cannot write its file.
+pub(crate) fn sort(store: &Store, mut sorter: Sorter<'_>) -> Result<Option<SortedRows>, ExportError> {
+    let mut row = Vec::new();
+    let scanned = mvcc::for_each_version_by_key(store, &mut |version| {
+        let key = encode_row(version, &mut row);
+        sorter.add(&key, &row).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    })?;
+    Ok(scanned.continue_value().and_then(|()| sorter.finish().ok()))
+}
+
+/// Replaces the content of `row`, and returns its key.
+fn encode_row(version: &Version<'_>, row: &mut Vec<u8>) -> Vec<u8> {
+    row.clear();
+    for (field, data, after) in fields(version) {
+        if !data.is_empty() {
+            encode_key(field, WireType::LengthDelimited, row);
+            encode_varint(data.len() as u64, row);
+            row.extend_from_slice(data);
+        }
+        after.encode_raw(row);
+    }
+    row_key(version.main, version.sub, version.held.is_none())
+}
+
+/// Adds the lengths of the rows, which it finds in one scan in the order of the keys. Returns their number.
+pub(crate) fn measure(store: &Store, file: &mut Writer<Sink>) -> Result<u64, ExportError> {
     // The revision, and the length times two, plus one for a deletion.
     let mut rows: Vec<(u64, u32, u32)> = Vec::new();
     let scanned = mvcc::for_each_version_by_key(store, &mut |version| {
@@ -63,10 +80,10 @@ pub(crate) fn measure(store: &Store, file: &mut Writer<Sink>) -> Result<(), Expo
         return write(store, file);
     }
     rows.sort_unstable();
-    for (main, sub, packed) in rows {
+    for &(main, sub, packed) in &rows {
         file.put_placeholder(&row_key(main, sub, packed % 2 == 1), packed as usize / 2)?;
     }
-    Ok(())
+    Ok(rows.len() as u64)
 }
 
 fn row_key(main: u64, sub: u32, is_deletion: bool) -> Vec<u8> {

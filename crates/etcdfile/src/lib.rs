@@ -10,6 +10,7 @@ mod buckets;
 mod deprecated;
 mod digest;
 mod export;
+mod external_sort;
 mod hash;
 mod import;
 mod key_bucket;
@@ -20,7 +21,7 @@ mod revision;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use digest::{Digest, digest, storage_version};
-pub use export::{ExportError, measure_file_layout, write, write_with_history};
+pub use export::{ExportError, PreparedExport, write, write_with_history};
 pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};
 pub use import::{ImportError, ImportReport, cluster_version, consistent_index, import_etcd};
 pub use kvorum_bucket::{import_bucket, read_header, read_history};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::StateMachine;
-use bolt::{Reader, Writer};
+use bolt::Reader;
 use etcdfile::{ExportError, HistoryHash};
 use folder::Generations;
 use snap::{SnapshotHeader, SnapshotId};
@@ -128,12 +128,10 @@ impl EtcdSnapshot {
 
         let id = SnapshotId { index: position.index, term: position.term };
         let head = SnapshotHeader { cluster: plan.cluster, member: plan.member, id, revision };
-        let measured = etcdfile::measure_file_layout(&store, &head, None)?;
+        let export = etcdfile::PreparedExport::measure(&store, &head, None)?;
         let file =
             CancellableFile { file: File::create_new(&path).map_err(failed)?, progress: progress.clone() };
-        let writer = Writer::begin(BufWriter::with_capacity(WRITE_BYTES, file), measured);
-        let (mut file, _) = etcdfile::write(&store, &head, writer.map_err(ExportError::from)?)?;
-        file.flush().map_err(failed)?;
+        export.write(&store, BufWriter::with_capacity(WRITE_BYTES, file))?.flush().map_err(failed)?;
         let hash =
             hash_snapshot_history(&SnapshotSource::open(&path, progress).map_err(to_rehearsal_error)?, None)?;
         fs::remove_file(&path).map_err(failed)?;

@@ -2,7 +2,8 @@
 //!
 //! RocksDB links its files into a separate directory. This takes no longer than flushing its memory, and blocks
 //! neither requests nor the state machine. The rows are then read twice: first to compute the length of the file,
-//! then to send it as fast as the client reads. Nothing else is written to disk.
+//! then to send it as fast as the client reads. Many small rows are sorted through a temporary file in between, if the disk has
+//! plenty of space.
 //!
 //! Without space for that flush, the rows are read from a snapshot of the live database, which writes nothing at all. This
 //! is not the rule, because a slow client would keep compacted history from leaving the quota.
@@ -18,8 +19,8 @@ use admission::{Permit, QueueKind, Request};
 use api::{ApiError, Header, Reply, SnapshotChunk, SnapshotStream};
 use apply::Position;
 use async_trait::async_trait;
-use bolt::{FileLayout, Writer};
 use bytes::{Bytes, BytesMut};
+use etcdfile::PreparedExport;
 use sha2::{Digest, Sha256};
 use snap::{SnapshotHeader, SnapshotId};
 use stdx::error_chain;
@@ -89,7 +90,7 @@ impl SnapshotExporter {
             let connection = request.new_memory_charge();
             permit.set_stall_handler(move || connection.close_connection());
         }
-        let (head, bytes) = (copy.head, copy.measured.bytes());
+        let (head, bytes) = (copy.head, copy.snapshot_size_bytes());
         tracing::info!(
             { "snapshot-index" } = head.id.index.0,
             revision = head.revision.0,
@@ -129,7 +130,7 @@ pub(crate) struct DbCopy {
     store: Store,
     pub(crate) head: SnapshotHeader,
     pub(crate) history: ClusterHistory,
-    measured: FileLayout,
+    export: PreparedExport,
     _files: Option<CheckpointDir>,
 }
 
@@ -163,9 +164,19 @@ pub(crate) fn copy_database(
     let id = SnapshotId { index: position.index, term: position.term };
     let head = SnapshotHeader { cluster, member, id, revision };
     let history = load_history(&store, provisional).map_err(|error| error_chain(&error))?;
-    let measured =
-        etcdfile::measure_file_layout(&store, &head, Some(history)).map_err(|error| error_chain(&error))?;
-    Ok(DbCopy { store, head, history, measured, _files: files })
+    let mut export =
+        PreparedExport::measure(&store, &head, Some(history)).map_err(|error| error_chain(&error))?;
+    if let Some(CheckpointDir(dir)) = files.as_ref().filter(|_| export.is_sort_cheaper()) {
+        // Space for a whole file always stays free, also if several are sorted at once.
+        let bytes = export.file_bytes();
+        let is_free = |bytes| backup_free_bytes(dir).is_ok_and(|free| free >= bytes);
+        if is_free(2 * bytes)
+            && let Ok(temporary) = tempfile::tempfile_in(dir)
+        {
+            export.sort(&store, temporary, &|| is_free(bytes)).map_err(|error| error_chain(&error))?;
+        }
+    }
+    Ok(DbCopy { store, head, history, export, _files: files })
 }
 
 /// Flushes the database, links its files into `dir`, and opens them.
@@ -193,16 +204,14 @@ impl DbCopy {
 
     /// The length of the file, without its checksum.
     pub(crate) fn snapshot_size_bytes(&self) -> u64 {
-        self.measured.bytes()
+        self.export.file_bytes()
     }
 
     /// Writes the whole file, followed by its checksum.
     pub(crate) fn write_to<W: Write>(&self, sink: W) -> Result<W, String> {
         let hashing = HashingWriter { sink, sum: Sha256::new() };
-        let file = Writer::begin(hashing, self.measured).map_err(|error| error_chain(&error))?;
-        let (hashing, _) = etcdfile::write_with_history(&self.store, &self.head, Some(self.history), file)
-            .map_err(|error| error_chain(&error))?;
-        let HashingWriter { mut sink, sum } = hashing;
+        let HashingWriter { mut sink, sum } =
+            self.export.write(&self.store, hashing).map_err(|error| error_chain(&error))?;
         let wrote = sink.write_all(&sum.finalize()).and_then(|()| sink.flush());
         wrote.map_err(|error| error.to_string())?;
         Ok(sink)
