@@ -96,7 +96,7 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions}
+	shellcheck .ci/{dist,kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions}
 	if type -P actionlint > /dev/null; then
 	  echo 'lint: workflows'
 	  actionlint

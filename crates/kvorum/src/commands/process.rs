@@ -64,10 +64,10 @@ pub(super) fn log_fatal(what: &str, error: &dyn Error) -> ExitCode {
 }
 
 /// Terminates the process by the signal, so that its parent sees the cause. Process 1 of a container cannot terminate
-/// this way.
+/// this way, and an instrumented build would not write its profile.
 pub(super) fn exit_by_signal(signal: i32) -> ExitCode {
     flush_log();
-    if std::process::id() != 1 {
+    if std::process::id() != 1 && std::env::var_os("LLVM_PROFILE_FILE").is_none() {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }
     ExitCode::SUCCESS
