@@ -7,6 +7,7 @@
 #   SEEDS              number of seeds for `make sim`
 #   TARGET, SECONDS    decoder to test with `make fuzz`, and duration
 #   ROCKSDB_LIB_DIR    a folder with a compiled RocksDB, to use instead of compiling it
+#   KVORUM_PGO         `off` builds `make dist`, `make deb` and `make bench` without profile-guided optimization
 #   FLAGS              additional flags for `make run`, for cargo-nextest in the test targets, or for
 #                      `bench compare` in `make bench`
 
@@ -140,8 +141,9 @@ fuzz:
 
 bench:
 	settings="$$(.ci/prepare bench)"; eval "$$settings"
-	echo 'bench: building with the profile dist'
-	cargo build --locked --profile dist --package kvorum --package bench
+	.ci/dist
+	cargo build --locked --release --package kvorum --package kvorumctl --package bench --bin bench
+	install "$$CARGO_TARGET_DIR/release/bench" "$$CARGO_TARGET_DIR/dist/bench"
 	"$$CARGO_TARGET_DIR/dist/bench" compare $(FLAGS)
 
 # TORTURE_SEED repeats the random choices of a run. The other variables set its length.

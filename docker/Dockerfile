@@ -20,8 +20,10 @@ RUN guest="$(grep '^rocksdb = ' Cargo.toml)" \
 WORKDIR /kvorum
 COPY . .
 ARG KVORUM_GIT_SHA=unknown
+# `on` adds profile-guided optimization, as in releases. The build then takes more than twice as long.
+ARG KVORUM_PGO=off
 RUN settings="$(.ci/prepare build)" && eval "$settings" \
- && KVORUM_GIT_SHA="$KVORUM_GIT_SHA" cargo build --locked --profile dist --package kvorum --package kvorumctl --bins \
+ && KVORUM_GIT_SHA="$KVORUM_GIT_SHA" KVORUM_PGO="$KVORUM_PGO" .ci/dist \
  && install -D --target-directory /image/usr/local/bin "$CARGO_TARGET_DIR/dist/kvorum" "$CARGO_TARGET_DIR/dist/kvorumctl" \
  && ln -s kvorum /image/usr/local/bin/etcd \
  && ln -s kvorumctl /image/usr/local/bin/etcdctl \

@@ -50,7 +50,8 @@ jobs:
         shell: bash
         run: |
           version="${GITHUB_REF_NAME#v}"
-          docker build --file docker/Dockerfile --build-arg KVORUM_GIT_SHA="$GITHUB_SHA" --tag "kvorum:$version" .
+          docker build --file docker/Dockerfile --build-arg KVORUM_GIT_SHA="$GITHUB_SHA" --build-arg KVORUM_PGO=on \
+            --tag "kvorum:$version" .
           docker run --rm "kvorum:$version" --version
           mkdir release
           docker save "kvorum:$version" | gzip > "release/kvorum-$version-image-$(uname -m).tar.gz"
