@@ -98,6 +98,7 @@ fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
             cluster.member(0).wait_log_text(&["found snapshots of another history"])?;
             ensure_restore_refused(&archive, &[&flag], "several clusters or histories: specify one")?;
         }
+        cluster.mark_passed()?;
     }
     Ok(())
 }
@@ -141,7 +142,8 @@ fn each_restore_gets_a_new_history_id() -> anyhow::Result<()> {
         &archive,
         &[&file.to_string_lossy(), &flag],
         "no files of the history that the snapshot is from",
-    )
+    )?;
+    cluster.mark_passed()
 }
 
 #[test]
@@ -168,7 +170,7 @@ fn force_new_cluster_on_a_copy_keeps_the_original_backups() -> anyhow::Result<()
     stop_members(&mut cluster, &[0])?;
     ensure_files_unchanged(&files)?;
     assert_eq!(restore_and_list_keys(&[&archive_flag(&archive)])?, ["/after", "/before"]);
-    Ok(())
+    cluster.mark_passed()
 }
 
 #[test]
@@ -205,5 +207,5 @@ fn archive_continues_from_provisional_to_shared_history_id() -> anyhow::Result<(
     for snapshot in provisional {
         assert_eq!(restore_and_list_keys(&[&snapshot.to_string_lossy(), &flag])?, all);
     }
-    Ok(())
+    cluster.mark_passed()
 }

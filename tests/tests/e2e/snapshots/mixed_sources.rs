@@ -110,6 +110,7 @@ fn directories_of_members_that_stopped_one_by_one_form_a_cluster() -> anyhow::Re
         source.member_mut(0).kill()?;
         let dirs = [2, 1, 0].map(|number| data_dir_restore_args(&source.member(number).data_dir()));
         restore_and_ensure_all_members_serve(&dirs.each_ref(), lease)?;
+        source.mark_passed()?;
     }
     Ok(())
 }
@@ -168,5 +169,6 @@ fn member_restored_from_different_data_exits_with_reason() -> anyhow::Result<()>
     let stopped = until(TIMEOUT, || (0..2).find(has_stopped)).context("both wait without an error")?;
     ensure_member_exits(&mut cluster, stopped)?;
     ensure!(!cluster.member(1 - stopped).is_healthy(), "the other one serves");
+    cluster.mark_passed()?;
     source.mark_passed()
 }
