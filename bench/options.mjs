@@ -2,14 +2,15 @@
 // Usage: node bench/options.mjs DIRECTORY_OF_THE_PROGRAMS
 
 import { execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
 /** @typedef {import("node:child_process").ChildProcess} ChildProcess */
 
-const [COST_ROUNDS, LOSS_ROUNDS, MEMBERS] = [15, 5, [0, 1, 2]];
+const [COST_ROUNDS, LOSS_ROUNDS, MEMBERS] = [120, 5, [0, 1, 2]];
 const [programs, dir] = [process.argv[2], mkdtempSync("/var/tmp/kvorum-options-")];
 const env = {
   PATH: process.env.PATH,
@@ -39,9 +40,9 @@ function start(program, ...words) {
 /** @param {string} program @param {string[]} words */
 const run = (program, ...words) => promisify(execFile)(program, words, { cwd: dir, env });
 /** @param {number} at */
-const address = (at) => `127.0.0.1:2391${at}`;
+const address = (at) => `127.0.0.1:${23910 + at}`;
 /** @param {number} at */
-const peerUrl = (at) => `http://127.0.0.1:2392${at}`;
+const peerUrl = (at) => `http://127.0.0.1:${23930 + at}`;
 /** @param {number[]} values @param {number} digits */
 function spread(values, digits) {
   const sorted = values.toSorted((one, other) => one - other).map((value) => value.toFixed(digits));
@@ -55,13 +56,13 @@ async function waitOk(url) {
   }
 }
 
-/** @param {number} at @param {string[]} flags */
-function startMember(at, flags) {
+/** @param {number} at @param {string[]} flags @param {number[]} places */
+function startMember(at, flags, places = MEMBERS) {
   return start(
     `${programs}/kvorum`,
     ...["listen", "advertise"].map((kind) => `--${kind}-client-urls=http://${address(at)}`),
     ...["listen", "initial-advertise"].map((kind) => `--${kind}-peer-urls=${peerUrl(at)}`),
-    `--initial-cluster=${MEMBERS.map((other) => `m${other}=${peerUrl(other)}`)}`,
+    `--initial-cluster=${places.map((other) => `m${other}=${peerUrl(other)}`)}`,
     `--name=m${at}`,
     `--data-dir=m${at}/data`,
     "--quota-backend-bytes=8000000000",
@@ -69,11 +70,11 @@ function startMember(at, flags) {
   );
 }
 
-/** @param {string[]} flags */
-async function startCluster(flags) {
-  MEMBERS.forEach((at) => mkdirSync(`${dir}/m${at}`));
-  const members = MEMBERS.map((at) => startMember(at, flags));
-  for (const at of MEMBERS) await waitOk(`http://${address(at)}/readyz`);
+/** @param {string[]} flags @param {number[]} places */
+async function startCluster(flags, places = MEMBERS) {
+  places.forEach((at) => mkdirSync(`${dir}/m${at}`));
+  const members = places.map((at) => startMember(at, flags, places));
+  for (const at of places) await waitOk(`http://${address(at)}/readyz`);
   return members;
 }
 
@@ -83,9 +84,15 @@ async function lose(members, which = MEMBERS) {
   which.forEach((at) => rmSync(`${dir}/m${at}`, { recursive: true }));
 }
 
-/** @param {string[]} words @returns {Promise<any>} */
-const load = async (...words) =>
-  JSON.parse((await run(`${programs}/bench`, "load", ...words, `--endpoint=${MEMBERS.map(address)}`)).stdout);
+/** The user and system time of processes. The kernel counts in hundredths of a second. @param {ChildProcess[]} members */
+function cpuMicros(members) {
+  const ticks = members.flatMap(({ pid }) => readFileSync(`/proc/${pid}/stat`, "utf8").split(" ").slice(13, 15));
+  return 10_000 * ticks.reduce((sum, count) => sum + Number(count), 0);
+}
+
+/** @param {number[]} places @param {string[]} words @returns {Promise<any>} */
+const load = async (places, ...words) =>
+  JSON.parse((await run(`${programs}/bench`, "load", ...words, `--endpoint=${places.map(address)}`)).stdout);
 
 mkdirSync(`${dir}/store/backups`, { recursive: true });
 start(process.env.MINIO ?? "minio", "server", "store", "--certs-dir=certs", "--address=127.0.0.1:23900");
@@ -95,28 +102,36 @@ const recipient = (await run("age-keygen", "-y", "key")).stdout.trim();
 /** @param {string} prefix */
 const backups = (prefix) => [`--archive-dir=s3://backups/${prefix}`, `--backup-recipients=${recipient}`];
 
-/** @type {Record<string, { rate: number, cpu: number }[]>} */
-const results = { neither: [], "audit log": [], backups: [] };
+// A machine's speed drifts, so the clusters run at once, and take short turns. The second shows the noise.
+const variants = [
+  { name: "neither", flags: [] },
+  { name: "neither again", flags: [] },
+  { name: "audit log", flags: ["--audit-log-path=NAME/audit.log"] },
+  { name: "backups", flags: backups("put") },
+].map((variant, number) => ({
+  ...variant,
+  places: MEMBERS.map((at) => 3 * number + at),
+  puts: 0,
+}));
+const clusters = await Promise.all(variants.map(({ flags, places }) => startCluster(flags, places)));
+const cpuBefore = clusters.map(cpuMicros);
 for (let round = 0; round < COST_ROUNDS; round++) {
-  const flags = { neither: [], "audit log": ["--audit-log-path=NAME/audit.log"], backups: backups(`put-${round}`) };
-  const variants = Object.entries(flags);
-  for (const [name, own] of [...variants, ...variants].slice(round % 3, (round % 3) + 3)) {
-    const members = await startCluster(own);
-    const result = await load(
-      "put",
-      "--compressible",
-      "--duration=5",
-      `--server-pid=${members.map((member) => member.pid)}`,
-    );
-    results[name].push({ rate: result.throughput, cpu: result.server_cpu_us });
-    await lose(members);
+  // In random order, because a cluster's background work falls into the next turn.
+  for (const waiting = [...variants]; waiting.length > 0;) {
+    const [variant] = waiting.splice(randomInt(waiting.length), 1);
+    const result = await load(variant.places, "put", "--compressible", "--duration=0.5", "--warm-up=0");
+    variant.puts += result.operations;
   }
 }
-for (const [name, rounds] of Object.entries(results)) {
-  const share = rounds.map(({ rate }, round) => (100 * rate) / results.neither[round].rate);
-  const [rates, cpu] = [rounds.map((one) => one.rate), rounds.map((one) => one.cpu)];
-  console.log(`${name}: ${spread(rates, 0)} puts/s, ${spread(share, 0)} % of its round, ${spread(cpu, 1)} µs of CPU`);
+for (const [number, { name, puts }] of variants.entries()) {
+  const share = ((100 * puts) / variants[0].puts).toFixed(1);
+  const cpu = ((cpuMicros(clusters[number]) - cpuBefore[number]) / puts).toFixed(1);
+  console.log(`${name}: ${puts} puts, ${share} %, ${cpu} µs of CPU`);
 }
+await lose(
+  clusters.flat(),
+  variants.flatMap(({ places }) => places),
+);
 
 const [lost, rejoined] = [/** @type {number[]} */ ([]), /** @type {number[]} */ ([])];
 for (let round = 0; round < LOSS_ROUNDS; round++) {
@@ -140,7 +155,7 @@ console.log(`writes missing after a total loss: ${spread(lost, 1)} s`);
 
 const flags = ["--auto-rejoin", "--peer-network-trusted"];
 const members = await startCluster(flags);
-await load("fill", "--keys=170000", "--value-size=6000");
+await load(MEMBERS, "fill", "--keys=170000", "--value-size=6000");
 for (const at of MEMBERS) {
   await lose(members, [at]);
   const began = performance.now();
