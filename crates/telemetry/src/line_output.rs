@@ -14,8 +14,8 @@ use crate::sinks::{FanOutWriter, Sink};
 /// Enough for the lines of about a second of the fastest writes.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 const FILE_CHUNK_BYTES: usize = 64 << 10;
-/// Waking the thread for each line would cost more than writing it.
-const PAUSE: Duration = Duration::from_millis(2);
+/// Waking the thread costs more than writing many lines, because it displaces one that serves requests.
+const PAUSE: Duration = Duration::from_millis(25);
 /// Its lines are not for every user of the machine.
 const FILE_MODE: u32 = 0o640;
 
