@@ -38,6 +38,7 @@ pub(crate) fn training_settings(kvorum: Option<PathBuf>) -> Settings {
 
 pub(super) async fn run(settings: &Settings, systems: &[ServerProgram], results: &mut ComparisonResults) {
     common_requests::measure_suite(settings, systems, results).await;
+    measure_audited_requests(settings, systems, results).await;
     let longer = Settings { duration: KUBERNETES_DURATION, ..settings.clone() };
     kubernetes::measure_suite(&longer, systems, results).await;
     for system in systems {
@@ -48,4 +49,18 @@ pub(super) async fn run(settings: &Settings, systems: &[ServerProgram], results:
             results.record_failure(settings.storage_medium(), "large operations", system, &error);
         }
     }
+}
+
+/// Code that the training does not reach is optimized for size.
+async fn measure_audited_requests(
+    settings: &Settings,
+    systems: &[ServerProgram],
+    results: &mut ComparisonResults,
+) {
+    let settings = Settings { loads: ["put", "get"].map(str::to_owned).into(), ..settings.clone() };
+    let mut systems = systems.to_vec();
+    for system in &mut systems {
+        system.flags.push("--audit-log-path=/dev/null".to_owned());
+    }
+    common_requests::measure_suite(&settings, &systems, results).await;
 }
