@@ -1,16 +1,52 @@
-{{- /* Certificates for ten years. An upgrade keeps those that exist. The key of their CA is stored nowhere. */ -}}
+{{- /*
+Certificates for ten years. The CA is kept, so that a certificate can be issued again without the others: when its secret is missing,
+or its names have changed. The secrets outlive the release as the volumes do, also when the values name them as the user's own.
+*/ -}}
 {{- if and .Values.tls.enabled (not .Values.tls.serverSecret) }}
-{{- $ca := genCA (printf "%s-ca" .Release.Name) 3650 }}
-{{- $members := printf "*.%s" (include "kvorum.domain" .) }}
-{{- $service := printf "%s-client" .Release.Name }}
-{{- $inNamespace := printf "%s.%s" $service .Release.Namespace }}
-{{- $names := list $members $service $inNamespace (printf "%s.svc" $inNamespace) (printf "%s.svc.cluster.local" $inNamespace) "localhost" }}
-{{- $all := dict
-  "server" (genSignedCert "kvorum-server" (list "127.0.0.1") (concat $names .Values.tls.extraNames) 3650 $ca)
-  "peer" (genSignedCert .Values.tls.peerCommonName nil (list $members) 3650 $ca)
-  "client" (genSignedCert "kvorum-client" nil nil 3650 $ca) }}
-{{- range $use, $new := $all }}
+{{- $caName := printf "%s-ca" .Release.Name }}
+{{- $stored := (lookup "v1" "Secret" .Release.Namespace $caName).data }}
+{{- $ca := "" }}
+{{- with $stored }}
+{{- $ca = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
+{{- else }}
+{{- $ca = genCA $caName 3650 }}
+{{- end }}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ $caName }}
+  labels: {{- include "kvorum.selector" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+data: {tls.crt: {{ b64enc $ca.Cert }}, tls.key: {{ b64enc $ca.Key }}}
+
+{{- $names := list "localhost" .Release.Name (printf "%s-client" .Release.Name) }}
+{{- range $service := list "%s-client" "%s" "*.%s" }}
+{{- range $suffix := list "" ".svc" ".svc.cluster.local" }}
+{{- $names = append $names (printf "%s.%s%s" (printf $service $.Release.Name) $.Release.Namespace $suffix) }}
+{{- end }}
+{{- end }}
+{{- $addresses := list "127.0.0.1" }}
+{{- range .Values.tls.extraNames }}
+{{- if regexMatch "^[0-9.]+$|:" . }}
+{{- $addresses = append $addresses . }}
+{{- else }}
+{{- $names = append $names . }}
+{{- end }}
+{{- end }}
+{{- $subjects := dict
+  "server" (dict "addresses" $addresses "names" $names)
+  "peer" (dict "addresses" list "names" (list (printf "*.%s" (include "kvorum.domain" .))))
+  "client" (dict "addresses" list "names" list) }}
+
+{{- range $use, $subject := $subjects }}
 {{- $name := include "kvorum.tlsSecret" (list $ $use) }}
+{{- $old := lookup "v1" "Secret" $.Release.Namespace $name }}
+{{- if and $old (not $stored) }}
+{{- fail (printf "the secret %s exists, but its CA %s does not. Restore that secret. Or, for a new CA, delete the secrets %[3]s-server-tls, %[3]s-peer-tls and %[3]s-client-tls: all clients then need the new files" $name $caName $.Release.Name) }}
+{{- end }}
+{{- $checksum := list $ca.Cert $subject | toJson | sha256sum }}
 ---
 apiVersion: v1
 kind: Secret
@@ -18,9 +54,11 @@ type: kubernetes.io/tls
 metadata:
   name: {{ $name }}
   labels: {{- include "kvorum.selector" $ | nindent 4 }}
-{{- with (lookup "v1" "Secret" $.Release.Namespace $name).data }}
-data: {{ toJson . }}
+  annotations: {helm.sh/resource-policy: keep, checksum/ca-and-names: {{ quote $checksum }}}
+{{- if eq $checksum (dig "metadata" "annotations" "checksum/ca-and-names" "" $old) }}
+data: {{ toJson $old.data }}
 {{- else }}
+{{- $new := genSignedCert (printf "kvorum-%s" $use) $subject.addresses $subject.names 3650 $ca }}
 data: {tls.crt: {{ b64enc $new.Cert }}, tls.key: {{ b64enc $new.Key }}, ca.crt: {{ b64enc $ca.Cert }}}
 {{- end }}
 {{- end }}
