@@ -1,13 +1,7 @@
-{{- if .Values.restore.enabled }}
-{{- range $at := until (int .Values.replicas) }}
-{{- $member := printf "%s-%d" $.Release.Name $at }}
----
-apiVersion: batch/v1
-kind: Job
-metadata:
-  # A job cannot be changed, so other arguments make another one.
-  name: {{ $member }}-restore-{{ $.Release.Revision }}
-spec:
+{{- /* The job for a member. The argument is a list of the root and the member's name. */}}
+{{- define "kvorum.restoreSpec" }}
+{{- $member := last . }}
+{{- $ := first . }}
   backoffLimit: 2
   template:
     spec:
@@ -62,5 +56,17 @@ spec:
         - name: age
           secret: {secretName: {{ quote . }}, defaultMode: 288}
         {{- end }}
+{{- end }}
+
+{{- if .Values.restore.enabled }}
+{{- range $at := until (int .Values.replicas) }}
+{{- $spec := include "kvorum.restoreSpec" (list $ (printf "%s-%d" $.Release.Name $at)) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # A job cannot be changed, so another spec makes another one. Its name has at most 63 characters.
+  name: {{ trunc 44 $.Release.Name }}-{{ $at }}-restore-{{ sha256sum $spec | trunc 8 }}
+spec: {{- $spec }}
 {{- end }}
 {{- end }}
