@@ -3,7 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{ toJson .Values.monitoring.labels }}
 spec:
   selector:
@@ -17,13 +17,15 @@ spec:
         - {action: replace, targetLabel: job, replacement: "{{ .Release.Namespace }}-{{ .Release.Name }}-etcd"}
         # A pod's address changes with each restart.
         - {action: replace, sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance}
+        # The alerts add up the members without `instance`. With the operator's `pod`, each would count as a cluster.
+        - {action: labeldrop, regex: pod}
 {{- end }}
 {{- if .Values.monitoring.alerts }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{ toJson .Values.monitoring.labels }}
 spec: {{ .Files.Get "files/alerts.yaml" | replace "job=~\".*etcd.*\"" (printf "job=\"%s-%s-etcd\"" .Release.Namespace .Release.Name) | fromYaml | toJson }}
 {{- end }}

@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels:
     {{- include "kvorum.selector" . | nindent 4 }}
     app.kubernetes.io/component: members
