@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "kvorum.selector" . | nindent 4 }}
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}
@@ -11,7 +11,7 @@ data:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "kvorum.selector" . | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -22,10 +22,10 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "kvorum.selector" . | nindent 4 }}
 spec:
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ quote .Release.Name }}
   replicas: {{ ternary 0 .Values.replicas .Values.restore.enabled }}
   # All founders have to start before one of them is ready.
   podManagementPolicy: Parallel
@@ -64,6 +64,8 @@ spec:
             - --initial-cluster-token={{ include "kvorum.domain" . }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --auto-rejoin
+            # The users of v3 do not protect v2, through which members can be removed too.
+            - --enable-v2=false
             {{- if .Values.tls.enabled }}
             - --cert-file=/etc/kvorum/server/tls.crt
             - --key-file=/etc/kvorum/server/tls.key
@@ -97,7 +99,7 @@ spec:
             - {{ quote . }}
             {{- end }}
           envFrom:
-            - configMapRef: {name: {{ .Release.Name }}}
+            - configMapRef: {name: {{ quote .Release.Name }}}
             {{- with .Values.backup.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
             {{- end }}
