@@ -8,14 +8,13 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# 3, 4 or 5. So whatever remains after shrinking is a majority.
+# 3, 4 or 5. So whatever remains after shrinking is a majority. Read the guide before you lower it.
 replicas: 3
-# To shrink, the same as `replicas`. It confirms that the other members have been removed from the cluster.
-membersLeft: 0
 # With `existing`, members that have all lost their volumes wait, instead of founding an empty cluster.
 initialClusterState: new
 
 storage:
+  # To change it later, follow the guide.
   size: 10Gi
   className: ""
 
@@ -27,9 +26,9 @@ tls:
   serverSecret: ""
   peerSecret: ""
   clientSecret: ""
-  # The common name of the peer certificate, which no client certificate may have.
+  # The common name in peerSecret, which no client certificate may have.
   peerCommonName: kvorum-peer
-  # Further names in the server certificate that the chart creates.
+  # Further names and IP addresses in the server certificate that the chart creates.
   extraNames: []
 # Without TLS, whoever reaches port 2380 can replace members. This confirms that nobody else does.
 peerNetworkTrusted: false

@@ -1,3 +1,7 @@
+{{- /* A service's name is a DNS label, and a pod has a label with the StatefulSet's name and 11 more characters. */}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}
+{{- fail "the release name must start with a letter, and have no dot and at most 52 characters" }}
+{{- end }}
 {{- if not (or .Values.tls.enabled .Values.peerNetworkTrusted) }}
 {{- fail "without TLS, whoever reaches port 2380 can replace members: set peerNetworkTrusted=true if nobody else does" }}
 {{- end }}
@@ -11,11 +15,46 @@
 {{- if has $secrets (list 1 2) }}
 {{- fail "set all of tls.serverSecret, tls.peerSecret and tls.clientSecret, or none" }}
 {{- end }}
-{{- with (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name).data }}
-{{- if and (gt (len (splitList "," .ETCD_INITIAL_CLUSTER)) (int $.Values.replicas)) (ne (int $.Values.membersLeft) (int $.Values.replicas)) }}
-{{- fail "before you lower replicas, remove the last members with `kvorumctl member remove`, and set membersLeft to the same number" }}
+{{- if and .Values.tls.extraNames (or .Values.tls.serverSecret (not .Values.tls.enabled)) }}
+{{- fail "tls.extraNames is only for the server certificate that the chart creates" }}
 {{- end }}
+{{- if and (ne .Values.tls.peerCommonName "kvorum-peer") (not .Values.tls.peerSecret) }}
+{{- fail "tls.peerCommonName needs tls.peerSecret: the certificate that the chart creates has the name kvorum-peer" }}
+{{- end }}
+
+{{- /* The rest compares with the cluster, which `helm template` and `helm rollback` do not do. */}}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name).data }}
 {{- if not (contains (printf "=%s://" (include "kvorum.scheme" $)) .ETCD_INITIAL_CLUSTER) }}
 {{- fail "tls.enabled cannot change: the members would no longer reach each other" }}
+{{- end }}
+{{- end }}
+{{- /* 5 is the schema's maximum of replicas. */}}
+{{- range $at := until 5 }}
+{{- $member := printf "%s-%d" $.Release.Name $at }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace $member }}
+{{- if ge $at (int $.Values.replicas) }}
+{{- /* A removed member is never ready. One that is only down is not either, so deleting its claim confirms the removal. */}}
+{{- range dig "status" "conditions" list $pod }}
+{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- fail (printf "%s is still a member: before you lower replicas, remove it with `kvorumctl member remove`, and wait until its pod is not ready" $member) }}
+{{- end }}
+{{- end }}
+{{- with (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s" $member)).metadata }}
+{{- if not .deletionTimestamp }}
+{{- fail (printf "%s still has a volume, and may count for the majority: raise replicas, or remove it with `kvorumctl member remove` and run `kubectl delete pvc %s --wait=false`" $member .name) }}
+{{- end }}
+{{- end }}
+{{- else if and $pod $.Values.tls.enabled }}
+{{- $same := false }}
+{{- range $container := $pod.spec.containers }}
+{{- if has (printf "--peer-cert-allowed-cn=%s" $.Values.tls.peerCommonName) (default list $container.args) }}
+{{- range $pod.spec.volumes }}
+{{- $same = or $same (and (eq .name "peer") (eq (dig "secret" "secretName" "" .) (include "kvorum.tlsSecret" (list $ "peer")))) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if not $same }}
+{{- fail (printf "tls.peerSecret and tls.peerCommonName cannot change while %s runs: old and new members would reject each other. Stop all with `kubectl delete statefulset %s --cascade=foreground`, which keeps the volumes" $member $.Release.Name) }}
+{{- end }}
 {{- end }}
 {{- end }}

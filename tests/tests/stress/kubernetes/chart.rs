@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -20,6 +21,8 @@ use super::{KillOnDrop, TIMEOUT, curl, get_with_retry, start_api_server_with_fla
 
 const MEMBERS_MAX: usize = 5;
 const CORE: &str = "/api/v1/namespaces/default";
+const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+const OWN_SECRETS: &str = "tls.serverSecret=server,tls.peerSecret=peer,tls.clientSecret=client";
 
 fn stdout_of(command: &mut Command) -> anyhow::Result<String> {
     let Output { status, stdout, stderr } = command.output()?;
@@ -33,6 +36,13 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+fn ensure_refused(result: anyhow::Result<String>, expected: &str) -> anyhow::Result<()> {
+    let error = result.err().with_context(|| format!("no refusal with {expected:?}"))?.to_string();
+    // The error starts with the command, which may have the same words.
+    ensure!(error.rsplit("Error").next().is_some_and(|why| why.contains(expected)), "{expected:?}: {error}");
+    Ok(())
 }
 
 /// A namespace for each member, and one with the bridge between them, in which the jobs and clients run.
@@ -87,6 +97,55 @@ impl Release {
     /// Without a controller, no job ever ends, so Helm must not wait for the hook.
     fn upgrade(&self, values: &str) -> anyhow::Result<String> {
         self.helm(&format!("upgrade --install kv chart --no-hooks --values=values.json --set={values}"))
+    }
+
+    fn template(&self, words: &str) -> anyhow::Result<Vec<Value>> {
+        let all = self.helm(&format!("template {words}"))?;
+        Ok(serde_norway::Deserializer::from_str(&all).map(Value::deserialize).collect::<Result<_, _>>()?)
+    }
+
+    fn delete(&self, path: &str) -> anyhow::Result<()> {
+        stdout_of(curl(self.port, &format!("{CORE}/{path}")).arg("-XDELETE")).map(drop)
+    }
+
+    /// Creates a member's claim and pod, as the StatefulSet's controller would.
+    fn create_pod(&self, at: usize) -> anyhow::Result<()> {
+        let claim = format!("data-kv-{at}");
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        self.create(
+            &format!("{CORE}/persistentvolumeclaims"),
+            &json!({"metadata": {"name": claim}, "spec": spec}),
+        )?;
+        let mut spec = self.member_spec()?;
+        let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": claim}});
+        spec["volumes"].as_array_mut().context("the volumes")?.push(volume);
+        self.create(
+            &format!("{CORE}/pods"),
+            &json!({"metadata": {"name": format!("kv-{at}")}, "spec": spec}),
+        )?;
+        self.set_ready(at, "True")
+    }
+
+    fn set_ready(&self, at: usize, status: &str) -> anyhow::Result<()> {
+        let path = format!("{CORE}/pods/kv-{at}/status");
+        let mut pod = self.object(&path)?;
+        pod["status"]["conditions"] = json!([{"type": "Ready", "status": status}]);
+        stdout_of(curl(self.port, &path).args(["-XPUT", "-d", &pod.to_string()])).map(drop)
+    }
+
+    /// The secrets for the server, the peers and the clients.
+    fn certificates(&self) -> anyhow::Result<[BTreeMap<String, String>; 3]> {
+        let secret = |purpose| self.secret(&json!(format!("kv-{purpose}-tls")));
+        Ok([secret("server")?, secret("peer")?, secret("client")?])
+    }
+
+    /// Checks that a client with `ca` accepts the stored server certificate for this name or address.
+    fn verify_server(&self, ca: &str, host: &str) -> anyhow::Result<()> {
+        fs::write(self.dir.join("ca.crt"), ca)?;
+        fs::write(self.dir.join("server.crt"), &self.secret(&json!("kv-server-tls"))?["tls.crt"])?;
+        let option = if host.parse::<IpAddr>().is_ok() { "-verify_ip" } else { "-verify_hostname" };
+        let words = ["verify", "-CAfile", "ca.crt", option, host, "server.crt"];
+        stdout_of(Command::new("openssl").current_dir(&self.dir).args(words)).map(drop)
     }
 
     fn object(&self, path: &str) -> anyhow::Result<Value> {
@@ -236,6 +295,7 @@ fn prepare(dir: &Path, port: u16) -> anyhow::Result<Release> {
     });
     fs::write(dir.join("values.json"), values.to_string())?;
     get_with_retry(port, CORE)?;
+    release.create(&format!("{CORE}/serviceaccounts"), &json!({"metadata": {"name": "default"}}))?;
     for name in ["root", "ana"] {
         let secret =
             json!({"metadata": {"name": name}, "stringData": {"password": format!("{name}'s: word")}});
@@ -244,32 +304,170 @@ fn prepare(dir: &Path, port: u16) -> anyhow::Result<Release> {
     Ok(release)
 }
 
+/// Runs a test beside a kube-apiserver of its own. The directory stays if the test fails.
+fn with_release(test: impl FnOnce(&Release) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let (dir, port) = (tempfile::Builder::new().prefix("kvorum-chart-").tempdir()?.keep(), free_port()?);
+    eprintln!("data and logs are in {}", dir.display());
+    let store = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
+    let api_server = start_api_server_with_flags(&dir, &store.url(), &[], port)?;
+    test(&prepare(&dir, port)?)?;
+    drop(api_server);
+    Ok(fs::remove_dir_all(dir)?)
+}
+
+/// Checks that the alert for a lost majority fires with two of three members down, and not with one.
+fn check_majority_alert(release: &Release, job: &str, relabelings: &Value) -> anyhow::Result<()> {
+    let drops_pod = items(relabelings).any(|step| step["action"] == "labeldrop" && step["regex"] == "pod");
+    let case = |down: usize, firing: usize| {
+        let series = (0..3).map(|at| {
+            // The operator gives each target this label.
+            let pod = if drops_pod { String::new() } else { format!(r#",pod="kv-{at}""#) };
+            let values = if at < down { "0x10" } else { "1x10" };
+            json!({"series": format!(r#"up{{job="{job}",instance="kv-{at}"{pod}}}"#), "values": values})
+        });
+        let expr = r#"count(ALERTS{alertname="etcdInsufficientMembers"}) or vector(0)"#;
+        json!({
+            "interval": "1m",
+            "input_series": series.collect::<Vec<_>>(),
+            "promql_expr_test": [{"expr": expr, "eval_time": "5m", "exp_samples": [{"labels": "{}", "value": firing}]}],
+        })
+    };
+    let cases = json!({"rule_files": ["rules.json"], "tests": [case(1, 0), case(2, 1)]});
+    fs::write(release.dir.join("cases.json"), cases.to_string())?;
+    stdout_of(Command::new("promtool").current_dir(&release.dir).args(["test", "rules", "cases.json"]))
+        .map(drop)
+}
+
 fn check_monitoring(release: &Release) -> anyhow::Result<()> {
-    let all = release.helm("template kv chart --set=monitoring.alerts=true,monitoring.serviceMonitor=true,monitoring.dashboard=true")?;
-    let objects =
-        serde_norway::Deserializer::from_str(&all).map(Value::deserialize).collect::<Result<Vec<_>, _>>()?;
+    let flags = "--show-only=templates/monitoring.yaml \
+                 --set=monitoring.alerts=true,monitoring.serviceMonitor=true,monitoring.dashboard=true";
+    let objects = release.template(&format!("kv chart {flags}"))?;
+    release.helm("package chart --version=1.0.0")?;
+    ensure!(release.template(&format!("kv kvorum-1.0.0.tgz {flags}"))? == objects, "the package differs");
     let find = |kind: &str, name: &str| {
         objects.iter().find(|one| one["kind"] == kind && one["metadata"]["name"] == name).context("an object")
     };
     let rules = find("PrometheusRule", "kv")?["spec"].to_string();
-    let job = text(&find("ServiceMonitor", "kv")?["spec"]["endpoints"][0]["relabelings"][0]["replacement"]);
+    let relabelings = &find("ServiceMonitor", "kv")?["spec"]["endpoints"][0]["relabelings"];
+    let job = text(&relabelings[0]["replacement"]);
     ensure!(rules.contains(job) && !rules.contains(".*etcd.*"), "the alerts are not those of {job}");
     fs::write(release.dir.join("rules.json"), rules)?;
-    stdout_of(Command::new("promtool").args(["check", "rules"]).arg(release.dir.join("rules.json")))?;
+    check_majority_alert(release, job, relabelings)?;
     let dashboard = release.create(&format!("{CORE}/configmaps"), find("ConfigMap", "kv-dashboard")?)?;
     ensure!(serde_json::from_str::<Value>(text(&dashboard["data"]["kvorum.json"]))?["panels"].is_array());
     Ok(())
 }
 
+fn check_release_names(release: &Release) -> anyhow::Result<()> {
+    for name in ["a".repeat(53).as_str(), "kv.prod", "1kv"] {
+        ensure_refused(release.helm(&format!("install {name} chart")), "the release name")?;
+    }
+    // YAML reads `no` as a boolean.
+    for name in ["a".repeat(52).as_str(), "no"] {
+        release.helm(&format!("install {name} chart --set=restore.enabled=true,backup.location=s3://b/p"))?;
+    }
+    Ok(())
+}
+
+fn check_restore_job_names(release: &Release) -> anyhow::Result<()> {
+    let name = |values: &str| {
+        let flags = "--show-only=templates/restore.yaml --set=restore.enabled=true,backup.location=s3://b/p";
+        anyhow::Ok(release.template(&format!("kv chart {flags},{values}"))?[0]["metadata"]["name"].take())
+    };
+    let first = name("image.tag=a")?;
+    ensure!(name("image.tag=a")? == first);
+    ensure!(
+        name("image.tag=b")? != first && name("image.tag=a,restore.extraArgs={--mark-compacted}")? != first
+    );
+    Ok(())
+}
+
+#[test]
+fn chart_renders_valid_names_and_monitoring() -> anyhow::Result<()> {
+    with_release(|release| {
+        check_monitoring(release)?;
+        check_release_names(release)?;
+        check_restore_job_names(release)
+    })
+}
+
+#[test]
+fn chart_reissues_certificates_or_refuses_the_upgrade() -> anyhow::Result<()> {
+    with_release(|release| {
+        release.upgrade("replicas=3")?;
+        release.create_pod(0)?;
+        let [server, peer, client] = release.certificates()?;
+        let ca = &client["ca.crt"];
+        for host in ["kv-client.default.svc", "kv-0.kv.default.svc", "kv-0.kv.default.svc.cluster.local"] {
+            release.verify_server(ca, host)?;
+        }
+
+        release.upgrade("tls.extraNames={etcd.example.test,10.9.0.1}")?;
+        release.verify_server(ca, "etcd.example.test")?;
+        release.verify_server(ca, "10.9.0.1")?;
+        ensure!(release.certificates()?[1..] == [peer, client.clone()]);
+
+        release.delete("secrets/kv-server-tls")?;
+        release.upgrade("replicas=3")?;
+        ensure!(release.certificates()?[0] != server);
+        release.verify_server(ca, "kv-client.default.svc")?;
+
+        release.delete("secrets/kv-ca")?;
+        for purpose in ["server", "peer", "client"] {
+            ensure_refused(release.upgrade("replicas=3"), "its CA kv-ca does not")?;
+            release.delete(&format!("secrets/kv-{purpose}-tls"))?;
+        }
+        release.upgrade("replicas=3")?;
+        let [_, peer, client] = release.certificates()?;
+        ensure!(client["ca.crt"] != *ca && client["ca.crt"] == peer["ca.crt"]);
+        release.verify_server(&client["ca.crt"], "kv-client.default.svc")?;
+
+        let adopted =
+            "tls.serverSecret=kv-server-tls,tls.peerSecret=kv-peer-tls,tls.clientSecret=kv-client-tls";
+        for (values, expected) in [
+            ("tls.peerCommonName=other", "needs tls.peerSecret"),
+            (&format!("{OWN_SECRETS},tls.extraNames={{a.test}}"), "tls.extraNames is only"),
+            (OWN_SECRETS, "cannot change while kv-0 runs"),
+            (&format!("{adopted},tls.peerCommonName=other"), "cannot change while kv-0 runs"),
+            ("tls.enabled=false", "peerNetworkTrusted"),
+            ("tls.enabled=false,peerNetworkTrusted=true", "tls.enabled cannot change"),
+        ] {
+            ensure_refused(release.upgrade(values), expected)?;
+        }
+        release.upgrade(adopted)?;
+        ensure!(release.certificates()?[1] == peer);
+        release.delete("pods/kv-0")?;
+        release.upgrade(&format!("{OWN_SECRETS},tls.peerCommonName=other")).map(drop)
+    })
+}
+
+#[test]
+fn chart_shrinks_only_by_removed_members() -> anyhow::Result<()> {
+    with_release(|release| {
+        release.upgrade("replicas=5")?;
+        (0..5).try_for_each(|at| release.create_pod(at))?;
+        ensure_refused(release.upgrade("replicas=2"), "replicas")?;
+        // What allowed the first step does not allow the second.
+        for at in [4, 3] {
+            let shrink =
+                || release.helm(&format!("upgrade kv chart --no-hooks --reuse-values --set=replicas={at}"));
+            ensure_refused(shrink(), &format!("kv-{at} is still a member"))?;
+            release.set_ready(at, "False")?;
+            ensure_refused(shrink(), &format!("kv-{at} still has a volume"))?;
+            release.delete(&format!("persistentvolumeclaims/data-kv-{at}"))?;
+            shrink()?;
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn chart_founds_replaces_grows_and_restores_a_cluster() -> anyhow::Result<()> {
-    const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
-    let (dir, port) = (tempfile::Builder::new().prefix("kvorum-chart-").tempdir()?.keep(), free_port()?);
-    eprintln!("data and logs are in {}", dir.display());
-    let store = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
-    let _api_server = start_api_server_with_flags(&dir, &store.url(), &[], port)?;
-    let release = prepare(&dir, port)?;
-    check_monitoring(&release)?;
+    with_release(found_replace_grow_and_restore)
+}
+
+fn found_replace_grow_and_restore(release: &Release) -> anyhow::Result<()> {
+    let dir = &release.dir;
     release.upgrade("replicas=3")?;
     let users = release.create(JOBS, &serde_norway::from_str(&release.helm("get hooks kv")?)?)?;
     let mut members = (0..3).map(|at| release.start_member(at)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -280,6 +478,12 @@ fn chart_founds_replaces_grows_and_restores_a_cluster() -> anyhow::Result<()> {
     let as_ana = |key| release.kvorumctl(&ana_job, &["put", key, "kept"]);
     as_ana("app/key")?;
     ensure!(as_ana("other").is_err_and(|error| error.to_string().contains("permission denied")));
+    let mut v2 = Command::new("ip");
+    v2.args(["netns", "exec", &release.network.name(None)]).current_dir(dir.join("kv-client-tls"));
+    v2.args(
+        "curl -sk -m 10 --noproxy * --cert tls.crt --key tls.key https://10.9.0.1:2379/v2/members".split(' '),
+    );
+    ensure!(stdout_of(&mut v2)?.contains("404 page not found"), "v2 is open");
 
     let is_audited =
         || fs::read_to_string(dir.join("kv-0.log")).ok()?.contains(r#""written":["app/key"]"#).then_some(());
@@ -301,26 +505,11 @@ fn chart_founds_replaces_grows_and_restores_a_cluster() -> anyhow::Result<()> {
     members.extend((2..5).map(|at| release.start_member(at)).collect::<anyhow::Result<Vec<_>>>()?);
     release.wait_ready(5)?;
     ensure!(release.kvorumctl(&users, &["member", "list"])?.matches("false\n").count() == 5);
-    for (values, expected) in [
-        ("replicas=3,membersLeft=4", "membersLeft"),
-        ("replicas=5,backup.recipient=age1", "recipient"),
-        ("replicas=2,membersLeft=2", "replicas"),
-        ("replicas=5,tls.enabled=false", "peerNetworkTrusted"),
-        ("replicas=5,tls.enabled=false,peerNetworkTrusted=true", "cannot change"),
-    ] {
-        ensure!(
-            release.upgrade(values).is_err_and(|error| error
-                .to_string()
-                .rsplit("Error")
-                .next()
-                .is_some_and(|why| why.contains(expected))),
-            "{values}"
-        );
-    }
+    ensure_refused(release.upgrade("replicas=5,backup.recipient=age1"), "recipient")?;
 
     members.clear();
     (0..5).try_for_each(|at| fs::remove_dir_all(dir.join(format!("data-kv-{at}"))))?;
-    release.upgrade("replicas=3,membersLeft=3,restore.enabled=true")?;
+    release.upgrade("replicas=3,restore.enabled=true")?;
     let jobs = release.object(JOBS)?;
     items(&jobs["items"])
         .filter(|job| text(&job["metadata"]["name"]).contains("restore"))
@@ -329,6 +518,5 @@ fn chart_founds_replaces_grows_and_restores_a_cluster() -> anyhow::Result<()> {
     members.extend((0..3).map(|at| release.start_member(at)).collect::<anyhow::Result<Vec<_>>>()?);
     release.wait_ready(3)?;
     ensure!(release.kvorumctl(&users, &["get", "app/key"])?.contains("kept"));
-    drop((members, release));
-    Ok(fs::remove_dir_all(dir)?)
+    Ok(())
 }
