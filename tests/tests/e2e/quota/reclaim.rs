@@ -42,7 +42,7 @@ fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, TmpfsDisk)> {
 
 #[test]
 fn delete_and_compact_free_an_almost_full_disk_needs_root() -> anyhow::Result<()> {
-    let (cluster, _disk) = start_on_small_disk(25)?;
+    let (cluster, disk) = start_on_small_disk(25)?;
     cluster.member(0).wait_log_text(&["the disk is almost full"])?;
     let client = cluster.member(0).client()?;
     until(TIMEOUT, || client.put("a", "b").err()).context("writes are accepted")?;
@@ -50,12 +50,13 @@ fn delete_and_compact_free_an_almost_full_disk_needs_root() -> anyhow::Result<()
     let revision = client.status()?.header.context("a header")?.revision;
     cluster.etcdctl(&[0], &["compact", &revision.to_string()])?;
     until(TIMEOUT, || client.put("a", "b").ok()).context("writes stay refused")?;
+    drop(disk);
     cluster.mark_passed()
 }
 
 #[test]
 fn defrag_without_space_is_refused_and_writes_continue_needs_root() -> anyhow::Result<()> {
-    let (cluster, _disk) = start_on_small_disk(85)?;
+    let (cluster, disk) = start_on_small_disk(85)?;
     let client = cluster.member(0).client()?;
     // New rows at both ends, so that a defragmentation has to rewrite every file.
     let write = || ["a", "z"].iter().try_for_each(|key| client.put(key, "b").map(drop));
@@ -63,6 +64,7 @@ fn defrag_without_space_is_refused_and_writes_continue_needs_root() -> anyhow::R
     let refused = refused.context("it is never refused")??.to_string();
     ensure!(refused.contains("cannot defragment: the disk has no room"), "{refused}");
     write()?;
+    drop(disk);
     cluster.mark_passed()
 }
 
