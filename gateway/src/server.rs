@@ -574,10 +574,10 @@ fn dispatch<'a>(
         return dispatch_by_protocol(shared, request, connection, shutdown);
     };
     Box::pin(async move {
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let (method, target) = (request.method().clone(), request.uri().path_and_query().cloned());
         let answer = async { dispatch_by_protocol(shared, request, connection, shutdown).await };
         let response = Arc::clone(&record).scope(answer).await;
-        record_early_denial(&record, &method, &uri, &response);
+        record_early_denial(&record, &method, target.as_ref(), &response);
         response
     })
 }

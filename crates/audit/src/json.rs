@@ -3,15 +3,21 @@
 //! A byte that is not UTF-8 becomes the text `\xNN`. So does a backslash before an `x`, so that no two keys look the same.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 
 /// Appends `bytes` in quotes.
 pub(crate) fn push_string(out: &mut String, bytes: &[u8]) {
     out.push('"');
+    // Without an early exit, the check is vectorized.
+    if bytes.iter().fold(true, |all, byte| all & is_plain(*byte))
+        && let Ok(text) = str::from_utf8(bytes)
+    {
+        out.push_str(text);
+        return out.push('"');
+    }
     for chunk in bytes.utf8_chunks() {
         let mut rest = chunk.valid();
-        while let Some(at) =
-            rest.bytes().position(|byte| !(b' '..=b'~').contains(&byte) || b"\"\\".contains(&byte))
-        {
+        while let Some(at) = rest.bytes().position(|byte| !is_plain(byte)) {
             let (plain, special) = rest.split_at(at);
             out.push_str(plain);
             let mut chars = special.chars();
@@ -33,14 +39,45 @@ pub(crate) fn push_string(out: &mut String, bytes: &[u8]) {
     out.push('"');
 }
 
+fn is_plain(byte: u8) -> bool {
+    (b' '..=b'~').contains(&byte) && byte != b'"' && byte != b'\\'
+}
+
 /// Whether it separates lines, or changes the direction of text.
 fn changes_layout(char: char) -> bool {
     matches!(char, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Appends `,"name":`.
+#[inline]
 pub(crate) fn push_name(out: &mut String, name: &str) {
-    out.extend([",\"", name, "\":"]);
+    out.push_str(",\"");
+    out.push_str(name);
+    out.push_str("\":");
+}
+
+/// Appends a number with at least `width` digits, at a fraction of the cost of `write!`.
+#[inline]
+pub(crate) fn push_number(out: &mut String, number: impl itoa::Integer, width: usize) {
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(number);
+    out.extend((digits.len()..width).map(|_| '0'));
+    out.push_str(digits);
+}
+
+/// Appends an address in quotes.
+pub(crate) fn push_address(out: &mut String, address: SocketAddr) {
+    out.push('"');
+    if let SocketAddr::V4(address) = address {
+        for (number, separator) in address.ip().octets().into_iter().zip(['.', '.', '.', ':']) {
+            push_number(out, number, 1);
+            out.push(separator);
+        }
+        push_number(out, address.port(), 1);
+    } else {
+        let _ = write!(out, "{address}");
+    }
+    out.push('"');
 }
 
 /// Limits the bytes that go into a part of a line.
@@ -86,6 +123,15 @@ mod tests {
             read.extend(part[2..].bytes());
         }
         read
+    }
+
+    #[test]
+    fn addresses_look_like_their_display() {
+        for address in ["0.10.200.255:1", "127.0.0.1:65535", "[::1]:2379"] {
+            let mut json = String::new();
+            push_address(&mut json, address.parse().expect("an address"));
+            assert_eq!(json, format!("{address:?}"));
+        }
     }
 
     #[test]

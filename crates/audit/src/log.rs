@@ -1,12 +1,15 @@
 //! The destination of the lines, and which reads get one.
 
-use std::fmt::Write as _;
+use std::cell::Cell;
 use std::sync::Arc;
 
 use telemetry::{LineOutput, LogError, LogOutput, Rotation};
 use time::OffsetDateTime;
 
 use crate::json;
+
+/// A thread keeps the buffer of its last line up to this size.
+const REUSED_LINE_BYTES_MAX: usize = 4 << 10;
 
 /// The settings of an audit log.
 #[derive(Clone, Debug)]
@@ -43,7 +46,9 @@ impl AuditLog {
         json::push_string(&mut member, member_name.as_bytes());
         let field = member.clone();
         let output = LineOutput::open(&settings.output, settings.rotation.as_ref(), move |count| {
-            format!("{},\"operation\":\"LinesLost\",\"count\":{count}}}\n", begin_line(&field))
+            let mut line = String::new();
+            begin_line(&mut line, OffsetDateTime::now_utc(), &field);
+            format!("{line},\"operation\":\"LinesLost\",\"count\":{count}}}\n")
         })?;
         Ok(Arc::new(Self { output, member, read_prefixes: settings.read_prefixes.clone() }))
     }
@@ -55,10 +60,16 @@ impl AuditLog {
 
     /// Queues a line with the fields that `fill` appends.
     pub(crate) fn write(&self, fill: impl FnOnce(&mut String)) {
-        let mut line = begin_line(&self.member);
+        thread_local!(static LINE: Cell<String> = const { Cell::new(String::new()) });
+        let mut line = LINE.take();
+        line.clear();
+        begin_line(&mut line, OffsetDateTime::now_utc(), &self.member);
         fill(&mut line);
         line.push_str("}\n");
         self.output.push(line.as_bytes());
+        if line.capacity() <= REUSED_LINE_BYTES_MAX {
+            LINE.set(line);
+        }
     }
 
     /// Whether a read of this range, as etcd's requests have it, is recorded.
@@ -77,21 +88,32 @@ fn overlaps(prefix: &[u8], key: &[u8], range_end: &[u8]) -> bool {
     key.starts_with(prefix) || key < prefix && (range_end == [0] || prefix < range_end)
 }
 
-fn begin_line(member: &str) -> String {
-    const USUAL_LINE_BYTES: usize = 512;
-    let now = OffsetDateTime::now_utc();
+fn begin_line(line: &mut String, now: OffsetDateTime, member: &str) {
     let ((year, month, day), (hour, minute, second, micros)) = (now.to_calendar_date(), now.to_hms_micro());
-    let (mut line, month) = (String::with_capacity(USUAL_LINE_BYTES), u8::from(month));
-    let _ = write!(
-        line,
-        "{{\"time\":\"{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z\"{member}"
-    );
-    line
+    line.push_str("{\"time\":\"");
+    json::push_number(line, year, 4);
+    for (separator, number) in [('-', u8::from(month)), ('-', day), ('T', hour), (':', minute), (':', second)]
+    {
+        line.push(separator);
+        json::push_number(line, number, 2);
+    }
+    line.push('.');
+    json::push_number(line, micros, 6);
+    line.push_str("Z\"");
+    line.push_str(member);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_has_leading_zeros() {
+        let mut line = String::new();
+        let time = OffsetDateTime::from_unix_timestamp_nanos(981_173_106_000_007_000).expect("in range");
+        begin_line(&mut line, time, "");
+        assert_eq!(line, r#"{"time":"2001-02-03T04:05:06.000007Z""#);
+    }
 
     #[test]
     fn range_is_recorded_if_it_can_contain_the_prefix() {

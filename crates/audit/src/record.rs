@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::json::{Budget, push_name, push_string};
+use crate::json::{Budget, push_address, push_name, push_number, push_string};
 use crate::log::AuditLog;
 
 /// The limit for the keys of a line that reports changes, and again for the changed keys.
@@ -356,10 +356,12 @@ impl Entry {
             }
         }
         if let Some(address) = origin.address {
-            let _ = write!(line, ",\"address\":\"{address}\"");
+            push_name(line, "address");
+            push_address(line, address);
         }
         if let Some(revision) = self.revision {
-            let _ = write!(line, ",\"revision\":{revision}");
+            push_name(line, "revision");
+            push_number(line, revision, 1);
         }
         line.push_str(&self.fields);
         is_truncated |= self.push_keys(line);

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use audit::{Origin, Record, Verdict};
-use http::{HeaderMap, Method, Response, StatusCode, Uri};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Method, Response, StatusCode};
 
 use crate::context::{Connection, GatewayState};
 
@@ -26,7 +27,12 @@ pub(crate) fn begin_record(
 }
 
 /// Records a refusal by a check of the origin, the host or the certificate.
-pub(crate) fn record_early_denial<B>(record: &Record, method: &Method, uri: &Uri, response: &Response<B>) {
+pub(crate) fn record_early_denial<B>(
+    record: &Record,
+    method: &Method,
+    target: Option<&PathAndQuery>,
+    response: &Response<B>,
+) {
     let (mut entry, status) = (record.entry(), response.status());
     if entry.has_operation() {
         return;
@@ -35,7 +41,7 @@ pub(crate) fn record_early_denial<B>(record: &Record, method: &Method, uri: &Uri
         entry.answer(Verdict::Denied(status.to_string().into()));
     }
     // A query may have a value.
-    entry.set_operation(format!("{method} {}", uri.path()));
+    entry.set_operation(format!("{method} {}", target.map_or("", PathAndQuery::path)));
 }
 
 /// For such a refusal with another status.
