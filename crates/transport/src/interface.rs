@@ -105,6 +105,11 @@ pub trait PeerApi: Send + Sync + 'static {
         None
     }
 
+    /// The id of this member's history, or `None` until it has one. Members with different ids refuse each other.
+    fn history(&self) -> Option<types::HistoryId> {
+        None
+    }
+
     /// What a member without data is told.
     fn join_status(&self) -> JoinStatus {
         JoinStatus::default()

@@ -7,7 +7,7 @@
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{StatusCode, request};
-use types::{ClusterId, MemberId};
+use types::{ClusterId, HistoryId, MemberId};
 
 use crate::Config;
 
@@ -22,6 +22,7 @@ const PROTOCOL: HeaderName = HeaderName::from_static("x-kvorum-form");
 pub(crate) const TIME: HeaderName = HeaderName::from_static("x-kvorum-time");
 const LEVEL: HeaderName = HeaderName::from_static("x-kvorum-level");
 pub(crate) const RESTORE_HASH: HeaderName = HeaderName::from_static("x-kvorum-restore-hash");
+pub(crate) const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
 
 /// The version of the stream format.
 const PROTOCOL_VERSION: &str = "1";
@@ -171,6 +172,24 @@ pub(crate) fn check_restore_hash(
         return Ok(());
     }
     let got = format!("{}, but not restored from the same data,", config.cluster);
+    Err(HandshakeError::Cluster { got, want: config.cluster })
+}
+
+/// The id of the sender's history, if it has one yet.
+pub(crate) fn history(headers: &HeaderMap) -> Option<HistoryId> {
+    headers.get(&HISTORY)?.to_str().ok()?.parse().ok().map(HistoryId)
+}
+
+/// Fails if the cluster was founded again with the same ids, between the sender's data and this member's.
+pub(crate) fn check_history(
+    headers: &HeaderMap,
+    config: &Config,
+    own: Option<HistoryId>,
+) -> Result<(), HandshakeError> {
+    let Some((theirs, own)) = history(headers).zip(own).filter(|(theirs, own)| theirs != own) else {
+        return Ok(());
+    };
+    let got = format!("{}, but with the history {theirs} in place of {own},", config.cluster);
     Err(HandshakeError::Cluster { got, want: config.cluster })
 }
 

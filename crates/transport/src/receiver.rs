@@ -14,10 +14,11 @@ use bytes::Bytes;
 use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::{Method, Request, Response};
+use types::HistoryId;
 
 use crate::frame::FrameDecoder;
 use crate::peer_conn::PeerConn;
-use crate::peer_headers::PeerIdentity;
+use crate::peer_headers::{self, PeerIdentity};
 use crate::port::InboundConn;
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
@@ -121,6 +122,7 @@ impl Http2Receiver<'_> {
             self.stream = Some(InboundStream {
                 shared,
                 sender,
+                unconfirmed_history: peer_headers::history(&parts.headers),
                 channel,
                 serial,
                 peer,
@@ -136,6 +138,8 @@ impl Http2Receiver<'_> {
 struct InboundStream<'a> {
     shared: &'a Arc<TransportState>,
     sender: PeerIdentity,
+    /// The sender's history, until this member has one to compare it with.
+    unconfirmed_history: Option<HistoryId>,
     channel: Channel,
     serial: u64,
     peer: Option<Arc<RemotePeer>>,
@@ -148,6 +152,15 @@ struct InboundStream<'a> {
 impl InboundStream<'_> {
     /// Delivers the available frames. Breaks when the stream has ended.
     fn deliver_frames(&mut self, ready: &mut Vec<Bytes>) -> std::ops::ControlFlow<()> {
+        if let Some(theirs) = self.unconfirmed_history
+            && let Some(own) = self.shared.peer_api.history()
+        {
+            if own != theirs {
+                // The sender learns the reason when it reconnects.
+                return std::ops::ControlFlow::Break(());
+            }
+            self.unconfirmed_history = None;
+        }
         // Data arrives only while the connection is polled, which has just happened, so no waker is needed.
         let mut noop = Context::from_waker(Waker::noop());
         let mut taken = 0;

@@ -14,7 +14,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
-use types::{ClusterId, Index, MemberId, MemberRecord};
+use types::{ClusterId, HistoryId, Index, MemberId, MemberRecord};
 
 use crate::{
     Channel, Config, FetchError, Inbox, InquiryFuture, Peer, PeerApi, Transport, get_members, get_url,
@@ -47,6 +47,7 @@ struct RecordingInbox {
     measured: AtomicBool,
     removed: Mutex<Vec<MemberId>>,
     file: Mutex<Bytes>,
+    history: Mutex<Option<HistoryId>>,
 }
 
 impl RecordingInbox {
@@ -103,6 +104,10 @@ impl PeerApi for RecordingInbox {
 
     fn is_removed(&self, member: MemberId) -> bool {
         self.removed.lock().contains(&member)
+    }
+
+    fn history(&self) -> Option<HistoryId> {
+        *self.history.lock()
     }
 
     fn fingerprint(&self, index: Index) -> Option<u64> {
@@ -328,6 +333,22 @@ async fn cluster_id_mismatch_is_rejected_and_logged_once() {
     assert_eq!(count(&["rejected a request from a peer", "remote-peer-id=\"1\"", sentence]), 1, "{lines}");
     assert_eq!(count(&["peer became inactive", "remote-peer-id=2", sentence]), 1, "{lines}");
     assert_eq!(count(&[]), 4, "as much from the other side: {lines}");
+}
+
+#[tokio::test]
+async fn open_stream_delivers_nothing_once_the_histories_differ() {
+    let (old, new) = (Node::start(config(1)).await, Node::start(config(2)).await);
+    *old.recorder.history.lock() = Some(HistoryId(7));
+    old.set_peers(&[(2, &new.url)]);
+    wait_until("a frame arrives", || {
+        old.send(2, Channel::Vital, "before") && new.recorder.frame_count(1) > 0
+    })
+    .await;
+    *new.recorder.history.lock() = Some(HistoryId(8));
+    wait_until("it is cut off", || !old.send(2, Channel::Vital, "after")).await;
+    assert!(new.recorder.take_frames(1).iter().all(|frame| frame == "before"));
+    let refused = old.transport.get(MemberId(2), "/kvorum/fingerprint?index=7").await.expect_err("rejected");
+    assert!(refused.to_string().contains("but with the history"), "{refused}");
 }
 
 #[tokio::test]

@@ -22,7 +22,6 @@ use crate::node::Node;
 use crate::service::cluster::peer_connectivity;
 use crate::service::error::map_command_error;
 use crate::state::ticket::WriteTicket;
-use crate::tasks::periodic::are_founders_a_majority;
 
 /// The time limit for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -150,6 +149,15 @@ impl JoinHandler {
         }
         Err(reason)
     }
+}
+
+/// Whether those who would found a cluster together are a majority of the members. Only then is the old cluster gone when they do.
+fn are_founders_a_majority<'a>(founders: &[String], names: impl Iterator<Item = &'a str>) -> bool {
+    // A member that has not started has no name yet.
+    let (listed, others): (Vec<_>, Vec<_>) = names
+        .filter(|name| !name.is_empty())
+        .partition(|name| founders.iter().any(|founder| founder == name));
+    listed.len() > others.len()
 }
 
 /// Whether `others` keep a majority when `new` has become a voter, even if that fails then.

@@ -64,6 +64,7 @@ impl PeerApi for PeerApiHandler {
         crate::tasks::upgrade::version_json(
             self.node.get().and_then(Weak::upgrade).map(|node| node.shared.applied_index()),
             self.restore_hash(),
+            self.history(),
         )
     }
 
@@ -98,6 +99,10 @@ impl PeerApi for PeerApiHandler {
 
     fn restore_hash(&self) -> Option<u64> {
         self.state.load().restored_data_hash()
+    }
+
+    fn history(&self) -> Option<types::HistoryId> {
+        self.state.load().history_id()
     }
 
     fn join_status(&self) -> JoinStatus {

@@ -62,6 +62,11 @@ impl ReplicatedState {
         let (applied, _) = self.fingerprints.newest()?;
         apply::restored_data_hash(&self.store).ok().filter(|_| applied.0 > consensus::BOOTSTRAP_INDEX)
     }
+
+    /// The id of the history, once the cluster has given it one.
+    pub(crate) fn history_id(&self) -> Option<types::HistoryId> {
+        Some(apply::load_cluster_history(&self.store).ok()??.id)
+    }
 }
 
 impl ReplicatedStateCell {

@@ -56,15 +56,6 @@ pub(crate) struct PeriodicConfig {
     pub(crate) retention: Retention,
 }
 
-/// Whether those who would found a cluster together are a majority of the members. Only then is the old cluster gone when they do.
-pub(crate) fn are_founders_a_majority<'a>(founders: &[String], names: impl Iterator<Item = &'a str>) -> bool {
-    // A member that has not started has no name yet.
-    let (listed, others): (Vec<_>, Vec<_>) = names
-        .filter(|name| !name.is_empty())
-        .partition(|name| founders.iter().any(|founder| founder == name));
-    listed.len() > others.len()
-}
-
 /// Runs until `stop` is closed. Nothing is ever sent to it.
 pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
     let started = config.clock.now();
@@ -153,11 +144,13 @@ impl PeriodicTasks<'_> {
     fn check_founders(&mut self) {
         let Some(founders) = &self.config.founders else { return };
         let members = self.node.state.load().members.list();
-        let is_short = !are_founders_a_majority(founders, members.iter().map(|member| member.name.as_str()));
+        // A member that has not started has no name yet.
+        let is_short =
+            members.iter().any(|member| !member.name.is_empty() && !founders.contains(&member.name));
         if !std::mem::replace(&mut self.has_short_list, is_short) && is_short {
             tracing::warn!(
-                "--initial-cluster lists no majority of the members, so this member could found a second cluster if it lost its data; \
-                 list them all, or set --initial-cluster-state=existing"
+                "--initial-cluster does not list all members, so the listed ones could found a second cluster if they lost their \
+                 data; list them all, or set --initial-cluster-state=existing"
             );
         }
     }

@@ -1,6 +1,7 @@
-//! Stops a starting member that was not restored from the same data as most of its cluster.
+//! Stops a starting member whose data has another origin than that of most of its cluster.
 //!
-//! Members with different [`apply::restored_data_hash`]es refuse each other's streams, so such a member would wait forever.
+//! Members with different [`apply::restored_data_hash`]es or histories refuse each other's streams, so such a member would
+//! wait forever.
 
 use std::time::Duration;
 
@@ -19,21 +20,31 @@ pub(crate) async fn run(node: &Node, me: MemberId) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(own) = node.state.load().restored_data_hash() else { continue };
-        let voters = node.state.load().members.voters();
-        let mut different = Vec::new();
+        let (history, voters) = (node.state.load().history_id(), node.state.load().members.voters());
+        let (mut different, mut is_restore) = (Vec::new(), false);
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
-            let version =
-                tokio::time::timeout(PEER_TIMEOUT, query_peer_version(node, peer)).await.ok().flatten();
-            if version.and_then(|version| version["restoreHash"].as_u64()).is_some_and(|hash| hash != own) {
+            let version = tokio::time::timeout(PEER_TIMEOUT, query_peer_version(node, peer)).await;
+            let Ok(Some(version)) = version else { continue };
+            let differs = |field: &str, own| version[field].as_u64().is_some_and(|theirs| theirs != own);
+            is_restore |= differs("restoreHash", own);
+            if differs("restoreHash", own) || history.is_some_and(|own| differs("history", own.0)) {
                 different.extend(node.state.load().members.get(peer).map(|member| member.name));
             }
         }
         if !different.is_empty() && different.len() * 2 >= voters.len() {
-            node.shared.stop_with_failure(format!(
-                "this member was not restored from the same data as {}: restore the same snapshot, with the same \
-                 flags, on all members",
-                different.join(", ")
-            ));
+            let names = different.join(", ");
+            node.shared.stop_with_failure(if is_restore {
+                format!(
+                    "this member was not restored from the same data as {names}: restore the same snapshot, with the \
+                     same flags, on all members"
+                )
+            } else {
+                format!(
+                    "this member has another history than {names}: the cluster was founded or restored again, with the \
+                     same ids. To keep this member's data, stop and empty the others, and start this one once with \
+                     --force-new-cluster. To keep theirs, replace this member"
+                )
+            });
             return std::future::pending().await;
         }
     }

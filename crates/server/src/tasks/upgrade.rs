@@ -14,12 +14,16 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum length of an answer.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress and restore hash.
-pub(crate) fn version_json(applied: Option<Index>, restore_hash: Option<u64>) -> String {
+/// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress and origin of data.
+pub(crate) fn version_json(
+    applied: Option<Index>,
+    restore_hash: Option<u64>,
+    history: Option<HistoryId>,
+) -> String {
     let (server, cluster, storage) = (api::version::SERVER, api::version::CLUSTER, api::version::STORAGE);
     let fields = serde_json::json!({
         "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION, "kvorumLevel": LEVEL,
-        "applied": applied.map(|index| index.0), "restoreHash": restore_hash,
+        "applied": applied.map(|index| index.0), "restoreHash": restore_hash, "history": history.map(|id| id.0),
     });
     fields.to_string()
 }
