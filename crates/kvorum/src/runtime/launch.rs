@@ -348,8 +348,9 @@ async fn prepare_empty_start(
             Err(error) => warn!(reason = %error, "this member has no data, and waits"),
             Ok(()) => {}
         }
-        // Mistakes in the flags or the directory must not cost the old identity.
+        // Mistakes in the flags or the directories must not cost the old identity.
         check_data_dir(config, params).await?;
+        rejoin::check_dirs(data_dir, config.wal_dir.as_deref())?;
         let initial = rejoin::found_or_rejoin(params, data_dir).await;
         if initial.as_ref().is_some_and(|initial| !initial.joins) {
             // The last member with data may have lost it while this one waited.

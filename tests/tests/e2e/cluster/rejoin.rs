@@ -143,6 +143,65 @@ fn cluster_grows_only_with_its_token_and_if_no_member_would_found_another() -> a
 }
 
 #[test]
+fn cluster_founded_again_refuses_members_of_the_old_history() -> anyhow::Result<()> {
+    let (mut cluster, _) = start(&config()?)?;
+    for number in 3..5 {
+        cluster.add_process("new")?;
+        cluster.spawn_member(number)?;
+        wait_voters(&cluster, number + 1)?;
+    }
+    cluster.member(0).wait_log_text(&["does not list all members"])?;
+    cluster.wait_equal_hashes(&[0, 1, 2, 3, 4])?;
+    (0..5).try_for_each(|number| cluster.member_mut(number).kill())?;
+    (0..3).try_for_each(|number| cluster.member(number).wipe())?;
+    (0..3).try_for_each(|number| cluster.spawn_member(number))?;
+    let has_history = |number| {
+        let address = ([127, 0, 0, 1], cluster.member(number).setup.peer_port).into();
+        let request = b"GET /version HTTP/1.1\r\nHost: peer\r\n\r\n";
+        let reply = ::tests::http1::send_on_new_connection(address, request, Duration::from_secs(5)).ok();
+        let version =
+            reply.and_then(|reply| serde_json::from_str::<serde_json::Value>(&reply.body_text()).ok());
+        version.is_some_and(|version| version["history"].is_u64())
+    };
+    ensure!(until(Duration::from_mins(1), || (0..3).all(has_history).then_some(())).is_some());
+
+    cluster.spawn_member(3)?;
+    cluster.member_mut(3).wait_exit()?;
+    cluster.member(3).wait_log_text(&["has another history than"])?;
+    cluster.member(0).wait_log_line(&["rejected a request from a peer", "but with the history"])?;
+    ensure!(!cluster.etcdctl(&[0, 1, 2], &["get", "key-1"])?.contains("kept"));
+
+    // What the message advises.
+    (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
+    cluster.member_mut(3).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.restart(3)?;
+    ensure!(cluster.etcdctl(&[3], &["get", "key-1"])?.contains("kept"));
+    cluster.mark_passed()
+}
+
+#[test]
+fn unusable_directories_do_not_cost_the_old_identity() -> anyhow::Result<()> {
+    let (mut cluster, ids) = start(&config()?)?;
+    let (aside, file) = (cluster.dir().join("aside"), cluster.dir().join("file"));
+    cluster.member_mut(2).kill()?;
+    fs::rename(cluster.member(2).data_dir(), &aside)?;
+    fs::write(&file, "")?;
+    for (wal_dir, reason) in
+        [(aside.join("member/wal"), "--wal-dir is not empty"), (file.join("wal"), "not a directory")]
+    {
+        cluster.member_mut(2).setup.flags.push(format!("--wal-dir={}", wal_dir.display()));
+        cluster.spawn_member(2)?;
+        cluster.member_mut(2).wait_exit()?;
+        cluster.member(2).wait_log_text(&[reason])?;
+        cluster.member_mut(2).setup.flags.pop();
+    }
+    fs::rename(&aside, cluster.member(2).data_dir())?;
+    cluster.spawn_member(2)?;
+    ensure!(wait_voters(&cluster, 3)? == ids);
+    cluster.mark_passed()
+}
+
+#[test]
 fn flag_needs_peer_certificates_that_clients_lack() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     for name in ["one", "other"] {
