@@ -7,7 +7,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -87,82 +87,89 @@ pub(crate) struct LogFile {
     path: PathBuf,
     rotation: Option<Rotation>,
     mode: u32,
-    open: Mutex<OpenFile>,
+    open: Mutex<File>,
 }
 
-struct OpenFile {
-    file: File,
-    bytes: u64,
+fn open_for_append(path: &Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(mode).open(path)
 }
 
-impl OpenFile {
-    fn open(path: &Path, mode: u32) -> io::Result<Self> {
-        let file = OpenOptions::new().create(true).append(true).mode(mode).open(path)?;
-        let bytes = file.metadata()?.len();
-        Ok(Self { file, bytes })
-    }
-
-    /// Writes all of `lines` or, if the disk is full, none: a part would spoil the next line too.
-    fn append(&mut self, lines: &[u8]) -> io::Result<()> {
-        let mut rest = lines;
-        while !rest.is_empty() {
-            let error = match self.file.write(rest) {
-                Ok(0) => io::ErrorKind::WriteZero.into(),
-                Ok(written) => {
-                    rest = &rest[written..];
-                    continue;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => error,
-            };
-            if rest.len() < lines.len() {
-                let written = (lines.len() - rest.len()) as u64;
-                drop(
-                    self.file
-                        .metadata()
-                        .and_then(|file| self.file.set_len(file.len().saturating_sub(written))),
-                );
+/// Writes all of `lines` or, if the disk is full, none: a part would spoil the next line too.
+fn append(file: &mut File, lines: &[u8]) -> io::Result<()> {
+    let mut rest = lines;
+    while !rest.is_empty() {
+        let error = match file.write(rest) {
+            Ok(0) => io::ErrorKind::WriteZero.into(),
+            Ok(written) => {
+                rest = &rest[written..];
+                continue;
             }
-            return Err(error);
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) => error,
+        };
+        if rest.len() < lines.len() {
+            let written = (lines.len() - rest.len()) as u64;
+            drop(file.metadata().and_then(|about| file.set_len(about.len().saturating_sub(written))));
         }
-        self.bytes = self.bytes.saturating_add(lines.len() as u64);
-        Ok(())
+        return Err(error);
     }
+    Ok(())
 }
 
 impl LogFile {
     pub(crate) fn open(path: &Path, rotation: Option<Rotation>, mode: u32) -> io::Result<Self> {
-        let open = OpenFile::open(path, mode)?;
-        // A pipe or a device must keep its name.
-        let is_file = open.file.metadata()?.is_file();
+        let file = open_for_append(path, mode)?;
+        // A pipe or a device must keep its name, also if it is redirected to a file.
+        let is_descriptor =
+            ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|start| path.starts_with(start));
+        let is_file = file.metadata()?.is_file() && !is_descriptor;
         Ok(Self {
             path: path.to_owned(),
             rotation: rotation.filter(|_| is_file),
             mode,
-            open: Mutex::new(open),
+            open: Mutex::new(file),
         })
     }
 
     pub(crate) fn write_line(&self, line: &[u8]) -> io::Result<()> {
         let mut open = self.open.lock();
-        let bytes = line.len() as u64;
+        let bytes = self.reopen_if_lost(&mut open)?;
         if let Some(rotation) = &self.rotation
-            && open.bytes > 0
-            && open.bytes.saturating_add(bytes) > rotation.file_bytes_max
+            && bytes > 0
+            && bytes.saturating_add(line.len() as u64) > rotation.file_bytes_max
         {
             // If the file cannot be renamed, it keeps growing, which is better than no log.
             drop(self.rotate(&mut open, rotation));
         }
-        open.append(line)
+        append(&mut open, line)
+    }
+
+    /// Opens the path again if the file was deleted, or rotated by a process that shares it. Returns the size of the file.
+    fn reopen_if_lost(&self, open: &mut File) -> io::Result<u64> {
+        let about = open.metadata().ok();
+        let is_deleted = about.as_ref().is_none_or(|about| about.is_file() && about.nlink() == 0);
+        let id = |about: &fs::Metadata| (about.dev(), about.ino());
+        // Without rotation, a rename is that of logrotate, which creates the next file itself.
+        let is_renamed = self.rotation.is_some()
+            && fs::metadata(&self.path).ok().as_ref().map(id) != about.as_ref().map(id);
+        if is_deleted || is_renamed {
+            match open_for_append(&self.path, self.mode) {
+                Ok(file) => *open = file,
+                Err(error) if is_deleted => return Err(error),
+                Err(_) => {}
+            }
+            return Ok(open.metadata()?.len());
+        }
+        Ok(about.map_or(0, |about| about.len()))
     }
 
     /// Opens the path again, after the file was renamed.
     pub(crate) fn reopen(&self) -> io::Result<()> {
-        *self.open.lock() = OpenFile::open(&self.path, self.mode)?;
+        *self.open.lock() = open_for_append(&self.path, self.mode)?;
         Ok(())
     }
 
-    fn rotate(&self, open: &mut OpenFile, rotation: &Rotation) -> io::Result<()> {
+    fn rotate(&self, open: &mut File, rotation: &Rotation) -> io::Result<()> {
         let now = OffsetDateTime::now_utc();
         let mut now = if rotation.local_time { OffsetDateTime::now_local().unwrap_or(now) } else { now };
         let (stem, extension) = split_extension(&self.path);
@@ -175,7 +182,7 @@ impl LogFile {
             now += Duration::from_millis(1);
         };
         fs::rename(&self.path, &backup)?;
-        *open = OpenFile::open(&self.path, self.mode)?;
+        *open = open_for_append(&self.path, self.mode)?;
         let (path, rotation) = (self.path.clone(), *rotation);
         // Compressing a large file must not block threads that log.
         let clean_up = move || {
@@ -298,6 +305,39 @@ mod tests {
         let compressed = File::open(format!("{}.gz", backup.display())).expect("exists");
         io::Read::read_to_string(&mut flate2::read::GzDecoder::new(compressed), &mut text).expect("gzip");
         assert!(text == "first\n" && !backup.exists());
+    }
+
+    #[test]
+    fn deleted_file_is_created_again_or_the_write_fails() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("a.log");
+        let file = LogFile::open(&path, None, 0o666).expect("the log opens");
+        fs::remove_file(&path).expect("removed");
+        file.write_line(b"kept\n").expect("written");
+        assert_eq!(fs::read_to_string(&path).expect("exists"), "kept\n");
+        dir.close().expect("removed");
+        assert!(file.write_line(b"lost\n").is_err());
+    }
+
+    #[test]
+    fn writers_of_one_path_follow_each_others_rotation() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("a.log");
+        let rotation = Rotation { file_bytes_max: 8, ..Rotation::parse("{}").expect("valid") };
+        let [busy, idle] =
+            [(); 2].map(|()| LogFile::open(&path, Some(rotation), 0o666).expect("the log opens"));
+        for (file, line) in [(&busy, "first\n"), (&busy, "two\n"), (&idle, "3\n")] {
+            file.write_line(line.as_bytes()).expect("written");
+        }
+        assert_eq!(fs::read_to_string(&path).expect("exists"), "two\n3\n");
+    }
+
+    #[test]
+    fn file_behind_a_descriptor_is_not_rotated() {
+        let file = tempfile::NamedTempFile::new().expect("created");
+        let path = format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file));
+        let log = LogFile::open(path.as_ref(), Rotation::parse("{}").ok(), 0o666).expect("the log opens");
+        assert!(log.rotation.is_none());
     }
 
     #[test]
