@@ -21,6 +21,10 @@ impl HttpError {
     /// Internal errors are hidden from the client, except for "too many requests" and "request is too large".
     pub(super) fn internal(fault: &ApiError) -> Self {
         tracing::debug!(%fault, "a request for v2 failed");
+        if fault.is_denial() {
+            // The client learns no more than from etcd.
+            audit::with_current(|entry| entry.answer(audit::Verdict::Denied(fault.text().to_owned().into())));
+        }
         let message = match fault {
             ApiError::RequestTooLarge => return Self::new(StatusCode::BAD_REQUEST, fault.text()),
             ApiError::TooManyRequests => fault.text(),

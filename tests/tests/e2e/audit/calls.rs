@@ -116,6 +116,9 @@ fn reads_are_recorded_by_prefix_and_denied_streams_always() -> anyhow::Result<()
     let mut member = Audited::of_member(&cluster, 0);
     let [root, ana] = member.enable_auth()?;
     member.call("kv/put", &root, &json!({"key": base64("/s/e/1")}))?;
+    // The users of v3 guard the members in v2 too, where the answer is etcd's internal error.
+    member.send("DELETE", "/v2/members/1", "", "")?;
+    member.wait_line(&json!({"operation": "DELETE /v2/members", "result": "denied"}))?;
     member.new_lines()?;
     member.call("kv/range", &root, &json!({"key": base64("/public")}))?;
     member.call("kv/range", &root, &json!({"key": "AA==", "range_end": "AA=="}))?;
