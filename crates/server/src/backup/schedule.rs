@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure: twice as long as the attempt, which may have read the whole database, within these bounds.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_mins(5);
+/// A bucket is listed ten times between two snapshots, and at least this often: its own rules can delete them.
+const LISTING_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// How long a single member waits for its history's id, which takes moments, rather than write its first snapshot twice.
 const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
@@ -115,6 +117,10 @@ struct LastSnapshot {
     due_at: Option<Instant>,
     /// The history that this is about. One with a new id gets a snapshot at once.
     history: Option<HistoryId>,
+    /// When it was last seen or written.
+    seen_at: Option<Instant>,
+    /// Older ones still have to be deleted.
+    needs_pruning: bool,
 }
 
 impl SnapshotWriter {
@@ -123,21 +129,30 @@ impl SnapshotWriter {
         let mut nothing = Vec::new();
         let mut next = Instant::now();
         let mut last = LastSnapshot::default();
+        if !self.location.is_bucket() && self.archive.as_ref().is_some_and(Location::is_bucket) {
+            tracing::warn!(
+                "the archive is in a bucket, but is useless without a snapshot from the local --snapshot-dir"
+            );
+        }
         while stop.take(&mut nothing, Some(next)) {
             let began = Instant::now();
-            let result = self.save_if_due(&mut last, stop);
+            let saved = self.save_if_due(&mut last, stop);
+            let pruned =
+                if last.needs_pruning && saved.is_ok() { self.prune(self.backups.keep) } else { Ok(()) };
+            let has_failed = saved.is_err() || pruned.is_err();
+            last.needs_pruning &= has_failed;
             let pause = (2 * began.elapsed()).clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
-            self.metrics.failing.set(f64::from(result.is_err()));
-            if let Err(reason) = &result
-                && !stop.is_closed()
-            {
+            self.metrics.failing.set(f64::from(has_failed));
+            if has_failed && !stop.is_closed() {
                 self.metrics.failed.increment(1);
-                tracing::error!(
-                    folder = %self.backups.snapshots.display(), reason, again_in = ?pause,
-                    "cannot write an automatic snapshot; existing ones are kept"
-                );
+                let folder = self.backups.snapshots.display();
+                if let Err(reason) = saved {
+                    tracing::error!(%folder, reason, again_in = ?pause, "cannot write an automatic snapshot; existing ones are kept");
+                } else if let Err(reason) = pruned {
+                    tracing::error!(%folder, %reason, again_in = ?pause, "cannot delete old backups; new ones are still written");
+                }
             }
-            next = Instant::now() + if result.is_ok() { POLL_INTERVAL } else { pause };
+            next = Instant::now() + if has_failed { pause } else { POLL_INTERVAL };
         }
     }
 
@@ -161,21 +176,12 @@ impl SnapshotWriter {
             return Ok(());
         }
         if last.history != Some(owner.history.id) {
-            *last = LastSnapshot { due_at: None, history: Some(owner.history.id) };
+            *last = LastSnapshot { history: Some(owner.history.id), ..LastSnapshot::default() };
             self.remove_partial_files(owner);
             self.warn_about_foreign_snapshots(owner);
         }
         let now = self.clock.now();
-        if last.due_at.is_none() {
-            let own = self.own_snapshots().map_err(|error| error.to_string())?;
-            let wall_s = self.now_s();
-            let newest = own
-                .iter()
-                .rfind(|file| !is_dated_in_future(file, wall_s) && file.history_id() == last.history);
-            let age =
-                newest.map_or(Duration::MAX, |file| Duration::from_secs(wall_s.saturating_sub(file.seconds)));
-            last.due_at = now.checked_add(self.backups.every.saturating_sub(age));
-        }
+        self.update_due_time(last, now).map_err(|error| error.to_string())?;
         let is_due = last.due_at.is_some_and(|at| now >= at);
         // If another snapshot is requested while this one is written, it is written next.
         let base_wanted = self.signals.base_wanted.swap(false, Ordering::AcqRel);
@@ -186,9 +192,38 @@ impl SnapshotWriter {
             self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
             return Err(reason);
         }
-        last.due_at = now.checked_add(self.backups.every);
+        (last.due_at, last.seen_at) = (now.checked_add(self.backups.every), Some(now));
+        last.needs_pruning = true;
         self.signals.saved.fetch_add(1, Ordering::Relaxed);
-        self.prune(self.backups.keep).map_err(|error| format!("cannot remove old snapshots: {error}"))
+        Ok(())
+    }
+
+    /// Finds out when the first snapshot is due. Later, makes one due at once if a bucket has lost them all.
+    fn update_due_time(&self, last: &mut LastSnapshot, now: Instant) -> io::Result<()> {
+        let interval = (self.backups.every / 10).min(LISTING_INTERVAL_MAX);
+        if last.seen_at.is_some_and(|at| !self.location.is_bucket() || now < at + interval) {
+            return Ok(());
+        }
+        let (mut own, wall_s) = (self.own_snapshots()?, self.now_s());
+        // One from before encryption was turned on or off does not count.
+        let is_encrypted =
+            |file: &SnapshotFile| file.path.to_string_lossy().ends_with(bucket::ENCRYPTED_SUFFIX);
+        own.retain(|file| {
+            file.history_id() == last.history && is_encrypted(file) != self.location.suffix().is_empty()
+        });
+        if last.seen_at.replace(now).is_none() {
+            let newest = own.iter().rfind(|file| !is_dated_in_future(file, wall_s));
+            let age =
+                newest.map_or(Duration::MAX, |file| Duration::from_secs(wall_s.saturating_sub(file.seconds)));
+            last.due_at = now.checked_add(self.backups.every.saturating_sub(age));
+        } else if own.is_empty() && last.due_at.is_none_or(|at| now < at) {
+            tracing::warn!(
+                folder = %self.backups.snapshots.display(),
+                "this member's snapshots were deleted, perhaps by a lifecycle rule; writing a new one"
+            );
+            last.due_at = Some(now);
+        }
+        Ok(())
     }
 
     fn load_backup_identity(&self) -> io::Result<BackupIdentity> {

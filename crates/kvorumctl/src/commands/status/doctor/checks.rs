@@ -580,7 +580,8 @@ impl Findings<'_> {
     fn check_backups(&mut self, member: &MemberFacts, metrics: &Metrics) {
         const HINT: &str = "the member's log has the reason; it catches up by itself when that is gone";
         for (labels, failing) in metrics.values_with_labels("kvorum_backup_failing") {
-            let what = if labels.contains("archive") { "the archive" } else { "automatic snapshots" };
+            let what =
+                if labels.contains("archive") { "the archive" } else { "or delete automatic snapshots" };
             if failing > 0.0 {
                 self.add(Severity::Bad, "backup", Some(member), format!("cannot write {what}"), HINT);
             }
