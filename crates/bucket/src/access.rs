@@ -5,10 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, fs, io};
 
+const PROXY_VARIABLES: [&str; 3] = ["ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY"];
+
 /// Credentials and keys. By default there are none.
 #[derive(Clone, Default)]
 pub struct Access {
     pub(crate) variables: BTreeMap<String, String>,
+    /// The name of a variable that the HTTP client may take a proxy from.
+    pub(crate) proxy_variable: Option<String>,
     pub(crate) recipients: Vec<Arc<dyn age::Recipient + Send + Sync>>,
     pub(crate) identities: Vec<Arc<dyn age::Identity + Send + Sync>>,
 }
@@ -17,9 +21,11 @@ impl Access {
     /// Takes the `AWS_*` variables. An empty one counts as not set, and a line end, as from a secret's file, is dropped.
     pub fn from_environment<'a>(variables: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         let trimmed = variables.into_iter().map(|(name, value)| (name.clone(), value.trim().to_owned()));
-        let variables =
-            trimmed.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()).collect();
-        Self { variables, ..Self::default() }
+        let mut variables: BTreeMap<_, _> = trimmed.filter(|(_, value)| !value.is_empty()).collect();
+        let is_proxy = |name: &&String| PROXY_VARIABLES.contains(&name.to_ascii_uppercase().as_str());
+        let proxy_variable = variables.keys().find(is_proxy).cloned();
+        variables.retain(|name, _| name.starts_with("AWS_"));
+        Self { variables, proxy_variable, ..Self::default() }
     }
 
     /// Encrypts new files to these public keys, which commas or white space separate.
@@ -38,6 +44,10 @@ impl Access {
                     "recipient {number} is not a public key of age, which begins with age1; `age-keygen -y FILE` prints it"
                 )));
             }
+        }
+        // As from "$ONE,$OTHER" without these variables.
+        if !list.is_empty() && !self.encrypts() {
+            return Err(io::Error::other("it has only separators, and no key"));
         }
         // Some kinds of recipients cannot be combined.
         crate::encryption::write(&self, &mut io::sink(), |_| Ok(()))?;

@@ -93,6 +93,11 @@ impl Location {
         }
     }
 
+    /// Whether it is in a bucket, and has objects at any depth.
+    pub fn is_used_prefix(&self) -> io::Result<bool> {
+        self.bucket.as_ref().map_or(Ok(false), |bucket| bucket.has_objects_below(&self.path))
+    }
+
     /// The stored size of a file; `None` if there is no such file, as for a directory or a prefix.
     pub fn file_size(&self, path: &Path) -> io::Result<Option<u64>> {
         match &self.bucket {

@@ -88,9 +88,25 @@ impl Bucket {
             }));
             page_token = page.page_token;
             if page_token.is_none() {
-                return Ok(files);
+                break;
             }
         }
+        // A policy may allow listings only within the prefix, so errors do not count.
+        let is_object = |path: &&Path| matches!(self.object_size(path), Ok(Some(_)));
+        let named = dir.components().as_path();
+        match named.ancestors().take_while(|_| files.is_empty()).find(is_object) {
+            None => Ok(files),
+            Some(object) => Err(io::Error::other(format!(
+                "{} is an object, and some stores hide what is below its name: move it to another name",
+                object.display()
+            ))),
+        }
+    }
+
+    pub(crate) fn has_objects_below(&self, path: &Path) -> io::Result<bool> {
+        let options = PaginatedListOptions { max_keys: Some(1), ..Default::default() };
+        let page = self.run(self.client.0.list_paginated(Some(&format!("{}/", key_of(path)?)), options))?;
+        Ok(!page.result.objects.is_empty())
     }
 
     pub(crate) fn object_size(&self, path: &Path) -> io::Result<Option<u64>> {

@@ -108,6 +108,7 @@ pub(crate) fn describe_error(error: &object_store::Error, access: &Access) -> io
             let root = causes.last().map_or_else(|| whole.clone(), ToString::to_string);
             let host = whole.split_once("://").and_then(|(_, rest)| rest.split(['/', ' ']).next());
             host.map_or_else(|| root.clone(), |host| format!("the request to {host} has failed: {root}"))
+                + &connection_hint(&root, access)
         }
     };
     for secret in SECRETS.iter().filter_map(|name| access.variables.get(*name)) {
@@ -121,6 +122,14 @@ pub(crate) fn describe_error(error: &object_store::Error, access: &Access) -> io
         _ => io::ErrorKind::Other,
     };
     io::Error::new(kind, text.replace(char::is_control, " "))
+}
+
+fn connection_hint(cause: &str, access: &Access) -> String {
+    match &access.proxy_variable {
+        _ if cause.contains("certificate") => "; AWS_CA_BUNDLE names the CA to trust".to_owned(),
+        Some(name) => format!("; {name} is set, so check that proxy and NO_PROXY too"),
+        None => String::new(),
+    }
 }
 
 #[cfg(test)]

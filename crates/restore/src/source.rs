@@ -59,7 +59,9 @@ pub enum SourceError {
     )]
     Unsummed(PathBuf),
     /// The file is not a snapshot.
-    #[error("{0} is not a snapshot of Kvorum or etcd: use a file created by `snapshot save`")]
+    #[error(
+        "{0} is not a snapshot of Kvorum or etcd: use a file created by `snapshot save`, and unpack it if it is compressed or armored"
+    )]
     Foreign(PathBuf),
     /// The file is incomplete or damaged.
     #[error("{path} is damaged: {what}; use another copy of the file or another snapshot")]

@@ -149,6 +149,50 @@ fn restore_reaches_its_target_or_names_the_bad_object() -> anyhow::Result<()> {
 }
 
 #[test]
+fn saved_snapshot_never_hides_a_prefix() -> anyhow::Result<()> {
+    let store = ObjectStore::start()?;
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
+    let save =
+        |target| succeeded(&store.kvorumctl(&["snapshot", "save", target, "--endpoints", &node.url()])?);
+    ensure!(succeeded(&store.kvorumctl(&["snapshot", "list", PREFIX])?)?.contains("nothing can be restored"));
+    save("s3://backups/a/b/first.db")?;
+    for used in ["s3://backups/a/b", "s3://backups/a"] {
+        ensure!(save(used)?.contains(&format!("saved at {used}/manual-")), "{used}");
+    }
+    save("s3://backups/c")?;
+    for hidden in ["s3://backups/c", "s3://backups/c/", "s3://backups/c/d"] {
+        failed_with(&store.kvorumctl(&["snapshot", "list", hidden])?, "s3://backups/c is an object")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn restore_points_to_the_archive_of_each_history() -> anyhow::Result<()> {
+    let store = ObjectStore::start()?;
+    let mut cluster = prepare_cluster(&store, 1, &[])?;
+    cluster.start_all()?;
+    wait_archived(cluster.member(0))?;
+    cluster.member(0).client()?.put("key", "value")?;
+    cluster.member_mut(0).terminate()?;
+    let old = list(&open_prefix(&store)?, "snapshot-")?.pop().context("a snapshot")?.0.display().to_string();
+    let alone = succeeded(&restore(&store, &[&old])?)?;
+    ensure!(alone.contains(&format!("restored only with --archive-dir {PREFIX}")), "{alone}");
+
+    cluster.member(0).wipe()?;
+    let data_dir = cluster.member(0).data_dir().display().to_string();
+    succeeded(&store.kvorumctl(&["snapshot", "restore", &old, "--data-dir", &data_dir])?)?;
+    cluster.start_all()?;
+    wait_archived(cluster.member(0))?;
+    let refusal = restore(&store, &[PREFIX])?;
+    for text in [&old, "the second can be restored until 20", "both the snapshot and --archive-dir"] {
+        failed_with(&refusal, text)?;
+    }
+    let whole = restore(&store, &[&old, "--archive-dir", PREFIX, "--to-time=2200-01-01T00:00:00-0500"])?;
+    ensure!(restored_revision(&whole)? == 2 && !super::printed(&whole).contains("warning"));
+    cluster.mark_passed()
+}
+
+#[test]
 fn encrypted_directory_and_its_fixture_are_restored() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let fixture = repository_root().join("tests/fixtures/encrypted-archive");

@@ -46,6 +46,28 @@ fn variable_with_the_name_that_compose_reads_is_reported() -> anyhow::Result<()>
 }
 
 #[test]
+fn recipients_without_a_key_are_refused() -> anyhow::Result<()> {
+    for value in [",", " ", ", \n"] {
+        let flag = format!("--backup-recipients={value}");
+        failed_with(
+            &ServerBinary::kvorum()?.run(&["config", "check", "--archive-dir=a", &flag])?,
+            "and no key",
+        )?;
+    }
+    Ok(())
+}
+
+#[test]
+fn failed_connection_names_the_proxy_variable() -> anyhow::Result<()> {
+    let (store, mut command) = (ObjectStore::start()?, Command::new(kvorumctl_path()?));
+    command
+        .env_clear()
+        .envs(store.environment())
+        .env("http_proxy", format!("http://127.0.0.1:{}", free_port()?));
+    failed_with(&command.args(["snapshot", "list", PREFIX]).output()?, "http_proxy is set")
+}
+
+#[test]
 fn web_page_is_no_empty_bucket() -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let endpoint = format!("http://{}", listener.local_addr()?);
@@ -81,6 +103,6 @@ fn self_signed_certificate_is_trusted_only_if_it_is_in_the_bundle() -> anyhow::R
     cluster.start_all()?;
     let endpoint = format!("https://127.0.0.1:{port}");
     failed_with(&list_at(&endpoint, &file("own.pem"))?, "the store answers 404")?;
-    failed_with(&list_at(&endpoint, &file("other.pem"))?, "certificate")?;
+    failed_with(&list_at(&endpoint, &file("other.pem"))?, "AWS_CA_BUNDLE")?;
     cluster.mark_passed()
 }

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use bucket::Access;
 use clap::Args;
 use restore::RestorePoint;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-use super::location::{list_backups, location_error, off_thread, open_location, warn_about_problems};
+use super::location::{
+    format_time, list_backups, location_error, off_thread, open_location, restorable_until,
+    warn_about_problems,
+};
 use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::Output;
 use crate::output::rows::Rows;
+use crate::output::{Output, eprint_line};
 
 const TITLES: [&str; 7] = ["history", "revision", "taken", "restorable until", "size", "problem", "snapshot"];
 
@@ -49,6 +50,12 @@ impl ListArgs {
         let mut others = location.list("").map_err(|error| location_error(&self.location, &error))?;
         others.retain(|file| is_database(&file.path) && points.iter().all(|point| point.path != file.path));
         others.sort_by(|one, other| one.path.cmp(&other.path));
+        if others.is_empty() && points.is_empty() {
+            eprint_line(&format!(
+                "warning: {} has no snapshot, so nothing can be restored",
+                self.location.display()
+            ));
+        }
         let other_rows = others.iter().map(|file| {
             ["", "", "", "", &go::format_size(file.bytes), "", &file.path.to_string_lossy()]
                 .map(str::to_owned)
@@ -63,15 +70,11 @@ fn is_database(path: &Path) -> bool {
 }
 
 fn point_row(point: &RestorePoint) -> [String; 7] {
-    let time = |seconds: u64| {
-        let time = OffsetDateTime::from_unix_timestamp(seconds.try_into().ok()?).ok()?;
-        time.format(&Rfc3339).ok()
-    };
     [
         point.history.map(|id| id.to_string()).unwrap_or_default(),
         point.revision.to_string(),
-        time(point.seconds).unwrap_or_default(),
-        time(point.until_seconds.unwrap_or(0).max(point.seconds)).unwrap_or_default(),
+        format_time(point.seconds),
+        restorable_until(point),
         go::format_size(point.bytes),
         point.gap.map(|first| format!("the archive lacks entry {first}")).unwrap_or_default(),
         point.path.display().to_string(),

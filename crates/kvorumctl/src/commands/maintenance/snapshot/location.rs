@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use bucket::{Access, Location};
 use clap::Args;
-use restore::{Backups, RecoveryTarget};
+use restore::{ArchiveError, Backups, RecoveryTarget, RestoreError, RestorePoint};
 use stdx::error_chain;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::error::CliError;
 use crate::output::eprint_line;
@@ -82,7 +84,49 @@ pub(super) fn choose_snapshot(
         };
         return manual.into_iter().map(|file| file.path).max().ok_or_else(missing);
     }
-    chosen.map_err(|error| CliError::general(error_chain(&error)))
+    chosen.map_err(|error| {
+        let mut failure = CliError::general(error_chain(&error));
+        if let RestoreError::Archive(ArchiveError::Several(newest, other)) = &error {
+            let points = backups.restore_points();
+            for (word, path) in [("first", newest), ("second", other)] {
+                let until = points.iter().find(|point| point.path == *path).map(restorable_until);
+                failure
+                    .details
+                    .extend(until.map(|until| format!("the {word} can be restored until {until}")));
+            }
+            failure.details.push(
+                "give a restore both the snapshot and --archive-dir; `snapshot list` shows all".to_owned(),
+            );
+        }
+        failure
+    })
+}
+
+/// Warns if an automatic snapshot is restored without the archive that continues it in the same place.
+pub(super) fn warn_about_unused_archive(snapshot: &Path, access: &Access) {
+    let Some(dir) = chronicle::SnapshotFile::parse(snapshot).and(snapshot.parent()) else { return };
+    let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+    // The restore itself does not need the listing.
+    let Ok(mut backups) = open_location(dir, access).and_then(list_backups) else { return };
+    let is_continued = |point: &&RestorePoint| {
+        point.path.file_name() == snapshot.file_name() && point.until_seconds.is_some()
+    };
+    if let Some(point) = backups.restore_points().iter().find(is_continued) {
+        eprint_line(&format!(
+            "warning: the archive has later changes, until {}, which are restored only with --archive-dir {}",
+            restorable_until(point),
+            dir.display()
+        ));
+    }
+}
+
+pub(super) fn format_time(seconds: u64) -> String {
+    let time = seconds.try_into().ok().and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
+    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+}
+
+pub(super) fn restorable_until(point: &RestorePoint) -> String {
+    format_time(point.until_seconds.unwrap_or(0).max(point.seconds))
 }
 
 /// The snapshot that `name` stands for: itself, or the newest in a prefix.

@@ -17,7 +17,7 @@ use types::Revision;
 
 use super::location::{
     IdentityArgs, choose_snapshot, list_backups, list_if_prefix, off_thread, open_location,
-    warn_about_problems,
+    warn_about_problems, warn_about_unused_archive,
 };
 use crate::commands::support::blocking::{fetch_snapshot, run_with_progress_bar};
 use crate::error::{CliError, CliResult, exit};
@@ -245,7 +245,11 @@ fn find_sources(
         (Some(_), None, None) if goal != RecoveryTarget::End => {
             return Err(CliError::bad_arguments("--to-revision and --to-time need --archive-dir"));
         }
-        (Some(name), None, archive) => return Ok((name, archive.map(|(_, backups)| backups))),
+        (Some(name), None, None) => {
+            warn_about_unused_archive(&name, access);
+            return Ok((name, None));
+        }
+        (Some(name), None, Some((_, backups))) => return Ok((name, Some(backups))),
         (None, None, None) => {
             return Err(CliError::bad_arguments("snapshot restore requires exactly one argument"));
         }
@@ -278,7 +282,13 @@ fn replay_summary(replayed: ReplayReport) -> String {
 
 /// Parses a time into nanoseconds since 1970-01-01 UTC.
 fn parse_time(text: &str) -> Result<i64, String> {
+    // `date +%z` and many logs have no colon in the offset.
+    let with_colon = || {
+        let (start, minutes) = text.split_at_checked(text.len().saturating_sub(2)).unwrap_or_default();
+        format!("{start}:{minutes}")
+    };
     let time = OffsetDateTime::parse(text, &Rfc3339)
+        .or_else(|_| OffsetDateTime::parse(&with_colon(), &Rfc3339))
         .map_err(|_| "expected a time such as 2026-11-22T04:30:00Z".to_owned())?;
     i64::try_from(time.unix_timestamp_nanos()).map_err(|_| "the time is out of range".to_owned())
 }

@@ -38,7 +38,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl --endpoints=127.0.0.1:2379 snapshot save backup.db")]
 pub(crate) struct SaveArgs {
-    /// File or s3://bucket/key to write. After a prefix that ends with a slash, a name with the time is added.
+    /// File or s3://bucket/key to write. After a prefix that has objects or ends with a slash, a name with the time is added.
     #[arg(value_name = "FILE")]
     args: Vec<String>,
     /// Encrypt it to these public keys of age, separated by commas.
@@ -64,7 +64,8 @@ impl SaveArgs {
         let mut stop = StopSignal::listen()?;
         let access = Access::from_environment(&session.environment).with_recipients(&self.recipients);
         let access = access.map_err(|error| CliError::bad_arguments(format!("--recipients: {error}")))?;
-        let name = &name_in_prefix(name, &access);
+        let (given, keys) = (name.clone(), access.clone());
+        let name = &off_thread(move || name_in_prefix(&given, &keys)).await?;
         let mut sink = SnapshotSink::create(PathBuf::from(name), access).await?;
         let (endpoint, started) = (endpoints.concat(), Instant::now());
         log_etcdctl_json("fetching snapshot", &[("endpoint", &endpoint)]);
@@ -101,16 +102,22 @@ enum SnapshotSink {
     Location(mpsc::Sender<Option<(Bytes, u64)>>, JoinHandle<Result<(), CliError>>),
 }
 
-fn name_in_prefix(name: &str, access: &Access) -> String {
-    let is_prefix =
-        bucket::is_url(Path::new(name)) && (name.ends_with('/') || name.matches('/').count() == 2);
+/// An object with the name of a prefix would hide the backups in that, on some stores.
+fn name_in_prefix(name: &str, access: &Access) -> Result<String, CliError> {
+    let path = Path::new(name);
+    let is_prefix = bucket::is_url(path)
+        && (name.ends_with('/')
+            || name.matches('/').count() == 2
+            || open_location(path, access)?
+                .is_used_prefix()
+                .map_err(|error| location_error(path, &error))?);
     if !is_prefix {
-        return name.to_owned();
+        return Ok(name.to_owned());
     }
     let time =
         OffsetDateTime::now_utc().format(format_description!("[year][month][day]T[hour][minute][second]Z"));
     let suffix = if access.encrypts() { bucket::ENCRYPTED_SUFFIX } else { "" };
-    format!("{}/{MANUAL_PREFIX}{}.db{suffix}", name.trim_end_matches('/'), time.unwrap_or_default())
+    Ok(format!("{}/{MANUAL_PREFIX}{}.db{suffix}", name.trim_end_matches('/'), time.unwrap_or_default()))
 }
 
 impl SnapshotSink {
