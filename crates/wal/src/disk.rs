@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -116,6 +116,8 @@ impl Disk for OsDisk {
             .write(true)
             .create(true)
             .truncate(true)
+            // An existing --wal-dir may be open to others.
+            .mode(0o600)
             .open(self.path.join(name))?;
         Ok(Arc::new(OsFile(file)))
     }
@@ -172,5 +174,18 @@ impl File for OsFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_file_is_readable_only_by_its_owner() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let dir = tempfile::tempdir().expect("created");
+        OsDisk::new(dir.path().to_owned()).create("a").expect("created");
+        assert_eq!(fs::metadata(dir.path().join("a")).expect("exists").permissions().mode() & 0o777, 0o600);
     }
 }
