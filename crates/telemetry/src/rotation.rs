@@ -9,6 +9,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
@@ -88,6 +89,7 @@ pub(crate) struct LogFile {
     rotation: Option<Rotation>,
     mode: u32,
     open: Mutex<File>,
+    has_rotation_failed: AtomicBool,
 }
 
 fn open_for_append(path: &Path, mode: u32) -> io::Result<File> {
@@ -128,20 +130,30 @@ impl LogFile {
             rotation: rotation.filter(|_| is_file),
             mode,
             open: Mutex::new(file),
+            has_rotation_failed: AtomicBool::new(false),
         })
     }
 
     pub(crate) fn write_line(&self, line: &[u8]) -> io::Result<()> {
         let mut open = self.open.lock();
         let bytes = self.reopen_if_lost(&mut open)?;
+        let mut failure = None;
         if let Some(rotation) = &self.rotation
             && bytes > 0
             && bytes.saturating_add(line.len() as u64) > rotation.file_bytes_max
         {
             // If the file cannot be renamed, it keeps growing, which is better than no log.
-            drop(self.rotate(&mut open, rotation));
+            let error = self.rotate(&mut open, rotation).err();
+            let is_reported = self.has_rotation_failed.swap(error.is_some(), Ordering::Relaxed);
+            failure = error.filter(|_| !is_reported);
         }
-        append(&mut open, line)
+        let written = append(&mut open, line);
+        // The warning may go to this file.
+        drop(open);
+        if let Some(error) = failure {
+            tracing::warn!(path = %self.path.display(), %error, "cannot rotate a log file; it keeps growing");
+        }
+        written
     }
 
     /// Opens the path again if the file was deleted, or rotated by a process that shares it. Returns the size of the file.

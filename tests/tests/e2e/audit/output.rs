@@ -47,6 +47,21 @@ fn rotation_a_signal_and_a_stop_lose_no_line() -> anyhow::Result<()> {
 }
 
 #[test]
+fn failed_rotation_is_reported_once_and_loses_no_line() -> anyhow::Result<()> {
+    // No room for the time in the name, which fails for root too.
+    let name = "a".repeat(250);
+    let flags = [&format!("--audit-log-path={name}"), r#"--audit-log-rotation-config-json={"maxsize":1}"#];
+    let mut cluster = Cluster::start(&config(1, &flags)?)?;
+    let client = cluster.member(0).client()?;
+    (0..10).try_for_each(|at| client.put(&format!("{at}{}", "x".repeat(100_000)), "").map(drop))?;
+    cluster.member(0).wait_log_text(&["cannot rotate a log file"])?;
+    cluster.member_mut(0).terminate()?;
+    ensure!(cluster.member(0).log().matches("cannot rotate").count() == 1);
+    ensure!(fs::read_to_string(cluster.member(0).dir().join(name))?.lines().count() == 10);
+    cluster.mark_passed()
+}
+
+#[test]
 fn full_disk_loses_whole_lines_and_marks_them_needs_root() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&config(1, &["--audit-log-path=small/audit.log"])?)?;
     let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("small"), 1 << 20)?;
