@@ -105,8 +105,8 @@ pub trait PeerApi: Send + Sync + 'static {
         None
     }
 
-    /// The id of this member's history, or `None` until it has one. Members with different ids refuse each other.
-    fn history(&self) -> Option<types::HistoryId> {
+    /// This member's history. Members whose histories conflict refuse each other.
+    fn history(&self) -> Option<types::HistoryState> {
         None
     }
 

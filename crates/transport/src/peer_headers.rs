@@ -7,9 +7,9 @@
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{StatusCode, request};
-use types::{ClusterId, HistoryId, MemberId};
+use types::{ClusterId, HistoryState, MemberId};
 
-use crate::Config;
+use crate::{Config, PeerApi};
 
 pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const SENDER: HeaderName = HeaderName::from_static("x-server-from");
@@ -22,7 +22,7 @@ const PROTOCOL: HeaderName = HeaderName::from_static("x-kvorum-form");
 pub(crate) const TIME: HeaderName = HeaderName::from_static("x-kvorum-time");
 const LEVEL: HeaderName = HeaderName::from_static("x-kvorum-level");
 pub(crate) const RESTORE_HASH: HeaderName = HeaderName::from_static("x-kvorum-restore-hash");
-pub(crate) const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
+const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
 
 /// The version of the stream format.
 const PROTOCOL_VERSION: &str = "1";
@@ -175,22 +175,34 @@ pub(crate) fn check_restore_hash(
     Err(HandshakeError::Cluster { got, want: config.cluster })
 }
 
-/// The id of the sender's history, if it has one yet.
-pub(crate) fn history(headers: &HeaderMap) -> Option<HistoryId> {
-    headers.get(&HISTORY)?.to_str().ok()?.parse().ok().map(HistoryId)
+/// The header with this member's history.
+pub(crate) fn history_header(api: &dyn PeerApi) -> Option<(HeaderName, HeaderValue)> {
+    Some((HISTORY, api.history()?.to_string().try_into().ok()?))
 }
 
-/// Fails if the cluster was founded again with the same ids, between the sender's data and this member's.
-pub(crate) fn check_history(
-    headers: &HeaderMap,
-    config: &Config,
-    own: Option<HistoryId>,
-) -> Result<(), HandshakeError> {
-    let Some((theirs, own)) = history(headers).zip(own).filter(|(theirs, own)| theirs != own) else {
-        return Ok(());
-    };
-    let got = format!("{}, but with the history {theirs} in place of {own},", config.cluster);
-    Err(HandshakeError::Cluster { got, want: config.cluster })
+/// The history of the other end of a stream, for as long as it may still turn out to conflict with this member's.
+pub(crate) struct PeerHistory(Option<HistoryState>);
+
+impl PeerHistory {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
+        Self(headers.get(&HISTORY).and_then(|value| HistoryState::parse(value.to_str().ok()?)))
+    }
+
+    /// Fails if the cluster was founded or restored again with the same ids, between the peer's data and this member's.
+    pub(crate) fn check(&mut self, config: &Config, api: &dyn PeerApi) -> Result<(), HandshakeError> {
+        let Some((theirs, own)) = self.0.and_then(|theirs| Some((theirs, api.history()?))) else {
+            return Ok(());
+        };
+        if theirs.conflicts_with(own) {
+            let got = format!("{}, but with the history {theirs} in place of {own},", config.cluster);
+            return Err(HandshakeError::Cluster { got, want: config.cluster });
+        }
+        // A peer without an id makes this check itself, as it goes on.
+        if !matches!((theirs, own), (HistoryState::Named(..), HistoryState::Unnamed(_))) {
+            self.0 = None;
+        }
+        Ok(())
+    }
 }
 
 /// The id that the sender claims to have, for the log.

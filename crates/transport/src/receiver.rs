@@ -14,11 +14,10 @@ use bytes::Bytes;
 use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::{Method, Request, Response};
-use types::HistoryId;
 
 use crate::frame::FrameDecoder;
 use crate::peer_conn::PeerConn;
-use crate::peer_headers::{self, PeerIdentity};
+use crate::peer_headers::{self, PeerHistory, PeerIdentity};
 use crate::port::InboundConn;
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
@@ -114,7 +113,9 @@ impl Http2Receiver<'_> {
             }
         };
         self.conn.authenticate();
-        if let Ok(response) = respond.send_response(Response::new(()), false) {
+        let mut head = Response::new(());
+        head.headers_mut().extend(peer_headers::history_header(&*self.shared.peer_api));
+        if let Ok(response) = respond.send_response(head, false) {
             let (serial, peer) =
                 self.shared.register_inbound_stream(&sender, channel, self.conn.stop.clone());
             let decoder = FrameDecoder::default();
@@ -122,7 +123,7 @@ impl Http2Receiver<'_> {
             self.stream = Some(InboundStream {
                 shared,
                 sender,
-                unconfirmed_history: peer_headers::history(&parts.headers),
+                history: PeerHistory::from_headers(&parts.headers),
                 channel,
                 serial,
                 peer,
@@ -138,8 +139,7 @@ impl Http2Receiver<'_> {
 struct InboundStream<'a> {
     shared: &'a Arc<TransportState>,
     sender: PeerIdentity,
-    /// The sender's history, until this member has one to compare it with.
-    unconfirmed_history: Option<HistoryId>,
+    history: PeerHistory,
     channel: Channel,
     serial: u64,
     peer: Option<Arc<RemotePeer>>,
@@ -152,14 +152,9 @@ struct InboundStream<'a> {
 impl InboundStream<'_> {
     /// Delivers the available frames. Breaks when the stream has ended.
     fn deliver_frames(&mut self, ready: &mut Vec<Bytes>) -> std::ops::ControlFlow<()> {
-        if let Some(theirs) = self.unconfirmed_history
-            && let Some(own) = self.shared.peer_api.history()
-        {
-            if own != theirs {
-                // The sender learns the reason when it reconnects.
-                return std::ops::ControlFlow::Break(());
-            }
-            self.unconfirmed_history = None;
+        if self.history.check(&self.shared.config, &*self.shared.peer_api).is_err() {
+            // The sender learns the reason when it reconnects.
+            return std::ops::ControlFlow::Break(());
         }
         // Data arrives only while the connection is polled, which has just happened, so no waker is needed.
         let mut noop = Context::from_waker(Waker::noop());

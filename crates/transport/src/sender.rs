@@ -22,6 +22,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeou
 use crate::config::BACKOFF_MAX;
 use crate::frame::FrameEncoder;
 use crate::peer_conn::{Address, PeerConn};
+use crate::peer_headers::PeerHistory;
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
 use crate::{Channel, peer_headers};
@@ -140,6 +141,7 @@ struct OutboundStream<'a> {
     _requests: SendRequest<Bytes>,
     body: SendStream<Bytes>,
     response: RecvStream,
+    history: PeerHistory,
     keepalive: Keepalive,
     frames: Vec<Bytes>,
     encoder: FrameEncoder,
@@ -179,6 +181,7 @@ impl<'a> OutboundStream<'a> {
             ended = &mut connection => return Err(ended.err().map_or_else(
                 || StreamError::Other(format!("{url} closed the connection")), broken)),
         };
+        let history = PeerHistory::from_headers(response.headers());
         let (status, mut response) = (response.status(), response.into_body());
         if status == StatusCode::GONE {
             return Err(StreamError::Removed);
@@ -201,6 +204,7 @@ impl<'a> OutboundStream<'a> {
             _requests: requests,
             body,
             response,
+            history,
             keepalive,
             frames,
             encoder,
@@ -210,6 +214,9 @@ impl<'a> OutboundStream<'a> {
     /// Does everything that is possible now. Ready when the stream has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<StreamError> {
         loop {
+            if let Err(error) = self.history.check(&self.shared.config, &*self.shared.peer_api) {
+                return Poll::Ready(StreamError::Other(error.to_string()));
+            }
             let left = match self.send_queued(context) {
                 Ok(left) => left,
                 Err(error) => return Poll::Ready(StreamError::from_h2("the stream broke", &error)),

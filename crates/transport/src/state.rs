@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use types::MemberId;
 
-use crate::peer_headers::{self, HandshakeError, PeerIdentity};
+use crate::peer_headers::{self, HandshakeError, PeerHistory, PeerIdentity};
 use crate::remote_peer::RemotePeer;
 use crate::{Channel, Config, Inbox, PeerApi, clock_probe, sender};
 
@@ -174,7 +174,7 @@ impl TransportState {
     pub(crate) fn request_headers(&self, receiver: MemberId) -> http::HeaderMap {
         let mut headers = peer_headers::build(&self.config, receiver);
         headers.extend(self.peer_api.restore_hash().map(|hash| (peer_headers::RESTORE_HASH, hash.into())));
-        headers.extend(self.peer_api.history().map(|id| (peer_headers::HISTORY, id.0.into())));
+        headers.extend(peer_headers::history_header(&*self.peer_api));
         headers
     }
 
@@ -185,7 +185,7 @@ impl TransportState {
             peer_headers::check_cluster_level_supported(&request.headers, self.peer_api.cluster_level());
         let data =
             peer_headers::check_restore_hash(&request.headers, &self.config, self.peer_api.restore_hash());
-        let history = peer_headers::check_history(&request.headers, &self.config, self.peer_api.history());
+        let history = PeerHistory::from_headers(&request.headers).check(&self.config, &*self.peer_api);
         let checked = checked.and_then(|identity| level.and(data).and(history).map(|()| identity));
         if let Err(error) = &checked {
             let (who, why) = (peer_headers::unverified_sender_id(&request.headers), error.to_string());

@@ -14,7 +14,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
-use types::{ClusterId, HistoryId, Index, MemberId, MemberRecord};
+use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord};
 
 use crate::{
     Channel, Config, FetchError, Inbox, InquiryFuture, Peer, PeerApi, Transport, get_members, get_url,
@@ -47,7 +47,7 @@ struct RecordingInbox {
     measured: AtomicBool,
     removed: Mutex<Vec<MemberId>>,
     file: Mutex<Bytes>,
-    history: Mutex<Option<HistoryId>>,
+    history: Mutex<Option<HistoryState>>,
 }
 
 impl RecordingInbox {
@@ -106,7 +106,7 @@ impl PeerApi for RecordingInbox {
         self.removed.lock().contains(&member)
     }
 
-    fn history(&self) -> Option<HistoryId> {
+    fn history(&self) -> Option<HistoryState> {
         *self.history.lock()
     }
 
@@ -336,19 +336,31 @@ async fn cluster_id_mismatch_is_rejected_and_logged_once() {
 }
 
 #[tokio::test]
-async fn open_stream_delivers_nothing_once_the_histories_differ() {
-    let (old, new) = (Node::start(config(1)).await, Node::start(config(2)).await);
-    *old.recorder.history.lock() = Some(HistoryId(7));
-    old.set_peers(&[(2, &new.url)]);
-    wait_until("a frame arrives", || {
-        old.send(2, Channel::Vital, "before") && new.recorder.frame_count(1) > 0
-    })
-    .await;
-    *new.recorder.history.lock() = Some(HistoryId(8));
-    wait_until("it is cut off", || !old.send(2, Channel::Vital, "after")).await;
-    assert!(new.recorder.take_frames(1).iter().all(|frame| frame == "before"));
-    let refused = old.transport.get(MemberId(2), "/kvorum/fingerprint?index=7").await.expect_err("rejected");
-    assert!(refused.to_string().contains("but with the history"), "{refused}");
+async fn open_streams_deliver_nothing_once_the_histories_conflict() {
+    for later in [HistoryState::Named(HistoryId(8), Index(4)), HistoryState::Unnamed(Index(5))] {
+        let (old, new) = (Node::start(config(1)).await, Node::start(config(2)).await);
+        *old.recorder.history.lock() = Some(HistoryState::Named(HistoryId(7), Index(5)));
+        *new.recorder.history.lock() = Some(HistoryState::Unnamed(Index(3)));
+        old.set_peers(&[(2, &new.url)]);
+        new.set_peers(&[(1, &old.url)]);
+        let directions = [(&old, 1, &new, 2), (&new, 2, &old, 1)];
+        for (sender, from, receiver, to) in directions {
+            let arrives =
+                || sender.send(to, Channel::Vital, "before") && receiver.recorder.frame_count(from) > 0;
+            wait_until("a frame arrives", arrives).await;
+        }
+        *new.recorder.history.lock() = Some(later);
+        for (sender, from, receiver, to) in directions {
+            wait_until("it is cut off", || !sender.send(to, Channel::Vital, "after")).await;
+            assert!(receiver.recorder.take_frames(from).iter().all(|frame| frame == "before"));
+            let refused = sender
+                .transport
+                .get(MemberId(to), "/kvorum/fingerprint?index=7")
+                .await
+                .expect_err("rejected");
+            assert!(refused.to_string().contains("but with the history"), "{refused}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -58,8 +58,66 @@ impl ClusterHistory {
     }
 }
 
+/// What a member tells its peers about its history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HistoryState {
+    /// It has this id since this entry.
+    Named(HistoryId, Index),
+    /// It has applied this entry, and has no id yet.
+    Unnamed(Index),
+}
+
+impl HistoryState {
+    /// Whether the two cannot come from one log.
+    pub fn conflicts_with(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Named(one, _), Self::Named(other, _)) => one != other,
+            (Self::Named(_, since), Self::Unnamed(applied))
+            | (Self::Unnamed(applied), Self::Named(_, since)) => applied >= since,
+            (Self::Unnamed(_), Self::Unnamed(_)) => false,
+        }
+    }
+
+    /// Reads what `Display` writes.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (id, index) = text.split_once('@')?;
+        let index = Index(index.parse().ok()?);
+        Some(match id {
+            "none" => Self::Unnamed(index),
+            id => Self::Named(HistoryId(u64::from_str_radix(id, 16).ok()?), index),
+        })
+    }
+}
+
+impl fmt::Display for HistoryState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Named(id, since) => write!(f, "{id}@{}", since.0),
+            Self::Unnamed(applied) => write!(f, "none@{}", applied.0),
+        }
+    }
+}
+
 impl fmt::Display for HistoryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_without_an_id_conflicts_once_it_should_have_one() {
+        let named = HistoryState::Named(HistoryId(10), Index(5));
+        for (text, conflicts) in
+            [("000000000000000a@5", false), ("000000000000000b@5", true), ("none@4", false), ("none@5", true)]
+        {
+            let other = HistoryState::parse(text).expect("valid");
+            assert_eq!(other.to_string(), text);
+            assert_eq!([named.conflicts_with(other), other.conflicts_with(named)], [conflicts; 2], "{text}");
+        }
     }
 }

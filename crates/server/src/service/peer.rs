@@ -101,8 +101,8 @@ impl PeerApi for PeerApiHandler {
         self.state.load().restored_data_hash()
     }
 
-    fn history(&self) -> Option<types::HistoryId> {
-        self.state.load().history_id()
+    fn history(&self) -> Option<types::HistoryState> {
+        self.state.load().history()
     }
 
     fn join_status(&self) -> JoinStatus {

@@ -63,9 +63,14 @@ impl ReplicatedState {
         apply::restored_data_hash(&self.store).ok().filter(|_| applied.0 > consensus::BOOTSTRAP_INDEX)
     }
 
-    /// The id of the history, once the cluster has given it one.
-    pub(crate) fn history_id(&self) -> Option<types::HistoryId> {
-        Some(apply::load_cluster_history(&self.store).ok()??.id)
+    /// `None` if the database cannot be read.
+    pub(crate) fn history(&self) -> Option<types::HistoryState> {
+        // Read first, so that the entry which gives the id never counts without it.
+        let applied = apply::Position::load(&self.store).ok()?.unwrap_or_default().index;
+        Some(match apply::load_cluster_history(&self.store).ok()? {
+            Some(history) => types::HistoryState::Named(history.id, history.since),
+            None => types::HistoryState::Unnamed(applied),
+        })
     }
 }
 

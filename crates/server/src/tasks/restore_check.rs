@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use types::MemberId;
+use types::{HistoryState, MemberId};
 
 use crate::node::Node;
 use crate::tasks::upgrade::query_peer_version;
@@ -20,14 +20,15 @@ pub(crate) async fn run(node: &Node, me: MemberId) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(own) = node.state.load().restored_data_hash() else { continue };
-        let (history, voters) = (node.state.load().history_id(), node.state.load().members.voters());
+        let (history, voters) = (node.state.load().history(), node.state.load().members.voters());
         let (mut different, mut is_restore) = (Vec::new(), false);
         for peer in voters.iter().copied().filter(|voter| *voter != me) {
             let version = tokio::time::timeout(PEER_TIMEOUT, query_peer_version(node, peer)).await;
             let Ok(Some(version)) = version else { continue };
-            let differs = |field: &str, own| version[field].as_u64().is_some_and(|theirs| theirs != own);
-            is_restore |= differs("restoreHash", own);
-            if differs("restoreHash", own) || history.is_some_and(|own| differs("history", own.0)) {
+            let has_other_hash = version["restoreHash"].as_u64().is_some_and(|hash| hash != own);
+            let theirs = version["history"].as_str().and_then(HistoryState::parse);
+            is_restore |= has_other_hash;
+            if has_other_hash || theirs.zip(history).is_some_and(|(theirs, own)| theirs.conflicts_with(own)) {
                 different.extend(node.state.load().members.get(peer).map(|member| member.name));
             }
         }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryId, Index, LEVEL, MemberId};
+use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, Index, LEVEL, MemberId};
 
 use crate::config::VERSION;
 use crate::node::Node;
@@ -18,12 +18,12 @@ const ANSWER_BYTES_MAX: usize = 4096;
 pub(crate) fn version_json(
     applied: Option<Index>,
     restore_hash: Option<u64>,
-    history: Option<HistoryId>,
+    history: Option<HistoryState>,
 ) -> String {
     let (server, cluster, storage) = (api::version::SERVER, api::version::CLUSTER, api::version::STORAGE);
     let fields = serde_json::json!({
         "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION, "kvorumLevel": LEVEL,
-        "applied": applied.map(|index| index.0), "restoreHash": restore_hash, "history": history.map(|id| id.0),
+        "applied": applied.map(|index| index.0), "restoreHash": restore_hash, "history": history.map(|history| history.to_string()),
     });
     fields.to_string()
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::operator_actions::wait_voters;
-use ::tests::{Cluster, ServerBinary, etcdctl, until};
-use anyhow::ensure;
+use ::tests::{Cluster, ServerBinary, etcdctl, http1, until};
+use anyhow::{Context as _, ensure};
 
 const FLAGS: [&str; 2] = ["--auto-rejoin", "--peer-network-trusted"];
 
@@ -21,6 +21,17 @@ fn start(config: &ClusterConfig) -> anyhow::Result<(Cluster, Vec<u64>)> {
     cluster.etcdctl(&[0, 1, 2], &["put", "key-1", "kept"])?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     Ok((cluster, ids))
+}
+
+fn wait_history_id(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+    let address = ([127, 0, 0, 1], cluster.member(number).setup.peer_port).into();
+    let request = http1::encode_request("GET", "/version", &[], None);
+    let id = until(Duration::from_mins(1), || {
+        let reply = http1::send_on_new_connection(address, &request, Duration::from_secs(5)).ok()?;
+        let version: serde_json::Value = serde_json::from_str(&reply.body_text()).ok()?;
+        version["history"].as_str().filter(|history| !history.starts_with("none")).map(drop)
+    });
+    id.context("the history gets no id")
 }
 
 #[test]
@@ -155,15 +166,7 @@ fn cluster_founded_again_refuses_members_of_the_old_history() -> anyhow::Result<
     (0..5).try_for_each(|number| cluster.member_mut(number).kill())?;
     (0..3).try_for_each(|number| cluster.member(number).wipe())?;
     (0..3).try_for_each(|number| cluster.spawn_member(number))?;
-    let has_history = |number| {
-        let address = ([127, 0, 0, 1], cluster.member(number).setup.peer_port).into();
-        let request = b"GET /version HTTP/1.1\r\nHost: peer\r\n\r\n";
-        let reply = ::tests::http1::send_on_new_connection(address, request, Duration::from_secs(5)).ok();
-        let version =
-            reply.and_then(|reply| serde_json::from_str::<serde_json::Value>(&reply.body_text()).ok());
-        version.is_some_and(|version| version["history"].is_u64())
-    };
-    ensure!(until(Duration::from_mins(1), || (0..3).all(has_history).then_some(())).is_some());
+    (0..3).try_for_each(|number| wait_history_id(&cluster, number))?;
 
     cluster.spawn_member(3)?;
     cluster.member_mut(3).wait_exit()?;
@@ -176,6 +179,31 @@ fn cluster_founded_again_refuses_members_of_the_old_history() -> anyhow::Result<
     cluster.member_mut(3).setup.flags.push("--force-new-cluster".to_owned());
     cluster.restart(3)?;
     ensure!(cluster.etcdctl(&[3], &["get", "key-1"])?.contains("kept"));
+    cluster.mark_passed()
+}
+
+#[test]
+fn last_member_with_data_keeps_it_when_two_found_the_cluster_again_without_the_flag() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
+    wait_history_id(&cluster, 2)?;
+    cluster.etcdctl(&[2], &["put", "key-1", "kept"])?;
+    // A member that was stopped has applied all that it has answered.
+    (0..3).rev().try_for_each(|number| cluster.member_mut(number).terminate().map(drop))?;
+    (0..2).try_for_each(|number| cluster.member(number).wipe())?;
+    (0..2).try_for_each(|number| cluster.spawn_member(number))?;
+    (0..2).try_for_each(|number| cluster.member_mut(number).wait_ready())?;
+    (0..20).try_for_each(|_| cluster.member(0).client()?.put("key-1", "replaced").map(drop))?;
+
+    cluster.spawn_member(2)?;
+    cluster.member_mut(2).wait_exit()?;
+    cluster.member(2).wait_log_text(&["has another history than"])?;
+    let doctor = etcdctl::kvorumctl(&["doctor", "--endpoints", &cluster.member(0).setup.client_url()]);
+    let findings = doctor.unwrap_or_else(|error| error.to_string());
+    ensure!(findings.contains("1 down; 0 more can fail"), "{findings}");
+    (0..2).try_for_each(|number| cluster.member_mut(number).kill())?;
+    cluster.member_mut(2).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.restart(2)?;
+    ensure!(cluster.etcdctl(&[2], &["get", "key-1"])?.contains("kept"));
     cluster.mark_passed()
 }
 
