@@ -2,6 +2,7 @@
 
 pub(crate) mod archiver;
 pub(crate) mod owner;
+mod retention;
 pub(crate) mod schedule;
 pub(crate) mod snapshot;
 

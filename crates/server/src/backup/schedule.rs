@@ -4,7 +4,6 @@
 //! a snapshot for an operator does. Failures are logged and counted, and it tries again.
 //!
 //! INVARIANT: a snapshot with its final name is complete and durable.
-//! INVARIANT: files of other histories are never deleted, not even to free space: see [`BackupIdentity`].
 
 use std::fs;
 use std::io::{self, Write};
@@ -14,9 +13,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bucket::Location;
-use chronicle::{LogFile, SnapshotFile, SnapshotSummary};
+use chronicle::{SnapshotFile, SnapshotSummary};
 use consensus::Mailbox;
-use stdx::{Clock, error_chain};
+use stdx::Clock;
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId};
 
@@ -24,7 +23,6 @@ use crate::backup::owner::BackupIdentity;
 use crate::backup::{failing_gauge, snapshot};
 use crate::config::BackupConfig;
 use crate::node::Node;
-use crate::tasks::disk_monitor::backup_free_bytes;
 
 /// How often it is checked whether a snapshot is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,8 +33,6 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_mins(5);
 const LISTING_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// How long a single member waits for its history's id, which takes moments, rather than write its first snapshot twice.
 const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
-const KEPT_MIN: usize = 2;
 /// Where the database files are linked to meanwhile, next to those of snapshots for operators.
 const CHECKPOINT_DIR: &str = "by-itself.operator";
 
@@ -226,7 +222,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    fn load_backup_identity(&self) -> io::Result<BackupIdentity> {
+    pub(super) fn load_backup_identity(&self) -> io::Result<BackupIdentity> {
         BackupIdentity::load(&self.node.state.load().store, self.member, self.node.provisional_history)
             .map_err(io::Error::other)
     }
@@ -247,7 +243,7 @@ impl SnapshotWriter {
 
     /// The snapshots of this member and history, in the order in which they were created. Those from the future are from
     /// before the clock was corrected.
-    fn own_snapshots(&self) -> io::Result<Vec<SnapshotFile>> {
+    pub(super) fn own_snapshots(&self) -> io::Result<Vec<SnapshotFile>> {
         self.location.prepare()?;
         let mut own = SnapshotFile::list(&self.location, Some(self.member))?;
         let owner = self.load_backup_identity()?;
@@ -303,99 +299,6 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
-    /// also contain the WAL.
-    fn snapshots_to_prune_count(&self, bytes: u64) -> Result<usize, String> {
-        let own = self.own_snapshots().map_err(|error| error.to_string())?;
-        if self.location.is_bucket() {
-            return Ok(0);
-        }
-        let spare = backup_free_bytes(&self.backups.snapshots).map_err(|error| error.to_string())?;
-        let old = own.iter().take(own.len().saturating_sub(KEPT_MIN));
-        let sizes = old.map(|file| fs::metadata(&file.path).map_or(0, |about| about.len()));
-        let mut free = spare;
-        let mut count = 0;
-        for size in sizes.take_while(|_| !self.has_pruned_for_space.load(Ordering::Relaxed)) {
-            if free >= bytes {
-                break;
-            }
-            (free, count) = (free.saturating_add(size), count + 1);
-        }
-        if free >= bytes {
-            return Ok(count);
-        }
-        Err(format!("no space left on device: the snapshot needs {bytes} bytes, and {spare} can be used"))
-    }
-
-    /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
-    /// or not at all.
-    fn prune_for_space(&self, bytes: u64) -> Result<(), String> {
-        let excess = self.snapshots_to_prune_count(bytes)?;
-        if excess == 0 {
-            return Ok(());
-        }
-        self.has_pruned_for_space.store(true, Ordering::Relaxed);
-        let own = self.own_snapshots().map_err(|error| error.to_string())?;
-        self.prune(own.len() - excess).map_err(|error| format!("cannot remove old snapshots: {error}"))?;
-        self.snapshots_to_prune_count(bytes).map(drop)
-    }
-
-    /// Deletes this member's snapshots except the newest ones, and archive files that end before the oldest of these.
-    fn prune(&self, count: usize) -> io::Result<()> {
-        let mut own = self.own_snapshots()?;
-        let kept = own.split_off(own.len().saturating_sub(count.max(1)));
-        remove_old_files(&self.location, &own.into_iter().map(|file| file.path).collect::<Vec<_>>())?;
-        let oldest = kept.iter().min_by_key(|file| file.index);
-        if let Some(oldest) =
-            oldest.filter(|_| self.prunes_removed_members && kept.len() >= self.backups.keep)
-        {
-            self.prune_removed_members(oldest.index)?;
-        }
-        let (Some(archive), Some(oldest)) = (&self.archive, oldest) else { return Ok(()) };
-        let (mut logs, owner) = (LogFile::list(archive, Some(self.member))?, self.load_backup_identity()?);
-        logs.retain(|file| owner.owns_file(file.member, file.history_id()));
-        // A repeated upload can begin where an earlier one does, and end before it.
-        let is_old = |(file, next): &(&LogFile, &LogFile)| {
-            next.first.0 <= oldest.index.0 + 1 && file.named_end().is_none_or(|end| end.index <= oldest.index)
-        };
-        let old = logs.iter().zip(logs.iter().skip(1)).filter(is_old);
-        remove_old_files(archive, &old.map(|(file, _)| file.path.clone()).collect::<Vec<_>>())
-    }
-
-    /// Deletes the files of this history that removed members have written, and that end before the entry `kept`.
-    fn prune_removed_members(&self, kept: Index) -> io::Result<()> {
-        let (history, members) =
-            (self.load_backup_identity()?.history.id, Arc::clone(&self.node.state.load().members));
-        let is_orphan = |member, id| id == Some(history) && members.is_removed(member);
-        let snapshots = SnapshotFile::list(&self.location, None)?.into_iter();
-        let old = snapshots.filter(|file| is_orphan(file.member, file.history_id()) && file.index <= kept);
-        remove_old_files(&self.location, &old.map(|file| file.path).collect::<Vec<_>>())?;
-        let Some(archive) = &self.archive else { return Ok(()) };
-        let logs = LogFile::list(archive, None)?
-            .into_iter()
-            .filter(|file| is_orphan(file.member, file.history_id()));
-        let old =
-            logs.filter(|file| file.first <= kept && file.find_end().is_some_and(|end| end.index <= kept));
-        remove_old_files(archive, &old.map(|file| file.path).collect::<Vec<_>>())
-    }
-
-    /// Deletes snapshots that were not finished before the last restart.
-    fn remove_partial_files(&self, owner: BackupIdentity) {
-        let Ok(entries) = fs::read_dir(&self.backups.snapshots) else { return };
-        for entry in entries.flatten() {
-            if entry.path().extension().is_some_and(|extension| extension == "tmp")
-                && let Some(file) = SnapshotFile::parse(&entry.path().with_extension(""))
-                && owner.owns_file(file.member, file.history_id())
-                && let Err(error) = fs::remove_file(entry.path())
-            {
-                tracing::warn!(
-                    path = %entry.path().display(), error = error_chain(&error),
-                    "cannot remove a partial snapshot"
-                );
-            }
-        }
-    }
-
     fn now_s(&self) -> u64 {
         u64::try_from(self.clock.wall_ns() / 1_000_000_000).unwrap_or(0)
     }
@@ -404,13 +307,6 @@ impl SnapshotWriter {
 /// Whether a snapshot seems to be newer than now. Times are rounded up when it is saved.
 fn is_dated_in_future(file: &SnapshotFile, wall_s: u64) -> bool {
     file.seconds > wall_s + 1
-}
-
-fn remove_old_files(location: &Location, paths: &[PathBuf]) -> io::Result<()> {
-    let Some(last) = paths.last() else { return Ok(()) };
-    location.remove(paths)?;
-    tracing::info!(count = paths.len(), last = %last.display(), "removed files that are older than the snapshots to keep");
-    Ok(())
 }
 
 /// Fails when the member stops.

@@ -1,0 +1,122 @@
+//! Deletes the automatic snapshots and archive files that are no longer needed.
+//!
+//! INVARIANT: files of other histories are never deleted, not even to free space: see [`BackupIdentity`].
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::{fs, io};
+
+use bucket::Location;
+use chronicle::{LogFile, SnapshotFile};
+use stdx::error_chain;
+use types::Index;
+
+use crate::backup::owner::BackupIdentity;
+use crate::backup::schedule::SnapshotWriter;
+use crate::tasks::disk_monitor::backup_free_bytes;
+
+/// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
+const KEPT_MIN: usize = 2;
+
+impl SnapshotWriter {
+    /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
+    /// also contain the WAL.
+    pub(super) fn snapshots_to_prune_count(&self, bytes: u64) -> Result<usize, String> {
+        let own = self.own_snapshots().map_err(|error| error.to_string())?;
+        if self.location.is_bucket() {
+            return Ok(0);
+        }
+        let spare = backup_free_bytes(&self.backups.snapshots).map_err(|error| error.to_string())?;
+        let old = own.iter().take(own.len().saturating_sub(KEPT_MIN));
+        let sizes = old.map(|file| fs::metadata(&file.path).map_or(0, |about| about.len()));
+        let mut free = spare;
+        let mut count = 0;
+        for size in sizes.take_while(|_| !self.has_pruned_for_space.load(Ordering::Relaxed)) {
+            if free >= bytes {
+                break;
+            }
+            (free, count) = (free.saturating_add(size), count + 1);
+        }
+        if free >= bytes {
+            return Ok(count);
+        }
+        Err(format!("no space left on device: the snapshot needs {bytes} bytes, and {spare} can be used"))
+    }
+
+    /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
+    /// or not at all.
+    pub(super) fn prune_for_space(&self, bytes: u64) -> Result<(), String> {
+        let excess = self.snapshots_to_prune_count(bytes)?;
+        if excess == 0 {
+            return Ok(());
+        }
+        self.has_pruned_for_space.store(true, Ordering::Relaxed);
+        let own = self.own_snapshots().map_err(|error| error.to_string())?;
+        self.prune(own.len() - excess).map_err(|error| format!("cannot remove old snapshots: {error}"))?;
+        self.snapshots_to_prune_count(bytes).map(drop)
+    }
+
+    /// Deletes this member's snapshots except the newest ones, and archive files that end before the oldest of these.
+    pub(super) fn prune(&self, count: usize) -> io::Result<()> {
+        let mut own = self.own_snapshots()?;
+        let kept = own.split_off(own.len().saturating_sub(count.max(1)));
+        remove_old_files(&self.location, &own.into_iter().map(|file| file.path).collect::<Vec<_>>())?;
+        let oldest = kept.iter().min_by_key(|file| file.index);
+        if let Some(oldest) =
+            oldest.filter(|_| self.prunes_removed_members && kept.len() >= self.backups.keep)
+        {
+            self.prune_removed_members(oldest.index)?;
+        }
+        let (Some(archive), Some(oldest)) = (&self.archive, oldest) else { return Ok(()) };
+        let (mut logs, owner) = (LogFile::list(archive, Some(self.member))?, self.load_backup_identity()?);
+        logs.retain(|file| owner.owns_file(file.member, file.history_id()));
+        // A repeated upload can begin where an earlier one does, and end before it.
+        let is_old = |(file, next): &(&LogFile, &LogFile)| {
+            next.first.0 <= oldest.index.0 + 1 && file.named_end().is_none_or(|end| end.index <= oldest.index)
+        };
+        let old = logs.iter().zip(logs.iter().skip(1)).filter(is_old);
+        remove_old_files(archive, &old.map(|(file, _)| file.path.clone()).collect::<Vec<_>>())
+    }
+
+    /// Deletes the files of this history that removed members have written, and that end before the entry `kept`.
+    fn prune_removed_members(&self, kept: Index) -> io::Result<()> {
+        let (history, members) =
+            (self.load_backup_identity()?.history.id, Arc::clone(&self.node.state.load().members));
+        let is_orphan = |member, id| id == Some(history) && members.is_removed(member);
+        let snapshots = SnapshotFile::list(&self.location, None)?.into_iter();
+        let old = snapshots.filter(|file| is_orphan(file.member, file.history_id()) && file.index <= kept);
+        remove_old_files(&self.location, &old.map(|file| file.path).collect::<Vec<_>>())?;
+        let Some(archive) = &self.archive else { return Ok(()) };
+        let logs = LogFile::list(archive, None)?
+            .into_iter()
+            .filter(|file| is_orphan(file.member, file.history_id()));
+        let old =
+            logs.filter(|file| file.first <= kept && file.find_end().is_some_and(|end| end.index <= kept));
+        remove_old_files(archive, &old.map(|file| file.path).collect::<Vec<_>>())
+    }
+
+    /// Deletes snapshots that were not finished before the last restart.
+    pub(super) fn remove_partial_files(&self, owner: BackupIdentity) {
+        let Ok(entries) = fs::read_dir(&self.backups.snapshots) else { return };
+        for entry in entries.flatten() {
+            if entry.path().extension().is_some_and(|extension| extension == "tmp")
+                && let Some(file) = SnapshotFile::parse(&entry.path().with_extension(""))
+                && owner.owns_file(file.member, file.history_id())
+                && let Err(error) = fs::remove_file(entry.path())
+            {
+                tracing::warn!(
+                    path = %entry.path().display(), error = error_chain(&error),
+                    "cannot remove a partial snapshot"
+                );
+            }
+        }
+    }
+}
+
+fn remove_old_files(location: &Location, paths: &[PathBuf]) -> io::Result<()> {
+    let Some(last) = paths.last() else { return Ok(()) };
+    location.remove(paths)?;
+    tracing::info!(count = paths.len(), last = %last.display(), "removed files that are older than the snapshots to keep");
+    Ok(())
+}
