@@ -1,5 +1,9 @@
 # docs/operations/helm.md is the guide.
 
+# Objects are named RELEASE-kvorum. These replace the second part, or all of it. Another name is another, empty cluster.
+nameOverride: ""
+fullnameOverride: ""
+
 image:
   # Build it with docker/Dockerfile.
   repository: kvorum

@@ -1,5 +1,15 @@
+{{/*
+Helm's usual name, with two exceptions that keep it apart from a parent's and from another alias's: a subchart always appends its
+name, and a long name is refused, not cut.
+*/}}
+{{- define "kvorum.fullname" -}}
+{{- $name := .Values.nameOverride | default .Chart.Name -}}
+{{- $isNamed := and .Chart.IsRoot (contains $name .Release.Name) -}}
+{{ .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-%s" .Release.Name $name) $isNamed) }}
+{{- end }}
+
 {{- define "kvorum.selector" -}}
-app.kubernetes.io/name: kvorum
+app.kubernetes.io/name: {{ .Values.nameOverride | default .Chart.Name | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
@@ -9,18 +19,19 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{/* The name of a member ends with this. */}}
 {{- define "kvorum.domain" -}}
-{{ .Release.Name }}.{{ .Release.Namespace }}.svc
+{{ include "kvorum.fullname" $ }}.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{- define "kvorum.initialCluster" -}}
 {{- range $at := until (int .Values.replicas) -}}
-{{ if $at }},{{ end }}{{ $.Release.Name }}-{{ $at }}={{ include "kvorum.scheme" $ }}://{{ $.Release.Name }}-{{ $at }}.{{ include "kvorum.domain" $ }}:2380
+{{- $member := printf "%s-%d" (include "kvorum.fullname" $) $at -}}
+{{ if $at }},{{ end }}{{ $member }}={{ include "kvorum.scheme" $ }}://{{ $member }}.{{ include "kvorum.domain" $ }}:2380
 {{- end -}}
 {{- end }}
 
 {{/* The secret with the certificate for server, peer or client. The argument is a list of the root and that word. */}}
 {{- define "kvorum.tlsSecret" -}}
-{{ get (first .).Values.tls (printf "%sSecret" (last .)) | default (printf "%s-%s-tls" (first .).Release.Name (last .)) }}
+{{ get (first .).Values.tls (printf "%sSecret" (last .)) | default (printf "%s-%s-tls" (include "kvorum.fullname" (first .)) (last .)) }}
 {{- end }}
 
 {{- define "kvorum.pod" -}}

@@ -1,9 +1,10 @@
+{{- $fullname := include "kvorum.fullname" . }}
 {{- /*
 Certificates for ten years. The CA is kept, so that a certificate can be issued again without the others: when its secret is missing,
 or its names have changed. The secrets outlive the release as the volumes do, also when the values name them as the user's own.
-*/ -}}
+*/}}
 {{- if and .Values.tls.enabled (not .Values.tls.serverSecret) }}
-{{- $caName := printf "%s-ca" .Release.Name }}
+{{- $caName := printf "%s-ca" $fullname }}
 {{- $stored := (lookup "v1" "Secret" .Release.Namespace $caName).data }}
 {{- $ca := "" }}
 {{- with $stored }}
@@ -21,10 +22,10 @@ metadata:
   annotations: {helm.sh/resource-policy: keep}
 data: {tls.crt: {{ b64enc $ca.Cert }}, tls.key: {{ b64enc $ca.Key }}}
 
-{{- $names := list "localhost" .Release.Name (printf "%s-client" .Release.Name) }}
+{{- $names := list "localhost" $fullname (printf "%s-client" $fullname) }}
 {{- range $service := list "%s-client" "%s" "*.%s" }}
 {{- range $suffix := list "" ".svc" ".svc.cluster.local" }}
-{{- $names = append $names (printf "%s.%s%s" (printf $service $.Release.Name) $.Release.Namespace $suffix) }}
+{{- $names = append $names (printf "%s.%s%s" (printf $service $fullname) $.Release.Namespace $suffix) }}
 {{- end }}
 {{- end }}
 {{- $addresses := list "127.0.0.1" }}
@@ -44,7 +45,7 @@ data: {tls.crt: {{ b64enc $ca.Cert }}, tls.key: {{ b64enc $ca.Key }}}
 {{- $name := include "kvorum.tlsSecret" (list $ $use) }}
 {{- $old := lookup "v1" "Secret" $.Release.Namespace $name }}
 {{- if and $old (not $stored) }}
-{{- fail (printf "the secret %s exists, but its CA %s does not. Restore that secret. Or, for a new CA, delete the secrets %[3]s-server-tls, %[3]s-peer-tls and %[3]s-client-tls: all clients then need the new files" $name $caName $.Release.Name) }}
+{{- fail (printf "the secret %s exists, but its CA %s does not. Restore that secret. Or, for a new CA, delete the secrets %[3]s-server-tls, %[3]s-peer-tls and %[3]s-client-tls: all clients then need the new files" $name $caName $fullname) }}
 {{- end }}
 {{- $checksum := list $ca.Cert $subject | toJson | sha256sum }}
 ---

@@ -1,6 +1,7 @@
+{{- $fullname := include "kvorum.fullname" . }}
 {{- /* A service's name is a DNS label, and a pod has a label with the StatefulSet's name and 11 more characters. */}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" .Release.Name) }}
-{{- fail "the release name must start with a letter, and have no dot and at most 52 characters" }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" $fullname) }}
+{{- fail (printf "the name %s must start with a letter, and have at most 52 lower-case letters, digits and hyphens: set fullnameOverride" $fullname) }}
 {{- end }}
 {{- if not (or .Values.tls.enabled .Values.peerNetworkTrusted) }}
 {{- fail "without TLS, whoever reaches port 2380 can replace members: set peerNetworkTrusted=true if nobody else does" }}
@@ -23,14 +24,14 @@
 {{- end }}
 
 {{- /* The rest compares with the cluster, which `helm template` and `helm rollback` do not do. */}}
-{{- with (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name).data }}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace $fullname).data }}
 {{- if not (contains (printf "=%s://" (include "kvorum.scheme" $)) .ETCD_INITIAL_CLUSTER) }}
 {{- fail "tls.enabled cannot change: the members would no longer reach each other" }}
 {{- end }}
 {{- end }}
 {{- /* 5 is the schema's maximum of replicas. */}}
 {{- range $at := until 5 }}
-{{- $member := printf "%s-%d" $.Release.Name $at }}
+{{- $member := printf "%s-%d" $fullname $at }}
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace $member }}
 {{- if ge $at (int $.Values.replicas) }}
 {{- /* A removed member is never ready. One that is only down is not either, so deleting its claim confirms the removal. */}}
@@ -54,7 +55,7 @@
 {{- end }}
 {{- end }}
 {{- if not $same }}
-{{- fail (printf "tls.peerSecret and tls.peerCommonName cannot change while %s runs: old and new members would reject each other. Stop all with `kubectl delete statefulset %s --cascade=foreground`, which keeps the volumes" $member $.Release.Name) }}
+{{- fail (printf "tls.peerSecret and tls.peerCommonName cannot change while %s runs: old and new members would reject each other. Stop all with `kubectl delete statefulset %s --cascade=foreground`, which keeps the volumes" $member $fullname) }}
 {{- end }}
 {{- end }}
 {{- end }}

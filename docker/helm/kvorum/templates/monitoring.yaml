@@ -1,9 +1,10 @@
+{{- $fullname := include "kvorum.fullname" . }}
 {{- if .Values.monitoring.serviceMonitor }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ quote $fullname }}
   labels: {{ toJson .Values.monitoring.labels }}
 spec:
   selector:
@@ -14,7 +15,7 @@ spec:
     - port: metrics
       relabelings:
         # The alerts and the dashboard take each job with etcd in its name for a cluster.
-        - {action: replace, targetLabel: job, replacement: "{{ .Release.Namespace }}-{{ .Release.Name }}-etcd"}
+        - {action: replace, targetLabel: job, replacement: "{{ .Release.Namespace }}-{{ $fullname }}-etcd"}
         # A pod's address changes with each restart.
         - {action: replace, sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance}
         # The alerts add up the members without `instance`. With the operator's `pod`, each would count as a cluster.
@@ -25,16 +26,16 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ quote $fullname }}
   labels: {{ toJson .Values.monitoring.labels }}
-spec: {{ .Files.Get "files/alerts.yaml" | replace "job=~\".*etcd.*\"" (printf "job=\"%s-%s-etcd\"" .Release.Namespace .Release.Name) | fromYaml | toJson }}
+spec: {{ .Files.Get "files/alerts.yaml" | replace "job=~\".*etcd.*\"" (printf "job=\"%s-%s-etcd\"" .Release.Namespace $fullname) | fromYaml | toJson }}
 {{- end }}
 {{- if .Values.monitoring.dashboard }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-dashboard
+  name: {{ $fullname }}-dashboard
   labels: {grafana_dashboard: "1"}
 data:
   kvorum.json: {{ .Files.Get "files/dashboard.json" | toJson }}

@@ -1,3 +1,4 @@
+{{- $fullname := include "kvorum.fullname" . }}
 {{- /* The job for a member. The argument is a list of the root and the member's name. */}}
 {{- define "kvorum.restoreSpec" }}
 {{- $member := last . }}
@@ -60,13 +61,13 @@
 
 {{- if .Values.restore.enabled }}
 {{- range $at := until (int .Values.replicas) }}
-{{- $spec := include "kvorum.restoreSpec" (list $ (printf "%s-%d" $.Release.Name $at)) }}
+{{- $spec := include "kvorum.restoreSpec" (list $ (printf "%s-%d" $fullname $at)) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
   # A job cannot be changed, so another spec makes another one. Its name has at most 63 characters.
-  name: {{ trunc 44 $.Release.Name }}-{{ $at }}-restore-{{ sha256sum $spec | trunc 8 }}
+  name: {{ trunc 44 $fullname }}-{{ $at }}-restore-{{ sha256sum $spec | trunc 8 }}
 spec: {{- $spec }}
 {{- end }}
 {{- end }}

@@ -1,7 +1,8 @@
+{{- $fullname := include "kvorum.fullname" . }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ quote $fullname }}
   labels:
     {{- include "kvorum.selector" . | nindent 4 }}
     app.kubernetes.io/component: members
@@ -18,7 +19,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-client
+  name: {{ $fullname }}-client
   labels: {{- include "kvorum.selector" . | nindent 4 }}
 spec:
   selector: {{- include "kvorum.selector" . | nindent 4 }}

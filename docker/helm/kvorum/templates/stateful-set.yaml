@@ -1,8 +1,9 @@
+{{- $fullname := include "kvorum.fullname" . }}
 # The list is not part of the pods' template, so that a change of `replicas` restarts no member.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ quote $fullname }}
   labels: {{- include "kvorum.selector" . | nindent 4 }}
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}
@@ -11,7 +12,7 @@ data:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ quote $fullname }}
   labels: {{- include "kvorum.selector" . | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -22,10 +23,10 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ quote $fullname }}
   labels: {{- include "kvorum.selector" . | nindent 4 }}
 spec:
-  serviceName: {{ quote .Release.Name }}
+  serviceName: {{ quote $fullname }}
   replicas: {{ ternary 0 .Values.replicas .Values.restore.enabled }}
   # All founders have to start before one of them is ready.
   podManagementPolicy: Parallel
@@ -98,15 +99,20 @@ spec:
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
+          {{- with .Values.backup.credentialsSecret }}
           envFrom:
-            - configMapRef: {name: {{ quote .Release.Name }}}
-            {{- with .Values.backup.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
-            {{- end }}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # By key, so that a member does not start without the list: it would found a cluster of its own.
+            {{- range list "ETCD_INITIAL_CLUSTER" "ETCD_INITIAL_CLUSTER_STATE" }}
+            - name: {{ . }}
+              valueFrom:
+                configMapKeyRef: {name: {{ quote $fullname }}, key: {{ . }}}
+            {{- end }}
             {{- if .Values.backup.caSecret }}
             - {name: AWS_CA_BUNDLE, value: /etc/kvorum/s3/ca.crt}
             {{- end }}

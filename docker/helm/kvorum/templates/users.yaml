@@ -1,4 +1,5 @@
-{{- /* The image has no shell, so each command is a container. Each can be repeated. */ -}}
+{{- $fullname := include "kvorum.fullname" . }}
+{{- /* The image has no shell, so each command is a container. Each can be repeated. */}}
 {{- if and .Values.auth.rootSecret (not .Values.restore.enabled) }}
 {{- $add := list "user" "add" "--if-not-exists" "--new-user-password=$(NEW_PASSWORD)" "--" }}
 {{- $steps := list
@@ -16,7 +17,7 @@
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .Release.Name }}-users
+  name: {{ $fullname }}-users
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -36,7 +37,7 @@ spec:
           command: [/usr/local/bin/kvorumctl]
           args: {{ toJson $step.args }}
           env:
-            - {name: ETCDCTL_ENDPOINTS, value: "{{ include "kvorum.scheme" $ }}://{{ $.Release.Name }}-client.{{ $.Release.Namespace }}.svc:2379"}
+            - {name: ETCDCTL_ENDPOINTS, value: "{{ include "kvorum.scheme" $ }}://{{ $fullname }}-client.{{ $.Release.Namespace }}.svc:2379"}
             - {name: ETCDCTL_COMMAND_TIMEOUT, value: 1m}
             - {name: ETCDCTL_USER, value: root}
             - name: ETCDCTL_PASSWORD

@@ -1,7 +1,7 @@
 //! The Helm chart against a real kube-apiserver. In place of a kubelet, the test runs the commands of the stored objects as
 //! processes, each member in a network namespace of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::net::IpAddr;
@@ -96,7 +96,7 @@ impl Release {
 
     /// Without a controller, no job ever ends, so Helm must not wait for the hook.
     fn upgrade(&self, values: &str) -> anyhow::Result<String> {
-        self.helm(&format!("upgrade --install kv chart --no-hooks --values=values.json --set={values}"))
+        self.helm(&format!("upgrade --install prod chart --no-hooks --values=values.json --set={values}"))
     }
 
     fn template(&self, words: &str) -> anyhow::Result<Vec<Value>> {
@@ -190,14 +190,19 @@ impl Release {
     fn command(&self, pod: &Value, container: &Value, member: Option<usize>) -> anyhow::Result<Command> {
         let name = format!("kv-{}", member.unwrap_or_default());
         let mut variables = BTreeMap::new();
-        for source in items(&container["envFrom"]) {
-            let map = self.object(&format!("{CORE}/configmaps/{}", text(&source["configMapRef"]["name"])))?;
-            variables.extend(BTreeMap::<String, String>::deserialize(&map["data"])?);
-        }
         for variable in items(&container["env"]) {
             let (from, secret) = (&variable["valueFrom"], &variable["valueFrom"]["secretKeyRef"]);
+            let map = &from["configMapKeyRef"];
             let value = match secret["key"].as_str() {
                 Some(key) => self.secret(&secret["name"])?.remove(key).context("the key of a secret")?,
+                None if map.is_object() => {
+                    let stored = self.object(&format!("{CORE}/configmaps/{}", text(&map["name"])))?;
+                    match stored["data"][text(&map["key"])].as_str() {
+                        Some(value) => value.to_owned(),
+                        None if map["optional"] == true => continue,
+                        None => anyhow::bail!("the config map lacks {}", map["key"]),
+                    }
+                }
                 None if from["fieldRef"]["fieldPath"] == "metadata.name" => name.clone(),
                 None => text(&variable["value"]).to_owned(),
             };
@@ -288,6 +293,7 @@ fn prepare(dir: &Path, port: u16) -> anyhow::Result<Release> {
     (0..MEMBERS_MAX).try_for_each(|at| writeln!(hosts, "10.9.0.{} kv-{at}.kv.default.svc", at + 1))?;
     fs::write(dir.join("hosts"), hosts)?;
     let values = json!({
+        "fullnameOverride": "kv",
         "auth": {"rootSecret": "root", "users": [{"name": "ana", "secret": "ana", "prefix": "app/", "access": "readwrite"}]},
         "backup": {"location": dir.join("backups"), "caSecret": "kv-client-tls"},
         "audit": {"enabled": true},
@@ -340,7 +346,7 @@ fn check_majority_alert(release: &Release, job: &str, relabelings: &Value) -> an
 
 fn check_monitoring(release: &Release) -> anyhow::Result<()> {
     let flags = "--show-only=templates/monitoring.yaml \
-                 --set=monitoring.alerts=true,monitoring.serviceMonitor=true,monitoring.dashboard=true";
+                 --set=fullnameOverride=kv,monitoring.alerts=true,monitoring.serviceMonitor=true,monitoring.dashboard=true";
     let objects = release.template(&format!("kv chart {flags}"))?;
     release.helm("package chart --version=1.0.0")?;
     ensure!(release.template(&format!("kv kvorum-1.0.0.tgz {flags}"))? == objects, "the package differs");
@@ -359,13 +365,14 @@ fn check_monitoring(release: &Release) -> anyhow::Result<()> {
 }
 
 fn check_release_names(release: &Release) -> anyhow::Result<()> {
-    for name in ["a".repeat(53).as_str(), "kv.prod", "1kv"] {
-        ensure_refused(release.helm(&format!("install {name} chart")), "the release name")?;
+    for name in ["a".repeat(46).as_str(), "kv.prod", "1kv"] {
+        ensure_refused(release.helm(&format!("install {name} chart")), "set fullnameOverride")?;
     }
     // YAML reads `no` as a boolean.
-    for name in ["a".repeat(52).as_str(), "no"] {
+    for name in ["a".repeat(45).as_str(), "no"] {
         release.helm(&format!("install {name} chart --set=restore.enabled=true,backup.location=s3://b/p"))?;
     }
+    release.helm("install short chart --set-string=fullnameOverride=no,nameOverride=no")?;
     Ok(())
 }
 
@@ -388,6 +395,58 @@ fn chart_renders_valid_names_and_monitoring() -> anyhow::Result<()> {
         check_monitoring(release)?;
         check_release_names(release)?;
         check_restore_job_names(release)
+    })
+}
+
+/// Makes a parent with `helm create`, and with this chart as `kvorum` and as `app`.
+fn create_parent(release: &Release, values: &Value) -> anyhow::Result<()> {
+    release.helm("create kvorum-app")?;
+    release.helm("package chart --version=1.0.0 --destination=kvorum-app/charts")?;
+    let append = |file: &str, more: &Value| {
+        let path = release.dir.join("kvorum-app").join(file);
+        anyhow::Ok(fs::write(&path, fs::read_to_string(&path)? + &serde_norway::to_string(more)?)?)
+    };
+    let dependency = |alias| json!({"name": "kvorum", "version": "1.0.0", "alias": alias});
+    append("Chart.yaml", &json!({"dependencies": [dependency("kvorum"), dependency("app")]}))?;
+    append("values.yaml", values)
+}
+
+#[test]
+fn subcharts_share_no_name_or_selector() -> anyhow::Result<()> {
+    with_release(|release| {
+        let values =
+            json!({"auth": {"rootSecret": "root"}, "monitoring": {"alerts": true, "dashboard": true}});
+        create_parent(release, &json!({"kvorum": values, "app": values}))?;
+        // The second contains the names of all three charts.
+        for name in ["web", "kvorum-app"] {
+            let objects = release.template(&format!("{name} kvorum-app"))?;
+            let mut names = BTreeSet::new();
+            for object in &objects {
+                let (kind, name) = (text(&object["kind"]), text(&object["metadata"]["name"]));
+                ensure!(names.insert((kind, name)), "there are two of {kind} {name}");
+                let selector = &object["spec"]["selector"];
+                let Some(labels) = selector.get("matchLabels").unwrap_or(selector).as_object() else {
+                    continue;
+                };
+                let selected = objects.iter().filter(|other| {
+                    labels
+                        .iter()
+                        .all(|(key, value)| other["spec"]["template"]["metadata"]["labels"][key] == *value)
+                });
+                ensure!(selected.count() == 1, "{kind} {name} does not select the pods of one object");
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn member_does_not_start_without_its_list() -> anyhow::Result<()> {
+    with_release(|release| {
+        release.upgrade("replicas=3")?;
+        release.delete("configmaps/kv")?;
+        release.create(&format!("{CORE}/configmaps"), &json!({"metadata": {"name": "kv"}}))?;
+        ensure_refused(release.start_member(0).map(|_| String::new()), "lacks \"ETCD_INITIAL_CLUSTER\"")
     })
 }
 
@@ -450,7 +509,7 @@ fn chart_shrinks_only_by_removed_members() -> anyhow::Result<()> {
         // What allowed the first step does not allow the second.
         for at in [4, 3] {
             let shrink =
-                || release.helm(&format!("upgrade kv chart --no-hooks --reuse-values --set=replicas={at}"));
+                || release.helm(&format!("upgrade prod chart --no-hooks --reuse-values --set=replicas={at}"));
             ensure_refused(shrink(), &format!("kv-{at} is still a member"))?;
             release.set_ready(at, "False")?;
             ensure_refused(shrink(), &format!("kv-{at} still has a volume"))?;
@@ -469,7 +528,7 @@ fn chart_founds_replaces_grows_and_restores_a_cluster() -> anyhow::Result<()> {
 fn found_replace_grow_and_restore(release: &Release) -> anyhow::Result<()> {
     let dir = &release.dir;
     release.upgrade("replicas=3")?;
-    let users = release.create(JOBS, &serde_norway::from_str(&release.helm("get hooks kv")?)?)?;
+    let users = release.create(JOBS, &serde_norway::from_str(&release.helm("get hooks prod")?)?)?;
     let mut members = (0..3).map(|at| release.start_member(at)).collect::<anyhow::Result<Vec<_>>>()?;
     release.wait_ready(3)?;
     // As after the install, and after an upgrade.
