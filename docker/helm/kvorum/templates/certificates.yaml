@@ -1,7 +1,8 @@
 {{- $fullname := include "kvorum.fullname" . }}
 {{- /*
 Certificates for ten years. The CA is kept, so that a certificate can be issued again without the others: when its secret is missing,
-or its names have changed. The secrets outlive the release as the volumes do, also when the values name them as the user's own.
+or its names have changed. The secrets are hooks, rendered only when they are issued. So no rollback reinstates a replaced key, and
+they outlive the release as the volumes do, also when the values name them as the user's own.
 */}}
 {{- if and .Values.tls.enabled (not .Values.tls.serverSecret) }}
 {{- $caName := printf "%s-ca" $fullname }}
@@ -11,16 +12,16 @@ or its names have changed. The secrets outlive the release as the volumes do, al
 {{- $ca = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
 {{- else }}
 {{- $ca = genCA $caName 3650 }}
-{{- end }}
 ---
 apiVersion: v1
 kind: Secret
 type: kubernetes.io/tls
 metadata:
   name: {{ $caName }}
-  labels: {{- include "kvorum.selector" . | nindent 4 }}
-  annotations: {helm.sh/resource-policy: keep}
+  labels: {{- include "kvorum.selector" $ | nindent 4 }}
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade"}
 data: {tls.crt: {{ b64enc $ca.Cert }}, tls.key: {{ b64enc $ca.Key }}}
+{{- end }}
 
 {{- $names := list "localhost" $fullname (printf "%s-client" $fullname) }}
 {{- range $service := list "%s-client" "%s" "*.%s" }}
@@ -48,6 +49,7 @@ data: {tls.crt: {{ b64enc $ca.Cert }}, tls.key: {{ b64enc $ca.Key }}}
 {{- fail (printf "the secret %s exists, but its CA %s does not. Restore that secret. Or, for a new CA, delete the secrets %[3]s-server-tls, %[3]s-peer-tls and %[3]s-client-tls: all clients then need the new files" $name $caName $fullname) }}
 {{- end }}
 {{- $checksum := list $ca.Cert $subject | toJson | sha256sum }}
+{{- if ne $checksum (dig "metadata" "annotations" "checksum/ca-and-names" "" $old) }}
 ---
 apiVersion: v1
 kind: Secret
@@ -55,10 +57,7 @@ type: kubernetes.io/tls
 metadata:
   name: {{ $name }}
   labels: {{- include "kvorum.selector" $ | nindent 4 }}
-  annotations: {helm.sh/resource-policy: keep, checksum/ca-and-names: {{ quote $checksum }}}
-{{- if eq $checksum (dig "metadata" "annotations" "checksum/ca-and-names" "" $old) }}
-data: {{ toJson $old.data }}
-{{- else }}
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade", checksum/ca-and-names: {{ quote $checksum }}}
 {{- $new := genSignedCert (printf "kvorum-%s" $use) $subject.addresses $subject.names 3650 $ca }}
 data: {tls.crt: {{ b64enc $new.Cert }}, tls.key: {{ b64enc $new.Key }}, ca.crt: {{ b64enc $ca.Cert }}}
 {{- end }}

@@ -94,14 +94,19 @@ impl Release {
         stdout_of(command.arg(format!("--kube-apiserver=https://127.0.0.1:{}", self.port)))
     }
 
-    /// Without a controller, no job ever ends, so Helm must not wait for the hook.
+    /// Without a controller, no job ever ends, so the values must not have `auth`: Helm would wait for its hook.
     fn upgrade(&self, values: &str) -> anyhow::Result<String> {
-        self.helm(&format!("upgrade --install prod chart --no-hooks --values=values.json --set={values}"))
+        self.helm(&format!("upgrade --install prod chart --values=values.json --set={values}"))
     }
 
     fn template(&self, words: &str) -> anyhow::Result<Vec<Value>> {
         let all = self.helm(&format!("template {words}"))?;
         Ok(serde_norway::Deserializer::from_str(&all).map(Value::deserialize).collect::<Result<_, _>>()?)
+    }
+
+    fn create_users_job(&self) -> anyhow::Result<Value> {
+        let words = "prod chart --values=values.json,auth.json --show-only=templates/users.yaml";
+        self.create(JOBS, &self.template(words)?[0])
     }
 
     fn delete(&self, path: &str) -> anyhow::Result<()> {
@@ -294,12 +299,13 @@ fn prepare(dir: &Path, port: u16) -> anyhow::Result<Release> {
     fs::write(dir.join("hosts"), hosts)?;
     let values = json!({
         "fullnameOverride": "kv",
-        "auth": {"rootSecret": "root", "users": [{"name": "ana", "secret": "ana", "prefix": "app/", "access": "readwrite"}]},
         "backup": {"location": dir.join("backups"), "caSecret": "kv-client-tls"},
         "audit": {"enabled": true},
         "extraArgs": ["--bcrypt-cost=4"],
     });
     fs::write(dir.join("values.json"), values.to_string())?;
+    let ana = json!({"name": "ana", "secret": "ana", "prefix": "app/", "access": "readwrite"});
+    fs::write(dir.join("auth.json"), json!({"auth": {"rootSecret": "root", "users": [ana]}}).to_string())?;
     get_with_retry(port, CORE)?;
     release.create(&format!("{CORE}/serviceaccounts"), &json!({"metadata": {"name": "default"}}))?;
     for name in ["root", "ana"] {
@@ -481,6 +487,15 @@ fn chart_reissues_certificates_or_refuses_the_upgrade() -> anyhow::Result<()> {
         ensure!(client["ca.crt"] != *ca && client["ca.crt"] == peer["ca.crt"]);
         release.verify_server(&client["ca.crt"], "kv-client.default.svc")?;
 
+        let replaced = (release.secret(&json!("kv-ca"))?, release.certificates()?);
+        for revision in 1..=3 {
+            release.helm(&format!("rollback prod {revision}"))?;
+            ensure!(
+                (release.secret(&json!("kv-ca"))?, release.certificates()?) == replaced,
+                "the old CA is back"
+            );
+        }
+
         let adopted =
             "tls.serverSecret=kv-server-tls,tls.peerSecret=kv-peer-tls,tls.clientSecret=kv-client-tls";
         for (values, expected) in [
@@ -508,8 +523,7 @@ fn chart_shrinks_only_by_removed_members() -> anyhow::Result<()> {
         ensure_refused(release.upgrade("replicas=2"), "replicas")?;
         // What allowed the first step does not allow the second.
         for at in [4, 3] {
-            let shrink =
-                || release.helm(&format!("upgrade prod chart --no-hooks --reuse-values --set=replicas={at}"));
+            let shrink = || release.helm(&format!("upgrade prod chart --reuse-values --set=replicas={at}"));
             ensure_refused(shrink(), &format!("kv-{at} is still a member"))?;
             release.set_ready(at, "False")?;
             ensure_refused(shrink(), &format!("kv-{at} still has a volume"))?;
@@ -528,7 +542,7 @@ fn chart_founds_replaces_grows_and_restores_a_cluster() -> anyhow::Result<()> {
 fn found_replace_grow_and_restore(release: &Release) -> anyhow::Result<()> {
     let dir = &release.dir;
     release.upgrade("replicas=3")?;
-    let users = release.create(JOBS, &serde_norway::from_str(&release.helm("get hooks prod")?)?)?;
+    let users = release.create_users_job()?;
     let mut members = (0..3).map(|at| release.start_member(at)).collect::<anyhow::Result<Vec<_>>>()?;
     release.wait_ready(3)?;
     // As after the install, and after an upgrade.
