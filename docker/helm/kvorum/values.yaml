@@ -16,6 +16,8 @@ image:
 replicas: 3
 # With `existing`, members that have all lost their volumes wait, instead of founding an empty cluster.
 initialClusterState: new
+# After a majority of the volumes is lost: the name of the pod that continues alone. The others stop. Follow the guide.
+forceNewClusterOn: ""
 
 storage:
   # To change it later, follow the guide.

@@ -22,6 +22,26 @@
 {{- if and (ne .Values.tls.peerCommonName "kvorum-peer") (not .Values.tls.peerSecret) }}
 {{- fail "tls.peerCommonName needs tls.peerSecret: the certificate that the chart creates has the name kvorum-peer" }}
 {{- end }}
+{{- $flags := list }}
+{{- range .Values.extraArgs }}
+{{- $flags = append $flags (regexFind "^-[^=]*" (toString .) | trimAll "-") }}
+{{- end }}
+{{- range .Values.extraEnv }}
+{{- $flags = append $flags (regexFind "^(ETCD|KVORUM_DEFAULT)_.*" .name | trimPrefix "ETCD_" | trimPrefix "KVORUM_DEFAULT_" | lower | replace "_" "-") }}
+{{- end }}
+{{- if has "force-new-cluster" $flags }}
+{{- fail "--force-new-cluster in extraArgs or extraEnv would make each member a cluster of its own: use forceNewClusterOn, as the guide says" }}
+{{- end }}
+{{- range list "name" "data-dir" "initial-cluster" "initial-advertise-peer-urls" "auto-rejoin" }}
+{{- if has . $flags }}
+{{- fail (printf "the chart sets --%s: another value in extraArgs or extraEnv could found another cluster" .) }}
+{{- end }}
+{{- end }}
+{{- with .Values.forceNewClusterOn }}
+{{- if or $.Values.restore.enabled (not (regexMatch (printf "^%s-[0-%d]$" $fullname (sub $.Values.replicas 1)) (toString .))) }}
+{{- fail (printf "forceNewClusterOn must be a member's name, such as %s-0, and excludes restore.enabled" $fullname) }}
+{{- end }}
+{{- end }}
 
 {{- /* The rest compares with the cluster, which `helm template` and `helm rollback` do not do. */}}
 {{- with (lookup "v1" "ConfigMap" .Release.Namespace $fullname).data }}
@@ -29,6 +49,8 @@
 {{- fail "tls.enabled cannot change: the members would no longer reach each other" }}
 {{- end }}
 {{- end }}
+{{- $forced := lookup "v1" "ConfigMap" .Release.Namespace $fullname | dig "data" "ETCD_FORCE_NEW_CLUSTER" "" }}
+{{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname | dig "status" "readyReplicas" 0 }}
 {{- /* 5 is the schema's maximum of replicas. */}}
 {{- range $at := until 5 }}
 {{- $member := printf "%s-%d" $fullname $at }}
@@ -43,6 +65,12 @@
 {{- with (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s" $member)).metadata }}
 {{- if not .deletionTimestamp }}
 {{- fail (printf "%s still has a volume, and may count for the majority: raise replicas, or remove it with `kvorumctl member remove` and run `kubectl delete pvc %s --wait=false`" $member .name) }}
+{{- end }}
+{{- end }}
+{{- else if and $forced $ready (not $.Values.forceNewClusterOn) (not $pod) }}
+{{- with (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s" $member)).metadata }}
+{{- if not .deletionTimestamp }}
+{{- fail (printf "%s may have data of the old cluster, and could continue that one: check the data of the member that runs, and then run `kubectl delete pvc %s`" $member .name) }}
 {{- end }}
 {{- end }}
 {{- else if and $pod $.Values.tls.enabled }}

@@ -8,6 +8,9 @@ metadata:
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}
   ETCD_INITIAL_CLUSTER_STATE: {{ .Values.initialClusterState }}
+  {{- if .Values.forceNewClusterOn }}
+  ETCD_FORCE_NEW_CLUSTER: "true"
+  {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -27,7 +30,14 @@ metadata:
   labels: {{- include "kvorum.selector" . | nindent 4 }}
 spec:
   serviceName: {{ quote $fullname }}
+  {{- with .Values.forceNewClusterOn }}
+  # No other member runs meanwhile, so forcing again at each start does no harm.
+  replicas: 1
+  ordinals: {start: {{ splitList "-" . | last }}}
+  {{- else }}
   replicas: {{ ternary 0 .Values.replicas .Values.restore.enabled }}
+  ordinals: {start: 0}
+  {{- end }}
   # All founders have to start before one of them is ready.
   podManagementPolicy: Parallel
   selector:
@@ -112,6 +122,12 @@ spec:
             - name: {{ . }}
               valueFrom:
                 configMapKeyRef: {name: {{ quote $fullname }}, key: {{ . }}}
+            {{- end }}
+            {{- if .Values.forceNewClusterOn }}
+            # Read at each start of the container, so it ends before the others return, and not only when this pod is replaced.
+            - name: ETCD_FORCE_NEW_CLUSTER
+              valueFrom:
+                configMapKeyRef: {name: {{ quote $fullname }}, key: ETCD_FORCE_NEW_CLUSTER, optional: true}
             {{- end }}
             {{- if .Values.backup.caSecret }}
             - {name: AWS_CA_BUNDLE, value: /etc/kvorum/s3/ca.crt}

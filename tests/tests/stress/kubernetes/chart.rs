@@ -22,6 +22,7 @@ use super::{KillOnDrop, TIMEOUT, curl, get_with_retry, start_api_server_with_fla
 const MEMBERS_MAX: usize = 5;
 const CORE: &str = "/api/v1/namespaces/default";
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+const STATEFUL_SET: &str = "/apis/apps/v1/namespaces/default/statefulsets/kv";
 const OWN_SECRETS: &str = "tls.serverSecret=server,tls.peerSecret=peer,tls.clientSecret=client";
 
 fn stdout_of(command: &mut Command) -> anyhow::Result<String> {
@@ -530,6 +531,79 @@ fn chart_shrinks_only_by_removed_members() -> anyhow::Result<()> {
             release.delete(&format!("persistentvolumeclaims/data-kv-{at}"))?;
             shrink()?;
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn chart_refuses_flags_that_split_the_cluster() -> anyhow::Result<()> {
+    with_release(|release| {
+        for (values, expected) in [
+            ("extraArgs={--force-new-cluster}", "use forceNewClusterOn"),
+            ("extraArgs={-force-new-cluster=1}", "use forceNewClusterOn"),
+            ("extraEnv[0].name=ETCD_FORCE_NEW_CLUSTER", "use forceNewClusterOn"),
+            ("extraEnv[0].name=KVORUM_DEFAULT_FORCE_NEW_CLUSTER", "use forceNewClusterOn"),
+            ("extraEnv[0].name=ETCD_INITIAL_CLUSTER", "the chart sets --initial-cluster"),
+            ("extraArgs={--auto-rejoin=false}", "the chart sets --auto-rejoin"),
+            ("forceNewClusterOn=kv-3", "must be a member's name"),
+            ("forceNewClusterOn=kv-0,restore.enabled=true", "excludes restore.enabled"),
+        ] {
+            ensure_refused(release.upgrade(values), expected)?;
+        }
+        release.upgrade("extraArgs={--initial-cluster-state=existing,--log-outputs,name}").map(drop)
+    })
+}
+
+#[test]
+fn chart_forces_a_new_cluster_only_while_the_survivor_is_alone() -> anyhow::Result<()> {
+    with_release(|release| {
+        let ordinals = || {
+            let spec = release.object(STATEFUL_SET)?["spec"].take();
+            anyhow::Ok((spec["ordinals"]["start"].as_u64().unwrap_or(0), spec["replicas"].as_u64()))
+        };
+        release.upgrade("replicas=3")?;
+        let users = release.create_users_job()?;
+        let on_survivor = |words: &str| {
+            let words = format!("--endpoints=https://kv-1.kv.default.svc:2379 {words}");
+            let mut job = users.clone();
+            let variables = job["spec"]["template"]["spec"]["containers"][0]["env"].as_array_mut()?;
+            variables.retain(|variable| variable["name"] != "ETCDCTL_ENDPOINTS");
+            release.kvorumctl(&job, &words.split(' ').collect::<Vec<_>>()).ok()
+        };
+        let mut members = (0..3).map(|at| release.start_member(at)).collect::<anyhow::Result<Vec<_>>>()?;
+        release.wait_ready(3)?;
+        on_survivor("put key kept").context("the put fails")?;
+        members.clear();
+        [0, 2].iter().try_for_each(|at| fs::remove_dir_all(release.dir.join(format!("data-kv-{at}"))))?;
+
+        release.upgrade("forceNewClusterOn=kv-1")?;
+        ensure!(ordinals()? == (1, Some(1)));
+        let forced = release.member_spec()?;
+        // The second start is that of a value that was forgotten.
+        for _ in 0..2 {
+            members.clear();
+            members.push(release.start_member(1)?);
+            ensure!(until(TIMEOUT, || on_survivor("get key")).context("no leader")?.contains("kept"));
+        }
+
+        release.create_pod(0)?;
+        release.delete("pods/kv-0")?;
+        let path = format!("{STATEFUL_SET}/status");
+        let mut set = release.object(&path)?;
+        set["status"] = json!({"replicas": 1, "readyReplicas": 1});
+        stdout_of(curl(release.port, &path).args(["-XPUT", "-d", &set.to_string()]))?;
+        ensure_refused(release.upgrade("replicas=3"), "kv-0 may have data of the old cluster")?;
+        release.delete("persistentvolumeclaims/data-kv-0")?;
+        release.upgrade("replicas=3")?;
+        ensure!(ordinals()? == (0, Some(3)));
+        // The survivor's container may restart before its pod is replaced.
+        let restart = release.command(&forced, &forced["containers"][0], Some(1))?;
+        ensure!(restart.get_envs().all(|(name, _)| name != "ETCD_FORCE_NEW_CLUSTER"));
+
+        members.extend([release.start_member(0)?, release.start_member(2)?]);
+        release.wait_ready(3)?;
+        ensure!(release.kvorumctl(&users, &["member", "list"])?.matches("false\n").count() == 3);
+        ensure!(release.kvorumctl(&users, &["get", "key"])?.contains("kept"));
         Ok(())
     })
 }
