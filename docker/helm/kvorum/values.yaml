@@ -45,6 +45,10 @@ auth:
   # Each gets a role of its name. The secret has the key `password`.
   # - {name: patroni, secret: patroni-etcd, prefix: /service/, access: readwrite}
   users: []
+  # Of the job that adds them. A ResourceQuota refuses a pod that lacks what it counts.
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {cpu: 100m, memory: 128Mi}
 
 backup:
   # s3://bucket/prefix
@@ -83,6 +87,7 @@ monitoring:
 extraArgs: []
 extraEnv: []
 serviceAccountName: ""
+# Of each member, and of each job that restores one.
 resources:
   requests: {cpu: 200m, memory: 256Mi}
 nodeSelector: {}

@@ -38,6 +38,7 @@
             {{- range $.Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
+          resources: {{ toJson $.Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvorum}
             {{- if $.Values.backup.caSecret }}

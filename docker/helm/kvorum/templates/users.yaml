@@ -36,6 +36,7 @@ spec:
           {{- include "kvorum.container" $ | nindent 10 }}
           command: [/usr/local/bin/kvorumctl]
           args: {{ toJson $step.args }}
+          resources: {{ toJson $.Values.auth.resources }}
           env:
             - {name: ETCDCTL_ENDPOINTS, value: "{{ include "kvorum.scheme" $ }}://{{ $fullname }}-client.{{ $.Release.Namespace }}.svc:2379"}
             - {name: ETCDCTL_COMMAND_TIMEOUT, value: 1m}

@@ -447,6 +447,31 @@ fn subcharts_share_no_name_or_selector() -> anyhow::Result<()> {
     })
 }
 
+/// The pod templates of the members and of both kinds of job, with values below `prefix`.
+fn pod_templates(release: &Release, words: &str, prefix: &str) -> anyhow::Result<Vec<Value>> {
+    let mut objects = release.template(&format!("{words} --set={prefix}auth.rootSecret=root"))?;
+    let restore = format!("{prefix}restore.enabled=true,{prefix}backup.location=s3://b/p");
+    objects.extend(release.template(&format!("{words} --set={restore}"))?);
+    let pods = objects.iter().map(|object| object["spec"]["template"].clone());
+    Ok(pods.filter(|pod| pod["spec"]["enableServiceLinks"] == false).collect())
+}
+
+/// A quota refuses a pod if one container lacks a request.
+#[test]
+fn every_container_has_requests() -> anyhow::Result<()> {
+    with_release(|release| {
+        let pods = pod_templates(release, "kv chart", "")?;
+        ensure!(pods.len() == 6);
+        for spec in pods.iter().map(|pod| &pod["spec"]) {
+            for container in items(&spec["initContainers"]).chain(items(&spec["containers"])) {
+                let requests = &container["resources"]["requests"];
+                ensure!(requests["cpu"].is_string() && requests["memory"].is_string(), "{container}");
+            }
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn member_does_not_start_without_its_list() -> anyhow::Result<()> {
     with_release(|release| {
