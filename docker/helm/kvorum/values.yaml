@@ -25,6 +25,7 @@ storage:
   className: ""
 
 tls:
+  # It cannot change while the volumes exist.
   enabled: true
   # Whether clients need a certificate.
   clientCertAuth: true

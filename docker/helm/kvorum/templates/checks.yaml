@@ -44,17 +44,17 @@
 {{- end }}
 
 {{- /* The rest compares with the cluster, which `helm template` and `helm rollback` do not do. */}}
-{{- with (lookup "v1" "ConfigMap" .Release.Namespace $fullname).data }}
-{{- if not (contains (printf "=%s://" (include "kvorum.scheme" $)) .ETCD_INITIAL_CLUSTER) }}
-{{- fail "tls.enabled cannot change: the members would no longer reach each other" }}
-{{- end }}
-{{- end }}
 {{- $forced := lookup "v1" "ConfigMap" .Release.Namespace $fullname | dig "data" "ETCD_FORCE_NEW_CLUSTER" "" }}
 {{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname | dig "status" "readyReplicas" 0 }}
 {{- /* 5 is the schema's maximum of replicas. */}}
 {{- range $at := until 5 }}
 {{- $member := printf "%s-%d" $fullname $at }}
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace $member }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s" $member) }}
+{{- $tls := dig "metadata" "annotations" "kvorum/tls-enabled" "" $claim }}
+{{- if and $tls (ne $tls (toString $.Values.tls.enabled)) }}
+{{- fail (printf "tls.enabled cannot change: the volume data-%s is from tls.enabled=%s, and the members would no longer reach each other" $member $tls) }}
+{{- end }}
 {{- if ge $at (int $.Values.replicas) }}
 {{- /* A removed member is never ready. One that is only down is not either, so deleting its claim confirms the removal. */}}
 {{- range dig "status" "conditions" list $pod }}
@@ -62,13 +62,13 @@
 {{- fail (printf "%s is still a member: before you lower replicas, remove it with `kvorumctl member remove`, and wait until its pod is not ready" $member) }}
 {{- end }}
 {{- end }}
-{{- with (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s" $member)).metadata }}
+{{- with $claim.metadata }}
 {{- if not .deletionTimestamp }}
 {{- fail (printf "%s still has a volume, and may count for the majority: raise replicas, or remove it with `kvorumctl member remove` and run `kubectl delete pvc %s --wait=false`" $member .name) }}
 {{- end }}
 {{- end }}
 {{- else if and $forced $ready (not $.Values.forceNewClusterOn) (not $pod) }}
-{{- with (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s" $member)).metadata }}
+{{- with $claim.metadata }}
 {{- if not .deletionTimestamp }}
 {{- fail (printf "%s may have data of the old cluster, and could continue that one: check the data of the member that runs, and then run `kubectl delete pvc %s`" $member .name) }}
 {{- end }}

@@ -173,6 +173,8 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
+        # The data has the members' URLs with their scheme, and outlives the release.
+        annotations: {kvorum/tls-enabled: {{ quote .Values.tls.enabled }}}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}

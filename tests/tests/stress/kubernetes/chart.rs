@@ -117,11 +117,9 @@ impl Release {
     /// Creates a member's claim and pod, as the StatefulSet's controller would.
     fn create_pod(&self, at: usize) -> anyhow::Result<()> {
         let claim = format!("data-kv-{at}");
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-        self.create(
-            &format!("{CORE}/persistentvolumeclaims"),
-            &json!({"metadata": {"name": claim}, "spec": spec}),
-        )?;
+        let mut template = self.object(STATEFUL_SET)?["spec"]["volumeClaimTemplates"][0].take();
+        template["metadata"]["name"] = json!(claim);
+        self.create(&format!("{CORE}/persistentvolumeclaims"), &template)?;
         let mut spec = self.member_spec()?;
         let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": claim}});
         spec["volumes"].as_array_mut().context("the volumes")?.push(volume);
@@ -163,8 +161,7 @@ impl Release {
     }
 
     fn member_spec(&self) -> anyhow::Result<Value> {
-        Ok(self.object("/apis/apps/v1/namespaces/default/statefulsets/kv")?["spec"]["template"]["spec"]
-            .take())
+        Ok(self.object(STATEFUL_SET)?["spec"]["template"]["spec"].take())
     }
 
     fn secret(&self, name: &Value) -> anyhow::Result<BTreeMap<String, String>> {
@@ -538,6 +535,24 @@ fn chart_reissues_certificates_or_refuses_the_upgrade() -> anyhow::Result<()> {
         ensure!(release.certificates()?[1] == peer);
         release.delete("pods/kv-0")?;
         release.upgrade(&format!("{OWN_SECRETS},tls.peerCommonName=other")).map(drop)
+    })
+}
+
+#[test]
+fn reinstall_needs_the_tls_setting_of_the_volumes() -> anyhow::Result<()> {
+    with_release(|release| {
+        release.upgrade("tls.enabled=true")?;
+        release.create_pod(1)?;
+        let certificates = release.certificates()?;
+        release.helm("uninstall prod")?;
+        release.delete("pods/kv-1")?;
+        ensure_refused(
+            release.upgrade("tls.enabled=false,peerNetworkTrusted=true"),
+            "is from tls.enabled=true",
+        )?;
+        release.upgrade("tls.enabled=true")?;
+        ensure!(release.certificates()? == certificates);
+        Ok(())
     })
 }
 
