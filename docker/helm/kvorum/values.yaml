@@ -41,7 +41,7 @@ tls:
 peerNetworkTrusted: false
 
 auth:
-  # A secret with the key `password`. Setting it creates the user root, and enables authentication.
+  # A secret with the key `password`. Setting it creates the user root, and enables authentication. To change the password, follow the guide.
   rootSecret: ""
   # Each gets a role of its name. The secret has the key `password`.
   # - {name: patroni, secret: patroni-etcd, prefix: /service/, access: readwrite}

@@ -653,6 +653,21 @@ fn chart_founds_replaces_grows_and_restores_a_cluster() -> anyhow::Result<()> {
     with_release(found_replace_grow_and_restore)
 }
 
+/// Follows the guide: the job fails between its two steps, and not after them.
+fn change_root_password(release: &Release, users: &Value) -> anyhow::Result<()> {
+    let pod = &users["spec"]["template"]["spec"];
+    let mut container = pod["containers"][0].clone();
+    container["args"] = json!(["user", "passwd", "root", "--interactive=false"]);
+    let input = release.dir.join("password");
+    fs::write(&input, "new\n")?;
+    stdout_of(release.command(pod, &container, None)?.stdin(File::open(input)?))?;
+    ensure_refused(release.run_job(users).map(|()| String::new()), "authentication failed")?;
+    release.delete("secrets/root")?;
+    let secret = json!({"metadata": {"name": "root"}, "stringData": {"password": "new"}});
+    release.create(&format!("{CORE}/secrets"), &secret)?;
+    release.run_job(users)
+}
+
 fn found_replace_grow_and_restore(release: &Release) -> anyhow::Result<()> {
     let dir = &release.dir;
     release.upgrade("replicas=3")?;
@@ -661,6 +676,7 @@ fn found_replace_grow_and_restore(release: &Release) -> anyhow::Result<()> {
     release.wait_ready(3)?;
     // As after the install, and after an upgrade.
     (0..2).try_for_each(|_| release.run_job(&users))?;
+    change_root_password(release, &users)?;
     let ana_job = serde_json::from_str(&users.to_string().replace("\"root\"", "\"ana\""))?;
     let as_ana = |key| release.kvorumctl(&ana_job, &["put", key, "kept"]);
     as_ana("app/key")?;
