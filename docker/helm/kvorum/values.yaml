@@ -1,5 +1,15 @@
 # docs/operations/helm.md is the guide.
 
+# A parent chart's values for all its subcharts.
+global:
+  # Replaces the registry in image.repository, or is put before it.
+  imageRegistry: ""
+  # In addition to image.pullSecrets.
+  imagePullSecrets: []
+  # The first of storage.className and these that is set.
+  storageClass: ""
+  defaultStorageClass: ""
+
 # Objects are named RELEASE-kvorum. These replace the second part, or all of it. Another name is another, empty cluster.
 nameOverride: ""
 fullnameOverride: ""
@@ -87,11 +97,25 @@ monitoring:
 
 extraArgs: []
 extraEnv: []
-serviceAccountName: ""
 # Of each member, and of each job that restores one.
 resources:
   requests: {cpu: 200m, memory: 256Mi}
-nodeSelector: {}
-tolerations: []
 # By default, members prefer different nodes.
 affinity: {}
+topologySpreadConstraints: []
+
+# The rest applies to the pods of members and of jobs.
+serviceAccountName: ""
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+# Where the platform assigns the ids, as OpenShift does, set all three to "".
+podSecurityContext:
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  runAsNonRoot: true
+  seccompProfile: {type: RuntimeDefault}
+nodeSelector: {}
+tolerations: []

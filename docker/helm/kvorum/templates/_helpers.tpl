@@ -39,20 +39,28 @@ automountServiceAccountToken: false
 # The variables for a service named kvorum or etcd would be taken for settings.
 enableServiceLinks: false
 securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+  {{- /* Helm ignores a null in a parent chart's values.yaml, so "" removes a field. */}}
+  {{- range $field, $value := .Values.podSecurityContext }}
+  {{- if ne (toJson $value) `""` }}
+  {{ $field }}: {{ toJson $value }}
+  {{- end }}
+  {{- end }}
+priorityClassName: {{ .Values.priorityClassName | quote }}
 serviceAccountName: {{ .Values.serviceAccountName | quote }}
-imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range concat .Values.image.pullSecrets (.Values.global.imagePullSecrets | default list) }}
+  - {{ kindIs "string" . | ternary (dict "name" .) . | toJson }}
+  {{- end }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
 {{- end }}
 
 {{- define "kvorum.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+{{- $repository := .Values.image.repository }}
+{{- with .Values.global.imageRegistry }}
+{{- $repository = printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $repository "") }}
+{{- end -}}
+image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false

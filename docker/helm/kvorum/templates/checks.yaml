@@ -22,6 +22,9 @@
 {{- if and (ne .Values.tls.peerCommonName "kvorum-peer") (not .Values.tls.peerSecret) }}
 {{- fail "tls.peerCommonName needs tls.peerSecret: the certificate that the chart creates has the name kvorum-peer" }}
 {{- end }}
+{{- if pick .Values.podLabels "app.kubernetes.io/name" "app.kubernetes.io/instance" }}
+{{- fail "podLabels cannot have app.kubernetes.io/name or app.kubernetes.io/instance: they select the members" }}
+{{- end }}
 {{- $flags := list }}
 {{- range .Values.extraArgs }}
 {{- $flags = append $flags (regexFind "^-[^=]*" (toString .) | trimAll "-") }}

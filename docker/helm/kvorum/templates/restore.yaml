@@ -5,6 +5,9 @@
 {{- $ := first . }}
   backoffLimit: 2
   template:
+    metadata:
+      labels: {{ toJson $.Values.podLabels }}
+      annotations: {{ toJson $.Values.podAnnotations }}
     spec:
       {{- include "kvorum.pod" $ | nindent 6 }}
       restartPolicy: Never

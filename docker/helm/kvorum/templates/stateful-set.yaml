@@ -44,11 +44,13 @@ spec:
     matchLabels: {{- include "kvorum.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "kvorum.selector" . | nindent 8 }}
+      labels: {{ merge (include "kvorum.selector" . | fromYaml) .Values.podLabels | toJson }}
+      annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
       # Time for a leader to hand over leadership.
       terminationGracePeriodSeconds: 30
+      topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
       {{- if .Values.affinity }}
       affinity: {{ toJson .Values.affinity }}
       {{- else }}
@@ -177,7 +179,7 @@ spec:
         annotations: {kvorum/tls-enabled: {{ quote .Values.tls.enabled }}}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
+        {{- with coalesce .Values.storage.className .Values.global.storageClass .Values.global.defaultStorageClass }}
         storageClassName: {{ quote . }}
         {{- end }}
         resources:

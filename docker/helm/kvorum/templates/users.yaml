@@ -24,6 +24,9 @@ metadata:
 spec:
   backoffLimit: 20
   template:
+    metadata:
+      labels: {{ toJson $.Values.podLabels }}
+      annotations: {{ toJson $.Values.podAnnotations }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
       restartPolicy: OnFailure

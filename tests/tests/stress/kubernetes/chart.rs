@@ -470,6 +470,40 @@ fn every_container_has_requests() -> anyhow::Result<()> {
 }
 
 #[test]
+fn parent_values_reach_every_pod() -> anyhow::Result<()> {
+    with_release(|release| {
+        let own = json!({
+            "image": {"repository": "old.test:5000/team/kvorum", "tag": "1", "pullSecrets": [{"name": "own"}]},
+            "podLabels": {"team": "a"},
+            "podAnnotations": {"note": "b"},
+            "priorityClassName": "high",
+            "podSecurityContext": {"runAsUser": "", "runAsGroup": "", "fsGroup": ""},
+        });
+        let global =
+            json!({"imageRegistry": "new.test", "imagePullSecrets": ["all"], "storageClass": "fast"});
+        create_parent(release, &json!({"global": global, "kvorum": own, "app": own}))?;
+        let pods = pod_templates(release, "web kvorum-app", "app.")?;
+        ensure!(pods.len() == 8);
+        for pod in &pods {
+            let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
+            ensure!(metadata["labels"]["team"] == "a" && metadata["annotations"]["note"] == "b", "{pod}");
+            ensure!(spec["priorityClassName"] == "high");
+            ensure!(spec["containers"][0]["image"] == "new.test/team/kvorum:1");
+            ensure!(spec["imagePullSecrets"] == json!([{"name": "own"}, {"name": "all"}]));
+            let context = &spec["securityContext"];
+            ensure!(context["runAsNonRoot"] == true);
+            ensure!(["runAsUser", "runAsGroup", "fsGroup"].iter().all(|field| context[field].is_null()));
+        }
+        release.helm("install web kvorum-app --set=app.fullnameOverride=kv")?;
+        ensure!(
+            release.object(STATEFUL_SET)?["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"]
+                == "fast"
+        );
+        ensure_refused(release.upgrade(r"podLabels.app\.kubernetes\.io/name=x"), "they select the members")
+    })
+}
+
+#[test]
 fn member_does_not_start_without_its_list() -> anyhow::Result<()> {
     with_release(|release| {
         release.upgrade("replicas=3")?;
