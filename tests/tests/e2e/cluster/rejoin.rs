@@ -34,6 +34,15 @@ fn wait_history_id(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
     id.context("the history gets no id")
 }
 
+/// Does what a member of the old history advises. Those before it have founded the new one.
+fn ensure_forced_start_keeps_data(cluster: &mut Cluster, old: usize) -> anyhow::Result<()> {
+    (0..old).try_for_each(|number| cluster.member_mut(number).kill())?;
+    cluster.member_mut(old).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.restart(old)?;
+    ensure!(cluster.etcdctl(&[old], &["get", "key-1"])?.contains("kept"));
+    Ok(())
+}
+
 #[test]
 fn empty_member_and_new_names_join_and_an_old_volume_is_refused() -> anyhow::Result<()> {
     let (mut cluster, old_ids) =
@@ -173,12 +182,7 @@ fn cluster_founded_again_refuses_members_of_the_old_history() -> anyhow::Result<
     cluster.member(3).wait_log_text(&["has another history than"])?;
     cluster.member(0).wait_log_line(&["rejected a request from a peer", "but with the history"])?;
     ensure!(!cluster.etcdctl(&[0, 1, 2], &["get", "key-1"])?.contains("kept"));
-
-    // What the message advises.
-    (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
-    cluster.member_mut(3).setup.flags.push("--force-new-cluster".to_owned());
-    cluster.restart(3)?;
-    ensure!(cluster.etcdctl(&[3], &["get", "key-1"])?.contains("kept"));
+    ensure_forced_start_keeps_data(&mut cluster, 3)?;
     cluster.mark_passed()
 }
 
@@ -200,10 +204,7 @@ fn last_member_with_data_keeps_it_when_two_found_the_cluster_again_without_the_f
     let doctor = etcdctl::kvorumctl(&["doctor", "--endpoints", &cluster.member(0).setup.client_url()]);
     let findings = doctor.unwrap_or_else(|error| error.to_string());
     ensure!(findings.contains("1 down; 0 more can fail"), "{findings}");
-    (0..2).try_for_each(|number| cluster.member_mut(number).kill())?;
-    cluster.member_mut(2).setup.flags.push("--force-new-cluster".to_owned());
-    cluster.restart(2)?;
-    ensure!(cluster.etcdctl(&[2], &["get", "key-1"])?.contains("kept"));
+    ensure_forced_start_keeps_data(&mut cluster, 2)?;
     cluster.mark_passed()
 }
 
