@@ -14,7 +14,7 @@ pub const HISTORY_LEVEL: u32 = 3;
 pub const HISTORY_ROW: &[u8] = b"apply/history";
 
 /// The random id of a history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct HistoryId(pub u64);
 
 /// The id of a history, and where it begins.
@@ -59,7 +59,7 @@ impl ClusterHistory {
 }
 
 /// What a member tells its peers about its history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum HistoryState {
     /// It has this id since this entry.

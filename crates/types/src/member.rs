@@ -5,7 +5,7 @@ use std::fmt;
 use crate::MemberId;
 
 /// A member in the member list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct MemberRecord {
     /// Derived from the peer URLs and the cluster token.
     pub id: MemberId,

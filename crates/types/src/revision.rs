@@ -35,11 +35,15 @@ impl Revision {
 pub const FORCED_TERMS: u64 = 1_000_000;
 
 /// A Raft term.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub struct Term(pub u64);
 
 /// The index of a log entry. Indexes have no gaps; zero is before the first entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub struct Index(pub u64);
 
 macro_rules! display_number {
