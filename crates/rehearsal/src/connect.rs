@@ -9,39 +9,30 @@ use http_body_util::Empty;
 use hyper::body::Bytes;
 use stdx::error_chain;
 
-use super::options::Options;
-use crate::config::bool_flag;
-use crate::flags::settings::Settings;
-use crate::flags::values::parse_urls;
+use crate::plan::{Plan, ServerTls};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The prefixes of the flags with a certificate and a key, in the order in which they are tried.
-const CERT_FLAG_PREFIXES: [&str; 4] = ["client-", "", "peer-client-", "peer-"];
-
 /// A client of one member, and how it has connected.
 #[derive(Clone, Debug)]
-pub(super) struct Connection {
-    pub(super) client: Client,
-    pub(super) endpoint: Endpoint,
-    pub(super) tls: Option<TlsFiles>,
+pub(crate) struct Connection {
+    pub(crate) client: Client,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) tls: Option<TlsFiles>,
 }
 
-/// The endpoints of the member that `settings` describe, those on this machine first.
-pub(super) fn local_member_endpoints(options: &Options, settings: &Settings) -> Vec<Endpoint> {
-    if let Some(endpoint) = &options.endpoint {
+/// The endpoints of the member that `plan` describes, those on this machine first.
+pub(crate) fn local_member_endpoints(plan: &Plan) -> Vec<Endpoint> {
+    if let Some(endpoint) = &plan.endpoint {
         return vec![endpoint.clone()];
     }
-    // The default of the advertised URLs could be another etcd on this machine.
-    let advertised = Some("advertise-client-urls").filter(|flag| settings.is_set(flag));
-    let lists = ["listen-client-urls"].into_iter().chain(advertised).map(|flag| settings.value(flag));
-    parse_endpoint_lists(lists)
+    parse_endpoint_lists(plan.client_urls.iter().map(String::as_str))
 }
 
 /// The endpoints in comma-separated lists of URLs. An address that stands for all is replaced by that of loopback.
-pub(super) fn parse_endpoint_lists<'a>(lists: impl IntoIterator<Item = &'a str>) -> Vec<Endpoint> {
-    let urls = lists.into_iter().filter_map(|list| parse_urls(list).ok()).flatten();
+pub(crate) fn parse_endpoint_lists<'a>(lists: impl IntoIterator<Item = &'a str>) -> Vec<Endpoint> {
+    let urls = lists.into_iter().filter_map(|list| members::parse_urls(list.split(',')).ok()).flatten();
     let texts = urls.map(|url| match url.host().parse::<IpAddr>() {
         Ok(address) if address.is_unspecified() => {
             url.as_str().replacen(url.host(), if address.is_ipv4() { "127.0.0.1" } else { "::1" }, 1)
@@ -52,14 +43,10 @@ pub(super) fn parse_endpoint_lists<'a>(lists: impl IntoIterator<Item = &'a str>)
 }
 
 /// Connects to the first endpoint that works. Otherwise returns what is wrong with each.
-pub(super) async fn connect(
-    endpoints: &[Endpoint],
-    options: &Options,
-    settings: &Settings,
-) -> Result<Connection, String> {
+pub(crate) async fn connect(endpoints: &[Endpoint], plan: &Plan) -> Result<Connection, String> {
     let mut failures = Vec::new();
     for endpoint in endpoints {
-        match connect_endpoint(endpoint, options, settings).await {
+        match connect_endpoint(endpoint, plan).await {
             Ok(connection) => return Ok(connection),
             Err(reason) => failures.push(format!("{endpoint}: {reason}")),
         }
@@ -67,24 +54,20 @@ pub(super) async fn connect(
     Err(if failures.is_empty() { "it has no client URL".to_owned() } else { failures.join("; ") })
 }
 
-async fn connect_endpoint(
-    endpoint: &Endpoint,
-    options: &Options,
-    settings: &Settings,
-) -> Result<Connection, String> {
+async fn connect_endpoint(endpoint: &Endpoint, plan: &Plan) -> Result<Connection, String> {
     let plain = Config {
         endpoints: vec![endpoint.clone()],
         dial_timeout: DIAL_TIMEOUT,
         keepalive_timeout: PING_TIMEOUT,
-        credentials: options.credentials.clone(),
-        prefers_tls: options.cacert.is_some() || options.pair.is_some() || settings.is_set("cert-file"),
+        credentials: plan.credentials.clone(),
+        prefers_tls: plan.cacert.is_some() || plan.pair.is_some() || plan.client_port_tls == ServerTls::Files,
         ..Config::default()
     };
     let mut candidates = vec![None];
     if endpoint.is_secure(plain.prefers_tls) {
         // So that a member that is down is not tried with every certificate.
         client::open_socket(endpoint, &plain).await?;
-        candidates = tls_candidates(options, settings).into_iter().map(Some).collect();
+        candidates = tls_candidates(plan).into_iter().map(Some).collect();
     }
     let mut failures = Vec::new();
     for files in candidates {
@@ -108,22 +91,19 @@ async fn connect_endpoint(
 }
 
 /// The combinations of a CA and a client certificate, the most likely first.
-fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
-    let path = |flag: &str| settings.path_value(flag);
-    let pairs = if options.pair.is_some() {
-        vec![options.pair.clone()]
+fn tls_candidates(plan: &Plan) -> Vec<TlsFiles> {
+    let pairs = if plan.pair.is_some() {
+        vec![plan.pair.clone()]
     } else {
-        let pair = |prefix| path(&format!("{prefix}cert-file")).zip(path(&format!("{prefix}key-file")));
-        dedup_keeping_order(CERT_FLAG_PREFIXES.into_iter().filter_map(pair).map(Some).chain([None]))
+        dedup_keeping_order(plan.etcd_pairs.iter().cloned().map(Some).chain([None]))
     };
     // Nothing can verify what `--auto-tls` has generated.
-    let blindly = options.cacert.is_none() && bool_flag(settings, "auto-tls") && path("cert-file").is_none();
-    let authorities = if options.cacert.is_some() || blindly {
-        vec![options.cacert.clone()]
+    let blindly = plan.cacert.is_none() && plan.client_port_tls == ServerTls::Auto;
+    let authorities = if plan.cacert.is_some() || blindly {
+        vec![plan.cacert.clone()]
     } else {
-        // The file of the certificate may have its CA too. `None` stands for those of the system.
-        let files = ["trusted-ca-file", "peer-trusted-ca-file", "cert-file"].into_iter().filter_map(path);
-        dedup_keeping_order(files.map(Some).chain([None]))
+        // `None` stands for those of the system.
+        dedup_keeping_order(plan.etcd_cacerts.iter().cloned().map(Some).chain([None]))
     };
     let with_pairs = |cacert: Option<PathBuf>| {
         pairs.iter().map(move |pair| TlsFiles {
@@ -137,7 +117,7 @@ fn tls_candidates(options: &Options, settings: &Settings) -> Vec<TlsFiles> {
 }
 
 /// Removes repetitions, and keeps the order.
-pub(super) fn dedup_keeping_order<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+pub(crate) fn dedup_keeping_order<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut found = Vec::new();
     for item in items {
         if !found.contains(&item) {

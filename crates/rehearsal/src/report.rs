@@ -1,34 +1,40 @@
 //! Prints the result of each check when it is known, and the verdict at the end. Progress goes to stderr.
 
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
-use crate::commands::process::write_ignoring_errors;
-
 const NOT_READY: u8 = 1;
-pub(super) const INCOMPLETE: u8 = 2;
+/// The exit status of a rehearsal that could not check everything.
+pub const INCOMPLETE: u8 = 2;
 
 /// What no rehearsal can check.
 const NOT_CHECKED_TEXT: &str = "Not checked: v2 data and etcd's log, which are not in a snapshot; leases and users, which are \
     converted but\nnot in etcd's hash; and the other machines: rehearse on each of them.\n";
 
+/// The result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CheckOutcome {
+#[non_exhaustive]
+pub enum CheckOutcome {
+    /// It found nothing against the swap.
     Passed,
     /// It does not affect the verdict.
     Warning,
     /// The check could not be made.
     Unchecked,
+    /// The swap would not work.
     Failed,
 }
 
+/// The results so far.
 #[derive(Debug, Default)]
-pub(super) struct CheckReport {
+#[non_exhaustive]
+pub struct CheckReport {
     checks: Vec<(CheckOutcome, &'static str)>,
 }
 
 impl CheckReport {
-    pub(super) fn add(&mut self, outcome: CheckOutcome, check: &'static str, text: &str) {
+    /// Prints the result of a check, and counts it for the verdict.
+    pub fn add(&mut self, outcome: CheckOutcome, check: &'static str, text: &str) {
         let word = match outcome {
             CheckOutcome::Passed => "ok",
             CheckOutcome::Warning => "warning",
@@ -44,7 +50,7 @@ impl CheckReport {
     }
 
     /// Prints `details`, if the rehearsal has reached its end, and the verdict.
-    pub(super) fn finish(self, details: Option<&str>) -> ExitCode {
+    pub fn finish(self, details: Option<&str>) -> ExitCode {
         let list = |wanted| {
             let checks = self.checks.iter().filter(|(outcome, _)| *outcome == wanted);
             checks.map(|(_, check)| *check).collect::<Vec<_>>().join(", ")
@@ -68,12 +74,17 @@ impl CheckReport {
     }
 }
 
-pub(super) fn print_progress(text: &str) {
+pub(crate) fn print_progress(text: &str) {
     write_ignoring_errors(&mut io::stderr(), &format!("...       {text}\n"));
 }
 
+/// A closed pipe does not end the rehearsal, which must still clean up.
+fn write_ignoring_errors(to: &mut impl Write, text: &str) {
+    drop(to.write_all(text.as_bytes()).and_then(|()| to.flush()));
+}
+
 /// A size for people.
-pub(super) fn format_size(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     let (unit, shift) = match bytes.checked_ilog2() {
         Some(30..) => ("GiB", 30),
         Some(20..) => ("MiB", 20),

@@ -10,25 +10,16 @@ use std::path::{Path, PathBuf};
 
 use restore::RestorePlan;
 
-use super::cluster::EtcdCluster;
-use super::error::Error;
-use crate::config::bool_flag;
-use crate::flags::Flag;
-use crate::flags::settings::Settings;
+use crate::cluster::EtcdCluster;
+use crate::error::Error;
+use crate::plan::{Plan, ServerTls};
 
 const NAME: &str = "rehearsal";
 /// Below the range for outgoing connections, and that of Kubernetes' node ports.
 const PORTS: Range<u16> = 24_000..30_000;
 const PORT_TRIES_MAX: usize = 100;
 
-/// The flags that the copy takes from etcd: limits, and for each side that has TLS its flags.
-const LIMIT_FLAGS: &str = "quota-backend-bytes max-request-bytes max-txn-ops";
-const CLIENT_FLAGS: &str = "cert-file key-file trusted-ca-file client-crl-file client-cert-auth auto-tls \
-    client-cert-allowed-cn client-cert-allowed-hostname";
-const PEER_FLAGS: &str = "peer-cert-file peer-key-file peer-trusted-ca-file peer-crl-file peer-client-cert-auth \
-    peer-auto-tls peer-cert-allowed-cn peer-cert-allowed-hostname";
-
-pub(super) struct TrialCluster {
+pub(crate) struct TrialCluster {
     scratch: PathBuf,
     client_url: String,
     peer_url: String,
@@ -37,7 +28,7 @@ pub(super) struct TrialCluster {
 }
 
 impl TrialCluster {
-    pub(super) fn new(scratch: &Path, cluster: &EtcdCluster, settings: &Settings) -> Result<Self, Error> {
+    pub(crate) fn new(scratch: &Path, cluster: &EtcdCluster, plan: &Plan) -> Result<Self, Error> {
         let records = || cluster.members.iter().map(|member| &member.record);
         let urls = || records().flat_map(|record| record.client_ur_ls.iter().chain(&record.peer_ur_ls));
         // A member that is down needs its ports again.
@@ -48,28 +39,18 @@ impl TrialCluster {
         let mut pairs =
             (0..PORT_TRIES_MAX).map(|_| rand::random_range(PORTS) & !1).map(|port| [port, port + 1]);
         let [client, peer] = pairs.find(|pair| pair.iter().all(is_free)).ok_or(Error::Port)?;
-        let mut names = vec![LIMIT_FLAGS];
-        let mut url = |prefix: &str, flags, port| {
-            let has_tls = !settings.value(&format!("{prefix}cert-file")).is_empty()
-                || bool_flag(settings, &format!("{prefix}auto-tls"));
-            names.extend(has_tls.then_some(flags));
-            format!("{}://127.0.0.1:{port}", if has_tls { "https" } else { "http" })
+        let url = |tls, port| {
+            format!("{}://127.0.0.1:{port}", if tls == ServerTls::Off { "http" } else { "https" })
         };
-        let (client_url, peer_url) = (url("", CLIENT_FLAGS, client), url("peer-", PEER_FLAGS, peer));
-        let flags = names.into_iter().flat_map(str::split_whitespace).filter_map(Flag::named);
-        let inherited = flags.filter(|flag| settings.value(flag.name) != flag.default).map(|flag| {
-            let value = settings.value(flag.name);
-            let value = if flag.name.ends_with("-file") {
-                absolute_path_text(Path::new(value))
-            } else {
-                value.to_owned()
-            };
-            format!("--{}={value}", flag.name)
-        });
-        Ok(Self { scratch: scratch.to_owned(), client_url, peer_url, etcd_flags: inherited.collect() })
+        Ok(Self {
+            scratch: scratch.to_owned(),
+            client_url: url(plan.client_port_tls, client),
+            peer_url: url(plan.peer_port_tls, peer),
+            etcd_flags: plan.trial_flags.clone(),
+        })
     }
 
-    pub(super) fn restore_plan(&self) -> RestorePlan {
+    pub(crate) fn restore_plan(&self) -> RestorePlan {
         let token = format!("{NAME}-{:x}", rand::random::<u64>());
         RestorePlan::new(
             self.scratch.join("data"),
@@ -81,7 +62,7 @@ impl TrialCluster {
         .expect("one member with a valid URL")
     }
 
-    pub(super) fn start_instructions(&self, cluster: &EtcdCluster) -> String {
+    pub(crate) fn start_instructions(&self, cluster: &EtcdCluster) -> String {
         let Self { scratch, client_url, peer_url, etcd_flags } = self;
         let program = std::env::current_exe().unwrap_or_else(|_| "kvorum".into());
         let mut start = vec![

@@ -12,11 +12,9 @@ use std::time::{Duration, Instant};
 use restore::{Progress, RehearsalError};
 use tempfile::TempDir;
 
-use super::error::Error;
-use super::host::data_and_wal_dirs;
-use super::options::Options;
-use super::report::{format_size, print_progress};
-use crate::flags::settings::Settings;
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::report::{format_size, print_progress};
 
 /// etcd may need this much for new WAL files, in bytes. It also keeps the size of its database, to grow or to receive one.
 const WAL_RESERVE_BYTES: u64 = 256 << 20;
@@ -26,20 +24,19 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const MEMORY_FS_TYPES: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// The directory is removed when this is dropped.
-pub(super) struct ScratchDir {
+pub(crate) struct ScratchDir {
     dir: TempDir,
     reserve_bytes: u64,
     cancel_handle: Progress,
 }
 
 impl ScratchDir {
-    pub(super) fn create(options: &Options, settings: &Settings, database_bytes: u64) -> Result<Self, Error> {
-        let parent = options.scratch_dir.clone().unwrap_or_else(default_parent_dir);
+    pub(crate) fn create(plan: &Plan, database_bytes: u64) -> Result<Self, Error> {
+        let parent = plan.scratch_dir.clone().unwrap_or_else(default_parent_dir);
         let refused = |reason: String| Error::Scratch { path: parent.clone(), reason };
         let resolved = parent.canonicalize().map_err(|error| refused(error.to_string()))?;
-        let (data_dir, wal_dir) = data_and_wal_dirs(settings);
-        let parts = ["", "member", "member/snap", "member/wal"].map(|part| data_dir.join(part));
-        let mut etcds = parts.iter().chain(&wal_dir).filter_map(|path| path.canonicalize().ok());
+        let parts = ["", "member", "member/snap", "member/wal"].map(|part| plan.data_dir.join(part));
+        let mut etcds = parts.iter().chain(&plan.wal_dir).filter_map(|path| path.canonicalize().ok());
         if let Some(path) = etcds.find(|path| resolved.starts_with(path)) {
             return Err(refused(format!("it is in etcd's directory {}", path.display())));
         }
@@ -60,25 +57,25 @@ impl ScratchDir {
         Ok(Self { dir, reserve_bytes, cancel_handle: Progress::default() })
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
 
     /// Cancels the work on files in the directory.
-    pub(super) fn cancel_handle(&self) -> Progress {
+    pub(crate) fn cancel_handle(&self) -> Progress {
         self.cancel_handle.clone()
     }
 
-    pub(super) fn is_in_memory(&self) -> bool {
+    pub(crate) fn is_in_memory(&self) -> bool {
         is_in_memory(self.path())
     }
 
-    pub(super) fn keep(self) {
+    pub(crate) fn keep(self) {
         drop(self.dir.keep());
     }
 
     /// Runs a step and shows its progress, as long as the disk has free space.
-    pub(super) async fn run_step<T>(
+    pub(crate) async fn run_step<T>(
         &self,
         what: &str,
         step: impl Future<Output = Result<T, Error>>,
@@ -105,7 +102,7 @@ impl ScratchDir {
     }
 
     /// Like [`Self::run_step`], for a step that blocks.
-    pub(super) async fn run_blocking_step<T: Send + 'static>(
+    pub(crate) async fn run_blocking_step<T: Send + 'static>(
         &self,
         what: &str,
         step: impl FnOnce() -> Result<T, RehearsalError> + Send + 'static,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use restore::RehearsalError;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("cannot connect to etcd: {0}; use --endpoint, --cacert, --cert and --key")]
     Connect(String),
     #[error("etcd does not answer {call}: {reason}")]

@@ -4,52 +4,48 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use bootstrap::InitialClusterSource;
 use client::{Call, Client, ClientError, Code};
 use members::MemberUrl;
 use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusResponse};
 use stdx::error_chain;
-use telemetry::Registry;
 
-use super::connect::{
+use crate::connect::{
     Connection, connect, dedup_keeping_order, local_member_endpoints, parse_endpoint_lists,
 };
-use super::error::Error;
-use super::options::Options;
-use super::report::{CheckOutcome, CheckReport, format_size, print_progress};
-use crate::config::{Config, bool_flag};
-use crate::flags::settings::Settings;
+use crate::error::Error;
+use crate::report::{CheckOutcome, CheckReport, format_size, print_progress};
+use crate::plan::Plan;
 
 /// The timeout of a call that takes no work.
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The oldest version whose files can be converted.
 const VERSION_MIN: (u32, u32) = (3, 4);
 
-pub(super) struct EtcdCluster {
+pub(crate) struct EtcdCluster {
     /// To the member that gives the snapshot.
-    pub(super) source: Connection,
+    pub(crate) source: Connection,
     /// The user of a login with a password.
-    pub(super) user: Option<String>,
+    pub(crate) user: Option<String>,
     status: StatusResponse,
-    pub(super) members: Vec<EtcdMember>,
+    pub(crate) members: Vec<EtcdMember>,
 }
 
-pub(super) struct EtcdMember {
-    pub(super) record: pb::Member,
+pub(crate) struct EtcdMember {
+    pub(crate) record: pb::Member,
     /// A client and the first status, or why there are none.
-    pub(super) connection: Result<(Client, StatusResponse), String>,
+    pub(crate) connection: Result<(Client, StatusResponse), String>,
 }
 
 impl EtcdMember {
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         if self.record.name.is_empty() { format!("{:x}", self.record.id) } else { self.record.name.clone() }
     }
 }
 
 impl EtcdCluster {
-    pub(super) async fn connect(options: &Options, settings: &Settings) -> Result<Self, Error> {
+    pub(crate) async fn connect(plan: &Plan) -> Result<Self, Error> {
         print_progress("connecting to etcd");
-        let source = connect(&local_member_endpoints(options, settings), options, settings).await;
+        let source = connect(&local_member_endpoints(plan), plan).await;
         let source = source.map_err(Error::Connect)?;
         let status = call_with_timeout(&source.client, "Status", StatusRequest {}).await?;
         let mut numbers = status.version.split('.').map(|number| number.parse::<u32>().ok());
@@ -65,25 +61,25 @@ impl EtcdCluster {
             } else if record.is_learner {
                 Err("it is a learner, which gives no hash".to_owned())
             } else {
-                connect_member(&record, cluster_and_member_id(&status).0, options, settings).await
+                connect_member(&record, cluster_and_member_id(&status).0, plan).await
             };
             members.push(EtcdMember { record, connection });
         }
         members.sort_by_key(EtcdMember::name);
-        let user = options.credentials.as_ref().map(|credentials| credentials.name.clone());
+        let user = plan.credentials.as_ref().map(|credentials| credentials.name.clone());
         Ok(Self { source, user, status, members })
     }
 
-    pub(super) fn database_bytes(&self) -> u64 {
+    pub(crate) fn database_bytes(&self) -> u64 {
         self.status.db_size.unsigned_abs()
     }
 
-    pub(super) fn is_source_member(&self, member: &EtcdMember) -> bool {
+    pub(crate) fn is_source_member(&self, member: &EtcdMember) -> bool {
         member.record.id == cluster_and_member_id(&self.status).1
     }
 
     /// The number of members whose peer URL has the same host as that of the source, including it.
-    pub(super) fn members_on_host(&self) -> usize {
+    pub(crate) fn members_on_host(&self) -> usize {
         let host = |member: &EtcdMember| {
             let url = MemberUrl::parse(member.record.peer_ur_ls.first()?).ok()?;
             let is_loopback = url.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
@@ -94,7 +90,7 @@ impl EtcdCluster {
     }
 
     /// Checks that the flags fit the cluster, and the alarms.
-    pub(super) fn check_flags_and_alarms(&self, settings: &Settings, report: &mut CheckReport) {
+    pub(crate) fn check_flags_and_alarms(&self, plan: &Plan, report: &mut CheckReport) {
         let names: Vec<String> = self.members.iter().map(EtcdMember::name).collect();
         let text = format!(
             "{} at {}, a database of {}; members: {}",
@@ -104,12 +100,12 @@ impl EtcdCluster {
             names.join(", ")
         );
         report.add(CheckOutcome::Passed, "etcd", &text);
-        let name = settings.value("name");
-        if !names.iter().any(|known| known == name) {
+        let name = &plan.name;
+        if !names.contains(name) {
             let text = format!("no member is named {name:?}: are these the flags that etcd runs with?");
             report.add(CheckOutcome::Warning, "flags", &text);
         }
-        if names.len() > 1 && bool_flag(settings, "force-new-cluster") {
+        if names.len() > 1 && plan.force_new_cluster {
             report.add(
                 CheckOutcome::Failed,
                 "flags",
@@ -136,7 +132,7 @@ impl EtcdCluster {
 
     /// Checks that the WAL in `wal_dir` is the one that a member of this cluster writes, and not an old copy. With
     /// `is_source`, that must be the member that gives the snapshot.
-    pub(super) async fn check_wal(&self, wal_dir: &Path, is_source: bool, report: &mut CheckReport) {
+    pub(crate) async fn check_wal(&self, wal_dir: &Path, is_source: bool, report: &mut CheckReport) {
         /// A member reports an entry as committed shortly before it has written it.
         const ATTEMPTS: u32 = 10;
         const PAUSE: Duration = Duration::from_millis(300);
@@ -188,25 +184,16 @@ impl EtcdCluster {
 
     /// Asks the running members for their version, on the peer port and with Kvorum's TLS. A certificate for
     /// `--peer-auto-tls` is generated in `scratch`.
-    pub(super) async fn check_peers(&self, config: &Config, scratch: &Path, report: &mut CheckReport) {
+    pub(crate) async fn check_peers(&self, plan: &Plan, scratch: &Path, report: &mut CheckReport) {
+let Some(peer_tls) = &plan.peer_tls else { return };
         let running: Vec<&EtcdMember> =
             self.members.iter().filter(|member| member.connection.is_ok()).collect();
         if running.len() < 2 {
             return;
         }
-        let domain = if let InitialClusterSource::Srv { domain, .. } = &config.initial {
-            Some(domain.clone())
-        } else {
-            None
-        };
-        let tls = match config.peer_security.client_tls(
-            &config.listen_peer_urls,
-            scratch,
-            domain,
-            &Registry::new(),
-        ) {
+let tls = match peer_tls(scratch) {
             Ok(tls) => tls,
-            Err(error) => return report.add(CheckOutcome::Failed, "peers", &error.to_string()),
+            Err(error) => return report.add(CheckOutcome::Failed, "peers", &error),
         };
         let mut reached = Vec::new();
         for member in running {
@@ -223,7 +210,7 @@ impl EtcdCluster {
             } else if self.is_source_member(member) {
                 // Behind NAT, a machine may be unable to reach its own address.
                 let is_advertised = |url: &MemberUrl| member.record.peer_ur_ls.contains(&url.to_string());
-                let has_moved = !config.advertise_peer_urls.iter().any(is_advertised);
+                let has_moved = !plan.advertise_peer_urls.iter().any(is_advertised);
                 let text = format!(
                     "the others must reach {} at its stored peer URL, which fails from here: {}. If it has moved, run \
                      `etcdctl member update`",
@@ -251,13 +238,12 @@ impl EtcdCluster {
 async fn connect_member(
     record: &pb::Member,
     cluster: u64,
-    options: &Options,
-    settings: &Settings,
+    plan: &Plan,
 ) -> Result<(Client, StatusResponse), String> {
     let mut failures = Vec::new();
     for endpoint in parse_endpoint_lists(record.client_ur_ls.iter().map(String::as_str)) {
         let attempt = async {
-            let client = connect(std::slice::from_ref(&endpoint), options, settings).await?.client;
+            let client = connect(std::slice::from_ref(&endpoint), plan).await?.client;
             let status = call_with_timeout(&client, "Status", StatusRequest {})
                 .await
                 .map_err(|error| error.to_string())?;
@@ -279,7 +265,7 @@ fn cluster_and_member_id(status: &StatusResponse) -> (u64, u64) {
     status.header.as_ref().map_or((0, 0), |header| (header.cluster_id, header.member_id))
 }
 
-pub(super) async fn call_with_timeout<C: Call>(
+pub(crate) async fn call_with_timeout<C: Call>(
     client: &Client,
     name: &'static str,
     request: C,
@@ -287,7 +273,7 @@ pub(super) async fn call_with_timeout<C: Call>(
     client.call(request, Some(CALL_TIMEOUT)).await.map_err(|fault| call_error(name, &fault))
 }
 
-pub(super) fn call_error(call: &'static str, fault: &ClientError) -> Error {
+pub(crate) fn call_error(call: &'static str, fault: &ClientError) -> Error {
     let reason = fault.failures().first().map_or_else(|| fault.to_string(), |failure| failure.reason.clone());
     // The codes of these errors differ between versions.
     let is_denied = [

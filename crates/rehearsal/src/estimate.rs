@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use restore::RehearsalReport;
 
-use super::cluster::EtcdCluster;
-use super::report::format_size;
-use crate::flags::settings::Settings;
+use crate::cluster::EtcdCluster;
+use crate::plan::Plan;
+use crate::report::format_size;
 
 /// 1 Gbit/s, which all members that fetch the result share.
 const NETWORK_BYTES_PER_SECOND: f64 = 125e6;
@@ -19,11 +19,11 @@ const ABSENT_MEMBER_WAIT: Duration = Duration::from_secs(2);
 /// Starting the process, and the syncs of small files.
 const START_TIME: Duration = Duration::from_millis(200);
 
-pub(super) fn downtime_text(
+pub(crate) fn downtime_text(
     converted: &RehearsalReport,
     wal_bytes: Option<u64>,
     cluster: &EtcdCluster,
-    settings: &Settings,
+    plan: &Plan,
 ) -> String {
     let at = |bytes: u64, speed: f64| Duration::from_secs_f64(bytes as f64 / speed);
     let log = at(wal_bytes.unwrap_or(USUAL_WAL_BYTES), READ_BYTES_PER_SECOND) * 2;
@@ -48,7 +48,7 @@ pub(super) fn downtime_text(
                 transfer,
                 format!("to send {} to each other member, at an assumed 1 Gbit/s", format_size(bytes)),
             ),
-            (crate::config::duration_flag(settings, "election-timeout"), "to elect a leader".to_owned()),
+            (plan.election_timeout, "to elect a leader".to_owned()),
         ]);
     }
     let total: Duration = parts.iter().map(|(time, _)| *time).sum();
